@@ -4,7 +4,8 @@
 use dotfill::engine::{self, LookOptions};
 use dotfill::monitor::Quiet;
 
-use super::scene::{Scene, contents};
+use super::program::Program;
+use super::scene::{Scene, connect, contents};
 
 /// 700 rows with gaps between some keys, and a value of each type in `v`.
 const SOURCE: &str = "CREATE TABLE s (id INTEGER PRIMARY KEY, n INTEGER, word TEXT, v);
@@ -101,4 +102,20 @@ fn the_row_that_fails_is_named_or_skipped() {
         assert_eq!(scene.run().rows_skipped, 1);
         assert_eq!(scene.read(&format!("SELECT count(*) FROM {count}")), expected);
     }
+}
+
+/// Beside another process the transactions vary in size, so they cut the pieces of the readers.
+#[test]
+fn blocks_that_are_made_between_transactions_roll_back() {
+    let program = Program::new(
+        "PRAGMA journal_mode = WAL; CREATE TABLE t (id INTEGER PRIMARY KEY, n); INSERT INTO t SELECT value, value FROM generate_series(1, 20000)",
+    );
+    let before = contents(&program.path("a.db"));
+    let application = connect(&program.path("a.db"));
+    application.execute_batch("UPDATE t SET n = 1 WHERE id = 1").unwrap();
+    program.write("m.sql", "UPDATE t SET n = -id; CREATE TABLE u (id INTEGER PRIMARY KEY, n); INSERT INTO u SELECT id, n FROM t");
+    program.ends(0, "run m.sql --in-place");
+    assert_eq!(program.ask("SELECT count(*) FROM u WHERE n = -id"), "20000");
+    program.ends(0, "rollback m.sql");
+    assert!(contents(&program.path("a.db")) == before);
 }

@@ -333,7 +333,7 @@ impl Walk<'_> {
             Ordering::Relaxed,
         );
         if let Some(feed) = &self.feed {
-            feed.prepare(&mut piece, self.keeps_undo)?;
+            feed.prepare(&mut piece, usize::MAX, self.keeps_undo)?;
         }
         Ok(piece)
     }

@@ -69,19 +69,29 @@ impl Feed {
                 || dense(keys, 16).is_some())
     }
 
-    /// Does outside the write lock what does not need it: gives a new piece its block, if that is known before the write.
-    pub fn prepare(&self, piece: &mut Piece, keeps_undo: bool) -> Result<(), DbError> {
-        if piece.proposals.is_inexact || !piece.verdicts.is_empty() || piece.waiting() == 0 {
+    /// Does outside the write lock what does not need it: makes the block for the next `count` proposals of a piece, if that is
+    /// known before the write.
+    pub fn prepare(
+        &self,
+        piece: &mut Piece,
+        count: usize,
+        keeps_undo: bool,
+    ) -> Result<(), DbError> {
+        let rows = piece.next..piece.next + count.min(piece.waiting());
+        let is_made = piece.block.as_ref().is_some_and(|(made, _)| *made == rows);
+        if is_made || piece.proposals.is_inexact || !piece.verdicts.is_empty() || rows.is_empty() {
             return Ok(());
         }
-        let all = 0..piece.waiting();
-        match self {
+        let block = match self {
             Self::Update(update) => {
-                piece.block = Some(update.block(&piece.proposals, all, keeps_undo)?);
+                Some(update.block(&piece.proposals, rows.clone(), keeps_undo)?)
             }
-            Self::Insert(insert) => insert.prepare(piece, keeps_undo)?,
-            Self::Delete(_) => {}
-        }
+            Self::Insert(insert) => {
+                insert.prepare(&mut piece.proposals, rows.clone(), keeps_undo)?
+            }
+            Self::Delete(_) => None,
+        };
+        piece.block = block.map(|block| (rows, block));
         Ok(())
     }
 
@@ -96,11 +106,13 @@ impl Feed {
     ) -> Result<Option<Written>, DbError> {
         let has_verdict = |at: &usize| piece.verdicts.contains_key(&piece.proposals.rows[*at].key);
         let wanted: Vec<usize> =
-            rows.filter(|at| piece.verdicts.is_empty() || !has_verdict(at)).collect();
+            rows.clone().filter(|at| piece.verdicts.is_empty() || !has_verdict(at)).collect();
         if wanted.is_empty() {
             return Ok(Some(Written::default()));
         }
-        let block = piece.block.take().filter(|_| wanted.len() == piece.proposals.rows.len());
+        let made =
+            piece.block.take().filter(|(made, _)| *made == rows && wanted.len() == rows.len());
+        let block = made.map(|(_, block)| block);
         let proposals = &mut piece.proposals;
         let stored = match self {
             Self::Update(update) => update.store(conn, proposals, &wanted, block, keeps_undo),

@@ -86,8 +86,8 @@ pub(crate) struct Piece {
     /// The same for the other tables that they depend on, as a sum.
     pub others_seen: i64,
     pub verdicts: HashMap<Key, Verdict>,
-    /// The block that records storing all of them as they are.
-    pub block: Option<Vec<u8>>,
+    /// Some of the proposals, and the block that records storing those as they are.
+    pub block: Option<(std::ops::Range<usize>, Vec<u8>)>,
     /// What the user's functions have answered, if the condition may have to be checked again.
     pub answers: Mutex<Resolver>,
 }

@@ -89,10 +89,10 @@ impl Batch<'_> {
         }
         take_events();
         let (mut room, mut events) = (usize::try_from(rows).unwrap_or(usize::MAX), Vec::new());
-        // A piece that is cut needs new blocks, under the lock. That still costs less than a half-empty transaction and its gap.
-        let worth_filling = room / 2;
         for (number, piece) in queue.iter_mut().enumerate() {
-            let is_full = piece.waiting() > room && room <= worth_filling;
+            // Cutting a piece is only cheap if the block for that part is made already.
+            let is_cut = piece.block.as_ref().is_some_and(|(rows, _)| rows.len() == room);
+            let is_full = piece.waiting() > room && !is_cut;
             let fits = self.capture.is_some()
                 || self.feed.is_some_and(|feed| feed.accepts(self.source, piece));
             if number > 0 && (is_full || !fits || Instant::now() > deadline) {

@@ -147,7 +147,7 @@ impl<'w> Writer<'w> {
         loop {
             let rows = runner
                 .job
-                .turn()?
+                .turn_without_gap()?
                 .min(self.suspects)
                 .min(runner.route.rows_max(runner.job, records_per_row(self.batched)));
             self.rewrite_warning.warn_beside_writer(runner, self.step)?;
@@ -170,6 +170,7 @@ impl<'w> Writer<'w> {
                 balance.report(runner)?;
             }
             if self.queue.is_empty() && has_ended {
+                runner.job.pace.finish_gap();
                 return Ok(());
             } else if self.queue.is_empty() {
                 runner.job.pace.idle(&mut runner.job.session, Duration::from_micros(1))?;
@@ -213,9 +214,39 @@ impl<'w> Writer<'w> {
         Ok(db::fire_triggers(conn, fires)?)
     }
 
+    /// Whether its transactions follow each other directly, and cost about the same for each row.
+    fn has_even_batches(&self, runner: &Runner<'_, '_>) -> bool {
+        matches!(self.feed, Some(Feed::Update(_) | Feed::Insert(_)))
+            && self.source == Source::Ranges
+            && self.capture.is_none()
+            && self.batched.query.calls.is_empty()
+            && !runner.ledger.follows
+    }
+
+    /// While the application has its turn, makes the blocks of the next `rows` proposals, and reads the pages that they update.
+    fn use_gap(&mut self, runner: &Runner<'_, '_>, rows: u64) -> Result<()> {
+        let Some(feed) = &self.feed else { return Ok(()) };
+        let updated = self.batched.driver().filter(|_| matches!(feed, Feed::Update(_)));
+        let mut room = usize::try_from(rows).unwrap_or(usize::MAX);
+        for piece in &mut self.queue {
+            if room == 0 || runner.job.pace.gap_left().is_zero() {
+                break;
+            }
+            feed.prepare(piece, room, runner.ledger.keeps_undo)?;
+            if let Some((table, range)) = updated.zip(piece.range.as_ref()) {
+                // The transaction reports any error.
+                let _ = range.count(runner.job.conn(), table);
+            }
+            room = room.saturating_sub(piece.waiting());
+        }
+        Ok(())
+    }
+
     /// Stores at most `rows` proposals in one transaction, or finds out why that cannot be done.
     fn write(&mut self, runner: &mut Runner<'_, '_>, rows: u64) -> Result<()> {
+        self.use_gap(runner, rows)?;
         self.choose_method(runner)?;
+        runner.job.pace.finish_gap();
         let mut batch = Batch {
             step: self.step,
             batched: self.batched,
@@ -253,7 +284,11 @@ impl<'w> Writer<'w> {
                 let passed = change.counters.rows_passed - self.change.counters.rows_passed;
                 runner.rows_written +=
                     change.counters.rows_written - self.change.counters.rows_written;
-                runner.job.pace.after_batch(done, stored.attempted, 0);
+                if self.has_even_batches(runner) {
+                    runner.job.pace.after_tight_batch(done, stored.attempted, 0);
+                } else {
+                    runner.job.pace.after_batch(done, stored.attempted, 0);
+                }
                 runner.job.pace.passed(passed);
                 self.change = change;
                 self.committed(runner, stored)

@@ -3,6 +3,8 @@
 //! Where the proposals give every column in the form in which it is stored, the block is known before the write.
 //! Otherwise the rows are read back, which takes their keys: those that are proposed, or the rowids that `SQLite` assigns.
 
+use std::ops::Range;
+
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
@@ -11,7 +13,7 @@ use crate::db::quote::list;
 use crate::db::{Affinity, DbError, Doing, KeyKind, Table};
 use crate::migration::script::clauses::Body;
 use crate::script::analyse::{Batched, Verb};
-use crate::script::in_place::proposal::{Piece, Proposals};
+use crate::script::in_place::proposal::Proposals;
 use crate::script::in_place::propose::encode_as_stored;
 use crate::script::key::{Key, bind, values};
 use crate::script::undo::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
@@ -87,13 +89,19 @@ impl Insert {
         })
     }
 
-    pub(super) fn prepare(&self, piece: &mut Piece, keeps_undo: bool) -> Result<(), DbError> {
-        match self.forecast(&piece.proposals, 0..piece.waiting()) {
-            Forecast::Whole(block) => piece.block = Some(block.encode(keeps_undo)?),
+    /// The block of the proposals `rows`, if it is known before the write. Marks proposals that this feed cannot store.
+    pub(super) fn prepare(
+        &self,
+        proposals: &mut Proposals,
+        rows: Range<usize>,
+        keeps_undo: bool,
+    ) -> Result<Option<Vec<u8>>, DbError> {
+        match self.forecast(proposals, rows) {
+            Forecast::Whole(block) => return block.encode(keeps_undo).map(Some),
             Forecast::Keys(_) | Forecast::Assigned => {}
-            Forecast::Unknown => piece.proposals.is_inexact = true,
+            Forecast::Unknown => proposals.is_inexact = true,
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Inserts the proposals `wanted`, whose `block` may be known.
