@@ -1,6 +1,7 @@
 //! What may change between `--prepare` and the switch: the file, the options, the schema, and rows that were skipped.
 
 use crate::a_file_cuts_over::prepare;
+use crate::program::Program;
 use crate::scene::{HUNDRED, Scene, connect, contents};
 
 #[test]
@@ -142,5 +143,21 @@ fn only_rows_that_still_fail_stay_listed() {
         assert_eq!((left.join(","), report.rows_skipped), ("31,40,50".to_owned(), 3), "{key}");
         assert_eq!(report.script.unwrap().statements[0].rows_written, 96);
         assert_eq!(scene.read("SELECT id FROM u WHERE k IS NULL ORDER BY id"), "31,40,50");
+    }
+}
+
+#[test]
+fn the_copy_begins_again_only_after_writes_to_many_different_rows() {
+    let few_rows_often = "UPDATE t SET n = n + 1 WHERE id <= 500;".repeat(42);
+    for (writes, begins_again) in [("UPDATE t SET n = n + 1", true), (&few_rows_often, false)] {
+        let program = Program::new(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, n); INSERT INTO t SELECT value, 1 FROM generate_series(1, 21000)",
+        );
+        program.write("m.sql", "UPDATE t SET n = n * 100");
+        program.ends(4, "run m.sql --atomic --prepare");
+        program.ask(writes);
+        let ended = program.ends(0, "run m.sql --atomic --verbose");
+        assert_eq!(ended.text.contains("the copy begins again"), begins_again, "{ended:?}");
+        assert_eq!(program.ask("SELECT sum(n) FROM t"), "4200000");
     }
 }

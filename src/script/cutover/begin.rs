@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rusqlite::Connection;
+
 use super::analyse::file::PlannedFile;
 use super::analyse::survey::Survey;
 use super::special::counters::Counters;
@@ -16,6 +18,9 @@ use crate::job::error::Result;
 use crate::script::analyse::rehearse::Step;
 use crate::script::connection::Equipment;
 use crate::script::runner::Runner;
+
+/// A run catches up with fewer images than these, however small the tables are.
+const SHORT_BACKLOG: u64 = 20_000;
 
 /// A cut-over whose tables exist, and whose triggers record the application's writes.
 pub(super) struct Begun<'c> {
@@ -72,15 +77,19 @@ pub(super) fn begin_or_continue<'c>(
             stored.rollback == Rollback::UntilClose || initial.rollback == Rollback::UntilSwitch;
         let is_same = stored.is_open() && stored.digest == initial.digest && has_fingerprints;
         let conn = runner.job.conn();
-        if is_same && tables.is_intact(conn)? && !drift::has_drifted(tables, conn, &stored.filled)?
-        {
+        let is_usable = is_same
+            && tables.is_intact(conn)?
+            && !drift::has_drifted(tables, conn, &stored.filled)?;
+        if is_usable && !is_new_copy_cheaper(conn, file, tables)? {
             let counters = Counters::read(conn, file, stored)?;
             // A run that repeats its stages has the same survey, which remembers the answers of the user's functions.
             let origin = if survey.has_begun.get() { Origin::ThisRun } else { Origin::EarlierRun };
             continue_stored(runner, &tables.activity, &initial)?;
             return Ok(Begun { counters, origin });
         }
-        if stored.is_open() {
+        if is_usable {
+            runner.job.monitor.note("the application has written so many rows that catching up would take longer: the copy begins again");
+        } else if stored.is_open() {
             runner.job.monitor.note("the file or its tables have changed: the copy begins again");
         }
         clean_up::discard(runner)?;
@@ -88,6 +97,24 @@ pub(super) fn begin_or_continue<'c>(
     let counters = begin_new(runner, file, survey, tables, initial)?;
     survey.has_begun.set(true);
     Ok(Begun { counters, origin: Origin::ThisRun })
+}
+
+/// Whether the application has written over a third of the source rows. Catching up with a row costs several times as much as copying it.
+fn is_new_copy_cheaper(
+    conn: &Connection,
+    file: PlannedFile<'_>,
+    tables: &CutoverTables<'_>,
+) -> Result<bool> {
+    // A call of the user's functions may cost more than either.
+    if tables.backlog(conn)? < SHORT_BACKLOG || file.steps.iter().any(|step| step.calls_functions) {
+        return Ok(false);
+    }
+    let (mut written, mut rows) = (0, 0);
+    for log in &tables.logs {
+        written += log.written_rows(conn)?;
+        rows += log.source.table.count_rows(conn)?;
+    }
+    Ok(3 * written > rows)
 }
 
 /// Gives the stored state the options of this run, and upgrades what an earlier release has stored.

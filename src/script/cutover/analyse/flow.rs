@@ -6,8 +6,9 @@
 use rusqlite::Connection;
 
 use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Sizes, Sources, TableShape};
-use crate::db::quote::{all, ident, list};
-use crate::db::{DbError, KeyKind, Range, Sql, Table};
+use super::matching::{Direction, filter, matching, reached};
+use crate::db::quote::{ident, list};
+use crate::db::{DbError, KeyKind, Range, Sql};
 use crate::job::thresholds::thresholds;
 use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::rows::RowBuffer;
@@ -48,25 +49,6 @@ pub(crate) enum Slicing {
     Forbidden,
 }
 
-/// The direction in which a key is followed.
-#[derive(Clone, Copy)]
-pub(crate) enum Direction {
-    /// Away from the root, to load a slice.
-    Forward,
-    /// Towards the root, to find what a write affects.
-    Backward,
-}
-
-impl Direction {
-    /// The expression over the rows that are searched, and the one over the rows that are known.
-    fn sides(self, key: &Key) -> (&String, &String) {
-        match self {
-            Self::Forward => (&key.to, &key.from),
-            Self::Backward => (&key.from, &key.to),
-        }
-    }
-}
-
 /// A search for rows of a source, which an index on `terms` makes fast.
 pub(crate) struct Lookup {
     pub source: SourceId,
@@ -87,64 +69,6 @@ pub(crate) struct Flow {
     pub keeps_keys: bool,
     /// Whether its assigned ids are the only record of an order across values of the partition key. A new row must then be the last.
     pub is_one_list: bool,
-}
-
-/// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
-/// `FROM`, and more conditions may follow it with `AND`.
-fn matching(table: &str, keys: &[Key], direction: Direction, rows: &str) -> String {
-    if let [key] = keys
-        && !key.is_null_equal
-    {
-        let (own, other) = direction.sides(key);
-        return format!(
-            "{table} WHERE {own} COLLATE {} IN (SELECT {other} FROM {rows})",
-            key.collation
-        );
-    }
-    let (values, on) = compared(keys, direction);
-    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
-}
-
-/// The result columns for one side of `keys`, and the condition that the other side equals them.
-pub(crate) fn compared(keys: &[Key], direction: Direction) -> (String, String) {
-    let sides = keys.iter().map(|key| (direction.sides(key), key));
-    let values = list(sides.clone().zip(1..).map(|(((_, other), key), n)| {
-        // DISTINCT would merge 5 and 5.0, which a text column tells apart.
-        format!("{other} COLLATE {} AS _dotfill_v{n}, typeof({other})", key.collation)
-    }));
-    let on = all(sides.zip(1..).map(|(((own, _), key), n)| {
-        format!(
-            "{own} COLLATE {} {} _dotfill_v{n}",
-            key.collation,
-            if key.is_null_equal { "IS" } else { "=" }
-        )
-    }));
-    (values, on)
-}
-
-/// The rows of `node`, in `table`, that `rows` reach. The text is as that of [`matching`].
-fn reached(table: &str, source: &Table, node: &Node, rows: &str) -> String {
-    if node.reach != Reach::One {
-        return matching(table, &node.keys, Direction::Forward, rows);
-    }
-    let ((values, on), key) = (compared(&node.keys, Direction::Forward), source.scan.columns());
-    let first = format!("SELECT {key} FROM {table} WHERE {on} AND {} LIMIT 1", filter(node, "+"));
-    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE ({key}) = ({first})")
-}
-
-/// Whether an index finds the rows of `table` by these expressions, each with its collation.
-pub(crate) fn is_indexed(
-    conn: &Connection,
-    table: &str,
-    terms: &[String],
-) -> Result<bool, DbError> {
-    let condition = all(terms.iter().map(|term| format!("{term} IS ?1")));
-    let sql = format!("EXPLAIN QUERY PLAN SELECT 1 FROM main.{} WHERE {condition}", ident(table));
-    // A cached EXPLAIN does not notice a new index.
-    let plan = conn
-        .prepare(&sql)
-        .and_then(|mut explain| explain.query_row([0], |row| row.get::<_, String>(3)));
-    Ok(crate::db::Doing::doing(plan, "look for an index")?.starts_with("SEARCH"))
 }
 
 impl Flow {
@@ -317,14 +241,14 @@ impl Flow {
         selection: Selection<'_>,
     ) -> Option<String> {
         let node = &self.nodes[at];
-        let source = &sources[node.source].table;
-        let table = format!("{schema}.{}", source.sql());
+        let source = &sources[node.source];
+        let table = format!("{schema}.{}", source.table.sql());
         let rows = match (node.anchor, selection) {
             _ if node.reach == Reach::Veto => return None,
             (Anchor::Root, Selection::Nothing) => return None,
             (Anchor::Root, Selection::Range(root, range)) => {
                 return (root == at)
-                    .then(|| format!("{table} WHERE {}", source.scan.within(range)));
+                    .then(|| format!("{table} WHERE {}", source.table.scan.within(range)));
             }
             (Anchor::Root, Selection::Values) => reached(&table, source, node, VALUES),
             (Anchor::Everywhere, _) => return Some(format!("{table} WHERE {}", filter(node, ""))),
@@ -372,11 +296,12 @@ impl Flow {
                 Dependents::All(format!("SELECT 1 FROM {rows} AND {}", filter(node, "")))
             }
             Anchor::Node(anchor) => {
-                let table = format!("main.{}", sources[self.nodes[anchor].source].table.sql());
+                let source = &sources[self.nodes[anchor].source];
+                let table = format!("main.{}", source.table.sql());
                 self.dependents(
                     sources,
                     anchor,
-                    &matching(&table, &node.keys, Direction::Backward, rows),
+                    &matching(&table, source, &node.keys, Direction::Backward, rows),
                 )
             }
         }
@@ -415,11 +340,6 @@ pub(crate) enum Dependents {
     Values(String),
     /// If it selects anything, they affect all.
     All(String),
-}
-
-pub(crate) fn filter(node: &Node, prefix: &str) -> String {
-    all(std::iter::once("1".to_owned())
-        .chain(node.filter.iter().map(|sql| format!("{prefix}({sql})"))))
 }
 
 /// Who chooses the rowids; `None` if the rows that keep theirs cannot be told from the others.

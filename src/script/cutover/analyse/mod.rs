@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`lineage`] | on which source rows each row of the result depends |
 //! | [`computed`], [`layout`] | which tables get a copy, and what each copy stores |
-//! | [`flow`] | how a copy is partitioned, and the SQL that follows the lineage in both directions |
+//! | [`flow`], [`matching`] | how a copy is partitioned, and the SQL that follows the lineage in both directions |
 //! | [`checks`] | which statements must also run to see whether they fail |
 //! | [`guards`] | which statements would have another meaning in a cut-over |
 //! | [`unused`] | which columns a slice need not load |
@@ -21,6 +21,7 @@ mod guards;
 mod keys;
 pub(super) mod layout;
 pub(super) mod lineage;
+pub(super) mod matching;
 pub(super) mod plan;
 pub(super) mod survey;
 pub(super) mod unused;

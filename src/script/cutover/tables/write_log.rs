@@ -12,8 +12,9 @@ use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{self, DbError, Sql};
 use crate::job::track::Triggers;
-use crate::script::cutover::analyse::flow::{Dependents, Direction, Flow, compared, filter};
+use crate::script::cutover::analyse::flow::{Dependents, Flow};
 use crate::script::cutover::analyse::lineage::{Anchor, Key, Node, Reach, Source, Sources};
+use crate::script::cutover::analyse::matching::{Direction, compared, filter};
 use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::special::utf16;
 use crate::script::cutover::state;
@@ -109,6 +110,12 @@ impl<'p> SourceLog<'p> {
             "SELECT coalesce((SELECT max({id}) FROM {name}) - (SELECT min({id}) FROM {name}) + 1, 0)"
         );
         conn.value(WHAT, &sql, [])
+    }
+
+    /// How many different rows its images are of.
+    pub fn written_rows(&self, conn: &Connection) -> Result<u64, DbError> {
+        let (name, key) = (&self.name, self.source.table.scan.columns());
+        conn.value(WHAT, &format!("SELECT count(*) FROM (SELECT DISTINCT {key} FROM {name})"), [])
     }
 
     /// Its first `limit` images; `None` if it is empty.

@@ -12,7 +12,7 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::ordered::{HandOut, ordered};
 use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::flow::filter;
+use crate::script::cutover::analyse::matching::filter;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::input::SliceLimit;

@@ -1,0 +1,183 @@
+//! The SQL that finds the rows of a source whose keys match those of other rows.
+
+use rusqlite::Connection;
+
+use super::lineage::{Key, Node, Reach, Source};
+use crate::db::DbError;
+use crate::db::quote::{all, ident, list};
+use crate::job::thresholds::thresholds;
+
+/// The direction in which a key is followed.
+#[derive(Clone, Copy)]
+pub(crate) enum Direction {
+    /// Away from the root, to load a slice.
+    Forward,
+    /// Towards the root, to find what a write affects.
+    Backward,
+}
+
+impl Direction {
+    /// The expression over the rows that are searched, and the one over the rows that are known.
+    fn sides(self, key: &Key) -> (&String, &String) {
+        match self {
+            Self::Forward => (&key.to, &key.from),
+            Self::Backward => (&key.from, &key.to),
+        }
+    }
+}
+
+/// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
+/// `FROM`, and more conditions may follow it with `AND`.
+pub(super) fn matching(
+    table: &str,
+    source: &Source,
+    keys: &[Key],
+    direction: Direction,
+    rows: &str,
+) -> String {
+    if let [key] = keys
+        && !key.is_null_equal
+    {
+        let (own, other) = direction.sides(key);
+        return format!(
+            "{table} WHERE {own} COLLATE {} IN (SELECT {other} FROM {rows})",
+            key.collation
+        );
+    }
+    if is_searched_by_expressions(source, keys, direction) {
+        return through_expressions(table, source, keys, direction, rows);
+    }
+    let (values, on) = compared(keys, direction);
+    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
+}
+
+/// Whether a table that is too small for a helper index is searched by none of its columns. `SQLite` makes automatic indexes only on
+/// columns, so it would scan the table once for each value.
+fn is_searched_by_expressions(source: &Source, keys: &[Key], direction: Direction) -> bool {
+    let is_column = |key: &Key| {
+        (0..source.columns.len()).any(|at| source.column_sql(at) == *direction.sides(key).0)
+    };
+    source.rows <= thresholds().shared_rows && !keys.is_empty() && !keys.iter().any(is_column)
+}
+
+/// As [`matching`], with the expressions of each row computed once, as the columns of a subquery.
+fn through_expressions(
+    table: &str,
+    source: &Source,
+    keys: &[Key],
+    direction: Direction,
+    rows: &str,
+) -> String {
+    let (mut columns, mut by_columns, mut same_row) = (Vec::new(), Vec::new(), Vec::new());
+    for (key, n) in keys.iter().zip(1..) {
+        let (own, other) = direction.sides(key);
+        columns.push(format!("{own} AS _dotfill_e{n}"));
+        by_columns.push(Key { from: other.clone(), to: format!("_dotfill_e{n}"), ..key.clone() });
+    }
+    for (term, n) in source.table.scan.terms.iter().zip(1..) {
+        columns.push(format!("{} AS _dotfill_k{n}", term.sql));
+        same_row.push(format!("{}{} = _dotfill_k{n}", term.sql, term.collate));
+    }
+    let (values, on) = compared(&by_columns, Direction::Forward);
+    // The limit keeps SQLite from flattening the subquery.
+    format!(
+        "(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN (SELECT {} FROM {table} LIMIT -1) CROSS JOIN {table} WHERE {on} AND {}",
+        columns.join(", "),
+        same_row.join(" AND ")
+    )
+}
+
+/// The result columns for one side of `keys`, and the condition that the other side equals them.
+pub(crate) fn compared(keys: &[Key], direction: Direction) -> (String, String) {
+    let sides = keys.iter().map(|key| (direction.sides(key), key));
+    let values = list(sides.clone().zip(1..).map(|(((_, other), key), n)| {
+        // DISTINCT would merge 5 and 5.0, which a text column tells apart.
+        format!("{other} COLLATE {} AS _dotfill_v{n}, typeof({other})", key.collation)
+    }));
+    let on = all(sides.zip(1..).map(|(((own, _), key), n)| {
+        format!(
+            "{own} COLLATE {} {} _dotfill_v{n}",
+            key.collation,
+            if key.is_null_equal { "IS" } else { "=" }
+        )
+    }));
+    (values, on)
+}
+
+/// The rows of `node`, in `table`, that `rows` reach. The text is as that of [`matching`].
+pub(super) fn reached(table: &str, source: &Source, node: &Node, rows: &str) -> String {
+    if node.reach != Reach::One
+        || is_searched_by_expressions(source, &node.keys, Direction::Forward)
+    {
+        return matching(table, source, &node.keys, Direction::Forward, rows);
+    }
+    let ((values, on), key) =
+        (compared(&node.keys, Direction::Forward), source.table.scan.columns());
+    let first = format!("SELECT {key} FROM {table} WHERE {on} AND {} LIMIT 1", filter(node, "+"));
+    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE ({key}) = ({first})")
+}
+
+/// Whether an index finds the rows of `table` by these expressions, each with its collation.
+pub(crate) fn is_indexed(
+    conn: &Connection,
+    table: &str,
+    terms: &[String],
+) -> Result<bool, DbError> {
+    let condition = all(terms.iter().map(|term| format!("{term} IS ?1")));
+    let sql = format!("EXPLAIN QUERY PLAN SELECT 1 FROM main.{} WHERE {condition}", ident(table));
+    // A cached EXPLAIN does not notice a new index.
+    let plan = conn
+        .prepare(&sql)
+        .and_then(|mut explain| explain.query_row([0], |row| row.get::<_, String>(3)));
+    Ok(crate::db::Doing::doing(plan, "look for an index")?.starts_with("SEARCH"))
+}
+
+pub(crate) fn filter(node: &Node, prefix: &str) -> String {
+    all(std::iter::once("1".to_owned())
+        .chain(node.filter.iter().map(|sql| format!("{prefix}({sql})"))))
+}
+
+#[cfg(test)]
+mod tests {
+    use rusqlite::StatementStatus;
+
+    use super::*;
+    use crate::db::Table;
+
+    #[test]
+    fn a_small_table_is_read_once_for_all_values_of_an_expression() {
+        for key in [
+            "(id INTEGER PRIMARY KEY, v)",
+            "(id, v)",
+            "(id, v, PRIMARY KEY (id DESC)) WITHOUT ROWID",
+        ] {
+            let conn = Connection::open_in_memory().expect("a database");
+            conn.execute_batch(&format!(
+                "CREATE TABLE t {key};
+                 WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 500)
+                 INSERT INTO t SELECT i, 'a' || nullif(i % 250, 0) FROM c"
+            ))
+            .expect(key);
+            let keys = [Key {
+                from: "lower(v)".to_owned(),
+                to: "upper(v)".to_owned(),
+                collation: "NOCASE".to_owned(),
+                is_null_equal: true,
+                is_safe: true,
+            }];
+            let search = |rows: u64| {
+                let table = Table::read(&conn, "t").expect(key);
+                let source = Source { table, columns: Vec::new(), unique_keys: Vec::new(), rows };
+                let from = matching("t", &source, &keys, Direction::Forward, "t WHERE id > 400");
+                let mut count = conn.prepare(&format!("SELECT count(*) FROM {from}")).expect(&from);
+                assert_eq!(count.query_row([], |row| row.get(0)), Ok(200), "{from}");
+                count.get_status(StatementStatus::FullscanStep)
+            };
+            assert!(search(thresholds().shared_rows) < 2000, "{key}");
+            assert!(
+                search(thresholds().shared_rows + 1) > 2000,
+                "a large table needs its helper index"
+            );
+        }
+    }
+}
