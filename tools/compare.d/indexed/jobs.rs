@@ -45,6 +45,11 @@ const NEW_EVENTS: &str =
       status TEXT, created INTEGER, cents INTEGER NOT NULL, body TEXT);
     INSERT INTO new_events SELECT * FROM events;";
 
+const CONVERTED_EVENTS: &str =
+    "CREATE TABLE new_events(id TEXT PRIMARY KEY NOT NULL, account INTEGER NOT NULL, email TEXT,
+      status TEXT, created INTEGER, euros REAL, body TEXT);
+    INSERT INTO new_events SELECT id, account, email, status, created, cents / 100.0, body FROM events;";
+
 const REPLACE_EVENTS: &str = "DROP TABLE events; ALTER TABLE new_events RENAME TO events;";
 
 const BODY: &str = "body = printf('%080d', ?2)";
@@ -63,7 +68,7 @@ const fn switch((id, name): (&'static str, &'static str), sql: &'static [&'stati
     Job { id, name, sql, flag: None, goal: Goal::Switch, assignment: BODY }
 }
 
-pub const JOBS: [Job; 13] = [
+pub const JOBS: [Job; 14] = [
     cost(
         ("column", "add and fill a column"),
         &["ALTER TABLE events ADD COLUMN day TEXT;", "UPDATE events SET day = date(created, 'unixepoch');"],
@@ -107,7 +112,8 @@ pub const JOBS: [Job; 13] = [
         ATOMIC,
         [1.0, 0.3, 3.0],
     ),
-    cost(("rebuild", "rebuild the table"), &[NEW_EVENTS, REPLACE_EVENTS, INDEXES], None, [1.1, 0.3, 4.0]),
+    cost(("rebuild", "rebuild to add a constraint"), &[NEW_EVENTS, REPLACE_EVENTS, INDEXES], None, [5.0, 2.0, 0.1]),
+    cost(("convert", "rebuild to convert a column"), &[CONVERTED_EVENTS, REPLACE_EVENTS, INDEXES], None, [1.1, 0.3, 4.0]),
     cost(
         ("index", "create an index"),
         &["CREATE INDEX events_status ON events(status, email);"],
