@@ -119,7 +119,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         Some(line) => (
             "undo",
             format!(
-                "point of no return at line {line}; until then a log of about {}",
+                "point of no return at line {line}; until then a log of about {}; --reversible keeps a way back",
                 units::bytes(plan.undo_bytes)
             ),
         ),

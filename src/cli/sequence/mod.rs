@@ -213,7 +213,8 @@ fn summarize(
             && not_started.is_empty()
             && answers.iter().all(|answer| answer.outcome == Outcome::Done);
         let pending = if is_complete { "; none is pending" } else { "" };
-        text = format!("{name} history in {table}: {all}{by_tool}{pending}\n");
+        let counted = if context.cli.verb == "rollback" { " in the folder" } else { "" };
+        text = format!("{name} history in {table}: {all}{counted}{by_tool}{pending}\n");
     }
     if !not_started.is_empty() {
         text = format!("{text}not started: {}\n", not_started.join(", "));
