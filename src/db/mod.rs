@@ -77,7 +77,7 @@ pub(crate) use sql::{Sql, cells, each_row, encode_row, json_column};
 pub(crate) use sql_tokens::with_column;
 pub use table::{Affinity, Table};
 pub(crate) use table::{
-    COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition, has_table,
-    relation, rows_of,
+    COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition,
+    has_table, relation, rows_of,
 };
 pub(crate) use vfs::{ShiftedClock, keep_checkpoint_lock};

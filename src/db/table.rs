@@ -12,6 +12,9 @@ use crate::migration::one_spelling;
 /// The most columns that `SQLite` allows a table, and also the result of a query.
 pub(crate) const COLUMNS_MAX: usize = 2000;
 
+/// The collations that every connection has.
+pub(crate) const COLLATIONS: [&str; 3] = ["BINARY", "NOCASE", "RTRIM"];
+
 /// A column as the schema declares it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
@@ -172,7 +175,7 @@ impl Table {
             (KeyColumn { name: column.name.clone(), affinity, collation }, descending)
         });
         let (key, descending): (Vec<KeyColumn>, Vec<bool>) = key.unzip();
-        let is_known = |key: &&KeyColumn| ["BINARY", "NOCASE", "RTRIM"].contains(&&*key.collation);
+        let is_known = |key: &&KeyColumn| COLLATIONS.contains(&&*key.collation);
         if let Some(KeyColumn { name, collation, .. }) = key.iter().find(|key| !is_known(key))
             && (lasting || without_rowid)
         {

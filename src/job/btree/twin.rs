@@ -22,6 +22,12 @@ pub(crate) struct Index {
 }
 
 impl Index {
+    /// Reads all indexes of `table`.
+    pub fn of_table(conn: &Connection, table: &str) -> Result<Vec<Self>, DbError> {
+        let all = Object::of_table(conn, table)?.into_iter().filter(|one| one.kind == "index");
+        all.map(|index| Self::read(conn, table, &index)).collect()
+    }
+
     /// Reads an index of the table `table`.
     pub fn read(conn: &Connection, table: &str, index: &Object) -> Result<Self, DbError> {
         let sql = "SELECT name, coll, \"desc\" FROM pragma_index_xinfo(?1) WHERE key";

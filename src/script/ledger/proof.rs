@@ -15,6 +15,9 @@ words! {
     }
 }
 
+/// The reason of a proof that the user has turned off.
+pub(crate) const NO_PROOF: &str = "--no-proof asks for that";
+
 /// The last proof that has ended.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Record {

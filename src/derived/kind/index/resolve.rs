@@ -248,7 +248,7 @@ impl Case<'_> {
 
     /// Refuses a term that only the application can sort.
     fn check_collations(&self, shape: &IndexShape) -> Result<()> {
-        let known = |term: &&IndexTerm| ["BINARY", "NOCASE", "RTRIM"].contains(&&*term.collation);
+        let known = |term: &&IndexTerm| crate::db::COLLATIONS.contains(&&*term.collation);
         let Some(term) = shape.terms.iter().find(|term| !known(term)) else { return Ok(()) };
         Err(self.at.refused(
             self.change.terms.key(),

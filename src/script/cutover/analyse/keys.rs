@@ -12,7 +12,7 @@ impl Plan {
             let from = source.columns.iter().position(|one| one.name == key.name);
             let Some((from, to)) = from.zip(copy.shape.position(&key.name)) else { return false };
             table.stored_columns().any(|one| one.name == key.name)
-                && ["BINARY", "NOCASE", "RTRIM"].contains(&key.collation.as_str())
+                && crate::db::COLLATIONS.contains(&key.collation.as_str())
                 && object.parts.iter().all(|part| {
                     part.root() == object.source
                         && part.values[to]

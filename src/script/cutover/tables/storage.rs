@@ -81,13 +81,7 @@ impl Storage {
         items.extend((!has_rowid).then(|| format!("PRIMARY KEY ({})", table.scan.order())));
         let body =
             format!("({}){}", items.join(", "), if has_rowid { "" } else { " WITHOUT ROWID" });
-        let indexes = Object::of_table(conn, &table.name)?
-            .into_iter()
-            .filter(|object| object.kind == "index");
-        let indexes = indexes
-            .map(|index| Index::read(conn, &table.name, &index))
-            .collect::<Result<_, _>>()?;
-        Ok(Self { body, has_rowid, indexes })
+        Ok(Self { body, has_rowid, indexes: Index::of_table(conn, &table.name)? })
     }
 
     /// Whether a twin can store what it stores. The automatic indexes of a `WITHOUT ROWID` table ignore a `DESC` in its

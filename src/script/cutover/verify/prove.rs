@@ -22,7 +22,7 @@ use crate::script::cutover::state::{self, Stage, Verification};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::activity::ProgressOf;
 use crate::script::cutover::{pace, switch};
-use crate::script::ledger::proof::{Outcome, Record};
+use crate::script::ledger::proof::{NO_PROOF, Outcome, Record};
 use crate::script::proof::{Candidate, CopiedTable, Cost, File, Halt, Ids, Proof, Verdict, Watch};
 use crate::script::runner::Runner;
 
@@ -138,7 +138,7 @@ fn why_not_prove(
         .is_some_and(|(then, now)| now <= then);
     let (outcome, reason) = match () {
         () if tables.copies.is_empty() => (Outcome::NotNeeded, "no table is computed from slices"),
-        () if options.no_proof => (Outcome::Skipped, "--no-proof asks for that"),
+        () if options.no_proof => (Outcome::Skipped, NO_PROOF),
         () if is_over_budget => {
             (Outcome::Skipped, "the proof writes more than --bytes-written-max allows")
         }

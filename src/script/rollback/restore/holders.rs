@@ -5,7 +5,6 @@ use rusqlite::{Connection, params_from_iter};
 use super::WHAT;
 use crate::db::quote::{all, ident, list};
 use crate::db::{Datum, DbError, Sql, Table};
-use crate::job::btree::schema::Object;
 use crate::job::btree::twin::Index;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::Verb;
@@ -72,8 +71,7 @@ fn searches(conn: &Connection, table: &Table, shape: &Shape) -> Result<Vec<Searc
     };
     let wanted = format!("SELECT {}{from}", list(given.chain(others)));
     let mut searches = Vec::new();
-    for object in Object::of_table(conn, &table.name)?.iter().filter(|one| one.kind == "index") {
-        let Index { is_unique, terms, condition, .. } = Index::read(conn, &table.name, object)?;
+    for Index { is_unique, terms, condition, .. } in Index::of_table(conn, &table.name)? {
         let condition = condition.unwrap_or_else(|| "1".to_owned());
         let same = all(terms.iter().map(|(term, _)| {
             format!("{term} = (SELECT {term} FROM _dotfill_wanted WHERE {condition})")

@@ -9,7 +9,7 @@
 //! A later entry for the same position can remove a mismatch. One that is NULL is permanent: an entry did not fit the former
 //! rows, and no later one is applied. With any mismatch, the table is copied instead.
 
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::Connection;
 
 use super::{Patch, WHAT};
 use crate::db::quote::{all, ident, list};
@@ -289,8 +289,7 @@ fn delete_patched(
     while let Some(range) = ranges.next_range(runner.job.conn())? {
         let sql = format!("DELETE FROM {name} WHERE {} AND {is_patched}", twin.scan.within(&range));
         runner.job.turn()?;
-        let delete =
-            |conn: &Connection| Ok(conn.run(WHAT, &sql, params_from_iter(range.parameters()))?);
+        let delete = |conn: &Connection| Ok(range.run(conn, WHAT, &sql)?);
         let done = runner.job.session.transact(delete)?;
         runner.job.pace.after_transaction(done, 0);
     }

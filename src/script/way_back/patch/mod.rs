@@ -29,8 +29,7 @@ use super::redefine::Form;
 use super::references::Reference;
 use super::scratch::Scratch;
 use crate::db::quote::ident;
-use crate::db::{self, Affinity, DbError, KeyKind, Table};
-use crate::job::btree::schema::Object;
+use crate::db::{self, Affinity, COLLATIONS, DbError, KeyKind, Table};
 use crate::job::btree::twin::Index;
 use crate::migration::script::tokens::Tokens;
 use crate::script::ledger::way_back::Patched;
@@ -156,11 +155,12 @@ impl Candidate<'_> {
         loss: Loss,
     ) -> Result<Option<Patch>, DbError> {
         let (Pairing { table, .. }, rows) = (self.pair.pairing, self.pair.former_rows);
-        let (mut present, mut kept) = (indexes(live, &self.new.table.name)?, indexes(live, rows)?);
+        let (mut present, mut kept) =
+            (Index::of_table(live, &self.new.table.name)?, Index::of_table(live, rows)?);
         let mut stored =
             Patched { table: table.name.clone(), rows: rows.to_owned(), ..Patched::default() };
         let mut unique = Vec::new();
-        for index in indexes(&self.down.former_schema, &table.name)? {
+        for index in Index::of_table(&self.down.former_schema, &table.name)? {
             let is_alike =
                 |one: &Index| (&one.terms, &one.condition) == (&index.terms, &index.condition);
             let mut texts = index.terms.iter().map(|(sql, _)| sql).chain(&index.condition);
@@ -183,18 +183,10 @@ impl Candidate<'_> {
     }
 }
 
-/// The collations that every connection has.
-const COLLATIONS: [&str; 3] = ["BINARY", "NOCASE", "RTRIM"];
-
 /// Whether every connection can write an entry of `index`, for any row.
 fn is_plain(index: &Index) -> bool {
     let has_known_collation = |(sql, _): &(String, bool)| {
         COLLATIONS.iter().any(|name| sql.to_ascii_uppercase().ends_with(&ident(name)))
     };
     !index.has_expression() && index.terms.iter().all(has_known_collation)
-}
-
-fn indexes(conn: &Connection, table: &str) -> Result<Vec<Index>, DbError> {
-    let all = Object::of_table(conn, table)?.into_iter().filter(|one| one.kind == "index");
-    all.map(|index| Index::read(conn, table, &index)).collect()
 }

@@ -5,6 +5,7 @@
 //! the candidates are complete when the last round has emptied the log. Further candidates do no harm.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
@@ -24,7 +25,7 @@ use crate::script::cutover::index_types::{SourceId, StepId};
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::cutover::{pace, state};
-use crate::script::ledger::proof::{Outcome, Record};
+use crate::script::ledger::proof::{NO_PROOF, Outcome, Record};
 use crate::script::runner::Runner;
 
 const WHAT: &str = "find the rows that a statement changes";
@@ -82,12 +83,10 @@ impl<'p> Candidates<'p> {
             return Ok(None);
         };
         let (table, rows) = (self.table(statement), self.of_table(statement.source));
-        let sql = format!("{} WHERE {}", statement.head, statement.condition_within(table, &rows));
+        let condition = statement.condition_within(table, &rows);
+        let sql = format!("{} WHERE {condition}", statement.head);
         // SQLite prefers a scan if outdated statistics call the table small.
-        let explain = format!(
-            "EXPLAIN QUERY PLAN {}",
-            select(table, &statement.condition_within(table, &rows))
-        );
+        let explain = format!("EXPLAIN QUERY PLAN {}", select(table, &condition));
         let loops = conn.all(WHAT, &explain, [], |row| row.get::<_, String>(3))?;
         if !rows.is_empty() && loops.iter().any(|line| line.starts_with("SCAN")) {
             return Err(self.plan.shortcut.abandon("SQLite would read all rows in the switch"));
@@ -176,10 +175,9 @@ impl<'p> Candidates<'p> {
 /// Proves the caught-up candidates on a snapshot of all rows. The values need no proof: `SQLite` computes them in the
 /// switch, from the real rows. Returns false if the candidates never had every write.
 pub(crate) fn prove(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
-    let (tables, mut record) =
-        (catch_up.tables, Record::new(Outcome::Skipped, "--no-proof asks for that"));
+    let (tables, mut record) = (catch_up.tables, Record::new(Outcome::Skipped, NO_PROOF));
     if !runner.job.options.sql.no_proof {
-        let mut snapshot = reader(&runner.job.db)?;
+        let (began, mut snapshot) = (Instant::now(), reader(&runner.job.db)?);
         catch_up.slices.equipment.equip(&snapshot)?;
         record = Record::new(
             Outcome::Passed,
@@ -203,6 +201,7 @@ pub(crate) fn prove(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> 
             listen(&mut snapshot, Some(&limit.leave))?;
             tables.candidates.compare(&snapshot)
         })?;
+        record.seconds = began.elapsed().as_secs_f64();
     }
     state::update(runner, |state| state.proof = Some(record)).map(|()| true)
 }

@@ -116,7 +116,7 @@ impl Link {
         if to.node != Some(0)
             || !from.compares_with(to)
             || is_null_equal && (from.may_be_missing || to.may_be_missing)
-            || !["BINARY", "NOCASE", "RTRIM"].contains(&collation)
+            || !crate::db::COLLATIONS.contains(&collation)
         {
             return;
         }

@@ -146,7 +146,7 @@ pub(crate) struct Column {
 impl Column {
     /// Whether it is not generated, and has one of `SQLite`'s own collations.
     pub fn is_ordinary(&self) -> bool {
-        !self.is_generated && ["BINARY", "NOCASE", "RTRIM"].contains(&self.collation.as_str())
+        !self.is_generated && crate::db::COLLATIONS.contains(&self.collation.as_str())
     }
 
     /// Whether `REPLACE` stores its default in place of a NULL.
