@@ -1,6 +1,6 @@
 //! The way back from a rebuild of the table with indexes, after later writes and beside a writer, against the way up.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -73,12 +73,11 @@ fn trip(
     sql: &str,
     rollback: &[&str],
 ) -> Outcome<(Trip, Option<String>)> {
-    let [file, mirror, ours, floor] =
-        ["job.sql", "plain.db", "run.db", "floor.db"].map(|name| options.work.join(name));
+    let [file, mirror, ours] =
+        ["job.sql", "plain.db", "run.db"].map(|name| options.work.join(name));
     std::fs::write(&file, sql)?;
-    let (events, databases) = (events(options)?, [&*mirror, &ours, &floor]);
+    let (events, databases) = (events(options)?, [&*mirror, &ours]);
     databases.into_iter().try_for_each(|db| fixture::copy(&events, db))?;
-    sqlite::connect(&floor, None)?.execute_batch(MINIMAL_LOG)?;
     let beside_writer = |arguments: &[&str]| -> Outcome<(f64, u64)> {
         let mut command = Command::new(&options.dotfill);
         command.args(arguments).arg("--quiet").arg(&file).arg("--db").arg(&ours);
@@ -92,11 +91,14 @@ fn trip(
         Ok((cost.seconds, notes.iter().map(|note| note.latency_us).max().unwrap_or(0)))
     };
     let (up_seconds, _) = beside_writer(&["run", "--reversible"])?;
+    let [unlogged, floor] = copy_alike(&ours)?;
+    let measured = [&*unlogged, &ours, &floor];
     // The numbers of these writes are beyond those of the writer.
-    let update_seconds = write_later(databases, &|conn, n| {
+    let update_seconds = write_later(measured, &mirror, &|conn, n| {
         application::write(conn, job, options.rows, n + (1 << 32))
     })?;
-    let insert_seconds = write_later(databases, &|conn, n| insert(conn, options.rows + n))?;
+    let insert_seconds = write_later(measured, &mirror, &|conn, n| insert(conn, options.rows + n))?;
+    [unlogged, floor].iter().try_for_each(|db| sqlite::remove(db))?;
     let (back_seconds, wait_max_us) = beside_writer(rollback)?;
     let damage = application::check_indexes(&ours).err().map(|Failed(why)| why);
     let difference = application::difference(&ours, &mirror)?.or(damage);
@@ -108,10 +110,28 @@ fn trip(
     ))
 }
 
-/// Makes half of the later writes in all databases, each in its own transaction. The databases take turns, so that the
-/// machine's noise affects all alike. Returns the seconds of one write in each.
+/// Makes two copies of `ours`: one without the log, and one with [`MINIMAL_LOG`]. `ours` becomes a fresh copy too, because
+/// the cost of a write also depends on the layout of the pages, and on how the file came into the page cache.
+fn copy_alike(ours: &Path) -> Outcome<[PathBuf; 2]> {
+    let copies = ["unlogged.db", "floor.db"].map(|name| ours.with_file_name(name));
+    sqlite::checkpoint(&sqlite::connect(ours, None)?)?;
+    copies.iter().try_for_each(|db| fixture::copy(ours, db))?;
+    fixture::copy(&copies[0], ours)?;
+    let drops = "SELECT group_concat('DROP TRIGGER ' || name, ';') FROM sqlite_schema \
+                 WHERE type = 'trigger' AND name GLOB '_dotfill_back_*'";
+    for (db, log) in copies.iter().zip(["", MINIMAL_LOG]) {
+        let conn = sqlite::connect(db, None)?;
+        let drops: String = conn.query_row(drops, [], |row| row.get(0))?;
+        conn.execute_batch(&format!("{drops}; {log}"))?;
+    }
+    Ok(copies)
+}
+
+/// Makes half of the later writes in all `databases`, each in its own transaction, and then in `mirror`. The databases take
+/// turns, so that the machine's noise affects all alike. Returns the seconds of one write in each, checkpoints included.
 fn write_later(
     databases: [&Path; 3],
+    mirror: &Path,
     write: &dyn Fn(&Connection, u64) -> rusqlite::Result<()>,
 ) -> Outcome<[f64; 3]> {
     let connections =
@@ -124,6 +144,13 @@ fn write_later(
             *seconds += began.elapsed().as_secs_f64() / writes as f64;
         }
     }
+    for (conn, seconds) in connections.iter().zip(&mut seconds) {
+        *seconds += sqlite::checkpoint(conn)? / writes as f64;
+    }
+    let mut mirror = sqlite::connect(mirror, None)?;
+    let all = mirror.transaction()?;
+    (0..writes).try_for_each(|n| write(&all, n))?;
+    all.commit()?;
     Ok(seconds)
 }
 
