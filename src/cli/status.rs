@@ -68,6 +68,14 @@ struct Status<'s> {
     table_rows: (u64, u64),
 }
 
+impl Status<'_> {
+    /// Whether the migration `id` is the way back from this one.
+    fn goes_back_by(&self, id: &str) -> bool {
+        id.strip_suffix("-way-back") == Some(self.stored.id.as_str())
+            && self.way.as_ref().is_some_and(|way| way.way_back.is_some())
+    }
+}
+
 /// The JSON of `status`.
 #[derive(serde::Serialize)]
 struct Statuses<'s> {
@@ -133,8 +141,7 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
             running(one),
         ]
     }));
-    let notes: String =
-        all.iter().map(|one| notes(one.stored, one.way.as_ref(), context)).collect();
+    let notes: String = all.iter().map(|one| notes(one, all, context)).collect();
     // Only derived values have dirty rows.
     if all.iter().all(|one| one.stored.is_sql && one.stored.rows_dirty == 0) {
         let rows: Vec<_> = rows
@@ -158,7 +165,8 @@ fn phase(one: &MigrationStatus, phase: &str) -> String {
 }
 
 /// What else there is to know or to do, one line each.
-fn notes(one: &MigrationStatus, way: Option<&WayStatus>, context: &Context) -> String {
+fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
+    let (one, way) = (status.stored, status.way.as_ref());
     let (id, count) = (&one.id, units::count);
     let closing = "old writes that arrive wait until all replicas refuse them".to_owned();
     let mut lines: Vec<String> = one.is_closing.then_some(closing).into_iter().collect();
@@ -197,6 +205,14 @@ fn notes(one: &MigrationStatus, way: Option<&WayStatus>, context: &Context) -> S
         Phase::RollingBack => ("rollback", ""),
         _ => return text,
     };
+    if let Some(file) = all.iter().find(|file| file.goes_back_by(id)) {
+        let command = dotfill("rollback", &file.stored.id, &context.db);
+        return text
+            + &output::aligned(&output::next(
+                command,
+                "continues; repeat its --down, if it had one",
+            ));
+    }
     let command = dotfill(verb, id, &context.db) + flag;
     text + &output::aligned(&output::next(
         command,
