@@ -21,6 +21,13 @@ pub enum Fire {
     All,
 }
 
+/// Whether a cut-over or a reversible file records the writes to `table`, so that triggers must fire for each.
+pub(crate) fn is_logged(conn: &Connection, table: &str) -> Result<bool, DbError> {
+    let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE \
+               AND (name GLOB '_dotfill_cut_*' OR name GLOB '_dotfill_back_*')";
+    conn.has("list triggers", sql, [table])
+}
+
 /// The trigger state of one write connection.
 #[derive(Debug)]
 pub(crate) struct Firing {
@@ -109,10 +116,17 @@ impl Firing {
         let copied = match self.fire {
             Fire::None | Fire::All => return Ok(()),
             Fire::Own => "name GLOB '_dotfill_*'".to_owned(),
-            Fire::OtherMigrations(file) => format!(
-                "name GLOB '_dotfill_[0-9]*' OR name GLOB '_dotfill_kept_*' \
-                 OR name GLOB '_dotfill_watch_*' AND name NOT GLOB '_dotfill_watch_{file}_*'"
-            ),
+            Fire::OtherMigrations(file) => {
+                let logs = ["watch", "cut", "back"].map(|kind| {
+                    format!(
+                        "name GLOB '_dotfill_{kind}_*' AND name NOT GLOB '_dotfill_{kind}_{file}_*'"
+                    )
+                });
+                format!(
+                    "name GLOB '_dotfill_[0-9]*' OR name GLOB '_dotfill_kept_*' OR {}",
+                    logs.join(" OR ")
+                )
+            }
         };
         let own =
             format!("SELECT sql FROM main.sqlite_schema WHERE type = 'trigger' AND ({copied})");

@@ -425,3 +425,33 @@ fn a_folder_goes_back_one_file_at_a_time_with_its_own_way_down() {
         "1,2\n5|"
     );
 }
+
+#[test]
+fn the_writes_of_other_migrations_reach_the_logs() {
+    let program = || {
+        let program = Program::new(&format!(
+            "PRAGMA journal_mode = WAL; {BLOG} CREATE INDEX i ON users (name); UPDATE users SET name = NULL WHERE id = 7"
+        ));
+        program.write("m.sql", "ALTER TABLE users DROP note;");
+        program
+    };
+    let name = "SELECT quote(name) FROM users WHERE id = 7; PRAGMA integrity_check";
+    let fill = "id = 'fill'\n[[change]]\nkind = 'column'\ntable = 'users'\ncolumn = 'name'\ntype = 'TEXT'\nvalue = 'email'";
+    for triggers in ["allow", "skip"] {
+        let program = program();
+        program.write("fill.toml", fill);
+        program.ends(0, "run m.sql --reversible");
+        program.ends(0, &format!("run fill.toml --close --user-triggers {triggers}"));
+        program.ends(4, "rollback m.sql --prepare");
+        program.ends(4, "status").says(&["dotfill rollback m --db"]);
+        program.ends(0, "rollback m.sql");
+        assert_eq!(program.ask(name), "'u7@x'\nok");
+    }
+    let program = program();
+    program.write("earlier.sql", "UPDATE users SET name = 'x';");
+    program.ends(0, "run earlier.sql --user-triggers skip");
+    program.ends(4, "run m.sql --prepare");
+    program.ends(0, "rollback earlier.sql");
+    program.ends(0, "run m.sql");
+    assert_eq!(program.ask(name), "NULL\nok");
+}

@@ -17,7 +17,7 @@ pub(crate) struct Order {
     /// The changes, each after those that fill what it reads; else as in the file.
     pub changes: Vec<usize>,
     /// Whether triggers have to fire for what we write: those of the application, or ours, because another
-    /// value is derived from a column that is filled here.
+    /// value is derived from a column that is filled here, or a SQL file logs its table.
     pub fires_triggers: bool,
 }
 
@@ -96,10 +96,15 @@ impl Order {
         }
         let is_read =
             nodes[..resolved.len()].iter().any(|node| nodes.iter().any(|other| other.reads(node)));
+        let mut is_logged = false;
+        for node in nodes[..resolved.len()].iter().filter(|node| node.fills.is_some()) {
+            is_logged |= crate::job::firing::is_logged(conn, &node.table)?;
+        }
         let mut values = resolved.iter().filter_map(ResolvedChange::values);
         Ok(Self {
             changes,
             fires_triggers: is_read
+                || is_logged
                 || crate::job::btree::is_recording_writes(conn)?
                 || values.any(|one| one.as_column().is_some_and(Target::fires_triggers)),
         })
