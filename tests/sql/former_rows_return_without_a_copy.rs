@@ -1,5 +1,7 @@
 //! Where that is known to be right, the way back applies the later writes to the former rows, and copies nothing.
 
+use rusqlite::config::DbConfig;
+
 use crate::a_reversible_file_goes_back::Trip;
 use crate::scene::connect;
 
@@ -81,4 +83,51 @@ fn a_prepared_rollback_survives_a_vacuum_and_another_down_file() {
     let prepared = || trip("(k TEXT PRIMARY KEY, a, b, c)", DROP).both(writes).prepared();
     prepared().both("VACUUM; UPDATE t SET b = 'x' WHERE a < 7").goes_back();
     assert!(!is_patched(&prepared().down("ALTER TABLE t ADD c")));
+}
+
+#[test]
+fn a_write_that_is_logged_before_its_cause_is_kept() {
+    let table = "(k INTEGER PRIMARY KEY, a REFERENCES t ON UPDATE CASCADE, b, c)";
+    let shout = |column: &str| {
+        format!(
+            "CREATE TEMP TRIGGER g AFTER UPDATE OF {column} ON t BEGIN UPDATE t SET b = upper(b) WHERE k = NEW.k; END;"
+        )
+    };
+    let moves = "UPDATE t SET k = 500 WHERE k = 1; UPDATE t SET k = 501 WHERE k = 500; UPDATE t SET k = 500 WHERE k = 2";
+    trip(table, DROP).both(&(shout("k") + moves)).goes_back();
+    let writes = "UPDATE t SET b = 'x' WHERE k = 3; UPDATE t SET a = NULL, k = 300 WHERE k = 3";
+    let lowered = || trip(table, LOWER).down("SELECT 1");
+    assert!(is_patched(&lowered().both(writes)));
+    assert!(!is_patched(&lowered().both(&(shout("b") + writes))));
+    assert!(!is_patched(&lowered().prepared().both(&(shout("b") + writes))));
+}
+
+#[test]
+fn rows_whose_key_is_null_are_told_apart() {
+    let table = "(k TEXT PRIMARY KEY, a, b, c)";
+    let writes = "INSERT INTO t (a) VALUES (-1), (-2); UPDATE t SET k = NULL WHERE a = 5; DELETE FROM t WHERE a = -1";
+    assert!(is_patched(&trip(table, DROP).both(writes)));
+    trip(table, DROP)
+        .both(writes)
+        .down("ALTER TABLE t ADD c")
+        .stops("('5'): its key was set to NULL");
+    trip(table, DROP).both(writes).both("VACUUM").stops("has no key");
+    trip(&format!("{table}; INSERT INTO t (a) VALUES (0)"), DROP)
+        .both("INSERT INTO t (a) VALUES (-1)")
+        .stops("nothing tells which former row");
+}
+
+#[test]
+fn a_write_without_triggers_stops_a_prepared_rollback() {
+    for (write, key) in [
+        ("UPDATE t SET b = 'x' WHERE k = 3", 3),
+        ("INSERT INTO t (k) VALUES (9)", 9),
+        ("DELETE FROM t WHERE k = 4", 4),
+    ] {
+        let trip = trip("(k INTEGER PRIMARY KEY, a, b UNIQUE, c)", DROP).prepared();
+        let conn = connect(&trip.scene.db);
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+        conn.execute_batch(write).unwrap();
+        trip.stops(&format!("row ({key}) was written with triggers off")).goes_back();
+    }
 }

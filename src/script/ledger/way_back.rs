@@ -114,6 +114,8 @@ pub(crate) struct Patched {
     /// For each former index, the one whose b-tree it gets: of the present table, or of `rows`.
     pub present_indexes: BTreeMap<String, String>,
     pub kept_indexes: BTreeMap<String, String>,
+    /// The query for the keys at which `rows` and the present table differ.
+    pub differences: Option<String>,
 }
 
 impl Kept {

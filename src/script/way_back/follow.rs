@@ -321,6 +321,12 @@ fn track(log: &Log, loss: &Loss, stops: &Stops<'_>) -> String {
             &format!("NEW.op = {UPDATE} AND {is_made}"),
         );
     }
+    body += &stops.add_at(
+        &log.key_text(Side::Old),
+        Stop::Row,
+        "its key was set to NULL since, so its former values cannot follow it",
+        &format!("{is_moved} AND {} AND {}", log.has_null_key("NEW.", Side::New), has("1")),
+    );
     // `b<x>` is the value that a cell had at the switch, once it has changed. If it returns to that, the down file gives what
     // it gave then, although the application has written the cell.
     for (at, dependents) in &loss.dependents {

@@ -8,6 +8,7 @@ use super::log::{DELETE, Log, Side};
 use super::loss::{Loss, Match, differs};
 use super::patch::Patch;
 use super::references::Reference;
+use super::rewind::rewind;
 use super::schema::{is_keyless, was_renumbered};
 use super::scratch::{Scratch, WHAT, loaded_columns};
 use crate::db::quote::{all, ident, list};
@@ -32,7 +33,7 @@ pub(super) fn compare(
             continue;
         }
         let scratch = Scratch::open(job, down, "")?;
-        if !pair.load_written(&scratch)? {
+        if !pair.load_written(&scratch, was_renumbered)? {
             continue;
         }
         let is_equal = pair.is_equal(&scratch)?;
@@ -85,7 +86,7 @@ impl<'c> CarriedTable<'c> {
 
     /// Begins a snapshot, and gives `scratch` the former selves of the written rows. Returns whether the switch has left as
     /// many rows as there were before.
-    fn load_written(&self, scratch: &Scratch<'_>) -> Result<bool, DbError> {
+    fn load_written(&self, scratch: &Scratch<'_>, was_renumbered: bool) -> Result<bool> {
         let (log, table) = (self.log, &self.log.table);
         let (name, columns, position) = (table.sql(), loaded_columns(table), table.scan.columns());
         let (own, marks) = (table.scan.qualified("d").columns(), table.scan.over('k').columns());
@@ -95,18 +96,16 @@ impl<'c> CarriedTable<'c> {
              INSERT OR IGNORE INTO _dotfill_written
                SELECT {own} FROM live.{} AS l CROSS JOIN live.{name} AS d ON {is_written} WHERE l.op <> {DELETE};
              INSERT INTO main.{name} ({columns})
-               SELECT {columns} FROM live.{name} WHERE ({position}) IN (SELECT * FROM _dotfill_written);
-             {}",
+               SELECT {columns} FROM live.{name} WHERE ({position}) IN (SELECT * FROM _dotfill_written)",
             table.scan_declarations('k'),
-            log.name,
-            log.undoing()
-        ))?;
+            log.name))?;
+        rewind(scratch, log, was_renumbered)?;
         let has_as_many = format!(
             "SELECT (SELECT count(*) FROM live.{}) + (SELECT count(*) FROM _dotfill_written) \
                   = (SELECT count(*) FROM live.{name}) + (SELECT count(*) FROM main.{name})",
             self.former_rows
         );
-        scratch.conn.value(WHAT, &has_as_many, [])
+        Ok(scratch.conn.value(WHAT, &has_as_many, [])?)
     }
 
     /// Whether the switch has left every former row. The search ends at the first that it has not.
@@ -164,6 +163,26 @@ impl<'c> CarriedTable<'c> {
             tracker: self.pairing.carrier,
             ..Loss::default()
         }))
+    }
+
+    /// The number of each declared former column that the present table has, and its number in the log.
+    pub fn carried(&self) -> impl Iterator<Item = (usize, usize)> {
+        (0..self.pairing.declared()).filter_map(|old| Some((old, self.columns[old]?)))
+    }
+
+    /// The condition that the former row `a` and the present row `d` agree in such a column.
+    pub fn has_same_cell(&self, old: usize, at: usize) -> String {
+        format!(
+            "{} IS d.{} COLLATE BINARY",
+            self.pairing.former_cell(old),
+            ident(&self.log.columns[at])
+        )
+    }
+
+    /// The same for all columns that are not converted.
+    pub fn has_same_cells(&self, loss: &Loss) -> String {
+        let kept = self.carried().filter(|(old, _)| !loss.converted.contains(old));
+        all(kept.map(|(old, at)| self.has_same_cell(old, at)))
     }
 
     /// The value of former column number `at` in the present row `d`.

@@ -12,6 +12,9 @@
 //!
 //! The log has no constraint, so the application's conflict clauses do not affect it. `REPLACE` fires no delete trigger:
 //! the rows that it may remove wait in `<log>_maybe` until the write is done.
+//!
+//! Foreign key actions, temporary triggers and younger triggers run before those of the log. Their writes therefore precede
+//! the write that has caused them.
 
 use std::collections::BTreeSet;
 
@@ -93,7 +96,7 @@ impl Log {
     }
 
     /// The quoted names of what an entry records: [`Self::columns`], and the hidden rowid of a table that has a key.
-    fn recorded(&self) -> Vec<String> {
+    pub fn recorded(&self) -> Vec<String> {
         let has_both = self.table.key_kind == KeyKind::Rowid && !is_keyless(&self.table);
         let rowid = has_both.then(|| self.table.scan.columns());
         self.columns.iter().map(|name| ident(name)).chain(rowid).collect()
@@ -109,7 +112,7 @@ impl Log {
     }
 
     /// The columns of the log for one side.
-    fn side(&self, side: Side) -> String {
+    pub fn side(&self, side: Side) -> String {
         list((0..self.recorded().len()).map(|at| side.column(at)))
     }
 
@@ -209,27 +212,11 @@ impl Log {
         (format!("AFTER UPDATE OF {}", list(names)), is_kept)
     }
 
-    /// The statements that take the recorded writes out of a private copy of the table. The log is in the database `live`.
-    pub fn undoing(&self) -> String {
-        let (on, old, new) = (self.table.sql(), self.side(Side::Old), self.side(Side::New));
-        let is_new = self.has_key("", &|at| Side::New.value(at));
-        let sets =
-            list(self.columns.iter().map(|name| ident(name)).enumerate().map(|(at, column)| {
-                format!("{column} = iif(NEW.o{at} IS NEW.n{at}, {column}, NEW.o{at})")
-            }));
-        let values = list((0..self.columns.len()).map(|at| Side::Old.value(at)));
-        let nulls = list((0..=2 * self.recorded().len()).map(|_| "NULL".to_owned()));
+    /// The condition that the key of an entry has a NULL, on one side. `row` qualifies the columns of the log.
+    pub fn has_null_key(&self, row: &str, side: Side) -> String {
         format!(
-            "CREATE TEMP VIEW _dotfill_undone (op, {old}, {new}) AS SELECT {nulls};
-             CREATE TEMP TRIGGER _dotfill_undo INSTEAD OF INSERT ON _dotfill_undone BEGIN
-               DELETE FROM {on} WHERE NEW.op = {INSERT} AND {is_new};
-               UPDATE {on} SET {sets} WHERE NEW.op = {UPDATE} AND {is_new};
-               INSERT INTO {on} ({}) SELECT {values} WHERE NEW.op = {DELETE};
-             END;
-             INSERT INTO _dotfill_undone SELECT * FROM live.{} ORDER BY rowid DESC;
-             DROP VIEW _dotfill_undone;",
-            list(self.columns.iter().map(|name| ident(name))),
-            self.name
+            "NOT ({})",
+            all(self.key.iter().map(|at| format!("{row}{} NOT NULL", side.column(*at))))
         )
     }
 }

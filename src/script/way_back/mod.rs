@@ -15,7 +15,7 @@
 //! | [`schema`], [`down`] | the former schema, and what the down file does to each table |
 //! | [`intact`] | compares the tables whose cells are only carried, without copying them |
 //! | [`patch`] | applies the writes to the former rows of such a table, so that no loss is stored and nothing is copied |
-//! | [`scratch`] | computes down(B) in a private database; B is C without the recorded writes |
+//! | [`scratch`], [`rewind`] | compute down(B) in a private database; B is C without the recorded writes |
 //! | [`loss`], [`probe`] | compare that with A, and find out which writes concern the lost values |
 //! | [`follow`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
 //! | [`script`], [`redefine`] | the SQL of the migration that goes back, and the tables that it need not copy |
@@ -37,6 +37,7 @@ mod prepare;
 mod probe;
 mod redefine;
 mod references;
+mod rewind;
 mod schema;
 mod scratch;
 mod script;

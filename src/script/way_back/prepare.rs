@@ -53,7 +53,7 @@ pub(crate) fn prepared(job: &mut Job<'_>) -> Result<Option<Rollback>> {
     let Some(rollback) = rollback.filter(|one| one.down == down && one.schema == schema) else {
         return Ok(None);
     };
-    if patch::has_mismatch(runner.job.conn(), names, kept_of(&runner.ledger))? {
+    if !patch::is_current(runner.job, names, kept_of(&runner.ledger))? {
         return Ok(None);
     }
     let accepts_loss = runner.job.options.sql.drop_anyway;

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::down::{Down, NewTable, Pairing, drop_all};
+use super::is_same;
 use super::log::Log;
-use super::schema::{definitions, is_keyless, was_renumbered};
-use super::{blocked, is_same};
+use super::rewind::rewind;
+use super::schema::{definitions, was_renumbered};
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::Job;
@@ -34,18 +35,7 @@ impl<'s> Scratch<'s> {
         scratch.execute("BEGIN")?;
         scratch.load(job.conn(), u64::MAX)?;
         for log in scratch.logs() {
-            let has_writes =
-                scratch.conn.has(WHAT, &format!("SELECT 1 FROM live.{}", log.name), [])?;
-            if has_writes && is_keyless(&log.table) && was_renumbered(job.conn(), down.names)? {
-                let problem = format!(
-                    "table {} has no key, and a VACUUM or a restored dump may have renumbered its rows; \
-                     `dotfill close {} --db FILE` and go back with a new file",
-                    log.table.sql(),
-                    down.id
-                );
-                return Err(blocked(down.id, &problem));
-            }
-            scratch.execute(&log.undoing())?;
+            rewind(&scratch, log, was_renumbered(job.conn(), down.names)?)?;
         }
         scratch.execute("COMMIT; DETACH live")?;
         for (at, pairing) in down.old.iter().enumerate().filter(|(_, one)| down.is_compared(one)) {

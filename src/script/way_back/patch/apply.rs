@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `saved<i>` | the former rows that were overwritten or deleted, with a hidden rowid as their last column |
 //! | `patched<i>` | the key, and the hidden rowid, of each row that was written |
-//! | `mismatches<i>(k1, ..)` | the positions at which the result differs from the present table, or violates a constraint |
+//! | `mismatches<i>(k1, .., cell)` | the positions at which the result differs from the present table, or violates a constraint; `cell` is NULL, or the number of a converted column |
 //!
 //! A later entry for the same position can remove a mismatch. One that is NULL is permanent: an entry did not fit the former
 //! rows, and no later one is applied. With any mismatch, the table is copied instead.
@@ -73,7 +73,10 @@ impl Patch {
         let trigger = Trigger { patch: self, pair: &pair, table, tables, identity };
         runner
             .transact(|conn, _| Ok(conn.execute_batch(&trigger.create_tables()).doing(WHAT)?))?;
-        let body = trigger.check_entry(down.names) + &trigger.write() + &trigger.check_result();
+        let body = trigger.check_entry(down.names)
+            + &trigger.write()
+            + &trigger.check_result()
+            + &trigger.check_converted();
         follow_log(runner, pair.log, &format!("patch{}", self.number), &body)?;
         let fits = format!(
             "SELECT (SELECT count(*) FROM {}) = (SELECT count(*) FROM main.{}) AND NOT EXISTS (SELECT 1 FROM {})",
@@ -104,7 +107,7 @@ impl Trigger<'_> {
         format!(
             "CREATE TABLE {saved} ({columns});
              CREATE TABLE {patched} ({identity}); CREATE INDEX {patched}_key ON {patched} ({identity});
-             CREATE TABLE {mismatches} ({}); CREATE INDEX {mismatches}_key ON {mismatches} ({})",
+             CREATE TABLE {mismatches} ({}, cell); CREATE INDEX {mismatches}_key ON {mismatches} ({})",
             table.scan_declarations('k'),
             table.scan.over('k').columns()
         )
@@ -120,6 +123,11 @@ impl Trigger<'_> {
     fn former_row(&self, side: Side) -> String {
         let is_at = self.is_at(&self.table.scan.qualified("a"), side);
         format!("FROM {} AS a WHERE {is_at}", self.pair.former_rows)
+    }
+
+    fn present_row(&self, side: Side) -> String {
+        let is_at = self.is_at(&self.table.scan.qualified("d"), side);
+        format!("FROM {} AS d WHERE {is_at}", self.pair.log.table.sql())
     }
 
     /// The condition that all entries so far have fitted.
@@ -145,16 +153,11 @@ impl Trigger<'_> {
         )
     }
 
-    /// The number and the name of each former column that the present table has, and its number in the log.
-    fn carried(&self) -> impl Iterator<Item = (usize, String, usize)> {
-        let columns = self.table.columns.iter().zip(&self.pair.columns).enumerate();
-        columns.filter_map(|(old, (column, at))| Some((old, ident(&column.name), (*at)?)))
-    }
-
     fn write(&self) -> String {
         let (Tables { saved, patched, .. }, rows) = (&self.tables, self.pair.former_rows);
         let rowid = hidden_rowid(self.table).map(|(_, own)| (own, self.pair.log.scan_columns()[0]));
-        let cells: Vec<_> = self.carried().map(|(_, name, at)| (name, at)).chain(rowid).collect();
+        let cells = self.pair.carried().map(|(old, at)| (ident(&self.table.columns[old].name), at));
+        let cells: Vec<_> = cells.chain(rowid).collect();
         let sets = list(cells.iter().map(|(name, at)| {
             format!("{name} = CASE WHEN NEW.o{at} IS NEW.n{at} THEN {name} ELSE NEW.n{at} END")
         }));
@@ -180,15 +183,10 @@ impl Trigger<'_> {
     fn check_result(&self) -> String {
         let (log, scan, mismatches) = (self.pair.log, &self.table.scan, &self.tables.mismatches);
         let compare = |side: Side, when: &str| {
-            let former = self.former_row(side);
-            let present = format!(
-                "FROM {} AS d WHERE {}",
-                log.table.sql(),
-                self.is_at(&scan.qualified("d"), side)
-            );
+            let (former, present) = (self.former_row(side), self.present_row(side));
             format!(
-                "DELETE FROM {mismatches} WHERE {when} AND {};\n\
-                 INSERT INTO {mismatches} SELECT {} WHERE {when} AND coalesce(\
+                "DELETE FROM {mismatches} WHERE {when} AND cell IS NULL AND {};\n\
+                 INSERT INTO {mismatches} SELECT {}, NULL WHERE {when} AND coalesce(\
                  (SELECT NOT EXISTS (SELECT 1 {present} AND {}) {former}), EXISTS (SELECT 1 {present}));\n",
                 self.is_at(&scan.over('k'), side),
                 list(log.scan_columns().into_iter().map(|at| side.value(at))),
@@ -200,13 +198,38 @@ impl Trigger<'_> {
             + &compare(Side::New, &format!("NEW.op <> {DELETE}"))
     }
 
+    /// A converted cell must equal the present one only once it is written. So its mismatch follows the row until it does.
+    fn check_converted(&self) -> String {
+        let (log, mismatches) = (self.pair.log, &self.tables.mismatches);
+        let (scan, converted) = (self.table.scan.over('k'), &self.patch.loss.converted);
+        if converted.is_empty() {
+            return String::new();
+        }
+        let [is_old, is_new] = [Side::Old, Side::New].map(|side| self.is_at(&scan, side));
+        let position = list(log.scan_columns().into_iter().map(|at| Side::New.value(at)));
+        let (former, present) = (self.former_row(Side::New), self.present_row(Side::New));
+        let mut sql = format!(
+            "DELETE FROM {mismatches} WHERE NEW.op = {DELETE} AND cell NOT NULL AND {is_old};\n\
+             UPDATE {mismatches} SET ({}) = ({position}) WHERE NEW.op = {UPDATE} AND cell NOT NULL AND {is_old};\n",
+            scan.columns()
+        );
+        sql.extend(self.pair.carried().filter(|(old, _)| converted.contains(old)).map(|(old, at)| {
+            let is_same = self.pair.has_same_cell(old, at);
+            let is_equal =
+                format!("EXISTS (SELECT 1 {former} AND EXISTS (SELECT 1 {present} AND {is_same}))");
+            let is_written =
+                format!("(NEW.op = {INSERT} OR NEW.op = {UPDATE} AND NEW.o{at} IS NOT NEW.n{at})");
+            format!(
+                "DELETE FROM {mismatches} WHERE cell = {old} AND {is_new} AND ({is_written} OR {is_equal});\n\
+                 INSERT INTO {mismatches} SELECT {position}, {old} WHERE {is_written} AND NOT {is_equal};\n"
+            )
+        }));
+        sql
+    }
+
     /// The condition that `a` has the cells of `d` that are not converted, and violates no `NOT NULL` or `UNIQUE`.
     fn is_right(&self) -> String {
-        let (log, scan) = (self.pair.log, &self.table.scan);
-        let kept = self.carried().filter(|(old, ..)| !self.patch.loss.converted.contains(old));
-        let cells = kept.map(|(_, name, at)| {
-            format!("a.{name} IS d.{} COLLATE BINARY", ident(&log.columns[at]))
-        });
+        let (scan, cells) = (&self.table.scan, self.pair.has_same_cells(&self.patch.loss));
         let required = self.table.columns.iter().filter(|one| one.not_null);
         let unique = self.patch.unique.iter().map(|index| {
             let terms = all(index.terms.iter().map(|(sql, _)| format!("o.{sql} = a.{sql}")));
@@ -218,7 +241,8 @@ impl Trigger<'_> {
                 all(is_own)
             )
         });
-        all(cells
+        all([cells]
+            .into_iter()
             .chain(required.map(|one| format!("a.{} NOT NULL", ident(&one.name))))
             .chain(unique))
     }
