@@ -48,16 +48,24 @@ pub(super) fn matching(
         return through_expressions(table, source, keys, direction, rows);
     }
     let (values, on) = compared(keys, direction);
-    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
+    // An expression that can fail gets no helper index. Unless the table has one of its own, SQLite then scans it in the outer loop.
+    let lacks_helper =
+        has_only_expressions(source, keys, direction) && !keys.iter().any(|key| key.is_safe);
+    let join = if lacks_helper { "JOIN" } else { "CROSS JOIN" };
+    format!("(SELECT DISTINCT {values} FROM {rows}) {join} {table} WHERE {on}")
 }
 
 /// Whether a table that is too small for a helper index is searched by none of its columns. `SQLite` makes automatic indexes only on
 /// columns, so it would scan the table once for each value.
 fn is_searched_by_expressions(source: &Source, keys: &[Key], direction: Direction) -> bool {
+    source.rows <= thresholds().shared_rows && has_only_expressions(source, keys, direction)
+}
+
+fn has_only_expressions(source: &Source, keys: &[Key], direction: Direction) -> bool {
     let is_column = |key: &Key| {
         (0..source.columns.len()).any(|at| source.column_sql(at) == *direction.sides(key).0)
     };
-    source.rows <= thresholds().shared_rows && !keys.is_empty() && !keys.iter().any(is_column)
+    !keys.is_empty() && !keys.iter().any(is_column)
 }
 
 /// As [`matching`], with the expressions of each row computed once, as the columns of a subquery.
@@ -145,7 +153,7 @@ mod tests {
     use crate::db::Table;
 
     #[test]
-    fn a_small_table_is_read_once_for_all_values_of_an_expression() {
+    fn a_table_without_an_index_is_read_once_for_all_values_of_an_expression() {
         for key in [
             "(id INTEGER PRIMARY KEY, v)",
             "(id, v)",
@@ -163,7 +171,7 @@ mod tests {
                 to: "upper(v)".to_owned(),
                 collation: "NOCASE".to_owned(),
                 is_null_equal: true,
-                is_safe: true,
+                is_safe: false,
             }];
             let search = |rows: u64| {
                 let table = Table::read(&conn, "t").expect(key);
@@ -174,10 +182,7 @@ mod tests {
                 count.get_status(StatementStatus::FullscanStep)
             };
             assert!(search(thresholds().shared_rows) < 2000, "{key}");
-            assert!(
-                search(thresholds().shared_rows + 1) > 2000,
-                "a large table needs its helper index"
-            );
+            assert!(search(thresholds().shared_rows + 1) < 2000, "{key}");
         }
     }
 }
