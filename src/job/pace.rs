@@ -493,10 +493,7 @@ impl<'a> Pace<'a> {
     /// can use the gap, and call [`Self::finish_gap`] before its next transaction.
     pub(crate) fn after_tight_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
         self.politeness.set_tight(true);
-        let pages = done.pages;
-        let value = self.learn(done, rows, bytes);
-        self.wal.expect_batch(pages);
-        value
+        self.learn(done, rows, bytes)
     }
 
     fn learn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {

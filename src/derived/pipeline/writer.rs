@@ -173,7 +173,9 @@ impl<'w> Writer<'w> {
             (input.range().rows, done.value.rows_written * self.subject.value_bytes());
         let unwritten = passed.max(input.writes()).saturating_sub(done.value.rows_written);
         if self.is_cheap_and_local() {
+            let pages = done.pages;
             job.pace.after_tight_batch(done, passed.max(input.writes()), bytes);
+            job.pace.wal.expect_batch(pages);
         } else {
             job.pace.after_batch(done, passed.max(input.writes()), bytes);
         }
