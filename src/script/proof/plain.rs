@@ -17,6 +17,7 @@ use crate::job::error::RunError;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::script::analyse::creation::Creation;
+use crate::script::analyse::lookups::LookupIndexes;
 use crate::script::analyse::rehearse::{Step, run_to_end};
 use crate::script::analyse::settings;
 
@@ -121,10 +122,15 @@ impl Runner<'_> {
         settings::with(conn, &step.statement, || {
             parts.schema.iter().filter(|_| !is_left_out).try_for_each(|sql| execute(conn, sql))?;
             let Some(sql) = &parts.rows else { return Ok(()) };
-            match bulk {
-                Some(bulk) => Ok(bulk.run(conn, sql)?),
-                None => self.file.functions.run(conn, sql, |sql| Ok(execute(conn, sql)?)),
+            let indexes = LookupIndexes::create(conn, sql)?;
+            match bulk.filter(|_| indexes.is_empty()) {
+                Some(bulk) => bulk.run(conn, sql)?,
+                None => self
+                    .file
+                    .functions
+                    .run(conn, sql, |sql| execute(conn, sql).map_err(RunError::from))?,
             }
+            Ok(indexes.remove(conn)?)
         })
     }
 

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Sizes, Sources, TableShape};
 use super::matching::{Direction, filter, matching, reached};
 use crate::db::quote::{ident, list};
-use crate::db::{DbError, KeyKind, Range, Sql};
+use crate::db::{COLLATIONS, DbError, KeyKind, Range, Sql};
 use crate::job::thresholds::thresholds;
 use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::rows::RowBuffer;
@@ -392,7 +392,7 @@ fn partition_key(
         let column = &shape.columns[*at];
         !column.is_generated
             && (ids == IdOrigin::Given || shape.rowid() != Some(*at))
-            && ["BINARY", "NOCASE", "RTRIM"].contains(&column.collation.as_str())
+            && COLLATIONS.contains(&column.collation.as_str())
             && lineages(*at).all(|lineage| lineage.is_some())
     };
     let candidates: Vec<usize> = (0..shape.columns.len()).filter(is_candidate).collect();

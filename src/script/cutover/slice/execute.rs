@@ -12,6 +12,7 @@ use crate::db::{self, DbError, Doing};
 use crate::function::FunctionError;
 use crate::job::error::{Result, RunError};
 use crate::migration::script::{Ddl, ParsedSql};
+use crate::script::analyse::lookups::LookupIndexes;
 use crate::script::analyse::rehearse::run_to_end;
 use crate::script::analyse::settings;
 use crate::script::cutover::analyse::lineage::{Operation, Role, Use};
@@ -107,6 +108,7 @@ fn execute(slices: &SliceRunner<'_>, conn: &Connection, operation: &Operation) -
     settings::set_up(conn, statement)?;
     let run = |sql: &str| db::absent::naming_functions(conn, || run_to_end(conn, sql)).doing(WHAT);
     let Role::Rows(_) = operation.role else { return Ok(run(&operation.sql).map(|()| 0)?) };
+    let indexes = LookupIndexes::create(conn, &operation.sql)?;
     let written = slices.functions.run(conn, &operation.sql, |sql| {
         run(sql).map(|()| conn.changes()).map_err(|error| Failed(error.into()))
     });
@@ -114,7 +116,9 @@ fn execute(slices: &SliceRunner<'_>, conn: &Connection, operation: &Operation) -
         return Err(RunError::TakenBack { message: db::absent::NEEDS_COLLATION.to_owned() });
     }
     settings::restore(conn, statement)?;
-    written.map_err(|Failed(error)| error)
+    let written = written.map_err(|Failed(error)| error)?;
+    indexes.remove(conn)?;
+    Ok(written)
 }
 
 /// Empties the table of an `ALTER TABLE` whose rows nothing needs any more, so that they cannot fail it.

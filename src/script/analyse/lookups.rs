@@ -1,0 +1,221 @@
+//! Gives a statement in a private database the indexes that its correlated subqueries lack.
+//!
+//! `SQLite` scans the table of such a subquery once for each outer row, so its time grows with the product of both tables. An index
+//! on one column returns the rows with one value in the order of their rowids, as the scan does. So an index is kept only if
+//! `SQLite`'s own plan shows that it replaces such scans, and changes nothing else.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::thresholds::thresholds;
+use crate::migration::script::ParsedSql;
+
+const WHAT: &str = "index the table of a subquery";
+
+/// The indexes that exist for one statement, by their qualified names.
+#[must_use]
+#[derive(Default)]
+pub(crate) struct LookupIndexes(Vec<String>);
+
+impl LookupIndexes {
+    pub fn create(conn: &Connection, sql: &ParsedSql) -> Result<Self, DbError> {
+        let mut kept = Self::default();
+        // The statement itself reports why it does not compile.
+        let compiled = sql.has_subquery().then(|| Compiled::read(conn, sql).ok()).flatten();
+        let Some(mut before) = compiled.filter(|it| it.repeats_scan() && !it.may_read_schema)
+        else {
+            return Ok(kept);
+        };
+        for Candidate { database, table, column } in candidates(conn, sql, &before)? {
+            let (schema, name) = (schema(database), format!("_dotfill_lookup{}_", kept.0.len()));
+            let create =
+                format!("CREATE INDEX {schema}.{name} ON {} ({})", ident(&table), ident(&column));
+            conn.execute_batch(&create).doing(WHAT)?;
+            let root = format!("SELECT rootpage FROM {schema}.sqlite_schema WHERE name = ?1");
+            let tree = (database, conn.value(WHAT, &root, [&name])?);
+            let after = Compiled::read(conn, sql).doing(WHAT)?;
+            if !db::absent::has_compared() && after.only_replaces_scans(&before, &name, tree) {
+                kept.0.push(format!("{schema}.{name}"));
+                before = after;
+            } else {
+                conn.execute_batch(&format!("DROP INDEX {schema}.{name}")).doing(WHAT)?;
+            }
+            if !before.repeats_scan() {
+                break;
+            }
+        }
+        Ok(kept)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Drops them after the statement has succeeded.
+    pub fn remove(self, conn: &Connection) -> Result<(), DbError> {
+        self.0
+            .iter()
+            .try_for_each(|name| conn.execute_batch(&format!("DROP INDEX {name}")).doing(WHAT))
+    }
+}
+
+/// The number of a database, and a root page in it.
+type Tree = (i64, i64);
+
+const fn schema(database: i64) -> &'static str {
+    if database == 1 { "temp" } else { "main" }
+}
+
+/// A line of a query plan.
+#[derive(PartialEq, Eq)]
+struct Line {
+    text: String,
+    /// Whether it goes through a table in the order of its rowids, for each row of an outer query.
+    is_repeated_scan: bool,
+}
+
+/// How `SQLite` would run a statement and its triggers.
+#[derive(Default)]
+struct Compiled {
+    plan: Vec<Line>,
+    read_trees: Vec<Tree>,
+    /// The instruction that ends each loop. A search for a list of values adds one, and returns rows in another order.
+    loops: Vec<String>,
+    may_read_schema: bool,
+}
+
+impl Compiled {
+    fn read(conn: &Connection, sql: &str) -> rusqlite::Result<Self> {
+        let (mut compiled, mut correlated) = (Self::default(), BTreeSet::<i64>::new());
+        let mut plan = conn.prepare(&format!("EXPLAIN QUERY PLAN {sql}"))?;
+        for line in plan.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(3)?)))? {
+            let (id, parent, text): (i64, i64, String) = line?;
+            if text.starts_with("CORRELATED") {
+                correlated.insert(id);
+            }
+            let is_repeated_scan = correlated.contains(&parent)
+                && (text.starts_with("SCAN ") || text.starts_with("SEARCH "))
+                && !text.contains("INDEX")
+                && !text.contains("=?");
+            compiled.plan.push(Line { text, is_repeated_scan });
+        }
+        let mut program = conn.prepare(&format!("EXPLAIN {sql}"))?;
+        for one in program.query_map([], |row| Ok((row.get(1)?, (row.get(4)?, row.get(3)?))))? {
+            let (opcode, tree): (String, Tree) = one?;
+            match opcode.as_str() {
+                "OpenRead" | "ReopenIdx" if tree.1 > 1 => compiled.read_trees.push(tree),
+                "OpenRead" | "VOpen" => compiled.may_read_schema = true,
+                "Next" | "Prev" => compiled.loops.push(opcode),
+                _ => {}
+            }
+        }
+        Ok(compiled)
+    }
+
+    fn repeats_scan(&self) -> bool {
+        self.plan.iter().any(|line| line.is_repeated_scan)
+    }
+
+    /// Whether the `index` at `tree` is read only in place of repeated scans of `before`, each time for one value.
+    fn only_replaces_scans(&self, before: &Self, index: &str, tree: Tree) -> bool {
+        let changed = || before.plan.iter().zip(&self.plan).filter(|(old, new)| old != new);
+        let replaces = |(old, new): (&Line, &Line)| {
+            old.is_repeated_scan
+                && old.text.split(' ').nth(1) == new.text.split(' ').nth(1)
+                && new.text.split_once(index).is_some_and(|(_, terms)| terms.contains("=?"))
+        };
+        let reads = self.read_trees.iter().filter(|read| **read == tree).count();
+        self.plan.len() == before.plan.len()
+            && self.loops == before.loops
+            && reads > 0
+            && changed().count() == reads
+            && changed().all(replaces)
+    }
+}
+
+struct Candidate {
+    database: i64,
+    table: String,
+    column: String,
+}
+
+/// The stored columns of the large rowid tables that `sql` reads, whose names it compares with anything but a literal.
+fn candidates(
+    conn: &Connection,
+    sql: &ParsedSql,
+    compiled: &Compiled,
+) -> Result<Vec<Candidate>, DbError> {
+    let tokens = sql.tokens();
+    let is_literal = |at: usize| {
+        tokens.is_any(at, "null not true false")
+            || tokens.word(at).starts_with(|c: char| c == '\'' || c.is_ascii_digit())
+    };
+    let signs =
+        tokens.all().skip(1).filter(|at| tokens.is_any(*at, "= == is") && !is_literal(at + 1));
+    let names: Vec<String> =
+        signs.flat_map(|at| [tokens.name(at - 1), tokens.qualified_name(at + 1).0]).collect();
+    let mut all = Vec::new();
+    for &(database, root) in compiled.read_trees.iter().collect::<BTreeSet<_>>() {
+        let schema = schema(database);
+        let columns = format!(
+            "SELECT t.name, c.name FROM {schema}.sqlite_schema AS t, pragma_table_list(t.name) AS l, pragma_table_info(t.name, ?2) AS c \
+             WHERE t.rootpage = ?1 AND t.name NOT GLOB 'sqlite_*' AND l.schema = ?2 AND l.type = 'table' AND NOT l.wr AND c.pk <> 1"
+        );
+        let columns: Vec<(String, String)> =
+            conn.all(WHAT, &columns, (root, schema), |row| row.try_into())?;
+        for (table, column) in columns {
+            let is_large = format!("SELECT 1 FROM {schema}.{} LIMIT 1 OFFSET ?1", ident(&table));
+            if names.iter().any(|name| name.eq_ignore_ascii_case(&column))
+                && conn.has(WHAT, &is_large, [thresholds().shared_rows])?
+            {
+                all.push(Candidate { database, table, column });
+            }
+        }
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SCHEMA: &str =
+        "CREATE TABLE c (id INTEGER PRIMARY KEY, up INT, word TEXT COLLATE NOCASE);
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2001)
+        INSERT INTO c SELECT i, i * 13 % 20, substr('aAbB', i % 4 + 1, 1) FROM n;
+        CREATE TEMP TABLE map AS SELECT * FROM c;
+        CREATE TABLE small AS SELECT * FROM c LIMIT 2000;
+        CREATE TABLE p (id INTEGER PRIMARY KEY, v); INSERT INTO p SELECT id, word FROM c LIMIT 25";
+
+    #[test]
+    fn an_index_is_kept_only_if_the_rows_come_in_the_same_order() {
+        for (subquery, indexes) in [
+            ("SELECT id FROM c WHERE up = p.id", 1),
+            ("SELECT id FROM c AS x WHERE p.id IS x.up ORDER BY id DESC", 1),
+            ("SELECT group_concat(id) FROM c WHERE word = v AND id < p.id", 1),
+            ("SELECT id FROM map WHERE up = p.id ORDER BY word", 1),
+            ("SELECT id FROM small WHERE up = p.id", 0),
+            ("SELECT id FROM c WHERE up = p.id OR up = p.id + 1", 0),
+            ("SELECT id + (up = p.id) FROM c WHERE up > p.id", 0),
+            ("SELECT id + (SELECT up FROM c) FROM c WHERE up = p.id", 0),
+            ("SELECT (SELECT count(*) FROM sqlite_schema) FROM c WHERE up = p.id", 0),
+        ] {
+            let sql = ParsedSql::new(format!("UPDATE p SET v = ({subquery})"));
+            let [plain, helped] = [(); 2].map(|()| {
+                let conn = Connection::open_in_memory().expect("a database");
+                conn.execute_batch(SCHEMA).expect("a schema");
+                conn
+            });
+            let created = LookupIndexes::create(&helped, &sql).expect(subquery);
+            assert_eq!(created.0.len(), indexes, "{subquery}");
+            plain.execute_batch(&sql).and_then(|()| helped.execute_batch(&sql)).expect(subquery);
+            created.remove(&helped).expect(subquery);
+            let all = "SELECT v FROM p UNION ALL SELECT name FROM sqlite_schema UNION ALL SELECT name FROM sqlite_temp_schema";
+            let left = |conn: &Connection| conn.all("", all, [], db::cells).expect(subquery);
+            assert_eq!(left(&helped), left(&plain), "{subquery}");
+        }
+    }
+}
