@@ -48,24 +48,21 @@ pub(super) fn matching(
         return through_expressions(table, source, keys, direction, rows);
     }
     let (values, on) = compared(keys, direction);
-    // An expression that can fail gets no helper index. Unless the table has one of its own, SQLite then scans it in the outer loop.
-    let lacks_helper =
-        has_only_expressions(source, keys, direction) && !keys.iter().any(|key| key.is_safe);
-    let join = if lacks_helper { "JOIN" } else { "CROSS JOIN" };
-    format!("(SELECT DISTINCT {values} FROM {rows}) {join} {table} WHERE {on}")
+    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
 }
 
-/// Whether a table that is too small for a helper index is searched by none of its columns. `SQLite` makes automatic indexes only on
-/// columns, so it would scan the table once for each value.
+/// Whether a table is searched only by expressions that get no helper index, because it is small or because they can fail. `SQLite`
+/// makes automatic indexes only on columns, so it would scan the table once for each value.
 fn is_searched_by_expressions(source: &Source, keys: &[Key], direction: Direction) -> bool {
-    source.rows <= thresholds().shared_rows && has_only_expressions(source, keys, direction)
-}
-
-fn has_only_expressions(source: &Source, keys: &[Key], direction: Direction) -> bool {
     let is_column = |key: &Key| {
         (0..source.columns.len()).any(|at| source.column_sql(at) == *direction.sides(key).0)
     };
-    !keys.is_empty() && !keys.iter().any(is_column)
+    let may_have_index = source.has_expression_index || keys.iter().any(|key| key.is_safe);
+    (is_small(source) || !may_have_index) && !keys.is_empty() && !keys.iter().any(is_column)
+}
+
+fn is_small(source: &Source) -> bool {
+    source.rows <= thresholds().shared_rows
 }
 
 /// As [`matching`], with the expressions of each row computed once, as the columns of a subquery.
@@ -115,7 +112,7 @@ pub(crate) fn compared(keys: &[Key], direction: Direction) -> (String, String) {
 /// The rows of `node`, in `table`, that `rows` reach. The text is as that of [`matching`].
 pub(super) fn reached(table: &str, source: &Source, node: &Node, rows: &str) -> String {
     if node.reach != Reach::One
-        || is_searched_by_expressions(source, &node.keys, Direction::Forward)
+        || is_small(source) && is_searched_by_expressions(source, &node.keys, Direction::Forward)
     {
         return matching(table, source, &node.keys, Direction::Forward, rows);
     }
@@ -175,7 +172,13 @@ mod tests {
             }];
             let search = |rows: u64| {
                 let table = Table::read(&conn, "t").expect(key);
-                let source = Source { table, columns: Vec::new(), unique_keys: Vec::new(), rows };
+                let source = Source {
+                    table,
+                    columns: Vec::new(),
+                    unique_keys: Vec::new(),
+                    has_expression_index: false,
+                    rows,
+                };
                 let from = matching("t", &source, &keys, Direction::Forward, "t WHERE id > 400");
                 let mut count = conn.prepare(&format!("SELECT count(*) FROM {from}")).expect(&from);
                 assert_eq!(count.query_row([], |row| row.get(0)), Ok(200), "{from}");

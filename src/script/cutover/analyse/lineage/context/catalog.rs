@@ -107,7 +107,10 @@ impl<'a> Catalog<'a> {
             None => self.live.value("count rows", &count, [])?,
         };
         self.sizes.insert(table.name.clone(), rows);
-        let source = Source { table, columns, unique_keys, rows };
+        let expressions = "SELECT 1 FROM pragma_index_list(?1, 'main') AS i, pragma_index_info(i.name, 'main') \
+                           WHERE cid = -2 AND i.name NOT GLOB '_dotfill*'";
+        let has_expression_index = self.live.has("list indexes", expressions, [&table.name])?;
+        let source = Source { table, columns, unique_keys, has_expression_index, rows };
         let value = |(at, column)| Value::of_source(column, source.column_sql(at));
         let part = Part::of_source(
             self.sources.next_key(),

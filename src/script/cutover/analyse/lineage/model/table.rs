@@ -26,6 +26,7 @@ pub(crate) struct Source {
     /// Its columns; then its hidden rowid, if it has one.
     pub columns: Vec<Column>,
     pub unique_keys: Vec<UniqueKey>,
+    pub has_expression_index: bool,
     /// Its number of rows. Counting stops at a limit that is far above all thresholds.
     pub rows: u64,
 }
