@@ -223,3 +223,25 @@ fn commands_name_it_stop_it_and_take_it_back() {
     program.ends(0, "rollback n.sql");
     assert!(contents(&program.path("a.db")) == before);
 }
+
+/// `SQLite` does not read a partial index for `IS NOT NULL` if the column is `NOT NULL`.
+#[test]
+fn conditions_on_required_columns_are_checked_without_their_index() {
+    let required = |sql: &str| {
+        let mut scene = Scene::new(
+            &schema("")
+                .replace("n INT,", "n INT NOT NULL REFERENCES p,")
+                .replace("CREATE TABLE t", "PRAGMA foreign_keys = OFF; CREATE TABLE t"),
+            sql,
+        );
+        scene.options.tuning.batch_rows_max = 2000;
+        scene
+    };
+    let unique = "CREATE UNIQUE INDEX one ON t (n, note) WHERE n IS NOT NULL";
+    assert!(is_kept(&required(&format!("{} {unique}", rebuild("n INT", "n INT", ALL)))));
+    required(unique).switches_after(WRITES);
+    required(&unique.replace(", note", "")).fails(&["UNIQUE"]);
+    let mut dropping = required("DROP TABLE p");
+    dropping.options.sql.atomic = true;
+    dropping.fails(&["refer to \"p\""]);
+}

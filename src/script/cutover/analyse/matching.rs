@@ -137,6 +137,14 @@ pub(crate) fn is_indexed(
     Ok(crate::db::Doing::doing(plan, "look for an index")?.starts_with("SEARCH"))
 }
 
+/// The clause that reads the rows of `table` with the `condition` of a partial `index` through that index. It is empty if `SQLite`
+/// refuses, as it does after it has simplified a condition such as `IS NOT NULL` for a `NOT NULL` column.
+pub(crate) fn indexed_by(conn: &Connection, table: &str, index: &str, condition: &str) -> String {
+    let clause = format!("INDEXED BY {index}");
+    let query = format!("SELECT 1 FROM {table} {clause} WHERE {condition}");
+    if conn.prepare(&query).is_ok() { clause } else { String::new() }
+}
+
 pub(crate) fn filter(node: &Node, prefix: &str) -> String {
     all(std::iter::once("1".to_owned())
         .chain(node.filter.iter().map(|sql| format!("{prefix}({sql})"))))
@@ -153,7 +161,7 @@ mod tests {
     fn a_table_without_an_index_is_read_once_for_all_values_of_an_expression() {
         for key in [
             "(id INTEGER PRIMARY KEY, v)",
-            "(id, v)",
+            "(id PRIMARY KEY NOT NULL, v)",
             "(id, v, PRIMARY KEY (id DESC)) WITHOUT ROWID",
         ] {
             let conn = Connection::open_in_memory().expect("a database");

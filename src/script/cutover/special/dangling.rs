@@ -14,6 +14,7 @@ use crate::job::thresholds::thresholds;
 use crate::script::analyse::references::{Dangling, refers};
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::analyse::matching::indexed_by;
 use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::tables::CutoverTables;
@@ -146,9 +147,12 @@ pub(crate) fn check_references(
             Child::Copied(at) => &tables.copies[*at].name,
             Child::Large { .. } | Child::Other => &key.child,
         };
-        let by = reference.index(tables).map(|(index, _)| format!("INDEXED BY {}", index.name));
-        let (by, condition) = (by.unwrap_or_default(), refers(&key.columns, "t."));
-        let sql = format!("SELECT 1 FROM main.{} AS t {by} WHERE {condition}", ident(table));
+        let (table, condition) =
+            (format!("main.{} AS t", ident(table)), refers(&key.columns, "t."));
+        let by = reference
+            .index(tables)
+            .map(|(index, _)| indexed_by(conn, &table, &index.name, &condition));
+        let sql = format!("SELECT 1 FROM {table} {} WHERE {condition}", by.unwrap_or_default());
         let is_found = match conn.has(WHAT, &sql, []) {
             // In a file that runs in place, a statement after this switch creates the table or the column.
             Err(error) if reference.is_cheap() && error.is_row_error() => false,

@@ -11,6 +11,7 @@ use crate::db::{self, DbError, Position, Sql, Table};
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::analyse::matching::indexed_by;
 use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::cutover::special::utf16;
@@ -47,11 +48,12 @@ impl UniqueIndex<'_> {
             utf16::select_exactly(conn, self.terms())?,
             all(self.terms().map(|term| format!("{term} IS NOT NULL"))),
         );
-        let (table, ours, condition) = (ident(&self.stored_in), &self.ours, self.condition());
+        let (table, condition) = (ident(&self.stored_in), self.condition());
+        let by = indexed_by(conn, &table, &self.ours, &condition);
         // A term that is an integer would be read as the number of a column.
         let numbers = list((1..=self.index.terms.len()).map(|n| n.to_string()));
         let sql = format!(
-            "SELECT {terms} FROM {table} INDEXED BY {ours} WHERE {condition} GROUP BY {numbers} HAVING count(*) > 1 AND {known} LIMIT {FOUND_MAX}"
+            "SELECT {terms} FROM {table} {by} WHERE {condition} GROUP BY {numbers} HAVING count(*) > 1 AND {known} LIMIT {FOUND_MAX}"
         );
         let mut found = RowBuffer::default();
         found.read(conn, &sql, []).map(|()| found)
