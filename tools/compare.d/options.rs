@@ -102,7 +102,7 @@ pub enum Part {
     /// What other writers feel meanwhile
     Foreground,
     /// Everyday migrations of a table with indexes, alone and beside a writer, as one Markdown table. Its ids: column,
-    /// append, expire, indexed-column, purge, copy, rebuild, index, drop-column, add-fill-drop, counter, fts5, two-tables
+    /// append, expire, indexed-column, purge, copy, rebuild, convert, index, drop-column, add-fill-drop, counter, fts5, two-tables
     Indexed,
     /// The rollback of a reversible rebuild of that table, after 10,000 later writes
     Back,
