@@ -289,15 +289,19 @@ fn a_long_lock_is_avoided_without_being_asked_and_a_stopped_build_is_rolled_back
 
 #[test]
 fn only_a_large_index_with_nulls_is_ever_half_built() {
-    for (rows, is_large) in [(8192, crate::scene::has_low_thresholds()), (8193, true)] {
+    let is_low = crate::scene::has_low_thresholds();
+    for (rows, max_lock_ms, is_large) in
+        [(8192, None, is_low), (8192, Some(0), is_low), (8192, Some(99), true), (8193, None, true)]
+    {
         let schema = format!(
             "CREATE TABLE t (a, b, c); WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < {rows})
              INSERT INTO t SELECT nullif(x % 5, 0), x, zeroblob(20) FROM n"
         );
-        let scene = Scene::new(
+        let mut scene = Scene::new(
             &schema,
             "UPDATE t SET a = a + b; ALTER TABLE t DROP COLUMN b; CREATE INDEX i ON t (a)",
         );
+        scene.options.sql.max_lock = max_lock_ms.map(std::time::Duration::from_millis);
         let (want, mut older, mut has_holder) = (scene.in_one_go(), Older::open(&scene.db), false);
         let watcher = AfterCommit(parking_lot::Mutex::new(|| {
             has_holder |= older

@@ -182,7 +182,7 @@ fn is_short_with_nulls(job: &Job<'_>, index: &NewIndex) -> Result<bool> {
     let (conn, options) = (job.conn(), &job.options.sql);
     let table = Object::existing(conn, &index.table)?.name;
     if options.online_indexes
-        || options.effective_max_lock() < NULL_INDEX_LOCK
+        || options.statement_lock() < NULL_INDEX_LOCK
         || batch::count_pages(conn, &table, NULL_INDEX_PAGES)? == NULL_INDEX_PAGES
     {
         return Ok(false);
