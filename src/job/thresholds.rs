@@ -28,6 +28,8 @@ pub(crate) struct Thresholds {
     pub reindexed_rows: u64,
     /// The most memory of one sorted run of index entries. Beyond it the run is written to a file.
     pub run_bytes: usize,
+    /// The renamed tables from which the switch hides its own tables from the statements.
+    pub hiding_renames: usize,
 }
 
 impl Thresholds {
@@ -44,6 +46,7 @@ impl Thresholds {
         null_index_rows: 8192,
         reindexed_rows: 2000,
         run_bytes: 8 << 20,
+        hiding_renames: 4,
     };
 
     const LOW: Self = Self {
@@ -59,6 +62,7 @@ impl Thresholds {
         null_index_rows: 50,
         reindexed_rows: 5,
         run_bytes: 1 << 10,
+        hiding_renames: 1,
     };
 }
 

@@ -43,6 +43,7 @@ mod invalid_utf16_is_never_changed;
 mod json_from_a_subquery_is_nested;
 mod locks_keep_their_promise;
 mod long_files_and_folders;
+mod many_tables_switch_at_once;
 mod no_write_is_lost;
 mod older;
 mod plain_rows_are_stored_by_sets;

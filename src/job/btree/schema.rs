@@ -4,12 +4,16 @@
 //! `auto_vacuum`, a `CREATE` or `DROP` moves root pages: read a row in the transaction that writes it back, with no such
 //! statement in between.
 
+use std::collections::HashSet;
+
 use rusqlite::{Connection, Row};
 
 use crate::db::{DbError, Doing, Sql};
 
 const WHAT: &str = "edit the schema";
 const SELECT: &str = "SELECT rowid, type, name, tbl_name, rootpage, sql FROM main.sqlite_schema";
+const UPDATE: &str = "UPDATE main.sqlite_schema SET type = ?2, name = ?3, tbl_name = ?4, rootpage = ?5, sql = ?6 \
+                      WHERE rowid = ?1";
 
 /// A row of `sqlite_schema`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,13 +57,68 @@ impl Object {
 
 /// Writes each of `objects` to the row that has its `rowid`, inside the caller's transaction.
 pub(crate) fn write(conn: &Connection, objects: &[Object]) -> Result<(), DbError> {
-    edit(conn, || {
-        objects.iter().try_for_each(|Object { rowid, kind, name, table, root_page, sql }| {
-            let update = "UPDATE main.sqlite_schema SET type = ?2, name = ?3, tbl_name = ?4, rootpage = ?5, sql = ?6 \
-                          WHERE rowid = ?1";
-            conn.execute(update, (rowid, kind, name, table, root_page, sql)).map(drop)
-        })
+    edit(conn, || store(conn, UPDATE, objects))
+}
+
+/// Runs `sql` with the rowid and the columns of each of `objects`.
+fn store(conn: &Connection, sql: &str, objects: &[Object]) -> rusqlite::Result<()> {
+    let mut statement = conn.prepare(sql)?;
+    objects.iter().try_for_each(|Object { rowid, kind, name, table, root_page, sql }| {
+        statement.execute((rowid, kind, name, table, root_page, sql)).map(drop)
     })
+}
+
+/// Rows that are missing from `sqlite_schema` for a part of a transaction. Their b-trees stay where they are.
+///
+/// The transaction must not commit before [`Self::restore`]. Meanwhile a view is the last row, so no new row takes one of
+/// their rowids.
+#[must_use]
+pub(crate) struct Hidden(Vec<Object>);
+
+impl Hidden {
+    const ADD_LAST: &str = "INSERT INTO main.sqlite_schema \
+        VALUES ('view', '_dotfill_last', '_dotfill_last', 0, 'CREATE VIEW _dotfill_last AS SELECT 1')";
+    const REMOVE_LAST: &str = "DELETE FROM main.sqlite_schema WHERE name = '_dotfill_last'";
+
+    /// Hides `tables` with their indexes. `None` with `auto_vacuum`, which could move their root pages.
+    pub fn begin(conn: &Connection, tables: &HashSet<&String>) -> Result<Option<Self>, DbError> {
+        if conn.setting::<i64>("auto_vacuum")? != 0 {
+            return Ok(None);
+        }
+        let (mut hidden, mut objects) =
+            (Self(Vec::new()), conn.all(WHAT, SELECT, [], Object::read)?);
+        objects.retain(|one| tables.contains(&one.table));
+        hidden.write(conn, &[], objects).map(|()| Some(hidden))
+    }
+
+    /// As [`write`], but the rows of `hidden` disappear until they are restored.
+    pub fn write(
+        &mut self,
+        conn: &Connection,
+        visible: &[Object],
+        hidden: Vec<Object>,
+    ) -> Result<(), DbError> {
+        edit(conn, || {
+            store(conn, UPDATE, visible)?;
+            conn.execute_batch(Self::ADD_LAST)?;
+            conn.execute(
+                &format!("{} AND rowid < ?1", Self::REMOVE_LAST),
+                [conn.last_insert_rowid()],
+            )?;
+            let mut delete = conn.prepare("DELETE FROM main.sqlite_schema WHERE rowid = ?1")?;
+            hidden.iter().try_for_each(|one| delete.execute([one.rowid]).map(drop))
+        })?;
+        self.0.extend(hidden);
+        Ok(())
+    }
+
+    /// Puts each row back in its place.
+    pub fn restore(self, conn: &Connection) -> Result<(), DbError> {
+        let insert = "INSERT INTO main.sqlite_schema (rowid, type, name, tbl_name, rootpage, sql) VALUES (?, ?, ?, ?, ?, ?)";
+        edit(conn, || {
+            store(conn, insert, &self.0).and_then(|()| conn.execute_batch(Self::REMOVE_LAST))
+        })
+    }
 }
 
 /// As [`write`], and moves the rows to the end of the schema, in this order.

@@ -2,6 +2,7 @@
 //! the same [transaction].
 
 mod former;
+mod hiding;
 mod transaction;
 
 use std::time::Instant;

@@ -10,6 +10,7 @@
 use rusqlite::Connection;
 
 use super::WHAT;
+use super::hiding::Hiding;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
@@ -42,6 +43,7 @@ pub(super) struct Switch<'s> {
     /// The step that is running, which an error names.
     running: &'s mut StepId,
     heirs: Vec<Heir>,
+    hiding: Hiding,
     /// For each step, the rows that it has written here if it is narrowed.
     pub written: Vec<u64>,
 }
@@ -53,7 +55,8 @@ impl<'s> Switch<'s> {
         file: PlannedFile<'s>,
         running: &'s mut StepId,
     ) -> Self {
-        Self { conn, tables, file, running, heirs: Vec::new(), written: vec![0; file.steps.len()] }
+        let (hiding, written) = (Hiding::new(file), vec![0; file.steps.len()]);
+        Self { conn, tables, file, running, heirs: Vec::new(), hiding, written }
     }
 
     /// Returns what is left to do if the file is the way back from another.
@@ -80,6 +83,7 @@ impl<'s> Switch<'s> {
         let first_record = ledger.last_record(conn)?;
         for (at, step) in StepId::enumerate(steps) {
             *self.running = at;
+            self.hiding.prepare_step(conn, self.tables, at)?;
             let operations: Vec<_> =
                 plan.operations.iter().enumerate().filter(|(_, one)| one.step == at).collect();
             if operations.iter().any(|(_, one)| plan.is_late(one)) {
@@ -95,6 +99,7 @@ impl<'s> Switch<'s> {
                 ledger.done.push(step.statement.digest.clone());
             }
         }
+        self.hiding.restore(conn)?;
         dangling::check_references(self.tables, conn, self.file)?;
         kept_records::hand_over(conn, self.tables)?;
         self.exchange()?;
@@ -131,10 +136,10 @@ impl<'s> Switch<'s> {
     }
 
     /// Moves the rows of a table to a twin. The helper indexes on them go there too.
-    fn retire(&self, object: ObjectId, name: &str) -> Result<(), DbError> {
+    fn retire(&mut self, object: ObjectId, name: &str) -> Result<(), DbError> {
         let (conn, twin) = (self.conn, format!("{}old{object}", self.tables.prefix));
         let is_ours = |index: &Object| index.name.starts_with(&self.tables.prefix);
-        if retire(conn, name, &twin, &self.heirs)? {
+        if retire(conn, name, &twin, &self.heirs, self.hiding.hidden.as_mut())? {
             let helpers = Object::of_table(conn, name)?.into_iter().filter(is_ours);
             return helpers
                 .into_iter()
@@ -146,7 +151,7 @@ impl<'s> Switch<'s> {
 
     /// Does what a step does, if it must not simply run as written. Returns whether it has.
     fn replace_step(
-        &self,
+        &mut self,
         ledger: &mut Ledger,
         step: &Step,
         operations: &[(usize, &Operation)],

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::NewIndex;
-use crate::job::btree::schema::{self, Object};
+use crate::job::btree::schema::{self, Hidden, Object};
 use crate::job::btree::twin::{Index, swapped, unsound};
 use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::analyse::lineage::{Column, TableShape};
@@ -168,12 +168,13 @@ pub(crate) struct Heir {
 }
 
 /// Moves all rows of `table` to a new twin, at once; an index that has one of `heirs` goes to that instead. Returns false
-/// if the table can have no twin.
+/// if the table can have no twin. If there are `hidden` tables, the twin joins them.
 pub(crate) fn retire(
     conn: &Connection,
     table: &str,
     twin: &str,
     heirs: &[Heir],
+    hidden: Option<&mut Hidden>,
 ) -> Result<bool, DbError> {
     let shape = TableShape::read(conn, table)?;
     let mut storage = Storage::read(conn, &shape)?;
@@ -200,7 +201,11 @@ pub(crate) fn retire(
             (other.name, other.table, other.sql) = (name, table, Some(sql));
         }
     }
-    schema::write(conn, &[own, others].concat()).map(|()| true)
+    match hidden {
+        Some(hidden) => hidden.write(conn, &own, others)?,
+        None => schema::write(conn, &[own, others].concat())?,
+    }
+    Ok(true)
 }
 
 /// How a table or an index lays its records out. Only a `VIRTUAL` column has no place there.
