@@ -24,9 +24,10 @@ impl LookupIndexes {
     pub fn create(conn: &Connection, sql: &ParsedSql) -> Result<Self, DbError> {
         let mut kept = Self::default();
         // The statement itself reports why it does not compile.
-        let compiled = sql.has_subquery().then(|| Compiled::read(conn, sql).ok()).flatten();
-        let Some(mut before) = compiled.filter(|it| it.repeats_scan() && !it.may_read_schema)
-        else {
+        let compiled = sql.has_subquery().then(|| Compiled::read_plan(conn, sql).ok()).flatten();
+        let compiled =
+            compiled.filter(Compiled::repeats_scan).and_then(|it| it.with_program(conn, sql).ok());
+        let Some(mut before) = compiled.filter(|it| !it.may_read_schema) else {
             return Ok(kept);
         };
         for Candidate { database, table, column } in candidates(conn, sql, &before)? {
@@ -36,7 +37,9 @@ impl LookupIndexes {
             conn.execute_batch(&create).doing(WHAT)?;
             let root = format!("SELECT rootpage FROM {schema}.sqlite_schema WHERE name = ?1");
             let tree = (database, conn.value(WHAT, &root, [&name])?);
-            let after = Compiled::read(conn, sql).doing(WHAT)?;
+            let after = Compiled::read_plan(conn, sql)
+                .and_then(|it| it.with_program(conn, sql))
+                .doing(WHAT)?;
             if !db::absent::has_compared() && after.only_replaces_scans(&before, &name, tree) {
                 kept.0.push(format!("{schema}.{name}"));
                 before = after;
@@ -88,7 +91,7 @@ struct Compiled {
 }
 
 impl Compiled {
-    fn read(conn: &Connection, sql: &str) -> rusqlite::Result<Self> {
+    fn read_plan(conn: &Connection, sql: &str) -> rusqlite::Result<Self> {
         let (mut compiled, mut correlated) = (Self::default(), BTreeSet::<i64>::new());
         let mut plan = conn.prepare(&format!("EXPLAIN QUERY PLAN {sql}"))?;
         for line in plan.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(3)?)))? {
@@ -102,17 +105,22 @@ impl Compiled {
                 && !text.contains("=?");
             compiled.plan.push(Line { text, is_repeated_scan });
         }
+        Ok(compiled)
+    }
+
+    /// Adds what only the bytecode shows.
+    fn with_program(mut self, conn: &Connection, sql: &str) -> rusqlite::Result<Self> {
         let mut program = conn.prepare(&format!("EXPLAIN {sql}"))?;
         for one in program.query_map([], |row| Ok((row.get(1)?, (row.get(4)?, row.get(3)?))))? {
             let (opcode, tree): (String, Tree) = one?;
             match opcode.as_str() {
-                "OpenRead" | "ReopenIdx" if tree.1 > 1 => compiled.read_trees.push(tree),
-                "OpenRead" | "VOpen" => compiled.may_read_schema = true,
-                "Next" | "Prev" => compiled.loops.push(opcode),
+                "OpenRead" | "ReopenIdx" if tree.1 > 1 => self.read_trees.push(tree),
+                "OpenRead" | "VOpen" => self.may_read_schema = true,
+                "Next" | "Prev" => self.loops.push(opcode),
                 _ => {}
             }
         }
-        Ok(compiled)
+        Ok(self)
     }
 
     fn repeats_scan(&self) -> bool {

@@ -130,9 +130,8 @@ impl Flow {
             flow.partition_key = (0..root.keys.len()).collect();
             flow.limit_shared_rows(live, sizes, sources)?;
         }
-        let scans = |Lookup { source, terms, .. }: &Lookup| {
-            terms.is_empty() && sources[*source].rows > thresholds().shared_rows
-        };
+        let scans =
+            |Lookup { source, terms, .. }: &Lookup| terms.is_empty() && sources[*source].is_large();
         if flow.lookups().iter().any(scans) {
             flow.partition_key.clear();
         }
@@ -148,7 +147,7 @@ impl Flow {
     ) -> Result<(), DbError> {
         for node in self.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
             let source = &sources[node.source];
-            if node.reach == Reach::Any || source.rows <= thresholds().shared_rows {
+            if node.reach == Reach::Any || !source.is_large() {
                 continue;
             }
             let rows =

@@ -5,7 +5,6 @@ use rusqlite::Connection;
 use super::lineage::{Key, Node, Reach, Source};
 use crate::db::DbError;
 use crate::db::quote::{all, ident, list};
-use crate::job::thresholds::thresholds;
 
 /// The direction in which a key is followed.
 #[derive(Clone, Copy)]
@@ -58,11 +57,7 @@ fn is_searched_by_expressions(source: &Source, keys: &[Key], direction: Directio
         (0..source.columns.len()).any(|at| source.column_sql(at) == *direction.sides(key).0)
     };
     let may_have_index = source.has_expression_index || keys.iter().any(|key| key.is_safe);
-    (is_small(source) || !may_have_index) && !keys.is_empty() && !keys.iter().any(is_column)
-}
-
-fn is_small(source: &Source) -> bool {
-    source.rows <= thresholds().shared_rows
+    (!source.is_large() || !may_have_index) && !keys.is_empty() && !keys.iter().any(is_column)
 }
 
 /// As [`matching`], with the expressions of each row computed once, as the columns of a subquery.
@@ -112,7 +107,7 @@ pub(crate) fn compared(keys: &[Key], direction: Direction) -> (String, String) {
 /// The rows of `node`, in `table`, that `rows` reach. The text is as that of [`matching`].
 pub(super) fn reached(table: &str, source: &Source, node: &Node, rows: &str) -> String {
     if node.reach != Reach::One
-        || is_small(source) && is_searched_by_expressions(source, &node.keys, Direction::Forward)
+        || !source.is_large() && is_searched_by_expressions(source, &node.keys, Direction::Forward)
     {
         return matching(table, source, &node.keys, Direction::Forward, rows);
     }
@@ -156,9 +151,10 @@ mod tests {
 
     use super::*;
     use crate::db::Table;
+    use crate::job::thresholds::thresholds;
 
     #[test]
-    fn a_table_without_an_index_is_read_once_for_all_values_of_an_expression() {
+    fn a_table_is_read_at_most_once_for_all_values_of_an_expression() {
         for key in [
             "(id INTEGER PRIMARY KEY, v)",
             "(id PRIMARY KEY NOT NULL, v)",
@@ -178,13 +174,13 @@ mod tests {
                 is_null_equal: true,
                 is_safe: false,
             }];
-            let search = |rows: u64| {
+            let search = |rows: u64, has_expression_index: bool| {
                 let table = Table::read(&conn, "t").expect(key);
                 let source = Source {
                     table,
                     columns: Vec::new(),
                     unique_keys: Vec::new(),
-                    has_expression_index: false,
+                    has_expression_index,
                     rows,
                 };
                 let from = matching("t", &source, &keys, Direction::Forward, "t WHERE id > 400");
@@ -192,8 +188,11 @@ mod tests {
                 assert_eq!(count.query_row([], |row| row.get(0)), Ok(200), "{from}");
                 count.get_status(StatementStatus::FullscanStep)
             };
-            assert!(search(thresholds().shared_rows) < 2000, "{key}");
-            assert!(search(thresholds().shared_rows + 1) < 2000, "{key}");
+            assert!(search(thresholds().shared_rows, false) < 2000, "{key}");
+            assert!(search(thresholds().shared_rows + 1, false) < 2000, "{key}");
+            conn.execute_batch("CREATE INDEX by_word ON t (upper(v) COLLATE NOCASE)").expect(key);
+            assert!(search(thresholds().shared_rows, true) < 2000, "{key}");
+            assert!(search(thresholds().shared_rows + 1, true) < 400, "{key}");
         }
     }
 }

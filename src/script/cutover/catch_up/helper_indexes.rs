@@ -4,23 +4,20 @@ use crate::db::quote::ident;
 use crate::job::Job;
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::Result;
-use crate::job::thresholds::thresholds;
 use crate::script::cutover::analyse::flow::{Flow, Lookup};
 use crate::script::cutover::analyse::lineage::Sources;
 use crate::script::cutover::analyse::matching::is_indexed;
 use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::CutoverTables;
 
 pub(super) fn build(job: &mut Job<'_>, plan: &Plan, tables: &CutoverTables<'_>) -> Result<()> {
     let prefix = &tables.prefix;
     let sources = &plan.sources;
-    let is_large = |source: SourceId| sources[source].rows > thresholds().shared_rows;
     for copy_table in tables.copies.iter().filter(|copy_table| !copy_table.copy.flow.is_whole()) {
         let flow = &copy_table.copy.flow;
         build_for_lookups(job, prefix, sources, flow)?;
         if flow.partition_key != copy_table.copy.shape.key()
-            && flow.nodes.iter().any(|node| is_large(node.source))
+            && flow.nodes.iter().any(|node| sources[node.source].is_large())
         {
             let table = copy_table.searched_table();
             build_one(job, prefix, table, &copy_table.partition_key(), Writers::Nobody)?;
@@ -40,7 +37,7 @@ fn build_for_lookups(
 ) -> Result<()> {
     for Lookup { source, terms, .. } in flow.lookups() {
         let source = &sources[source];
-        if source.rows > thresholds().shared_rows {
+        if source.is_large() {
             build_one(job, prefix, &source.table.name, &terms, Writers::Application)?;
         }
     }

@@ -65,7 +65,7 @@ impl LastRound<'_> {
             Affected::read(self.slices, self.tables, ids, LAST_IMAGES, limit)?;
         let is_small = |at: CopyId| {
             let mut nodes = plan.copies[at].flow.nodes.iter();
-            nodes.all(|node| plan.sources[node.source].rows <= thresholds().shared_rows)
+            nodes.all(|node| !plan.sources[node.source].is_large())
         };
         let is_light = |(at, dirty): (CopyId, &Dirty)| match dirty {
             _ if !ids.is_prepared_for(at, dirty) => false,

@@ -24,9 +24,8 @@ pub(crate) fn initial_progress(
     let rows_total =
         flow.roots().map(|root| count(flow.nodes[root].source)).sum::<Result<u64, _>>()?;
     let mut by_ranges = flow.keeps_keys && flow.nodes.iter().all(|node| node.reach != Reach::Veto);
-    let is_large = |lookup: &&Lookup| {
-        lookup.is_in_first_copy && plan.sources[lookup.source].rows > thresholds().shared_rows
-    };
+    let is_large =
+        |lookup: &&Lookup| lookup.is_in_first_copy && plan.sources[lookup.source].is_large();
     for Lookup { source, terms, .. } in flow.lookups().iter().filter(is_large) {
         by_ranges = by_ranges
             && !terms.is_empty()

@@ -12,6 +12,7 @@ use super::part::{Key, Part};
 use super::value::Column;
 use crate::db::quote::ident;
 use crate::db::{self, Affinity, DbError, Doing, KeyKind, ROWID, Sql, Table};
+use crate::job::thresholds::thresholds;
 use crate::script::cutover::index_types::SourceId;
 
 /// The columns of a unique key, each with its collation. `None` for an index with an expression or a condition.
@@ -32,6 +33,11 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// Whether it has more rows than every slice may load or scan.
+    pub fn is_large(&self) -> bool {
+        self.rows > thresholds().shared_rows
+    }
+
     /// Whether `keys` lead from a row to no other row.
     pub fn is_same_row(&self, keys: &[Key]) -> bool {
         let is_fixed = |(at, collation): &(usize, String)| {
