@@ -67,6 +67,30 @@ fn a_column_that_no_statement_names_may_be_read() {
 }
 
 #[test]
+fn the_key_of_a_child_is_loaded_if_it_matters() {
+    for key in [
+        "(id TEXT PRIMARY KEY NOT NULL, @)",
+        "(id ANY PRIMARY KEY, @) STRICT",
+        "(id TEXT NOT NULL, @, UNIQUE (t, id))",
+        "(id TEXT PRIMARY KEY, @) WITHOUT ROWID",
+    ] {
+        let schema = format!(
+            "{TABLE}; CREATE TABLE child {}; CREATE INDEX child_t ON child (t);
+             INSERT INTO child SELECT 'c' || (9000 - i), 1 + i % 100, i FROM numbers",
+            key.replace('@', "t INT, place INT")
+        );
+        for value in ["group_concat(place)", "max(child.id)"] {
+            let sql =
+                format!("UPDATE t SET note = (SELECT {value} FROM child WHERE child.t = t.id)");
+            let mut scene = scene(&schema, &sql);
+            // The proof would repair a wrong slice.
+            scene.options.sql.no_proof = true;
+            scene.switches_after("REPLACE INTO child VALUES ('c8990', 150, 0)");
+        }
+    }
+}
+
+#[test]
 fn a_row_that_its_own_table_would_refuse_is_kept() {
     let edit = |from: &str, to: &str| {
         format!(

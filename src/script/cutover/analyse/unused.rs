@@ -3,7 +3,8 @@
 //! A column is left out only if all of this is known:
 //! - the file neither writes nor alters its table, and traces every statement that reads it;
 //! - neither `SQLite`'s authorizer nor the tracing has seen a statement read the column;
-//! - no key, unique index or generated column of the table has it;
+//! - no `CREATE UNIQUE INDEX` or generated column of the table has it;
+//! - no key has it, unless nothing reads that key, refers to it or can scan it. The rowid then keeps the rows apart;
 //! - no other index has it by which a statement may go, since an index decides the order of `group_concat`, of `LIMIT 1`
 //!   and of new ids.
 
@@ -11,10 +12,10 @@ use std::collections::BTreeSet;
 
 use typed_index_collections::TiVec;
 
-use super::lineage::{Anchor, Role, Source};
+use super::lineage::{Anchor, Node, Role, Source};
 use super::plan::{Plan, SchemaEntry};
-use crate::db::Affinity;
-use crate::job::thresholds::thresholds;
+use crate::db::{Affinity, COLLATIONS};
+use crate::migration::script::ParsedSql;
 use crate::script::cutover::index_types::{ObjectId, SourceId};
 
 /// For each source, the numbers of its unused columns.
@@ -22,13 +23,16 @@ pub(crate) fn columns(plan: &Plan) -> TiVec<SourceId, BTreeSet<usize>> {
     plan.sources.keys().map(|number| of_source(plan, number).unwrap_or_default()).collect()
 }
 
-/// What a slice stores in an unused column: a value of its type.
-pub(crate) fn filler(source: &Source, column: usize) -> &'static str {
-    let column = &source.columns[column];
+/// What a slice stores in an unused column: a value of its type, which in a key differs for each row.
+pub(crate) fn filler(source: &Source, at: usize) -> String {
+    let (column, rowid) = (&source.columns[at], &source.table.scan.terms[0].sql);
+    let is_key = source.unique_keys.iter().flatten().flatten().any(|(other, _)| *other == at);
     match column.affinity {
-        _ if !column.is_not_null => "NULL",
-        Affinity::Blob => "x''",
-        _ => "0",
+        _ if !column.is_not_null => "NULL".to_owned(),
+        Affinity::Blob if is_key => format!("CAST({rowid} AS BLOB)"),
+        _ if is_key => rowid.clone(),
+        Affinity::Blob => "x''".to_owned(),
+        _ => "0".to_owned(),
     }
 }
 
@@ -44,7 +48,7 @@ fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
     let source = &plan.sources[number];
     let object = plan.objects.position(|one| one.source == Some(number))?;
     let has_generated = source.columns.iter().any(|column| column.is_generated);
-    if source.rows <= thresholds().shared_rows || has_generated || plan.computed.contains(&object) {
+    if !source.is_large() || has_generated || plan.computed.contains(&object) {
         return None;
     }
     let read = read_columns(plan, object)?;
@@ -53,9 +57,12 @@ fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
     let others = plan.computed.iter().flat_map(|at| &plan.objects[*at].parts);
     let checked =
         plan.all_checks.iter().flat_map(|check| &check.flows).flat_map(|flow| &flow.nodes);
-    let mut nodes =
-        others.flat_map(|part| &part.nodes).chain(checked).filter(|node| node.source == number);
-    let is_searched = nodes.all(|node| matches!(node.anchor, Anchor::Node(_)));
+    let nodes: Vec<&Node> = others
+        .flat_map(|part| &part.nodes)
+        .chain(checked)
+        .filter(|node| node.source == number)
+        .collect();
+    let is_searched = nodes.iter().all(|node| matches!(node.anchor, Anchor::Node(_)));
     let may_be_used = |index: &&SchemaEntry| {
         index.is_unique_index() || !is_searched || first_column(source, index).is_none_or(is_read)
     };
@@ -64,13 +71,40 @@ fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
     };
     let indexes: Vec<&SchemaEntry> =
         plan.definitions.iter().filter(is_own).filter(may_be_used).collect();
-    let keys: Vec<usize> =
-        plan.objects[object].shape.as_ref()?.plain_unique_keys().flatten().collect();
+    let rowid = plan.objects[object].shape.as_ref()?.rowid();
+    // An index of unread columns does not cover a search by another column, so SQLite does not scan it instead of the table.
+    let is_by_column = |node: &&Node| {
+        let mut read = (0..source.columns.len()).filter(|at| Some(*at) != rowid && is_read(*at));
+        read.any(|at| node.keys.iter().any(|key| key.to == source.column_sql(at)))
+    };
+    let may_fill_keys = is_searched && nodes.iter().all(is_by_column) && !is_parent(plan, source);
+    let may_hold_rowid = |(at, collation): &(usize, String)| {
+        rowid.is_some_and(|rowid| rowid != *at)
+            && !is_read(*at)
+            && source.columns[*at].affinity != Affinity::Real
+            && COLLATIONS.contains(&collation.as_str())
+    };
+    let keys = source.unique_keys.iter().flatten();
+    let keys = keys.filter(|key| !(may_fill_keys && key.iter().all(may_hold_rowid)));
+    let keys: Vec<usize> = keys.flatten().map(|(at, _)| *at).collect();
     let is_unused = |at: &usize| {
         let is_indexed = |index: &&SchemaEntry| index.sql.mentions(&[&source.columns[*at].name]);
         !is_read(*at) && !keys.contains(at) && !indexes.iter().any(is_indexed)
     };
     Some((0..source.table.columns.len()).filter(is_unused).collect())
+}
+
+/// Whether a table of a slice may have a foreign key to `source`.
+fn is_parent(plan: &Plan, source: &Source) -> bool {
+    let refers = |sql: &ParsedSql| {
+        let tokens = sql.tokens();
+        tokens.all().skip(1).any(|at| {
+            tokens.is(at - 1, "references")
+                && tokens.name(at).eq_ignore_ascii_case(&source.table.name)
+        })
+    };
+    plan.definitions.iter().any(|one| refers(&one.sql))
+        || plan.operations.iter().any(|one| refers(&one.sql))
 }
 
 /// The names in lower case of the columns of `object` that the file reads. `None` if it does anything else to that table

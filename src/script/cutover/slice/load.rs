@@ -169,7 +169,7 @@ fn load_rows(
         let source = &slices.plan.sources[number];
         let value = |at: usize| {
             let is_unused = !slices.loads_all && slices.plan.unused[number].contains(&at);
-            if is_unused { filler(source, at).to_owned() } else { source.column_sql(at) }
+            if is_unused { filler(source, at) } else { source.column_sql(at) }
         };
         let table = SliceTable::new(conn, slices.plan, number, loading, &value)?;
         selections.iter().try_for_each(|rows| table.load(conn, rows, range, &tally))?;
