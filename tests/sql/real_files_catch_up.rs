@@ -163,3 +163,38 @@ fn a_recursion_may_read_the_row_of_its_outer_query() {
         assert_way(&out_and_back("", &format!("n, {new_id} FROM spare")), Way::Whole, UPDATES);
     }
 }
+
+#[test]
+fn a_join_may_read_one_row_of_a_large_table_for_all_rows() {
+    for (condition, way) in [
+        ("one.id = 9000", Way::CatchesUp),
+        ("9000 = one.id AND one.n > 0", Way::CatchesUp),
+        ("one.id > 0 AND t.id < -one.id", Way::Whole),
+    ] {
+        let sql = format!(
+            "CREATE TABLE r (id INTEGER PRIMARY KEY, gear TEXT);
+             INSERT INTO r SELECT t.id, one.gear FROM t AS one JOIN t ON {condition}"
+        );
+        assert_way(&sql, way, WRITES);
+    }
+}
+
+#[test]
+fn one_row_may_draw_its_value_in_a_subquery() {
+    let insert = "INSERT INTO t (id, gear) VALUES (1, (SELECT hex(randomblob(16))))";
+    let spread =
+        format!("{insert}; UPDATE t SET gear = (SELECT gear FROM t WHERE id = 1) WHERE id > 1");
+    let many = "INSERT INTO t (id, gear) SELECT -id, (SELECT hex(randomblob(16))) FROM t";
+    for (sql, way, wanted) in [
+        (insert, Way::CatchesUp, "1|1"),
+        (&spread, Way::Whole, "5001|1"),
+        (many, Way::Whole, "5000|1"),
+    ] {
+        let program = planned(sql, way);
+        program.ends(4, "run m.sql --prepare");
+        program.ask(WRITES);
+        program.ends(0, "run m.sql --atomic");
+        let drawn = "SELECT count(*), count(DISTINCT gear) FROM t WHERE length(gear) = 32";
+        assert_eq!(program.ask(drawn), wanted, "{sql}");
+    }
+}

@@ -135,12 +135,28 @@ pub(crate) fn check_random_statement<'a>(
     }
     let values = match tree {
         Stmt::Insert { body: InsertBody::Select(select, upsert), .. } => {
-            inserted_values(functions, select, *upsert)
+            let values = inserted_values(functions, select, *upsert);
+            let is_one_row = upsert.is_none()
+                && arms(select)
+                    .all(|arm| matches!(arm, OneSelect::Values(rows) if rows.len() == 1));
+            if is_one_row { values.into_iter().map(without_subquery).collect() } else { values }
         }
         Stmt::Update { sets, .. } => set_values(sets),
         _ => Vec::new(),
     };
     check_random(functions, &statement.sql, values)
+}
+
+/// The `x` of `(SELECT x)`; else `expr` itself. Such a subquery runs once, so both are the same only for a single row.
+fn without_subquery<'a>(expr: &'a Expr<'a>) -> &'a Expr<'a> {
+    if let Expr::Subquery(select) = expr
+        && select.body.compounds.is_none()
+        && let OneSelect::Select { columns, from: None, .. } = &select.body.select
+        && let [ResultColumn::Expr(inner, _)] = &columns[..]
+    {
+        return inner;
+    }
+    expr
 }
 
 /// Notes that the trigger with the text `sql` fires.

@@ -6,7 +6,7 @@ use super::super::context::{Catalog, partition_terms};
 use super::super::error::TraceError;
 use super::super::ids::is_insertion_order;
 use super::super::model::{
-    Anchor, Nulls, Part, Relation, ResultColumns, Scope, SortKey, Sources, Value, link_group,
+    Anchor, Nulls, Part, Reach, Relation, ResultColumns, Scope, SortKey, Sources, Value, link_group,
 };
 use super::super::syntax::{arms, order_terms};
 use super::QueryTracer;
@@ -84,16 +84,24 @@ impl<'a> QueryTracer<'_, 'a> {
                 || object.is_some_and(|object| self.numberings.keeps_ids_of(object));
             (std::cmp::Reverse(self.catalog.largest_source(parts)), is_lookup)
         });
-        let mut best: Option<(u64, Relation)> = None;
+        let mut best: Option<((bool, u64), Relation)> = None;
         for driver in if drivers.is_empty() { vec![0] } else { drivers } {
             let relation = self.trace_from_driver(arm, order, &join, driver)?;
             let shared = relation.parts.iter().flat_map(|part| &part.nodes);
             let shared = shared.filter(|node| node.anchor == Anchor::Everywhere);
-            let cost = shared.map(|node| self.catalog.sources[node.source].rows).sum();
+            let sources = &self.catalog.sources;
+            // A filter may leave few rows of a large table. Without one, the result is certain to be computed whole.
+            let is_whole = shared.clone().any(|node| {
+                sources[node.source].is_large()
+                    && node.filter.is_empty()
+                    && node.reach != Reach::Any
+            });
+            let rows: u64 = shared.map(|node| sources[node.source].rows).sum();
+            let cost = (is_whole, rows);
             if best.as_ref().is_none_or(|(least, _)| cost < *least) {
                 best = Some((cost, relation));
             }
-            if cost <= thresholds().shared_rows {
+            if rows <= thresholds().shared_rows {
                 break;
             }
         }
