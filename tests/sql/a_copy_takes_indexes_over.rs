@@ -74,6 +74,20 @@ fn a_rebuild_repairs_a_damaged_index() {
 }
 
 #[test]
+fn damage_is_found_in_any_of_the_indexes_that_share_a_scan() {
+    let terms = ["n", "note, n", "n, note", "lower(note)", "n + 1", "code, n", "spare", "n, n"];
+    let index = |at: usize| format!("CREATE INDEX i{at} ON t ({})", terms[at]);
+    let all = (0..terms.len()).map(index).collect::<Vec<_>>().join(";");
+    let sql = rebuild(COLUMNS, "", &all);
+    assert_eq!(taken_over(&mut scene("", &all, &sql)), 9);
+    for damaged in [0, 3, 7].map(index) {
+        let schema = all.replace(&damaged, &format!("{damaged} WHERE n > 4"))
+            + "; PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = replace(sql, ' WHERE n > 4', '')";
+        assert_eq!(taken_over(&mut scene("", &schema, &sql)), 0, "{damaged}");
+    }
+}
+
+#[test]
 fn values_that_a_copy_converts_get_new_entries() {
     let edit = "CREATE INDEX i ON t (spare); UPDATE t SET spare = 10 WHERE n = 4;
         PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = replace(sql, 'spare', 'spare TEXT') WHERE name = 't'";

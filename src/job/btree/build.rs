@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, bounded};
 use rusqlite::Connection;
 
-use super::compare::{Expected, Held, compare};
+use super::compare::{Expected, compare, compare_existing};
 use super::definition::Definition;
 use super::holder::{Holder, Stage, is_building};
 use super::layout::{Layout, close_imposters};
@@ -80,11 +80,17 @@ pub(crate) fn build_recorded(
     }
 }
 
-/// Whether the index `name` is sure to have the entries that building `same` would give it.
-pub(crate) fn is_sound(job: &mut Job<'_>, name: &str, same: &NewIndex) -> Result<bool> {
-    let Some(definition) = define(job, same)? else { return Ok(false) };
-    Ok(Layout::read(job.conn(), name)?.as_ref() == Some(&definition.layout)
-        && compare(job, &definition, Held::In(name), Expected::Table(None))?.is_some())
+/// Whether each of the named indexes is sure to have the entries that building its twin would give it.
+pub(crate) fn are_sound(job: &mut Job<'_>, indexes: &[(&str, NewIndex)]) -> Result<bool> {
+    let mut definitions = Vec::new();
+    for (name, twin) in indexes {
+        let layout = Layout::read(job.conn(), name)?;
+        match define(job, twin)?.filter(|one| layout.as_ref() == Some(&one.layout)) {
+            Some(definition) => definitions.push((*name, definition)),
+            None => return Ok(false),
+        }
+    }
+    compare_existing(job, &definitions)
 }
 
 fn build_until_equal(
@@ -356,7 +362,7 @@ fn build_one(
             warn_if_outpaced(job, index, &stride);
         }
     }
-    let Some(entries) = compare(job, index, Held::By(holder), expected)? else { return Ok(false) };
+    let Some(entries) = compare(job, index, holder, expected)? else { return Ok(false) };
     let mut had_entries = entries > 0;
     loop {
         let published = batch::transact(job, |conn, budget| {

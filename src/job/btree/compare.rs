@@ -1,8 +1,9 @@
-//! Compares a holder with its table, by the checksums of their entries in one snapshot.
+//! Compares a holder or an index with its table, by the checksums of their entries in one snapshot.
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use rusqlite::Connection;
 
@@ -25,9 +26,12 @@ const WHAT: &str = "compare an index with its table";
 /// Entries between two reports of progress.
 const REPORT_EVERY: u64 = 1 << 14;
 
+/// The most indexes that share a snapshot. The WAL grows while that lasts.
+const INDEXES_MAX: usize = 6;
+
 /// Where the entries are.
 #[derive(Clone, Copy)]
-pub(super) enum Held<'h> {
+enum Held<'h> {
     By(&'h Holder),
     /// In the index of this name.
     In(&'h str),
@@ -46,25 +50,12 @@ pub(super) enum Expected<'e> {
 pub(super) fn compare(
     job: &mut Job<'_>,
     index: &Definition,
-    holder: Held<'_>,
+    holder: &Holder,
     expected: Expected<'_>,
 ) -> Result<Option<u64>> {
-    let leave = Arc::<AtomicBool>::default();
-    let open = || -> Result<Connection> {
-        let mut conn = reader(&job.db)?;
-        index.equip(&conn)?;
-        listen(&mut conn, Some(&leave))?;
-        Ok(conn)
-    };
-    let (of_holder, of_table) = (open()?, open()?);
-    // Under the write lock, both get the same snapshot.
-    batch::transact(job, |_, _| {
-        [&of_holder, &of_table].into_iter().try_for_each(|conn| {
-            conn.execute_batch("BEGIN").doing(WHAT)?;
-            Ok(conn.setting::<i64>("schema_version").map(drop)?)
-        })
-    })?;
-    job.pace.stage(Stage::Verifying, 0, 0);
+    let (leave, holder) = (Arc::<AtomicBool>::default(), Held::By(holder));
+    let (of_holder, of_table) = (open(job, index, &leave)?, open(job, index, &leave)?);
+    begin_snapshot(job, &[&of_holder, &of_table])?;
     run_cancellable(job, &leave, &mut |_| Ok(()), move |read_progress| {
         let log = match expected {
             Expected::Table(log) => log,
@@ -89,6 +80,85 @@ pub(super) fn compare(
             Ok((held == table).then_some(held.entries))
         })
     })
+}
+
+/// Whether each of the named indexes has the entries of its definition. Neighbours share a scan of their table.
+pub(super) fn compare_existing(job: &mut Job<'_>, indexes: &[(&str, Definition)]) -> Result<bool> {
+    let alike = indexes.chunk_by(|(_, one), (_, next)| one.has_rows_of(next));
+    for group in alike.flat_map(|group| group.chunks(INDEXES_MAX)) {
+        match compare_group(job, group) {
+            Ok(true) => {}
+            // Building the index names the row for which an expression fails.
+            Err(RunError::Db(error))
+                if error.is_row_error() && !job.session.schema_changed()? =>
+            {
+                return Ok(false);
+            }
+            other => return other,
+        }
+    }
+    Ok(true)
+}
+
+/// One thread reads the table. The others read one index after another, and that one joins them when it is done.
+fn compare_group(job: &mut Job<'_>, indexes: &[(&str, Definition)]) -> Result<bool> {
+    let (leave, first) = (Arc::<AtomicBool>::default(), &indexes[0].1);
+    let threads = job.threads_beside_writers().clamp(2, indexes.len() + 1);
+    let own = open(job, first, &leave)?;
+    let others = (1..threads).map(|_| open(job, first, &leave)).collect::<Result<Vec<_>>>()?;
+    begin_snapshot(job, &others.iter().chain([&own]).collect::<Vec<_>>())?;
+    run_cancellable(job, &leave, &mut |_| Ok(()), move |read_progress| {
+        let next = AtomicUsize::new(0);
+        let read_indexes = &|conn: Connection| -> Result<Vec<(usize, Checksum)>> {
+            let places = std::iter::repeat_with(|| next.fetch_add(1, Relaxed));
+            let read = |at: usize| {
+                let (name, index) = &indexes[at];
+                Ok((
+                    at,
+                    read_holder(&conn, (index, Held::In(name)), &HashSet::new(), read_progress)?,
+                ))
+            };
+            places.take_while(|at| *at < indexes.len()).map(read).collect()
+        };
+        std::thread::scope(|scope| {
+            let mut running = Vec::new();
+            for conn in others {
+                running.push(threads::spawn(scope, move || read_indexes(conn))?);
+            }
+            let mut expected = vec![Checksum::default(); indexes.len()];
+            first.scan_together(
+                &own,
+                indexes.iter().map(|(_, index)| index),
+                &mut |at, entry| {
+                    expected[at].add(Checksum::of(entry));
+                },
+            )?;
+            let mut held = read_indexes(own)?;
+            for thread in running {
+                held.extend(thread.join().map_err(|_| RunError::Panicked { doing: "verifying" })??);
+            }
+            Ok(held.iter().all(|(at, checksum)| expected[*at] == *checksum))
+        })
+    })
+}
+
+fn open(job: &Job<'_>, index: &Definition, leave: &Arc<AtomicBool>) -> Result<Connection> {
+    let mut conn = reader(&job.db)?;
+    index.equip(&conn)?;
+    listen(&mut conn, Some(leave))?;
+    Ok(conn)
+}
+
+/// Under the write lock, all `readers` get the same snapshot.
+fn begin_snapshot(job: &mut Job<'_>, readers: &[&Connection]) -> Result<()> {
+    batch::transact(job, |_, _| {
+        readers.iter().try_for_each(|conn| {
+            conn.execute_batch("BEGIN").doing(WHAT)?;
+            Ok(conn.setting::<i64>("schema_version").map(drop)?)
+        })
+    })?;
+    job.pace.stage(Stage::Verifying, 0, 0);
+    Ok(())
 }
 
 fn add(checksum: &mut Checksum, entry: &[u8], pending: &HashSet<u128>) {

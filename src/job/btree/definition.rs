@@ -198,6 +198,39 @@ impl Definition {
         Ok(scanned?)
     }
 
+    /// Whether both have an entry for the same rows of one table.
+    pub fn has_rows_of(&self, other: &Self) -> bool {
+        self.table.name == other.table.name && self.filter == other.filter
+    }
+
+    /// Reads the table once for `all`, which [have its rows](Self::has_rows_of). `take` gets each entry with the place of its index.
+    pub fn scan_together<'d>(
+        &self,
+        conn: &Connection,
+        all: impl Iterator<Item = &'d Self>,
+        take: &mut dyn FnMut(usize, &[u8]),
+    ) -> Result<(), DbError> {
+        let mut values: Vec<&String> = Vec::new();
+        let mut place = |value: &'d String| {
+            values.iter().position(|known| *known == value).unwrap_or_else(|| {
+                values.push(value);
+                values.len() - 1
+            })
+        };
+        let places: Vec<Vec<usize>> =
+            all.map(|index| index.values.iter().map(&mut place).collect()).collect();
+        let values = list(values.iter().map(|value| self.encoding.read(value)));
+        let sql =
+            format!("SELECT {values} FROM {} NOT INDEXED WHERE {}", self.table.sql(), self.filter);
+        let mut entry = Vec::new();
+        db::scan(conn, (WHAT, &sql), [], &mut |row| {
+            for (at, places) in places.iter().enumerate() {
+                take(at, row.pick(places, &mut entry));
+            }
+            Ok(true)
+        })
+    }
+
     /// The first entry that `sql` selects.
     pub fn first(
         &self,

@@ -32,7 +32,7 @@ pub(crate) mod twin;
 mod write_log;
 
 pub(crate) use batch::transact;
-pub(crate) use build::{build, build_recorded, is_sound, prefers_online, takes_online_way};
+pub(crate) use build::{are_sound, build, build_recorded, prefers_online, takes_online_way};
 pub(crate) use holder::{forget, is_building, is_recording_writes};
 pub(crate) use layout::create_imposter;
 pub(crate) use remove::{LargeIndexes, abandon, drop_index, drop_table, finish_drops};

@@ -119,6 +119,7 @@ impl<'p> InheritedIndexes<'p> {
                 return Err(self.abandon());
             }
         }
+        let mut due = Vec::new();
         for Transfer { index, table, .. } in &self.transfers {
             let is_due = match state::of(runner).verification {
                 Verification::Due => index.is_new,
@@ -126,14 +127,13 @@ impl<'p> InheritedIndexes<'p> {
                 Verification::Done => false,
             };
             if is_due {
-                state::enter(runner, Stage::Verifying)?;
-                let twin = index.from.twin("_dotfill_same", table);
-                if !btree::is_sound(runner.job, &index.from.name, &twin)? {
-                    return Err(self.abandon());
-                }
+                due.push((index.from.name.as_str(), index.from.twin("_dotfill_same", table)));
             }
         }
-        Ok(())
+        if !due.is_empty() {
+            state::enter(runner, Stage::Verifying)?;
+        }
+        if btree::are_sound(runner.job, &due)? { Ok(()) } else { Err(self.abandon()) }
     }
 
     /// The indexes that the switch hands over. It asks before it runs the file's statements.
