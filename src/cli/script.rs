@@ -60,7 +60,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     let mut lines: Vec<(&str, String)> = labels
         .iter()
         .map(String::as_str)
-        .zip(script.statements.iter().map(|one| statement(one, script.prepared)))
+        .zip(script.statements.iter().map(|one| statement(one, script)))
         .collect();
     if let Some((way, reason)) = script.way.as_ref().zip(script.way_reason.as_ref()) {
         lines.push(("way", format!("{way}, because {}", shown(reason))));
@@ -186,16 +186,19 @@ fn headline(report: &RunReport, script: &ScriptReport) -> String {
     }
 }
 
-fn statement(report: &StatementReport, is_prepared: bool) -> String {
+fn statement(report: &StatementReport, script: &ScriptReport) -> String {
+    let is_prepared = script.prepared;
     let Some(verb) = &report.verb else {
         return format!("{}{}", if report.is_done { "" } else { "not run yet: " }, report.sql);
     };
     let done = match verb.as_str() {
         "insert" => "inserted".to_owned(),
+        "rebuild" if script.keeps_records => "checked".to_owned(),
         "rebuild" => "copied".to_owned(),
         _ => format!("{verb}d"),
     };
-    let place = if is_prepared && verb != "rebuild" { " in the copy" } else { "" };
+    let place =
+        if is_prepared && verb != "rebuild" && !script.keeps_records { " in the copy" } else { "" };
     let mut parts = vec![format!("{} {done}{place}", rows(report.rows_written))];
     if verb == "rebuild"
         && !report.sql.get(..6).is_some_and(|word| word.eq_ignore_ascii_case("insert"))

@@ -204,7 +204,7 @@ fn commands_name_it_stop_it_and_take_it_back() {
     let (root, before) = (program.ask(ROOT), contents(&program.path("a.db")));
     program.ends(0, "plan m.sql").says(&["no copy", "the rows of t are only checked"]);
     assert_eq!(program.ends(0, "plan m.sql --json").json()["kept_tables"][0], "t");
-    program.ends(4, "run m.sql --prepare");
+    program.ends(4, "run m.sql --prepare").says(&["5,000 rows checked"]);
     program.ends(0, "rollback m.sql");
     assert!(contents(&program.path("a.db")) == before);
     assert_eq!(program.ends(4, "run m.sql --stage 20 --json").json()["rows_written"], 1000);

@@ -47,6 +47,9 @@ pub struct ScriptReport {
     /// Whether the file has nothing but maintenance such as `VACUUM`, so that a rollback would change nothing.
     #[serde(skip)]
     pub(crate) only_maintains: bool,
+    /// Whether its rebuilt tables are checked, and not copied.
+    #[serde(skip)]
+    pub(crate) keeps_records: bool,
     /// What the proof of its copies has shown.
     #[serde(flatten)]
     pub proof: CopyProof,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use rusqlite::{Connection, ToSql};
+use rusqlite::{Connection, ToSql, params_from_iter};
 
 use super::KeptRecords;
 use crate::db::crdt::reader;
@@ -77,9 +77,8 @@ fn check_table(
     };
     let slices = &slices.for_first_copy(copy);
     let work = |range: Range| {
-        // The splitter may only have estimated them.
-        let rows = slices.readers.read(|conn| Ok(range.count(conn, table)?))?;
-        check_range(slices, copy_table, kept, &range, &limit).map(|()| Range { rows, ..range })
+        // The splitter may only have estimated the rows.
+        check_range(slices, copy_table, kept, &range, &limit).map(|rows| Range { rows, ..range })
     };
     let threads = runner.job.threads_beside_writers();
     std::thread::scope(|scope| {
@@ -122,32 +121,49 @@ fn save_checkpoints(
     }
 }
 
+/// Returns the number of its rows.
 fn check_range(
     slices: &SliceRunner<'_>,
     copy_table: &CopyTable<'_>,
     kept: &KeptRecords,
     range: &Range,
     limit: &SliceLimit,
-) -> Result<()> {
+) -> Result<u64> {
     let (copy, picks) = (copy_table.copy, [Pick::Range(range)]);
     let table = slices.plan.root_table(copy);
-    let is_clean = slices.readers.read(|conn| {
+    let (rows, is_clean) = slices.readers.read(|conn| {
         slices.equipment.equip(conn)?;
         // A slice reports an error of the query, with its row.
-        let finds_none = |sql| matches!(has_row(conn, table, &table.sql(), &picks, sql), Ok(false));
-        Ok(kept.suspect.as_deref().is_some_and(finds_none))
+        match kept.suspect.as_deref().map(|sql| count_rows(conn, table, range, sql)) {
+            Some(Ok(Some((rows, suspects)))) => Ok((rows, suspects == 0)),
+            _ => Ok((range.count(conn, table)?, false)),
+        }
     })?;
     confirm(slices, copy, &picks, (!is_clean).then_some(&kept.changes))?;
     if is_clean {
-        return Ok(());
+        return Ok(rows);
     }
     match compute_range(slices, copy_table, range, limit)?.failure {
-        None => Ok(()),
+        None => Ok(rows),
         Some(_) if slices.plan.may_fail_falsely(copy) => {
             Err(slices.plan.shortcut.abandon("only all rows together show whether one fails"))
         }
         Some(failure) => Err(failure.into()),
     }
+}
+
+/// Counts the rows of `range`, and those that meet `condition`, in one scan.
+fn count_rows(
+    conn: &Connection,
+    table: &Table,
+    range: &Range,
+    condition: &str,
+) -> Result<Option<(u64, u64)>> {
+    let (name, within) = (table.sql(), table.scan.within(range));
+    let sql = format!(
+        "SELECT count(*), count(*) FILTER (WHERE {condition}) FROM main.{name} NOT INDEXED WHERE {within}"
+    );
+    Ok(conn.first(WHAT, &sql, params_from_iter(range.parameters()), |row| row.try_into())?)
 }
 
 /// Abandons the shortcut if the file would change a row that has one of `keys`. Their slice has shown that none fails.
