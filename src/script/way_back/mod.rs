@@ -53,7 +53,7 @@ pub(super) use self::end::{finish, forget, release};
 pub(super) use self::keep::{Former, Keeper, Touched};
 pub(super) use self::prepare::runner;
 pub(crate) use self::prepare::{prepare, prepared};
-pub(crate) use self::script::{is_way_back, migration, path};
+pub(crate) use self::script::{is_named_after, is_way_back, migration, path};
 pub(super) use self::switch::SwitchBack;
 pub(crate) use self::taken::blame_taken_keys;
 use super::ledger::Ledger;

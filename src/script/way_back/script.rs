@@ -27,9 +27,16 @@ pub(crate) fn is_way_back(text: &str) -> bool {
     text.strip_prefix(MARKER).is_some_and(|sql| sql.starts_with(HEADER))
 }
 
+const SUFFIX: &str = "-way-back";
+
+/// Whether `name` is the id that the way back from the file `id` has.
+pub(crate) fn is_named_after(name: &str, id: &str) -> bool {
+    name.strip_suffix(SUFFIX) == Some(id)
+}
+
 /// The name under which the way back from the file `id` runs.
 pub(crate) fn path(id: &str) -> PathBuf {
-    PathBuf::from(format!("{id}-way-back.sql"))
+    PathBuf::from(format!("{id}{SUFFIX}.sql"))
 }
 
 /// The way back from the file `id`, from the text that [`Script::write`] has given.
