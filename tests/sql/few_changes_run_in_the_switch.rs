@@ -16,6 +16,7 @@ const SCHEMA: &str =
 const UPDATE: &str = "UPDATE t SET n = -n WHERE n % 500 = 0;";
 const DELETE: &str = "DELETE FROM t WHERE n % 500 = 0;";
 const DUPLICATES: &str = "DELETE FROM t WHERE id NOT IN (SELECT min(id) FROM t GROUP BY note); CREATE UNIQUE INDEX u ON t (note);";
+const PROOF: &str = "SELECT state ->> '$.cutover.proof.outcome' FROM _dotfill_scripts";
 const SEARCH: &str = "CREATE VIRTUAL TABLE s USING fts5(note, content = t, content_rowid = id); INSERT INTO s (s) VALUES ('rebuild');
     CREATE TRIGGER added AFTER INSERT ON t BEGIN INSERT INTO s (rowid, note) VALUES (new.id, new.note); END;
     CREATE TRIGGER gone AFTER DELETE ON t BEGIN INSERT INTO s (s, rowid, note) VALUES ('delete', old.id, old.note); END;
@@ -46,6 +47,7 @@ fn the_listed_statements_need_no_copy_and_roll_back() {
         let scene = scene(more, sql);
         let before = contents(&scene.db);
         assert!(is_kept(&scene), "{more}; {sql}");
+        assert_eq!(scene.read(PROOF), "passed", "{more}; {sql}");
         scene.rollback();
         assert!(contents(&scene.db) == before, "{more}; {sql}");
     }
@@ -104,15 +106,17 @@ fn run_beside(scene: &Scene, write: &str, fires_triggers: bool) -> String {
 }
 
 #[test]
-fn the_proof_finds_a_write_that_the_log_lacks() {
-    for (sql, is_logged) in
-        [(DELETE, true), (DELETE, false), (DUPLICATES, true), (DUPLICATES, false)]
-    {
-        let scene = scene("", sql);
+fn a_write_that_the_log_lacks_is_found_with_and_without_the_proof() {
+    let cases =
+        |sql| [(sql, true, false), (sql, false, false), (sql, true, true), (sql, false, true)];
+    for (sql, is_logged, no_proof) in [DELETE, DUPLICATES].into_iter().flat_map(cases) {
+        let mut scene = scene("", sql);
+        scene.options.sql.no_proof = no_proof;
         let root = scene.read(ROOT);
         run_beside(&scene, "UPDATE t SET n = 500, note = 'word99' WHERE id = 77", is_logged);
         assert_eq!(scene.read("SELECT count(*) FROM t WHERE id IN (77, 99)"), "1", "{sql}");
         assert_eq!(scene.read(ROOT) == root, is_logged, "{sql}");
+        assert_eq!(scene.read(PROOF), if no_proof { "skipped" } else { "passed" }, "{sql}");
     }
 }
 
@@ -134,6 +138,7 @@ fn triggers_keep_a_search_index_current() {
         scene.options.tuning.batch_rows_max = 10;
         scene.options.sql.max_lock = Some(std::time::Duration::from_secs(50));
         assert_eq!(run_beside(&scene, write, true), way, "{sql}");
+        assert!(way == "locked" || scene.read(PROOF) == "passed", "{sql}");
         assert_eq!(scene.read("SELECT count(*) FROM s('word*')"), found, "{sql}");
         scene.write(check);
         scene.rollback();
@@ -177,7 +182,11 @@ fn commands_name_it_and_some_flags_copy() {
     let program = Program::new(&format!("PRAGMA journal_mode = WAL; {SCHEMA}"));
     program.write("m.sql", DUPLICATES);
     let before = contents(&program.path("a.db"));
-    program.ends(0, "plan m.sql").says(&["no copy", "the switch changes a few rows of t"]);
+    program.ends(0, "plan m.sql").says(&[
+        "no copy",
+        "the switch changes a few rows of t",
+        "runs the file on a snapshot",
+    ]);
     assert_eq!(program.ends(0, "plan m.sql --json").json()["tables_changed_in_switch"][0], "t");
     for (flag, code) in [("", 0), ("--prepare", 4), ("--stage 50", 4), ("--reversible", 0)] {
         let root = program.ask(ROOT);
@@ -193,5 +202,5 @@ fn commands_name_it_and_some_flags_copy() {
         program.ends(0, "rollback m.sql");
         assert!(contents(&program.path("a.db")) == before, "{flag}");
     }
-    program.ends(0, "run m.sql").says(&["passed: the switch runs each statement on the rows"]);
+    program.ends(0, "run m.sql").says(&["passed: SQLite gives the same rows"]);
 }

@@ -97,6 +97,8 @@ fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -
     // SQLite 3.40 reports NULLs that are not there in some `WITHOUT ROWID` tables, also after the file in one go.
     assert_eq!(Older::open(db).ask(CHECK), Older::open(&plain).ask(CHECK), "seed {seed}");
     if outcome == "shortcut" && !sql.contains("DROP TABLE") {
+        let proof = scene.read("SELECT state ->> '$.cutover.proof.outcome' FROM _dotfill_scripts");
+        assert_eq!(proof, "passed", "seed {seed}: {schema}\n{sql}");
         scene.rollback();
         assert!(contents(&scene.db) == before, "rollback of seed {seed}: {schema}\n{sql}");
     }

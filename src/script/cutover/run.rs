@@ -8,9 +8,7 @@ use super::catch_up::checking::Checker;
 use super::catch_up::{CatchUp, duplicates, repeat};
 use super::shortcut::Shortcuts;
 use super::slice::SliceRunner;
-use super::special::{
-    assigned_ids, dangling, few_changes, inherited_indexes, kept_records, search_index,
-};
+use super::special::{assigned_ids, dangling, inherited_indexes, kept_records, search_index};
 use super::state::{self, Scope, Stage, Verification};
 use super::switch::{self, Around};
 use super::tables::CutoverTables;
@@ -178,9 +176,7 @@ fn finish(
         catch_up.build_helper_indexes(runner.job)?;
     }
     let mut has_caught_up = duplicates::search(runner, &mut catch_up)?;
-    if has_caught_up && !catch_up.slices.plan.narrowed.is_empty() {
-        has_caught_up = few_changes::prove(runner, &mut catch_up)?;
-    } else if has_caught_up && !catch_up.slices.plan.keeps_records() {
+    if has_caught_up && !catch_up.slices.plan.keeps_records() {
         has_caught_up = prove::prove(runner, &mut catch_up, &mut answers)?;
     } else if prepares {
         verify::verify_rows(runner, &mut catch_up)?;

@@ -33,8 +33,14 @@ impl Proof<'_> {
             untouched.iter().map(|id| self.contents(*id, self.usage.table(*id).before.as_deref()));
         let before = before.collect::<Result<Vec<_>>>()?;
         let (rows, watch) = (self.step_rows(), &*self.watch);
-        let runner =
-            Runner { conn: &self.scratch, file: self.file, usage: &self.usage, watch, rows: &rows };
+        let runner = Runner {
+            conn: &self.scratch,
+            file: self.file,
+            usage: &self.usage,
+            watch,
+            rows: &rows,
+            narrowed: &self.narrowed,
+        };
         let (candidate, reader, all) = (self.candidate, &mut self.reader, &subjects);
         let (of_copies, of_plain) = beside(
             move || {

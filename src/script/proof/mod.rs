@@ -2,13 +2,14 @@
 //! would leave.
 //!
 //! It shares nothing with the slices: no lineage, no pruned columns and no write log. All that it hears of a cut-over is a
-//! [`Candidate`], and whether the application has added or removed rows.
+//! [`Candidate`], its [`NarrowedStep`]s, and whether the application has added or removed rows.
 //!
 //! | step | file | what it does |
 //! |---|---|---|
 //! | [`Proof::prepare`] | [`usage`], [`scratch`], [`cost`] | asks `SQLite` what the file uses, and makes an empty scratch database |
 //! | [`Proof::begin`] | [`coverage`] | under the write lock, begins the snapshot and reads the small tables that the switch writes |
 //! | [`Proof::decide`] | [`decide`], [`plain`], [`unindexed`] | copies the snapshot, ends it, and runs the file |
+//! | | [`narrowed`] | compares the rows that a statement writes with those that the switch would write, where no table is copied |
 //! | | [`subject`], [`layout`], [`digest`] | compares sums of the hashes of rows |
 //! | | [`judge`], [`chance`], [`ids`] | leaves out random columns and assigned ids, if those differ |
 //! | | [`fixed_cells`] | compares the cells of random columns that are the same in every run |
@@ -28,6 +29,7 @@ mod ids;
 mod judge;
 mod kept;
 mod layout;
+mod narrowed;
 mod plain;
 mod scratch;
 mod subject;
@@ -44,6 +46,7 @@ use rusqlite::{Connection, ErrorCode};
 pub(crate) use self::cost::Cost;
 use self::coverage::{Coverage, Results};
 pub(crate) use self::differences::{Difference, Differences};
+pub(crate) use self::narrowed::{NarrowedStep, with_sorted_sets};
 use self::scratch::Source;
 use self::usage::{TableId, Usage};
 pub(crate) use self::watch::Watch;
@@ -126,6 +129,8 @@ pub(crate) enum Halt {
         step: usize,
         message: String,
     },
+    /// A [`NarrowedStep`] writes other rows than its statement.
+    OtherRows,
     DiskFull,
     Error(RunError),
 }
@@ -182,6 +187,8 @@ pub(crate) struct Proof<'p> {
     results: Results,
     sources: BTreeMap<TableId, Source>,
     coverage: Coverage,
+    /// By the number of the step. The caller sets them once the snapshot has begun.
+    pub narrowed: BTreeMap<usize, NarrowedStep>,
     pub cost: Cost,
     watch: Arc<Watch>,
 }
@@ -223,6 +230,7 @@ impl<'p> Proof<'p> {
             results,
             sources,
             coverage: Coverage::default(),
+            narrowed: BTreeMap::new(),
             cost: Cost::default(),
             watch: Arc::clone(watch),
         };
@@ -234,6 +242,7 @@ impl<'p> Proof<'p> {
     /// Whether a statement or the whole file may have to run again.
     fn needs_journal(&self, ids: Ids) -> bool {
         self.usage.draws
+            || !self.narrowed.is_empty()
             || self.usage.calls_volatile
             || self.file.steps.iter().any(|step| step.calls_functions)
             || ids == Ids::MayDiffer && self.usage.steps.iter().any(|step| !step.numbers.is_empty())
@@ -241,10 +250,16 @@ impl<'p> Proof<'p> {
 
     /// Begins the snapshot. `switched` holds the write lock, and has rehearsed the switch with copies that have every write.
     pub fn begin(&mut self, switched: &Connection) -> Result<(), DbError> {
+        self.begin_snapshot()?;
+        self.coverage = Coverage::of_others(switched, &self.usage, &self.results, self.candidate)?;
+        Ok(())
+    }
+
+    /// The same without a rehearsal, for a switch that has no copies and leaves no statement out. The caller holds the write lock.
+    pub fn begin_snapshot(&self) -> Result<(), DbError> {
         scratch::begin(&self.scratch)?;
         scratch::begin(&self.reader)?;
         self.watch.set_holds_snapshot(true);
-        self.coverage = Coverage::of_others(switched, &self.usage, &self.results, self.candidate)?;
         Ok(())
     }
 }

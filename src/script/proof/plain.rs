@@ -11,7 +11,7 @@ use super::chance::Draw;
 use super::unindexed::BulkWrite;
 use super::usage::{StepUsage, TableId, Usage};
 use super::watch::Watch;
-use super::{File, Halt, WHAT};
+use super::{File, Halt, NarrowedStep, WHAT};
 use crate::db::{self, DbError, Doing};
 use crate::job::error::RunError;
 use crate::job::thresholds::thresholds;
@@ -64,6 +64,7 @@ pub(super) struct Runner<'r> {
     pub watch: &'r Watch,
     /// For each step, about how many rows it goes through.
     pub rows: &'r [u64],
+    pub narrowed: &'r BTreeMap<usize, NarrowedStep>,
 }
 
 /// What one run has shown, apart from its rows.
@@ -93,13 +94,25 @@ impl Runner<'_> {
             conn.execute_batch(&format!("PRAGMA cache_size = -{cache}")).doing(WHAT)?;
             self.watch.begin(self.rows[at], used.instructions.max(20));
             let done =
-                noting_ids(conn, used, watched, &mut run.assigned, || self.run_step(step, bulk));
+                match self.narrowed.get(&at) {
+                    Some(narrowed) => settings::with(conn, &step.statement, || {
+                        Ok(narrowed.run_both(conn, &step.sql)?)
+                    }),
+                    None => noting_ids(conn, used, watched, &mut run.assigned, || {
+                        self.run_step(step, bulk)
+                    })
+                    .map(|()| true),
+                };
             run.has_drawn = values.was_used() || self.usage.calls_volatile;
             if db::absent::has_compared() {
                 let why = format!("line {}: {}", step.statement.line, db::absent::NEEDS_COLLATION);
                 return Err(Halt::Undecided(why));
             }
-            done.map_err(|error| self.failure(at, error, draw == 0 && !run.has_drawn))?;
+            let is_same =
+                done.map_err(|error| self.failure(at, error, draw == 0 && !run.has_drawn))?;
+            if !is_same {
+                return Err(Halt::OtherRows);
+            }
         }
         Ok(run)
     }
@@ -107,7 +120,9 @@ impl Runner<'_> {
     /// Commits the last run, which checks its deferred foreign keys.
     pub fn commit(&self, run: &Run) -> Result<(), Halt> {
         let last = self.usage.steps.iter().rposition(|used| !used.writes.is_empty()).unwrap_or(0);
-        let committed = self.conn.execute_batch("COMMIT").doing(WHAT);
+        // SQLite writes a temporary database out if a quarter of its cache is dirty. Nothing reads it afterwards.
+        let commit = format!("PRAGMA cache_size = -{}; COMMIT", 8 * CACHE_KIB);
+        let committed = self.conn.execute_batch(&commit).doing(WHAT);
         committed.map_err(|error| self.failure(last, error.into(), !run.has_drawn))
     }
 

@@ -117,7 +117,7 @@ impl Survey {
         })
     }
 
-    /// What proving the copies costs; `None` if there are none, or if that cannot be told before earlier files have run.
+    /// What the proof costs; `None` if none is needed, or if that cannot be told before earlier files have run.
     pub fn proof_cost(
         &self,
         live: &Connection,
@@ -125,8 +125,9 @@ impl Survey {
         equipment: &Equipment,
     ) -> Option<Cost> {
         let file = File { steps, equipment, functions: &self.functions };
-        let candidate = Some(prove::candidate(&self.plan, None))
-            .filter(|one| !one.copies.is_empty() && !self.plan.takes_shortcut())?;
+        let candidate = Some(prove::candidate(&self.plan, None)).filter(|one| {
+            !one.copies.is_empty() && !self.plan.keeps_records() || !self.plan.narrowed.is_empty()
+        })?;
         Proof::prepare(live, &file, &candidate, &Arc::default()).ok().map(|proof| proof.cost)
     }
 

@@ -17,7 +17,7 @@ use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::blame::find_failing_row;
 use crate::script::cutover::slice::failure::RowFailure;
-use crate::script::cutover::special::assigned_ids;
+use crate::script::cutover::special::{assigned_ids, few_changes};
 use crate::script::cutover::state::{self, Stage, Verification};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::activity::ProgressOf;
@@ -109,12 +109,14 @@ pub(crate) fn prove(
         state::update(runner, |state| state.verification = Verification::Done)?;
     } else if has_caught_up || options.prepare {
         super::verify_rows(runner, catch_up)?;
+        has_caught_up = has_caught_up && few_changes::verify(runner, catch_up)?;
     }
     record.is_prepared = options.prepare && has_caught_up && record.outcome != Outcome::Skipped;
     let is_unproven = matches!(record.outcome, Outcome::Undecided | Outcome::Skipped);
     if is_unproven && !options.no_proof && (has_caught_up || options.prepare) {
+        let what = if catch_up.tables.copies.is_empty() { "rows to change" } else { "copies" };
         runner.job.monitor.warn(&format!(
-            "the copies are verified, but not proven against the file in one go, because {}; make a backup if the \
+            "the {what} are verified, but not proven against the file in one go, because {}; make a backup if the \
              file drops data",
             record.reason
         ));
@@ -137,7 +139,9 @@ fn why_not_prove(
         .zip(options.bytes_written_max)
         .is_some_and(|(then, now)| now <= then);
     let (outcome, reason) = match () {
-        () if tables.copies.is_empty() => (Outcome::NotNeeded, "no table is computed from slices"),
+        () if tables.copies.is_empty() && tables.candidates.is_unused() => {
+            (Outcome::NotNeeded, "no table is computed from slices")
+        }
         () if options.no_proof => (Outcome::Skipped, NO_PROOF),
         () if is_over_budget => {
             (Outcome::Skipped, "the proof writes more than --bytes-written-max allows")
@@ -216,10 +220,7 @@ fn prove_and_repair(
             Attempt::Ended(Ok(Verdict::Equal { left_out, .. })) => {
                 record.left_out = left_out;
                 repair::forget_differences(runner)?;
-                (
-                    Outcome::Passed,
-                    "the copies equal the result of the file in one go on all rows".to_owned(),
-                )
+                (Outcome::Passed, claim(catch_up.tables).to_owned())
             }
             Attempt::Ended(Ok(Verdict::Differs { differences, .. })) if !is_repaired => {
                 repair::repair(runner, catch_up, &differences)?;
@@ -247,10 +248,45 @@ fn prove_and_repair(
             Attempt::Ended(Err(Halt::Fails { step, message })) => {
                 return Err(name_row(runner.job, catch_up.slices, step.into(), message)?);
             }
+            Attempt::Ended(Err(Halt::OtherRows)) => {
+                return Err(catch_up.tables.candidates.reject());
+            }
             Attempt::Ended(Err(Halt::Error(error))) => return Err(error),
         };
         return Ok(true);
     }
+}
+
+/// What a proof that has passed has shown.
+fn claim(tables: &CutoverTables<'_>) -> &'static str {
+    if tables.copies.is_empty() {
+        "the switch writes the same rows and values as the file in one go on all rows"
+    } else {
+        "the copies equal the result of the file in one go on all rows"
+    }
+}
+
+/// Catches up, and begins the snapshot of `proof`. Returns false if the copies never had every write.
+fn begin(
+    runner: &mut Runner<'_, '_>,
+    catch_up: &mut CatchUp<'_>,
+    proof: &mut Proof<'_>,
+    record: &mut Record,
+) -> Result<bool> {
+    let tables = catch_up.tables;
+    if tables.candidates.is_unused() {
+        let rehearsed = switch::rehearse(runner, catch_up, &mut |switched| {
+            record.rows_before = tables.activity.caught_up(switched)?;
+            Ok(proof.begin(switched)?)
+        })?;
+        return Ok(rehearsed.is_some());
+    }
+    let has_caught_up = few_changes::when_complete(runner, catch_up, &mut |conn| {
+        record.rows_before = tables.activity.caught_up(conn)?;
+        Ok(proof.begin_snapshot()?)
+    })?;
+    proof.narrowed = tables.candidates.narrow_all(runner.job.conn(), catch_up.slices.steps)?;
+    Ok(has_caught_up)
 }
 
 /// Catches up, takes a snapshot, and compares. Adds its cost and its moment to `record`.
@@ -283,11 +319,7 @@ fn attempt(
             cost.scratch_bytes
         )));
     }
-    let rehearsed = switch::rehearse(runner, catch_up, &mut |switched| {
-        record.rows_before = tables.activity.caught_up(switched)?;
-        Ok(proof.begin(switched)?)
-    })?;
-    if rehearsed.is_none() {
+    if !begin(runner, catch_up, &mut proof, record)? {
         return Ok(Attempt::Overtaken);
     }
     let ids = if assigned_ids::may_differ(state::of(runner), catch_up.slices.plan) {

@@ -4,8 +4,7 @@
 //! A row that a statement would select is a candidate, or the log has a write to it or to another row of its group. So
 //! the candidates are complete when the last round has emptied the log. Further candidates do no harm.
 
-use std::collections::BTreeSet;
-use std::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
@@ -15,17 +14,17 @@ use crate::db::crdt::reader;
 use crate::db::quote::{all, chain, ident};
 use crate::db::{Doing, Sql, Table};
 use crate::job::Job;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::progress::listen;
 use crate::migration::script::ParsedSql;
 use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::catch_up::{CatchUp, repeat};
 use crate::script::cutover::index_types::{SourceId, StepId};
+use crate::script::cutover::pace;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::cutover::{pace, state};
-use crate::script::ledger::proof::{NO_PROOF, Outcome, Record};
+use crate::script::proof::{NarrowedStep, with_sorted_sets};
 use crate::script::runner::Runner;
 
 const WHAT: &str = "find the rows that a statement changes";
@@ -45,6 +44,18 @@ impl<'p> Candidates<'p> {
     pub fn new(plan: &'p Plan, prefix: &str) -> Self {
         let statements = plan.narrowed.iter().map(|one| (one, Mutex::default())).collect();
         Self { plan, prefix: prefix.to_owned(), statements }
+    }
+
+    /// Whether the plan narrows no statement.
+    pub fn is_unused(&self) -> bool {
+        self.statements.is_empty()
+    }
+
+    /// Abandons the shortcut, because a narrowed statement does not do what the author's does.
+    pub fn reject(&self) -> RunError {
+        self.plan.shortcut.abandon(
+            "the file changes other rows than were found, as after a write that no trigger saw",
+        )
     }
 
     /// Searches all rows. The logs and the new indexes must exist.
@@ -105,6 +116,21 @@ impl<'p> Candidates<'p> {
         Ok(Some(Step { sql: ParsedSql::new(sql), ..step.clone() }))
     }
 
+    /// What the switch would run now, by the numbers of the `steps` that it replaces.
+    pub fn narrow_all(
+        &self,
+        conn: &Connection,
+        steps: &[Step],
+    ) -> Result<BTreeMap<usize, NarrowedStep>> {
+        let mut all = BTreeMap::new();
+        for one in &self.plan.narrowed {
+            let (step, rowid) =
+                (self.narrow(conn, one.step, &steps[one.step])?, self.table(one).scan.columns());
+            all.extend(step.map(|step| (one.step.index(), NarrowedStep { sql: step.sql, rowid })));
+        }
+        Ok(all)
+    }
+
     fn table(&self, statement: &Narrowed) -> &'p Table {
         &self.plan.sources[statement.source].table
     }
@@ -161,47 +187,50 @@ impl<'p> Candidates<'p> {
             let rows =
                 |condition: &str| self.read(snapshot, statement, &select(table, condition), None);
             let narrowed = statement.condition_within(table, &self.of_table(statement.source));
-            if rows(&statement.condition)? != rows(&narrowed)? {
-                return Err(self
-                    .plan
-                    .shortcut
-                    .abandon("the proof has found a write that no trigger saw"));
+            let plain = with_sorted_sets(&ParsedSql::new(statement.condition.clone()));
+            if rows(&plain)? != rows(&narrowed)? {
+                return Err(self.reject());
             }
         }
         Ok(())
     }
 }
 
-/// Proves the caught-up candidates on a snapshot of all rows. The values need no proof: `SQLite` computes them in the
-/// switch, from the real rows. Returns false if the candidates never had every write.
-pub(crate) fn prove(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
-    let (tables, mut record) = (catch_up.tables, Record::new(Outcome::Skipped, NO_PROOF));
-    if !runner.job.options.sql.no_proof {
-        let (began, mut snapshot) = (Instant::now(), reader(&runner.job.db)?);
-        catch_up.slices.equipment.equip(&snapshot)?;
-        record = Record::new(
-            Outcome::Passed,
-            "the switch runs each statement on the rows that it selects among all rows",
-        );
-        let has_caught_up = repeat::converge(runner, catch_up, |runner, catch_up| {
-            pace::transact(runner.job, |conn| {
-                let is_complete = catch_up.last_round(conn)?;
-                if is_complete {
-                    record.rows_before = tables.activity.caught_up(conn)?;
-                    snapshot.execute_batch("BEGIN").doing(WHAT)?;
-                    snapshot.setting::<i64>("schema_version")?;
-                }
-                Ok(is_complete)
-            })
-        })?;
-        if !has_caught_up {
-            return Ok(false);
-        }
+/// Catches up, and calls `then` under the write lock while the candidates have every write. Returns false if they never had.
+pub(crate) fn when_complete(
+    runner: &mut Runner<'_, '_>,
+    catch_up: &mut CatchUp<'_>,
+    then: &mut dyn FnMut(&Connection) -> Result<()>,
+) -> Result<bool> {
+    repeat::converge(runner, catch_up, |runner, catch_up| {
+        pace::transact(runner.job, |conn| {
+            let is_complete = catch_up.last_round(conn)?;
+            if is_complete {
+                then(conn)?;
+            }
+            Ok(is_complete)
+        })
+    })
+}
+
+/// Stands in for a proof that has not passed: compares the candidates with the rows that each condition selects before the
+/// file. That finds a write which no trigger saw, but shares the analysis. Returns false if they never had every write.
+pub(crate) fn verify(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
+    let candidates = &catch_up.tables.candidates;
+    if candidates.is_unused() {
+        return Ok(true);
+    }
+    let mut snapshot = reader(&runner.job.db)?;
+    catch_up.slices.equipment.equip(&snapshot)?;
+    let has_caught_up = when_complete(runner, catch_up, &mut |_| {
+        snapshot.execute_batch("BEGIN").doing(WHAT)?;
+        Ok(snapshot.setting::<i64>("schema_version").map(drop)?)
+    })?;
+    if has_caught_up {
         pace::read_long(runner.job, move |limit| {
             listen(&mut snapshot, Some(&limit.leave))?;
-            tables.candidates.compare(&snapshot)
+            candidates.compare(&snapshot)
         })?;
-        record.seconds = began.elapsed().as_secs_f64();
     }
-    state::update(runner, |state| state.proof = Some(record)).map(|()| true)
+    Ok(has_caught_up)
 }

@@ -6,7 +6,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`matching`] | decides from the statements and the schema whether narrowing keeps their meaning and bounds their cost |
-//! | [`candidates`] | finds the rows, follows the application's writes, and proves that none is missing |
+//! | [`candidates`] | finds the rows, follows the application's writes, and gives the proof the statements that the switch will run |
 //!
 //! Candidates are not stored: a run that continues searches again. If they are too many, or a statement fails, the
 //! cut-over begins again with copies, whose slices name the row.
@@ -16,7 +16,7 @@ mod matching;
 
 use std::collections::BTreeSet;
 
-pub(crate) use self::candidates::{Candidates, prove};
+pub(crate) use self::candidates::{Candidates, verify, when_complete};
 pub(crate) use self::matching::narrow;
 use crate::db::Table;
 use crate::db::quote::list;
