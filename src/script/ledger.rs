@@ -17,7 +17,8 @@
 //!
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
 //!
-//! Version 3 adds version 2 of a [`cutover`], and a flag of staged proposals. Earlier versions are read as they are.
+//! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, and the likenesses in blocks.
+//! Earlier versions are read as they are.
 
 pub(crate) mod cutover;
 mod digests;
@@ -31,7 +32,7 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use self::digests::Digests;
-use self::forms::{Recorded, Verb, WriteLog};
+use self::forms::{Recorded, TableEnd, Verb, WriteLog};
 use super::connection::Equipment;
 use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
@@ -75,6 +76,8 @@ pub(super) struct Ledger {
     /// Its cut-over, once one has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover: Option<cutover::State>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub table_ends: Vec<TableEnd>,
     /// Whether its switch keeps a way back, and what that has kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_reversible: bool,
@@ -154,6 +157,11 @@ impl Ledger {
     pub fn new(conn: &Connection) -> Result<Self, DbError> {
         let now = conn.value("read the time", "SELECT strftime('%Y-%m-%d %H:%M:%f')", [])?;
         Ok(Self { version: VERSION, now, keeps_undo: true, ..Self::default() })
+    }
+
+    /// Whether its way is a cut-over. One that is a single transaction has no [`Self::cutover`].
+    pub fn cuts_over(&self) -> bool {
+        self.way.as_ref().is_some_and(|recorded| recorded.way == "cut-over")
     }
 
     /// The ledgers of all files, with their ids.

@@ -130,7 +130,7 @@ pub(crate) fn apply<'s>(
     if steps.iter().any(|step| step.as_run().ddl().is_some()) {
         ledger.write_logs.iter().try_for_each(|write_log| write_log.drop_triggers(conn))?;
     }
-    let mut written = Vec::new();
+    let (mut written, first_record) = (Vec::new(), ledger.last_record(conn)?);
     for step in steps {
         before(step, ledger)?;
         edits.before(conn, step)?;
@@ -139,6 +139,7 @@ pub(crate) fn apply<'s>(
     }
     edits.finish(conn)?;
     settings::drop_temporary_objects(conn)?;
+    ledger.note_table_ends(conn, first_record)?;
     ledger.verified = ledger.last_record(conn)?;
     ledger.track_writes(conn, &[])?;
     Ok(written)

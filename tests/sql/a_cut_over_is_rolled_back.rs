@@ -391,3 +391,51 @@ fn a_dropped_index_returns_with_its_statistics() {
     scene.rollback();
     assert_eq!(scene.read("SELECT stat FROM sqlite_stat1 WHERE idx = 'i'"), "120 1");
 }
+
+/// Users 10, 20 and the last one were admins. The switch updates a table of 50 or 5,000 rows itself, and copies one of 500.
+fn demoted(key: &str, rows: u32) -> Scene {
+    let schema = format!(
+        "CREATE TABLE u (id {key}, role, name, mail, seen); {}
+         INSERT INTO u SELECT i, iif(i IN (10, 20, {rows}), 'admin', 'user'), 'n' || i, 'm' || i, 0 FROM n",
+        N.replace("120", &rows.to_string())
+    );
+    switched(
+        &schema,
+        "UPDATE u SET role = 'user' WHERE role = 'admin'; ALTER TABLE u RENAME role TO kind; ALTER TABLE u RENAME TO v",
+    )
+    .0
+}
+
+#[test]
+fn new_rows_stay_and_are_listed_with_and_without_a_copy() {
+    let admins = "SELECT name FROM u WHERE role = 'admin' ORDER BY rowid";
+    for key in ["INTEGER PRIMARY KEY", "TEXT PRIMARY KEY", "INT"] {
+        for rows in [50, 500, 5000] {
+            let scene = demoted(key, rows);
+            scene.write(&format!(
+                "UPDATE v SET seen = 1 WHERE id = 20; DELETE FROM v WHERE id = {rows};
+                 INSERT INTO v VALUES ({rows}, 'user', 'new', 'new', 0), (9000, 'user', 'x', 'x', 0)"
+            ));
+            let kept = scene.rollback().kept;
+            assert_eq!(scene.read(admins), "n10,n20", "{key}, {rows}");
+            let inserted = kept.iter().filter(|line| line.contains("inserted since")).count();
+            assert_eq!((kept.len(), inserted), (2, 1), "{key}, {rows}: {kept:?}");
+            scene.rollback();
+            assert_eq!(scene.read(admins), "n10,n20", "{key}, {rows}");
+            scene.write("UPDATE u SET name = 'n' || id, mail = 'm' || id WHERE name = 'new'");
+            scene.rollback();
+            assert_eq!(scene.read(admins), format!("n10,n20,n{rows}"), "{key}, {rows}");
+        }
+    }
+}
+
+#[test]
+fn renumbered_rows_block_the_rollback_with_and_without_a_copy() {
+    for rows in [50, 500, 5000] {
+        let scene = demoted("INT", rows);
+        scene.write("DELETE FROM v WHERE id = 1; VACUUM");
+        let before = contents(&scene.db);
+        assert!(matches!(scene.try_rollback(), Err(engine::RunError::Blocked { .. })), "{rows}");
+        assert!(contents(&scene.db) == before, "{rows}");
+    }
+}

@@ -413,7 +413,7 @@ fn a_folder_goes_back_one_file_at_a_time_with_its_own_way_down() {
         program.ask(&format!("{applied}; SELECT round(score, 3) FROM users WHERE id < 3")),
         "1\n0.333\n0.5"
     );
-    program.ends(2, "rollback db").says(&["it is closed"]);
+    program.ends(2, "rollback db").says(&["it is closed", "or add --down"]);
     program.ends(0, "rollback db --down");
     assert_eq!(
         program.ask(&format!("{applied}; SELECT count(*) FROM pragma_table_info('users')")),

@@ -1,6 +1,6 @@
 //! `rollback` of a folder that goes back one file at a time: once a file of it has run reversibly, or with `--down`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::step::Step;
 use super::survey::Survey;
@@ -11,7 +11,7 @@ use crate::cli::{Context, Failure, script};
 use crate::db::{self, Access};
 use crate::migration::Migration;
 use crate::migration::tools::{State, folder};
-use crate::script::way_back;
+use crate::script::{NO_ROLLBACK, way_back};
 
 /// The position of the one file to roll back; `None` if the command takes all files.
 pub(super) fn position(
@@ -33,6 +33,14 @@ pub(super) fn position(
         _ => !survey.is_unknown(*at) && survey.continues(*at),
     };
     Ok((0..sequence.items.len()).rfind(is_applied).filter(|_| goes_singly))
+}
+
+/// Adds `--down` to the remedies of a file that cannot be rolled back, if its tool has a way down.
+pub(super) fn offer_way_down(mut failure: Failure, file: &Path) -> Failure {
+    if failure.message.contains(NO_ROLLBACK) && folder::way_down(file).is_some() {
+        failure.message += "; or add --down, which runs its way down as a new migration";
+    }
+    failure
 }
 
 /// Rolls the file of `step`, at position `at`, back: by what dotfill has kept, or else by running its way down.

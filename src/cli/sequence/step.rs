@@ -78,6 +78,9 @@ impl<'s> Step<'s> {
                 log::info!("{}", failure.message);
                 self.skip("finished earlier; it no longer fits the schema", context)
             }
+            Err(failure) if verb == "rollback" => {
+                Err(super::newest::offer_way_down(failure, &self.sequence.items[self.at].path))
+            }
             done => done,
         }
     }

@@ -25,6 +25,12 @@ const ON_OTHER_TABLES: &str = "type = 'index' AND tbl_name NOT GLOB '_dotfill*'"
 
 /// Removes everything: a cut-over that has not switched leaves no trace, and one that has can no longer be rolled back.
 pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
+    if !runner.ledger.table_ends.is_empty() {
+        runner.transact(|_, ledger| {
+            ledger.table_ends.clear();
+            Ok(())
+        })?;
+    }
     let Some(state) = &runner.ledger.cutover else { return Ok(()) };
     if state.is_open() || state.undo.is_some() {
         let prefix = prefix(runner.ledger.n);

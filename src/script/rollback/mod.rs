@@ -16,7 +16,7 @@ use super::cutover::{INSERTED, Moved};
 use super::ledger::Ledger;
 use super::runner::Runner;
 use super::undo::block::{Block, Shape, Tables};
-use super::undo::schema_undo::Inverse;
+use super::undo::schema_undo::{Inverse, Rename};
 use crate::db::{self, DbError, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
@@ -26,8 +26,16 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;
 
-/// The shapes of the undo log. The blocks of one statement have the same, apart from their guards.
-fn shapes(conn: &Connection, ledger: &Ledger) -> Result<Vec<Shape>, DbError> {
+/// How the refusal of a rollback that is impossible begins.
+pub(crate) const NO_ROLLBACK: &str = "it cannot be rolled back";
+
+/// The shapes of the undo log. The blocks of one statement have the same, apart from their guards. Each follows
+/// those of `renames` whose records come after it.
+fn shapes(
+    conn: &Connection,
+    ledger: &Ledger,
+    renames: &[(i64, Rename)],
+) -> Result<Vec<Shape>, DbError> {
     let firsts = format!(
         "SELECT min(id) FROM {} WHERE kind = 'rows' GROUP BY position, iif(position < 0, id, 0)",
         ledger.table("undo")
@@ -35,7 +43,12 @@ fn shapes(conn: &Connection, ledger: &Ledger) -> Result<Vec<Shape>, DbError> {
     let mut shapes = Vec::new();
     for id in conn.all("read the undo log", &firsts, [], |row| row.get(0))? {
         let block = ledger.record(conn, id)?.and_then(|record| Block::decode(&record.data?));
-        for shape in block.into_iter().flat_map(|block| block.shapes) {
+        let Some(mut block) = block else { continue };
+        // A kept record has the present names.
+        for (_, rename) in renames.iter().filter(|(at, _)| (0..*at).contains(&id)) {
+            block.rename(rename);
+        }
+        for shape in block.shapes {
             if !shape.is_witness() && !shapes.contains(&shape) {
                 shapes.push(shape);
             }
@@ -60,8 +73,17 @@ pub(crate) fn rollback_obstacle(
     if let Some(table) = ledger.missing_table(conn)? {
         return Ok(Some(format!("table {table} was dropped")));
     }
+    why_renumbered(conn, ledger)?
+        .map_or_else(|| super::cutover::rollback_obstacle(conn, ledger), |why| Ok(Some(why)))
+}
+
+/// Why the rowids in the undo log no longer tell which row is which.
+fn why_renumbered(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
     let mut tables = Tables::default();
-    for shape in shapes(conn, ledger)?.iter().filter(|shape| shape.verb != Verb::Delete) {
+    let inverses = Inverse::all(conn, ledger)?.into_iter().rev();
+    let renames: Vec<_> =
+        inverses.filter_map(|(id, inverse)| Some((id, inverse.undone_rename()?))).collect();
+    for shape in shapes(conn, ledger, &renames)?.iter().filter(|shape| shape.verb != Verb::Delete) {
         if let Some(table) = tables.fitting(conn, shape)?
             && ledger.was_renumbered(conn, &table)?
         {
@@ -71,7 +93,7 @@ pub(crate) fn rollback_obstacle(
             )));
         }
     }
-    super::cutover::rollback_obstacle(conn, ledger)
+    Ok(None)
 }
 
 /// Refuses a rollback that is impossible, or that would falsify the results of a later file.
@@ -84,20 +106,25 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         }
     };
     if let Some(why) = why {
+        let remedy = format!(
+            "restore a backup, or undo it with a new file; `dotfill forget {id} --db FILE` ends it and keeps the rows as they are"
+        );
+        let problem = format!("{NO_ROLLBACK}: {why}");
         if let Some(ledger) = ledger.filter(|one| one.can_roll_back())
             && ledger.missing_table(conn)?.is_none()
         {
             super::cutover::check_rowids(conn, id, ledger)?;
+            if ledger.cuts_over() && why_renumbered(conn, ledger)? == Some(why) {
+                let (at, problem) = (format!("migration {id}"), format!("{problem}; {remedy}"));
+                return Err(RunError::Blocked { at, problem });
+            }
         }
-        let remedy = format!(
-            "restore a backup, or undo it with a new file; `dotfill forget {id} --db FILE` ends it and keeps the rows as they are"
-        );
-        return Err(RunError::refused(id, format!("it cannot be rolled back: {why}"), remedy));
+        return Err(RunError::refused(id, problem, remedy));
     }
     let Some(ledger) = ledger.filter(|_| !crate::compat::rollback::is_lenient()) else {
         return Ok(());
     };
-    let (shapes, inverses) = (shapes(conn, ledger)?, Inverse::all(conn, ledger)?);
+    let (shapes, inverses) = (shapes(conn, ledger, &[])?, Inverse::all(conn, ledger)?);
     let Some(later) = dependents::find(conn, ledger, &shapes, &inverses)? else { return Ok(()) };
     let other = &later.id;
     let remedy = if later.is_closed {

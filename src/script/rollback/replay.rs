@@ -144,6 +144,8 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
 /// Ends the run, and forgets what an earlier pass has listed: the kept records will be tried again.
 fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
     (ledger.follows, ledger.is_blocked) = (false, false);
+    // Restored rows would pass for inserted ones.
+    ledger.table_ends.clear();
     ledger.drop_pins(conn)?;
     ledger.stop_tracking(conn)?;
     Restorer::forget_stays(conn, ledger, u64::MAX)?;
@@ -378,6 +380,10 @@ impl Replay<'_> {
     fn block(&mut self, conn: &Connection, ledger: &Ledger, record: &Record) -> Result<Block> {
         let mut block =
             record.data.as_deref().and_then(Block::decode).ok_or_else(|| self.damaged(record))?;
+        // A parent key is unique, so it identifies its row; and children may be restored before it.
+        block.guard_doubtful_rows(conn, |shape| {
+            is_lenient() || self.restorer.changes_parent_key(shape)
+        })?;
         let is_wanted: Vec<bool> = block
             .shapes
             .iter()

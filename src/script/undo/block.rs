@@ -8,6 +8,9 @@
 //! 3. blob: for each entry its key, then its former key if it has one (see [`Key::write`]);
 //! 4. blob: for each entry the old values of its shape's columns; NULL if the file keeps no undo log.
 //!
+//! A block that the switch of a cut-over has written may have a fifth value: its [`Likeness`]es, as a JSON list. A reader
+//! that stops after four values only lacks that protection of new rows.
+//!
 //! An update without columns is a witness: it restores nothing, and only tells verification what the row holds.
 //!
 //! Each entry but a deletion has a fingerprint: the low five bytes (LE) of the 64-bit XXH3 hash of the encoded values
@@ -24,6 +27,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::emptied::Defaults;
+use super::likeness::Likeness;
 use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, Position, Table};
 use crate::script::analyse::Verb;
@@ -103,6 +107,7 @@ pub(crate) struct Block {
     pub shapes: Vec<Shape>,
     pub entries: Vec<Entry>,
     pub old: Vec<u8>,
+    pub likenesses: Vec<Likeness>,
 }
 
 impl Block {
@@ -158,6 +163,10 @@ impl Block {
         for part in [ValueRef::Text(&shapes), ValueRef::Blob(&kinds), ValueRef::Blob(&keys), old] {
             db::encode(part, &mut plain);
         }
+        if !self.likenesses.is_empty() {
+            let likenesses = serde_json::to_vec(&self.likenesses).unwrap_or_default();
+            db::encode(ValueRef::Text(&likenesses), &mut plain);
+        }
         let frame = compress(&plain)?;
         let length = u32::try_from(frame.len()).unwrap_or(u32::MAX).to_le_bytes();
         Ok([&[VERSION][..], &length, &frame, &fingerprints].concat())
@@ -173,6 +182,7 @@ impl Block {
         let mut part = || take(&mut parts)?.as_bytes_or_null().ok();
         let shapes: Vec<Shape> = serde_json::from_slice(part()??).ok()?;
         let (kinds, mut keys, old) = (part()??, part()??, part()?);
+        let likenesses = part().flatten().map_or(Ok(Vec::new()), serde_json::from_slice).ok()?;
         let (mut entries, mut previous) = (Vec::with_capacity(kinds.len() / 2), 0);
         let (old, has_old) = (old.unwrap_or_default(), old.is_some());
         let mut unread = old;
@@ -200,7 +210,8 @@ impl Block {
                 fingerprint,
             });
         }
-        Some(Self { shapes, entries, old: old.to_vec() })
+        let block = Self { shapes, entries, old: old.to_vec(), likenesses };
+        block.likenesses.iter().all(|one| one.fits(&block)).then_some(block)
     }
 
     /// Reads the fingerprint that the row of each entry has now; `None` for a row that does not exist.

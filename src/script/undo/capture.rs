@@ -99,6 +99,8 @@ pub(crate) struct Capture {
     /// By the number of their shape.
     side_effects: HashMap<usize, SideEffect>,
     tables: Tables,
+    /// Whether its blocks get [likenesses](super::likeness).
+    pub adds_likenesses: bool,
 }
 
 impl Capture {
@@ -266,6 +268,9 @@ impl Capture {
                 block.push(shape, (key, former_key), &old, [0; 5]);
             }
             block.seal(conn, &mut self.tables)?;
+            if self.adds_likenesses && keeps_undo {
+                block.add_likenesses(conn, &mut self.tables)?;
+            }
             blocks.push(block.encode(keeps_undo)?);
         }
         Ok(blocks)

@@ -114,7 +114,7 @@ impl Block {
         part
     }
 
-    fn rename(&mut self, rename: &Rename) {
+    pub fn rename(&mut self, rename: &Rename) {
         for shape in &mut self.shapes {
             for column in shape.columns.iter_mut().chain(&mut shape.guards) {
                 rename.apply_to_column(&shape.table, column);

@@ -3,6 +3,8 @@
 pub(crate) mod block;
 pub(crate) mod capture;
 pub(crate) mod emptied;
+mod ends;
 pub(crate) mod kept;
+pub(crate) mod likeness;
 pub(crate) mod orphans;
 pub(crate) mod schema_undo;

@@ -172,6 +172,11 @@ impl Inverse {
         })
     }
 
+    /// The renaming that the file has done, if this undoes one.
+    pub fn undone_rename(&self) -> Option<Rename> {
+        self.rename().map(|Rename { table, from, to }| Rename { table, from: to, to: from })
+    }
+
     /// The same, about a table or a column that has been renamed.
     pub fn renamed(mut self, rename: &Rename) -> Self {
         match &mut self {

@@ -112,6 +112,7 @@ impl<'s> Switch<'s> {
         let undo = is_undoable
             .then(|| Undo::new(conn, ledger, self.tables, self.file, first_record))
             .transpose()?;
+        ledger.note_table_ends(conn, first_record)?;
         ledger.verified = ledger.last_record(conn)?;
         if let Some(state) = &mut ledger.cutover {
             (state.stage, state.undo, state.is_falling_behind) =

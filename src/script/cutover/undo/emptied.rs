@@ -12,15 +12,12 @@ use rusqlite::Connection;
 use super::WHAT;
 use super::fingerprints::number;
 use crate::db::quote::{ident, list};
-use crate::db::{self, Datum, DbError, Doing, KeyKind, Table};
-use crate::migration::script::tokens::Tokens;
+use crate::db::{self, Datum, DbError, Doing, Table};
 use crate::script::cutover::tables::rows;
 use crate::script::key::{Key, values};
 use crate::script::undo::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
 use crate::script::undo::emptied::Defaults;
-
-/// How many rows at the end of a table count as places where `SQLite` may have used an id again.
-const END_ROWS_MAX: u64 = 1000;
+use crate::script::undo::likeness::{END_ROWS_MAX, Signs, reuses_ids};
 
 /// What the switch has stored in a row.
 #[derive(Clone, Copy)]
@@ -123,7 +120,7 @@ impl<'t> Emptied<'t> {
         let is_unchanged = (is_emptied || others != old_others) && has_fingerprint(row, whole);
         if !is_emptied {
             let changed = values(others).zip(values(old_others)).filter(|(a, b)| a != b).count();
-            if changed == 0 || is_unchanged || !self.may_be_new(conn, key, changed, is_common)? {
+            if is_unchanged || !self.may_be_new(conn, key, changed, is_common)? {
                 return Ok(None);
             }
         }
@@ -140,25 +137,17 @@ impl<'t> Emptied<'t> {
         is_common: bool,
     ) -> Result<bool, DbError> {
         let is_key = |name: &String| self.table.key.iter().any(|key| key.name == *name);
-        let is_unlike = changed * 2 >= self.others.iter().filter(|(name, _)| !is_key(name)).count();
-        // A row that the application inserts again gets another hidden rowid, except at the end of the table.
-        if is_common && is_unlike && self.table.key_kind != KeyKind::Rowid {
-            return Ok(true);
-        }
-        let Key::Integer(id) = key else { return Ok(false) };
-        if !is_common && !is_unlike || self.table.key_kind == KeyKind::WithoutRowid {
-            return Ok(false);
-        }
-        let known = self.reused_above.get().copied();
-        let above = known.map_or_else(|| self.last_unchanged(conn), Ok)?;
-        Ok(id > self.reused_above.get_or_init(|| above))
+        let cells = self.others.iter().filter(|(name, _)| !is_key(name)).count();
+        Signs { changed, cells, is_common }.may_be_new(self.table, key, || {
+            let known = self.reused_above.get().copied();
+            let above = known.map_or_else(|| self.last_unchanged(conn), Ok)?;
+            Ok(*self.reused_above.get_or_init(|| above))
+        })
     }
 
     /// The highest rowid that `SQLite` cannot have used again, because its row is still as the switch has left it.
     fn last_unchanged(&self, conn: &Connection) -> Result<i64, DbError> {
-        let definition = db::definition(conn, "table", &self.table.name)?.unwrap_or_default();
-        let tokens = Tokens::new(&definition);
-        if tokens.is_ok_and(|tokens| tokens.all().any(|at| tokens.is(at, "autoincrement"))) {
+        if !reuses_ids(conn, self.table)? {
             return Ok(i64::MAX);
         }
         let columns = self.table.stored_columns();

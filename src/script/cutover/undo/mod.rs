@@ -4,9 +4,17 @@
 //! fingerprints says what the switch has stored. The run therefore writes no undo records for copies. A rollback first
 //! turns the difference into ordinary records, and then replays the log as it does for any file.
 //!
-//! [`crate::script::way_back`] cannot do this job. It needs the values that the switch has stored, which only its triggers
-//! preserve, and earlier releases have kept nothing but fingerprints. It also restores all rows or none, and fires no trigger,
-//! whereas this rollback must act like one in place: it fires triggers, and keeps the rows that it cannot restore for another try.
+//! # Why [`crate::script::way_back`] does not replace this
+//! A reversible file uses none of this module. For any other file, the way back lacks its input and has another contract:
+//!
+//! - It rewinds a log of writes to get the rows that the switch has stored. Without `--reversible` no trigger stays, so
+//!   there is no log, and a fingerprint does not give a value back. That needs [`fingerprints`], [`keys`], [`emptied`]
+//!   and [`since`], which infer from the rows what the log would say.
+//! - It restores all rows or none, and fires no trigger. This rollback must act like one in place: it fires triggers,
+//!   restores what it can, and keeps the rest for another try. Only undo records can do that, which needs [`records`], and
+//!   [`order`] and [`moved`] for their foreign keys.
+//! - Statements in the switch, and those that are appended to the file later, have undo records anyway. One log orders them all.
+//! - Release 2026-12.3 has stored these passes and fingerprints, and its files must still roll back.
 
 mod emptied;
 mod fingerprints;

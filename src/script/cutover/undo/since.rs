@@ -84,30 +84,54 @@ pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
         }
         let (table, prints) =
             (Table::read_to_index(conn, name)?, Table::read_to_index(conn, &pass.fingerprints)?);
-        let forget = format!(
-            "DELETE FROM {} WHERE position = {INSERTED} AND table_name = ?1",
-            runner.ledger.table("left")
-        );
-        runner.transact(|conn, _| Ok(conn.run(WHAT, &forget, [name])?))?;
-        let displaced = Displaced::find(runner.job.conn(), pass, &table, &prints)?;
-        let mut ranges = Splitter::new(&table, RANGE_ROWS, None);
-        while let Some(range) = ranges.next_range(runner.job.conn())? {
-            let keys = inserted_keys(runner.job.conn(), &table, &prints, &range, &displaced)?;
-            if keys.is_empty() {
-                continue;
-            }
-            runner.job.turn()?;
-            let done = runner.transact(|conn, ledger| {
-                for key in keys {
-                    let reason = INSERTED_SINCE.to_owned();
-                    let (table, key) = (name.clone(), key.to_string());
-                    let row = LeftRow { line: 0, table, key, reason, matches: Some(true) };
-                    ledger.leave(conn, INSERTED, &row)?;
-                }
-                Ok(())
-            })?;
-            runner.job.pace.after_transaction(done, 0);
+        let displaced = Displaced::find(conn, pass, &table, &prints)?;
+        list(runner, &table, None, |conn, range| {
+            inserted_keys(conn, &table, &prints, range, &displaced)
+        })?;
+    }
+    for end in runner.ledger.table_ends.clone() {
+        // The replay reports a table that the application has dropped or renamed.
+        let table = Tables::default().get(runner.job.conn(), &end.table)?.cloned();
+        let after = end.after.as_deref().and_then(Position::from_text);
+        let fits = |table: &Table| {
+            table.keys() == end.key && after.iter().all(|at| at.0.len() == table.scan.terms.len())
+        };
+        if let Some(table) = table.filter(fits) {
+            list(runner, &table, after, |conn, range| end.inserted_keys(conn, &table, range))?;
         }
+    }
+    Ok(())
+}
+
+/// Replaces the list of the inserted rows of `table` by those that `find` gives for each range after `after`.
+fn list(
+    runner: &mut Runner<'_, '_>,
+    table: &Table,
+    after: Option<Position>,
+    find: impl Fn(&Connection, &db::Range) -> Result<Vec<Position>, DbError>,
+) -> Result<()> {
+    let forget = format!(
+        "DELETE FROM {} WHERE position = {INSERTED} AND table_name = ?1",
+        runner.ledger.table("left")
+    );
+    runner.transact(|conn, _| Ok(conn.run(WHAT, &forget, [&table.name])?))?;
+    let mut ranges = Splitter::new(table, RANGE_ROWS, after);
+    while let Some(range) = ranges.next_range(runner.job.conn())? {
+        let keys = find(runner.job.conn(), &range)?;
+        if keys.is_empty() {
+            continue;
+        }
+        runner.job.turn()?;
+        let done = runner.transact(|conn, ledger| {
+            for key in keys {
+                let reason = INSERTED_SINCE.to_owned();
+                let (table, key) = (table.name.clone(), key.to_string());
+                let row = LeftRow { line: 0, table, key, reason, matches: Some(true) };
+                ledger.leave(conn, INSERTED, &row)?;
+            }
+            Ok(())
+        })?;
+        runner.job.pace.after_transaction(done, 0);
     }
     Ok(())
 }
