@@ -8,7 +8,7 @@ use super::storage::Twin;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, Inserts, Range, Sql};
-use crate::job::btree::NewIndex;
+use crate::job::btree::{NewIndex, schema};
 use crate::job::error::RunError;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
 use crate::script::cutover::index_types::CopyId;
@@ -51,9 +51,24 @@ impl<'p> CopyTable<'p> {
         format!("INSERT INTO {table} ({names}) VALUES ({values})")
     }
 
-    pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
+    /// Creates all `copies` with one edit of the schema, since `SQLite` parses it again after each.
+    pub fn create_all(conn: &Connection, copies: &CopyTables<'_>) -> Result<(), DbError> {
+        copies.iter().try_for_each(|one| one.create_trees(conn))?;
+        let mut rows = Vec::new();
+        for one in copies {
+            if let Some(storage) = one.copy.storage() {
+                rows.extend(storage.described(conn, &one.name)?);
+            }
+        }
+        if rows.is_empty() { Ok(()) } else { schema::write(conn, &rows) }
+    }
+
+    fn create_trees(&self, conn: &Connection) -> Result<(), DbError> {
         match &self.copy.layout {
-            CopyLayout::Table(storage) => storage.create(conn, &self.name, Twin::TableOnly)?,
+            CopyLayout::Table(storage) => {
+                conn.execute_batch(&storage.placeholder(&self.name, Twin::TableOnly))
+                    .doing(WHAT)?;
+            }
             CopyLayout::Search(search) => {
                 conn.execute_batch(&search.content(&self.name)).doing(WHAT)?;
             }

@@ -129,7 +129,7 @@ impl<'p> CutoverTables<'p> {
         tables.try_for_each(|sql| conn.execute_batch(&sql)).doing(what)?;
         self.activity.create(conn)?;
         db::witness::create(conn, &format!("{}witness", self.prefix), false)?;
-        self.copies.iter().try_for_each(|copy_table| copy_table.create(conn))?;
+        CopyTable::create_all(conn, &self.copies)?;
         self.logs.iter().try_for_each(|log| log.triggers(conn)?.create(conn))
     }
 

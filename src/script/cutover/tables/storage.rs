@@ -100,7 +100,8 @@ impl Storage {
         schema::write(conn, &self.described(conn, name)?)
     }
 
-    fn placeholder(&self, name: &str, twin: Twin) -> String {
+    /// The statements that make the b-trees of a twin.
+    pub fn placeholder(&self, name: &str, twin: Twin) -> String {
         let table = format!(
             "CREATE TABLE {name} (x{};",
             if self.has_rowid { ")" } else { " PRIMARY KEY) WITHOUT ROWID" }
@@ -110,7 +111,7 @@ impl Storage {
     }
 
     /// The rows of `sqlite_schema` that a placeholder must get.
-    fn described(&self, conn: &Connection, name: &str) -> Result<Vec<Object>, DbError> {
+    pub fn described(&self, conn: &Connection, name: &str) -> Result<Vec<Object>, DbError> {
         let indexes = self.twins(name).into_iter().map(|index| index.sql);
         let texts = std::iter::once(self.definition(name)).chain(indexes);
         Ok(Object::of_table(conn, name)?
