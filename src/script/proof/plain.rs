@@ -11,7 +11,7 @@ use super::chance::Draw;
 use super::unindexed::BulkWrite;
 use super::usage::{StepUsage, TableId, Usage};
 use super::watch::Watch;
-use super::{File, Halt, NarrowedStep, WHAT};
+use super::{File, Halt, NarrowedStep, WHAT, narrowed};
 use crate::db::{self, DbError, Doing};
 use crate::job::error::RunError;
 use crate::job::thresholds::thresholds;
@@ -86,23 +86,35 @@ impl Runner<'_> {
         let (values, mut run) = (Draw::new(conn, draw).doing(WHAT)?, Run::default());
         let _ = db::absent::has_compared();
         conn.execute_batch("BEGIN").doing(WHAT)?;
+        let is_narrowed = !self.narrowed.is_empty();
         for (at, (step, used)) in self.file.steps.iter().zip(&self.usage.steps).enumerate() {
             let is_large = self.rows[at] >= thresholds().reindexed_rows && !step.calls_functions;
             let bulk = used.bulk_write.as_ref().filter(|_| is_large);
             let sorts = used.sorts || step.ddl().is_some() || bulk.is_some();
-            let cache = if sorts { CACHE_KIB / 2 } else { CACHE_KIB };
+            let cache = match () {
+                () if is_narrowed => narrowed::CACHE_KIB,
+                () if sorts => CACHE_KIB / 2,
+                () => CACHE_KIB,
+            };
             conn.execute_batch(&format!("PRAGMA cache_size = -{cache}")).doing(WHAT)?;
             self.watch.begin(self.rows[at], used.instructions.max(20));
-            let done =
-                match self.narrowed.get(&at) {
-                    Some(narrowed) => settings::with(conn, &step.statement, || {
-                        Ok(narrowed.run_both(conn, &step.sql)?)
-                    }),
-                    None => noting_ids(conn, used, watched, &mut run.assigned, || {
-                        self.run_step(step, bulk)
-                    })
-                    .map(|()| true),
-                };
+            let is_last = at + 1 == self.file.steps.len();
+            let done = match self.narrowed.get(&at) {
+                Some(narrowed) => {
+                    settings::with(
+                        conn,
+                        &step.statement,
+                        || Ok(narrowed.run_both(conn, &step.sql)?),
+                    )
+                }
+                None if is_narrowed && is_last && narrowed::is_unique_already(conn, &step.sql) => {
+                    Ok(true)
+                }
+                None => {
+                    noting_ids(conn, used, watched, &mut run.assigned, || self.run_step(step, bulk))
+                        .map(|()| true)
+                }
+            };
             run.has_drawn = values.was_used() || self.usage.calls_volatile;
             if db::absent::has_compared() {
                 let why = format!("line {}: {}", step.statement.line, db::absent::NEEDS_COLLATION);
