@@ -59,6 +59,8 @@ pub(crate) struct Writer<'w> {
     pub pins: Pins,
     /// Takes the number of each block that is committed.
     pub to_verify: Option<Sender<i64>>,
+    /// The committed blocks that it has not taken yet.
+    unsent: Vec<i64>,
     /// Whether the picked rows are evaluated again under the lock, because they keep changing.
     pub evaluates_in_lock: bool,
     /// Whether a row that has changed since its evaluation is left alone, because it keeps changing.
@@ -89,6 +91,7 @@ impl<'w> Writer<'w> {
             others,
             finds_collisions: batched.may_replace(),
             to_verify: None,
+            unsent: Vec::new(),
             evaluates_in_lock: false,
             gives_up: false,
             queue: VecDeque::new(),
@@ -171,6 +174,7 @@ impl<'w> Writer<'w> {
             }
             if self.queue.is_empty() && has_ended {
                 runner.job.pace.finish_gap();
+                self.send_to_verifiers();
                 return Ok(());
             } else if self.queue.is_empty() {
                 runner.job.pace.idle(&mut runner.job.session, Duration::from_micros(1))?;
@@ -247,6 +251,7 @@ impl<'w> Writer<'w> {
         self.use_gap(runner, rows)?;
         self.choose_method(runner)?;
         runner.job.pace.finish_gap();
+        self.send_to_verifiers();
         let mut batch = Batch {
             step: self.step,
             batched: self.batched,
@@ -324,11 +329,20 @@ impl<'w> Writer<'w> {
         if let Some(pass) = self.pass.as_mut().filter(|_| self.source == Source::Ranges) {
             pass.frontier = Frontier::Through(self.change.checkpoint_position());
         }
-        for record in stored.records {
-            let _ = self.to_verify.as_ref().map(|verifiers| verifiers.send(record));
+        self.unsent.extend(stored.records);
+        // During the gap, the verifiers would take the core on which a waiting application wakes up.
+        if runner.job.pace.gap_left().is_zero() {
+            self.send_to_verifiers();
         }
         super::follow::check_settled(runner, self, &written)?;
         stored.failure.map_or(Ok(()), |(key, message)| Err(self.failure(runner, &key, &message)?))
+    }
+
+    /// Has every committed block verified.
+    fn send_to_verifiers(&mut self) {
+        for record in self.unsent.drain(..) {
+            let _ = self.to_verify.as_ref().map(|verifiers| verifiers.send(record));
+        }
     }
 
     /// Learns from a transaction that was rolled back, so that the next one gets further.
