@@ -5,6 +5,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::throttle::least_gap;
+
 /// The longest that a gap becomes for this. It exceeds the fourth sleep of `SQLite`'s busy handler.
 const GAP_MAX: Duration = Duration::from_millis(12);
 const LOOK_EVERY: Duration = Duration::from_micros(100);
@@ -19,6 +21,8 @@ pub(super) struct Waiters {
     gaps: u8,
     /// When the job's last transaction has ended.
     ended: Option<Instant>,
+    /// How long that one has held the lock.
+    hold: Duration,
     /// When the job has last found that somebody else writes.
     seen: Option<Instant>,
 }
@@ -26,14 +30,22 @@ pub(super) struct Waiters {
 impl Waiters {
     /// Before a transaction: waits until somebody `has_committed` since the last one, if that is to be expected.
     pub fn let_pass(&self, has_committed: impl Fn() -> bool) {
+        std::thread::sleep(self.gap_left(Instant::now()));
         let Some(ended) = self.ended.filter(|_| self.gaps.count_ones() >= FREQUENT) else { return };
         while ended.elapsed() < GAP_MAX && !has_committed() {
             std::thread::sleep(LOOK_EVERY);
         }
     }
 
+    /// What the job still owes other writers. The pace leaves that gap after a batch, but not after bookkeeping.
+    fn gap_left(&self, now: Instant) -> Duration {
+        let Some(ended) = self.ended.filter(|_| self.are_there()) else { return Duration::ZERO };
+        (ended + least_gap(self.hold)).saturating_duration_since(now)
+    }
+
     /// After a transaction that `began` at that time, and found a `foreign` commit since the one before.
     pub fn note(&mut self, began: Instant, foreign: bool) {
+        self.hold = began.elapsed();
         let gap =
             self.ended.replace(Instant::now()).map(|ended| began.saturating_duration_since(ended));
         // A long gap with a commit says nothing, unless it was that long because the job has waited for one.
@@ -64,9 +76,23 @@ mod tests {
             waiters.ended = Some(now);
             waiters.note(now + Duration::from_millis(*gap), *foreign);
         }
-        waiters.ended = Some(now + Duration::from_mins(1));
+        (waiters.ended, waiters.seen) = (Some(now + Duration::from_mins(1)), None);
         waiters.let_pass(|| !has_asked.replace(true));
         has_asked.get()
+    }
+
+    #[test]
+    fn a_writer_gets_a_gap_as_long_as_its_sleep_after_any_transaction() {
+        let now = Instant::now() + Duration::from_mins(1);
+        let micros_left = |hold, seen, after| {
+            let waiters =
+                Waiters { gaps: 0, ended: Some(now), hold: Duration::from_micros(hold), seen };
+            waiters.gap_left(now + Duration::from_micros(after)).as_micros()
+        };
+        assert_eq!(micros_left(500, Some(now), 0), 1150);
+        assert_eq!(micros_left(2500, Some(now), 1000), 1150);
+        assert_eq!(micros_left(2500, Some(now), 3000), 0);
+        assert_eq!(micros_left(2500, None, 0), 0);
     }
 
     #[test]

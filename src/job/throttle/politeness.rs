@@ -218,6 +218,11 @@ impl Politeness {
     }
 }
 
+/// The shortest gap in which everybody who has met a `hold` gets the lock.
+pub(crate) fn least_gap(hold: Duration) -> Duration {
+    longest_sleep(hold) + TIGHT_GAP_MARGIN
+}
+
 /// The time in which everybody is due to wake up who has met a `hold`: the longer it was, the longer they sleep by its end.
 fn longest_sleep(hold: Duration) -> Duration {
     busy_handler::sleep_after(hold.saturating_sub(GAP_MARGIN / 4)).min(AWAITED_SLEEP_MAX)
