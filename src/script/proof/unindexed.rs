@@ -8,10 +8,10 @@ use rusqlite::Connection;
 
 use super::WHAT;
 use super::layout::Layout;
-use super::plain::execute;
+use super::plain::{CACHE_KIB, execute};
 use super::usage::{COPIES_RECORD, Instruction};
 use crate::db::quote::ident;
-use crate::db::{self, DbError, KeyKind, Sql};
+use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::schema::{self, Object};
 use crate::migration::script::tokens::Tokens;
 
@@ -75,14 +75,31 @@ impl BulkWrite {
             return execute(conn, sql);
         }
         execute(conn, sql)?;
+        let count = format!("SELECT count(*) FROM {table}");
+        let rows = if self.inserts { conn.changes() } else { conn.value(WHAT, &count, [])? };
         replace(conn, &objects, &objects)?;
-        execute(conn, &format!("REINDEX {table}"))
+        reindex(conn, &table, rows)
     }
 
     fn columns(&self, conn: &Connection) -> Result<Vec<Vec<db::Datum>>, DbError> {
         let sql = "SELECT name, type, \"notnull\", dflt_value FROM pragma_table_xinfo(?1, 'main')";
         conn.all(WHAT, sql, [&self.table], db::cells)
     }
+}
+
+/// `SQLite` sorts runs as large as its cache, and small ones take about a third less time. It merges sixteen in one pass.
+fn reindex(conn: &Connection, table: &str, rows: u64) -> Result<(), DbError> {
+    const ENTRY_BYTES: u64 = 96;
+    let (before, all): (i64, u64) = (conn.setting("cache_size")?, CACHE_KIB.into());
+    let run = (rows * ENTRY_BYTES / 16 / 1024).clamp(2 << 10, all / 2);
+    // Changed pages may use the rest of the memory.
+    let sizes = format!("PRAGMA cache_size = -{run}; PRAGMA cache_spill = -{}", all - run);
+    conn.execute_batch(&sizes).doing(WHAT)?;
+    let done = execute(conn, &format!("REINDEX {table}"));
+    done.and(
+        conn.execute_batch(&format!("PRAGMA cache_size = {before}; PRAGMA cache_spill = 1"))
+            .doing(WHAT),
+    )
 }
 
 /// Whether `sql` still compiles, which a foreign key may not without the key of its parent, and still checks each row.
