@@ -101,8 +101,9 @@ pub enum Part {
     Races,
     /// What other writers feel meanwhile
     Foreground,
-    /// Everyday migrations of a table with indexes, alone and beside a writer, as one Markdown table. Its ids: column,
-    /// append, expire, indexed-column, purge, copy, rebuild, convert, index, drop-column, add-fill-drop, counter, fts5, two-tables
+    /// Everyday migrations of a table with indexes, alone and beside a writer, as Markdown tables. Its ids: column,
+    /// append, expire, indexed-column, purge, copy, rebuild, convert, index, drop-column, few-rows, duplicates,
+    /// add-fill-drop, counter, fts5, two-tables
     Indexed,
     /// The rollback of a reversible rebuild of that table, after 10,000 later writes
     Back,

@@ -1,5 +1,7 @@
 //! The processor time of a child process and of its main thread, which in dotfill is the writer.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::Child;
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
@@ -37,6 +39,32 @@ impl Processor {
     /// The least time that the same work takes on so many cores.
     pub fn seconds_on(self, cores: u32) -> f64 {
         self.writer_seconds.max(self.seconds / f64::from(cores))
+    }
+}
+
+/// The threads for which dotfill's writer waits, such as the one that runs the file for the proof. A thread's time
+/// disappears with it, so it is sampled.
+#[derive(Default)]
+pub struct AwaitedThreads {
+    nanoseconds: BTreeMap<PathBuf, u64>,
+}
+
+impl AwaitedThreads {
+    pub fn sample(&mut self, process: u32) {
+        for thread in
+            std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten()
+        {
+            let read = |name| std::fs::read_to_string(thread.path().join(name)).unwrap_or_default();
+            if read("comm").trim() == "dotfill-serial"
+                && let Some(Ok(time)) = read("schedstat").split(' ').next().map(str::parse)
+            {
+                self.nanoseconds.insert(thread.path(), time);
+            }
+        }
+    }
+
+    pub fn seconds(&self) -> f64 {
+        self.nanoseconds.values().sum::<u64>() as f64 / 1e9
     }
 }
 

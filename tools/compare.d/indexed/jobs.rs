@@ -68,7 +68,7 @@ const fn switch((id, name): (&'static str, &'static str), sql: &'static [&'stati
     Job { id, name, sql, flag: None, goal: Goal::Switch, assignment: BODY }
 }
 
-pub const JOBS: [Job; 14] = [
+pub const JOBS: [Job; 16] = [
     cost(
         ("column", "add and fill a column"),
         &["ALTER TABLE events ADD COLUMN day TEXT;", "UPDATE events SET day = date(created, 'unixepoch');"],
@@ -121,6 +121,21 @@ pub const JOBS: [Job; 14] = [
         [0.5, 0.2, 1.0],
     ),
     cost(("drop-column", "drop a column"), &["ALTER TABLE events DROP COLUMN cents;"], None, [0.5, 0.15, 4.0]),
+    cost(
+        ("few-rows", "change 0.1 % and rename a column"),
+        &["UPDATE events SET status = 'held' WHERE cents < 100;", "ALTER TABLE events RENAME COLUMN status TO state;"],
+        None,
+        [0.1, 0.05, 1.0],
+    ),
+    cost(
+        ("duplicates", "delete duplicates, add a unique index"),
+        &[
+            "DELETE FROM events WHERE rowid NOT IN (SELECT min(rowid) FROM events GROUP BY email);",
+            "CREATE UNIQUE INDEX events_one_email ON events(email);",
+        ],
+        None,
+        [0.7, 0.25, 2.0],
+    ),
     switch(
         ("add-fill-drop", "replace a column: add, fill, drop"),
         &[

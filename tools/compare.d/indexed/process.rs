@@ -7,11 +7,12 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use serde::Serialize;
 
 use crate::failed::{Failed, Outcome, fail};
-use crate::processor::Processor;
+use crate::processor::{AwaitedThreads, Processor};
 use crate::watch::Watch;
 use crate::work::complaint;
 
 const LOOK_EVERY: Duration = Duration::from_millis(2);
+const SAMPLE_SECONDS: f64 = 0.02;
 
 /// What one or several processes have cost.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -19,18 +20,30 @@ pub struct Cost {
     pub seconds: f64,
     pub processor_seconds: f64,
     pub writer_processor_seconds: f64,
+    /// Of the writer, and of the threads that it waits for.
+    pub serial_seconds: f64,
     /// All that was passed to the kernel to be written.
     pub bytes_written: u64,
     pub resident_bytes_max: u64,
 }
 
 impl Cost {
+    pub fn serial_share(self) -> f64 {
+        self.serial_seconds / self.processor_seconds.max(0.01)
+    }
+
+    /// The time on so many cores by Amdahl's law, without waits for the disk.
+    pub fn seconds_on(self, cores: f64) -> f64 {
+        self.serial_seconds + (self.processor_seconds - self.serial_seconds) / cores
+    }
+
     /// With that of a process that ran afterwards.
     pub fn then(self, next: Self) -> Self {
         Self {
             seconds: self.seconds + next.seconds,
             processor_seconds: self.processor_seconds + next.processor_seconds,
             writer_processor_seconds: self.writer_processor_seconds + next.writer_processor_seconds,
+            serial_seconds: self.serial_seconds + next.serial_seconds,
             bytes_written: self.bytes_written + next.bytes_written,
             resident_bytes_max: self.resident_bytes_max.max(next.resident_bytes_max),
         }
@@ -68,7 +81,14 @@ pub fn measure(
     let mut running = Running::start(command)?;
     let child = running.0.as_ref().ok_or_else(|| Failed("no process".into()))?;
     let memory = Watch::memory(child.id());
-    let seconds = wait(child, began, limit, meanwhile);
+    let (mut awaited, mut sampled) = (AwaitedThreads::default(), 0.0);
+    let seconds = wait(child, began, limit, &mut |seconds| {
+        if seconds >= sampled + SAMPLE_SECONDS {
+            awaited.sample(child.id());
+            sampled = seconds;
+        }
+        meanwhile(seconds)
+    });
     let (resident_bytes_max, seconds) = (memory.finish()?.resident_bytes, seconds?);
     let (processor, bytes_written) = (Processor::of(child)?, bytes_written(child)?);
     let output = running.0.take().map(Child::wait_with_output).transpose()?;
@@ -79,6 +99,7 @@ pub fn measure(
         seconds,
         processor_seconds: processor.seconds,
         writer_processor_seconds: processor.writer_seconds,
+        serial_seconds: processor.writer_seconds + awaited.seconds(),
         bytes_written,
         resident_bytes_max,
     })

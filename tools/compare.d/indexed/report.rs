@@ -1,4 +1,4 @@
-//! The figures of the table with indexes: as one Markdown table, as JSON, and against their targets.
+//! The figures of the table with indexes: as Markdown tables, as JSON, and against their targets.
 
 use serde_json::{Value, json};
 
@@ -16,8 +16,13 @@ const MEMORY_MIB_MAX: f64 = 128.0;
 
 const HEADING: &str = "\
 | job | plain SQL | speed alone | with `--no-proof` | speed beside a writer | its writes a second | its p99 | its longest wait \
-| written | written by plain SQL | memory | writer thread | last run to the switch | its p99 without dotfill |
-|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
+| written | written by plain SQL | memory | last run to the switch | its p99 without dotfill |
+|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
+";
+
+const CORES_HEADING: &str = "\
+| job | processor time | writer thread | serial | serial with `--no-proof` | projected on 8 cores | on 32 |
+|---|--:|--:|--:|--:|--:|--:|
 ";
 
 /// Medians of the rounds; waits and memory are of all rounds together.
@@ -34,7 +39,13 @@ struct Figures {
     live_written: f64,
     plain_written: f64,
     memory_mib: f64,
+    processor_seconds: f64,
     writer_share: f64,
+    serial_share: f64,
+    unproven_serial_share: f64,
+    /// The processor time of the plain SQL over dotfill's projected time.
+    speed_on_8_cores: f64,
+    speed_on_32_cores: f64,
     switch_seconds: Option<f64>,
     undisturbed_p99_ms: Option<f64>,
 }
@@ -65,6 +76,11 @@ impl Standing {
             writer_share: middle(|it| {
                 it.alone.writer_processor_seconds / it.alone.processor_seconds.max(0.01)
             })?,
+            processor_seconds: middle(|it| it.alone.processor_seconds)?,
+            serial_share: middle(|it| it.alone.serial_share())?,
+            unproven_serial_share: middle(|it| it.unproven.serial_share())?,
+            speed_on_8_cores: middle(|it| it.plain.processor_seconds / it.alone.seconds_on(8.0))?,
+            speed_on_32_cores: middle(|it| it.plain.processor_seconds / it.alone.seconds_on(32.0))?,
             switch_seconds: median(rounds.iter().filter_map(|it| it.switch_seconds).collect()),
             undisturbed_p99_ms: percentile_ms(&sorted(|it| &it.undisturbed_us), 0.99),
         })
@@ -84,14 +100,16 @@ impl Indexed {
         self.standings.iter().any(|standing| matches!(standing.fate, Fate::Wrong(_)))
     }
 
-    /// The table, and what its columns mean.
+    /// The tables, and what their columns mean.
     pub fn markdown(&self) -> String {
         let lines: String = self.all().map(|(standing, it)| line(standing, it.as_ref())).collect();
+        let cores: String =
+            self.all().filter_map(|(standing, it)| Some(cores_line(standing, &it?))).collect();
         format!(
-            "{HEADING}{lines}\n\
+            "{HEADING}{lines}\n{CORES_HEADING}{cores}\n\
              Speed is the time of the plain SQL, alone and in one transaction, over dotfill's. Written is all that the\n\
-             process writes alone, as a multiple of the database's {:.0} MiB. Writer thread is that thread's share of\n\
-             dotfill's processor time. The last run is the one after `--prepare --follow`.\n\
+             process writes alone, as a multiple of the database's {:.0} MiB. Serial is the share of dotfill's processor\n\
+             time that its writer has, with the threads that it waits for. The last run is the one after `--prepare --follow`.\n\
              The databases were {}locked in memory.\n",
             self.database_bytes as f64 / MIB,
             if self.is_cached { "" } else { "not " }
@@ -130,7 +148,7 @@ fn line(standing: &Standing, figures: Option<&Figures>) -> String {
     let name = job.flag.map_or(job.name.to_owned(), |flag| format!("{} (`{flag}`)", job.name));
     let Some(it) = figures else { return format!("| {name} | {} |\n", standing.problem()) };
     format!(
-        "| {name} | {:.2} s | {:.2}x | {:.2}x | {:.2}x | {} | {:.1} ms | {:.0} ms | {:.1}x | {:.1}x | {:.0} MiB | {:.0} % | {} | {} |\n",
+        "| {name} | {:.2} s | {:.2}x | {:.2}x | {:.2}x | {} | {:.1} ms | {:.0} ms | {:.1}x | {:.1}x | {:.0} MiB | {} | {} |\n",
         it.plain_seconds,
         it.speed,
         it.unproven_speed,
@@ -141,9 +159,21 @@ fn line(standing: &Standing, figures: Option<&Figures>) -> String {
         it.written,
         it.plain_written,
         it.memory_mib,
-        100.0 * it.writer_share,
         it.switch_seconds.map(|seconds| format!("{seconds:.2} s")).unwrap_or_default(),
         it.undisturbed_p99_ms.map(|ms| format!("{ms:.1} ms")).unwrap_or_default(),
+    )
+}
+
+fn cores_line(standing: &Standing, it: &Figures) -> String {
+    format!(
+        "| {} | {:.1} s | {:.0} % | {:.0} % | {:.0} % | {:.2}x | {:.2}x |\n",
+        standing.job.name,
+        it.processor_seconds,
+        100.0 * it.writer_share,
+        100.0 * it.serial_share,
+        100.0 * it.unproven_serial_share,
+        it.speed_on_8_cores,
+        it.speed_on_32_cores,
     )
 }
 
@@ -157,7 +187,7 @@ fn judge(standing: &Standing, it: &Figures) -> [Target; 2] {
     let goal = match standing.job.goal {
         Goal::Cost { speed, live_speed, written } => target(
             format!(
-                "{id}: speed {speed}x, live {live_speed}x; written {written}x, live {}x",
+                "{id}: speed {speed}x, live {live_speed}x; written {written}x, live {:.2}x",
                 1.5 * written
             ),
             format!(
