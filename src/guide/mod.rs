@@ -89,7 +89,7 @@ pages! {
     results: "exit codes and JSON output",
     python: "the Python package: commands as functions, results and exceptions",
     adapters: "what every framework's adapter guarantees, and the protocol for writing one",
-    measurements: "benchmark results, with commands and hardware",
+    measurements: "benchmark results for SQL files, with commands and hardware",
     glossary: "the terms used in the output and in this guide",
 
     replicas: "where this part begins; SQL files on replicated tables",
@@ -102,6 +102,7 @@ pages! {
     modes: "the five rollout stages of a set, and late writes from old clients",
     operations: "admit: for systems that replicate operations instead of rows",
     trust: "what is guaranteed for derived values, and why they work as they do",
+    costs: "benchmark results for derived columns, deltas and a Corrosion cluster",
     servers: "migrate at service startup; indexes and constraints on PostgreSQL and CockroachDB",
 
     design: "how dotfill is built, and where new code goes",
