@@ -15,8 +15,15 @@ fn a_file_and_its_rollback_reach_the_other_replica_in_small_transactions() {
             &[&[verb, file.to_str().expect("a path"), "--db", here.db(), "--json"], more].concat(),
         )
     };
-    let flags =
-        ["--crsqlite", extension().to_str().expect("a path"), "--records-per-transaction", "20"];
+    // On a slow processor the usual hold would end each transaction before it has 20 records.
+    let flags = [
+        "--crsqlite",
+        extension().to_str().expect("a path"),
+        "--records-per-transaction",
+        "20",
+        "--hold-ms",
+        "1000",
+    ];
     let sum = "SELECT sum(n) + count(*) FROM t";
 
     assert_eq!(
