@@ -507,6 +507,11 @@ impl<'a> Pace<'a> {
         self.leave_turn(done, rows, bytes)
     }
 
+    /// Lengthens the gap after the last batch, because the job's own threads work during it.
+    pub(crate) fn allow_for_late_waiters(&mut self) {
+        self.gap_ends += self.politeness.late_wake_up();
+    }
+
     /// What is left of the gap after the last batch.
     pub(crate) fn gap_left(&self) -> Duration {
         self.gap_ends.saturating_sub(self.clock.now().monotonic)

@@ -37,6 +37,9 @@ const BUSY_SHARE: f64 = 0.8;
 /// The same two for batches that are [`Politeness::set_tight`].
 const TIGHT_GAP_MARGIN: Duration = Duration::from_micros(150);
 const TIGHT_BUSY_SHARE: f64 = 0.9;
+/// How late a waiter may wake up on a core that the job's readers use. With it, a hold and its gap also take clearly longer
+/// than the waiter's second sleep of 2 ms, which would otherwise lead from one hold into the next.
+const LATE_WAKE_UP: Duration = Duration::from_micros(400);
 /// How much of a new measurement enters the estimate when a hold did not overrun.
 const WEIGHT: f64 = 0.3;
 
@@ -195,6 +198,11 @@ impl Politeness {
             Company::Quiet => (hold / 3).max(longest_sleep(Duration::ZERO) + margin),
             Company::Busy => hold.max(longest_sleep(hold) + margin),
         }
+    }
+
+    /// What a gap needs in addition if the job's own threads work during it.
+    pub(crate) fn late_wake_up(&self) -> Duration {
+        if self.company() == Company::Busy { LATE_WAKE_UP } else { Duration::ZERO }
     }
 
     /// How long nobody came, wrote or held the lock; forever when nobody ever did.

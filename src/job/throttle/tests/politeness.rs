@@ -238,3 +238,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_gap_is_lengthened_only_while_others_write() {
+    let mut politeness = Politeness::new(Duration::from_millis(1), 1000);
+    for (second, neighbour, has_written, micros) in
+        [(0, false, false, 0), (1, true, true, 400), (3, true, false, 0)]
+    {
+        politeness.observe(Duration::from_secs(second), neighbour, has_written, false);
+        assert_eq!(politeness.late_wake_up(), Duration::from_micros(micros), "{second}");
+    }
+}
