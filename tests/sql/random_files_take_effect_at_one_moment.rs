@@ -198,6 +198,7 @@ pub fn check_file_by(
 ) -> bool {
     let about = format!("seed {seed}:\n{schema}\n{sql}");
     let mut scene = Scene::new(schema, sql);
+    scene.options.sql.max_lock = crate::scene::max_lock();
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, batch_rows);
     let plain = scene.folder.path().join("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");

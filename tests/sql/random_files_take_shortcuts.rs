@@ -52,6 +52,7 @@ fn random_write(dice: &mut Dice) -> String {
 fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -> String {
     let (mut dice, sql) = (Dice(!seed), format!("{sql} CREATE VIEW switched AS SELECT 1;"));
     let mut scene = Scene::new(schema, &sql);
+    scene.options.sql.max_lock = crate::scene::max_lock();
     (scene.options.tuning.batch_rows_max, scene.options.sql.atomic) = (1500, true);
     let plain = scene.folder.path().join("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");

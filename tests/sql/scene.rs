@@ -30,6 +30,11 @@ pub fn has_low_thresholds() -> bool {
     std::env::var_os("DOTFILL_TEST_THRESHOLDS").is_some_and(|value| value == "low")
 }
 
+/// The default limit on locks, or ten times that for emulated code.
+pub fn max_lock() -> Option<std::time::Duration> {
+    std::env::var_os("DOTFILL_TEST_EMULATOR").map(|_| std::time::Duration::from_secs(1))
+}
+
 pub fn connect(db: &Path) -> Connection {
     let conn = Connection::open(db).expect("a database");
     conn.execute_batch("PRAGMA busy_timeout = 20000; PRAGMA synchronous = OFF").expect("pragmas");
