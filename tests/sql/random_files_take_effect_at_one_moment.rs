@@ -227,8 +227,10 @@ pub fn check_file_by(
     let in_one_go = connect(&plain).execute_batch(sql);
     match ran {
         Ok(report) => {
-            // A large result that is computed whole cannot catch up.
-            let may_lock = sql.contains("random") || crate::scene::has_low_thresholds();
+            // A large result that is computed whole cannot catch up. Emulated code may be too slow for the last round.
+            let may_lock = sql.contains("random")
+                || crate::scene::has_low_thresholds()
+                || crate::scene::is_emulated();
             let way = report.script.and_then(|script| script.way).unwrap_or_default();
             assert!(way == "cut-over" || may_lock && way == "locked", "{way}: {about}");
         }

@@ -30,9 +30,13 @@ pub fn has_low_thresholds() -> bool {
     std::env::var_os("DOTFILL_TEST_THRESHOLDS").is_some_and(|value| value == "low")
 }
 
+pub fn is_emulated() -> bool {
+    std::env::var_os("DOTFILL_TEST_EMULATOR").is_some()
+}
+
 /// The default limit on locks, or ten times that for emulated code.
 pub fn max_lock() -> Option<std::time::Duration> {
-    std::env::var_os("DOTFILL_TEST_EMULATOR").map(|_| std::time::Duration::from_secs(1))
+    is_emulated().then_some(std::time::Duration::from_secs(1))
 }
 
 pub fn connect(db: &Path) -> Connection {
