@@ -11,6 +11,7 @@ use super::{Context, Failure, output, units};
 use crate::api::engine::{
     self, RollbackReport, RunReport, ScriptReport, SqlOptions, StatementReport, VerifyReport,
 };
+use crate::api::inspect::doctor::shell;
 use crate::db::DbError;
 use crate::db::output::{NewFile, check_output};
 use crate::db::quote::shown;
@@ -252,6 +253,9 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
     lines.extend(report.kept.iter().map(|kept| ("kept", kept.clone())));
     let Some(reason) = &report.reason else {
         let conn = crate::db::open(&context.db, crate::db::Access::Read);
+        let was_reversible = conn.as_ref().is_ok_and(|conn| {
+            crate::script::way_back::was_reversible(conn, &report.migration).unwrap_or(false)
+        });
         if conn
             .and_then(|conn| crate::script::has_kept_records(&conn, &report.migration))
             .unwrap_or(true)
@@ -263,14 +267,14 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
             ));
         }
         lines.extend(output::next(
-            with_functions(context, "run"),
+            new_run(context) + if was_reversible { " --reversible" } else { "" },
             "runs it again, also after an edit; `forget` removes dotfill's tables",
         ));
         return format!("{}: rolled back\n{}", report.migration, output::aligned(&lines));
     };
-    let down = context.get::<PathBuf>("down").map(|path| {
-        format!(" --down {}", crate::api::inspect::doctor::shell::word(&path.to_string_lossy()))
-    });
+    let down = context
+        .get::<PathBuf>("down")
+        .map(|path| format!(" --down {}", shell::word(&path.to_string_lossy())));
     // The command names the file, which takes its tool's way down only if it is asked to.
     let own = crate::migration::tools::folder::way_down(context.name().as_ref());
     let is_implied = context.part.in_folder.is_some() || context.cli.args.contains_id("down");
@@ -306,4 +310,20 @@ pub(super) fn list_left(context: &Context, id: &str) -> Result<(), Failure> {
 /// A suggested command that writes rows, with the code and the access that this command was given.
 fn with_functions(context: &Context, verb: &str) -> String {
     context.command(verb) + &super::functions::repeated(&context.cli)
+}
+
+/// The command that starts the file in the way that was asked for. Only a run of its folder writes its history row.
+fn new_run(context: &Context) -> String {
+    let folder = context.cli.migration().filter(|name| std::path::Path::new(name).is_dir());
+    let mut words = vec![shell::dotfill("run", folder.unwrap_or(context.name()), &context.db)];
+    for name in ["reversible", "atomic", "in-place", "double-quoted-text"] {
+        words.extend((context.get(name) == Some(true)).then(|| format!("--{name}")));
+    }
+    for name in ["tool", "foreign-keys", "max-lock"] {
+        let values = context.cli.args.try_get_raw(name).ok().flatten().into_iter().flatten();
+        words.extend(
+            values.map(|value| format!("--{name} {}", shell::word(&value.to_string_lossy()))),
+        );
+    }
+    words.join(" ") + &super::functions::repeated(&context.cli)
 }

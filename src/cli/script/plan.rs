@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{rows, with_functions};
+use super::{new_run, rows};
 use crate::api::engine::{self, SampleRow, ScriptPlan, StatementPlan};
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::{Context, Failure, output, units};
@@ -148,14 +148,14 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
                 "warning",
                 format!("line {} fails on the sample; the run may get past it", failing.line),
             ));
-            lines.extend(output::next(with_functions(context, "run"), "runs it"));
+            lines.extend(output::next(new_run(context), "runs it"));
         }
         Some(failing) => lines.push((
             "FAILS",
             format!("at line {}: correct the statement or the data before the run", failing.line),
         )),
         None if let Some(why) = denied(context, plan) => lines.push(("DENIED", why)),
-        None => lines.extend(output::next(with_functions(context, "run"), "runs it")),
+        None => lines.extend(output::next(new_run(context), "runs it")),
     }
     let statements: String = plan
         .statements
