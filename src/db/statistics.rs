@@ -5,7 +5,8 @@ use rusqlite::Connection;
 use super::{DbError, Sql, has_table};
 
 /// Those of all versions of `SQLite`. Each has the columns `tbl` and `idx`.
-const TABLES: [&str; 4] = ["sqlite_stat1", "sqlite_stat2", "sqlite_stat3", "sqlite_stat4"];
+pub(crate) const TABLES: [&str; 4] =
+    ["sqlite_stat1", "sqlite_stat2", "sqlite_stat3", "sqlite_stat4"];
 
 /// Deletes the statistics and samples that meet `condition`, whose parameter is `value`.
 pub(crate) fn delete(conn: &Connection, condition: &str, value: &str) -> Result<(), DbError> {

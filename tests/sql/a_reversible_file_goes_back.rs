@@ -163,6 +163,26 @@ fn on_an_idle_database_every_file_returns_without_a_down_file() {
 }
 
 #[test]
+fn the_statistics_of_the_file_go_and_later_ones_stay() {
+    let (up, all) = (
+        "DELETE FROM posts WHERE id % 2; ANALYZE; PRAGMA optimize",
+        "SELECT stat FROM sqlite_stat1",
+    );
+    let trip = Trip::new("", up);
+    trip.goes_back();
+    assert_eq!(
+        trip.scene.read("SELECT name FROM sqlite_schema WHERE name GLOB '*sqlite_stat*'"),
+        ""
+    );
+    let trip = Trip::new("ANALYZE posts", up).prepared();
+    trip.goes_back();
+    assert_eq!(trip.scene.read(all), "120 1");
+    let trip = Trip::new("", up).both("INSERT INTO kinds VALUES ('c', 'C'); ANALYZE kinds");
+    trip.goes_back();
+    assert_eq!(trip.scene.read(&format!("{all} WHERE tbl = 'kinds'")), "3 1");
+}
+
+#[test]
 fn a_dropped_value_follows_its_row_and_goes_to_no_other() {
     let writes = |n: u32| {
         format!(
@@ -405,10 +425,12 @@ fn a_folder_goes_back_one_file_at_a_time_with_its_own_way_down() {
         &file("ALTER TABLE users ADD nick;", "ALTER TABLE users DROP nick;"),
     );
     program.write("db/2_points.sql", &file(POINTS, POINTS_DOWN));
+    let run = "dotfill run db --db a.db --reversible";
+    program.ends(0, "plan db --reversible").says(&[run]);
     program.ends(0, "run db --reversible").says(&["1-nick is closed"]);
     program.ask("UPDATE users SET points = 5 WHERE id = 2");
     let applied = "SELECT group_concat(version) FROM schema_migrations";
-    program.ends(0, "rollback db");
+    program.ends(0, "rollback db").says(&[run]);
     assert_eq!(
         program.ask(&format!("{applied}; SELECT round(score, 3) FROM users WHERE id < 3")),
         "1\n0.333\n0.5"

@@ -9,6 +9,7 @@
 //! | `<cut>old<k>`, `<cut>back_old<i>` | the former rows of a table: its retired b-trees, or the copy of a small one |
 //! | `<cut>back_log<i>`, `<cut>back_log<i>_maybe` | the writes to table number `i` of [`Kept::logged`]: see `way_back/log.rs` |
 //! | `_dotfill_back_<n>_log<i>_<event>` | the triggers that record them |
+//! | `<cut>back_sqlite_stat<k>`, `<cut>back_analysed` | the statistics before and after the file's `ANALYZE`: see `way_back/statistics.rs` |
 //! | `<cut>back_witness` | one row with rowid 2, which a `VACUUM` renumbers |
 //!
 //! While a rollback is under way, there are also the following. Only `saved<i>` has values that exist nowhere else.

@@ -21,6 +21,7 @@ use crate::script::analyse::settings;
 use crate::script::locked;
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
+use crate::script::way_back::keeping_statistics;
 
 /// The pages that one transaction of `incremental_vacuum` frees.
 const PAGES_PER_STEP: u64 = 128;
@@ -142,7 +143,11 @@ fn run_locked(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     };
     long::run(runner, std::slice::from_ref(step), state, &mut |runner, limit| {
         let (timer, cancel) = (Timer::new(limit, &runner.job.db), &runner.job.options.cancel);
-        let done = runner.transact(|conn, _| timer.run(conn, cancel, || Ok(maintain(conn, step)?)));
+        let done = runner.transact(|conn, ledger| {
+            timer.run(conn, cancel, || {
+                Ok(keeping_statistics(conn, ledger, || maintain(conn, step))?)
+            })
+        });
         if done.is_err() && timer.has_run_out() {
             settings::restore(runner.job.conn(), &step.statement)?;
             return Ok(Locked::TooLong);

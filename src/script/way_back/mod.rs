@@ -19,6 +19,7 @@
 //! | [`loss`], [`probe`] | compare that with A, and find out which writes concern the lost values |
 //! | [`follow`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
 //! | [`script`], [`redefine`] | the SQL of the migration that goes back, and the tables that it need not copy |
+//! | [`statistics`] | undoes the file's `ANALYZE` |
 //! | [`taken`] | names the rows for which a unique key has refused that migration |
 //! | [`prepare`], [`switch`], [`end`] | before that migration, in its switch, and after it |
 //!
@@ -41,6 +42,7 @@ mod rewind;
 mod schema;
 mod scratch;
 mod script;
+mod statistics;
 mod switch;
 mod taken;
 
@@ -54,6 +56,7 @@ pub(super) use self::keep::{Former, Keeper, Touched};
 pub(super) use self::prepare::runner;
 pub(crate) use self::prepare::{prepare, prepared};
 pub(crate) use self::script::{is_named_after, is_way_back, migration, path};
+pub(super) use self::statistics::keeping_statistics;
 pub(super) use self::switch::SwitchBack;
 pub(crate) use self::taken::blame_taken_keys;
 use super::ledger::Ledger;
