@@ -24,6 +24,11 @@ const MINIMAL_LOG: &str = "CREATE TABLE log (op);
     CREATE TRIGGER log_update AFTER UPDATE ON events BEGIN INSERT INTO log VALUES (2); END;
     CREATE TRIGGER log_insert AFTER INSERT ON events BEGIN INSERT INTO log VALUES (1); END";
 
+/// A log of new and changed keys. An ordinary update writes nothing there, so a rollback would need a copy of the new table.
+const KEY_LOG: &str = "CREATE TABLE log (now, was);
+    CREATE TRIGGER log_update AFTER UPDATE ON events WHEN NEW.id <> OLD.id BEGIN INSERT INTO log VALUES (NEW.id, OLD.id); END;
+    CREATE TRIGGER log_insert AFTER INSERT ON events BEGIN INSERT INTO log VALUES (NEW.id, NULL); END";
+
 /// The trips of a rebuild that keeps all values, and of one that loses a value in each row.
 #[derive(Debug, Serialize)]
 pub struct WayBack {
@@ -42,10 +47,10 @@ struct Trip {
     back_seconds: f64,
     /// Of the writer beside the rollback.
     wait_max_seconds: f64,
-    /// What one of the later writes takes without the log, with it, and with [`MINIMAL_LOG`]. An update changes one page,
-    /// and an insert five.
-    update_seconds: [f64; 3],
-    insert_seconds: [f64; 3],
+    /// What one of the later writes takes without the log, with it, with [`MINIMAL_LOG`], and with [`KEY_LOG`]. An update
+    /// changes one page, and an insert five.
+    update_seconds: [f64; 4],
+    insert_seconds: [f64; 4],
 }
 
 /// Measures it. The writer runs in both directions.
@@ -91,14 +96,14 @@ fn trip(
         Ok((cost.seconds, notes.iter().map(|note| note.latency_us).max().unwrap_or(0)))
     };
     let (up_seconds, _) = beside_writer(&["run", "--reversible"])?;
-    let [unlogged, floor] = copy_alike(&ours)?;
-    let measured = [&*unlogged, &ours, &floor];
+    let [unlogged, floor, keys] = copy_alike(&ours)?;
+    let measured = [&*unlogged, &ours, &floor, &keys];
     // The numbers of these writes are beyond those of the writer.
     let update_seconds = write_later(measured, &mirror, &|conn, n| {
         application::write(conn, job, options.rows, n + (1 << 32))
     })?;
     let insert_seconds = write_later(measured, &mirror, &|conn, n| insert(conn, options.rows + n))?;
-    [unlogged, floor].iter().try_for_each(|db| sqlite::remove(db))?;
+    [unlogged, floor, keys].iter().try_for_each(|db| sqlite::remove(db))?;
     let (back_seconds, wait_max_us) = beside_writer(rollback)?;
     let damage = application::check_indexes(&ours).err().map(|Failed(why)| why);
     let difference = application::difference(&ours, &mirror)?.or(damage);
@@ -110,16 +115,16 @@ fn trip(
     ))
 }
 
-/// Makes two copies of `ours`: one without the log, and one with [`MINIMAL_LOG`]. `ours` becomes a fresh copy too, because
+/// Makes copies of `ours` without the log, with [`MINIMAL_LOG`] and with [`KEY_LOG`]. `ours` becomes a fresh copy too, because
 /// the cost of a write also depends on the layout of the pages, and on how the file came into the page cache.
-fn copy_alike(ours: &Path) -> Outcome<[PathBuf; 2]> {
-    let copies = ["unlogged.db", "floor.db"].map(|name| ours.with_file_name(name));
+fn copy_alike(ours: &Path) -> Outcome<[PathBuf; 3]> {
+    let copies = ["unlogged.db", "floor.db", "keys.db"].map(|name| ours.with_file_name(name));
     sqlite::checkpoint(&sqlite::connect(ours, None)?)?;
     copies.iter().try_for_each(|db| fixture::copy(ours, db))?;
     fixture::copy(&copies[0], ours)?;
     let drops = "SELECT group_concat('DROP TRIGGER ' || name, ';') FROM sqlite_schema \
                  WHERE type = 'trigger' AND name GLOB '_dotfill_back_*'";
-    for (db, log) in copies.iter().zip(["", MINIMAL_LOG]) {
+    for (db, log) in copies.iter().zip(["", MINIMAL_LOG, KEY_LOG]) {
         let conn = sqlite::connect(db, None)?;
         let drops: String = conn.query_row(drops, [], |row| row.get(0))?;
         conn.execute_batch(&format!("{drops}; {log}"))?;
@@ -130,13 +135,13 @@ fn copy_alike(ours: &Path) -> Outcome<[PathBuf; 2]> {
 /// Makes half of the later writes in all `databases`, each in its own transaction, and then in `mirror`. The databases take
 /// turns, so that the machine's noise affects all alike. Returns the seconds of one write in each, checkpoints included.
 fn write_later(
-    databases: [&Path; 3],
+    databases: [&Path; 4],
     mirror: &Path,
     write: &dyn Fn(&Connection, u64) -> rusqlite::Result<()>,
-) -> Outcome<[f64; 3]> {
+) -> Outcome<[f64; 4]> {
     let connections =
         databases.iter().map(|db| sqlite::connect(db, None)).collect::<Outcome<Vec<_>>>()?;
-    let (writes, mut seconds) = (LATER_WRITES / 2, [0.0; 3]);
+    let (writes, mut seconds) = (LATER_WRITES / 2, [0.0; 4]);
     for turn in 0..writes / TURN_WRITES {
         for (conn, seconds) in connections.iter().zip(&mut seconds) {
             let began = Instant::now();
@@ -165,7 +170,7 @@ impl WayBack {
     /// The figures beside their targets.
     pub fn table(&self) -> Table {
         let mut table = Table::new(&["", "values kept", "values lost", "target"]);
-        let cost = |seconds: [f64; 3], at: usize| {
+        let cost = |seconds: [f64; 4], at: usize| {
             let (plain, logged) = (seconds[0], seconds[at]);
             format!("{:.2} ({:.0} us, {:.0} us)", logged / plain, logged * 1e6, plain * 1e6)
         };
@@ -183,6 +188,7 @@ impl WayBack {
             cost(trip.update_seconds, 1)
         });
         row("the same with a minimal log", "", &|trip| cost(trip.update_seconds, 2));
+        row("the same with a log of keys only", "", &|trip| cost(trip.update_seconds, 3));
         row("an insert with the log, over one without", "at most 1.15", &|trip| {
             cost(trip.insert_seconds, 1)
         });
