@@ -1,4 +1,4 @@
-//! The rollback of SQL files in release 2026-12.2.
+//! The rollback of SQL files in earlier releases.
 
 use super::Release;
 
@@ -6,4 +6,9 @@ use super::Release;
 /// the written cells alone, even if they are empty.
 pub(crate) fn is_lenient() -> bool {
     Release::Third.is_selected()
+}
+
+/// Whether a rollback uses the hashes in the undo log to leave a row that looks like a new one under a reused key.
+pub(crate) fn compares_other_cells() -> bool {
+    !Release::Fourth.is_selected()
 }

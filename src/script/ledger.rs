@@ -17,8 +17,8 @@
 //!
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
 //!
-//! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, and the likenesses in blocks.
-//! Earlier versions are read as they are.
+//! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, `added_columns`, and the
+//! likenesses in blocks. Earlier versions are read as they are.
 
 pub(crate) mod cutover;
 mod digests;
@@ -93,6 +93,9 @@ pub(super) struct Ledger {
     /// The tables that the file has created, by their latest names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub created: Vec<Created>,
+    /// Empty in a cut-over, whose switch treats new columns like any other, as its copies do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added_columns: Vec<AddedColumn>,
     /// The positions of the statements that are known to have changed no orphans ([`super::undo::orphans`]).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub had_parents: Vec<i64>,
@@ -117,6 +120,37 @@ pub(super) struct Created {
     /// The last record of the undo log before it got that name, and before it was dropped.
     pub since: i64,
     pub until: Option<i64>,
+}
+
+/// A column that the file has added, by its latest names.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct AddedColumn {
+    table: String,
+    column: String,
+}
+
+impl AddedColumn {
+    pub fn is(&self, table: &str, column: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
+    }
+
+    /// Has `all` follow a change of the schema.
+    pub fn follow(all: &mut Vec<Self>, ddl: &Ddl) {
+        if let Ddl::AddColumn { table, column } = ddl {
+            all.push(Self { table: table.clone(), column: column.clone() });
+        }
+        for one in all {
+            match ddl {
+                Ddl::RenameTable { from, to } if one.table.eq_ignore_ascii_case(from) => {
+                    one.table.clone_from(to);
+                }
+                Ddl::RenameColumn { table, from, to } if one.is(table, from) => {
+                    one.column.clone_from(to);
+                }
+                _ => {}
+            }
+        }
+    }
 }
 
 /// A statement that has begun to run in batches.
@@ -301,6 +335,9 @@ impl Ledger {
     /// Keeps track of the tables that the file has created, and of its point of no return. `ddl`, in this `line`, is about to
     /// change the schema; `record` is the last one of the undo log. Returns whether it drops a table that the file has created.
     pub fn note_schema_change(&mut self, ddl: &Ddl, line: usize, record: i64) -> bool {
+        if !self.cuts_over() {
+            AddedColumn::follow(&mut self.added_columns, ddl);
+        }
         match (ddl, ddl.removes_from().and_then(|table| self.created_mut(table))) {
             (Ddl::Create { kind, name }, _) if kind == "table" => {
                 self.created.push(Created { table: name.clone(), since: record, until: None });

@@ -16,6 +16,7 @@ mod a_file_rolls_back_and_attaches;
 mod a_prepared_file_meets_changes;
 mod a_rebuild_keeps_its_records;
 mod a_replicated_table_gets_change_records;
+mod a_reused_key_gets_no_old_value;
 mod a_reversible_file_goes_back;
 mod a_rollback_keeps_later_writes;
 mod a_rollback_loses_nothing;

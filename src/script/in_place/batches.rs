@@ -333,7 +333,14 @@ impl Walk<'_> {
             Ordering::Relaxed,
         );
         if let Some(feed) = &self.feed {
-            feed.prepare(&mut piece, usize::MAX, self.keeps_undo)?;
+            let mut prepare = |conn: Option<&Connection>| {
+                feed.prepare(conn, &mut piece, usize::MAX, self.keeps_undo)
+            };
+            if feed.reads_rows() {
+                reading.snapshot(|conn| Ok(prepare(Some(conn))?))?;
+            } else {
+                prepare(None)?;
+            }
         }
         Ok(piece)
     }

@@ -69,10 +69,16 @@ impl Feed {
                 || dense(keys, 16).is_some())
     }
 
+    /// Whether [`Self::prepare`] needs a connection.
+    pub fn reads_rows(&self) -> bool {
+        matches!(self, Self::Update(update) if update.has_likenesses())
+    }
+
     /// Does outside the write lock what does not need it: makes the block for the next `count` proposals of a piece, if that is
     /// known before the write.
     pub fn prepare(
         &self,
+        conn: Option<&Connection>,
         piece: &mut Piece,
         count: usize,
         keeps_undo: bool,
@@ -84,7 +90,7 @@ impl Feed {
         }
         let block = match self {
             Self::Update(update) => {
-                Some(update.block(&piece.proposals, rows.clone(), keeps_undo)?)
+                Some(update.block(conn, &piece.proposals, rows.clone(), keeps_undo)?)
             }
             Self::Insert(insert) => {
                 insert.prepare(&mut piece.proposals, rows.clone(), keeps_undo)?

@@ -85,9 +85,14 @@ impl<'w> Writer<'w> {
         let (change, others) = runner.counters(step.position)?;
         let staged = runner.ledger.current.as_ref().and_then(|current| current.staged);
         let is_replicated = !matches!(runner.route, Route::Local);
+        let mut feed = Feed::of(batched).filter(|_| !is_replicated);
+        if let Some(Feed::Update(update)) = feed.as_mut().filter(|_| runner.ledger.can_roll_back())
+        {
+            update.add_likenesses(runner.job.conn(), &runner.ledger.added_columns)?;
+        }
         Ok(Self {
             pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
-            feed: Feed::of(batched).filter(|_| !is_replicated),
+            feed,
             others,
             finds_collisions: batched.may_replace(),
             to_verify: None,
@@ -206,7 +211,8 @@ impl<'w> Writer<'w> {
         } else if !feeds && self.capture.is_none() {
             let colliding = self.finds_collisions.then_some(self.batched.clauses.table.as_str());
             let recorded = self.batched.recorded_writes(conn)?;
-            let capture = Capture::install(conn, &recorded, colliding)?;
+            let mut capture = Capture::install(conn, &recorded, colliding)?;
+            capture.added_columns.clone_from(&runner.ledger.added_columns);
             self.capture =
                 Some(capture.with_side_effects(conn, &self.batched.effects, &recorded)?);
         }
@@ -236,7 +242,7 @@ impl<'w> Writer<'w> {
             if room == 0 || runner.job.pace.gap_left().is_zero() {
                 break;
             }
-            feed.prepare(piece, room, runner.ledger.keeps_undo)?;
+            feed.prepare(Some(runner.job.conn()), piece, room, runner.ledger.keeps_undo)?;
             if let Some((table, range)) = updated.zip(piece.range.as_ref()) {
                 // The transaction reports any error.
                 let _ = range.count(runner.job.conn(), table);

@@ -149,7 +149,7 @@ fn write_rows(
     };
     let capture = Capture::install(conn, &writes, may_replace.then_some(table.as_str()))?;
     let mut capture = capture.with_side_effects(conn, effects, &writes)?;
-    capture.adds_likenesses = ledger.cuts_over();
+    capture.added_columns.clone_from(&ledger.added_columns);
     let (written, events) = (run()?, capture.settle(conn)?);
     for block in capture.blocks(conn, events, ledger.keeps_undo)? {
         ledger.append(conn, (step.position, enforces), "rows", &block)?;

@@ -11,6 +11,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::migration::script::ParsedSql;
 use crate::script::analyse::rehearse::{How, Step, copy_schema};
 use crate::script::connection::Equipment;
+use crate::script::ledger::AddedColumn;
 use crate::script::locked::estimate::ratio;
 
 /// The rows that are copied of a table, in so many runs of neighbours.
@@ -29,6 +30,7 @@ pub(crate) struct Sample {
     pub is_whole: bool,
     /// Whether its rows hold what they would hold in a run, after the statements so far.
     pub is_faithful: bool,
+    pub added_columns: Vec<AddedColumn>,
     /// The size of a page of the real database.
     pub page_bytes: f64,
     /// By the name of a table in lower case: how many real rows one of its rows stands for.
@@ -48,6 +50,7 @@ impl Sample {
             conn: copy_schema(source, equipment)?,
             is_whole: is_exact,
             is_faithful: true,
+            added_columns: Vec::new(),
             page_bytes: source.setting("page_size")?,
             scales: HashMap::new(),
         };

@@ -25,6 +25,7 @@ use crate::script::in_place::proposal::{Proposal, Proposals};
 use crate::script::in_place::propose::Evaluation;
 use crate::script::in_place::staged::failing_rows;
 use crate::script::key::{bind, values};
+use crate::script::ledger::AddedColumn;
 use crate::script::locked::estimate::ratio;
 use crate::script::planned::{IndexWays, SampleRow, StatementPlan};
 use crate::script::undo::capture::{self, Capture};
@@ -62,6 +63,9 @@ pub(super) fn try_plain(
     }
     let (before, began) = (used_bytes(&sample.conn)?, Instant::now());
     tolerating_search_index(run_to_end(&sample.conn, &step.sql), ()).doing("try a statement")?;
+    if let Some(ddl) = step.ddl() {
+        AddedColumn::follow(&mut sample.added_columns, ddl);
+    }
     // These go through every row of their table.
     let table = match step.ddl() {
         Some(Ddl::DropColumn { table, .. } | Ddl::Alter { table }) => Some(table.clone()),
@@ -148,7 +152,7 @@ pub(super) fn try_batched(
     planned.rows_matching = proposals.rows.len() as u64;
     planned.sample = shown_rows(conn, batched, &proposals)?;
     let before = Layout::read(conn, batched)?;
-    let (writing, blocks) = try_storing(conn, batched, &proposals, planned)?;
+    let (writing, blocks) = try_storing(sample, batched, &proposals, planned)?;
     let trial =
         Trial { batched, before, after: Layout::read(conn, batched)?, blocks: &blocks, scale };
     let written = trial.estimate(sample, &options.tuning, !options.sql.no_undo);
@@ -237,14 +241,17 @@ fn shown_rows(
 
 /// Stores the proposals in the sample, so that later statements see them. Returns the seconds, and the undo log.
 fn try_storing(
-    conn: &Connection,
+    sample: &Sample,
     batched: &Batched,
     proposals: &Proposals,
     planned: &mut StatementPlan,
 ) -> Result<(f64, Vec<Vec<u8>>), DbError> {
-    let what = "try a statement";
+    let (what, conn, added) = ("try a statement", &sample.conn, &sample.added_columns);
     let feed = match Feed::of(batched) {
-        Some(Feed::Update(feed)) if !proposals.is_inexact => Some(feed),
+        Some(Feed::Update(mut feed)) if !proposals.is_inexact => {
+            feed.add_likenesses(conn, added)?;
+            Some(feed)
+        }
         _ => None,
     };
     let colliding = batched.may_replace().then_some(batched.clauses.table.as_str());
@@ -252,6 +259,9 @@ fn try_storing(
         .is_none()
         .then(|| Capture::install(conn, &batched.effects.direct, colliding))
         .transpose()?;
+    if let Some(capture) = &mut capture {
+        capture.added_columns.clone_from(added);
+    }
     let (began, mut events) = (Instant::now(), Vec::new());
     conn.execute_batch("BEGIN").doing(what)?;
     let mut statement = conn.prepare(&batched.query.store_sql(&batched.clauses)).doing(what)?;
@@ -274,7 +284,9 @@ fn try_storing(
         events.extend(capture.as_mut().map_or(Ok(Vec::new()), |capture| capture.settle(conn))?);
     }
     let blocks = match (&feed, &mut capture) {
-        (Some(feed), _) => vec![feed.block(proposals, 0..proposals.rows.len(), true)?],
+        (Some(feed), _) => {
+            vec![feed.block(Some(conn), proposals, 0..proposals.rows.len(), true)?]
+        }
         (None, capture) => {
             capture.as_mut().map_or(Ok(Vec::new()), |capture| capture.blocks(conn, events, true))?
         }

@@ -4,19 +4,16 @@
 //! views that they name.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use rusqlite::Connection;
 
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
-use crate::job::state::{MigrationRow, Phase};
-use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::script::analyse::Verb;
-use crate::script::analyse::rehearse::statements;
 use crate::script::ledger::Ledger;
 use crate::script::undo::block::Shape;
+use crate::script::undo::later::LaterFile;
 use crate::script::undo::schema_undo::Inverse;
 
 /// A later file, and what it uses.
@@ -33,21 +30,14 @@ pub(super) fn find(
     shapes: &[Shape],
     inverses: &[(i64, Inverse)],
 ) -> Result<Option<Dependent>, DbError> {
-    let mut later = Ledger::all(conn)?;
-    later.retain(|(_, other)| other.n > ledger.n);
-    later.sort_by_key(|(_, other)| -other.n);
-    for (id, other) in later {
-        let row = MigrationRow::read(conn, &id)?.filter(|row| row.phase != Phase::RolledBack);
-        let Some(row) = row else { continue };
-        let Ok(file) = Migration::parse(&row.text, Path::new(&id)) else { continue };
-        let begun = other.done.len() + usize::from(other.current.is_some());
-        for statement in statements(&file).iter().take(begun) {
+    for LaterFile { id, is_closed, statements } in ledger.later_files(conn)? {
+        for statement in &statements {
             let names = Names::of(conn, statement)?;
             let uses = inverses.iter().find_map(|(_, inverse)| names.uses_object(inverse));
             if let Some(uses) =
                 uses.or_else(|| shapes.iter().find_map(|shape| names.uses_rows(shape)))
             {
-                return Ok(Some(Dependent { id, is_closed: row.phase == Phase::Closed, uses }));
+                return Ok(Some(Dependent { id, is_closed, uses }));
             }
         }
     }

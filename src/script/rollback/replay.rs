@@ -92,7 +92,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         || !replacements.is_empty()
             && matches!(runner.route, Route::Local)
             && !runner.ledger.has_kept(conn)?;
-    let (restorer, unchecked) = (Restorer::new(conn)?, BTreeSet::new());
+    let (restorer, unchecked) = (Restorer::new(conn, &runner.ledger)?, BTreeSet::new());
     let total = ChangeRow::rows_written(conn, id)?;
     let indexes = inverses.iter().filter_map(|(_, inverse)| inverse.dropped_index());
     let large = LargeIndexes::find(runner.job, indexes)?;
@@ -210,14 +210,19 @@ fn save(
 
 impl Replay<'_> {
     /// Whether the kept records are tried again before the `next` one. If so, forgets what it knows about them.
-    fn begin_retry(&mut self, conn: &Connection, next: Option<&Record>) -> Result<bool, DbError> {
+    fn begin_retry(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        next: Option<&Record>,
+    ) -> Result<bool, DbError> {
         let is_due = self.waiting == Waiting::MayBeFree
             && self.retries > 0
             && self.obstacle.is_none()
             && next.is_none_or(|record| !record.is_rows);
         if is_due {
             (self.waiting, self.retries) = (Waiting::Nothing, self.retries - 1);
-            self.restorer = Restorer::new(conn)?;
+            self.restorer = Restorer::new(conn, ledger)?;
             // The kept records get the ids of those that are undone.
             self.replacements.retain(|id| next.is_some_and(|record| *id <= record.id));
         }
@@ -273,7 +278,7 @@ impl Replay<'_> {
             {
                 self.restore_cycles(runner, cycles)?;
             }
-            if self.begin_retry(runner.job.conn(), next.as_ref())? {
+            if self.begin_retry(runner.job.conn(), &runner.ledger, next.as_ref())? {
                 runner.route(false)?;
                 forget_stays_in_batches(runner)?;
                 reinstate_in_batches(runner)?;
@@ -324,7 +329,7 @@ impl Replay<'_> {
                     cycles.restore((conn, ledger), &mut self.restorer, limit.time, &mut |_| {})?;
                     self.note_cycles(&cycles);
                 }
-                if self.begin_retry(conn, next.as_ref())? {
+                if self.begin_retry(conn, ledger, next.as_ref())? {
                     Restorer::forget_stays(conn, ledger, u64::MAX)?;
                     while ledger.reinstate_one(conn)? {}
                     continue;
@@ -380,10 +385,6 @@ impl Replay<'_> {
     fn block(&mut self, conn: &Connection, ledger: &Ledger, record: &Record) -> Result<Block> {
         let mut block =
             record.data.as_deref().and_then(Block::decode).ok_or_else(|| self.damaged(record))?;
-        // A parent key is unique, so it identifies its row; and children may be restored before it.
-        block.guard_doubtful_rows(conn, |shape| {
-            is_lenient() || self.restorer.changes_parent_key(shape)
-        })?;
         let is_wanted: Vec<bool> = block
             .shapes
             .iter()

@@ -24,6 +24,7 @@ use crate::script::conflicts::left::{LeftRow, shown};
 use crate::script::key::{Key, values};
 use crate::script::ledger::Ledger;
 use crate::script::undo::block::{Block, Entry, Shape, Tables};
+use crate::script::undo::likeness::Recogniser;
 use crate::script::undo::schema_undo::Rename;
 
 /// The position under which the list of left rows has those of a rollback.
@@ -44,6 +45,8 @@ pub(super) enum Stay {
     Overtaken(String),
     /// Its cell is still empty, but the row may be a new one ([`crate::script::undo::emptied`]).
     Unsure,
+    /// It has the file's values, but its other cells suggest a new row ([`crate::script::undo::likeness`]).
+    Unlike,
     /// A later entry about its key stays, and is listed.
     Held,
     /// Something prevents it that the user can remove.
@@ -70,10 +73,12 @@ pub(super) struct Restorer {
     lost_parents: Option<HashSet<Parent>>,
     /// Whether the list may have notes; `None` until that is looked up.
     has_notes: Option<bool>,
+    /// `None` if the written cells alone identify a row.
+    recogniser: Option<Recogniser>,
 }
 
 impl Restorer {
-    pub fn new(conn: &Connection) -> Result<Self, DbError> {
+    pub fn new(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
         let foreign_keys = ForeignKey::all(conn)?;
         Ok(Self {
             tables: Tables::default(),
@@ -82,6 +87,9 @@ impl Restorer {
             holders: Holders::default(),
             lost_parents: None,
             has_notes: None,
+            recogniser: crate::compat::rollback::compares_other_cells()
+                .then(|| Recogniser::new(conn, ledger))
+                .transpose()?,
         })
     }
 
@@ -89,6 +97,11 @@ impl Restorer {
         (self.tables, self.foreign_keys) = (Tables::default(), ForeignKey::all(conn)?);
         (self.holders, self.lost_parents) = (Holders::default(), None);
         Ok(())
+    }
+
+    /// Called before it undoes the entries of another block, or in another transaction.
+    pub fn forget_table_ends(&mut self) {
+        self.recogniser.iter_mut().for_each(Recogniser::forget_table_ends);
     }
 
     /// Removes up to `rows` entries that stay from the list, before they are tried again. Returns how many.
@@ -190,6 +203,9 @@ impl Restorer {
                     .map_or(key, Key::Integer);
             }
         }
+        if self.may_be_new(conn, block, entry, &key)? {
+            return Ok(Restored::No(Stay::Unlike));
+        }
         if self.awaits_parent(conn, (shape, old), &key)? {
             return Ok(Restored::NotYet(Stay::Overtaken(LOST_PARENT.to_owned())));
         }
@@ -203,6 +219,30 @@ impl Restorer {
             }
             done => done,
         }
+    }
+
+    /// Whether undoing an entry would change the row at `key`, although that may be a new one.
+    fn may_be_new(
+        &mut self,
+        conn: &Connection,
+        block: &Block,
+        entry: &Entry,
+        key: &Key,
+    ) -> Result<bool, DbError> {
+        let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
+        // A parent key is unique, so it identifies its row; and children may be restored before it.
+        if entry.description.is_none() || self.changes_parent_key(shape) {
+            return Ok(false);
+        }
+        let (Some(table), Some(recogniser)) =
+            (self.tables.fitting(conn, shape)?, &mut self.recogniser)
+        else {
+            return Ok(false);
+        };
+        let row = Row { conn, table: &table, shape, old, foreign_keys: &[] };
+        Ok(recogniser.may_be_new(conn, &table, block, entry, key)?
+            && row.is_unchanged(&Entry { key: key.clone(), ..entry.clone() })?
+            && row.would_change(key, &shape.columns)?)
     }
 
     fn write(
@@ -267,7 +307,7 @@ impl Restorer {
             None => None,
         };
         let key = key.map_or_else(|| shown(conn, table.as_deref(), &entry.key), Ok)?;
-        if is_deleted || stay == Stay::Unsure {
+        if is_deleted || matches!(stay, Stay::Unsure | Stay::Unlike) {
             let position = entry.key.position();
             let key = table
                 .as_ref()
@@ -321,6 +361,7 @@ impl Restorer {
         row.reason = match stay {
             Stay::Held => return Ok(row),
             Stay::Unsure => "another cell has changed since its value was removed, so it may be a new row with the same key".to_owned(),
+            Stay::Unlike => "its other cells have changed since, so it may be a new row with the same key".to_owned(),
             Stay::Overtaken(why) | Stay::Obstacle(why) => why,
         };
         ledger.leave(conn, ROLLBACK, &row)?;

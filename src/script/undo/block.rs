@@ -8,8 +8,10 @@
 //! 3. blob: for each entry its key, then its former key if it has one (see [`Key::write`]);
 //! 4. blob: for each entry the old values of its shape's columns; NULL if the file keeps no undo log.
 //!
-//! A block that the switch of a cut-over has written may have a fifth value: its [`Likeness`]es, as a JSON list. A reader
-//! that stops after four values only lacks that protection of new rows.
+//! A block with updates may have two more values. A reader that stops after four only lacks that protection of new rows.
+//!
+//! 5. text: its [`Likeness`]es, as a JSON list;
+//! 6. blob: for each entry whose shape has one, its [description](super::likeness).
 //!
 //! An update without columns is a witness: it restores nothing, and only tells verification what the row holds.
 //!
@@ -99,6 +101,8 @@ pub(crate) struct Entry {
     /// Its old values in [`Block::old`].
     pub old: Range<usize>,
     pub fingerprint: Fingerprint,
+    /// Where its description begins in [`Block::descriptions`].
+    pub description: Option<u32>,
 }
 
 /// A block, taken apart.
@@ -108,6 +112,7 @@ pub(crate) struct Block {
     pub entries: Vec<Entry>,
     pub old: Vec<u8>,
     pub likenesses: Vec<Likeness>,
+    pub descriptions: Vec<u8>,
 }
 
 impl Block {
@@ -130,6 +135,7 @@ impl Block {
             former_key,
             old: start..self.old.len(),
             fingerprint,
+            description: None,
         });
     }
 
@@ -166,6 +172,7 @@ impl Block {
         if !self.likenesses.is_empty() {
             let likenesses = serde_json::to_vec(&self.likenesses).unwrap_or_default();
             db::encode(ValueRef::Text(&likenesses), &mut plain);
+            db::encode(ValueRef::Blob(&self.encode_descriptions()), &mut plain);
         }
         let frame = compress(&plain)?;
         let length = u32::try_from(frame.len()).unwrap_or(u32::MAX).to_le_bytes();
@@ -182,7 +189,7 @@ impl Block {
         let mut part = || take(&mut parts)?.as_bytes_or_null().ok();
         let shapes: Vec<Shape> = serde_json::from_slice(part()??).ok()?;
         let (kinds, mut keys, old) = (part()??, part()??, part()?);
-        let likenesses = part().flatten().map_or(Ok(Vec::new()), serde_json::from_slice).ok()?;
+        let described = part().flatten().zip(part().flatten());
         let (mut entries, mut previous) = (Vec::with_capacity(kinds.len() / 2), 0);
         let (old, has_old) = (old.unwrap_or_default(), old.is_some());
         let mut unread = old;
@@ -208,10 +215,15 @@ impl Block {
                 former_key,
                 old: start..old.len() - unread.len(),
                 fingerprint,
+                description: None,
             });
         }
-        let block = Self { shapes, entries, old: old.to_vec(), likenesses };
-        block.likenesses.iter().all(|one| one.fits(&block)).then_some(block)
+        let mut block = Self { shapes, entries, old: old.to_vec(), ..Self::default() };
+        if let Some((likenesses, descriptions)) = described {
+            block.likenesses = serde_json::from_slice(likenesses).ok()?;
+            block.decode_descriptions(descriptions)?;
+        }
+        Some(block)
     }
 
     /// Reads the fingerprint that the row of each entry has now; `None` for a row that does not exist.

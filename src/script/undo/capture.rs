@@ -6,6 +6,7 @@
 mod side_effects;
 
 use std::cell::RefCell;
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 
 use rusqlite::functions::{Context, FunctionFlags};
@@ -13,6 +14,7 @@ use rusqlite::{Connection, Error, params_from_iter};
 
 pub(crate) use self::side_effects::{SideEffect, is_filled_by_triggers};
 use super::block::{Block, Shape, Tables};
+use super::likeness::Describer;
 use crate::db::effects::Writes;
 use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
@@ -21,6 +23,7 @@ use crate::script::analyse::Verb;
 use crate::script::analyse::query::{declared, guards};
 use crate::script::connection::{ARGUMENTS_MAX, pack_sql, packed, register_once};
 use crate::script::key::{Key, values};
+use crate::script::ledger::AddedColumn;
 
 /// What happened to one row.
 #[derive(Clone, Debug)]
@@ -99,8 +102,10 @@ pub(crate) struct Capture {
     /// By the number of their shape.
     side_effects: HashMap<usize, SideEffect>,
     tables: Tables,
-    /// Whether its blocks get [likenesses](super::likeness).
-    pub adds_likenesses: bool,
+    /// The columns that need no [likeness](super::likeness).
+    pub added_columns: Vec<AddedColumn>,
+    /// By the number of their shape, once it is used.
+    describers: HashMap<usize, Option<Describer>>,
 }
 
 impl Capture {
@@ -268,12 +273,29 @@ impl Capture {
                 block.push(shape, (key, former_key), &old, [0; 5]);
             }
             block.seal(conn, &mut self.tables)?;
-            if self.adds_likenesses && keeps_undo {
-                block.add_likenesses(conn, &mut self.tables)?;
+            if keeps_undo {
+                self.describe(conn, &mut block)?;
             }
             blocks.push(block.encode(keeps_undo)?);
         }
         Ok(blocks)
+    }
+
+    fn describe(&mut self, conn: &Connection, block: &mut Block) -> Result<(), DbError> {
+        for (number, shape) in self.shapes.iter().enumerate() {
+            if block.entries.iter().all(|entry| entry.shape != number) {
+                continue;
+            }
+            let Some(table) = self.tables.fitting(conn, shape)? else { continue };
+            let describer = match self.describers.entry(number) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    new.insert(Describer::new(conn, &table, block, shape, &self.added_columns)?)
+                }
+            };
+            describer.iter().try_for_each(|one| one.describe(conn, block, number))?;
+        }
+        Ok(())
     }
 
     /// Leaves one event for each row, with its first old values and its last key.

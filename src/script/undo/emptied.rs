@@ -114,7 +114,10 @@ impl Block {
         let mut excluded: Vec<String> =
             updates.flat_map(|other| &other.columns).chain(&shape.guards).cloned().collect();
         for trigger in application_triggers(conn)? {
-            excluded.extend(assigned_columns(&trigger.sql, &table.name));
+            let own = assignments(&trigger.sql)
+                .into_iter()
+                .filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
+            excluded.extend(own.map(|(_, column)| column));
         }
         let names = table.stored_columns().map(|column| column.name.clone());
         Ok(names
@@ -123,15 +126,18 @@ impl Block {
     }
 }
 
-/// The columns that the `UPDATE`s of `table` in a trigger set.
-fn assigned_columns(trigger: &str, table: &str) -> Vec<String> {
-    let Ok(tokens) = Tokens::new(trigger) else { return Vec::new() };
-    let (mut is_in_update, mut columns) = (false, Vec::new());
-    for at in 1..tokens.all().end {
-        if tokens.is(at, "set") {
-            is_in_update = tokens.name(at - 1).eq_ignore_ascii_case(table);
-        } else if is_in_update && tokens.is(at + 1, "=") && tokens.is_any(at - 1, "set ,") {
-            columns.push(tokens.name(at));
+/// The columns that the `UPDATE`s and upserts in a trigger or a statement set, each after its table.
+pub(super) fn assignments(sql: &str) -> Vec<(String, String)> {
+    let Ok(tokens) = Tokens::new(sql) else { return Vec::new() };
+    let (mut target, mut columns) = (None, Vec::new());
+    for at in 2..tokens.all().end {
+        if tokens.is(at, "set") && tokens.is(at - 1, "update") {
+            // The target of an upsert is that of its `INSERT`.
+            target = (1..at).rev().find(|at| tokens.is(at - 1, "into"));
+        } else if tokens.is(at, "set") {
+            target = at.checked_sub(if tokens.is(at - 2, "as") { 3 } else { 1 });
+        } else if tokens.is(at + 1, "=") && tokens.is_any(at - 1, "set ,") {
+            columns.extend(target.map(|table| (tokens.name(table), tokens.name(at))));
         }
     }
     columns

@@ -106,15 +106,26 @@ impl Ledger {
 impl Block {
     /// A block of some of its entries.
     pub fn part<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> Self {
-        let mut part = Self { shapes: self.shapes.clone(), ..Self::default() };
+        let mut part = Self {
+            shapes: self.shapes.clone(),
+            likenesses: self.likenesses.clone(),
+            descriptions: self.descriptions.clone(),
+            ..Self::default()
+        };
         for entry in entries {
-            let keys = (entry.key.clone(), entry.former_key.clone());
-            part.push(entry.shape, keys, &self.old[entry.old.clone()], entry.fingerprint);
+            let start = part.old.len();
+            part.old.extend_from_slice(&self.old[entry.old.clone()]);
+            part.entries.push(Entry { old: start..part.old.len(), ..entry.clone() });
         }
         part
     }
 
     pub fn rename(&mut self, rename: &Rename) {
+        for likeness in &mut self.likenesses {
+            for column in &mut likeness.others {
+                rename.apply_to_column(&self.shapes[likeness.shape].table, column);
+            }
+        }
         for shape in &mut self.shapes {
             for column in shape.columns.iter_mut().chain(&mut shape.guards) {
                 rename.apply_to_column(&shape.table, column);

@@ -1,27 +1,38 @@
-//! Tells a row that a cut-over has updated from a new one that has got its key and the same values in the updated cells.
+//! Tells a row that a file has updated from a new one that has got its key and the same values in the updated cells.
 //!
-//! No trigger stays, so only the other cells can show that. [`Signs::may_be_new`] is the rule. For a copied table, the
-//! former rows have those cells. For rows that the switch itself updates, their block has a [`Likeness`].
+//! No trigger stays, so only the other cells can show that. [`Signs::may_be_new`] is the rule for all ways. For a copied
+//! table, the former rows have those cells. In any other table, a [`Describer`] stores their hashes in the undo log.
+//!
+//! # Format
+//! The description of a row is the byte 0 if it has none. Otherwise it is 1, or 2 if its written values are common, and
+//! then the first two bytes of the fingerprint of each of the `others` in its shape's [`Likeness`].
 
-use std::collections::HashMap;
+mod describe;
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
-use super::block::{Block, Fingerprint, Shape, Tables, fingerprint, read_rows};
+pub(crate) use self::describe::Describer;
+use super::block::{Block, Entry, Fingerprint, Shape, fingerprint, read_rows};
+use super::later::LaterUpdates;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::migration::script::ParsedSql;
 use crate::script::analyse::Verb;
-use crate::script::key::{Key, values};
+use crate::script::key::{Key, take, values};
+use crate::script::ledger::Ledger;
 
 const WHAT: &str = "look for rows with a reused key";
 
 /// How many rows at the end of a table count as places where `SQLite` may have used an id again.
 pub(crate) const END_ROWS_MAX: u64 = 1000;
-/// How many of them the switch reads, and the longest value that it reads there.
+/// How many of them a statement reads, and the longest value that it reads there.
 const LAST_ROWS: u64 = 100;
 const VALUE_BYTES_MAX: u64 = 1024;
+
+const UNDESCRIBED: u8 = 0;
+const RARE: u8 = 1;
+const COMMON: u8 = 2;
 
 /// What is known of a row that still has the values of the file.
 #[derive(Clone, Copy)]
@@ -31,31 +42,50 @@ pub(crate) struct Signs {
     pub cells: usize,
     /// Whether other rows have the file's values too, so that a new row may have them.
     pub is_common: bool,
+    /// In the other ways, the releases promise to restore a row in which the application has updated one other cell. Only
+    /// an id that `SQLite` may have reused overrides that.
+    pub is_cut_over: bool,
+}
+
+/// The rowids of a table that `SQLite` may have used again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reuse {
+    pub above: i64,
+    /// False if none of the last rows is unchanged. The application may then have refilled the whole table.
+    pub is_certain: bool,
+}
+
+impl Reuse {
+    pub const NONE: Self = Self { above: i64::MAX, is_certain: true };
 }
 
 impl Signs {
-    /// Whether the row at `key` may be another one than the file has updated. `reused_above` gives the highest rowid that
-    /// `SQLite` cannot have used again.
+    /// Whether the row at `key` may be another one than the file has updated.
     pub fn may_be_new(
         self,
         table: &Table,
         key: &Key,
-        reused_above: impl FnOnce() -> Result<i64, DbError>,
+        reuse: impl FnOnce() -> Result<Reuse, DbError>,
     ) -> Result<bool, DbError> {
         let is_unlike = self.changed * 2 >= self.cells;
         if self.changed == 0 || !self.is_common && !is_unlike {
             return Ok(false);
         }
+        let has_both_signs = self.is_common && is_unlike && (self.changed > 1 || self.is_cut_over);
         // A row that the application inserts again gets another hidden rowid, except at the end of the table.
-        if self.is_common && is_unlike && table.key_kind != KeyKind::Rowid {
+        if has_both_signs && table.key_kind != KeyKind::Rowid {
             return Ok(true);
         }
-        match key {
-            Key::Integer(id) if table.key_kind != KeyKind::WithoutRowid => {
-                Ok(*id > reused_above()?)
-            }
-            _ => Ok(false),
-        }
+        let Some(id) = rowid(table, key) else { return Ok(false) };
+        let (reuse, is_keyless) = (reuse()?, table.column(&table.key[0].name).is_none());
+        Ok(id > reuse.above || has_both_signs && is_keyless && !reuse.is_certain)
+    }
+}
+
+fn rowid(table: &Table, key: &Key) -> Option<i64> {
+    match key {
+        Key::Integer(id) if table.key_kind != KeyKind::WithoutRowid => Some(*id),
+        _ => None,
     }
 }
 
@@ -66,199 +96,182 @@ pub(crate) fn reuses_ids(conn: &Connection, table: &Table) -> Result<bool, DbErr
         && !ParsedSql::new(definition).has_any("autoincrement"))
 }
 
-/// Hashes of the other cells of the rows that the updates of one shape have written.
+/// What the descriptions of the rows of one shape have in common.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Likeness {
-    shape: usize,
+    pub shape: usize,
     /// The columns outside the key that only the application changes.
-    others: Vec<String>,
-    rows: Vec<RowLikeness>,
-    /// The last rowids of the table, highest first, each with a fingerprint of those columns.
+    pub others: Vec<String>,
+    /// Some of the last rowids of the table, highest first, each with a fingerprint of those columns.
     last: Vec<(i64, Fingerprint)>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct RowLikeness {
-    entry: usize,
-    is_common: bool,
-    /// Its fingerprint with the other columns as guards, and two bytes of the fingerprint of each of those.
-    whole: Fingerprint,
-    cells: Vec<u16>,
-}
-
 impl Block {
-    /// Describes the rows of its updates. The caller has just written and sealed them.
-    pub fn add_likenesses(
-        &mut self,
-        conn: &Connection,
-        tables: &mut Tables,
-    ) -> Result<(), DbError> {
-        for (number, shape) in self.shapes.iter().enumerate() {
-            let is_used = self.entries.iter().any(|entry| entry.shape == number);
-            if shape.verb != Verb::Update || shape.is_witness() || !is_used {
+    fn likeness(&self, entry: &Entry) -> Option<&Likeness> {
+        self.likenesses.iter().find(|one| one.shape == entry.shape)
+    }
+
+    /// The descriptions of all entries whose shape has a likeness, in their order.
+    pub(super) fn encode_descriptions(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.descriptions.len());
+        for entry in &self.entries {
+            if let Some(likeness) = self.likeness(entry) {
+                bytes
+                    .extend_from_slice(likeness.description(self, entry).unwrap_or(&[UNDESCRIBED]));
+            }
+        }
+        bytes
+    }
+
+    /// Gives the entries what [`Self::encode_descriptions`] wrote; `None` if it does not fit them.
+    pub(super) fn decode_descriptions(&mut self, bytes: &[u8]) -> Option<()> {
+        let mut start = 0;
+        for at in 0..self.entries.len() {
+            let Some(length) = self.likeness(&self.entries[at]).map(Likeness::length) else {
                 continue;
-            }
-            let Some(table) = tables.fitting(conn, shape)? else { continue };
-            let mut others = self.other_columns(conn, &table, shape)?;
-            others.retain(|name| table.key.iter().all(|key| key.name != *name));
-            // One query reads them with the rowid and the columns of the shape.
-            others.truncate(db::COLUMNS_MAX.saturating_sub(1 + width(shape)));
-            if !others.is_empty() {
-                let mut likeness =
-                    Likeness { shape: number, others, rows: Vec::new(), last: Vec::new() };
-                likeness.fill(conn, &table, self)?;
-                self.likenesses.push(likeness);
-            }
+            };
+            let is_described = *bytes.get(start)? != UNDESCRIBED;
+            self.entries[at].description = is_described.then_some(u32::try_from(start).ok()?);
+            start += if is_described { length } else { 1 };
         }
-        Ok(())
+        self.descriptions = bytes.to_vec();
+        let has_shapes = self.likenesses.iter().all(|one| one.shape < self.shapes.len());
+        (has_shapes && start == bytes.len()).then_some(())
+    }
+}
+
+/// Applies the rule to described rows, during a rollback.
+#[derive(Debug)]
+pub(crate) struct Recogniser {
+    later: LaterUpdates,
+    is_cut_over: bool,
+    /// What the end of each shape's table has shown.
+    reuses: Vec<(usize, Reuse)>,
+}
+
+impl Recogniser {
+    pub(in crate::script) fn new(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
+        Ok(Self {
+            later: ledger.later_updates(conn)?,
+            is_cut_over: ledger.cuts_over(),
+            reuses: Vec::new(),
+        })
     }
 
-    /// Has each entry whose row may be a new one require all of its former cells, so that the row stays.
-    pub fn guard_doubtful_rows(
+    /// Called before the rows of another block, or another transaction.
+    pub fn forget_table_ends(&mut self) {
+        self.reuses.clear();
+    }
+
+    /// Whether the row of an update, which is now at `key`, may be a new one.
+    pub fn may_be_new(
         &mut self,
-        conn: &Connection,
-        is_exempt: impl Fn(&Shape) -> bool,
-    ) -> Result<(), DbError> {
-        for likeness in std::mem::take(&mut self.likenesses) {
-            let plain = &self.shapes[likeness.shape];
-            let wide = likeness.widen(plain);
-            let table = Tables::default().fitting(conn, &wide)?;
-            let Some(table) = table.filter(|_| !is_exempt(plain)) else { continue };
-            let reused_above = likeness.reused_above(conn, &table, plain)?;
-            let entries: Vec<usize> = likeness.rows.iter().map(|row| row.entry).collect();
-            for (at, _, cells) in likeness.read(conn, &table, self, &entries)? {
-                let (then, entry) = (&likeness.rows[at], &mut self.entries[entries[at]]);
-                let changed = cells.iter().zip(&then.cells).filter(|(a, b)| a != b).count();
-                let signs = Signs { changed, cells: cells.len(), is_common: then.is_common };
-                if signs.may_be_new(&table, &entry.key, || Ok(reused_above))? {
-                    (entry.shape, entry.fingerprint) = (self.shapes.len(), then.whole);
-                }
-            }
-            self.shapes.push(wide);
-        }
-        Ok(())
-    }
-}
-
-fn width(shape: &Shape) -> usize {
-    shape.guards.len() + shape.columns.len()
-}
-
-impl Likeness {
-    /// Whether it names only a shape and entries that `block` has.
-    pub fn fits(&self, block: &Block) -> bool {
-        self.shape < block.shapes.len()
-            && self.rows.iter().all(|row| row.entry < block.entries.len())
-    }
-
-    fn widen(&self, plain: &Shape) -> Shape {
-        Shape { guards: [&plain.guards[..], &self.others].concat(), ..plain.clone() }
-    }
-
-    fn fill(&mut self, conn: &Connection, table: &Table, block: &Block) -> Result<(), DbError> {
-        let is_own = |at: &usize| block.entries[*at].shape == self.shape;
-        let entries: Vec<usize> = (0..block.entries.len()).filter(is_own).collect();
-        // How many of the entries, and of the last rows, have each of the written values.
-        let mut uses = HashMap::<Fingerprint, [u32; 2]>::new();
-        for at in &entries {
-            uses.entry(block.entries[*at].fingerprint).or_default()[0] += 1;
-        }
-        for row in self.last_rows(conn, table, &block.shapes[self.shape], "1")? {
-            uses.entry(row.written).or_default()[1] += 1;
-            self.last.extend(row.rowid.map(|rowid| (rowid, row.others)));
-        }
-        for (at, whole, cells) in self.read(conn, table, block, &entries)? {
-            let is_common = uses[&block.entries[entries[at]].fingerprint].iter().any(|n| *n > 1);
-            self.rows.push(RowLikeness { entry: entries[at], is_common, whole, cells });
-        }
-        Ok(())
-    }
-
-    /// For each of `entries` that has a row: its place among them, and the hashes of [`RowLikeness`].
-    fn read(
-        &self,
         conn: &Connection,
         table: &Table,
         block: &Block,
-        entries: &[usize],
-    ) -> Result<Vec<(usize, Fingerprint, Vec<u16>)>, DbError> {
-        let keys: Vec<&Key> = entries.iter().map(|at| &block.entries[*at].key).collect();
-        let (plain, mut found, mut cell) = (&block.shapes[self.shape], Vec::new(), Vec::new());
-        read_rows(conn, table, &self.widen(plain), &keys, &mut |at, row| {
-            let cells = values(row).skip(plain.guards.len()).take(self.others.len()).map(|value| {
-                cell.clear();
-                db::encode(value, &mut cell);
-                let [low, high, ..] = fingerprint(&cell);
-                u16::from_le_bytes([low, high])
-            });
-            found.push((at, fingerprint(row), cells.collect()));
-        })
-        .doing(WHAT)?;
-        Ok(found)
-    }
-
-    /// The last rows that meet `condition`, from the end. A long value counts by its length.
-    fn last_rows(
-        &self,
-        conn: &Connection,
-        table: &Table,
-        plain: &Shape,
-        condition: &str,
-    ) -> Result<Vec<LastRow>, DbError> {
-        let cells = plain.guards.iter().chain(&plain.columns).chain(&self.others).map(|name| {
-            format!(
-                "iif(octet_length({0}) > {VALUE_BYTES_MAX}, octet_length({0}), {0})",
-                ident(name)
-            )
-        });
-        let sql = format!(
-            "SELECT {}, {} FROM main.{} WHERE {condition} ORDER BY {} LIMIT {LAST_ROWS}",
-            table.scan.terms[0].sql,
-            list(cells),
-            table.sql(),
-            table.scan.sorted("", true)
-        );
-        let (mut rows, others) = (Vec::new(), 1 + width(plain));
-        db::scan(conn, (WHAT, &sql), [], &mut |row| {
-            rows.push(LastRow {
-                rowid: values(row.get(0)).find_map(|value| value.as_i64().ok()),
-                written: fingerprint(row.span(&(1..others))),
-                others: fingerprint(row.span(&(others..row.len()))),
-            });
-            Ok(true)
-        })?;
-        Ok(rows)
-    }
-
-    /// The highest rowid that `SQLite` cannot have used again, because its row still has its other cells.
-    fn reused_above(
-        &self,
-        conn: &Connection,
-        table: &Table,
-        plain: &Shape,
-    ) -> Result<i64, DbError> {
-        let (Some((highest, _)), true) = (self.last.first(), reuses_ids(conn, table)?) else {
-            return Ok(i64::MAX);
+        entry: &Entry,
+        key: &Key,
+    ) -> Result<bool, DbError> {
+        let Some(likeness) = block.likeness(entry) else { return Ok(false) };
+        let Some([kind, hashes @ ..]) = likeness.description(block, entry) else {
+            return Ok(false);
         };
+        // The application may have dropped or renamed a column.
+        let cells = likeness.others.iter().cloned().zip(hashes.as_chunks::<2>().0);
+        let (others, then): (Vec<String>, Vec<&[u8; 2]>) = cells
+            .filter(|(name, _)| table.column(name).is_some() && !self.later.has(&table.name, name))
+            .unzip();
+        if others.is_empty() {
+            return Ok(false);
+        }
+        let mut changed = 0;
+        read_cells(conn, table, &others, &[key], &mut |_, row| {
+            changed = hash_cells(row).zip(&then).filter(|(now, then)| now != **then).count();
+        })?;
+        let (is_cut_over, reuses) = (self.is_cut_over, &mut self.reuses);
+        let signs = Signs { changed, cells: others.len(), is_common: *kind == COMMON, is_cut_over };
+        signs.may_be_new(table, key, || {
+            if let Some((_, known)) = reuses.iter().find(|(shape, _)| *shape == entry.shape) {
+                return Ok(*known);
+            }
+            likeness.reuse(conn, table, &others).inspect(|found| reuses.push((entry.shape, *found)))
+        })
+    }
+}
+
+impl Likeness {
+    /// The bytes of a description.
+    fn length(&self) -> usize {
+        1 + 2 * self.others.len()
+    }
+
+    fn description<'b>(&self, block: &'b Block, entry: &Entry) -> Option<&'b [u8]> {
+        block.descriptions.get(entry.description? as usize..)?.get(..self.length())
+    }
+
+    /// `SQLite` cannot have used an id again that is below a row which still has its `others`.
+    fn reuse(&self, conn: &Connection, table: &Table, others: &[String]) -> Result<Reuse, DbError> {
+        let Some((highest, _)) = self.last.first() else { return Ok(Reuse::NONE) };
         let id = &table.scan.terms[0].sql;
         let is_old = format!("{id} <= {highest}");
-        let now = self.last_rows(conn, table, plain, &is_old)?;
-        let unchanged =
-            |row: &LastRow| row.rowid.filter(|id| self.last.contains(&(*id, row.others)));
-        if let Some(rowid) = now.iter().find_map(unchanged) {
-            return Ok(rowid);
+        let now = last_rows(conn, table, others, &is_old)?;
+        if let Some((above, _)) = now.into_iter().find(|row| self.last.contains(row)) {
+            return Ok(Reuse { above, is_certain: true });
         }
         let sql = format!(
             "SELECT {id} FROM main.{} WHERE {is_old} ORDER BY 1 DESC LIMIT 1 OFFSET {END_ROWS_MAX}",
             table.sql()
         );
-        Ok(conn.first(WHAT, &sql, [], |row| row.get(0))?.unwrap_or(i64::MIN))
+        let above = conn.first(WHAT, &sql, [], |row| row.get(0))?.unwrap_or(i64::MIN);
+        Ok(Reuse { above, is_certain: false })
     }
 }
 
-/// A row at the end of a table, with the fingerprints of the columns of a shape and of the others.
-struct LastRow {
-    rowid: Option<i64>,
-    written: Fingerprint,
-    others: Fingerprint,
+/// Shows the encoded `columns` of the row at each key that has one, with the key's number.
+fn read_cells(
+    conn: &Connection,
+    table: &Table,
+    columns: &[String],
+    keys: &[&Key],
+    see: &mut dyn FnMut(usize, &[u8]),
+) -> Result<(), DbError> {
+    let columns = columns.to_vec();
+    let shape = Shape { table: String::new(), verb: Verb::Update, columns, guards: Vec::new() };
+    read_rows(conn, table, &shape, keys, see).doing(WHAT)
+}
+
+fn hash_cells(mut row: &[u8]) -> impl Iterator<Item = [u8; 2]> {
+    std::iter::from_fn(move || {
+        let before = row;
+        take(&mut row)?;
+        let [low, high, ..] = fingerprint(&before[..before.len() - row.len()]);
+        Some([low, high])
+    })
+}
+
+/// The rowid, or else 0, and a fingerprint of `columns` for the last rows that meet `condition`, from the end. A long
+/// value counts by its length.
+fn last_rows(
+    conn: &Connection,
+    table: &Table,
+    columns: &[String],
+    condition: &str,
+) -> Result<Vec<(i64, Fingerprint)>, DbError> {
+    let cells = columns.iter().take(db::COLUMNS_MAX - 1).map(|name| {
+        format!("iif(octet_length({0}) > {VALUE_BYTES_MAX}, octet_length({0}), {0})", ident(name))
+    });
+    let sql = format!(
+        "SELECT {}, {} FROM main.{} WHERE {condition} ORDER BY {} LIMIT {LAST_ROWS}",
+        table.scan.terms[0].sql,
+        list(cells),
+        table.sql(),
+        table.scan.sorted("", true)
+    );
+    let mut rows = Vec::new();
+    db::scan(conn, (WHAT, &sql), [], &mut |row| {
+        let rowid = values(row.get(0)).find_map(|value| value.as_i64().ok());
+        rows.push((rowid.unwrap_or(0), fingerprint(row.span(&(1..row.len())))));
+        Ok(true)
+    })?;
+    Ok(rows)
 }

@@ -5,6 +5,7 @@ pub(crate) mod capture;
 pub(crate) mod emptied;
 mod ends;
 pub(crate) mod kept;
+pub(crate) mod later;
 pub(crate) mod likeness;
 pub(crate) mod orphans;
 pub(crate) mod schema_undo;

@@ -17,7 +17,8 @@ use crate::script::cutover::tables::rows;
 use crate::script::key::{Key, values};
 use crate::script::undo::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
 use crate::script::undo::emptied::Defaults;
-use crate::script::undo::likeness::{END_ROWS_MAX, Signs, reuses_ids};
+use crate::script::undo::later::LaterUpdates;
+use crate::script::undo::likeness::{END_ROWS_MAX, Reuse, Signs, reuses_ids};
 
 /// What the switch has stored in a row.
 #[derive(Clone, Copy)]
@@ -37,12 +38,14 @@ pub(super) struct Emptied<'t> {
     reading: Shape,
     /// The other columns, each with its name among the former rows.
     others: Vec<(String, String)>,
+    /// For each of them, whether a change can be a sign of a new row.
+    is_sign: Vec<bool>,
     defaults: Defaults,
     /// The encoded values that count as empty, for each column of `plain`.
     empties: [Vec<u8>; 3],
     fingerprints: &'t str,
-    /// The rowid above which `SQLite` may have used ids again, once it is needed.
-    reused_above: OnceCell<i64>,
+    /// Read when it is first needed.
+    reuse: OnceCell<Reuse>,
 }
 
 impl<'t> Emptied<'t> {
@@ -52,6 +55,7 @@ impl<'t> Emptied<'t> {
         block: &Block,
         table: &'t Table,
         (former, fingerprints): (&Table, &'t str),
+        later: &LaterUpdates,
     ) -> Result<Option<Self>, DbError> {
         let plain = block.shapes[0].clone();
         // A renamed column keeps its place, and one that was added has none among the former rows.
@@ -75,16 +79,20 @@ impl<'t> Emptied<'t> {
         let all = |value: Datum| db::encoded(&vec![value; plain.columns.len()]);
         let empties =
             [db::encoded(defaults.values()), all(Datum::Null), all(Datum::Text(Vec::new()))];
-        let reused_above = OnceCell::new();
+        let is_key = |name: &String| table.key.iter().any(|key| key.name == *name);
         Ok(Some(Self {
             table,
             plain,
             reading,
+            is_sign: others
+                .iter()
+                .map(|(name, _)| !is_key(name) && !later.has(&table.name, name))
+                .collect(),
             others,
             defaults,
             empties,
             fingerprints,
-            reused_above,
+            reuse: OnceCell::new(),
         }))
     }
 
@@ -119,7 +127,8 @@ impl<'t> Emptied<'t> {
         let is_emptied = self.defaults.is_emptied(rows::split(old, count).1, values(new));
         let is_unchanged = (is_emptied || others != old_others) && has_fingerprint(row, whole);
         if !is_emptied {
-            let changed = values(others).zip(values(old_others)).filter(|(a, b)| a != b).count();
+            let cells = values(others).zip(values(old_others)).zip(&self.is_sign);
+            let changed = cells.filter(|((now, old), is_sign)| **is_sign && now != old).count();
             if is_unchanged || !self.may_be_new(conn, key, changed, is_common)? {
                 return Ok(None);
             }
@@ -136,19 +145,18 @@ impl<'t> Emptied<'t> {
         changed: usize,
         is_common: bool,
     ) -> Result<bool, DbError> {
-        let is_key = |name: &String| self.table.key.iter().any(|key| key.name == *name);
-        let cells = self.others.iter().filter(|(name, _)| !is_key(name)).count();
-        Signs { changed, cells, is_common }.may_be_new(self.table, key, || {
-            let known = self.reused_above.get().copied();
-            let above = known.map_or_else(|| self.last_unchanged(conn), Ok)?;
-            Ok(*self.reused_above.get_or_init(|| above))
+        let cells = self.is_sign.iter().filter(|is_sign| **is_sign).count();
+        Signs { changed, cells, is_common, is_cut_over: true }.may_be_new(self.table, key, || {
+            let known = self.reuse.get().copied();
+            let reuse = known.map_or_else(|| self.last_unchanged(conn), Ok)?;
+            Ok(*self.reuse.get_or_init(|| reuse))
         })
     }
 
-    /// The highest rowid that `SQLite` cannot have used again, because its row is still as the switch has left it.
-    fn last_unchanged(&self, conn: &Connection) -> Result<i64, DbError> {
+    /// `SQLite` cannot have used an id again that is below a row which is still as the switch has left it.
+    fn last_unchanged(&self, conn: &Connection) -> Result<Reuse, DbError> {
         if !reuses_ids(conn, self.table)? {
-            return Ok(i64::MAX);
+            return Ok(Reuse::NONE);
         }
         let columns = self.table.stored_columns();
         let sql = format!(
@@ -158,12 +166,13 @@ impl<'t> Emptied<'t> {
             self.table.sql(),
             self.table.scan.terms[0].sql
         );
-        let (count, mut found) = (columns.count(), i64::MAX);
+        let (count, mut found) = (columns.count(), Reuse::NONE);
         db::each_row(conn, (WHAT, &sql), [], &mut |row| {
             let mut cells = Vec::new();
             db::encode_row(row, count, &mut cells)?;
             let is_changed = !has_fingerprint(&cells, row.get(count + 1)?);
-            found = row.get::<_, i64>(count)?.saturating_sub(i64::from(is_changed));
+            let above = row.get::<_, i64>(count)?.saturating_sub(i64::from(is_changed));
+            found = Reuse { above, is_certain: !is_changed };
             Ok(is_changed)
         })?;
         Ok(found)

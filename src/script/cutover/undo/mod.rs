@@ -43,6 +43,7 @@ use crate::script::analyse::query::guards;
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
 use crate::script::undo::block::Shape;
+use crate::script::undo::later::LaterUpdates;
 use crate::script::undo::schema_undo::Inverse;
 
 const WHAT: &str = "record what a cut-over has changed";
@@ -149,9 +150,10 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     let id = runner.job.id();
     // The rollback of such a table needs the fingerprints, which go here.
     let moved = Moved::all(runner.job.conn(), id, &runner.ledger)?.pop().map(|one| one.table);
+    let later = runner.ledger.later_updates(runner.job.conn())?;
     while let Some(undo) = runner.ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
         runner.job.turn()?;
-        let next = Next::read(runner.job.conn(), id, &runner.ledger, undo)?;
+        let next = Next::read(runner.job.conn(), id, &runner.ledger, undo, &later)?;
         let done = runner.transact(|conn, ledger| {
             ledger.moved_parent = ledger.moved_parent.take().or_else(|| moved.clone());
             next.append(conn, id, ledger)
@@ -163,8 +165,9 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
 
 /// Makes the undo log complete inside the caller's transaction.
 pub(crate) fn complete_log_at_once(conn: &Connection, id: &str, ledger: &mut Ledger) -> Result<()> {
+    let later = ledger.later_updates(conn)?;
     while let Some(undo) = ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
-        Next::read(conn, id, ledger, undo)?.append(conn, id, ledger)?;
+        Next::read(conn, id, ledger, undo, &later)?.append(conn, id, ledger)?;
     }
     Ok(())
 }
@@ -176,12 +179,18 @@ struct Next {
 }
 
 impl Next {
-    fn read(conn: &Connection, id: &str, ledger: &Ledger, mut undo: Undo) -> Result<Self> {
+    fn read(
+        conn: &Connection,
+        id: &str,
+        ledger: &Ledger,
+        mut undo: Undo,
+        later: &LaterUpdates,
+    ) -> Result<Self> {
         let mut record = None;
         if let Some(pass) = undo.passes.first() {
             check_usable(conn, id, ledger, pass)?;
             let after = undo.checkpoint.as_deref().and_then(Position::from_text);
-            if let Some((block, through)) = pass.next_block(conn, after)? {
+            if let Some((block, through)) = pass.next_block(conn, after, later)? {
                 record = (!block.entries.is_empty())
                     .then(|| block.encode(true).map(|data| (pass.position, data)))
                     .transpose()?;

@@ -19,6 +19,7 @@ use crate::script::cutover::analyse::plan::SMALL_ROWS_MAX;
 use crate::script::cutover::state::{Pass, Undo};
 use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::ledger::Ledger;
+use crate::script::undo::later::LaterUpdates;
 
 /// A table in which a row may have the key that another had before, and to which rows refer.
 pub(crate) struct Moved {
@@ -136,7 +137,7 @@ impl Moved {
 impl Pass {
     pub(super) fn has_entries(&self, conn: &Connection) -> Result<bool, DbError> {
         let mut after = None;
-        while let Some((block, through)) = self.next_block(conn, after)? {
+        while let Some((block, through)) = self.next_block(conn, after, &LaterUpdates::default())? {
             if !block.entries.is_empty() {
                 return Ok(true);
             }

@@ -15,6 +15,7 @@ use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::key::Key;
 use crate::script::undo::block::{Block, Shape};
 use crate::script::undo::emptied::Defaults;
+use crate::script::undo::later::LaterUpdates;
 
 /// The rows that one record of the undo log covers at most.
 const BLOCK_ROWS: u64 = 1000;
@@ -25,6 +26,7 @@ impl Pass {
         &self,
         conn: &Connection,
         after: Option<Position>,
+        later: &LaterUpdates,
     ) -> Result<Option<(Block, Position)>, DbError> {
         let read = |name: &String| Table::read_to_index(conn, name);
         let (prints, table) = (read(&self.fingerprints)?, read(&self.shape.table)?);
@@ -37,7 +39,7 @@ impl Pass {
         let mut block = Block { shapes: vec![self.shape.clone()], ..Block::default() };
         let updated = former.as_ref().filter(|_| self.shape.verb == Verb::Update);
         let emptied = updated
-            .map(|former| Emptied::new(conn, &block, &table, (former, &self.fingerprints)))
+            .map(|former| Emptied::new(conn, &block, &table, (former, &self.fingerprints), later))
             .transpose()?
             .flatten();
         block.shapes.extend(emptied.iter().map(Emptied::shape));

@@ -17,6 +17,7 @@ use crate::script::cutover::state::Pass;
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
 use crate::script::undo::block::Tables;
+use crate::script::undo::later::LaterUpdates;
 
 /// The position under which the list of left rows has those that were inserted since the switch.
 pub(crate) const INSERTED: i64 = -5;
@@ -209,7 +210,7 @@ impl Pass {
     /// The first row with an entry that is no longer as the switch has left it.
     fn first_written(&self, conn: &Connection) -> Result<Option<Position>, DbError> {
         let (mut after, mut tables) = (None, Tables::default());
-        while let Some((block, through)) = self.next_block(conn, after)? {
+        while let Some((block, through)) = self.next_block(conn, after, &LaterUpdates::default())? {
             let mut rows = block.entries.iter().zip(block.read_back(conn, &mut tables)?);
             if let Some((entry, _)) = rows.find(|(entry, now)| *now != Some(entry.fingerprint)) {
                 return Ok(Some(entry.key.position()));

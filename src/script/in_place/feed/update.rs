@@ -17,8 +17,10 @@ use crate::script::analyse::query::Query;
 use crate::script::connection::register_once;
 use crate::script::in_place::proposal::Proposals;
 use crate::script::key::{Key, take, values};
+use crate::script::ledger::AddedColumn;
 use crate::script::undo::block::{Block, Shape, Tables, fingerprint};
 use crate::script::undo::emptied::Defaults;
+use crate::script::undo::likeness::Describer;
 
 /// The proposals that the statement of this thread stores.
 #[derive(Default)]
@@ -84,6 +86,7 @@ pub(crate) struct Update {
     sql: String,
     shape: Shape,
     defaults: Defaults,
+    describer: Option<Arc<Describer>>,
 }
 
 impl Update {
@@ -104,23 +107,49 @@ impl Update {
         let (columns, guards) = (query.sets.clone(), query.guards.clone());
         is_plain.then(|| Self {
             sql,
+            describer: None,
             defaults: Defaults::of(table, &columns),
             shape: Shape { table: table.name.clone(), verb: Verb::Update, columns, guards },
         })
     }
 
-    /// The block that records storing these proposals.
+    /// Has its blocks get [likenesses](crate::script::undo::likeness), if they need any.
+    pub fn add_likenesses(
+        &mut self,
+        conn: &Connection,
+        added: &[AddedColumn],
+    ) -> Result<(), DbError> {
+        if let Some(table) = Tables::default().fitting(conn, &self.shape)? {
+            self.describer =
+                Describer::new(conn, &table, &self.new_block(), &self.shape, added)?.map(Arc::new);
+        }
+        Ok(())
+    }
+
+    pub fn has_likenesses(&self) -> bool {
+        self.describer.is_some()
+    }
+
+    fn new_block(&self) -> Block {
+        Block { shapes: vec![self.shape.clone()], ..Block::default() }
+    }
+
+    /// The block that records storing these proposals. Only likenesses need `conn`.
     pub fn block(
         &self,
+        conn: Option<&Connection>,
         proposals: &Proposals,
         rows: impl Iterator<Item = usize>,
         keeps_undo: bool,
     ) -> Result<Vec<u8>, DbError> {
-        let mut block = Block { shapes: vec![self.shape.clone()], ..Block::default() };
+        let mut block = self.new_block();
         block.entries.reserve(rows.size_hint().0);
         for row in rows.map(|at| &proposals.rows[at]) {
             let old = if keeps_undo { proposals.old(row) } else { &[] };
             block.push(0, (row.key.clone(), None), old, fingerprint(proposals.written(row)));
+        }
+        if let Some((describer, conn)) = self.describer.as_ref().zip(conn) {
+            describer.describe(conn, &mut block, 0)?;
         }
         block.encode(keeps_undo)
     }
@@ -137,7 +166,7 @@ impl Update {
         register_once(conn, "SELECT _dotfill_is_proposed()", register)?;
         let block = match block {
             Some(block) => block,
-            None => self.block(proposals, wanted.iter().copied(), keeps_undo)?,
+            None => self.block(Some(conn), proposals, wanted.iter().copied(), keeps_undo)?,
         };
         let is_emptied = |at: &usize| {
             let row = &proposals.rows[*at];

@@ -154,6 +154,7 @@ impl Cycles {
             let row = Row { conn, table: &table, shape, old, foreign_keys: &[] };
             refused_as_none(conn, row.write_old(&entry.key))?
         } else {
+            restorer.forget_table_ends();
             Some(restorer.restore(conn, ledger, block, entry)?)
         };
         match done {
@@ -170,6 +171,7 @@ impl Cycles {
             Some((first, State::Waiting(depth))) => {
                 // The application may have written that row since an earlier transaction has looked at it.
                 let (block, entry) = self.entry(first);
+                restorer.forget_table_ends();
                 if !matches!(restorer.restore(conn, ledger, block, entry)?, Restored::NotYet(_)) {
                     return Ok(false);
                 }
