@@ -114,6 +114,20 @@ SHORTCUT_DATABASES = {
     "shortcut-rebuild-prepared": [f"run require.sql {PREPARE}", ROW_WRITES],
 }
 
+# Their undo logs also describe updated rows. The application replaces the last member, an admin, and adds one.
+MEMBERS = (
+    "CREATE TABLE members(id INTEGER PRIMARY KEY, name, role, seen, mail);"
+    "INSERT INTO members SELECT id, name, iif(id % 2, 'user', 'admin'), 0, NULL FROM people;"
+)
+REUSE = (
+    "UPDATE members SET seen = 1 WHERE id = 2; DELETE FROM members WHERE id = 6;"
+    "INSERT INTO members(name, role, seen) VALUES ('Gus', 'user', 0), ('Hal', 'user', 0);"
+)
+REUSED_DATABASES = {
+    "reused-in-place": [MEMBERS, "run demote.sql", REUSE],
+    "reused-switched": [MEMBERS, "run demote.sql --atomic", REUSE],
+}
+
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
 
@@ -166,7 +180,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         # These releases build an index without a copy of its table, and --stage does not stop that.
         del databases["index-half"]
     if b"--reversible" in usage:
-        databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES
+        databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES | REUSED_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

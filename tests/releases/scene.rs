@@ -39,6 +39,7 @@ impl Scene {
             "rebuild.sql",
             "require.sql",
             "prune.sql",
+            "demote.sql",
             "index.sql",
             "shout.sql",
             "shout.down.sql",

@@ -15,7 +15,9 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
-        _ if name.starts_with("back-") || name.starts_with("shortcut-") => &all[4..],
+        _ if ["back-", "shortcut-", "reused-"].iter().any(|kind| name.starts_with(kind)) => {
+            &all[4..]
+        }
         _ if name.starts_with("cut-") || name.ends_with("prepared") => &all[3..],
         _ => &all[2..],
     };
@@ -88,6 +90,24 @@ fn rows_that_the_switch_has_deleted_come_back() {
         assert_eq!(scene.rows(PEOPLE), format!("{UNMIGRATED} 9:Bob"));
         assert_eq!(scene.rows(INDEXES), "");
     });
+}
+
+#[test]
+fn a_new_row_under_a_reused_id_is_recognised() {
+    let admins = "SELECT name FROM members WHERE role = 'admin'";
+    // Only a switch notes the last keys, by which the rollback lists an inserted row.
+    for (name, listed) in [("reused-in-place", 1), ("reused-switched", 2)] {
+        each(name, "demote", |scene| {
+            let report = scene.done("rollback demote.sql");
+            assert_eq!(report["kept"].as_array().map(Vec::len), Some(listed), "{name}: {report}");
+            assert_eq!(scene.rows(admins), "Bob Di", "{name}");
+            let mut as_before = scene.command("rollback demote.sql --db app.db");
+            assert!(
+                as_before.env("DOTFILL_COMPAT", "2026-12.3").output().unwrap().status.success()
+            );
+            assert_eq!(scene.rows(admins), "Bob Di Gus", "{name}");
+        });
+    }
 }
 
 const UNSWITCHED: [&str; 3] = ["cut-half", "cut-prepared", "cut-small-prepared"];
