@@ -1,9 +1,14 @@
 //! Inserts several rows with each statement, because `SQLite` then appends each without a search.
+#![expect(unsafe_code, reason = "rusqlite has SQLite copy each text that it binds")]
 
-use rusqlite::Connection;
+use std::ffi::c_int;
+use std::ptr::NonNull;
+
 use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, ffi};
 
 use super::quote::list;
+use super::scan::find_handle;
 
 /// The most parameters of one statement.
 const PARAMETERS_MAX: usize = 2048;
@@ -43,9 +48,13 @@ impl Inserts {
                 continue;
             }
             let mut statement = conn.prepare_cached(sql)?;
+            let handle = if *count > 1 { find_handle(conn, sql, false) } else { None };
             while rows >= *count {
                 for (at, value) in (1..=statement.parameter_count()).zip(&mut values) {
-                    statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))?;
+                    // SAFETY: the handle is that of `statement`, whose bindings are cleared when it returns to the cache.
+                    if !handle.is_some_and(|handle| unsafe { lend(handle, at, value) }) {
+                        statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))?;
+                    }
                 }
                 statement.raw_execute()?;
                 rows -= count;
@@ -53,4 +62,36 @@ impl Inserts {
         }
         Ok(())
     }
+}
+
+/// Binds `value` without a copy. Returns false if that fails.
+///
+/// # Safety
+/// `statement` is valid, and does not run with this binding after `value` is dropped.
+#[inline]
+unsafe fn lend(statement: NonNull<ffi::sqlite3_stmt>, at: usize, value: ValueRef<'_>) -> bool {
+    const UTF8: u8 = 1;
+    let (to, at, kept) =
+        (statement.as_ptr(), c_int::try_from(at).unwrap_or(0), ffi::SQLITE_STATIC());
+    // SAFETY: see above. The pointer of an empty slice, which is not valid in C, is not passed.
+    let code = unsafe {
+        match value {
+            ValueRef::Null => ffi::sqlite3_bind_null(to, at),
+            ValueRef::Integer(number) => ffi::sqlite3_bind_int64(to, at, number),
+            ValueRef::Real(number) => ffi::sqlite3_bind_double(to, at, number),
+            ValueRef::Text([]) | ValueRef::Blob([]) => return false,
+            ValueRef::Text(text) => ffi::sqlite3_bind_text64(
+                to,
+                at,
+                text.as_ptr().cast(),
+                text.len() as u64,
+                kept,
+                UTF8,
+            ),
+            ValueRef::Blob(blob) => {
+                ffi::sqlite3_bind_blob64(to, at, blob.as_ptr().cast(), blob.len() as u64, kept)
+            }
+        }
+    };
+    code == ffi::SQLITE_OK
 }

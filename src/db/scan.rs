@@ -28,7 +28,13 @@ impl Cells {
         self.span(&(at..at + 1))
     }
 
+    #[inline]
+    pub fn value(&self, at: usize) -> ValueRef<'_> {
+        super::decode(self.get(at)).map_or(ValueRef::Null, |(value, _)| value)
+    }
+
     /// The values at neighbouring places.
+    #[inline]
     pub fn span(&self, places: &Range<usize>) -> &[u8] {
         let start = |at: usize| at.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.bytes[start(places.start)..start(places.end)]
@@ -77,7 +83,7 @@ impl Reader<'_> {
         if self.rows == 0 {
             self.cells.ends.resize(row.as_ref().column_count(), 0);
         } else if self.rows == LONG_SCAN_ROWS {
-            self.handle = self.find_handle();
+            self.handle = find_handle(self.conn, self.sql, true);
         }
         self.rows += 1;
         let Cells { bytes, ends } = &mut self.cells;
@@ -92,21 +98,25 @@ impl Reader<'_> {
         }
         Ok(&self.cells)
     }
+}
 
-    /// The running statement with this text, unless there are several.
-    fn find_handle(&self) -> Option<NonNull<ffi::sqlite3_stmt>> {
-        // SAFETY: the connection is open, only this thread uses it, and no statement is finalised during the walk.
-        unsafe {
-            let next = |after| NonNull::new(ffi::sqlite3_next_stmt(self.conn.handle(), after));
-            let all = std::iter::successors(next(std::ptr::null_mut()), |one| next(one.as_ptr()));
-            let mut found = all.filter(|one| {
-                let text = ffi::sqlite3_sql(one.as_ptr());
-                ffi::sqlite3_stmt_busy(one.as_ptr()) != 0
-                    && !text.is_null()
-                    && CStr::from_ptr(text).to_bytes().trim_ascii() == self.sql.trim().as_bytes()
-            });
-            found.next().filter(|_| found.next().is_none())
-        }
+/// The statement with this text that `is_running` or not, unless there are several.
+pub(super) fn find_handle(
+    conn: &Connection,
+    sql: &str,
+    is_running: bool,
+) -> Option<NonNull<ffi::sqlite3_stmt>> {
+    // SAFETY: the connection is open, only this thread uses it, and no statement is finalised during the walk.
+    unsafe {
+        let next = |after| NonNull::new(ffi::sqlite3_next_stmt(conn.handle(), after));
+        let all = std::iter::successors(next(std::ptr::null_mut()), |one| next(one.as_ptr()));
+        let mut found = all.filter(|one| {
+            let text = ffi::sqlite3_sql(one.as_ptr());
+            (ffi::sqlite3_stmt_busy(one.as_ptr()) != 0) == is_running
+                && !text.is_null()
+                && CStr::from_ptr(text).to_bytes().trim_ascii() == sql.trim().as_bytes()
+        });
+        found.next().filter(|_| found.next().is_none())
     }
 }
 

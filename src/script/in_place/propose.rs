@@ -6,7 +6,7 @@ use std::io::Write;
 
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Row, params_from_iter};
+use rusqlite::{Connection, params_from_iter};
 
 use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use crate::db::expr::row_error;
@@ -60,31 +60,36 @@ impl Evaluation<'_> {
         }
         let sql = query.sql(rows, !self.skipped.is_empty());
         function::begin_query(conn, &sql).doing(what)?;
-        let mut statement = conn.prepare_cached(&sql).doing(what)?;
-        let has_calls = !query.calls.is_empty();
-        let key_columns = statement.column_count() - query.key_width()..statement.column_count();
+        let (has_calls, key_width) = (!query.calls.is_empty(), query.key_width());
         let bounds = if let Rows::Some(pick) = rows { Some(pick.parameters()) } else { None };
-        let mut found =
-            statement.query(params_from_iter(bounds.into_iter().flatten())).doing(what)?;
-        let (mut number, mut last) = (0, None);
-        while let Some(row) = found.next().doing(what)? {
+        let (mut number, mut last, mut continues) = (0, None, Ok(true));
+        db::scan(conn, (what, &sql), params_from_iter(bounds.into_iter().flatten()), &mut |row| {
             if has_calls && function::discards_row() {
-                continue;
+                return Ok(true);
             }
             number += 1;
-            let key = if key_columns.is_empty() {
-                Key::Integer(number)
-            } else {
-                Key::in_row(row, key_columns.clone())
+            let key = match key_width {
+                0 => Key::Integer(number),
+                _ => Key::of((row.len() - key_width..row.len()).map(|at| row.value(at))),
             };
             if last.as_ref() == Some(&key) {
                 if query.keeps_last {
                     into.truncate(into.rows.len().saturating_sub(1));
                 }
-            } else if last.replace(key.clone()).is_some() && !between(into)? {
-                return Ok(false);
+            } else if last.replace(key.clone()).is_some() {
+                match between(into) {
+                    Ok(true) => {}
+                    ended => {
+                        continues = ended;
+                        return Ok(false);
+                    }
+                }
             }
-            push(query, row, key, into).doing(what)?;
+            push(query, row, key, into);
+            Ok(true)
+        })?;
+        if !continues? {
+            return Ok(false);
         }
         if db::absent::has_compared() {
             return Err(rusqlite::Error::InvalidQuery).doing(db::absent::NEEDS_COLLATION);
@@ -200,14 +205,12 @@ fn cut_short(piece: Piece, range: Range) -> Piece {
 }
 
 #[inline]
-fn push(query: &Query, row: &Row<'_>, key: Key, into: &mut Proposals) -> rusqlite::Result<()> {
+fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
     let mut bounds = [into.bytes.len(); 4];
     let mut column = 0;
     for (part, count) in [(1, query.sets.len()), (2, query.guards.len())] {
-        for _ in 0..count {
-            db::encode(row.get_ref(column)?, &mut into.bytes);
-            column += 1;
-        }
+        into.bytes.extend_from_slice(row.span(&(column..column + count)));
+        column += count;
         bounds[part] = into.bytes.len();
     }
     let mut affinities = query.affinities.iter().copied();
@@ -216,7 +219,7 @@ fn push(query: &Query, row: &Row<'_>, key: Key, into: &mut Proposals) -> rusqlit
         into.is_inexact |= !encode_as_stored(value, affinity, &mut into.bytes);
     };
     for (width, column) in query.widths.iter().zip(column..) {
-        match (*width, row.get_ref(column)?) {
+        match (*width, row.value(column)) {
             (1, value) => add(value),
             (_, ValueRef::Blob(packed)) => crate::script::key::values(packed).for_each(&mut add),
             (width, _) => (0..width).for_each(|_| add(ValueRef::Null)),
@@ -224,7 +227,6 @@ fn push(query: &Query, row: &Row<'_>, key: Key, into: &mut Proposals) -> rusqlit
     }
     bounds[3] = into.bytes.len();
     into.rows.push(Proposal { key, bounds });
-    Ok(())
 }
 
 /// Encodes the value that a column of this affinity stores for `value`. Where only `SQLite` can tell, encodes `value`
