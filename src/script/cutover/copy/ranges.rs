@@ -18,6 +18,12 @@ use crate::script::cutover::tables::writer::{CopyWriter, read_back};
 use crate::script::cutover::{pace, state};
 use crate::script::runner::Runner;
 
+/// All that a thread can prepare for the writer.
+struct Computed {
+    result: RangeResult,
+    fingerprints: rows::RowBuffer,
+}
+
 pub(super) fn copy_ranges(
     runner: &mut Runner<'_, '_>,
     slices: &SliceRunner<'_>,
@@ -26,13 +32,16 @@ pub(super) fn copy_ranges(
 ) -> Result<()> {
     let (plan, copy_table) = (slices.plan, &writer.tables.copies[at]);
     let (copy, after) = (copy_table.copy, checkpoint(runner, at));
-    let rows = sizing::root_rows(runner.job, plan, copy)?;
+    let (slices, limit) = (slices.for_first_copy(copy)?, SliceLimit::default());
+    let rows = sizing::root_rows(runner.job, &slices, copy)?;
     let cut = |hand_out: HandOut<'_, Range>| {
         let splitter = Splitter::new(plan.root_table(copy), rows, after.clone()).weighing(8);
         slices.readers.split(splitter, hand_out).map(drop)
     };
-    let (slices, limit) = (slices.for_first_copy(copy), SliceLimit::default());
-    let work = |range: Range| compute_range(&slices, copy_table, &range, &limit);
+    let work = |range: Range| {
+        let result = compute_range(&slices, copy_table, &range, &limit)?;
+        Ok(Computed { fingerprints: copy_table.fingerprints_of(result.rows.iter()), result })
+    };
     let threads = runner.job.threads_while_writing();
     let failure = std::thread::scope(|scope| {
         let mut results = ordered(scope, (threads, threads + 2), &cut, &work)?;
@@ -61,15 +70,15 @@ fn store_ranges(
     file: PlannedFile<'_>,
     writer: &mut CopyWriter<'_>,
     at: CopyId,
-    results: &mut Ordered<RangeResult>,
+    results: &mut Ordered<Computed>,
 ) -> Result<Option<RowFailure>> {
     loop {
         pace::await_next(runner.job, results)?;
-        let Some(result) = results.next().transpose()? else { return Ok(None) };
-        check_may_skip(file, &result.skipped)?;
-        store_range(runner, file, writer, at, &result)?;
-        if result.failure.is_some() {
-            return Ok(result.failure);
+        let Some(computed) = results.next().transpose()? else { return Ok(None) };
+        check_may_skip(file, &computed.result.skipped)?;
+        store_range(runner, file, writer, at, &computed)?;
+        if computed.result.failure.is_some() {
+            return Ok(computed.result.failure);
         }
     }
 }
@@ -80,7 +89,7 @@ fn store_range(
     file: PlannedFile<'_>,
     writer: &mut CopyWriter<'_>,
     at: CopyId,
-    result: &RangeResult,
+    Computed { result, fingerprints }: &Computed,
 ) -> Result<()> {
     let (copy_table, total, mut first, mut credited) =
         (&writer.tables.copies[at], result.rows.len(), 0, 0);
@@ -101,7 +110,7 @@ fn store_range(
             if is_last { result.passed } else { result.passed * end as u64 / total as u64 }
                 - credited;
         let done = writer.counters.transact(runner, at, |conn, ledger, tally| {
-            copy_table.append(conn, rows.clone())?;
+            copy_table.append(conn, rows.clone(), (first..end).map(|row| fingerprints.get(row)))?;
             tally.progress.checkpoint = Some(checkpoint.to_text());
             tally.progress.rows_done += passed;
             tally.add_share(&result.counts, first..end, total);

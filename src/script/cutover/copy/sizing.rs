@@ -11,7 +11,11 @@ use crate::script::cutover::analyse::lineage::{Anchor, Reach};
 use crate::script::cutover::analyse::matching::is_indexed;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::index_types::SourceId;
+use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::state::CopyProgress;
+
+/// So many rows that are only searched count as one that is loaded.
+const SEARCHED_PER_LOADED: u64 = 8;
 
 /// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
 pub(crate) fn initial_progress(
@@ -49,9 +53,10 @@ pub(super) fn slice_rows(job: &Job<'_>) -> u64 {
 
 /// The root rows of a slice of `copy`. With the rows that they reach they make a slice of the usual size, so it
 /// stays in memory and its snapshot is short.
-pub(crate) fn root_rows(job: &Job<'_>, plan: &Plan, copy: &CopyPlan) -> Result<u64> {
-    let Sample { roots, reached } = sample(job.conn(), plan, copy)?;
-    let all = reached.iter().fold(roots, |all, (_, rows)| all.saturating_add(*rows));
+pub(crate) fn root_rows(job: &Job<'_>, slices: &SliceRunner<'_>, copy: &CopyPlan) -> Result<u64> {
+    let Sample { roots, reached } = sample(job.conn(), slices.plan, copy)?;
+    let per_row = if slices.searched_in_source.is_empty() { 1 } else { SEARCHED_PER_LOADED };
+    let all = reached.iter().fold(roots, |all, (_, rows)| all.saturating_add(rows / per_row));
     Ok((thresholds().slice_rows * roots / all).clamp(16, slice_rows(job)))
 }
 

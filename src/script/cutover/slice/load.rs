@@ -67,12 +67,11 @@ fn open_loaded(
         checked: input.checks(slices.plan).iter().map(|check| check.operation).collect(),
     };
     let _ = db::absent::has_compared();
-    match input {
-        SliceInput::Part(..) | SliceInput::Check(..) => {
-            slices.readers.read(|_| load(slices, &mut slice, input, loading))
-        }
-        SliceInput::All(_) | SliceInput::AllChecks => load(slices, &mut slice, input, loading),
-    }?;
+    if input.part().is_some() && slices.searched_in_source.is_empty() {
+        slices.readers.read(|_| load(slices, &mut slice, input, loading))?;
+    } else {
+        load(slices, &mut slice, input, loading)?;
+    }
     complete_schema(slices, &slice, uses)?;
     Ok(slice)
 }
@@ -98,10 +97,16 @@ fn needed_groups(
 
 /// The objects of these groups that exist before the file.
 fn definitions<'p>(
-    plan: &'p Plan,
+    slices: &SliceRunner<'p>,
     groups: &BTreeSet<Group>,
 ) -> impl Iterator<Item = &'p SchemaEntry> {
-    plan.definitions.iter().filter(move |one| groups.contains(&plan.groups.of_name(&one.name)))
+    let plan = slices.plan;
+    plan.definitions.iter().filter(move |one| {
+        let is_its =
+            |source: &SourceId| plan.sources[*source].table.name.eq_ignore_ascii_case(&one.table);
+        groups.contains(&plan.groups.of_name(&one.name))
+            && !slices.searched_in_source.iter().any(is_its)
+    })
 }
 
 /// A private database with the empty tables of the sources in `groups`.
@@ -113,7 +118,7 @@ fn open(
 ) -> Result<Connection, DbError> {
     let conn = slices.open_empty(capacity, limit)?;
     conn.execute_batch("BEGIN").doing(WHAT)?;
-    for table in definitions(slices.plan, groups).filter(|one| one.kind == "table") {
+    for table in definitions(slices, groups).filter(|one| one.kind == "table") {
         db::absent::naming_functions(&conn, || conn.execute_batch(&table.sql)).doing(WHAT)?;
     }
     conn.execute_batch("COMMIT").doing(WHAT)?;
@@ -145,8 +150,10 @@ fn load(
     })?;
     slice.indexed_values = slices.index_check.hash_sources(conn, input.copies())?;
     copy_bookkeeping(slice)?;
-    conn.execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
-        .doing(WHAT)?;
+    conn.execute_batch("PRAGMA ignore_check_constraints = OFF").doing(WHAT)?;
+    if slices.searched_in_source.is_empty() {
+        conn.execute_batch("COMMIT; DETACH live; BEGIN").doing(WHAT)?;
+    }
     Ok(())
 }
 
@@ -166,6 +173,9 @@ fn load_rows(
     }
     let tally = RowTally::register(conn)?;
     for (number, selections) in selections(slices, input) {
+        if slices.searched_in_source.contains(&number) {
+            continue;
+        }
         let source = &slices.plan.sources[number];
         let value = |at: usize| {
             let is_unused = !slices.loads_all && slices.plan.unused[number].contains(&at);
@@ -205,7 +215,7 @@ fn complete_schema(
     uses: &BTreeSet<&Use>,
 ) -> Result<(), DbError> {
     let (conn, searches) = (&slice.conn, slice.searches);
-    for one in definitions(slices.plan, &slice.groups) {
+    for one in definitions(slices, &slice.groups) {
         let name = one.name.to_ascii_lowercase();
         let is_needed = match one.kind.as_str() {
             "view" => uses.contains(&Use::View(name)),

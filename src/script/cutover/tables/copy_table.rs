@@ -3,11 +3,12 @@
 use rusqlite::{Connection, params_from_iter};
 use typed_index_collections::TiVec;
 
+use super::appends::Appends;
 use super::rows::{self, RowBuffer, RowChange};
 use super::storage::Twin;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
-use crate::db::{self, DbError, Doing, Inserts, Range, Sql};
+use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::job::btree::{NewIndex, schema};
 use crate::job::error::RunError;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
@@ -29,7 +30,7 @@ pub(crate) struct CopyTable<'p> {
     pub key: usize,
     /// The stored columns, as SQL.
     columns: Vec<String>,
-    appends: Inserts,
+    appends: Appends,
     pub fingerprints: Option<Fingerprints>,
     finder: Option<Finder>,
 }
@@ -41,7 +42,9 @@ impl<'p> CopyTable<'p> {
         let finder = Finder::of(copy, &name);
         // The transaction is rolled back after a failure, so the statement needs no journal of its own.
         let append = format!("INSERT OR FAIL INTO {name} ({})", columns.join(", "));
-        let appends = rows::inserts(&append, columns.len());
+        let has_rowid = copy.storage().is_some() && copy.shape.rowid() == Some(copy.columns[0]);
+        let appends =
+            Appends::new(&append, columns.len(), has_rowid.then_some((&name, &columns[0])));
         Self { copy, name, key: copy.shape.key().len(), columns, appends, fingerprints, finder }
     }
 
@@ -168,16 +171,21 @@ impl<'p> CopyTable<'p> {
         finder.record(conn, rows::split(row, self.key).0, &self.partition_of(row))
     }
 
-    /// Appends rows whose keys it does not have.
+    /// The records of the fingerprints of `rows`; none if it keeps no fingerprints.
+    pub fn fingerprints_of<'r>(&self, rows: impl Iterator<Item = &'r [u8]>) -> RowBuffer {
+        self.fingerprints.as_ref().map(|one| one.compute(rows)).unwrap_or_default()
+    }
+
+    /// Appends rows whose keys it does not have, with their [`Self::fingerprints_of`].
     pub fn append<'r>(
         &self,
         conn: &Connection,
-        rows: impl Iterator<Item = &'r [u8]> + Clone,
+        mut rows: impl Iterator<Item = &'r [u8]> + Clone,
+        fingerprints: impl Iterator<Item = &'r [u8]> + Clone,
     ) -> Result<(), DbError> {
-        let values = rows.clone().flat_map(rows::cells).map(|(value, _)| value);
-        self.appends.run(conn, rows.clone().count(), values).doing(WHAT)?;
-        rows.clone().try_for_each(|row| self.note_partition(conn, row))?;
-        self.fingerprints.as_ref().map_or(Ok(()), |one| one.record(conn, rows))
+        self.appends.run(conn, rows.clone()).doing(WHAT)?;
+        rows.try_for_each(|row| self.note_partition(conn, row))?;
+        self.fingerprints.as_ref().map_or(Ok(()), |one| one.store(conn, fingerprints))
     }
 
     /// Applies one change.

@@ -1,6 +1,7 @@
 //! The tables, triggers and indexes that a cut-over keeps in the application's database.
 
 pub(super) mod activity;
+pub(super) mod appends;
 pub(super) mod copy_table;
 pub(super) mod rows;
 pub(super) mod skipped;

@@ -5,9 +5,10 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::WHAT;
 use crate::db::quote::list;
-use crate::db::{self, DbError, Doing, Inserts, KeyKind, Sql, Table};
+use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::script::analyse::query::guards;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
+use crate::script::cutover::tables::appends::Appends;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::undo::block::fingerprint;
 
@@ -18,7 +19,7 @@ pub(crate) struct Fingerprints {
     pub name: String,
     key: usize,
     is_at: String,
-    inserts: Inserts,
+    appends: Appends,
     /// The columns of each fingerprint, by their place in a row of the copy.
     whole: Vec<usize>,
     written: Vec<usize>,
@@ -52,9 +53,10 @@ impl Fingerprints {
         let declared_key = table.key.iter().filter(|_| plan.is_renumbered_under_keys(copy));
         let declared_key: Vec<usize> = declared_key.filter_map(|key| place(&key.name)).collect();
         Some(Self {
-            inserts: rows::inserts(
+            appends: Appends::new(
                 &format!("INSERT OR REPLACE INTO {name}"),
                 table.scan.terms.len() + 2 + declared_key.len(),
+                (table.key_kind != KeyKind::WithoutRowid).then_some((&name, "k1")),
             ),
             name,
             key: table.scan.terms.len(),
@@ -95,6 +97,20 @@ impl Fingerprints {
         conn: &Connection,
         rows: impl Iterator<Item = &'r [u8]>,
     ) -> Result<(), DbError> {
+        self.store(conn, self.compute(rows).iter())
+    }
+
+    /// Stores records of [`Self::compute`].
+    pub fn store<'r>(
+        &self,
+        conn: &Connection,
+        records: impl Iterator<Item = &'r [u8]> + Clone,
+    ) -> Result<(), DbError> {
+        self.appends.run(conn, records).doing(WHAT)
+    }
+
+    /// One record for each of `rows`.
+    pub fn compute<'r>(&self, rows: impl Iterator<Item = &'r [u8]>) -> RowBuffer {
         let (mut records, mut cells) = (RowBuffer::default(), Vec::new());
         let (mut record, mut bytes) = (Vec::new(), Vec::new());
         for row in rows {
@@ -115,7 +131,7 @@ impl Fingerprints {
             record.extend(self.declared_key.iter().flat_map(|at| cells[*at]));
             records.push(&record);
         }
-        self.inserts.run(conn, records.len(), records.values()).doing(WHAT)
+        records
     }
 
     pub fn forget(&self, conn: &Connection, key: &[u8]) -> Result<(), DbError> {

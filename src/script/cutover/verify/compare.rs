@@ -51,7 +51,7 @@ pub(super) fn find_differing_keys(
     query: Option<&str>,
 ) -> Result<HashSet<Vec<u8>>> {
     // Other bounds than those of the first copy reveal a slice that has lacked rows.
-    let rows = copy::root_rows(job, slices.plan, copy_table.copy)? * 3 / 2 + 1;
+    let rows = copy::root_rows(job, slices, copy_table.copy)? * 3 / 2 + 1;
     let (threads, limit) = (job.threads_beside_writers(), SliceLimit::default());
     let cut = |hand_out: HandOut<'_, Range>| {
         let end = slices.readers.split(

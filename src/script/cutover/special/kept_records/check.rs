@@ -75,7 +75,7 @@ fn check_table(
         let splitter = Splitter::new(table, rows, after.clone()).weighing(8);
         slices.readers.split(splitter, hand_out).map(drop)
     };
-    let slices = &slices.for_first_copy(copy);
+    let slices = &slices.for_first_copy(copy)?;
     let work = |range: Range| {
         // The splitter may only have estimated the rows.
         check_range(slices, copy_table, kept, &range, &limit).map(|rows| Range { rows, ..range })
@@ -94,8 +94,7 @@ fn check_table(
 
 /// The rows of a range. They count against `--stage` and `--rows-per-second` all at once.
 fn range_rows(runner: &Runner<'_, '_>, slices: &SliceRunner<'_>, copy: &CopyPlan) -> Result<u64> {
-    let (tuning, most) =
-        (runner.job.pace.tuning(), copy::root_rows(runner.job, slices.plan, copy)?);
+    let (tuning, most) = (runner.job.pace.tuning(), copy::root_rows(runner.job, slices, copy)?);
     let percent = tuning.stage_percent.map(|_| state::of(runner).rows().1 / 100);
     let bounds = [percent, tuning.rows_per_second.map(|rows| rows / 10)];
     Ok(bounds.into_iter().flatten().fold(most, u64::min).max(1))
