@@ -100,3 +100,9 @@ pub(super) fn busy(db: Option<&Path>, what: &str, began: Instant) -> DbError {
         waited_ms: began.elapsed().as_millis(),
     }
 }
+
+/// Begins a transaction, and fixes at once what it sees.
+pub(crate) fn begin_snapshot(conn: &Connection) -> Result<(), DbError> {
+    conn.execute_batch("BEGIN").doing("begin a snapshot")?;
+    super::Sql::setting::<i64>(conn, "schema_version").map(drop)
+}

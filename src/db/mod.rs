@@ -51,6 +51,7 @@ pub(crate) mod witness;
 pub(crate) mod written;
 
 pub use application::SqliteVersion;
+pub(crate) use begin::begin_snapshot;
 pub(crate) use begin::{begin, begin_unless, end_waits_with, until_free};
 pub use datum::{Datum, encode, from_json};
 pub(crate) use datum::{decode, encoded, hex, order, to_json};
@@ -80,4 +81,4 @@ pub(crate) use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition,
     has_table, relation, rows_of,
 };
-pub(crate) use vfs::{ShiftedClock, keep_checkpoint_lock};
+pub(crate) use vfs::{Overlay, ShiftedClock, Snapshot, keep_checkpoint_lock};

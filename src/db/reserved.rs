@@ -27,9 +27,9 @@ pub(crate) fn check_file(path: &Path) -> Result<(), DbError> {
     judge(path, in_file(path).into(), |_| vfs::name().is_none())
 }
 
-/// The same for an open connection, which also sees a header in the WAL, and can tell which VFS it has.
+/// The bytes that the pages of an open connection reserve.
 #[expect(unsafe_code, reason = "SQLite tells the reserved bytes through its C interface only")]
-pub(super) fn check_connection(conn: &Connection, path: &Path) -> Result<(), DbError> {
+pub(super) fn of_connection(conn: &Connection) -> i32 {
     let mut bytes: std::ffi::c_int = -1;
     // SAFETY: this operation takes an open connection, the name of a schema and a pointer to an int. A negative value
     // changes nothing.
@@ -42,11 +42,16 @@ pub(super) fn check_connection(conn: &Connection, path: &Path) -> Result<(), DbE
             (&raw mut bytes).cast(),
         );
     }
+    bytes
+}
+
+/// As [`check_file`], for an open connection, which also sees a header in the WAL, and can tell which VFS it has.
+pub(super) fn check_connection(conn: &Connection, path: &Path) -> Result<(), DbError> {
     let is_loaded = |bytes| match bytes {
         CHECKSUM_BYTES => conn.has(WHAT, "PRAGMA checksum_verification", []).unwrap_or(false),
         _ => vfs::name().is_none(),
     };
-    let judged = judge(path, bytes, is_loaded);
+    let judged = judge(path, of_connection(conn), is_loaded);
     if judged.is_err() {
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).doing(WHAT)?;
     }

@@ -259,7 +259,7 @@ fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<(i64, bool)>, 
 }
 
 /// The pages of the WAL, and those that are in the database too; zeros if that cannot be told now.
-fn count_pages(conn: &Connection) -> (u64, u64) {
+pub(crate) fn count_pages(conn: &Connection) -> (u64, u64) {
     let sql = "PRAGMA wal_checkpoint(NOOP)";
     conn.query_row(sql, [], |row| Ok((row.get(1)?, row.get(2)?))).unwrap_or_default()
 }

@@ -9,7 +9,7 @@ pub(crate) mod ask;
 pub(crate) mod btree;
 pub(crate) mod budget;
 pub(crate) mod cancellable;
-mod checkpointer;
+pub(crate) mod checkpointer;
 pub(crate) mod claim;
 pub(crate) mod earlier;
 pub(crate) mod error;

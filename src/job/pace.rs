@@ -322,6 +322,11 @@ impl<'a> Pace<'a> {
         Ok(())
     }
 
+    /// Whether [`Self::wait_while_paused`] would hold back work that only reads.
+    pub(crate) fn must_pause(&mut self, session: &mut Session<'_>) -> Result<bool> {
+        Ok(self.verdict(session, Next::Reading)? != Verdict::Go)
+    }
+
     /// Why the job is to end, if it is.
     pub(crate) fn asked_to_stop(&mut self) -> Option<Stop> {
         if self.cancel.load(Ordering::Relaxed) {

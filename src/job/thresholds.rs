@@ -10,6 +10,8 @@ pub(crate) struct Thresholds {
     pub small_rows: u64,
     /// The most rows of a table that is copied even if a shortcut applies.
     pub copied_rows: u64,
+    /// Whether the proof may read its snapshot without copying it.
+    pub shares_snapshot: bool,
     /// The most rows that every slice may load in addition to its own.
     pub shared_rows: u64,
     /// The most rows of a slice of the first copy. The splitter also bounds their bytes.
@@ -35,6 +37,7 @@ pub(crate) struct Thresholds {
 impl Thresholds {
     pub const USUAL: Self = Self {
         small_rows: 100,
+        shares_snapshot: true,
         copied_rows: 4096,
         shared_rows: 2000,
         slice_rows: 8192,
@@ -51,6 +54,7 @@ impl Thresholds {
 
     const LOW: Self = Self {
         small_rows: 5,
+        shares_snapshot: false,
         copied_rows: 4096,
         shared_rows: 20,
         slice_rows: 64,

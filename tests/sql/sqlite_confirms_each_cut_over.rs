@@ -326,3 +326,41 @@ fn a_budget_that_the_proof_exceeds_does_not_stop_the_file_for_ever() {
     assert_eq!(ended.json()["copy_proof"], "skipped");
     ended.says(&["not proven", "--bytes-written-max"]);
 }
+
+/// Six megabytes of children of `t`.
+const EVENTS: &str = "CREATE TABLE events (id TEXT PRIMARY KEY, owner INTEGER REFERENCES t, kind INTEGER, body);
+    CREATE INDEX events_owner ON events (owner, kind DESC);
+    INSERT INTO events SELECT n || '-' || value, (n * value % 2000 + 1) * 10, n % 7, zeroblob(700) FROM t, json_each('[1,2,3]')";
+
+#[test]
+fn a_table_that_is_only_read_is_not_copied() {
+    let program =
+        with_file("UPDATE t SET n = (SELECT sum(length(body)) FROM events WHERE owner = t.id)");
+    program.ask(EVENTS);
+    let written = passes(&program, "--atomic")["bytes_written"].as_u64().unwrap();
+    assert!(written < 2 << 20, "{written}");
+}
+
+#[test]
+fn a_counter_is_right_whether_or_not_its_children_are_loaded() {
+    for rest in [
+        "x = (SELECT count(*) FROM events WHERE owner = t.id)",
+        "x = (SELECT group_concat(id) FROM events WHERE owner = t.id) WHERE n % 3",
+        "x = (SELECT count(*) FROM main.events WHERE owner = t.id)",
+        "x = k FROM (SELECT owner, count(*) AS k FROM events GROUP BY 1) WHERE owner = id",
+        "x = (SELECT max(kind) FROM events WHERE owner = t.id); DROP INDEX events_owner",
+    ] {
+        let sql = format!("ALTER TABLE t ADD COLUMN x; UPDATE t SET {rest};");
+        let [ours, plain] = [(); 2].map(|()| with_file(&sql));
+        let later = "DELETE FROM events WHERE rowid % 500 = 0";
+        ours.ask(EVENTS);
+        let prepared = ours.ends(4, "run m.sql --prepare --json");
+        assert_eq!(prepared.json()["copy_proof"], "passed", "{sql}");
+        assert!(!prepared.text.contains("again"), "{}", prepared.text);
+        ours.ask(later);
+        passes(&ours, "");
+        connect(&plain.path("a.db")).execute_batch(&format!("{EVENTS}; {later}; {sql}")).unwrap();
+        let all = "SELECT group_concat(quote(x)) FROM t";
+        assert!(ours.ask(all) == plain.ask(all), "{sql}");
+    }
+}

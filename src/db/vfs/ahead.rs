@@ -65,6 +65,16 @@ impl Ahead {
         0
     }
 
+    /// Drops what was read ahead of these bytes, because they change.
+    pub(super) fn forget_within(&mut self, changed: std::ops::Range<i64>) {
+        for stream in &mut self.0 {
+            stream.start.take_if(|start| {
+                *start < changed.end
+                    && changed.start < start.saturating_add_unsigned(WINDOW_BYTES as u64)
+            });
+        }
+    }
+
     /// Drops what was read ahead, because the file may have changed.
     pub(super) fn forget(&mut self) {
         self.0.iter_mut().for_each(|stream| stream.start = None);

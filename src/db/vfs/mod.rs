@@ -17,10 +17,12 @@
 #![expect(unsafe_code, reason = "a VFS is a table of C functions")]
 
 mod ahead;
+mod buffered;
 mod checkpoint_lock;
 mod clock;
 mod gather;
 mod nameless;
+mod overlay;
 mod write_lock;
 
 use std::cell::{Cell, RefCell};
@@ -31,11 +33,12 @@ use std::sync::OnceLock;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
 use self::ahead::Ahead;
+pub(super) use self::buffered::take_failed_folder;
 use self::checkpoint_lock::Keeping;
 pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
 pub(crate) use self::clock::ShiftedClock;
 use self::gather::Gather;
-pub(super) use self::nameless::take_failed_folder;
+pub(crate) use self::overlay::{Overlay, Snapshot};
 use self::write_lock::WriteLock;
 pub(super) use self::write_lock::holds_write_lock;
 use super::written;
@@ -103,6 +106,10 @@ unsafe fn methods<'f>(file: *mut sqlite3_file) -> &'f Methods {
     unsafe { &*(*file).pMethods.cast::<Methods>() }
 }
 
+fn check(code: c_int) -> Result<(), c_int> {
+    if code == ffi::SQLITE_OK { Ok(()) } else { Err(code) }
+}
+
 /// Calls a method of the real file.
 macro_rules! real {
     ($method:ident($file:expr $(, $argument:expr)*)) => {
@@ -124,10 +131,7 @@ unsafe extern "C" fn open(
     // that VFS are static. The database file of a WAL was opened by this function, and is open.
     unsafe {
         if name.is_null() {
-            if !out_flags.is_null() {
-                out_flags.write(flags);
-            }
-            return nameless::open(file);
+            return nameless::open(nameless::empty(), file, flags, out_flags);
         }
         let unix = ffi::sqlite3_vfs_find(UNIX.as_ptr());
         let Some(open) = unix.as_ref().and_then(|unix| unix.xOpen) else {
@@ -265,10 +269,7 @@ unsafe extern "C" fn read_db(db: *mut sqlite3_file, to: *mut c_void, n: c_int, a
 unsafe fn write_through(wal: *mut sqlite3_file, data: &[u8], offset: i64) -> Result<(), c_int> {
     let length = c_int::try_from(data.len()).map_err(|_| ffi::SQLITE_IOERR_WRITE)?;
     // SAFETY: `data` has `length` bytes.
-    match unsafe { real!(xWrite(wal, data.as_ptr().cast(), length, offset)) } {
-        ffi::SQLITE_OK => Ok(()),
-        code => Err(code),
-    }
+    check(unsafe { real!(xWrite(wal, data.as_ptr().cast(), length, offset)) })
 }
 
 /// Writes what is held, and if that succeeds calls `then`.

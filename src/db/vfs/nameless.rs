@@ -1,49 +1,37 @@
 //! `SQLite`'s temporary files: sorted rows, temporary tables and databases, and statement journals.
 //!
-//! The Unix VFS would put them into the system's temporary folder. These are [`TemporaryFile`]s in the [`scratch`] folder,
+//! The Unix VFS would put them into the system's temporary folder. These are [`BufferedFile`]s in the scratch folder,
 //! which have no name and so cannot outlive the process. Nobody else can open one, so it needs neither locks nor syncs.
 
 use std::ffi::{c_int, c_void};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods};
 
-use crate::db::temporary::TemporaryFile;
-use crate::db::{scratch, written};
+use super::buffered::BufferedFile;
 
-/// `SQLite` reports only a code, and may report it on another thread.
-static FAILED_IN: Mutex<Option<PathBuf>> = Mutex::new(None);
+/// The bytes of such a file. An error is `SQLite`'s code.
+pub(super) trait Content: Send {
+    /// Fills all of `to`, with zeros after the end of the file.
+    fn read(&mut self, to: &mut [u8], offset: u64) -> Result<(), c_int>;
+    fn write(&mut self, data: &[u8], offset: u64) -> Result<(), c_int>;
+    fn truncate(&mut self, bytes: u64) -> Result<(), c_int>;
+    fn size(&self) -> u64;
+}
 
-/// The folder in which a temporary file has failed since the last call.
-pub(in crate::db) fn take_failed_folder() -> Option<PathBuf> {
-    FAILED_IN.lock().take()
+/// `SQLite`'s sorter may use a file on several threads.
+pub(super) type Shared = Arc<Mutex<dyn Content>>;
+
+pub(super) fn empty() -> Result<Shared, c_int> {
+    Ok(Arc::new(Mutex::new(BufferedFile::create()?)))
 }
 
 /// What `SQLite`'s file object holds. That of the Unix VFS is larger.
 #[repr(C)]
 struct Handle {
     base: sqlite3_file,
-    open: *mut Open,
-}
-
-struct Open {
-    file: TemporaryFile,
-    folder: PathBuf,
-}
-
-impl Open {
-    /// `SQLite`'s code for a result; `otherwise` for any failure but a full disk.
-    fn code(&self, result: io::Result<()>, otherwise: c_int) -> c_int {
-        let Err(error) = result else { return ffi::SQLITE_OK };
-        *FAILED_IN.lock() = Some(self.folder.clone());
-        match error.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => ffi::SQLITE_FULL,
-            _ => otherwise,
-        }
-    }
+    open: *mut Shared,
 }
 
 static METHODS: sqlite3_io_methods = sqlite3_io_methods {
@@ -69,26 +57,34 @@ static METHODS: sqlite3_io_methods = sqlite3_io_methods {
 };
 
 /// # Safety
-/// `file` is the memory that `SQLite` has given to `xOpen`.
-pub(super) unsafe fn open(file: *mut sqlite3_file) -> c_int {
-    let (folder, created) = scratch::create_with(TemporaryFile::create);
-    let Ok(created) = created else {
-        *FAILED_IN.lock() = Some(folder);
-        // SAFETY: see above. Without methods the file is not closed.
-        unsafe { (*file).pMethods = std::ptr::null() };
-        return ffi::SQLITE_CANTOPEN;
-    };
-    let open = Box::into_raw(Box::new(Open { file: created, folder }));
-    let handle = Handle { base: sqlite3_file { pMethods: &raw const METHODS }, open };
-    // SAFETY: see above and `Handle`.
-    unsafe { file.cast::<Handle>().write(handle) };
-    ffi::SQLITE_OK
+/// The other arguments are those that `SQLite` has given to `xOpen`.
+pub(super) unsafe fn open(
+    content: Result<Shared, c_int>,
+    file: *mut sqlite3_file,
+    flags: c_int,
+    out_flags: *mut c_int,
+) -> c_int {
+    // SAFETY: see above and `Handle`. Without methods the file is not closed.
+    unsafe {
+        (*file).pMethods = std::ptr::null();
+        if !out_flags.is_null() {
+            out_flags.write(flags);
+        }
+        code(content.map(|content| {
+            let (base, open) = (sqlite3_file { pMethods: &raw const METHODS }, Box::new(content));
+            file.cast::<Handle>().write(Handle { base, open: Box::into_raw(open) });
+        }))
+    }
+}
+
+fn code(result: Result<(), c_int>) -> c_int {
+    result.err().unwrap_or(ffi::SQLITE_OK)
 }
 
 /// # Safety
 /// [`open`] has opened `file`, and the result is not used after it is closed. `SQLite` ensures that for the argument of
 /// every function below, because it finds them in that file's table.
-unsafe fn opened<'f>(file: *mut sqlite3_file) -> &'f Open {
+unsafe fn opened<'f>(file: *mut sqlite3_file) -> &'f Shared {
     // SAFETY: see above.
     unsafe { &*(*file.cast::<Handle>()).open }
 }
@@ -101,21 +97,9 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
 
 unsafe extern "C" fn read(file: *mut sqlite3_file, to: *mut c_void, n: c_int, at: i64) -> c_int {
     let length = usize::try_from(n).unwrap_or(0);
-    // SAFETY: see `opened`; SQLite passes `n` writable bytes. It expects zeros after the end of the file.
-    let (open, to) = unsafe {
-        to.cast::<u8>().write_bytes(0, length);
-        (opened(file), std::slice::from_raw_parts_mut(to.cast(), length))
-    };
-    let mut done = 0;
-    while done < length {
-        match open.file.read_at(&mut to[done..], at.unsigned_abs() + done as u64) {
-            Ok(0) => return ffi::SQLITE_IOERR_SHORT_READ,
-            Ok(more) => done += more,
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return open.code(Err(error), ffi::SQLITE_IOERR_READ),
-        }
-    }
-    ffi::SQLITE_OK
+    // SAFETY: see `opened`; SQLite passes `n` writable bytes. They may be uninitialised, and are only written.
+    let (open, to) = unsafe { (opened(file), std::slice::from_raw_parts_mut(to.cast(), length)) };
+    code(open.lock().read(to, at.unsigned_abs()))
 }
 
 unsafe extern "C" fn write(
@@ -127,23 +111,19 @@ unsafe extern "C" fn write(
     let length = usize::try_from(n).unwrap_or(0);
     // SAFETY: see `opened`; SQLite passes `n` readable bytes.
     let (open, data) = unsafe { (opened(file), std::slice::from_raw_parts(from.cast(), length)) };
-    written::add_temporary(length);
-    open.code(open.file.write_all_at(data, at.unsigned_abs()), ffi::SQLITE_IOERR_WRITE)
+    code(open.lock().write(data, at.unsigned_abs()))
 }
 
 unsafe extern "C" fn truncate(file: *mut sqlite3_file, bytes: i64) -> c_int {
     // SAFETY: see `opened`.
     let open = unsafe { opened(file) };
-    open.code(open.file.set_len(bytes.unsigned_abs()), ffi::SQLITE_IOERR_TRUNCATE)
+    code(open.lock().truncate(bytes.unsigned_abs()))
 }
 
 unsafe extern "C" fn size(file: *mut sqlite3_file, bytes: *mut i64) -> c_int {
     // SAFETY: see `opened`; SQLite passes a place for the size.
-    unsafe {
-        let open = opened(file);
-        let measured = open.file.metadata().map(|meta| bytes.write(meta.len().cast_signed()));
-        open.code(measured, ffi::SQLITE_IOERR_FSTAT)
-    }
+    unsafe { bytes.write(opened(file).lock().size().cast_signed()) };
+    ffi::SQLITE_OK
 }
 
 unsafe extern "C" fn check_reserved_lock(_: *mut sqlite3_file, is_held: *mut c_int) -> c_int {

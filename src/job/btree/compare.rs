@@ -14,7 +14,7 @@ use super::holder::Holder;
 use super::schema::Object;
 use super::write_log::WriteLog;
 use crate::db::crdt::reader;
-use crate::db::{self, Doing, Range, Sql, threads};
+use crate::db::{self, Range, threads};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
@@ -151,12 +151,7 @@ fn open(job: &Job<'_>, index: &Definition, leave: &Arc<AtomicBool>) -> Result<Co
 
 /// Under the write lock, all `readers` get the same snapshot.
 fn begin_snapshot(job: &mut Job<'_>, readers: &[&Connection]) -> Result<()> {
-    batch::transact(job, |_, _| {
-        readers.iter().try_for_each(|conn| {
-            conn.execute_batch("BEGIN").doing(WHAT)?;
-            Ok(conn.setting::<i64>("schema_version").map(drop)?)
-        })
-    })?;
+    batch::transact(job, |_, _| Ok(readers.iter().copied().try_for_each(db::begin_snapshot)?))?;
     job.pace.stage(Stage::Verifying, 0, 0);
     Ok(())
 }

@@ -12,6 +12,7 @@ use crate::db::{DbError, Doing, Sql};
 
 const WHAT: &str = "edit the schema";
 const SELECT: &str = "SELECT rowid, type, name, tbl_name, rootpage, sql FROM main.sqlite_schema";
+const INSERT: &str = "INSERT INTO main.sqlite_schema (rowid, type, name, tbl_name, rootpage, sql) VALUES (?, ?, ?, ?, ?, ?)";
 const UPDATE: &str = "UPDATE main.sqlite_schema SET type = ?2, name = ?3, tbl_name = ?4, rootpage = ?5, sql = ?6 \
                       WHERE rowid = ?1";
 
@@ -60,6 +61,16 @@ pub(crate) fn write(conn: &Connection, objects: &[Object]) -> Result<(), DbError
     edit(conn, || store(conn, UPDATE, objects))
 }
 
+/// Replaces the rows `old` by `new`. Their b-trees stay as they are.
+pub(crate) fn replace(conn: &Connection, old: &[Object], new: &[Object]) -> Result<(), DbError> {
+    edit(conn, || delete(conn, old).and_then(|()| store(conn, INSERT, new)))
+}
+
+fn delete(conn: &Connection, objects: &[Object]) -> rusqlite::Result<()> {
+    let mut delete = conn.prepare("DELETE FROM main.sqlite_schema WHERE rowid = ?1")?;
+    objects.iter().try_for_each(|one| delete.execute([one.rowid]).map(drop))
+}
+
 /// Runs `sql` with the rowid and the columns of each of `objects`.
 fn store(conn: &Connection, sql: &str, objects: &[Object]) -> rusqlite::Result<()> {
     let mut statement = conn.prepare(sql)?;
@@ -105,8 +116,7 @@ impl Hidden {
                 &format!("{} AND rowid < ?1", Self::REMOVE_LAST),
                 [conn.last_insert_rowid()],
             )?;
-            let mut delete = conn.prepare("DELETE FROM main.sqlite_schema WHERE rowid = ?1")?;
-            hidden.iter().try_for_each(|one| delete.execute([one.rowid]).map(drop))
+            delete(conn, &hidden)
         })?;
         self.0.extend(hidden);
         Ok(())
@@ -114,9 +124,8 @@ impl Hidden {
 
     /// Puts each row back in its place.
     pub fn restore(self, conn: &Connection) -> Result<(), DbError> {
-        let insert = "INSERT INTO main.sqlite_schema (rowid, type, name, tbl_name, rootpage, sql) VALUES (?, ?, ?, ?, ?, ?)";
         edit(conn, || {
-            store(conn, insert, &self.0).and_then(|()| conn.execute_batch(Self::REMOVE_LAST))
+            store(conn, INSERT, &self.0).and_then(|()| conn.execute_batch(Self::REMOVE_LAST))
         })
     }
 }

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use super::scratch::Source;
 use super::usage::{StepUsage, TableId};
-use super::{Ids, Proof, plain, scratch};
+use super::{Ids, Proof, plain};
 use crate::db::{self, DbError};
 use crate::migration::script::Ddl;
 use crate::script::analyse::rehearse::Step;
@@ -17,18 +18,20 @@ pub(crate) struct Cost {
     /// The size of the snapshot, and of the scratch database at most, about.
     pub snapshot_bytes: u64,
     pub scratch_bytes: u64,
+    /// The part of that which the file writes. The rest is needed only if the snapshot must end early.
+    changed_bytes: u64,
 }
 
 impl Cost {
     /// The time on an idle server, about: that of the rows, and that of the pages.
     #[expect(clippy::cast_precision_loss, reason = "an estimate")]
     pub fn seconds(&self) -> f64 {
-        self.rows as f64 * 0.5e-6 + self.scratch_bytes as f64 * 10e-9
+        self.rows as f64 * 0.5e-6 + self.changed_bytes as f64 * 10e-9
     }
 
     /// What it writes, about. A small scratch database stays in its cache.
     pub fn bytes_written(&self) -> u64 {
-        (self.scratch_bytes + self.snapshot_bytes).saturating_sub(u64::from(plain::CACHE_KIB) << 10)
+        self.changed_bytes.saturating_sub(u64::from(plain::CACHE_KIB) << 10)
     }
 }
 
@@ -38,20 +41,23 @@ impl Proof<'_> {
         live: &Connection,
         copied: &BTreeSet<TableId>,
     ) -> Result<Cost, DbError> {
-        let mut trees = Vec::new();
-        for source in self.sources.values() {
-            trees.extend(scratch::trees(&self.scratch, source)?);
-        }
-        let snapshot_bytes: u64 = db::size::estimated(live, &trees)?.iter().sum();
+        let snapshot_bytes: u64 = db::size::estimated(live, &self.trees)?.iter().sum();
         // New tables take about as much as their sources, and so does a journal.
         let grows = self.usage.steps.iter().any(|step| !step.numbers.is_empty())
             || copied.iter().any(|id| self.usage.table(*id).before.is_none());
         let factor = 1 + u64::from(grows) + u64::from(self.needs_journal(Ids::Exact));
-        let rows = self.sources.values().map(|source| source.rows).chain(self.step_rows());
+        let (all, written) = (self.sources.iter(), self.usage.written());
+        let rows = |(_, source): (_, &Source)| source.rows;
+        let is_changed = |(id, _): &(&TableId, _)| {
+            copied.contains(id) || !copied.is_empty() && (grows || written.contains(id))
+        };
+        let changed_percent = 100 * all.clone().filter(is_changed).map(rows).sum::<u64>()
+            / all.map(rows).sum::<u64>().max(1);
         Ok(Cost {
-            rows: rows.sum::<u64>() + self.result_rows(),
+            rows: self.step_rows().iter().sum::<u64>() + self.result_rows(),
             snapshot_bytes,
             scratch_bytes: snapshot_bytes * factor,
+            changed_bytes: snapshot_bytes * factor * changed_percent / 100,
         })
     }
 

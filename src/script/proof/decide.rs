@@ -1,7 +1,11 @@
-//! The long part of a proof: copies the snapshot, runs the file, and compares. One thread works on the scratch database,
-//! and a second one reads the copies meanwhile.
+//! The long part of a proof: runs the file on the snapshot, and compares. One thread works on the scratch database,
+//! a second one reads the copies meanwhile, and a third one ends the snapshot early if it must.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
 
 use super::coverage::{Contents, Coverage};
 use super::differences::Differences;
@@ -10,9 +14,9 @@ use super::judge::{Finding, Judge};
 use super::plain::{Run, Runner};
 use super::subject::{PlainRows, References, Source, Subject, SwitchedRows};
 use super::usage::TableId;
-use super::{Halt, Ids, Proof, Verdict, WHAT, kept, scratch};
+use super::{Halt, Ids, Proof, Verdict, WHAT, Watch, kept};
 use crate::db::quote::ident;
-use crate::db::{Doing, Sql, threads};
+use crate::db::{Doing, Overlay, threads};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 
@@ -22,7 +26,26 @@ const READ_INSTRUCTIONS: u64 = 2;
 impl Proof<'_> {
     /// Runs the file on the snapshot, and compares. The scratch database may take `room_bytes`.
     pub fn decide(mut self, readers: &Readers, ids: Ids, room_bytes: u64) -> Result<Verdict, Halt> {
-        let kept_in_sources = self.load(ids, room_bytes)?;
+        let (overlay, watch) = (self.overlay.clone(), Arc::clone(&self.watch));
+        let missing = || Halt::Undecided("its snapshot has not begun".to_owned());
+        let snapshot = self.snapshot.take().ok_or_else(missing)?;
+        overlay.limit(room_bytes);
+        overlay.attach(&self.scratch, snapshot, std::mem::take(&mut self.trees))?;
+        let journal = if self.needs_journal(ids) { "DELETE" } else { "OFF" };
+        self.scratch.execute_batch(&format!("PRAGMA main.journal_mode = {journal}")).doing(WHAT)?;
+        let (end, ended) = bounded::<()>(0);
+        // If the copy fails, so does the file. The first failure is the one to report.
+        let ((), verdict) = beside(
+            || release_when_asked(&overlay, &watch, &ended),
+            || {
+                let _end = end;
+                Ok(self.compare(readers, ids))
+            },
+        )?;
+        verdict
+    }
+
+    fn compare(&mut self, readers: &Readers, ids: Ids) -> Result<Verdict, Halt> {
         let Coverage { subjects: others, untouched, gap } = std::mem::take(&mut self.coverage);
         let of_copies = |live: &mut _| {
             Ok(Coverage::of_copies(live, &self.usage, &self.results, self.candidate)?)
@@ -44,12 +67,15 @@ impl Proof<'_> {
         let (candidate, reader, all) = (self.candidate, &mut self.reader, &subjects);
         let (of_copies, of_plain) = beside(
             move || {
+                let in_sources = kept::of_sources(reader, candidate)?;
+                watch.note_released();
                 let copies = SwitchedRows { conn: reader, readers, watch };
-                kept::with_copies(&copies, all, candidate)
+                let (digests, in_copies) = kept::with_copies(&copies, all, candidate)?;
+                Ok((digests, in_sources == in_copies))
             },
             || first_run(&runner, &subjects),
         )?;
-        let ((switched, kept_in_copies), (mut run, plain)) = (of_copies, of_plain);
+        let ((switched, keeps_columns), (mut run, plain)) = (of_copies, of_plain);
         let differing: Vec<usize> =
             (0..subjects.len()).filter(|at| plain[*at] != switched[*at]).collect();
         let (mut differences, mut findings) =
@@ -65,28 +91,13 @@ impl Proof<'_> {
             }
             findings.push(self.doubted(&judge.subjects[at], finding));
         }
-        runner.commit(&run)?;
+        runner.commit(&run, &self.overlay)?;
         let equal = Verdict::Equal {
             left_out: judge.left_out(),
             has_other_ids: judge.has_other_ids,
-            keeps_columns: kept_in_sources == kept_in_copies,
+            keeps_columns,
         };
         conclude(findings, differences, equal)
-    }
-
-    /// Copies the snapshot, and ends it. Returns the digests of [`kept::of_sources`].
-    fn load(&mut self, ids: Ids, room_bytes: u64) -> Result<kept::KeptDigests, Halt> {
-        let pages = (room_bytes / self.scratch.setting::<u64>("page_size")?).min(u32::MAX.into());
-        self.scratch.pragma_update(Some("main"), "max_page_count", pages).doing(WHAT)?;
-        let (reader, candidate) = (&mut self.reader, self.candidate);
-        let (kept, ()) = beside(
-            move || Ok(kept::of_sources(reader, candidate)?),
-            || scratch::load(&mut self.scratch, self.sources.values(), &self.watch),
-        )?;
-        self.watch.set_holds_snapshot(false);
-        let journal = if self.needs_journal(ids) { "DELETE" } else { "OFF" };
-        self.scratch.execute_batch(&format!("PRAGMA main.journal_mode = {journal}")).doing(WHAT)?;
-        Ok(kept)
     }
 
     fn contents(&self, id: TableId, name: Option<&str>) -> Result<Contents> {
@@ -134,6 +145,19 @@ impl Proof<'_> {
         }
         finding
     }
+}
+
+/// Copies the snapshot once the job asks for that, unless the proof has `ended` before.
+fn release_when_asked(overlay: &Overlay, watch: &Watch, ended: &Receiver<()>) -> Result<()> {
+    const LOOK_EVERY: Duration = Duration::from_millis(20);
+    while !watch.must_release() {
+        if ended.recv_timeout(LOOK_EVERY) != Err(RecvTimeoutError::Timeout) {
+            return Ok(());
+        }
+    }
+    overlay.detach()?;
+    watch.note_released();
+    Ok(())
 }
 
 /// Does `other` on a second thread while this one does `own`.

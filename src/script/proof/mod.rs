@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | [`Proof::prepare`] | [`usage`], [`scratch`], [`cost`] | asks `SQLite` what the file uses, and makes an empty scratch database |
 //! | [`Proof::begin`] | [`coverage`] | under the write lock, begins the snapshot and reads the small tables that the switch writes |
-//! | [`Proof::decide`] | [`decide`], [`plain`], [`unindexed`] | copies the snapshot, ends it, and runs the file |
+//! | [`Proof::decide`] | [`decide`], [`plain`], [`unindexed`] | runs the file on the snapshot, which it copies only if the [`Watch`] asks it to end early |
 //! | | [`narrowed`] | compares the rows that a statement writes with those that the switch would write, where no table is copied |
 //! | | [`subject`], [`layout`], [`digest`] | compares sums of the hashes of rows |
 //! | | [`judge`], [`chance`], [`ids`] | leaves out random columns and assigned ids, if those differ |
@@ -38,7 +38,7 @@ mod usage;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use rusqlite::{Connection, ErrorCode};
@@ -53,7 +53,7 @@ pub(crate) use self::watch::Watch;
 use super::analyse::rehearse::Step;
 use super::connection::Equipment;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError, Doing, Overlay, Snapshot, Sql};
 use crate::function::{FunctionError, Remembered};
 use crate::job::error::{Result, RunError};
 
@@ -183,6 +183,12 @@ pub(crate) struct Proof<'p> {
     /// A second connection that has the application's database as `live`.
     reader: Connection,
     scratch: Connection,
+    overlay: Overlay,
+    /// The connection for the snapshot until that begins, and then the snapshot until the overlay has it.
+    for_snapshot: Option<Connection>,
+    snapshot: Option<Snapshot>,
+    /// The b-trees that the overlay gets from it.
+    trees: Vec<String>,
     usage: Usage,
     results: Results,
     sources: BTreeMap<TableId, Source>,
@@ -201,8 +207,7 @@ impl<'p> Proof<'p> {
         candidate: &'p Candidate,
         watch: &Arc<Watch>,
     ) -> Result<Self, Halt> {
-        let (mut scratch, path) =
-            (scratch::create(live, file)?, PathBuf::from(live.path().unwrap_or_default()));
+        let (overlay, mut scratch) = scratch::create(live, file)?;
         watch.follow(&mut scratch)?;
         scratch.execute_batch("BEGIN").doing(WHAT)?;
         let usage = Usage::rehearse(&mut scratch, file)?;
@@ -215,17 +220,20 @@ impl<'p> Proof<'p> {
         }
         let used =
             usage.steps.iter().flat_map(|step| step.reads.union(&step.writes)).chain(&copied);
-        let sources = scratch::connect(
-            &mut scratch,
-            &path,
-            &usage,
-            used.copied().collect::<BTreeSet<_>>().into_iter(),
-        )?;
+        let used: BTreeSet<TableId> = used.copied().collect();
+        let sources = scratch::choose_sources(&scratch, live, &usage, used.into_iter())?;
+        let mut for_snapshot = db::crdt::reader(Path::new(live.path().unwrap_or_default()))?;
+        for_snapshot.execute_batch("PRAGMA cache_size = -256").doing(WHAT)?;
+        watch.end_with(&mut for_snapshot)?;
         let mut proof = Self {
             file,
             candidate,
             reader: subject::open_reader(live, file)?,
+            trees: scratch::trees(&scratch, live, sources.values())?,
             scratch,
+            overlay,
+            for_snapshot: Some(for_snapshot),
+            snapshot: None,
             usage,
             results,
             sources,
@@ -256,10 +264,13 @@ impl<'p> Proof<'p> {
     }
 
     /// The same without a rehearsal, for a switch that has no copies and leaves no statement out. The caller holds the write lock.
-    pub fn begin_snapshot(&self) -> Result<(), DbError> {
-        scratch::begin(&self.scratch)?;
-        scratch::begin(&self.reader)?;
-        self.watch.set_holds_snapshot(true);
+    pub fn begin_snapshot(&mut self) -> Result<(), DbError> {
+        let earlier = self.snapshot.take().map(Snapshot::end).transpose()?;
+        let begin = if earlier.is_some() { "ROLLBACK; BEGIN" } else { "BEGIN" };
+        self.snapshot = earlier.or(self.for_snapshot.take()).map(Snapshot::begin).transpose()?;
+        self.reader.execute_batch(begin).doing(WHAT)?;
+        self.reader.has(WHAT, "SELECT 1 FROM live.sqlite_schema", [])?;
+        self.watch.set_snapshots(2);
         Ok(())
     }
 }

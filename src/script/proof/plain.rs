@@ -12,7 +12,7 @@ use super::unindexed::BulkWrite;
 use super::usage::{StepUsage, TableId, Usage};
 use super::watch::Watch;
 use super::{File, Halt, NarrowedStep, WHAT, narrowed};
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError, Doing, Overlay};
 use crate::job::error::RunError;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::{Action, Ddl, ParsedSql};
@@ -130,11 +130,9 @@ impl Runner<'_> {
     }
 
     /// Commits the last run, which checks its deferred foreign keys.
-    pub fn commit(&self, run: &Run) -> Result<(), Halt> {
+    pub fn commit(&self, run: &Run, overlay: &Overlay) -> Result<(), Halt> {
         let last = self.usage.steps.iter().rposition(|used| !used.writes.is_empty()).unwrap_or(0);
-        // SQLite writes a temporary database out if a quarter of its cache is dirty. Nothing reads it afterwards.
-        let commit = format!("PRAGMA cache_size = -{}; COMMIT", 8 * CACHE_KIB);
-        let committed = self.conn.execute_batch(&commit).doing(WHAT);
+        let committed = overlay.finish(self.conn).doing(WHAT);
         committed.map_err(|error| self.failure(last, error.into(), !run.has_drawn))
     }
 

@@ -12,8 +12,11 @@ use super::plain::{CACHE_KIB, execute};
 use super::usage::{COPIES_RECORD, Instruction};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
-use crate::job::btree::schema::{self, Object};
+use crate::job::btree::schema::{Object, replace};
 use crate::migration::script::tokens::Tokens;
+
+/// The threads that sort beside the one that reads and writes.
+const SORTER_THREADS: u64 = 1;
 
 /// A statement that either only inserts into one table, or only deletes from it.
 #[derive(Debug)]
@@ -78,7 +81,12 @@ impl BulkWrite {
         let count = format!("SELECT count(*) FROM {table}");
         let rows = if self.inserts { conn.changes() } else { conn.value(WHAT, &count, [])? };
         replace(conn, &objects, &objects)?;
-        reindex(conn, &table, rows)
+        // Only this thread notices the use of a collation that the application alone has.
+        let may_collate = objects
+            .iter()
+            .flat_map(|one| &one.sql)
+            .any(|sql| sql.to_ascii_lowercase().contains("collate"));
+        reindex(conn, &table, rows, if may_collate { 0 } else { SORTER_THREADS })
     }
 
     fn columns(&self, conn: &Connection) -> Result<Vec<Vec<db::Datum>>, DbError> {
@@ -88,17 +96,22 @@ impl BulkWrite {
 }
 
 /// `SQLite` sorts runs as large as its cache, and small ones take about a third less time. It merges sixteen in one pass.
-fn reindex(conn: &Connection, table: &str, rows: u64) -> Result<(), DbError> {
+fn reindex(conn: &Connection, table: &str, rows: u64, threads: u64) -> Result<(), DbError> {
     const ENTRY_BYTES: u64 = 96;
     let (before, all): (i64, u64) = (conn.setting("cache_size")?, CACHE_KIB.into());
-    let run = (rows * ENTRY_BYTES / 16 / 1024).clamp(2 << 10, all / 2);
+    let run = (rows * ENTRY_BYTES / 16 / 1024).clamp(2 << 10, all / 2 / (threads + 1));
     // Changed pages may use the rest of the memory.
-    let sizes = format!("PRAGMA cache_size = -{run}; PRAGMA cache_spill = -{}", all - run);
+    let sizes = format!(
+        "PRAGMA cache_size = -{run}; PRAGMA cache_spill = -{}; PRAGMA threads = {threads}",
+        all - run * (threads + 1)
+    );
     conn.execute_batch(&sizes).doing(WHAT)?;
     let done = execute(conn, &format!("REINDEX {table}"));
     done.and(
-        conn.execute_batch(&format!("PRAGMA cache_size = {before}; PRAGMA cache_spill = 1"))
-            .doing(WHAT),
+        conn.execute_batch(&format!(
+            "PRAGMA cache_size = {before}; PRAGMA cache_spill = 1; PRAGMA threads = 0"
+        ))
+        .doing(WHAT),
     )
 }
 
@@ -128,19 +141,6 @@ fn without_keys(table: &Object, key: KeyKind) -> Option<Object> {
     Some(Object {
         sql: Some(tokens.replaced(tokens.all().filter_map(constraint).collect())),
         ..table.clone()
-    })
-}
-
-/// Replaces rows of `sqlite_schema`. Their b-trees stay as they are.
-fn replace(conn: &Connection, old: &[Object], new: &[Object]) -> Result<(), DbError> {
-    schema::edit(conn, || {
-        for object in old {
-            conn.execute("DELETE FROM main.sqlite_schema WHERE rowid = ?1", [object.rowid])?;
-        }
-        let insert = "INSERT INTO main.sqlite_schema (rowid, type, name, tbl_name, rootpage, sql) VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
-        new.iter().try_for_each(|Object { rowid, kind, name, table, root_page, sql }| {
-            conn.execute(insert, (rowid, kind, name, table, root_page, sql)).map(drop)
-        })
     })
 }
 

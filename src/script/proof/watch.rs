@@ -17,7 +17,9 @@ pub(crate) struct Watch {
     /// Ends the proof early.
     pub leave: Arc<AtomicBool>,
     gate: Mutex<()>,
-    holds_snapshot: AtomicBool,
+    /// The connections that hold the snapshot.
+    snapshots: AtomicU64,
+    must_release: AtomicBool,
     task: Mutex<Task>,
     instructions: AtomicU64,
 }
@@ -38,7 +40,16 @@ impl Watch {
     }
 
     pub fn holds_snapshot(&self) -> bool {
-        self.holds_snapshot.load(Relaxed)
+        self.snapshots.load(Relaxed) > 0
+    }
+
+    /// Has the proof copy what it needs of its snapshot, and end it.
+    pub fn ask_to_release(&self) {
+        self.must_release.store(true, Relaxed);
+    }
+
+    pub(super) fn must_release(&self) -> bool {
+        self.must_release.load(Relaxed)
     }
 
     /// About how many rows the proof has passed.
@@ -48,8 +59,12 @@ impl Watch {
         task.rows_before + passed.min(task.rows)
     }
 
-    pub(super) fn set_holds_snapshot(&self, holds: bool) {
-        self.holds_snapshot.store(holds, Relaxed);
+    pub(super) fn set_snapshots(&self, connections: u64) {
+        self.snapshots.store(connections, Relaxed);
+    }
+
+    pub(super) fn note_released(&self) {
+        self.snapshots.fetch_sub(1, Relaxed);
     }
 
     /// Counts the previous statement as done, and begins one that passes `rows`.

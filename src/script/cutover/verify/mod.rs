@@ -13,6 +13,7 @@ mod compare;
 pub(super) mod drift;
 pub(super) mod prove;
 mod repair;
+mod supervisor;
 
 use super::catch_up::CatchUp;
 use super::copy;

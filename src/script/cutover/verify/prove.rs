@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use super::answers::Answers;
 use super::repair;
-use crate::db::{self, beside};
+use super::supervisor::{Supervisor, WAL_IS_FULL};
+use crate::db;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError, Stop};
-use crate::job::throttle::Tuning;
+use crate::job::thresholds::thresholds;
 use crate::job::{Job, monitor};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::catch_up::CatchUp;
@@ -23,7 +24,7 @@ use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::activity::ProgressOf;
 use crate::script::cutover::{pace, switch};
 use crate::script::ledger::proof::{NO_PROOF, Outcome, Record};
-use crate::script::proof::{Candidate, CopiedTable, Cost, File, Halt, Ids, Proof, Verdict, Watch};
+use crate::script::proof::{Candidate, CopiedTable, File, Halt, Ids, Proof, Verdict, Watch};
 use crate::script::runner::Runner;
 
 /// How often a snapshot is taken again because the WAL has outgrown its limit meanwhile.
@@ -36,9 +37,6 @@ enum Attempt {
     /// The copies never had every write.
     Overtaken,
 }
-
-/// Why a snapshot was given up.
-const WAL_IS_FULL: Stop = Stop::Window(String::new());
 
 /// What the proof is told of the plan. Without `tables`, that only serves an estimate.
 pub(crate) fn candidate(plan: &Plan, tables: Option<&CutoverTables<'_>>) -> Candidate {
@@ -185,7 +183,11 @@ fn prove_and_repair(
     loop {
         // Ids that still differ after their copy was computed whole follow an order that the SQL leaves open.
         let ids = if is_repaired { Ids::MayDiffer } else { Ids::Exact };
-        let attempt = match attempt(runner, catch_up, ids, record) {
+        let watch = Arc::<Watch>::default();
+        if snapshots > 0 || !thresholds().shares_snapshot {
+            watch.ask_to_release();
+        }
+        let attempt = match attempt(runner, catch_up, &watch, ids, record) {
             Err(RunError::Stopped(stop)) if stop == WAL_IS_FULL => {
                 snapshots += 1;
                 if snapshots < SNAPSHOTS_MAX {
@@ -293,16 +295,17 @@ fn begin(
 fn attempt(
     runner: &mut Runner<'_, '_>,
     catch_up: &mut CatchUp<'_>,
+    watch: &Arc<Watch>,
     ids: Ids,
     record: &mut Record,
 ) -> Result<Attempt> {
-    let (tables, slices, watch) = (catch_up.tables, catch_up.slices, Arc::<Watch>::default());
+    let (tables, slices) = (catch_up.tables, catch_up.slices);
     let file =
         File { steps: slices.steps, equipment: slices.equipment, functions: slices.functions };
     let candidate = candidate(slices.plan, Some(tables));
     db::release_free_memory();
     let prepared = run_cancellable(runner.job, &watch.leave, &mut |_| Ok(()), |_| {
-        slices.readers.read_long(|live| Ok(Proof::prepare(live, &file, &candidate, &watch)))
+        slices.readers.read_long(|live| Ok(Proof::prepare(live, &file, &candidate, watch)))
     })?;
     let mut proof = match prepared {
         Ok(proof) => proof,
@@ -328,7 +331,7 @@ fn attempt(
         ids
     };
     runner.job.pace.stage(monitor::Stage::Comparing, 0, cost.rows);
-    let mut supervisor = Supervisor::new(runner.job, &watch, cost);
+    let mut supervisor = Supervisor::new(runner.job, watch, cost);
     let decide =
         |_: &crate::job::progress::ReadProgress<'_>| Ok(proof.decide(&slices.readers, ids, room));
     let verdict =
@@ -353,44 +356,6 @@ fn name_row(
 
 fn unproven(job: &Job<'_>, problem: String) -> RunError {
     RunError::Unproven { migration: job.id().to_owned(), problem }
-}
-
-/// Applies the job's pauses and limits to a running proof, and shows its progress.
-struct Supervisor<'w> {
-    watch: &'w Watch,
-    rows_shown: u64,
-    bytes_counted: u64,
-    wal_bytes_max: u64,
-}
-
-impl<'w> Supervisor<'w> {
-    fn new(job: &Job<'_>, watch: &'w Watch, cost: Cost) -> Self {
-        // Unless the user has set a limit, a large table may take a large WAL: copying it takes longer.
-        let limit = job.pace.tuning().wal_bytes_max;
-        let limit = if limit == Tuning::default().wal_bytes_max {
-            limit.max(cost.snapshot_bytes / 4)
-        } else {
-            limit
-        };
-        let wal_bytes_max = limit.max(wal_bytes(job));
-        Self { watch, rows_shown: 0, bytes_counted: job.pace.bytes_written(), wal_bytes_max }
-    }
-
-    fn look(&mut self, job: &mut Job<'_>) -> Result<()> {
-        let rows = self.watch.rows_done().max(self.rows_shown);
-        job.pace.passed(rows - std::mem::replace(&mut self.rows_shown, rows));
-        let Some(_paused) = self.watch.hold() else {
-            let is_full = wal_bytes(job) > self.wal_bytes_max;
-            return if is_full { Err(RunError::Stopped(WAL_IS_FULL)) } else { Ok(()) };
-        };
-        let bytes = job.pace.bytes_written();
-        job.pace.count_bytes(bytes - std::mem::replace(&mut self.bytes_counted, bytes));
-        job.wait_while_paused()
-    }
-}
-
-fn wal_bytes(job: &Job<'_>) -> u64 {
-    std::fs::metadata(beside(&job.db, "-wal")).map_or(0, |meta| meta.len())
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use rusqlite::Connection;
 use super::{Narrowed, select, within};
 use crate::db::crdt::reader;
 use crate::db::quote::{all, chain, ident};
-use crate::db::{Doing, Sql, Table};
+use crate::db::{self, Sql, Table};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::progress::listen;
@@ -222,10 +222,8 @@ pub(crate) fn verify(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) ->
     }
     let mut snapshot = reader(&runner.job.db)?;
     catch_up.slices.equipment.equip(&snapshot)?;
-    let has_caught_up = when_complete(runner, catch_up, &mut |_| {
-        snapshot.execute_batch("BEGIN").doing(WHAT)?;
-        Ok(snapshot.setting::<i64>("schema_version").map(drop)?)
-    })?;
+    let has_caught_up =
+        when_complete(runner, catch_up, &mut |_| Ok(db::begin_snapshot(&snapshot)?))?;
     if has_caught_up {
         pace::read_long(runner.job, move |limit| {
             listen(&mut snapshot, Some(&limit.leave))?;

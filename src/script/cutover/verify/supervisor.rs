@@ -1,0 +1,72 @@
+//! Applies the job's pauses and limits to a running proof, decides when its snapshot must end, and shows its progress.
+
+use std::time::{Duration, Instant};
+
+use crate::db::beside;
+use crate::job::Job;
+use crate::job::checkpointer::count_pages;
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::throttle::Tuning;
+use crate::script::proof::{Cost, Watch};
+
+/// Why a snapshot was given up.
+pub(super) const WAL_IS_FULL: Stop = Stop::Window(String::new());
+
+/// Beside an application, whose own checkpoints may wait for it, a snapshot is used for so long, and for about the time of
+/// one scan. Then it is copied.
+const SNAPSHOT_TIME: Duration = Duration::from_secs(2);
+const SCANNED_BYTES_PER_MS: u64 = 200_000;
+
+pub(super) struct Supervisor<'w> {
+    watch: &'w Watch,
+    rows_shown: u64,
+    bytes_counted: u64,
+    wal_bytes_max: u64,
+    snapshot_ends: Instant,
+}
+
+impl<'w> Supervisor<'w> {
+    pub fn new(job: &Job<'_>, watch: &'w Watch, cost: Cost) -> Self {
+        // Unless the user has set a limit, a large table may take a large WAL: copying it takes longer.
+        let limit = job.pace.tuning().wal_bytes_max;
+        let limit = if limit == Tuning::default().wal_bytes_max {
+            limit.max(cost.snapshot_bytes / 4)
+        } else {
+            limit
+        };
+        let scan = Duration::from_millis(cost.snapshot_bytes / SCANNED_BYTES_PER_MS);
+        Self {
+            watch,
+            rows_shown: 0,
+            bytes_counted: job.pace.bytes_written(),
+            wal_bytes_max: limit.max(wal_bytes(job)),
+            snapshot_ends: Instant::now() + SNAPSHOT_TIME + scan,
+        }
+    }
+
+    pub fn look(&mut self, job: &mut Job<'_>) -> Result<()> {
+        let rows = self.watch.rows_done().max(self.rows_shown);
+        job.pace.passed(rows - std::mem::replace(&mut self.rows_shown, rows));
+        let bytes = job.pace.bytes_written();
+        job.pace.count_bytes(bytes - std::mem::replace(&mut self.bytes_counted, bytes));
+        if let Some(_paused) = self.watch.hold() {
+            return job.wait_while_paused();
+        }
+        if wal_bytes(job) > self.wal_bytes_max {
+            return Err(RunError::Stopped(WAL_IS_FULL));
+        }
+        // The rest of the WAL is for the writes during the copy.
+        let (pages, copied) = count_pages(job.conn());
+        if job.pace.wal.bytes(pages.saturating_sub(copied)) > self.wal_bytes_max / 8
+            || job.pace.has_company() && Instant::now() > self.snapshot_ends
+            || job.pace.must_pause(&mut job.session)?
+        {
+            self.watch.ask_to_release();
+        }
+        Ok(())
+    }
+}
+
+fn wal_bytes(job: &Job<'_>) -> u64 {
+    std::fs::metadata(beside(&job.db, "-wal")).map_or(0, |meta| meta.len())
+}
