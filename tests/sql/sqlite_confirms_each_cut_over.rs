@@ -364,3 +364,36 @@ fn a_counter_is_right_whether_or_not_its_children_are_loaded() {
         assert!(ours.ask(all) == plain.ask(all), "{sql}");
     }
 }
+
+#[test]
+fn the_keys_of_a_large_table_decide_what_they_decide_in_one_go() {
+    let more = "INSERT INTO docs SELECT name || '-' || value, body || '-' || value FROM docs, json_each('[1,2,3]');
+        UPDATE docs SET body = 'same' WHERE name IN ('d5', 'd6')";
+    let new = "CREATE TABLE new (name TEXT PRIMARY KEY, body TEXT);";
+    for (sql, table) in [
+        (
+            "UPDATE docs SET body = upper(body); DELETE FROM docs WHERE name > 'd8'".to_owned(),
+            "docs",
+        ),
+        ("UPDATE docs SET name = body".to_owned(), "docs"),
+        (
+            "UPDATE docs SET body = 1 WHERE json(iif(body = 'same', 1, 'x')) AND name = 'd5'"
+                .to_owned(),
+            "docs",
+        ),
+        (format!("{new} INSERT INTO new SELECT name, length(body) FROM docs"), "new"),
+        (format!("{new} INSERT INTO new SELECT body, name FROM docs"), "new"),
+        (format!("{new} INSERT OR IGNORE INTO new SELECT body, name FROM docs"), "new"),
+    ] {
+        let [ours, plain] = [(); 2].map(|()| with_file(&sql));
+        ours.ask(more);
+        if connect(&plain.path("a.db")).execute_batch(&format!("{more}; {sql}")).is_err() {
+            ours.ends(1, "run m.sql --atomic --no-proof").says(&["UNIQUE constraint failed"]);
+            continue;
+        }
+        let ended = ours.ends(0, "run m.sql --atomic");
+        assert!(!ended.text.contains("computed again"), "{}", ended.text);
+        let all = format!("SELECT * FROM {table} ORDER BY name");
+        assert!(ours.ask(&all) == plain.ask(&all), "{sql}");
+    }
+}

@@ -10,6 +10,7 @@ pub(crate) mod explain;
 pub(crate) mod fallible;
 mod hidden;
 pub(crate) mod joined;
+pub(crate) mod keyless;
 pub(crate) mod lookups;
 pub(crate) mod nested_json;
 pub(crate) mod order;

@@ -13,7 +13,7 @@ use super::usage::{COPIES_RECORD, Instruction};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::schema::{Object, replace};
-use crate::migration::script::tokens::Tokens;
+use crate::script::analyse::keyless::without_keys;
 
 /// The threads that sort beside the one that reads and writes.
 const SORTER_THREADS: u64 = 1;
@@ -66,7 +66,10 @@ impl BulkWrite {
         let key = Layout::of_table(conn, &self.table)?.key_kind;
         let appends = self.inserts && conn.has(WHAT, &format!("SELECT 1 FROM {table}"), [])?;
         let bare = match &objects[..] {
-            [own, _, ..] if !appends && key != KeyKind::WithoutRowid => without_keys(own, key),
+            [own, _, ..] if !appends && key != KeyKind::WithoutRowid => {
+                let sql = own.sql.as_deref().and_then(|sql| without_keys(sql, key));
+                sql.map(|sql| Object { sql: Some(sql), ..own.clone() })
+            }
             _ => None,
         };
         let Some(bare) = bare else { return execute(conn, sql) };
@@ -120,28 +123,6 @@ fn reindex(conn: &Connection, table: &str, rows: u64, threads: u64) -> Result<()
 fn checks_each_row(conn: &Connection, sql: &str) -> bool {
     let opcodes = conn.all(WHAT, &format!("EXPLAIN {sql}"), [], |row| row.get::<_, String>(1));
     opcodes.is_ok_and(|all| all.iter().all(|opcode| !COPIES_RECORD.contains(&opcode.as_str())))
-}
-
-/// The table without the constraints that have an index; `None` if it has a conflict clause.
-fn without_keys(table: &Object, key: KeyKind) -> Option<Object> {
-    let tokens = Tokens::new(table.sql.as_deref()?).ok()?;
-    if tokens.all().any(|at| tokens.is(at, "conflict")) {
-        return None;
-    }
-    let constraint = |at: usize| {
-        let is_key = key == KeyKind::Rowid && tokens.is(at, "primary");
-        let after = (is_key || tokens.is(at, "unique")).then_some(at + 1 + usize::from(is_key))?;
-        let end = if tokens.is(after, "(") {
-            tokens.close(after) + 1
-        } else {
-            after + usize::from(tokens.is(after, "asc") || tokens.is(after, "desc"))
-        };
-        Some((tokens.bytes(&(at..end)), " CHECK (1) ".to_owned()))
-    };
-    Some(Object {
-        sql: Some(tokens.replaced(tokens.all().filter_map(constraint).collect())),
-        ..table.clone()
-    })
 }
 
 #[cfg(test)]

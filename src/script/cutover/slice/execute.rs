@@ -107,7 +107,9 @@ fn execute(slices: &SliceRunner<'_>, conn: &Connection, operation: &Operation) -
     let statement = &slices.steps[operation.step].statement;
     settings::set_up(conn, statement)?;
     let run = |sql: &str| db::absent::naming_functions(conn, || run_to_end(conn, sql)).doing(WHAT);
-    let Role::Rows(_) = operation.role else { return Ok(run(&operation.sql).map(|()| 0)?) };
+    let Role::Rows(_) = operation.role else {
+        return Ok(run(slices.keyless.replace(&operation.sql)).map(|()| 0)?);
+    };
     let indexes = LookupIndexes::create(conn, &operation.sql)?;
     let written = slices.functions.run(conn, &operation.sql, |sql| {
         run(sql).map(|()| conn.changes()).map_err(|error| Failed(error.into()))

@@ -58,7 +58,10 @@ pub(super) fn searched_tables(
 }
 
 /// The operations that a slice of `copy` may run.
-fn operations<'p>(plan: &'p Plan, copy: &CopyPlan) -> impl Iterator<Item = &'p Operation> {
+pub(super) fn operations<'p>(
+    plan: &'p Plan,
+    copy: &CopyPlan,
+) -> impl Iterator<Item = &'p Operation> {
     let tables = copy.flow.nodes.iter().map(|node| &plan.sources[node.source].table.name);
     let groups: BTreeSet<_> = tables.map(|name| plan.groups.of_name(name)).collect();
     let numbered = plan.operations.iter().enumerate();
@@ -67,8 +70,8 @@ fn operations<'p>(plan: &'p Plan, copy: &CopyPlan) -> impl Iterator<Item = &'p O
         .map(|(_, one)| one)
 }
 
-/// Whether no foreign key of another table can notice the updates.
-fn sets_no_key(plan: &Plan, copy: &CopyPlan) -> bool {
+/// Whether the updates leave all unique keys as they are. No foreign key of another table can notice them then.
+pub(super) fn sets_no_key(plan: &Plan, copy: &CopyPlan) -> bool {
     let object = &plan.objects[copy.object];
     let stays = |(at, _): &(usize, String)| {
         let column = &copy.shape.columns[*at];

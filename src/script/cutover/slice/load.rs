@@ -119,7 +119,8 @@ fn open(
     let conn = slices.open_empty(capacity, limit)?;
     conn.execute_batch("BEGIN").doing(WHAT)?;
     for table in definitions(slices, groups).filter(|one| one.kind == "table") {
-        db::absent::naming_functions(&conn, || conn.execute_batch(&table.sql)).doing(WHAT)?;
+        let sql = slices.keyless.replace(&table.sql);
+        db::absent::naming_functions(&conn, || conn.execute_batch(sql)).doing(WHAT)?;
     }
     conn.execute_batch("COMMIT").doing(WHAT)?;
     Ok(conn)

@@ -7,6 +7,7 @@ mod execute;
 pub(super) mod failure;
 mod in_source;
 pub(super) mod input;
+mod keyless;
 mod load;
 mod orphans;
 pub(super) mod partitions;
@@ -23,6 +24,7 @@ use typed_index_collections::TiVec;
 
 use self::failure::{OnFailure, name_statement};
 use self::input::{SliceInput, SliceLimit};
+use self::keyless::Keyless;
 use super::analyse::file::PlannedFile;
 use super::analyse::groups::Group;
 use super::analyse::plan::{CopyPlan, Plan};
@@ -34,7 +36,7 @@ use super::tables::CutoverTables;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::function::Remembered;
 use crate::job::Job;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
 use crate::migration::Migration;
@@ -65,6 +67,7 @@ pub(crate) struct SliceRunner<'w> {
     index_check: SliceCheck<'w>,
     /// The tables that slices do not load: see [`in_source`]. Their snapshot lasts until their statements have run.
     pub searched_in_source: BTreeSet<SourceId>,
+    keyless: Keyless,
 }
 
 /// A private database with some source rows, in which the file runs.
@@ -121,6 +124,7 @@ impl<'w> SliceRunner<'w> {
             adds_values: "",
             loads_all: false,
             searched_in_source: BTreeSet::new(),
+            keyless: Keyless::default(),
             index_check: tables.inherited.slice_check(),
         })
     }
@@ -134,7 +138,12 @@ impl<'w> SliceRunner<'w> {
         let is_verified_later = !self.file().calls_functions(copy);
         let index_check = if is_verified_later { SliceCheck::NONE } else { self.index_check };
         let searched_in_source = in_source::searched_tables(self, copy)?;
-        Ok(Self { index_check, searched_in_source, ..self.clone() })
+        Ok(Self {
+            index_check,
+            searched_in_source,
+            keyless: Keyless::find(self, copy),
+            ..self.clone()
+        })
     }
 
     /// A runner whose slices also load the columns that seem to be unused.
@@ -152,7 +161,12 @@ impl<'w> SliceRunner<'w> {
     /// # Errors
     /// [`crate::job::error::RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
     pub fn compute(&self, input: SliceInput<'_>, limit: &SliceLimit) -> Result<Slice> {
-        self.compute_with(input, Statements::All, limit)
+        match self.compute_with(input, Statements::All, limit) {
+            Err(RunError::Statement { .. }) if !self.keyless.is_empty() => {
+                Self { keyless: Keyless::default(), ..self.clone() }.compute(input, limit)
+            }
+            slice => slice,
+        }
     }
 
     fn compute_with(
