@@ -1,5 +1,7 @@
 //! What every connection that works on a SQL file needs: readers, the writer and the copy of the schema.
 
+pub(crate) mod seeded;
+
 use rusqlite::config::DbConfig;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{ToSqlOutput, ValueRef};
@@ -58,6 +60,7 @@ impl Equipment {
             let name = format!("current_{name}");
             conn.create_scalar_function(name.as_str(), 0, pure, move |_| Ok(text.clone()))?;
         }
+        seeded::register(conn, pure)?;
         let now = format!("{}Z", self.now);
         conn.create_scalar_function("_dotfill_now", 1, pure, move |call| {
             Ok(match call.get_raw(0) {

@@ -63,6 +63,7 @@ mod random_rollbacks_lose_no_value;
 mod random_writes_reach_a_rebuilt_table;
 mod random_writes_survive_the_way_back;
 mod real_files_catch_up;
+mod rows_that_share_values_catch_up;
 mod scene;
 #[path = "../faults/shim.rs"]
 #[allow(dead_code, reason = "shared with the fault tests")]

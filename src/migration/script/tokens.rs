@@ -71,6 +71,11 @@ impl<'t> Tokens<'t> {
         words.split(' ').any(|word| self.is(at, word))
     }
 
+    /// Whether a token is a text or a number.
+    pub fn is_literal(&self, at: usize) -> bool {
+        self.word(at).starts_with(|first: char| first == '\'' || first.is_ascii_digit())
+    }
+
     /// The number of the token after these `words`, if they stand at `at`; else `at`.
     pub fn skip(&self, at: usize, words: &str) -> usize {
         let matches = words.split(' ').zip(at..).all(|(word, at)| self.is(at, word));

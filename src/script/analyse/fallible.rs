@@ -9,7 +9,7 @@ const NEVER_FAILS: &str = "lower upper trim ltrim rtrim length substr instr type
 /// Further ones, which are only known to be safe outside an index. There, `date()` fails for the value `'now'`.
 const OUTSIDE_INDEXES: &str = "avg char count date datetime dense_rank group_concat hex julianday max min quote \
     random randomblob rank replace round row_number strftime substring time total unicode \
-    unixepoch _dotfill_now all as by case distinct exists filter from join like \
+    unixepoch _dotfill_now _dotfill_random _dotfill_randomblob all as by case distinct exists filter from join like \
     materialized on over select set using values";
 
 /// Whether a `CREATE INDEX` has an expression that may fail.

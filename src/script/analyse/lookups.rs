@@ -37,10 +37,11 @@ impl LookupIndexes {
             conn.execute_batch(&create).doing(WHAT)?;
             let root = format!("SELECT rootpage FROM {schema}.sqlite_schema WHERE name = ?1");
             let tree = (database, conn.value(WHAT, &root, [&name])?);
-            let after = Compiled::read_plan(conn, sql)
-                .and_then(|it| it.with_program(conn, sql))
-                .doing(WHAT)?;
-            if !db::absent::has_compared() && after.only_replaces_scans(&before, &name, tree) {
+            let after = Compiled::read(conn, sql).doing(WHAT)?;
+            if !db::absent::has_compared()
+                && after.read_trees.contains(&tree)
+                && after.only_replaces(&before, &name, tree, &|line| line.is_repeated_scan)
+            {
                 kept.0.push(format!("{schema}.{name}"));
                 before = after;
             } else {
@@ -78,11 +79,13 @@ struct Line {
     text: String,
     /// Whether it goes through a table in the order of its rowids, for each row of an outer query.
     is_repeated_scan: bool,
+    /// Whether it is a loop of the query of an `IN`.
+    fills_list: bool,
 }
 
 /// How `SQLite` would run a statement and its triggers.
-#[derive(Default)]
-struct Compiled {
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct Compiled {
     plan: Vec<Line>,
     read_trees: Vec<Tree>,
     /// The instruction that ends each loop. A search for a list of values adds one, and returns rows in another order.
@@ -91,8 +94,52 @@ struct Compiled {
 }
 
 impl Compiled {
+    pub fn read(conn: &Connection, sql: &str) -> rusqlite::Result<Self> {
+        Self::read_plan(conn, sql)?.with_program(conn, sql)
+    }
+
+    /// The first column of each search, if all loops search a table or a stored index by equality.
+    pub fn searched_columns(&self) -> Option<BTreeSet<String>> {
+        let is_heading = |text: &&str| {
+            let headings = ["CORRELATED ", "SCALAR SUBQUERY", "LIST SUBQUERY", "USE TEMP B-TREE"];
+            headings.iter().any(|one| text.starts_with(one))
+                || ["SCAN CONSTANT ROW", "CREATE BLOOM FILTER"].contains(text)
+        };
+        let column = |text: &str| {
+            let (search, terms) = text.strip_prefix("SEARCH ")?.split_once(" (")?;
+            let column = terms.split_once("=?")?.0;
+            (!search.contains("AUTOMATIC") && !column.contains(['(', '<', '>']))
+                .then(|| column.to_owned())
+        };
+        self.plan
+            .iter()
+            .map(|line| line.text.as_str())
+            .filter(|text| !is_heading(text))
+            .map(column)
+            .collect()
+    }
+
+    /// Whether `sql` gives the same rows in the same order as `before` it had the `index` on one column, at page `root`. That
+    /// index may replace a scan in the order of rowids, and any scan that only collects a column for an `IN`.
+    pub fn keeps_order(&self, before: &Self, sql: &ParsedSql, index: &str, root: i64) -> bool {
+        let tokens = sql.tokens();
+        let mut lists =
+            tokens.all().filter(|at| tokens.is(*at, "in") && tokens.is_subquery(at + 1));
+        let are_sets = lists.all(|at| {
+            let query = tokens.inside(at + 1);
+            let from = tokens.find(query.clone(), "from");
+            from.is_some_and(|from| tokens.column_name(&(at + 3..from)).is_some())
+                && tokens.find(query, "group limit").is_none()
+        });
+        self.only_replaces(before, index, (0, root), &|line| {
+            line.text.starts_with("SCAN ")
+                && (!line.text.contains("INDEX") || line.fills_list && are_sets)
+        })
+    }
+
     fn read_plan(conn: &Connection, sql: &str) -> rusqlite::Result<Self> {
         let (mut compiled, mut correlated) = (Self::default(), BTreeSet::<i64>::new());
+        let mut lists = BTreeSet::new();
         let mut plan = conn.prepare(&format!("EXPLAIN QUERY PLAN {sql}"))?;
         for line in plan.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(3)?)))? {
             let (id, parent, text): (i64, i64, String) = line?;
@@ -103,7 +150,12 @@ impl Compiled {
                 && (text.starts_with("SCAN ") || text.starts_with("SEARCH "))
                 && !text.contains("INDEX")
                 && !text.contains("=?");
-            compiled.plan.push(Line { text, is_repeated_scan });
+            lists.extend(text.starts_with("LIST SUBQUERY").then_some(id));
+            compiled.plan.push(Line {
+                text,
+                is_repeated_scan,
+                fills_list: lists.contains(&parent),
+            });
         }
         Ok(compiled)
     }
@@ -127,19 +179,25 @@ impl Compiled {
         self.plan.iter().any(|line| line.is_repeated_scan)
     }
 
-    /// Whether the `index` at `tree` is read only in place of repeated scans of `before`, each time for one value.
-    fn only_replaces_scans(&self, before: &Self, index: &str, tree: Tree) -> bool {
+    /// Whether the `index` at `tree` is read only in place of those lines of `before` that are `scans`, each time for one value.
+    fn only_replaces(
+        &self,
+        before: &Self,
+        index: &str,
+        tree: Tree,
+        scans: &dyn Fn(&Line) -> bool,
+    ) -> bool {
         let changed = || before.plan.iter().zip(&self.plan).filter(|(old, new)| old != new);
         let replaces = |(old, new): (&Line, &Line)| {
-            old.is_repeated_scan
+            scans(old)
                 && old.text.split(' ').nth(1) == new.text.split(' ').nth(1)
                 && new.text.split_once(index).is_some_and(|(_, terms)| terms.contains("=?"))
         };
         let reads = self.read_trees.iter().filter(|read| **read == tree).count();
+        // A `DELETE` searches through the cursor by which it writes the index, so it may have fewer reads.
         self.plan.len() == before.plan.len()
             && self.loops == before.loops
-            && reads > 0
-            && changed().count() == reads
+            && changed().count() >= reads.max(1)
             && changed().all(replaces)
     }
 }

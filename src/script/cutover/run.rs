@@ -105,7 +105,8 @@ fn attempt(
     if tables.inherited.is_abandoned() && file.plan.keeps_records() {
         file.plan.shortcut.abandon("an index does not fit its rows");
     }
-    if matches!(outcome, Err(RunError::Statement { .. })) && !file.plan.narrowed.is_empty() {
+    if matches!(outcome, Err(RunError::Statement { .. })) && !file.plan.shortened_steps().is_empty()
+    {
         file.plan.shortcut.abandon("a statement fails, and only slices can name the row");
     }
     match outcome {
@@ -141,6 +142,7 @@ fn run_stages<'c>(
     search_index::build_all(runner, slices, &tables.copies)?;
     dangling::build_indexes(runner.job, slices.plan, tables)?;
     tables.candidates.search(runner.job, slices)?;
+    tables.row_counts.count_all(runner.job, slices)?;
     writer.counters.add_narrowed(runner.job.conn())?;
 
     let mut catch_up = CatchUp::new(state::of(runner), slices, writer.with_indexes(), checker);
@@ -172,7 +174,7 @@ fn finish(
         state::enter(runner, Stage::CatchingUp)?;
     }
     runner.job.pace.stage(monitor::Stage::Deriving, 0, 0);
-    if prepares {
+    if prepares || !catch_up.slices.plan.indexed.indexes.is_empty() {
         catch_up.build_helper_indexes(runner.job)?;
     }
     let mut has_caught_up = duplicates::search(runner, &mut catch_up)?;

@@ -44,13 +44,19 @@ impl Shortcuts {
 }
 
 /// The most rows of large tables that the options let the switch change. After `--prepare`, they could become too many
-/// just before the deploy; and one transaction can be neither staged nor slowed down.
+/// just before the deploy.
 pub(crate) fn switch_rows_max(options: &RunOptions) -> u64 {
+    if options.sql.prepare { 0 } else { transaction_rows_max(options) }
+}
+
+/// The same for a file whose copies would have to be computed again at the deploy anyway. One transaction can be neither
+/// staged nor slowed down.
+pub(crate) fn transaction_rows_max(options: &RunOptions) -> u64 {
     let tuning = &options.tuning;
     let is_gradual = tuning.stage_percent.is_some()
         || tuning.rows_per_second.is_some()
         || tuning.bytes_per_second.is_some();
-    if options.sql.prepare || is_gradual { 0 } else { tuning.batch_rows_max }
+    if is_gradual { 0 } else { tuning.batch_rows_max }
 }
 
 /// Remembers why the shortcut of a plan does not apply.

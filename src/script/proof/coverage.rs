@@ -117,15 +117,17 @@ impl Coverage {
         Ok(subjects)
     }
 
-    /// Covers the tables that have no copy. `switched` is inside a rehearsal of the switch.
+    /// Covers the tables that have no copy. `switched` is inside a rehearsal of the switch, which has `rewritten` some steps.
     pub fn of_others(
         switched: &Connection,
         usage: &Usage,
         results: &Results,
         candidate: &Candidate,
+        rewritten: &BTreeSet<usize>,
     ) -> Result<Self, DbError> {
         let (mut coverage, all) = (Self::default(), lasting(usage, candidate));
-        let left_out = candidate.left_out_steps.iter().flat_map(|at| &usage.steps[*at].writes);
+        let left_out =
+            candidate.left_out_steps.union(rewritten).flat_map(|at| &usage.steps[*at].writes);
         let copied = candidate.copies.iter().filter_map(|copy| usage.find(&copy.table));
         let inexact = usage.downstream(left_out.copied().chain(copied).collect());
         for (id, name) in all.iter().copied().filter(|(_, name)| candidate.copy_of(name).is_none())

@@ -195,6 +195,8 @@ pub(crate) struct Proof<'p> {
     coverage: Coverage,
     /// By the number of the step. The caller sets them once the snapshot has begun.
     pub narrowed: BTreeMap<usize, NarrowedStep>,
+    /// The steps that the switch runs with another text. The caller sets them before [`Self::begin`].
+    pub rewritten: BTreeSet<usize>,
     pub cost: Cost,
     watch: Arc<Watch>,
 }
@@ -239,6 +241,7 @@ impl<'p> Proof<'p> {
             sources,
             coverage: Coverage::default(),
             narrowed: BTreeMap::new(),
+            rewritten: BTreeSet::new(),
             cost: Cost::default(),
             watch: Arc::clone(watch),
         };
@@ -259,7 +262,13 @@ impl<'p> Proof<'p> {
     /// Begins the snapshot. `switched` holds the write lock, and has rehearsed the switch with copies that have every write.
     pub fn begin(&mut self, switched: &Connection) -> Result<(), DbError> {
         self.begin_snapshot()?;
-        self.coverage = Coverage::of_others(switched, &self.usage, &self.results, self.candidate)?;
+        self.coverage = Coverage::of_others(
+            switched,
+            &self.usage,
+            &self.results,
+            self.candidate,
+            &self.rewritten,
+        )?;
         Ok(())
     }
 

@@ -66,10 +66,12 @@ impl Plan {
         for (at, operation) in self.operations.iter().enumerate() {
             match &operation.role {
                 _ if self.narrows(operation.step) || self.deletes_duplicates_of(at) => {}
+                _ if self.indexed.steps.contains(&operation.step) => {}
                 Role::Rows(rows) if !self.is_internal(rows) => {
                     // Slices repeat what the switch does to small tables, so that must give the same values.
-                    let differs = (self.volatile.contains(&at) || rows.ids_vary)
-                        && needed.contains(&Use::Operation(at));
+                    let differs =
+                        (self.volatile.contains(&at) || rows.ids_vary || rows.seeding.is_some())
+                            && needed.contains(&Use::Operation(at));
                     let is_costly = rows.size > self.small
                         || steps[operation.step].calls_functions
                         || is_reversible && rows.writes.iter().any(|at| !self.is_small(*at))
@@ -137,7 +139,7 @@ impl Plan {
             _ => false,
         };
         self.computed.is_empty()
-            && self.narrowed.is_empty()
+            && self.shortened_steps().is_empty()
             && self.prebuilt.is_empty()
             && self.references.iter().all(Reference::is_cheap)
             && !self.operations.iter().any(drops_much)

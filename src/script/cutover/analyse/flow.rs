@@ -6,7 +6,7 @@
 use rusqlite::Connection;
 
 use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Sizes, Sources, TableShape};
-use super::matching::{Direction, filter, matching, reached};
+use super::matching::{Direction, filter, matching, reached, transitive};
 use crate::db::quote::{ident, list};
 use crate::db::{COLLATIONS, DbError, KeyKind, Range, Sql};
 use crate::job::thresholds::thresholds;
@@ -254,11 +254,9 @@ impl Flow {
             (Anchor::Node(anchor), _) => {
                 let rows = self.rows(sources, schema, anchor, selection)?;
                 match &node.keys[..] {
-                    [Key { from, to, collation, .. }] if node.reach == Reach::Ancestors => format!(
-                        "{table} WHERE {to} COLLATE {collation} IN (WITH RECURSIVE _dotfill_up (_dotfill_v) AS (SELECT {from} FROM {rows} \
-                         UNION SELECT {from} FROM _dotfill_up CROSS JOIN {table} WHERE {to} COLLATE {collation} = _dotfill_v) \
-                         SELECT _dotfill_v FROM _dotfill_up)"
-                    ),
+                    [key] if matches!(node.reach, Reach::Ancestors | Reach::Path) => {
+                        transitive(&table, key, Direction::Forward, &rows)
+                    }
                     _ => reached(&table, source, node, &rows),
                 }
             }
@@ -297,11 +295,13 @@ impl Flow {
             Anchor::Node(anchor) => {
                 let source = &sources[self.nodes[anchor].source];
                 let table = format!("main.{}", source.table.sql());
-                self.dependents(
-                    sources,
-                    anchor,
-                    &matching(&table, source, &node.keys, Direction::Backward, rows),
-                )
+                let rows = match &node.keys[..] {
+                    [key] if node.reach == Reach::Path => {
+                        transitive(&table, key, Direction::Backward, rows)
+                    }
+                    keys => matching(&table, source, keys, Direction::Backward, rows),
+                };
+                self.dependents(sources, anchor, &rows)
             }
         }
     }

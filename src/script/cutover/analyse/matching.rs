@@ -50,6 +50,16 @@ pub(super) fn matching(
     format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
 }
 
+/// As [`matching`], for a `key` from a table to itself that is followed any number of times. A cycle ends the search.
+pub(super) fn transitive(table: &str, key: &Key, direction: Direction, rows: &str) -> String {
+    let ((own, other), collation) = (direction.sides(key), &key.collation);
+    format!(
+        "{table} WHERE {own} COLLATE {collation} IN (WITH RECURSIVE _dotfill_walk (_dotfill_v) AS (SELECT {other} FROM {rows} \
+         UNION SELECT {other} FROM _dotfill_walk CROSS JOIN {table} WHERE {own} COLLATE {collation} = _dotfill_v) \
+         SELECT _dotfill_v FROM _dotfill_walk)"
+    )
+}
+
 /// Whether a table is searched only by expressions that get no helper index, because it is small or because they can fail. `SQLite`
 /// makes automatic indexes only on columns, so it would scan the table once for each value.
 fn is_searched_by_expressions(source: &Source, keys: &[Key], direction: Direction) -> bool {

@@ -25,3 +25,4 @@ pub(super) mod matching;
 pub(super) mod plan;
 pub(super) mod survey;
 pub(super) mod unused;
+mod variant;

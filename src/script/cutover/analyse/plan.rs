@@ -11,9 +11,10 @@ use super::checks::Check;
 use super::flow::Flow;
 use super::groups::Groups;
 use super::lineage::{
-    self, Anchor, IdPolicy, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape,
-    Trace, Use,
+    self, Anchor, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape, Trace,
+    Use,
 };
+use super::variant::Variant;
 use crate::db::{self, Doing, Sql, Table};
 use crate::function::Remembered;
 use crate::job::btree::twin::Index;
@@ -27,8 +28,10 @@ use crate::script::cutover::shortcut::{self, Shortcuts};
 use crate::script::cutover::special::assigned_ids;
 use crate::script::cutover::special::dangling::Reference;
 use crate::script::cutover::special::few_changes::{self, Narrowed};
+use crate::script::cutover::special::indexed_writes::IndexedWrites;
 use crate::script::cutover::special::inherited_indexes::Inheritance;
 use crate::script::cutover::special::kept_records::{self, KeptRecords};
+use crate::script::cutover::special::row_counts::CountQuery;
 use crate::script::cutover::tables::storage::Storage;
 
 /// The most rows of a table that a statement may go through in the switch.
@@ -113,6 +116,9 @@ pub(crate) struct Plan {
     pub copies: TiVec<CopyId, CopyPlan>,
     /// The statements on large tables that run in the switch. A plan that has any has no copies.
     pub(crate) narrowed: Vec<Narrowed>,
+    /// The same for statements that indexes make quick, and for queries whose number the switch is given.
+    pub(crate) indexed: IndexedWrites,
+    pub(crate) counted: Vec<CountQuery>,
     pub(crate) all_checks: Vec<Check>,
     pub(crate) skips_errors: bool,
     pub(crate) prebuilt: Vec<Prebuilt>,
@@ -144,26 +150,31 @@ pub(crate) struct PlanInput<'i> {
     pub shortcuts: Shortcuts,
     /// See [`shortcut::switch_rows_max`].
     pub switch_rows_max: u64,
+    /// See [`shortcut::transaction_rows_max`].
+    pub transaction_rows_max: u64,
     pub max_lock: Duration,
 }
 
 impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
     pub(crate) fn new(input: &PlanInput<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
-        let mut plan = Self::with(input, small, sizes, IdPolicy::Keep, Vec::new())?;
+        let mut plan = Self::with(input, small, sizes, Variant::default())?;
         if !assigned_ids::can_be_kept(&plan) {
-            plan = Self::with(input, small, sizes, IdPolicy::ComputeWhole, Vec::new())?;
+            plan = Self::with(input, small, sizes, Variant::without_kept_ids())?;
         }
-        let mut replan = |narrowed| Self::with(input, small, sizes, IdPolicy::Keep, narrowed);
-        Ok(few_changes::narrow(&plan, input, &mut replan)?.unwrap_or(plan))
+        let mut replan =
+            |narrowed| Self::with(input, small, sizes, Variant { narrowed, ..Variant::default() });
+        if let Some(narrowed) = few_changes::narrow(&plan, input, &mut replan)? {
+            return Ok(narrowed);
+        }
+        Ok(plan.find_online_variant(input, sizes)?.unwrap_or(plan))
     }
 
-    fn with(
+    pub(super) fn with(
         input: &PlanInput<'_>,
         small: u64,
         sizes: &mut Sizes,
-        policy: IdPolicy,
-        narrowed: Vec<Narrowed>,
+        Variant { ids, seed, narrowed, indexed }: Variant,
     ) -> Result<Self> {
         let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
         let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_dotfill*' ORDER BY rowid";
@@ -183,7 +194,7 @@ impl Plan {
             risks,
             trials,
             scratch,
-        } = lineage::trace(input.live, empty, input.steps, input.functions, sizes, policy)?;
+        } = lineage::trace(input.live, empty, input.steps, input.functions, sizes, ids, seed)?;
         let is_source =
             |name: &str| sources.iter().any(|source| source.table.name.eq_ignore_ascii_case(name));
         let views = definitions.iter().filter(|one| one.kind == "view");
@@ -200,6 +211,8 @@ impl Plan {
             computed,
             copies,
             narrowed,
+            indexed,
+            counted: Vec::new(),
             all_checks: Vec::new(),
             skips_errors: input.skips_errors,
             prebuilt,
@@ -243,7 +256,14 @@ impl Plan {
 
     /// Whether it reads tables that another plan for the same file would copy.
     pub(crate) fn takes_shortcut(&self) -> bool {
-        self.keeps_records() || !self.narrowed.is_empty()
+        self.keeps_records() || !self.shortened_steps().is_empty()
+    }
+
+    /// The steps that use large tables, and that a shortcut lets the switch run.
+    pub(crate) fn shortened_steps(&self) -> BTreeSet<StepId> {
+        let narrowed = self.narrowed.iter().map(|one| one.step);
+        let counting = self.counted.iter().map(|one| one.step);
+        narrowed.chain(counting).chain(self.indexed.steps.iter().copied()).collect()
     }
 
     /// The table of the one root of a copy that keeps its keys.
@@ -311,7 +331,8 @@ impl Plan {
             )
         });
         let narrowed = self.narrowed.iter().map(|one| (one.source, Vec::new()));
-        for (at, mut expressions) in unique.chain(narrowed).chain(nodes) {
+        let counted = self.counted.iter().map(|one| (one.source, Vec::new()));
+        for (at, mut expressions) in unique.chain(narrowed).chain(counted).chain(nodes) {
             let source = &self.sources[at];
             expressions.push(source.table.scan.columns());
             let text = expressions.join(", ");
@@ -329,7 +350,8 @@ impl Plan {
     pub(crate) fn tables(&self) -> Vec<String> {
         let computed = self.computed.iter().filter_map(|at| self.objects[*at].source);
         let all: BTreeSet<SourceId> = self.tracked().into_keys().chain(computed).collect();
-        all.into_iter().map(|at| self.sources[at].table.name.clone()).collect()
+        let names = all.into_iter().map(|at| &self.sources[at].table.name);
+        names.chain(&self.indexed.tables).cloned().collect()
     }
 
     /// The names of the tables from whose rows a copy derives.

@@ -126,7 +126,9 @@ impl Survey {
     ) -> Option<Cost> {
         let file = File { steps, equipment, functions: &self.functions };
         let candidate = Some(prove::candidate(&self.plan, None)).filter(|one| {
-            !one.copies.is_empty() && !self.plan.keeps_records() || !self.plan.narrowed.is_empty()
+            !one.copies.is_empty() && !self.plan.keeps_records()
+                || !self.plan.narrowed.is_empty()
+                || !self.plan.counted.is_empty()
         })?;
         Proof::prepare(live, &file, &candidate, &Arc::default()).ok().map(|proof| proof.cost)
     }
@@ -172,6 +174,7 @@ impl Survey {
             skips_errors: options.sql.skip_errors,
             is_reversible: ledger.is_reversible,
             switch_rows_max: shortcut::switch_rows_max(options),
+            transaction_rows_max: shortcut::transaction_rows_max(options),
             max_lock: options.sql.effective_max_lock(),
             shortcuts,
         };

@@ -62,6 +62,7 @@ pub(crate) fn remove_images(
     tables.activity.count(conn, keys.iter().collect::<BTreeSet<_>>().len())?;
     keys.iter().try_for_each(|key| tables.unique.probe(conn, &log.source.table.name, key))?;
     tables.candidates.follow(conn, log.number, &keys)?;
+    tables.row_counts.follow(conn, log.number, &keys)?;
     // Once the log is empty, its numbers begin again.
     Ok(log.first_images(conn, 1)?.is_some_and(|first| first.last <= last))
 }

@@ -1,4 +1,4 @@
-//! Builds temporary indexes, without which each round would scan a large table.
+//! Builds temporary indexes, without which each round, or the switch, would scan a large table.
 
 use crate::db::quote::ident;
 use crate::job::Job;
@@ -13,6 +13,9 @@ use crate::script::cutover::tables::CutoverTables;
 pub(super) fn build(job: &mut Job<'_>, plan: &Plan, tables: &CutoverTables<'_>) -> Result<()> {
     let prefix = &tables.prefix;
     let sources = &plan.sources;
+    for (table, column) in &plan.indexed.indexes {
+        build_one(job, prefix, table, std::slice::from_ref(column), Writers::Application)?;
+    }
     for copy_table in tables.copies.iter().filter(|copy_table| !copy_table.copy.flow.is_whole()) {
         let flow = &copy_table.copy.flow;
         build_for_lookups(job, prefix, sources, flow)?;

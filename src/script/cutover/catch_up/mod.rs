@@ -100,7 +100,7 @@ impl<'c> CatchUp<'c> {
         self.checker.check_writes(runner, &affected.images)?;
         for images in affected.images {
             let is_probed = tables.unique.are_on(&images.log.source.table.name)
-                || !slices.plan.narrowed.is_empty();
+                || !slices.plan.shortened_steps().is_empty();
             let batch = if is_probed { 64 } else { 1024 };
             while pace::transact(runner.job, |conn| remove_images(tables, conn, images, batch))? {}
         }

@@ -7,8 +7,10 @@
 //! | [`counters`] | a statement that runs in slices must report how many rows it has written |
 //! | [`dangling`] | the file drops a table to which a foreign key refers |
 //! | [`few_changes`] | a statement changes so few rows of a large table that it runs in the switch |
+//! | [`indexed_writes`] | a file cannot catch up, but indexes make it quick enough for the switch |
 //! | [`inherited_indexes`] | a copy takes over an index instead of building it |
 //! | [`kept_records`] | a rebuild changes no stored value, so its table is only checked |
+//! | [`row_counts`] | a statement stores the number of rows of a large table |
 //! | [`search_index`] | the copy is an FTS5 table |
 //! | [`utf16`] | a UTF-16 database has a text that UTF-8 cannot hold |
 
@@ -17,7 +19,9 @@ pub(super) mod autoincrement;
 pub(super) mod counters;
 pub(super) mod dangling;
 pub(super) mod few_changes;
+pub(super) mod indexed_writes;
 pub(super) mod inherited_indexes;
 pub(super) mod kept_records;
+pub(super) mod row_counts;
 pub(super) mod search_index;
 pub(super) mod utf16;

@@ -24,7 +24,7 @@ use crate::script::analyse::rehearse::{Step, run_to_end, statements};
 use crate::script::analyse::settings;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::layout::stored_index;
-use crate::script::cutover::analyse::lineage::{Kind, Operation, Role};
+use crate::script::cutover::analyse::lineage::{Kind, Operation, Role, Seed};
 use crate::script::cutover::analyse::plan::CopyLayout;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::{autoincrement, dangling, kept_records, search_index};
@@ -44,7 +44,7 @@ pub(super) struct Switch<'s> {
     running: &'s mut StepId,
     heirs: Vec<Heir>,
     hiding: Hiding,
-    /// For each step, the rows that it has written here if it is narrowed.
+    /// For each step, the rows that it has written here by a shortcut.
     pub written: Vec<u64>,
 }
 
@@ -80,6 +80,7 @@ impl<'s> Switch<'s> {
             }
         }
         let (mut counts, mut late) = (Counts::new(steps), Vec::new());
+        let mut budget = plan.indexed.budget;
         let first_record = ledger.last_record(conn)?;
         for (at, step) in StepId::enumerate(steps) {
             *self.running = at;
@@ -88,7 +89,10 @@ impl<'s> Switch<'s> {
                 plan.operations.iter().enumerate().filter(|(_, one)| one.step == at).collect();
             if operations.iter().any(|(_, one)| plan.is_late(one)) {
                 late.push(at);
-            } else if let Some(step) = self.tables.candidates.narrow(conn, at, step)? {
+            } else if plan.indexed.steps.contains(&at) {
+                let run = || statement::run_whole(conn, ledger, step, (&mut counts, is_undoable));
+                self.written[at.index()] = budget.spend(conn, plan, run)?;
+            } else if let Some(step) = self.shorten(at, step)? {
                 self.written[at.index()] =
                     statement::run_whole(conn, ledger, &step, (&mut counts, is_undoable))?;
             } else if !self.replace_step(ledger, step, &operations, &highest)? {
@@ -117,6 +121,7 @@ impl<'s> Switch<'s> {
         if let Some(state) = &mut ledger.cutover {
             (state.stage, state.undo, state.is_falling_behind) =
                 (Stage::Switched, undo.flatten(), false);
+            Seed::forget(&mut state.sizes);
             let caught_up = self.tables.activity.caught_up(conn)?;
             if let Some(proof) = &mut state.proof {
                 proof.rows_after = Some(caught_up.saturating_sub(proof.rows_before));
@@ -134,6 +139,12 @@ impl<'s> Switch<'s> {
             crate::script::history::complete(self.conn, self.file.migration, options)?;
         }
         Ok(())
+    }
+
+    /// What a shortcut runs in place of `step`, which has the number `at`.
+    fn shorten(&self, at: StepId, step: &Step) -> Result<Option<Step>> {
+        let answered = self.tables.row_counts.answer(self.conn, at, step)?;
+        Ok(self.tables.candidates.narrow(self.conn, at, step)?.or(answered))
     }
 
     /// Moves the rows of a table to a twin. The helper indexes on them go there too.

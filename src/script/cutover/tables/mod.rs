@@ -23,6 +23,7 @@ use super::special::assigned_ids::KeptIds;
 use super::special::few_changes::Candidates;
 use super::special::inherited_indexes::InheritedIndexes;
 use super::special::kept_records;
+use super::special::row_counts::RowCounts;
 use super::state::{Rollback, State};
 use super::undo::Fingerprints;
 use crate::db::{self, DbError, Doing};
@@ -43,6 +44,7 @@ pub(crate) struct CutoverTables<'p> {
     pub inherited: InheritedIndexes<'p>,
     pub unique: UniqueIndexes<'p>,
     pub candidates: Candidates<'p>,
+    pub row_counts: RowCounts<'p>,
     pub kept_ids: KeptIds,
     pub skipped: SkippedRows,
     pub activity: Activity,
@@ -110,6 +112,7 @@ impl<'p> CutoverTables<'p> {
             (plan.tracked().into_iter().map(log).collect(), Suspects(format!("{prefix}suspects")));
         Self {
             candidates: Candidates::new(plan, &prefix),
+            row_counts: RowCounts::new(plan),
             skipped: SkippedRows::new(&prefix, ledger),
             activity: Activity::of(ledger.n),
             prefix,

@@ -137,7 +137,10 @@ fn why_not_prove(
         .zip(options.bytes_written_max)
         .is_some_and(|(then, now)| now <= then);
     let (outcome, reason) = match () {
-        () if tables.copies.is_empty() && tables.candidates.is_unused() => {
+        () if tables.copies.is_empty()
+            && tables.candidates.is_unused()
+            && tables.row_counts.is_unused() =>
+        {
             (Outcome::NotNeeded, "no table is computed from slices")
         }
         () if options.no_proof => (Outcome::Skipped, NO_PROOF),
@@ -277,6 +280,7 @@ fn begin(
 ) -> Result<bool> {
     let tables = catch_up.tables;
     if tables.candidates.is_unused() {
+        proof.rewritten = catch_up.slices.plan.counted.iter().map(|one| one.step.index()).collect();
         let rehearsed = switch::rehearse(runner, catch_up, &mut |switched| {
             record.rows_before = tables.activity.caught_up(switched)?;
             Ok(proof.begin(switched)?)
@@ -300,8 +304,8 @@ fn attempt(
     record: &mut Record,
 ) -> Result<Attempt> {
     let (tables, slices) = (catch_up.tables, catch_up.slices);
-    let file =
-        File { steps: slices.steps, equipment: slices.equipment, functions: slices.functions };
+    let steps = &slices.plan.seeded_steps(slices.steps);
+    let file = File { steps, equipment: slices.equipment, functions: slices.functions };
     let candidate = candidate(slices.plan, Some(tables));
     db::release_free_memory();
     let prepared = run_cancellable(runner.job, &watch.leave, &mut |_| Ok(()), |_| {

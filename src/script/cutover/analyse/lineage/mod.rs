@@ -9,7 +9,7 @@
 //! | [`mod@file`] | goes through the steps, replays changes of the schema, and falls back to all rows |
 //! | [`mod@write`] | traces `INSERT`, `UPDATE` and `DELETE`, with their triggers and foreign keys |
 //! | [`query`] | traces `SELECT`, joins and subqueries |
-//! | [`ids`], [`search`], [`volatile`], [`risks`] | assigned ids, FTS5, random values, and the ways to fail |
+//! | [`ids`], [`search`], [`volatile`] and [`seed`], [`risks`] | assigned ids, FTS5, random values, and the ways to fail |
 //! | [`context`] | the tables, the functions, and the state of one statement |
 //! | [`model`], [`syntax`] | parts, values and operations; questions about a syntax tree |
 //!
@@ -23,6 +23,7 @@ mod model;
 mod query;
 mod risks;
 mod search;
+mod seed;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ pub(crate) use self::model::{
 };
 pub(crate) use self::risks::{Cause, Risk};
 pub(crate) use self::search::Search;
+pub(crate) use self::seed::Seed;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 
 pub(crate) use crate::script::ledger::cutover::Sizes;

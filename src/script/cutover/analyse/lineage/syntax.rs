@@ -1,7 +1,8 @@
 //! Small questions about a syntax tree. They need neither the schema nor any lineage.
 
 use sqlite3_parser::ast::{
-    As, Expr, OneSelect, Operator, ResolveType, ResultColumn, Select, Upsert, UpsertDo,
+    As, CompoundOperator, Expr, FromClause, JoinConstraint, JoinOperator, JoinType, OneSelect,
+    Operator, QualifiedName, ResolveType, ResultColumn, Select, SelectTable, Upsert, UpsertDo,
 };
 
 /// A name without its quotes.
@@ -100,4 +101,73 @@ pub(crate) fn resolves(clause: ResolveType) -> bool {
 /// Whether an upsert only leaves rows out.
 pub(crate) fn ignores(upsert: &Upsert<'_>) -> bool {
     upsert.next.is_none() && matches!(upsert.do_clause, UpsertDo::Nothing)
+}
+
+/// A table, a view or a common table expression in a `FROM` clause.
+pub(crate) struct NamedTable<'a> {
+    pub name: &'a QualifiedName<'a>,
+    pub alias: String,
+}
+
+impl<'a> NamedTable<'a> {
+    /// The tables of a clause that has no subquery, function or `INDEXED BY`.
+    pub fn all_of(from: &'a FromClause<'a>) -> Option<Vec<Self>> {
+        let joined = from.joins.iter().flatten().map(|one| &one.table);
+        let named = |table: &'a SelectTable<'a>| {
+            let SelectTable::Table(name, alias, None) = table else { return None };
+            let alias = alias.as_ref().map_or(&name.name, |(As::As(one) | As::Elided(one))| one);
+            Some(Self { name, alias: unquoted(alias.0) })
+        };
+        from.select.into_iter().chain(joined).map(named).collect()
+    }
+
+    /// Whether it is `name`, without a schema.
+    pub fn is(&self, name: &str) -> bool {
+        self.name.db_name.is_none() && unquoted(self.name.name.0).eq_ignore_ascii_case(name)
+    }
+
+    /// Whether `expr` is `column`, alone or after this table's alias.
+    pub fn has_column(&self, expr: &Expr<'_>, column: &str) -> bool {
+        let is_own = match expr {
+            Expr::Qualified(table, _) => unquoted(table.0).eq_ignore_ascii_case(&self.alias),
+            _ => matches!(expr, Expr::Id(_) | Expr::Name(_)),
+        };
+        is_own && column_name(expr).eq_ignore_ascii_case(column)
+    }
+}
+
+/// The tables of an arm that has only inner joins without `USING`, and the terms of its `ON` and `WHERE`.
+pub(crate) struct InnerJoin<'a> {
+    pub tables: Vec<NamedTable<'a>>,
+    pub conditions: Vec<&'a Expr<'a>>,
+}
+
+impl<'a> InnerJoin<'a> {
+    pub fn of(arm: &'a OneSelect<'a>) -> Option<Self> {
+        let OneSelect::Select { from, where_clause, .. } = arm else { return None };
+        let mut conditions = conjuncts(*where_clause);
+        for joined in from.iter().flat_map(|from| from.joins.iter().flatten()) {
+            if let JoinOperator::TypedJoin(Some(kind)) = joined.operator
+                && !(JoinType::INNER | JoinType::CROSS).contains(kind)
+            {
+                return None;
+            }
+            match &joined.constraint {
+                Some(JoinConstraint::On(on)) => conditions.extend(conjuncts(Some(on))),
+                Some(JoinConstraint::Using(_)) => return None,
+                None => {}
+            }
+        }
+        let tables = from.as_ref().map_or(Some(Vec::new()), NamedTable::all_of)?;
+        Some(Self { tables, conditions })
+    }
+}
+
+/// The arms of `seed UNION ALL step`, if the query has no other clause.
+pub(crate) fn seed_and_step<'a>(select: &'a Select<'a>) -> Option<[&'a OneSelect<'a>; 2]> {
+    let [step] = &select.body.compounds.as_ref()?[..] else { return None };
+    let is_bare = select.with.is_none() && select.order_by.is_none() && select.limit.is_none();
+    let keeps_duplicates = step.operator == CompoundOperator::UnionAll
+        && matches!(step.select, OneSelect::Select { distinctness: None, .. });
+    (is_bare && keeps_duplicates).then_some([&select.body.select, &step.select])
 }

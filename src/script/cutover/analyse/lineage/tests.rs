@@ -28,7 +28,7 @@ fn traced(sql: &str) -> Trace {
     let (ledger, steps, _) = judge(&conn, &mut None, &migration, &options).expect(sql);
     let scratch = copy_schema(&conn, &ledger.equipment(&options)).expect("a copy");
     let functions = options.functions.remembering(AskOptions::default());
-    trace(&conn, scratch, &steps, &functions, &mut Sizes::new(), IdPolicy::Keep).expect(sql)
+    trace(&conn, scratch, &steps, &functions, &mut Sizes::new(), IdPolicy::Keep, None).expect(sql)
 }
 
 impl Trace {

@@ -133,7 +133,12 @@ pub(crate) fn check_random_statement<'a>(
     if !statement.is_volatile {
         return Ok(());
     }
-    let values = match tree {
+    check_random(functions, &statement.sql, outermost_values(functions, tree))
+}
+
+/// The expressions that a statement evaluates once for each row that it writes.
+pub(crate) fn outermost_values<'a>(functions: &Functions, tree: &'a Stmt<'a>) -> Vec<&'a Expr<'a>> {
+    match tree {
         Stmt::Insert { body: InsertBody::Select(select, upsert), .. } => {
             let values = inserted_values(functions, select, *upsert);
             let is_one_row = upsert.is_none()
@@ -143,8 +148,7 @@ pub(crate) fn check_random_statement<'a>(
         }
         Stmt::Update { sets, .. } => set_values(sets),
         _ => Vec::new(),
-    };
-    check_random(functions, &statement.sql, values)
+    }
 }
 
 /// The `x` of `(SELECT x)`; else `expr` itself. Such a subquery runs once, so both are the same only for a single row.

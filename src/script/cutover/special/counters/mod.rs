@@ -233,7 +233,8 @@ impl<'c> Counters<'c> {
     /// Counts the rows of the tables that narrowed statements write.
     pub fn add_narrowed(&mut self, conn: &Connection) -> Result<(), DbError> {
         let PlannedFile { plan, steps, migration } = self.file;
-        let steps: Vec<_> = plan.narrowed.iter().map(|one| steps[one.step].clone()).collect();
+        let steps: Vec<_> =
+            plan.shortened_steps().into_iter().map(|at| steps[at].clone()).collect();
         self.narrowed = locked::counters(conn, migration.id.as_str(), &steps)?;
         Ok(())
     }

@@ -81,8 +81,9 @@ impl Plan {
         self.narrowed.iter().flat_map(|one| &one.duplicates).any(|one| one.index == at)
     }
 
-    /// The names before the file of the tables that narrowed statements write.
+    /// The names before the file of the tables that narrowed and indexed statements write.
     pub(crate) fn narrowed_tables(&self) -> BTreeSet<&str> {
-        self.narrowed.iter().map(|one| self.sources[one.source].table.name.as_str()).collect()
+        let narrowed = self.narrowed.iter().map(|one| &self.sources[one.source].table.name);
+        narrowed.chain(&self.indexed.tables).map(String::as_str).collect()
     }
 }

@@ -10,7 +10,8 @@ use sqlite3_parser::{Bump, FallibleIterator};
 use typed_index_collections::TiVec;
 
 use super::super::error::{Opaque, TraceError};
-use super::super::model::{Kind, Object, Part, Source, Sources, TableShape, Value};
+use super::super::model::{Class, IdOf, Kind, Object, Part, Source, Sources, TableShape, Value};
+use super::super::seed::Seed;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::ParsedSql;
 use crate::script::cutover::index_types::{ObjectId, SourceId};
@@ -32,6 +33,8 @@ pub(crate) struct Catalog<'a> {
     pub objects: TiVec<ObjectId, Object>,
     /// The sources of which a query has read only the first or the last row, as `max(id)` does.
     pub sought: BTreeSet<SourceId>,
+    /// Set if all slices are to agree on random values.
+    pub seed: Option<Seed>,
     /// Whether a table that becomes an object brings the parents of its foreign keys with it. This decides the ids of the
     /// objects, which are part of the plan's digest.
     pub adds_parents: bool,
@@ -124,6 +127,19 @@ impl<'a> Catalog<'a> {
         };
         self.sources.push(source);
         Ok(object)
+    }
+
+    /// The mark of the values that are read from a column now, if each of them leads back to its own row alone. Only a file
+    /// with a seed needs marks: its random ids have no lineage by which their rows could be found again.
+    pub fn unique_id(&self, object: ObjectId, column: usize) -> Option<IdOf> {
+        let one = &self.objects[object];
+        let shape = one.shape.as_ref().filter(|_| self.seed.is_some())?;
+        let own = shape.columns.get(column).filter(|own| own.collation == "BINARY")?;
+        let (class, version) = (Class::of(own.affinity), one.uses.len());
+        let is_unique = shape.unique_keys.contains(&Some(vec![(column, "BINARY".to_owned())]));
+        // A table whose new ids are read comes to depend on all of its rows, without a write.
+        let are_apart = one.parts.iter().all(|part| part.root().is_some() || part.nodes.is_empty());
+        (is_unique && are_apart).then_some(IdOf::Unique { object, column, class, version })
     }
 
     /// The number of rows of the largest source that `parts` use.

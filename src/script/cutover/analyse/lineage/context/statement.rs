@@ -92,6 +92,11 @@ impl StatementState<'_> {
         self.rows.size =
             nodes.map(|node| catalog.sources[node.source].rows).fold(self.rows.size, u64::max);
         let mut parts = parts.clone();
+        for (at, value) in parts.iter_mut().flat_map(|part| part.values.iter_mut().enumerate()) {
+            if value.id_of.is_none_or(|id| id.object() == object) {
+                value.id_of = catalog.unique_id(object, at).or(value.id_of);
+            }
+        }
         if let Some(alias) = shape.rowid().filter(|_| shape.table.key_kind == KeyKind::Integer) {
             for part in &mut parts {
                 part.values.push(part.values[alias].clone());

@@ -20,6 +20,7 @@ use super::ids::{IdPolicy, Numberings};
 use super::model::{Operation, Role, RowAccess, Use};
 use super::risks::Risks;
 use super::search::{adopt_rebuilt_index, translate_command};
+use super::seed::{Seed, find_seeding};
 use super::volatile::Volatility;
 use super::write::{Orphaning, ParentLinker, WriteTracer};
 use crate::db::quote::ident;
@@ -60,6 +61,7 @@ pub(crate) fn trace(
     remembered: &Remembered,
     sizes: &mut Sizes,
     policy: IdPolicy,
+    seed: Option<Seed>,
 ) -> Result<Trace, RunError> {
     let arena = &Bump::new();
     let (sources, objects, sought) = Default::default();
@@ -82,6 +84,7 @@ pub(crate) fn trace(
             sources,
             objects,
             sought,
+            seed,
             adds_parents: false,
         },
         operations: Vec::new(),
@@ -174,8 +177,11 @@ impl<'a> FileTracer<'a> {
     /// Adds the operation of a statement that writes rows.
     fn trace_rows(&mut self, step: StepId, sql: ParsedSql) -> Result<(), DbError> {
         self.catalog.adds_parents = self.checks_keys;
-        let (operation, accesses) =
-            (self.operations.len(), find_accesses(&mut self.catalog.scratch, &sql)?);
+        let operation = self.operations.len();
+        let seeding = find_seeding(&mut self.catalog, &self.functions, &sql, operation)
+            .filter(|_| !self.steps[step].calls_functions);
+        let sql = seeding.as_ref().map(|one| one.apply(&sql)).unwrap_or(sql);
+        let accesses = find_accesses(&mut self.catalog.scratch, &sql)?;
         let reads = self.catalog.find_objects(&accesses.reads)?;
         let initial = StatementState {
             operation,
@@ -187,6 +193,7 @@ impl<'a> FileTracer<'a> {
             used: BTreeSet::from([Use::Operation(operation)]),
             is_volatile: self.functions.calls_random(&sql),
             sql,
+            rows: RowAccess { seeding, ..RowAccess::default() },
             ..StatementState::default()
         };
         let mut statement = match self.try_trace(&initial) {
@@ -194,7 +201,7 @@ impl<'a> FileTracer<'a> {
             Err(TraceError::Db(error)) => return Err(error),
             Err(Opaque(why)) => {
                 let mut statement = initial;
-                statement.rows = RowAccess { opaque: Some(why), reads, ..RowAccess::default() };
+                (statement.rows.opaque, statement.rows.reads) = (Some(why), reads);
                 self.volatility.share_untraced(
                     &self.catalog,
                     &self.functions,

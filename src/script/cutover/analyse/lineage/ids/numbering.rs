@@ -5,7 +5,7 @@
 
 use super::super::context::{Catalog, StatementState};
 use super::super::model::{
-    Anchor, Kind, Link, Nulls, Operation, Part, SortKey, TableShape, Target, Use, Value,
+    Anchor, IdOf, Kind, Link, Nulls, Operation, Part, SortKey, TableShape, Target, Use, Value,
     link_group, statements_from,
 };
 use crate::db::quote::ident;
@@ -44,9 +44,10 @@ pub(crate) struct Numbering {
 }
 
 /// What happens to a statement that reads the assigned ids of many rows.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum IdPolicy {
     /// Each row keeps the id that it first gets, where that is known to be right.
+    #[default]
     Keep,
     /// The statement depends on all rows.
     ComputeWhole,
@@ -108,7 +109,7 @@ impl Numberings {
             part.values[rowid].is_assigned = false;
         }
         for part in &mut parts {
-            part.values[rowid].id_of = Some(object);
+            part.values[rowid].id_of = Some(IdOf::Kept(object));
         }
         let is_other = |at: usize| at != rowid && !key.contains(&at);
         let is_ranked = (0..shape.columns.len()).any(is_other)

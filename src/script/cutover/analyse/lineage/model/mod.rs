@@ -22,4 +22,4 @@ pub(super) use self::sorting::SortKey;
 pub(crate) use self::table::{Kind, Object, Source, Sources, TableShape};
 pub(super) use self::target::{Event, Target, Trigger, trigger_rows};
 pub(crate) use self::value::Column;
-pub(super) use self::value::{Class, Collation, Lineage, UNKNOWN, Value, default_of};
+pub(super) use self::value::{Class, Collation, IdOf, Lineage, UNKNOWN, Value, default_of};

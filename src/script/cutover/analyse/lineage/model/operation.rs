@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::migration::script::ParsedSql;
+use crate::script::connection::seeded::Seeding;
 use crate::script::cutover::index_types::{ObjectId, SourceId, StepId};
 
 /// What must run or exist for the rows of an object to be right.
@@ -30,6 +31,11 @@ impl Operation {
         let Role::Rows(rows) = &self.role else { return None };
         let inserted = rows.inserted.iter().find(|one| one.object == object)?;
         Some((&inserted.name, &inserted.rowid))
+    }
+
+    /// See [`RowAccess::seeding`].
+    pub fn seeding(&self) -> Option<&Seeding> {
+        if let Role::Rows(rows) = &self.role { rows.seeding.as_ref() } else { None }
     }
 
     /// See [`RowAccess::nullable_ids`].
@@ -88,6 +94,8 @@ pub(crate) struct RowAccess {
     pub nullable_ids: Vec<(String, String)>,
     /// The objects with rowids into which it inserts.
     pub inserted: BTreeSet<InsertedTable>,
+    /// What its random values derive from, if all slices must agree on them.
+    pub seeding: Option<Seeding>,
     /// Why it depends on all rows that it can read, if it does.
     pub opaque: Option<&'static str>,
     /// Why it cannot run in a private database, if it cannot.

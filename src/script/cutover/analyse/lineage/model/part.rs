@@ -57,6 +57,8 @@ pub(crate) enum Reach {
     Existence,
     /// As `Existence`, for a table that refers to itself: the rows that these refer to are reached too.
     Ancestors,
+    /// The values of all rows on the path from the anchor to the root of its tree.
+    Path,
     /// Only whether there is any.
     Any,
     /// If such a row exists, the part cannot be computed in slices.
@@ -205,6 +207,14 @@ impl Part {
     /// The source table of the root node; `None` for constant rows, and for rows that depend on whole tables.
     pub fn root(&self) -> Option<SourceId> {
         self.nodes.first().filter(|node| node.anchor == Anchor::Root).map(|node| node.source)
+    }
+
+    /// Whether every slice that has a witness computes the same rows for it, whatever else it has.
+    pub fn needs_only_its_root(&self) -> bool {
+        self.root().is_some()
+            && self.nodes.len() == 1
+            && self.volatile.is_empty()
+            && self.alike.is_empty()
     }
 
     pub fn is_not_null(&self, value: &Value) -> bool {

@@ -121,6 +121,12 @@ impl Scope<'_> {
             .or_else(|| self.outer?.find(table, name))
     }
 
+    /// The number of the column that `expr` names, if that belongs to binding number `table`.
+    pub fn column_of(&self, table: usize, expr: &Expr<'_>) -> Option<usize> {
+        let Found::Column(binding, at) = self.resolve(expr)?? else { return None };
+        std::ptr::eq(binding, self.bindings.get(table)?).then_some(at)
+    }
+
     /// Whether it is inside a query of the row that a statement writes.
     pub fn has_own_row(&self) -> bool {
         self.bindings.iter().any(|one| one.relative == Relative::Own)

@@ -167,6 +167,26 @@ impl Column {
     }
 }
 
+/// The column from which an id was read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IdOf {
+    /// The rowid of an object with kept ids.
+    Kept(ObjectId),
+    /// A unique column, such as one with random ids. Each write of the object raises its `version`.
+    Unique { object: ObjectId, column: usize, class: Class, version: usize },
+}
+
+impl IdOf {
+    pub fn is_kept(self) -> bool {
+        matches!(self, Self::Kept(_))
+    }
+
+    pub fn object(self) -> ObjectId {
+        let (Self::Kept(object) | Self::Unique { object, .. }) = self;
+        object
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Value {
     pub lineage: Option<Lineage>,
@@ -175,8 +195,8 @@ pub(crate) struct Value {
     pub is_assigned: bool,
     /// Whether it is a column's default that differs each time.
     pub is_random: bool,
-    /// The object with kept ids from which it was read: it is NULL, or the id of a row that its part reaches.
-    pub id_of: Option<ObjectId>,
+    /// Set if it is NULL, or the id of a row that its part reaches.
+    pub id_of: Option<IdOf>,
     /// For a column that an `UPDATE` has left without a lineage: it is NULL or equals one of these, if there are any.
     /// Foreign keys follow them. No expression passes them on.
     pub choices: Vec<Lineage>,
@@ -262,7 +282,14 @@ impl Value {
                 && self.collation == collation,
             ..one
         });
-        Self { lineage, collation, id_of: self.id_of, ..Self::default() }
+        let is_converted =
+            |id: &IdOf| matches!(id, IdOf::Unique { class: own, .. } if *own != class);
+        Self {
+            lineage,
+            collation,
+            id_of: self.id_of.filter(|id| !is_converted(id)),
+            ..Self::default()
+        }
     }
 
     /// This value with the node of its lineage renumbered. It loses its lineage where `node` gives none.

@@ -105,6 +105,7 @@ pub(super) fn unite_values(values: &mut [&mut Value]) {
         let lineage = value.lineage.take().filter(|_| is_kept);
         value.lineage = lineage.map(|one| Lineage { is_pure: false, ..one });
         value.collation = collation.clone();
+        value.id_of.take_if(|id| !id.is_kept());
     }
 }
 

@@ -1,12 +1,13 @@
 //! Finds by which equalities the tables of a `FROM` clause are reached from one row.
 
 use sqlite3_parser::ast::{
-    As, Expr, FromClause, Indexed, JoinConstraint, JoinOperator, JoinType, Select, SelectTable,
+    As, Expr, FromClause, Indexed, JoinConstraint, JoinOperator, JoinType, Operator, Select,
+    SelectTable,
 };
 
 use super::super::error::{Opaque, TraceError};
 use super::super::model::{Binding, Found, Link, Part, Relation, Relative, Scope, Value};
-use super::super::syntax::{conjuncts, unquoted};
+use super::super::syntax::{InnerJoin, conjuncts, unquoted};
 use super::QueryTracer;
 use super::subquery::Usage;
 
@@ -94,6 +95,13 @@ pub(crate) struct Join<'a> {
 impl<'a> Join<'a> {
     pub fn new(items: Vec<Item<'a>>, condition: Option<&'a Expr<'a>>) -> Self {
         Self { items, conditions: conjuncts(condition), aliases: Vec::new(), first: 0 }
+    }
+
+    /// The join of two tables, whose rows are `relations`.
+    pub fn of_inner(inner: &InnerJoin<'a>, relations: [Relation; 2]) -> Self {
+        let tables = inner.tables.iter().zip(relations);
+        let items = tables.map(|(table, rows)| Item::new(table.alias.clone(), rows)).collect();
+        Self { conditions: inner.conditions.clone(), ..Self::new(items, None) }
     }
 }
 
@@ -236,6 +244,12 @@ impl<'a> QueryTracer<'_, 'a> {
             };
             let next =
                 unbound.iter().position(|at| links(*at).iter().any(|(_, link)| link.has_keys()));
+            let is_reached = |at: &usize| self.is_reached_by_id(join, *at, &scope, &unbound);
+            if let Some(place) = unbound.iter().position(is_reached).filter(|_| next.is_none()) {
+                let parts = &join.items[unbound.remove(place)].relation.parts;
+                self.volatility.share_values_of(parts);
+                continue;
+            }
             let at = unbound.remove(next.unwrap_or(0));
             let (item, links) = (&join.items[at], links(at));
             let places = self.link_parts(part, &links)?;
@@ -261,6 +275,29 @@ impl<'a> QueryTracer<'_, 'a> {
         }
         scope.aliases.clear();
         Ok(scope)
+    }
+
+    /// Whether item number `at` is joined by a unique id that was read from the same table. The part that has this id reaches
+    /// that row already. The `unbound` items are not reached yet, so their ids do not count.
+    fn is_reached_by_id(
+        &self,
+        join: &Join<'_>,
+        at: usize,
+        scope: &Scope<'_>,
+        unbound: &[usize],
+    ) -> bool {
+        let leads_back = |own: &Expr<'_>, other: &Expr<'_>| {
+            let object = join.items[at].relation.object?;
+            let id = self.catalog.unique_id(object, scope.column_of(at, own)?)?;
+            let Found::Column(binding, column) = scope.resolve(other)?? else { return None };
+            let Value { id_of, collation, .. } = &binding.values[column];
+            let is_bound = unbound.iter().all(|item| scope.column_of(*item, other).is_none());
+            Some(is_bound && *id_of == Some(id) && collation.name() == "BINARY")
+        };
+        join.conditions_of(at).into_iter().any(|condition| {
+            let Expr::Binary(left, Operator::Equals, right) = condition else { return false };
+            leads_back(left, right) == Some(true) || leads_back(right, left) == Some(true)
+        })
     }
 
     /// Notes the columns that the conditions of a join read, and makes `part` depend on their subqueries.

@@ -10,7 +10,9 @@ mod join;
 mod recursion;
 mod seek;
 mod select;
+mod series;
 mod subquery;
+mod tree;
 
 use sqlite3_parser::ast::{CommonTableExpr, QualifiedName, Stmt};
 
@@ -40,7 +42,7 @@ impl<'a> Descend<'a> for QueryTracer<'_, 'a> {
     }
 }
 
-impl QueryTracer<'_, '_> {
+impl<'a> QueryTracer<'_, 'a> {
     /// The rows of a table, a view or a common table expression.
     pub fn trace_name(&mut self, name: &QualifiedName<'_>) -> Result<Relation, TraceError> {
         let (is_bare, name) = (name.db_name.is_none(), unquoted(name.name.0));
@@ -51,10 +53,7 @@ impl QueryTracer<'_, '_> {
         if let Some((at, table)) =
             withs.find_map(|(at, all)| Some((at, all.iter().find(is_named)?)))
         {
-            return self.with_only(at + 1, |this| match this.trace_recursion(table)? {
-                Some(relation) => Ok(relation),
-                None => Ok(rename_columns(this.trace_select(table.select)?, table.columns)),
-            });
+            return self.with_only(at + 1, |this| this.trace_common_table(table));
         }
         let Some(sql) = self.catalog.definition("view", &name)? else {
             return self.trace_table(&name);
@@ -70,6 +69,18 @@ impl QueryTracer<'_, '_> {
         let names = self.catalog.scratch.all("read a view", sql, [&name], |row| row.get(0))?;
         let names = Some(names).filter(|all: &Vec<String>| all.len() == relation.names.len());
         Ok(Relation { names: names.ok_or(Opaque("a view is not understood"))?, ..relation })
+    }
+
+    fn trace_common_table(
+        &mut self,
+        table: &'a CommonTableExpr<'a>,
+    ) -> Result<Relation, TraceError> {
+        for trace in [Self::trace_recursion, Self::trace_tree] {
+            if let Some(relation) = trace(self, table)? {
+                return Ok(relation);
+            }
+        }
+        Ok(rename_columns(self.trace_select(table.select)?, table.columns))
     }
 
     /// The rows of a table that a query names.

@@ -74,7 +74,10 @@ impl<'a> QueryTracer<'_, 'a> {
             let ResultColumns { names, values } = self.link_arm(arm, order, None, &mut part)?;
             return Ok(Relation::new(names, vec![Part { values, ..part }]));
         };
-        let join = Join::new(self.trace_from(Some(from))?, *where_clause);
+        let join = match self.trace_series(arm)? {
+            Some(join) => join,
+            None => Join::new(self.trace_from(Some(from))?, *where_clause),
+        };
         // Any table of an inner join can drive it. The largest reaches the fewest rows from each of its own.
         let mut drivers: Vec<usize> =
             (0..join.items.len()).filter(|at| join.items[*at].can_drive()).collect();

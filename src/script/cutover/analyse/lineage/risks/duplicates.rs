@@ -110,7 +110,8 @@ pub(crate) fn note_updated_keys(
         return Ok(());
     }
     // One row takes no key from itself, and random keys collide by chance alone.
-    let takes_turns = !(statement.is_volatile || is_direct && statement.writes_few_rows);
+    let is_random = statement.is_volatile || statement.rows.seeding.is_some();
+    let takes_turns = !(is_random || is_direct && statement.writes_few_rows);
     for key in keys {
         let risk = duplicate_risk(
             catalog,

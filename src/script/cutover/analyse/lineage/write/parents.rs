@@ -6,7 +6,7 @@ use super::super::context::{Catalog, StatementState};
 use super::super::error::{Opaque, TraceError};
 use super::super::ids::Numberings;
 use super::super::model::{
-    Event, Link, Nulls, Operation, Part, Reach, TableShape, Value, statements_from,
+    Event, IdOf, Link, Nulls, Operation, Part, Reach, TableShape, Value, statements_from,
 };
 use super::store_parts;
 use crate::db::DbError;
@@ -143,11 +143,14 @@ impl ParentLinker<'_, '_> {
             .numberings
             .parts_before_kept(self.statement, self.operations, parent.object)
             .filter(|_| is_by_id);
+        let unique_id = self.unique_id_of(parent);
         for row in rows {
+            let has_read_parent =
+                unique_id.is_some() && row.values[first + parent.own[0]].id_of == unique_id;
             // A row has reached the parent whose kept id it has read. Any other reference to such a parent was linked when it
             // was written.
-            let is_reached =
-                first == 0 || row.values[first + parent.own[0]].id_of == Some(parent.object);
+            let is_reached = first == 0
+                || row.values[first + parent.own[0]].id_of == Some(IdOf::Kept(parent.object));
             for other in &parents[..before_kept.filter(|_| is_reached).unwrap_or(parents.len())] {
                 let values: Vec<&Value> =
                     parent.own.iter().map(|at| &row.values[first + at]).collect();
@@ -157,6 +160,9 @@ impl ParentLinker<'_, '_> {
                 for mut link in
                     links_by_key(&values, other, &parent.other, &parent.shape, &parent.other)
                 {
+                    if has_read_parent && !link.has_keys() {
+                        continue;
+                    }
                     if parent.is_own_table && link.has_keys() && row.root() == other.root() {
                         link.reach = Reach::Ancestors;
                     } else if is_unwritten {
@@ -167,6 +173,15 @@ impl ParentLinker<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// The mark of values that were read from the key of `parent`, unless the running statement may change that key.
+    fn unique_id_of(&self, parent: &Reference) -> Option<IdOf> {
+        let [column] = parent.other[..] else { return None };
+        let name = parent.shape.columns[column].name.to_ascii_lowercase();
+        let is_stable = !self.statement.will_write.contains(&parent.object)
+            || parent.is_own_table && !self.catalog.objects[parent.object].updated.contains(&name);
+        self.catalog.unique_id(parent.object, column).filter(|_| is_stable)
     }
 
     /// Makes rows that are removed, or get another parent, depend on the parent that they had. `SQLite` only counts

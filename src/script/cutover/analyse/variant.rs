@@ -1,0 +1,133 @@
+//! The variants in which a file can be planned, and the search for one that catches up.
+
+use super::lineage::{IdPolicy, Node, Seed, Sizes};
+use super::plan::{Plan, PlanInput};
+use crate::job::error::Result;
+use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::shortcut::Shortcuts;
+use crate::script::cutover::special::few_changes::Narrowed;
+use crate::script::cutover::special::indexed_writes::{self, IndexedWrites};
+use crate::script::cutover::special::row_counts;
+
+/// How a plan differs from the usual one.
+#[derive(Default)]
+pub(super) struct Variant {
+    pub ids: IdPolicy,
+    pub seed: Option<Seed>,
+    pub narrowed: Vec<Narrowed>,
+    pub indexed: IndexedWrites,
+}
+
+impl Variant {
+    /// Only a copy can keep assigned ids. They may also differ from those of the proof, as seeded values then would.
+    pub fn without_kept_ids() -> Self {
+        Self { ids: IdPolicy::ComputeWhole, ..Self::default() }
+    }
+}
+
+/// What a plan computes whole, from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Whole {
+    Nothing,
+    SmallTables,
+    LargeTables,
+}
+
+impl Plan {
+    /// A plan for the same file that computes less whole than this one.
+    pub(super) fn find_online_variant(
+        &self,
+        input: &PlanInput<'_>,
+        sizes: &mut Sizes,
+    ) -> Result<Option<Self>> {
+        if self.obstacle.is_some() || self.whole() == Whole::Nothing {
+            return Ok(None);
+        }
+        for variant in [Self::with_seed, Self::with_row_counts, Self::with_indexed_writes] {
+            let mut own_sizes = sizes.clone();
+            if let Some(plan) = variant(self, input, &mut own_sizes)?
+                && plan.obstacle.is_none()
+                && plan.whole() < self.whole()
+            {
+                *sizes = own_sizes;
+                return Ok(Some(plan));
+            }
+        }
+        Ok(None)
+    }
+
+    fn whole(&self) -> Whole {
+        let flows = self.copies.iter().map(|copy| &copy.flow).filter(|flow| flow.is_whole());
+        let size = |node: &Node| {
+            if self.sources[node.source].is_large() {
+                Whole::LargeTables
+            } else {
+                Whole::SmallTables
+            }
+        };
+        flows.flat_map(|flow| &flow.nodes).map(size).max().unwrap_or(Whole::Nothing)
+    }
+
+    /// Small tables need none: the last round can compute them whole.
+    fn wants_shortcut(&self, input: &PlanInput<'_>) -> bool {
+        input.shortcuts != Shortcuts::Forbidden && self.whole() == Whole::LargeTables
+    }
+
+    fn with_seed(&self, input: &PlanInput<'_>, sizes: &mut Sizes) -> Result<Option<Self>> {
+        if !input.steps.iter().any(|step| step.sql.is_random()) {
+            return Ok(None);
+        }
+        let seed = Some(Seed::read_or_draw(input.live, sizes)?);
+        Self::with(input, self.small, sizes, Variant { seed, ..Variant::without_kept_ids() })
+            .map(Some)
+    }
+
+    fn with_row_counts(&self, input: &PlanInput<'_>, sizes: &mut Sizes) -> Result<Option<Self>> {
+        let queries = row_counts::find_queries(self, input.steps);
+        if queries.is_empty() || !self.wants_shortcut(input) {
+            return Ok(None);
+        }
+        let steps = &row_counts::with_seeks(self, &queries, input.steps);
+        let mut plan = Self::with(
+            &PlanInput { steps, ..*input },
+            self.small,
+            sizes,
+            Variant::without_kept_ids(),
+        )?;
+        // Each plan numbers its own sources.
+        plan.counted = row_counts::find_queries(&plan, input.steps);
+        Ok((plan.computed.is_empty() && plan.counted.len() == queries.len()).then_some(plan))
+    }
+
+    fn with_indexed_writes(
+        &self,
+        input: &PlanInput<'_>,
+        sizes: &mut Sizes,
+    ) -> Result<Option<Self>> {
+        if !self.wants_shortcut(input) || input.transaction_rows_max == 0 {
+            return Ok(None);
+        }
+        let Some(indexed) = indexed_writes::find(self, input, sizes) else { return Ok(None) };
+        let plan = Self::with(
+            input,
+            self.small,
+            sizes,
+            Variant { indexed, ..Variant::without_kept_ids() },
+        )?;
+        // Any other index that is built beforehand could change the query plans.
+        let is_alone = plan.prebuilt.is_empty() && plan.references.is_empty();
+        Ok((plan.computed.is_empty() && is_alone).then_some(plan))
+    }
+
+    /// `steps` with the random values that the copies have, so that the proof can compare those too.
+    pub(crate) fn seeded_steps(&self, steps: &[Step]) -> Vec<Step> {
+        let mut steps = steps.to_vec();
+        for operation in self.operations.iter().filter(|one| self.is_computed(one)) {
+            if let Some(seeding) = operation.seeding() {
+                let step = &mut steps[operation.step.index()];
+                step.sql = seeding.apply(&step.sql);
+            }
+        }
+        steps
+    }
+}
