@@ -240,3 +240,46 @@ fn a_unique_index_may_have_constant_terms() {
         assert!(contents(&scene.db)["'one'"][0].starts_with("'CREATEUNIQUEINDEX"), "{terms}");
     }
 }
+
+const NAMES: &str = "CREATE TABLE p (id TEXT PRIMARY KEY NOT NULL, u); CREATE TABLE c (p TEXT REFERENCES p ON UPDATE CASCADE, u);
+    WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < 300) INSERT INTO p SELECT 'p' || x, x FROM n;
+    INSERT INTO c SELECT * FROM p";
+
+#[test]
+fn a_duplicate_key_names_both_source_rows_and_the_value() {
+    let program = Program::new(NAMES);
+    program.write(
+        "m.sql",
+        "CREATE TABLE n (id TEXT PRIMARY KEY); INSERT INTO n SELECT 'n' || (u % 299) FROM p",
+    );
+    let ended = program.ends(1, "run m.sql --atomic --batch-rows-max 100");
+    ended.says(&[
+        "table \"p\", row ('p300')",
+        "as row ('p1') has the same value ('n1')",
+        "unchanged: correct the row",
+    ]);
+}
+
+#[test]
+fn a_collision_of_random_values_says_how_to_draw_others() {
+    for shared in ["", "UPDATE c SET u = (SELECT u FROM p WHERE id = c.p);"] {
+        let program = Program::new(NAMES);
+        let file = |bytes| {
+            format!(
+                "UPDATE p SET u = randomblob({bytes}); {shared} CREATE UNIQUE INDEX pu ON p (u)"
+            )
+        };
+        program.write("m.sql", &file(1));
+        program.ends(1, "run m.sql").says(&["UNIQUE", "longer randomblob()", "dotfill rollback"]);
+        program.write("m.sql", &file(16));
+        program.ends(0, "run m.sql");
+    }
+}
+
+#[test]
+fn a_statement_that_writes_two_tables_is_warned_of_once() {
+    let program = Program::new(&NAMES.replace("300", "2500"));
+    program.write("m.sql", "UPDATE p SET id = (SELECT hex(randomblob(16)) || p.u)");
+    let text = program.ends(0, "plan m.sql --atomic").text;
+    assert_eq!(text.matches("cannot catch up row by row").count(), 1, "{text}");
+}

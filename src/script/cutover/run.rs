@@ -8,6 +8,7 @@ use super::catch_up::checking::Checker;
 use super::catch_up::{CatchUp, duplicates, repeat};
 use super::shortcut::Shortcuts;
 use super::slice::SliceRunner;
+use super::slice::failure::advise_on_random_values;
 use super::special::{assigned_ids, dangling, inherited_indexes, kept_records, search_index};
 use super::state::{self, Scope, Stage, Verification};
 use super::switch::{self, Around};
@@ -115,7 +116,9 @@ fn attempt(
         Err(_) if tables.inherited.is_abandoned() => {
             inherited_indexes::build_instead(runner, file).map(|()| None)
         }
-        Err(error) => Err(copy::name_failed_index(file, &tables, error)),
+        Err(error) => {
+            Err(advise_on_random_values(file, copy::name_failed_index(file, &tables, error)))
+        }
     }
 }
 

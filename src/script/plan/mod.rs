@@ -105,6 +105,9 @@ fn plan_each(
                 tried.describe(&choice, &mut plan)?;
                 plan.warnings.extend(reviewed);
                 plan.warnings.extend(super::warning::unclosed_comment(migration));
+                // One statement can give the same warning for each table that it writes.
+                let mut seen = std::collections::BTreeSet::new();
+                plan.warnings.retain(|warning| seen.insert((warning.line, warning.to_string())));
                 plan.warnings.sort_by_key(|warning| warning.line);
                 let allowed = super::warning::allowed(migration);
                 plan.warnings.retain(|warning| !allowed.contains(&warning.name.as_str()));

@@ -4,10 +4,13 @@ use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Position, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
+use crate::migration::script::ParsedSql;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::tables::rows;
+
+const REMEDY: &str = "correct the row or the statement, and the same command continues";
 
 /// A row for which a statement fails.
 #[derive(Clone, Debug)]
@@ -33,11 +36,30 @@ impl From<RowFailure> for RunError {
             format!("table {}, row ({}): ", ident(&table), shown(&key))
         });
         let message = crate::script::analyse::rehearse::with_foreign_key_hint(&message);
-        let problem = format!(
-            "{row}{message}; the application's tables are unchanged: correct the row or the statement, and the same command continues"
-        );
+        let problem = format!("{row}{message}; the application's tables are unchanged: {REMEDY}");
         Self::Statement { at, problem }
     }
+}
+
+/// Adds the remedy for a [`RowFailure`] that a random value may have caused. The next run would meet the same value: the seed
+/// gives it again, or a copy holds the duplicate.
+pub(crate) fn advise_on_random_values(file: PlannedFile<'_>, mut error: RunError) -> RunError {
+    let is_seeded = file.plan.operations.iter().any(|one| one.seeding().is_some());
+    let definitions = file.plan.definitions.iter().map(|one| &one.sql);
+    let mut texts = file.steps.iter().map(|step| &step.sql).chain(definitions);
+    if let RunError::Statement { problem, .. } = &mut error
+        && let Some(cause) = problem.strip_suffix(REMEDY)
+        && (is_seeded
+            || cause.contains("UNIQUE constraint")
+                && !file.plan.volatile.is_empty()
+                && texts.any(ParsedSql::is_random))
+    {
+        *problem = format!(
+            "{cause}if a random value is the cause, make that unlikely, such as with a longer randomblob(), or run \
+             `dotfill rollback` so that the next run draws new values; otherwise {REMEDY}"
+        );
+    }
+    error
 }
 
 /// What happens to a row for which a statement fails.

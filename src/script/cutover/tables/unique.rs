@@ -6,7 +6,7 @@
 use rusqlite::{Connection, params_from_iter};
 
 use super::rows::{self, RowBuffer};
-use crate::db::quote::{all, ident, list};
+use crate::db::quote::{all, ident, list, shown};
 use crate::db::{self, DbError, Position, Sql, Table};
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
@@ -76,7 +76,7 @@ impl UniqueIndex<'_> {
         Ok(self.duplicates(conn, &values)?.map(|_| values))
     }
 
-    /// The declared keys of two rows that have these values.
+    /// The positions of two rows that have these values.
     pub fn duplicates(
         &self,
         conn: &Connection,
@@ -84,19 +84,48 @@ impl UniqueIndex<'_> {
     ) -> Result<Option<[Position; 2]>, DbError> {
         let values = rows::position(values).0;
         let same = utf16::equal_exactly(self.terms(), &values);
-        let key = |column: &db::KeyColumn| {
-            if self.table.column(&column.name).is_some() {
-                ident(&column.name)
-            } else {
-                column.name.clone()
-            }
-        };
-        let (keys, table) = (list(self.table.key.iter().map(key)), ident(&self.stored_in));
+        let (keys, table) = (self.table.scan.columns(), ident(&self.stored_in));
         let sql =
             format!("SELECT {keys} FROM {table} WHERE {same} AND {} LIMIT 2", self.condition());
         let found =
             conn.all(WHAT, &sql, params_from_iter(values), |row| db::cells(row).map(Position))?;
         Ok(found.try_into().ok())
+    }
+
+    /// The failure of the two rows at `positions`, which both have `values`. It names their source rows if the copy keeps
+    /// the positions of those.
+    fn describe_duplicate(
+        &self,
+        conn: &Connection,
+        file: PlannedFile<'_>,
+        positions: &[Position; 2],
+        values: &[u8],
+    ) -> Result<RowFailure, DbError> {
+        let copy = file
+            .plan
+            .copies
+            .iter()
+            .find(|copy| std::ptr::eq(&raw const copy.shape.table, self.table));
+        let source =
+            copy.filter(|copy| copy.flow.keeps_keys).map(|copy| file.plan.root_table(copy));
+        let stored = Table { name: self.stored_in.clone(), ..self.table.clone() };
+        let key =
+            |at: &Position| at.key(conn, source.unwrap_or(&stored)).map(|key| key.to_string());
+        let (first, second) = (key(&positions[0])?, key(&positions[1])?);
+        let (failed, values) = (self.message(), rows::position(values).to_string());
+        let (at, values) = (file.place(self.step), shown(&values));
+        if first == second {
+            return Ok(RowFailure::without_row(
+                at,
+                format!("{failed}, as two rows get the value ({values})"),
+            ));
+        }
+        Ok(RowFailure {
+            at,
+            table: source.unwrap_or(self.table).name.clone(),
+            key: Some(second),
+            message: format!("{failed}, as row ({}) has the same value ({values})", shown(&first)),
+        })
     }
 
     /// What `SQLite` would say of a duplicate.
@@ -193,20 +222,8 @@ impl UniqueIndexes<'_> {
     pub fn check_suspects(&self, conn: &Connection, file: PlannedFile<'_>) -> Result<()> {
         for (number, values) in self.suspects.take_duplicates(conn)? {
             let unique = &self.indexes[number];
-            if let Some([first, second]) = unique.duplicates(conn, &values)? {
-                let at = file.place(unique.step);
-                let message = format!(
-                    "{}, as row ({}) has the same value",
-                    unique.message(),
-                    db::quote::shown(&first.to_string())
-                );
-                return Err(RowFailure {
-                    at,
-                    table: unique.table.name.clone(),
-                    key: Some(second.to_string()),
-                    message,
-                }
-                .into());
+            if let Some(positions) = unique.duplicates(conn, &values)? {
+                return Err(unique.describe_duplicate(conn, file, &positions, &values)?.into());
             }
         }
         Ok(())
