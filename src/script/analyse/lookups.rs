@@ -81,6 +81,18 @@ struct Line {
     is_repeated_scan: bool,
     /// Whether it is a loop of the query of an `IN`.
     fills_list: bool,
+    /// Whether it is a part of another line, such as a subquery.
+    is_nested: bool,
+}
+
+impl Line {
+    /// The columns that it compares by equality, if it searches a table or a stored index from its first column.
+    fn searched_columns(&self) -> Option<Vec<&str>> {
+        let (search, terms) = self.text.strip_prefix("SEARCH ")?.split_once(" (")?;
+        let columns = terms.split(" AND ").map_while(|term| Some(term.split_once("=?")?.0));
+        let columns: Vec<_> = columns.take_while(|name| !name.contains(['(', '<', '>'])).collect();
+        (!search.contains("AUTOMATIC") && !columns.is_empty()).then_some(columns)
+    }
 }
 
 /// How `SQLite` would run a statement and its triggers.
@@ -100,23 +112,29 @@ impl Compiled {
 
     /// The first column of each search, if all loops search a table or a stored index by equality.
     pub fn searched_columns(&self) -> Option<BTreeSet<String>> {
-        let is_heading = |text: &&str| {
+        let is_heading = |text: &str| {
             let headings = ["CORRELATED ", "SCALAR SUBQUERY", "LIST SUBQUERY", "USE TEMP B-TREE"];
             headings.iter().any(|one| text.starts_with(one))
-                || ["SCAN CONSTANT ROW", "CREATE BLOOM FILTER"].contains(text)
+                || ["SCAN CONSTANT ROW", "CREATE BLOOM FILTER"].contains(&text)
         };
-        let column = |text: &str| {
-            let (search, terms) = text.strip_prefix("SEARCH ")?.split_once(" (")?;
-            let column = terms.split_once("=?")?.0;
-            (!search.contains("AUTOMATIC") && !column.contains(['(', '<', '>']))
-                .then(|| column.to_owned())
+        let loops = self.plan.iter().filter(|line| !is_heading(&line.text));
+        loops.map(|line| Some(line.searched_columns()?[0].to_owned())).collect()
+    }
+
+    /// Whether it has one loop of its own, and each of its subqueries only searches by one of the columns `links`, without
+    /// an index of dotfill's.
+    pub fn searches_by(&self, links: &[&str]) -> bool {
+        let is_search = |line: &Line| {
+            let columns = line.searched_columns().unwrap_or_default();
+            !line.text.contains("_dotfill") && columns.iter().any(|name| links.contains(name))
         };
-        self.plan
-            .iter()
-            .map(|line| line.text.as_str())
-            .filter(|text| !is_heading(text))
-            .map(column)
-            .collect()
+        let is_inner = |line: &Line| {
+            line.text.starts_with("CORRELATED SCALAR SUBQUERY")
+                || line.is_nested && (is_search(line) || line.text.starts_with("USE TEMP B-TREE"))
+        };
+        self.plan.split_first().is_some_and(|(Line { text, .. }, inner)| {
+            (text.starts_with("SCAN ") || text.starts_with("SEARCH ")) && inner.iter().all(is_inner)
+        })
     }
 
     /// Whether `sql` gives the same rows in the same order as `before` it had the `index` on one column, at page `root`. That
@@ -155,6 +173,7 @@ impl Compiled {
                 text,
                 is_repeated_scan,
                 fills_list: lists.contains(&parent),
+                is_nested: parent != 0,
             });
         }
         Ok(compiled)
@@ -215,10 +234,7 @@ fn candidates(
     compiled: &Compiled,
 ) -> Result<Vec<Candidate>, DbError> {
     let tokens = sql.tokens();
-    let is_literal = |at: usize| {
-        tokens.is_any(at, "null not true false")
-            || tokens.word(at).starts_with(|c: char| c == '\'' || c.is_ascii_digit())
-    };
+    let is_literal = |at: usize| tokens.is_literal(at) || tokens.is_any(at, "null not true false");
     let signs =
         tokens.all().skip(1).filter(|at| tokens.is_any(*at, "= == is") && !is_literal(at + 1));
     let names: Vec<String> =
@@ -282,6 +298,29 @@ mod tests {
             let all = "SELECT v FROM p UNION ALL SELECT name FROM sqlite_schema UNION ALL SELECT name FROM sqlite_temp_schema";
             let left = |conn: &Connection| conn.all("", all, [], db::cells).expect(subquery);
             assert_eq!(left(&helped), left(&plain), "{subquery}");
+        }
+    }
+
+    #[test]
+    fn only_searches_by_a_link_are_allowed() {
+        let conn = Connection::open_in_memory().expect("a database");
+        let schema = "CREATE TABLE p (id INTEGER PRIMARY KEY, n); CREATE TABLE c (up INT, other INT, kind);
+            CREATE INDEX by_up ON c (up); CREATE INDEX by_kind ON c (kind); CREATE INDEX _dotfill_helper ON c (other)";
+        conn.execute_batch(schema).expect("a schema");
+        for (rest, is_allowed) in [
+            ("(SELECT count(*) FROM c WHERE up = p.id)", true),
+            (
+                "(SELECT kind FROM c WHERE up = p.id ORDER BY -other) + (SELECT kind FROM c WHERE rowid = n)",
+                true,
+            ),
+            ("(SELECT count(*) FROM c WHERE +up = p.id)", false),
+            ("(SELECT count(*) FROM c WHERE +up = p.id AND kind = 1)", false),
+            ("(SELECT count(*) FROM c WHERE other = p.id)", false),
+            ("1 WHERE id IN (SELECT up FROM c WHERE kind)", false),
+            ("k FROM (SELECT up, count(*) AS k FROM c GROUP BY up) WHERE up = id", false),
+        ] {
+            let compiled = Compiled::read(&conn, &format!("UPDATE p SET n = {rest}")).expect(rest);
+            assert_eq!(compiled.searches_by(&["up", "other", "rowid"]), is_allowed, "{rest}");
         }
     }
 }

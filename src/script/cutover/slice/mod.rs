@@ -13,6 +13,8 @@ mod orphans;
 pub(super) mod partitions;
 pub(super) mod range;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -36,7 +38,7 @@ use super::tables::CutoverTables;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::function::Remembered;
 use crate::job::Job;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
 use crate::migration::Migration;
@@ -161,12 +163,9 @@ impl<'w> SliceRunner<'w> {
     /// # Errors
     /// [`crate::job::error::RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
     pub fn compute(&self, input: SliceInput<'_>, limit: &SliceLimit) -> Result<Slice> {
-        match self.compute_with(input, Statements::All, limit) {
-            Err(RunError::Statement { .. }) if !self.keyless.is_empty() => {
-                Self { keyless: Keyless::default(), ..self.clone() }.compute(input, limit)
-            }
-            slice => slice,
-        }
+        let run = |slices: &Self| slices.compute_with(input, Statements::All, limit);
+        self.keyless
+            .compute(|| run(self), || run(&Self { keyless: Keyless::default(), ..self.clone() }))
     }
 
     fn compute_with(

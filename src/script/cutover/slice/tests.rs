@@ -1,0 +1,103 @@
+//! Which shortcuts the slices of a first copy take. The SQL tests compare their rows with those of `SQLite`.
+
+use std::cell::Cell;
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::SliceRunner;
+use crate::job::claim::Claiming;
+use crate::job::error::RunError;
+use crate::job::monitor::Quiet;
+use crate::job::options::RunOptions;
+use crate::job::{Start, Unclaimed, session};
+use crate::migration::Migration;
+use crate::script::check::judge;
+use crate::script::cutover::State;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::tables::CutoverTables;
+
+const TABLE: &str = "(id TEXT PRIMARY KEY NOT NULL, n INT, note TEXT)";
+const UPDATE: &str = "UPDATE t SET note = lower(note)";
+
+/// Shows `look` the runner for the first copy of `sql`. Table `t` has the definition `table`, and is larger than one slice.
+fn first_copy<T>(table: &str, more: &str, sql: &str, look: impl Fn(&SliceRunner<'_>) -> T) -> T {
+    let folder = tempfile::tempdir().expect("a folder");
+    let db = folder.path().join("app.db");
+    let conn = Connection::open(&db).expect("a database");
+    let schema = format!(
+        "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; CREATE TABLE t {table}; CREATE INDEX t_n ON t (n);
+         WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 8193)
+         INSERT INTO t SELECT i, i, i FROM c; {more}"
+    );
+    conn.execute_batch(&schema).expect(&schema);
+    let migration = &Migration::parse(sql, Path::new("m.sql")).expect(sql);
+    let mut options = RunOptions::default();
+    options.sql.atomic = true;
+    let (ledger, steps, choice) = judge(&conn, &mut None, migration, &options).expect(sql);
+    let (survey, equipment) = (choice.survey.expect(sql), ledger.equipment(&options));
+    let unclaimed =
+        Unclaimed::with_connection(session::open(&db).expect(sql), &db, migration, &options);
+    let job =
+        unclaimed.expect(sql).claim(Claiming::Now(None), Start::default(), &Quiet).expect(sql);
+    let file = PlannedFile { plan: &survey.plan, steps: &steps, migration };
+    let tables = CutoverTables::new(file.plan, &ledger, &State::default());
+    let slices = SliceRunner::new(&job, file, &equipment, &survey.functions, &tables).expect(sql);
+    look(&slices.for_first_copy(file.plan.copies.first().expect(sql)).expect(sql))
+}
+
+#[test]
+fn only_keys_that_decide_nothing_are_left_out() {
+    let copy = format!(
+        "CREATE TABLE r {TABLE}; CREATE INDEX r_n ON r (n); INSERT INTO r SELECT id, n / 100.0, note FROM t"
+    );
+    let convert =
+        format!("{copy}; DROP TABLE t; ALTER TABLE r RENAME TO t; CREATE INDEX i ON t (note)");
+    for (table, more, sql, is_keyless) in [
+        (TABLE, "", UPDATE, true),
+        (TABLE, "", "DELETE FROM t WHERE n % 2", true),
+        (TABLE, "", "ALTER TABLE t DROP COLUMN note", true),
+        (TABLE, "", &copy, true),
+        (TABLE, "", &convert, true),
+        (TABLE, "DELETE FROM t WHERE n = 1", UPDATE, false),
+        (TABLE, "", "UPDATE t SET id = 'x' || id", false),
+        (TABLE, "", &copy.replace("INSERT", "REPLACE"), false),
+        (TABLE, "", &format!("{copy} WHERE n ON CONFLICT DO NOTHING"), false),
+        (&format!("{TABLE} STRICT"), "", UPDATE, false),
+        ("(id TEXT PRIMARY KEY, n TEXT REFERENCES t, note)", "", UPDATE, false),
+        ("(id TEXT, n, note, UNIQUE (id) ON CONFLICT IGNORE)", "", UPDATE, false),
+    ] {
+        let found = first_copy(table, more, sql, |slices| !slices.keyless.is_empty());
+        assert_eq!(found, is_keyless, "{table}; {more}; {sql}");
+    }
+}
+
+#[test]
+fn slices_run_once_after_one_has_needed_its_keys() {
+    let keyless = first_copy(TABLE, "", UPDATE, |slices| slices.keyless.clone());
+    for (without_keys, with_keys, wanted) in
+        [(true, false, 1), (false, false, 2), (false, true, 2), (false, true, 1)]
+    {
+        let runs = Cell::new(0);
+        let run = |succeeds: bool| {
+            runs.set(runs.get() + 1);
+            succeeds
+                .then_some(())
+                .ok_or(RunError::Statement { at: String::new(), problem: String::new() })
+        };
+        let slice = keyless.clone().compute(|| run(without_keys), || run(with_keys));
+        assert_eq!((slice.is_ok(), runs.get()), (without_keys || with_keys, wanted));
+    }
+}
+
+#[test]
+fn a_table_is_searched_in_its_source_only_by_an_index() {
+    let parents =
+        "CREATE TABLE p (id INTEGER PRIMARY KEY, k); INSERT INTO p SELECT n, NULL FROM t LIMIT 200";
+    let sql = "UPDATE p SET k = (SELECT count(*) FROM t WHERE n = p.id)";
+    for (more, tables) in [("", 1), ("DROP INDEX t_n", 0), ("CREATE UNIQUE INDEX u ON p (k)", 0)] {
+        let schema = format!("{parents}; {more}");
+        let found = first_copy(TABLE, &schema, sql, |slices| slices.searched_in_source.len());
+        assert_eq!(found, tables, "{more}");
+    }
+}
