@@ -263,10 +263,9 @@ fn summarise(
             .is_some_and(|state| state.stage == cutover::Stage::Prepared),
         switch_seconds: ledger.cutover.as_ref().and_then(|state| state.switch_seconds),
         switched_at: ledger.cutover.as_ref().and_then(|state| state.switched_at.clone()),
-        keeps_records: ledger
-            .cutover
-            .as_ref()
-            .is_some_and(|state| state.takes_shortcut && !state.copies.is_empty()),
+        keeps_records: ledger.cutover.as_ref().is_some_and(|state| {
+            state.takes_shortcut && !state.copies.is_empty() && !cutover::has_refills(&state.sizes)
+        }),
         proof: super::status::copy_proof(conn, ledger)?,
         ..ScriptReport::default()
     };

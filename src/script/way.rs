@@ -401,13 +401,21 @@ pub(super) fn run_at_one_moment(
         }
         is_cheap = true;
     }
+    let rows_written = runner.rows_written;
     let outcome = cutover::run(runner, steps, &survey, None);
     if is_cheap && matches!(outcome, Err(RunError::Statement { .. } | RunError::Blocked { .. })) {
         cutover::discard(runner)?;
     }
     match outcome? {
         Outcome::Switched => super::locked::afterwards::run(runner, steps),
+        Outcome::Impossible((step, why)) if options.sql.prepare => Err(RunError::Blocked {
+            at: place(runner.job.migration, &steps[step].statement),
+            problem: format!(
+                "the file cannot be prepared, because {why}; nothing has changed: leave out --prepare"
+            ),
+        }),
         Outcome::Impossible((step, why)) => {
+            runner.rows_written = rows_written;
             let line = steps[step].statement.line;
             run_locked(runner, steps, Some(line), &format!("line {line} has no online way: {why}"))
         }

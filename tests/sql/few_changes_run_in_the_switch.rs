@@ -132,7 +132,7 @@ fn triggers_keep_a_search_index_current() {
             "4987",
         ),
         (DELETE, "UPDATE t SET n = 0 WHERE id > 3000", "locked", "2993"),
-        ("DELETE FROM t WHERE n > 3000", "", "locked", "2999"),
+        ("DELETE FROM t WHERE n > 3000", "", "cut-over", "2999"),
     ] {
         let mut scene = scene(SEARCH, sql);
         scene.options.tuning.batch_rows_max = 10;

@@ -20,6 +20,7 @@ mod a_reused_key_gets_no_old_value;
 mod a_reversible_file_goes_back;
 mod a_rollback_keeps_later_writes;
 mod a_rollback_loses_nothing;
+mod a_search_index_catches_up;
 mod a_search_index_is_cheap_to_write;
 mod a_search_index_leaves_its_namesakes;
 mod a_session_of_the_application_survives;

@@ -236,7 +236,7 @@ impl<'j> Judge<'j> {
         copies.filter_map(|one| one.table).filter(is_numbered).collect()
     }
 
-    /// The search indexes that are filled without naming a rowid. A virtual table has no triggers that could tell.
+    /// The new search indexes that are filled without naming a rowid. A virtual table has no triggers that could tell.
     fn numbered_searches(&self, runner: &Runner<'_>) -> BTreeSet<TableId> {
         let names_rowid = |at: usize| {
             let tokens = runner.file.steps[at].sql.tokens();
@@ -246,7 +246,10 @@ impl<'j> Judge<'j> {
             names.any(|name| db::ROWID.iter().any(|id| id.eq_ignore_ascii_case(&name)))
         };
         let searches = self.subjects.iter().filter(|one| matches!(one.stored, Stored::Search(_)));
-        let is_numbered = |id: &TableId| !self.usage.writers(*id).any(|(at, _)| names_rowid(at));
+        let is_numbered = |id: &TableId| {
+            self.usage.table(*id).before.is_none()
+                && !self.usage.writers(*id).any(|(at, _)| names_rowid(at))
+        };
         searches.filter_map(|one| one.table).filter(is_numbered).collect()
     }
 

@@ -35,6 +35,7 @@ impl Plan {
             lasting
                 .iter()
                 .filter(|object| self.objects[**object].uses.contains(&Use::Operation(*at)))
+                .filter(|object| !self.ignores_varying_values(**object, *at))
                 .count()
         };
         shared.extend(self.volatile.iter().filter(|at| users(at) > 1));

@@ -7,6 +7,7 @@
 //! | [`flow`], [`matching`] | how a copy is partitioned, and the SQL that follows the lineage in both directions |
 //! | [`checks`] | which statements must also run to see whether they fail |
 //! | [`guards`] | which statements would have another meaning in a cut-over |
+//! | [`refills`] | whether an existing search index gets a copy in place of its triggers |
 //! | [`unused`] | which columns a slice need not load |
 //! | [`groups`] | which tables a slice need not create |
 //!
@@ -23,6 +24,7 @@ pub(super) mod layout;
 pub(super) mod lineage;
 pub(super) mod matching;
 pub(super) mod plan;
+pub(super) mod refills;
 pub(super) mod survey;
 pub(super) mod unused;
 mod variant;

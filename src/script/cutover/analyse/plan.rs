@@ -12,7 +12,7 @@ use super::flow::Flow;
 use super::groups::Groups;
 use super::lineage::{
     self, Anchor, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape, Trace,
-    Use,
+    TraceOptions, Use,
 };
 use super::variant::Variant;
 use crate::db::{self, Doing, Sql, Table};
@@ -64,6 +64,11 @@ impl CopyPlan {
             CopyLayout::Table(storage) => Some(storage),
             CopyLayout::Search(_) => None,
         }
+    }
+
+    /// Whether it is an existing search index that the file changes through triggers.
+    pub fn is_refilled(&self) -> bool {
+        matches!(&self.layout, CopyLayout::Search(search) if search.is_refilled)
     }
 
     /// Whether it takes the values of `STORED` columns from its slices, instead of computing them.
@@ -162,11 +167,13 @@ impl Plan {
         if !assigned_ids::can_be_kept(&plan) {
             plan = Self::with(input, small, sizes, Variant::without_kept_ids())?;
         }
+        let may_narrow = !super::refills::has_refills(sizes);
         let mut replan =
             |narrowed| Self::with(input, small, sizes, Variant { narrowed, ..Variant::default() });
-        if let Some(narrowed) = few_changes::narrow(&plan, input, &mut replan)? {
+        if may_narrow && let Some(narrowed) = few_changes::narrow(&plan, input, &mut replan)? {
             return Ok(narrowed);
         }
+        let plan = plan.or_with_refills(input, sizes)?;
         Ok(plan.find_online_variant(input, sizes)?.unwrap_or(plan))
     }
 
@@ -174,7 +181,7 @@ impl Plan {
         input: &PlanInput<'_>,
         small: u64,
         sizes: &mut Sizes,
-        Variant { ids, seed, narrowed, indexed }: Variant,
+        Variant { ids, seed, refills, narrowed, indexed }: Variant,
     ) -> Result<Self> {
         let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
         let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_dotfill*' ORDER BY rowid";
@@ -194,7 +201,14 @@ impl Plan {
             risks,
             trials,
             scratch,
-        } = lineage::trace(input.live, empty, input.steps, input.functions, sizes, ids, seed)?;
+        } = lineage::trace(
+            input.live,
+            empty,
+            input.steps,
+            input.functions,
+            sizes,
+            TraceOptions { ids, seed, refills },
+        )?;
         let is_source =
             |name: &str| sources.iter().any(|source| source.table.name.eq_ignore_ascii_case(name));
         let views = definitions.iter().filter(|one| one.kind == "view");
@@ -254,9 +268,11 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Whether it reads tables that another plan for the same file would copy.
+    /// Whether it reads tables that another plan for the same file would copy, or relies on a search index being current.
     pub(crate) fn takes_shortcut(&self) -> bool {
-        self.keeps_records() || !self.shortened_steps().is_empty()
+        self.keeps_records()
+            || !self.shortened_steps().is_empty()
+            || self.copies.iter().any(CopyPlan::is_refilled)
     }
 
     /// The steps that use large tables, and that a shortcut lets the switch run.
@@ -400,6 +416,9 @@ impl Plan {
             format!("{} {:?}{}", one.reader, one.key, if one.is_ranked { " in order" } else { "" })
         });
         let options = self.copies.iter().filter_map(|copy| match &copy.layout {
+            CopyLayout::Search(search) if search.is_refilled => {
+                Some(search.copy("") + &search.configure(""))
+            }
             CopyLayout::Search(search) if !search.options.is_empty() => Some(search.configure("")),
             _ => None,
         });

@@ -14,6 +14,7 @@ use crate::script::cutover::special::row_counts;
 pub(super) struct Variant {
     pub ids: IdPolicy,
     pub seed: Option<Seed>,
+    pub refills: bool,
     pub narrowed: Vec<Narrowed>,
     pub indexed: IndexedWrites,
 }

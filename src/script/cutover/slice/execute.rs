@@ -72,8 +72,9 @@ pub(super) fn run_file(
         };
         if runs {
             let written = slice.ids.watch(conn, operation, || execute(slices, conn, operation));
-            slice.written[operation.step] +=
+            let written =
                 written.map_err(|error| name_statement(slices.file(), operation.step, error))?;
+            slice.written[operation.step] += if operation.is_refill() { 0 } else { written };
         }
         if slice.checked.last() == Some(&at) {
             return Ok(None);

@@ -18,7 +18,7 @@ use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::blame::find_failing_row;
 use crate::script::cutover::slice::failure::RowFailure;
-use crate::script::cutover::special::{assigned_ids, few_changes};
+use crate::script::cutover::special::{assigned_ids, few_changes, search_index};
 use crate::script::cutover::state::{self, Stage, Verification};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::activity::ProgressOf;
@@ -202,6 +202,9 @@ fn prove_and_repair(
             }
             attempt => attempt?,
         };
+        if let Attempt::Ended(Ok(Verdict::Differs { differences, .. })) = &attempt {
+            search_index::check_refills(runner.job, catch_up.slices.plan, differences)?;
+        }
         (record.outcome, record.reason) = match attempt {
             Attempt::Overtaken => {
                 (record.outcome, record.reason) = (

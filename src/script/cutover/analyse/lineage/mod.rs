@@ -42,11 +42,20 @@ pub(crate) use self::model::{
     Source, Sources, TableShape, Use,
 };
 pub(crate) use self::risks::{Cause, Risk};
-pub(crate) use self::search::Search;
+pub(crate) use self::search::{Search, why_not_copied};
 pub(crate) use self::seed::Seed;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 
 pub(crate) use crate::script::ledger::cutover::Sizes;
+
+/// The choices with which a file is traced.
+#[derive(Default)]
+pub(crate) struct TraceOptions {
+    pub ids: IdPolicy,
+    pub seed: Option<Seed>,
+    /// Whether existing search indexes are computed from their tables.
+    pub refills: bool,
+}
 
 /// What a file does to rows.
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::{Anchor, Cause, IdPolicy, Object, Reach, Role, RowAccess, Sizes, Trace, trace};
+use super::{Anchor, Cause, Object, Reach, Role, RowAccess, Sizes, Trace, TraceOptions, trace};
 use crate::function::AskOptions;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -28,7 +28,8 @@ fn traced(sql: &str) -> Trace {
     let (ledger, steps, _) = judge(&conn, &mut None, &migration, &options).expect(sql);
     let scratch = copy_schema(&conn, &ledger.equipment(&options)).expect("a copy");
     let functions = options.functions.remembering(AskOptions::default());
-    trace(&conn, scratch, &steps, &functions, &mut Sizes::new(), IdPolicy::Keep, None).expect(sql)
+    trace(&conn, scratch, &steps, &functions, &mut Sizes::new(), TraceOptions::default())
+        .expect(sql)
 }
 
 impl Trace {

@@ -16,6 +16,7 @@ use super::model::{Part, TableShape, Target};
 use super::syntax::{arms, ignores, operands, order_terms, unquoted};
 use crate::db::{self, DbError};
 use crate::migration::script::ParsedSql;
+use crate::migration::script::clauses::{Body, Clauses};
 
 /// The operations with such values. [`super::Trace`] explains the three sets.
 #[derive(Default)]
@@ -93,6 +94,42 @@ impl Volatility {
         statement.is_volatile = true;
         Ok(())
     }
+}
+
+/// The columns, in lower case, to which the `UPDATE` in `sql` gives such values: by itself, or by the triggers that it goes
+/// `through`. `None` unless those values decide nothing else there.
+pub(crate) fn varying_columns(
+    catalog: &Catalog<'_>,
+    functions: &Functions,
+    sql: &ParsedSql,
+    through: &BTreeSet<String>,
+) -> Option<BTreeSet<String>> {
+    let varies = |sql: &str| functions.calls_random_or_clock(&ParsedSql::new(sql));
+    let of_update = |sql: &ParsedSql| {
+        let Clauses {
+            with, conflict: None, body: Body::Update { sets, from: None, filter }, ..
+        } = sql.clauses()
+        else {
+            return None;
+        };
+        let chooses_rows = filter.condition.iter().chain([with]).any(|sql| varies(sql));
+        let columns = sets.iter().filter(|set| varies(&set.value)).flat_map(|set| &set.columns);
+        (!chooses_rows).then(|| columns.map(|name| name.to_ascii_lowercase()).collect())
+    };
+    let mut all: BTreeSet<String> = of_update(sql)?;
+    for name in through {
+        let trigger = catalog.definition("trigger", name).ok()??;
+        if !varies(&trigger) {
+            continue;
+        }
+        let tokens = trigger.tokens();
+        let (begin, end) = (tokens.find(tokens.all(), "begin")?, tokens.find(tokens.all(), ";")?);
+        if varies(tokens.text(0..begin)) || !tokens.is(end + 1, "end") {
+            return None;
+        }
+        all.extend(of_update(&ParsedSql::new(tokens.text(begin + 1..end)))?);
+    }
+    Some(all)
 }
 
 /// The columns, apart from the `given` ones, whose defaults differ each time.

@@ -16,7 +16,10 @@ use crate::script::cutover::state::State;
 /// A row of counters for each statement that a copy computes.
 pub(super) fn list_counters(file: PlannedFile<'_>, state: &State) -> Vec<StatementCounters> {
     let (plan, mut all) = (file.plan, Vec::<StatementCounters>::new());
-    for (at, copy) in plan.copies.iter_enumerated() {
+    // A statement counts the rows of its table, and not the entries of a search index on that.
+    let mut copies: Vec<_> = plan.copies.iter_enumerated().collect();
+    copies.sort_by_key(|(_, copy)| copy.is_refilled());
+    for (at, copy) in copies {
         let object = &plan.objects[copy.object];
         let writing = object.uses.iter().filter_map(|used| match used {
             Use::Operation(at) if plan.is_computed(&plan.operations[*at]) => {
@@ -64,7 +67,9 @@ fn writes_every_row(plan: &Plan, steps: &[Step], object: ObjectId, position: usi
     // The clauses of a statement whose target is `object`, and which replaces no rows.
     let clauses = |(step, rows): (_, &RowAccess)| {
         let batched = Step::batched(step).filter(|batched| batched.target.is_some());
-        let clauses = batched.filter(|_| rows.writes.len() == 1).map(|batched| &batched.clauses);
+        let clauses = batched
+            .filter(|_| rows.writes.len() == 1 + rows.refilled.len())
+            .map(|batched| &batched.clauses);
         clauses.filter(|clauses| clauses.conflict.as_deref() != Some("REPLACE"))
     };
     let mut from_here =

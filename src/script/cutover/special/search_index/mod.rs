@@ -15,15 +15,34 @@ pub(crate) use self::build::build_all;
 pub(crate) use self::exchange::{drop_copy, drop_exchanged, exchanged, retire, why_no_copy};
 pub(crate) use self::finder::Finder;
 use crate::db::Sql;
+use crate::db::quote::ident;
 use crate::job::error::Result;
 use crate::job::{Job, btree};
-use crate::script::cutover::analyse::plan::CopyLayout;
+use crate::script::cutover::analyse::plan::{CopyLayout, Plan};
 use crate::script::cutover::tables::copy_table::CopyTable;
+use crate::script::proof::Differences;
 
 const WHAT: &str = "build a search index";
 
 /// The transactions after which a search index merges the segments that they have added.
 pub(crate) const SEGMENTS_BEFORE_MERGE: u32 = 8;
+
+/// Abandons the copies if the proof has found `differences` in a refilled index. Computing it again would not remove them.
+pub(crate) fn check_refills(job: &Job<'_>, plan: &Plan, differences: &Differences) -> Result<()> {
+    differences.each(&mut |difference| {
+        let mut refilled = plan.copies.iter().filter(|copy| copy.is_refilled());
+        if !refilled.any(|copy| copy.name.eq_ignore_ascii_case(difference.table)) {
+            return Ok(());
+        }
+        job.monitor.warn(&format!(
+            "the search index {} differs from the rows of its table, so the file has no online way; \
+             fill the index again first, in a file of its own ({})",
+            ident(difference.table),
+            difference.summary()
+        ));
+        Err(plan.shortcut.abandon("a search index differs from its table"))
+    })
+}
 
 /// Merges the segments that changes have added to the index of a copy, in short transactions.
 /// `urgency` lengthens those. Does nothing for the copy of an ordinary table.

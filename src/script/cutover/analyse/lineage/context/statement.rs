@@ -7,6 +7,7 @@ use sqlite3_parser::ast::Expr;
 use super::super::error::{Opaque, TraceError};
 use super::super::model::{Anchor, Object, Relation, RowAccess, TableShape, Use};
 use super::super::risks::Risk;
+use super::super::search::Refills;
 use super::catalog::Catalog;
 use super::nesting::Nesting;
 use super::order::Order;
@@ -42,6 +43,7 @@ pub(crate) struct StatementState<'a> {
     pub any_defers_keys: bool,
     /// Whether no later statement can tell which hidden rowids its rows get.
     pub may_keep_rowids: bool,
+    pub refills: Refills,
 
     // Where the tracing is.
     pub nesting: Nesting<'a>,
@@ -59,7 +61,7 @@ pub(crate) struct StatementState<'a> {
     pub rows: RowAccess,
     /// What must run or exist in a slice for the rows that it writes.
     pub used: BTreeSet<Use>,
-    /// The objects of `will_write` that it is known to leave unchanged.
+    /// The objects of `will_write` that it is known to leave unchanged, or to a refill.
     pub unaffected: BTreeSet<ObjectId>,
     /// The duplicates for which it may fail.
     pub duplicates: Vec<Risk>,

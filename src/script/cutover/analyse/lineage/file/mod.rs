@@ -13,16 +13,19 @@ use sqlite3_parser::Bump;
 use self::accesses::find_accesses;
 use self::fallback::depend_on_all;
 use self::schema_guard::SchemaGuards;
-use super::Trace;
 use super::context::{Catalog, Functions, StatementState, list_functions};
 use super::error::{Opaque, TraceError};
-use super::ids::{IdPolicy, Numberings};
+use super::ids::Numberings;
 use super::model::{Operation, Role, RowAccess, Use};
 use super::risks::Risks;
-use super::search::{adopt_rebuilt_index, translate_command};
-use super::seed::{Seed, find_seeding};
-use super::volatile::Volatility;
+use super::search::{
+    Refill, Triggers, adopt_index, adopt_rebuilt_index, find_refills, needed_refills,
+    translate_command,
+};
+use super::seed::find_seeding;
+use super::volatile::{Volatility, varying_columns};
 use super::write::{Orphaning, ParentLinker, WriteTracer};
+use super::{Trace, TraceOptions};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, ROWID};
 use crate::function::Remembered;
@@ -31,7 +34,7 @@ use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::{Action, ParsedSql};
 use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::settings;
-use crate::script::cutover::index_types::StepId;
+use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::ledger::cutover::Sizes;
 
 struct FileTracer<'a> {
@@ -44,6 +47,8 @@ struct FileTracer<'a> {
     /// The last step that names a rowid.
     last_rowid_reader: Option<StepId>,
     guards: Option<SchemaGuards>,
+    /// The triggers before the file, if search indexes may be refilled.
+    initial_triggers: Option<Triggers>,
     catalog: Catalog<'a>,
     functions: Functions,
     operations: Vec<Operation>,
@@ -60,8 +65,7 @@ pub(crate) fn trace(
     steps: &[Step],
     remembered: &Remembered,
     sizes: &mut Sizes,
-    policy: IdPolicy,
-    seed: Option<Seed>,
+    TraceOptions { ids: policy, seed, refills }: TraceOptions,
 ) -> Result<Trace, RunError> {
     let arena = &Bump::new();
     let (sources, objects, sought) = Default::default();
@@ -75,6 +79,7 @@ pub(crate) fn trace(
             .rposition(|step| step.sql.mentions(&ROWID))
             .map(StepId::from),
         guards: SchemaGuards::new(live, &scratch, steps)?,
+        initial_triggers: refills.then(|| Triggers::read(&scratch)).transpose()?,
         functions: list_functions(&scratch)?,
         catalog: Catalog {
             arena,
@@ -183,7 +188,7 @@ impl<'a> FileTracer<'a> {
         let sql = seeding.as_ref().map(|one| one.apply(&sql)).unwrap_or(sql);
         let accesses = find_accesses(&mut self.catalog.scratch, &sql)?;
         let reads = self.catalog.find_objects(&accesses.reads)?;
-        let initial = StatementState {
+        let mut initial = StatementState {
             operation,
             later: &self.steps[step.index() + 1..],
             will_write: self.catalog.find_objects(&accesses.writes)?,
@@ -196,6 +201,9 @@ impl<'a> FileTracer<'a> {
             rows: RowAccess { seeding, ..RowAccess::default() },
             ..StatementState::default()
         };
+        if let Some(triggers) = &self.initial_triggers {
+            initial.refills = find_refills(&self.catalog, &initial, self.steps, triggers)?;
+        }
         let mut statement = match self.try_trace(&initial) {
             Ok(traced) => traced,
             Err(TraceError::Db(error)) => return Err(error),
@@ -221,6 +229,10 @@ impl<'a> FileTracer<'a> {
         self.catalog.adds_parents = false;
         self.volatility.volatile.extend(statement.is_volatile.then_some(operation));
         let rows = &mut statement.rows;
+        if statement.is_volatile && rows.opaque.is_none() && !self.steps[step].calls_functions {
+            rows.varying =
+                varying_columns(&self.catalog, &self.functions, &statement.sql, &accesses.through);
+        }
         if statement.writes_few_rows && !statement.has_query && rows.writes.len() == 1 {
             rows.size = 0;
         }
@@ -230,11 +242,31 @@ impl<'a> FileTracer<'a> {
             );
         }
         self.risks.note_statement(&self.catalog, &statement, &accesses.through)?;
+        let refills = needed_refills(&mut self.catalog, &mut statement);
         self.operations.push(Operation {
             step,
             sql: statement.sql,
             role: Role::Rows(statement.rows),
         });
+        refills.into_iter().try_for_each(|(index, refill)| self.trace_refill(step, index, refill))
+    }
+
+    /// Adds the operations that fill a search index from its table.
+    fn trace_refill(
+        &mut self,
+        step: StepId,
+        object: ObjectId,
+        refill: Refill,
+    ) -> Result<(), DbError> {
+        if let Some(sql) = adopt_index(&mut self.catalog, object, refill.search)? {
+            self.operations.push(Operation { step, sql, role: Role::StandIn { object } });
+        }
+        for sql in refill.statements {
+            self.trace_rows(step, sql)?;
+            if let Some(Operation { role: Role::Rows(rows), .. }) = self.operations.last_mut() {
+                rows.is_refill = true;
+            }
+        }
         Ok(())
     }
 

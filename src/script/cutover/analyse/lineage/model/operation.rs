@@ -33,6 +33,11 @@ impl Operation {
         Some((&inserted.name, &inserted.rowid))
     }
 
+    /// See [`RowAccess::is_refill`].
+    pub fn is_refill(&self) -> bool {
+        matches!(&self.role, Role::Rows(rows) if rows.is_refill)
+    }
+
     /// See [`RowAccess::seeding`].
     pub fn seeding(&self) -> Option<&Seeding> {
         if let Role::Rows(rows) = &self.role { rows.seeding.as_ref() } else { None }
@@ -46,6 +51,7 @@ impl Operation {
 
 /// What an operation does.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a file has few operations")]
 pub(crate) enum Role {
     /// Creates or alters a table. `visits_rows` if it checks or rewrites them.
     Define {
@@ -96,6 +102,12 @@ pub(crate) struct RowAccess {
     pub inserted: BTreeSet<InsertedTable>,
     /// What its random values derive from, if all slices must agree on them.
     pub seeding: Option<Seeding>,
+    /// The search indexes whose triggers slices leave out. The next operations refill those.
+    pub refilled: BTreeSet<ObjectId>,
+    /// Whether it is such an operation, and no statement of the file.
+    pub is_refill: bool,
+    /// If it is volatile, the only columns whose values differ each time, where those are known.
+    pub varying: Option<BTreeSet<String>>,
     /// Why it depends on all rows that it can read, if it does.
     pub opaque: Option<&'static str>,
     /// Why it cannot run in a private database, if it cannot.

@@ -79,7 +79,7 @@ impl Source {
 #[derive(Clone, Debug)]
 pub(crate) enum Kind {
     Table,
-    /// An FTS5 table that the file creates. A private database has an ordinary table in its place.
+    /// An FTS5 table that the file creates, rebuilds or refills. A private database has an ordinary table in its place.
     Search(Search),
     /// A table of `SQLite`'s own.
     Internal,

@@ -1,12 +1,19 @@
 //! FTS5 tables. A slice has an ordinary table, the *stand-in*, in place of one that the file creates or rebuilds.
 //!
-//! Any other FTS5 table cannot be copied, and its writes cannot be tracked. [`triggers`] finds the updates that leave it alone.
+//! The writes to any other FTS5 table cannot be tracked. [`triggers`] finds the updates that leave it alone, and [`refill`]
+//! computes it from the table that it [mirrors](mirror).
 
+mod mirror;
+mod refill;
 mod table;
 mod triggers;
 
 use rusqlite::Connection;
 
+pub(crate) use self::refill::why_not_copied;
+pub(super) use self::refill::{
+    Refill, Refills, Triggers, find_refills, leave_out_refilled_triggers, needed_refills,
+};
 use self::table::Command;
 pub(crate) use self::table::Search;
 pub(super) use self::triggers::leave_out_idle_triggers;
@@ -29,26 +36,33 @@ pub(crate) fn stand_in(search: &Search, name: &str) -> Result<(ParsedSql, TableS
 /// its stand-in.
 pub(crate) fn adopt_rebuilt_index(
     catalog: &mut Catalog<'_>,
-
     at: ObjectId,
     sql: &ParsedSql,
 ) -> Result<Option<ParsedSql>, DbError> {
     let definition = catalog.definition("table", &catalog.objects[at].name)?.unwrap_or_default();
-    let object = &mut catalog.objects[at];
+    let object = &catalog.objects[at];
     let is_rebuilt = |search: &Search| matches!(search.command(&object.name, sql), Some(Command::Rows(all)) if all.len() == 2);
-    if let (Kind::Foreign, Some(mut search)) =
-        (&object.kind, Search::read(&definition).filter(is_rebuilt))
-    {
-        if let Some(name) = &object.former_name {
-            search.read_options(catalog.live, name)?;
-        }
-        let (sql, shape) = stand_in(&search, &object.name)?;
-        let former_name = object.former_name.take();
-        *object =
-            Object { former_name, ..Object::new(&object.name, Kind::Search(search), Some(shape)) };
-        return Ok(Some(sql));
+    Search::read(&definition)
+        .filter(is_rebuilt)
+        .map_or(Ok(None), |search| adopt_index(catalog, at, search))
+}
+
+/// Treats an existing FTS5 table as a new one. Returns the `CREATE TABLE` of its stand-in, unless it has one.
+pub(crate) fn adopt_index(
+    catalog: &mut Catalog<'_>,
+    at: ObjectId,
+    mut search: Search,
+) -> Result<Option<ParsedSql>, DbError> {
+    let object = &mut catalog.objects[at];
+    let Kind::Foreign = object.kind else { return Ok(None) };
+    if let Some(name) = &object.former_name {
+        search.read_options(catalog.live, name)?;
     }
-    Ok(None)
+    let (sql, shape) = stand_in(&search, &object.name)?;
+    let former_name = object.former_name.take();
+    *object =
+        Object { former_name, ..Object::new(&object.name, Kind::Search(search), Some(shape)) };
+    Ok(Some(sql))
 }
 
 /// The statements that do in a slice what `sql` does to `object`. They differ from `sql` only for a command of FTS5.

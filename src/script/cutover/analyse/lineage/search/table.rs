@@ -24,6 +24,8 @@ pub(crate) struct Search {
     pub(super) content: Option<(String, String)>,
     /// Whether it stores its content. If not, only the rowid ties an entry to a row of the application.
     pub has_content: bool,
+    /// Whether it exists, and slices [refill](super::refill) it in place of its triggers.
+    pub is_refilled: bool,
     /// Its arguments, without those that say where the content is.
     arguments: Vec<String>,
     /// The values that the file leaves for [`STORAGE_OPTIONS`].
@@ -65,7 +67,14 @@ impl Search {
             }
         }
         let content = content.map(|table| (table, key));
-        Some(Self { columns, content, has_content, arguments, options: BTreeMap::new() })
+        Some(Self {
+            columns,
+            content,
+            has_content,
+            is_refilled: false,
+            arguments,
+            options: BTreeMap::new(),
+        })
     }
 
     /// Takes the options that the existing table `name` has.
@@ -145,6 +154,10 @@ impl Search {
                         "INSERT INTO {table} (rowid, {columns}) SELECT {key}, {columns} FROM {content}"
                     );
                     Command::Rows(vec![clear, fill])
+                }
+                // The copy is built in one segment. Without a statement, the switch would optimise the former index.
+                ("optimize", _) if self.is_refilled => {
+                    Command::Rows(vec![format!("{clear} WHERE 0")])
                 }
                 ("delete-all", _) => Command::Rows(vec![clear]),
                 ("rebuild" | "optimize" | "merge" | "integrity-check" | "flush", _) => {

@@ -13,10 +13,10 @@ use sqlite3_parser::ast::{Expr, OneSelect, Operator, ResolveType, TriggerCmd};
 use super::super::context::{Catalog, StatementState};
 use super::super::error::TraceError;
 use super::super::model::{
-    Binding, Class, Kind, Lineage, Operation, Part, Role, Scope, TableShape, Trigger, Value,
-    trigger_rows,
+    Binding, Class, Lineage, Operation, Part, Role, Scope, TableShape, Trigger, Value, trigger_rows,
 };
 use super::super::syntax::{column_name, unquoted};
+use super::refill::is_unfilled;
 use super::table::Search;
 use crate::db::quote::{all, ident, list};
 use crate::db::{ROWID, Sql};
@@ -26,10 +26,10 @@ use crate::script::cutover::index_types::ObjectId;
 const IS_CURRENT: u64 = 1 << 32;
 
 /// Columns of an index in lower case, each with an expression over the source row. They are sorted.
-type Values = Vec<(String, String)>;
+pub(super) type Values = Vec<(String, String)>;
 
 /// A statement of a trigger. Each expression is a lineage.
-enum IndexWrite {
+pub(super) enum IndexWrite {
     /// With the values of a `'delete'` command; else by `DELETE`.
     Remove {
         rowid: String,
@@ -56,21 +56,21 @@ struct Sequence {
 
 /// The trigger that a statement belongs to.
 #[derive(Clone, Copy)]
-struct Place {
-    trigger: usize,
-    is_before: bool,
-    has_condition: bool,
+pub(super) struct Place {
+    pub trigger: usize,
+    pub is_before: bool,
+    pub has_condition: bool,
 }
 
 impl Place {
     /// Whether `next` runs exactly when this does, and later.
-    fn is_followed_by(self, next: Self) -> bool {
+    pub fn is_followed_by(self, next: Self) -> bool {
         self.trigger == next.trigger
             || self.is_before && !next.is_before && !self.has_condition && !next.has_condition
     }
 }
 
-fn lineage_sql(scope: &Scope<'_>, expr: &Expr<'_>) -> Option<String> {
+pub(super) fn lineage_sql(scope: &Scope<'_>, expr: &Expr<'_>) -> Option<String> {
     scope.value(expr).rooted().map(|lineage| lineage.sql.clone())
 }
 
@@ -106,7 +106,11 @@ fn sorted_values<'e, 'a: 'e>(
     Some(values)
 }
 
-fn read_command(scope: &Scope<'_>, index: &str, command: &TriggerCmd<'_>) -> Option<IndexWrite> {
+pub(super) fn read_command(
+    scope: &Scope<'_>,
+    index: &str,
+    command: &TriggerCmd<'_>,
+) -> Option<IndexWrite> {
     let is_rowid = |name: &str| ROWID.contains(&name);
     match command {
         TriggerCmd::Delete { where_clause, .. } => {
@@ -223,11 +227,24 @@ fn unchanged_row(
         _ => Value::of(Lineage::constant(format!("?{}", at + 1), Class::Any)),
     };
     let width = shape.columns.len();
-    let row = Part { values: (0..width).chain(0..width).map(value).collect(), ..Part::default() };
-    let mut row = trigger_rows(shape, &[row]);
+    row_scope(shape, (0..width).chain(0..width).map(value).collect())
+}
+
+/// The scope of a trigger whose `old` and then `new` row have these values.
+pub(super) fn row_scope(shape: &TableShape, values: Vec<Value>) -> Scope<'static> {
+    let mut row = trigger_rows(shape, &[Part { values, ..Part::default() }]);
     let row =
         Binding { names: row.names, values: row.parts.remove(0).values, ..Binding::default() };
     Scope { bindings: vec![row], ..Scope::default() }
+}
+
+pub(super) fn written_table(command: &TriggerCmd<'_>) -> Option<String> {
+    match command {
+        TriggerCmd::Insert { tbl_name, .. }
+        | TriggerCmd::Update { tbl_name, .. }
+        | TriggerCmd::Delete { tbl_name, .. } => Some(unquoted(tbl_name.name.0)),
+        TriggerCmd::Select(_) => None,
+    }
 }
 
 /// The table of each of `commands`, if all of them write FTS5 tables that exist before the file.
@@ -237,17 +254,10 @@ fn written_indexes(
 ) -> Result<Option<Vec<(ObjectId, Search)>>, TraceError> {
     let mut indexes = Vec::new();
     for command in commands {
-        let (TriggerCmd::Insert { tbl_name, .. }
-        | TriggerCmd::Update { tbl_name, .. }
-        | TriggerCmd::Delete { tbl_name, .. }) = command
-        else {
-            return Ok(None);
-        };
-        let name = unquoted(tbl_name.name.0);
+        let Some(name) = written_table(command) else { return Ok(None) };
         let search = catalog.definition("table", &name)?.and_then(|sql| Search::read(&sql));
-        let found = catalog
-            .find_object(&name)?
-            .filter(|at| matches!(catalog.objects[*at].kind, Kind::Foreign));
+        let found =
+            catalog.find_object(&name)?.filter(|at| is_unfilled(&catalog.objects[*at].kind));
         let Some(index) = found.zip(search) else { return Ok(None) };
         indexes.push(index);
     }
@@ -361,6 +371,11 @@ fn is_current(
     } else {
         format!("SELECT 1 FROM {entries} CROSS JOIN {rows} WHERE {found} AND NOT ({same})")
     };
+    finds_nothing(catalog, sql)
+}
+
+/// Whether a query for the differences between an index and its table has found none, now or in an earlier run.
+pub(super) fn finds_nothing(catalog: &mut Catalog<'_>, sql: String) -> bool {
     // A query that fails proves nothing.
     let differs = || catalog.live.has("compare a search index", &sql, []).unwrap_or(true);
     let known =

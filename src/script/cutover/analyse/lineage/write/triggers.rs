@@ -12,7 +12,7 @@ use super::super::model::{
     Event, Operation, Part, Relation, TableShape, Trigger, Use, trigger_rows,
 };
 use super::super::query::{Item, Join, Usage};
-use super::super::search::leave_out_idle_triggers;
+use super::super::search::{leave_out_idle_triggers, leave_out_refilled_triggers};
 use super::super::syntax::unquoted;
 use super::super::volatile::note_random_trigger;
 use super::{WriteTracer, find_target};
@@ -180,6 +180,7 @@ pub(super) fn firing_triggers<'a>(
     if let Event::Update(columns) = event {
         leave_out_idle_triggers(catalog, statement, operations, object, shape, columns, &mut all)?;
     }
+    leave_out_refilled_triggers(statement, object, event, &mut all);
     let firing = all.len();
     all.retain(|trigger| !statement.firing.contains(&Reaction::Trigger(trigger.name.clone())));
     if all.len() < firing && catalog.scratch.setting("recursive_triggers").unwrap_or(true) {

@@ -1,0 +1,101 @@
+//! The variant of a plan in which an existing search index gets a copy, because the file fires its triggers for many rows.
+//!
+//! It counts as a shortcut: if the proof finds that the index was not current, the file has no online way after all.
+
+use super::lineage::{Kind, Object, Operation, Role, Sizes, why_not_copied};
+use super::plan::{Obstacle, Plan, PlanInput};
+use super::variant::Variant;
+use crate::job::error::Result;
+use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::index_types::{ObjectId, StepId};
+use crate::script::cutover::shortcut::Shortcuts;
+
+/// The entry in the sizes of such a plan. It is too large to be counted again.
+const MARKER: (&str, u64) = ("_dotfill_refills", 1 << 32);
+
+/// Whether the plan with these sizes is that variant.
+pub(crate) fn has_refills(sizes: &Sizes) -> bool {
+    sizes.contains_key(MARKER.0)
+}
+
+impl Plan {
+    /// That variant, if it removes the obstacle of this plan. Otherwise this plan, with the obstacle that remains.
+    pub(super) fn or_with_refills(self, input: &PlanInput<'_>, sizes: &mut Sizes) -> Result<Self> {
+        sizes.remove(MARKER.0);
+        let rows = self.sources.iter().map(|source| source.rows).max().unwrap_or(0);
+        let must_not_lock = input.waits || input.max_lock.is_zero();
+        let is_wanted =
+            input.shortcuts.allow(rows) || must_not_lock && input.shortcuts != Shortcuts::Forbidden;
+        let is_virtual =
+            |at: &ObjectId| matches!(self.objects[*at].kind, Kind::Foreign | Kind::Search(_));
+        if self.obstacle.is_none() || !is_wanted || !self.computed.iter().any(is_virtual) {
+            return Ok(self);
+        }
+        let variant = Variant { refills: true, ..Variant::without_kept_ids() };
+        let plan = Self::with(input, self.small, sizes, variant)?;
+        let of_index = |at: &ObjectId| plan.obstacle_of_refill(*at, input.steps);
+        if let Some(obstacle) =
+            plan.obstacle.clone().or_else(|| plan.computed.iter().find_map(of_index))
+        {
+            return Ok(Self { obstacle: Some(obstacle), ..self });
+        }
+        sizes.insert(MARKER.0.to_owned(), MARKER.1);
+        Ok(plan)
+    }
+
+    /// Whether `object` is a refilled index whose entries do not depend on the random values or the times that operation
+    /// number `at` stores, such as an `updated_at`: nothing reads those. Its slices may then draw others than the table's.
+    pub(super) fn ignores_varying_values(&self, object: ObjectId, at: usize) -> bool {
+        let (Kind::Search(search), Role::Rows(rows)) =
+            (&self.objects[object].kind, &self.operations[at].role)
+        else {
+            return false;
+        };
+        let is_unread = |name: &String| {
+            self.operations[at..].iter().all(|one| match &one.role {
+                Role::Rows(rows) => rows.columns.iter().all(|(_, read)| read != name),
+                _ => !one.sql.mentions(&[name]),
+            })
+        };
+        // The authorizer does not report what a generated column reads.
+        let has_no_generated = |table: &ObjectId| {
+            let Object { shape, source, .. } = &self.objects[*table];
+            let former = source.iter().flat_map(|at| &self.sources[*at].columns);
+            shape.iter().flat_map(|shape| &shape.columns).chain(former).all(|one| !one.is_generated)
+        };
+        search.is_refilled
+            && rows.inserted.is_empty()
+            && rows.writes.difference(&rows.refilled).count() == 1
+            && rows.writes.iter().all(has_no_generated)
+            && rows.varying.as_ref().is_some_and(|columns| columns.iter().all(is_unread))
+    }
+
+    /// Why the rest of the file forbids the refill of `index`, if that has one.
+    fn obstacle_of_refill(&self, index: ObjectId, steps: &[Step]) -> Option<Obstacle> {
+        let Object { name, is_altered, is_dropped, .. } = &self.objects[index];
+        let fires = |one: &Operation| matches!(&one.role, Role::Rows(rows) if rows.refilled.contains(&index));
+        let first = self.operations.iter().find(|one| fires(one))?.step;
+        let is_known = |at: StepId, step: &Step| {
+            let own = || self.operations.iter().filter(move |one| one.step == at);
+            let writes = |one: &Operation| matches!(&one.role, Role::Rows(rows) if rows.writes.contains(&index));
+            if own().any(writes) {
+                step.sql.is_search_command() || own().any(fires)
+            } else {
+                // The switch would send a command to the former index, beside an empty table.
+                step.ddl().is_some() || !step.sql.mentions(&[name])
+            }
+        };
+        let other =
+            StepId::enumerate(steps).find(|(at, step)| !is_known(*at, step)).map(|(at, _)| at);
+        let why = if other.is_some() || *is_altered || *is_dropped {
+            "the file also uses it without its triggers; do that in a file of its own"
+        } else if self.copies.iter().any(|copy| {
+            copy.object == index && (copy.flow.keeps_keys || copy.flow.nodes.is_empty())
+        }) {
+            return None;
+        } else {
+            "the file changes rowids, reads its own random values or times, or makes each row depend on many others"
+        };
+        Some((other.unwrap_or(first), why_not_copied(name, why)))
+    }
+}
