@@ -97,6 +97,7 @@ CUT_OVER_DATABASES = {
     "cut-prepared": [f"run shout.sql {PREPARE}", ROW_WRITES],
     "cut-small-prepared": ["run shout.sql --prepare", ROW_WRITES],
     "cut-switched": [f"run shout.sql {PREPARE}", "run shout.sql --batch-rows-max 2", ROW_WRITES],
+    "cut-random-prepared": [f"run tokens.sql {PREPARE}", ROW_WRITES],
     "rebuild-prepared": [f"run rebuild.sql {PREPARE}", ROW_WRITES],
 }
 

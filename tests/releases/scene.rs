@@ -43,6 +43,7 @@ impl Scene {
             "index.sql",
             "shout.sql",
             "shout.down.sql",
+            "tokens.sql",
         ] {
             scene.write(name, text(&format!("files/{name}")));
         }

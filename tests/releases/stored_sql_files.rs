@@ -143,6 +143,27 @@ fn a_cut_over_is_rolled_back_before_and_after_its_switch() {
 }
 
 #[test]
+fn shared_random_values_still_agree_or_are_rolled_back() {
+    each("cut-random-prepared", "tokens", |scene| {
+        let seeds = "SELECT count(*) FROM _dotfill_scripts WHERE instr(state, '_dotfill_seed')";
+        // The application has since changed the first of these rows, which is therefore computed again.
+        let tokens = |table| scene.rows(&format!("SELECT token FROM {table} WHERE id <= 2"));
+        let (has_seed, prepared) = (scene.rows(seeds) == "1", tokens("_dotfill_cut_1_copy0"));
+        assert_eq!(scene.done("run tokens.sql --prove")["copy_proof"], "passed");
+        assert_eq!(tokens("people") == prepared, has_seed);
+        assert_eq!(scene.rows(seeds), "0");
+        assert_eq!(scene.rows("SELECT count(DISTINCT token) FROM people"), "6");
+        let authors = "SELECT posts.id, name FROM posts JOIN people ON token = author ORDER BY 1";
+        assert_eq!(scene.rows(authors), "1:Al 2:Bob 3:Cy");
+        scene.done("close tokens.sql");
+    });
+    each("cut-random-prepared", "tokens", |scene| {
+        scene.done("rollback tokens.sql");
+        assert_eq!(scene.rows(PEOPLE), UNMIGRATED);
+    });
+}
+
+#[test]
 fn a_reversible_file_goes_back_or_is_closed() {
     for name in ["back-kept", "back-prepared"] {
         each(name, "shout", |scene| {

@@ -2,6 +2,8 @@
 //!
 //! Each call of `random()` or `randomblob()` becomes a BLAKE3 hash of a secret seed, the place of the call, and the keys of its
 //! row. Without the seed, such values cannot be told from independent random ones.
+//!
+//! Prepared copies hold these values, so another hash needs a new version in `ledger/cutover.rs`.
 
 use rusqlite::Connection;
 use rusqlite::functions::{Context, FunctionFlags};

@@ -89,6 +89,8 @@ pub(super) fn begin_or_continue<'c>(
         }
         if is_usable {
             runner.job.monitor.note("the application has written so many rows that catching up would take longer: the copy begins again");
+        } else if stored.is_open() && stored.version < VERSION {
+            runner.job.monitor.note("this release plans the file differently, or the file or its tables have changed: the copy begins again");
         } else if stored.is_open() {
             runner.job.monitor.note("the file or its tables have changed: the copy begins again");
         }
