@@ -30,6 +30,7 @@ pub(crate) fn run_cancellable<'a, E: AsMut<Job<'a>>, T: Send>(
     if let Some(stop) = job.as_mut().pace.asked_to_stop() {
         return Err(RunError::Stopped(stop));
     }
+    job.as_mut().pace_workers();
     let read_progress = ReadProgress::new(Stage::Verifying, "verifying", leave, &Quiet);
     let (end, ended) = bounded::<()>(0);
     std::thread::scope(|scope| {

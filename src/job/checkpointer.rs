@@ -7,8 +7,8 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, after, bounded};
@@ -40,13 +40,28 @@ pub(crate) struct Checkpointer {
     is_running: AtomicBool,
     /// Whether the writer has committed since the thread last looked. It then prepares restarts itself.
     has_committed: AtomicBool,
+    /// The pages from which the WAL is so near `--wal-bytes-max` that a restart may hold the write lock.
+    urgent_pages: AtomicU64,
 }
 
 impl Checkpointer {
     pub fn new(db: &Path, readers: Arc<Readers>) -> Self {
         let (kick, kicked) = bounded(1);
         let (conn, is_running, has_committed) = Default::default();
-        Self { db: db.to_owned(), readers, kick, kicked, conn, is_running, has_committed }
+        Self {
+            db: db.to_owned(),
+            readers,
+            kick,
+            kicked,
+            conn,
+            is_running,
+            has_committed,
+            urgent_pages: AtomicU64::new(u64::MAX),
+        }
+    }
+
+    pub fn set_urgent_pages(&self, pages: u64) {
+        self.urgent_pages.store(pages, Relaxed);
     }
 
     /// Does `work` while the thread runs, if one is to be had.
@@ -87,12 +102,22 @@ impl Checkpointer {
         const TRIES: u32 = 400;
         /// A commit of the application during a checkpoint prevents the restart. Each further round is shorter.
         const ROUNDS: u32 = 8;
+        const URGENT_ROUNDS: u32 = 2;
+        /// Below this size, a restart that is not urgent is left for later.
+        const LARGE_PAGES: i64 = 4000;
+        let is_urgent = |pages: i64| pages.unsigned_abs() >= self.urgent_pages.load(Relaxed);
         self.readers.wait();
         let (mut copied, mut rounds, mut stopped) = (None, 0, None);
         for _ in 0..TRIES {
             match try_checkpoint(conn, "PASSIVE")? {
                 Some((pages, true)) if copied == Some(pages) => return Ok(true),
-                Some((pages, true)) if rounds == ROUNDS => return outrun_writers(conn, pages),
+                Some((pages, true))
+                    if rounds >= URGENT_ROUNDS && is_urgent(pages)
+                        || rounds == ROUNDS && pages >= LARGE_PAGES =>
+                {
+                    return outrun_writers(conn);
+                }
+                Some((_, true)) if rounds == ROUNDS => return Ok(true),
                 Some((pages, true)) => {
                     stopped = stopped.or_else(|| copied.map(|_| self.readers.stop()));
                     (copied, rounds) = (Some(pages), rounds + 1);
@@ -228,12 +253,11 @@ fn is_read(locks: &LockWatch) -> bool {
     locks.readers().into_iter().any(|reader| Some(reader) != writer)
 }
 
-/// Ends the rounds of a restart that the application's commits have all overtaken. Once the WAL is large, one more round
+/// Ends the rounds of a restart that the application's commits have all overtaken. One more round
 /// holds the write lock, for two small syncs.
-fn outrun_writers(conn: &Connection, pages: i64) -> Result<bool, DbError> {
-    const LARGE_PAGES: i64 = 4000;
+fn outrun_writers(conn: &Connection) -> Result<bool, DbError> {
     const TRIES: u32 = 3;
-    for _ in (0..TRIES).filter(|_| pages >= LARGE_PAGES) {
+    for _ in 0..TRIES {
         if without_waiting(|| checkpoint(conn, "FULL"))? {
             break;
         }

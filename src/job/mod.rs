@@ -115,6 +115,11 @@ impl<'a> Job<'a> {
         self.pace.wait_while_paused(&mut self.session, pace::Next::Reading)
     }
 
+    /// See [`Pace::pace_workers`].
+    pub(crate) fn pace_workers(&mut self) {
+        self.pace.pace_workers(self.session.conn());
+    }
+
     /// See [`Pace::store_progress`].
     pub fn store_progress(&mut self) -> Result<()> {
         self.pace.store_progress(&mut self.session)

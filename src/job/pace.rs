@@ -13,6 +13,7 @@ use super::options::RunOptions;
 use super::session::{Committed, Session};
 use super::settings::Settings;
 use super::wal::Wal;
+use crate::compat::Release;
 use crate::db::crdt::environment;
 use crate::db::locks::LockWatch;
 use crate::db::written::WriteMeter;
@@ -36,7 +37,7 @@ const NEWS: Duration = Duration::from_secs(1);
 const ROW_BYTES_FIRST: u64 = 64 << 10;
 /// Pages that a small transaction writes whatever its rows are: of our own tables, and inner ones.
 const PAGES_OF_OURS: u64 = 16;
-/// What a row counts for `--bytes-per-second` in a batch that is too small to be measured in pages.
+/// What a row is estimated to weigh in a batch that is too small to be measured in pages.
 const ROW_BYTES_OF_SMALL_BATCH: u64 = 100;
 /// How often it is looked for what operators ask.
 const HEARS: Duration = Duration::from_millis(250);
@@ -79,7 +80,12 @@ pub(crate) struct Pace<'a> {
     pub file: PinnedFile,
     /// The WAL, for its checkpointer.
     pub(crate) wal: Wal,
+    /// All batches. Their bytes are an estimate of the rows' pages.
     work: Work,
+    /// The last batch that had rows, with their pages counted twice.
+    last_batch: Work,
+    /// Whether `--bytes-per-second` limits only the estimate in `work`, as in earlier releases.
+    limits_estimate: bool,
     meter: WriteMeter,
     /// `--bytes-written-max`.
     budget_bytes: Option<u64>,
@@ -142,6 +148,8 @@ impl<'a> Pace<'a> {
             file: PinnedFile::at(db),
             wal,
             work: Work::default(),
+            last_batch: Work { rows: 1, bytes: ROW_BYTES_FIRST },
+            limits_estimate: Release::Fourth.is_selected(),
             meter: WriteMeter::start(),
             budget_bytes: options.sql.bytes_written_max,
             gap_ends: Duration::ZERO,
@@ -249,9 +257,25 @@ impl<'a> Pace<'a> {
         Ok(())
     }
 
-    /// Counts bytes that were written to temporary files against `--bytes-per-second`.
-    pub(crate) fn count_bytes(&mut self, bytes: u64) {
-        self.work.bytes += bytes;
+    /// What counts for the rates so far.
+    fn paced_work(&self) -> Work {
+        let measured = if self.limits_estimate { 0 } else { self.meter.paced_bytes() };
+        Work { bytes: measured.max(self.work.bytes), ..self.work }
+    }
+
+    /// Applies `--bytes-per-second` to the temporary files of the job's other threads. Call it regularly while waiting for them.
+    ///
+    /// A thread may hold a snapshot, so none waits while the WAL is filling up. The next batch then waits for the excess.
+    pub(crate) fn pace_workers(&mut self, conn: &Connection) {
+        let allowed = self.throttles.bytes_allowed(self.clock.elapsed(), self.paced_work().bytes);
+        self.meter.allow_temporary(
+            allowed.filter(|_| !self.limits_estimate && !self.wal.is_filling_up(conn)),
+        );
+    }
+
+    /// What the next transaction should write to the WAL.
+    pub(crate) fn next_batch_bytes(&self) -> u64 {
+        self.wal.next_batch_bytes(self.has_neighbour()).min(self.throttles.batch_bytes_max() / 2)
     }
 
     /// Corrects what the phase will pass.
@@ -285,12 +309,15 @@ impl<'a> Pace<'a> {
     pub(crate) fn before_batch(&mut self, session: &mut Session<'_>) -> Result<u64> {
         self.store_progress(session)?;
         self.wait_while_paused(session, Next::Batch)?;
+        // The transaction may wait for a worker, under the write lock.
+        self.meter.allow_temporary(None);
         let (foreign, busy) = (false, false);
         let now = self.clock.now().monotonic;
         let has_neighbour = self.has_neighbour();
         self.has_seen_neighbour |= has_neighbour;
         self.politeness.observe(now, has_neighbour, foreign, busy);
-        let rows = self.politeness.batch_rows().min(self.throttles.batch_rows_max(&self.work));
+        let rows =
+            self.politeness.batch_rows().min(self.throttles.batch_rows_max(&self.last_batch));
         // The last batch may exceed a budget, and is written twice.
         let of_budget = self.budget_bytes.map_or(u64::MAX, |budget| budget / 16);
         let light = self.wal.next_batch_bytes(has_neighbour).min(of_budget) / self.row_bytes.max(1);
@@ -322,9 +349,13 @@ impl<'a> Pace<'a> {
         Ok(())
     }
 
-    /// Whether [`Self::wait_while_paused`] would hold back work that only reads.
+    /// Whether [`Self::wait_while_paused`] would hold back work that only reads, for another reason than a rate.
     pub(crate) fn must_pause(&mut self, session: &mut Session<'_>) -> Result<bool> {
-        Ok(self.verdict(session, Next::Reading)? != Verdict::Go)
+        Ok(match self.verdict(session, Next::Reading)? {
+            Verdict::Go => false,
+            Verdict::Pause(pause) => !is_rate(pause.signal),
+            Verdict::Stop(_) => true,
+        })
     }
 
     /// Why the job is to end, if it is.
@@ -350,7 +381,8 @@ impl<'a> Pace<'a> {
         {
             return Ok(Verdict::Pause(pause));
         }
-        let verdict = self.throttles.check(self.clock.now(), &self.work, &mut &*self.readers);
+        let verdict =
+            self.throttles.check(self.clock.now(), &self.paced_work(), &mut &*self.readers);
         for warning in self.throttles.take_warnings() {
             self.monitor.warn(&warning);
             self.warnings.push(warning);
@@ -429,6 +461,7 @@ impl<'a> Pace<'a> {
         }
         self.progress.paused = reason;
         self.show(false);
+        self.pace_workers(session.conn());
         let slice = pause.wait.clamp(Duration::from_millis(1), SLICE);
         self.clock.sleep(slice);
         *self.progress.pauses.entry(pause.signal.trim_end_matches(':')).or_default() += slice;
@@ -473,7 +506,7 @@ impl<'a> Pace<'a> {
 
     /// What a transaction may do now that learns on the way how long its rows take.
     pub(crate) fn budget(&self) -> TransactionBudget {
-        let rows = self.throttles.batch_rows_max(&self.work).min(self.tuning.batch_rows_max);
+        let rows = self.throttles.batch_rows_max(&self.last_batch).min(self.tuning.batch_rows_max);
         TransactionBudget {
             rows: rows.max(1),
             time: self.politeness.hold(),
@@ -557,6 +590,11 @@ impl<'a> Pace<'a> {
         self.progress.locked += done.hold;
         self.listened = self.clock.elapsed();
         self.work.rows += rows;
+        if rows > 0 {
+            // The pages of our own tables may be large, and must not shrink batches to single rows.
+            let pages = done.pages.saturating_sub(PAGES_OF_OURS).max(done.pages / 8);
+            self.last_batch = Work { rows, bytes: 2 * self.wal.bytes(pages) };
+        }
         self.work.bytes += match bytes.max(self.wal.bytes(done.pages.saturating_sub(PAGES_OF_OURS)))
         {
             0 => (rows * ROW_BYTES_OF_SMALL_BATCH).min(self.wal.bytes(done.pages)),
@@ -602,6 +640,7 @@ impl<'a> Pace<'a> {
     pub(crate) fn idle(&mut self, session: &mut Session<'_>, time: Duration) -> Result<()> {
         let mut left = time;
         while left > Duration::ZERO {
+            self.pace_workers(session.conn());
             let slice = left.min(SLICE);
             self.clock.sleep(slice);
             left -= slice;

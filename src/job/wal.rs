@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use rusqlite::Connection;
 
-use super::checkpointer::{Checkpointer, NEIGHBOUR_PAGES, checkpoint, with_helper};
+use super::checkpointer::{Checkpointer, NEIGHBOUR_PAGES, checkpoint, count_pages, with_helper};
 use super::session::{wal_pages, without_waiting};
 use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing, beside, has_table};
@@ -71,6 +71,7 @@ impl Wal {
 
     pub(crate) fn retune(&mut self, max_bytes: u64) {
         self.max_bytes = max_bytes.max(self.floor_bytes);
+        self.checkpointer.set_urgent_pages(self.restart_bytes() / self.page_bytes.max(1));
     }
 
     /// Explains why the limit in force is higher than the one that was `asked` for, if it is.
@@ -122,6 +123,12 @@ impl Wal {
             return bytes;
         }
         bytes.min(self.bytes(late.saturating_sub(wal_pages()).max(late - early)))
+    }
+
+    /// Whether so much of the WAL is not copied that the job's snapshots should end soon.
+    pub(crate) fn is_filling_up(&self, conn: &Connection) -> bool {
+        let (pages, copied) = count_pages(conn);
+        self.bytes(pages.saturating_sub(copied)) > (self.max_bytes / 8).max(LAST_BATCH_BYTES)
     }
 
     fn room_bytes(&self) -> u64 {

@@ -1,6 +1,7 @@
 //! The bytes that a run writes: counted as the kernel counts them, estimated by `plan`, and limited by a budget.
 
 use std::process::Command;
+use std::time::Duration;
 
 use dotfill::engine::{self, Outcome};
 use serde_json::Value;
@@ -94,6 +95,34 @@ fn a_budget_stops_the_run_and_the_next_one_continues() {
     );
     assert_eq!(run(&scene, "--bytes-written-max 1GiB").0, 0);
     assert_eq!(contents(&scene.db), expected);
+}
+
+#[test]
+fn a_rate_covers_all_that_a_cut_over_writes() {
+    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, n, body);
+        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 1000)
+        INSERT INTO t SELECT x, x, zeroblob(3000) FROM c";
+    let scene = Scene::new(schema, "UPDATE t SET n = n + 1");
+    let (code, json, log, kernel) = run(&scene, "--atomic --bytes-per-second 4MiB");
+    // A slow machine only raises the bound. One MiB is for the first and the last transactions.
+    let millis = Duration::from_secs_f64(json["seconds"].as_f64().expect(&log)).as_millis();
+    let allowed = (4 << 20) * millis / 1000 + (1 << 20);
+    assert!(code == 0 && (6_000_000..allowed).contains(&kernel.into()), "{kernel}: {json}");
+}
+
+#[test]
+fn the_applications_pages_do_not_count_when_the_job_copies_them() {
+    let scene = Scene::new(USERS, "UPDATE users SET note = 'b' WHERE id <= 500");
+    let application = rusqlite::Connection::open(&scene.db).unwrap();
+    let writes = "PRAGMA journal_mode = WAL; PRAGMA wal_autocheckpoint = 0;
+        CREATE TABLE uploads AS SELECT zeroblob(8 << 20) AS body";
+    application.execute_batch(writes).unwrap();
+    let (code, json, log, kernel) = run(&scene, "--bytes-written-max 4MiB");
+    let ours = json["bytes_written"].as_u64().expect(&log);
+    assert!(
+        code == 0 && (8 << 20..9 << 20).contains(&(kernel - ours)),
+        "{ours} of {kernel}: {log}"
+    );
 }
 
 #[test]

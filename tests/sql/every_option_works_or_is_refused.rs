@@ -63,7 +63,7 @@ const TABLE: &[Row] = &[
     ("--bytes-written-max 1", ALL, stops_and_continues),
     ("--batch-rows-max 5", ALL, |it| assert!(it.finish().json()["batches"].as_u64() >= Some(24))),
     ("--rows-per-second 300", ALL, is_throttled),
-    ("--bytes-per-second 25KiB", ALL, is_throttled),
+    ("--bytes-per-second 400KiB", ALL, is_throttled),
     ("--pause-when SELECT~count(*)=0~FROM~gate", ALL, waits_for_the_gate),
     ("--window", ALL, stops_outside_the_window),
     ("--no-wait", ALL, is_steered_from_another_process),

@@ -10,7 +10,7 @@ use std::ffi::c_int;
 /// The largest write. `SQLite`'s Unix VFS takes less than 128 KiB at once.
 const WRITE_BYTES_MAX: usize = 120 << 10;
 
-const FRAME_HEADER_BYTES: usize = 24;
+pub(super) const FRAME_HEADER_BYTES: usize = 24;
 
 /// Writes bytes at an offset of the real file; the error is `SQLite`'s result code.
 pub(super) type Sink<'s> = &'s mut dyn FnMut(&[u8], i64) -> Result<(), c_int>;

@@ -23,12 +23,13 @@ mod clock;
 mod gather;
 mod nameless;
 mod overlay;
+mod own_pages;
 mod write_lock;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::rc::Rc;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
@@ -39,6 +40,7 @@ pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
 pub(crate) use self::clock::ShiftedClock;
 use self::gather::Gather;
 pub(crate) use self::overlay::{Overlay, Snapshot};
+use self::own_pages::OwnPages;
 use self::write_lock::WriteLock;
 pub(super) use self::write_lock::holds_write_lock;
 use super::written;
@@ -79,6 +81,7 @@ struct Methods {
     ours: sqlite3_io_methods,
     real: &'static sqlite3_io_methods,
     buffers: Rc<Buffers>,
+    is_wal: bool,
 }
 
 /// Shared by a database file and its WAL. Both belong to one connection, which one thread uses at a time.
@@ -89,6 +92,8 @@ struct Buffers {
     wal_ahead: RefCell<Ahead>,
     checkpoint_lock: Cell<Keeping>,
     write_lock: WriteLock,
+    /// Set while the WAL is open. Only checkpoints write the database file then.
+    own_pages: RefCell<Option<Arc<OwnPages>>>,
 }
 
 impl Buffers {
@@ -142,6 +147,7 @@ unsafe extern "C" fn open(
             return code;
         };
         let mut ours = sqlite3_io_methods { xClose: Some(close), ..*real };
+        let is_wal = flags & ffi::SQLITE_OPEN_WAL != 0;
         let buffers = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
             ours.xRead = Some(read_db);
             ours.xWrite = Some(write_db);
@@ -150,7 +156,7 @@ unsafe extern "C" fn open(
             ours.xUnlock = Some(unlock_db);
             ours.xShmLock = real.xShmLock.and(Some(lock_index));
             Rc::default()
-        } else if flags & ffi::SQLITE_OPEN_WAL != 0 {
+        } else if is_wal {
             ours.xRead = Some(read);
             ours.xWrite = Some(write);
             ours.xSync = Some(sync);
@@ -160,12 +166,13 @@ unsafe extern "C" fn open(
             // A WAL of this connection that was closed in exclusive locking mode may have left frames behind.
             buffers.gather.borrow_mut().discard();
             buffers.forget_reads();
+            buffers.own_pages.replace(Some(OwnPages::of(CStr::from_ptr(name))));
             buffers
         } else {
             ours.xWrite = Some(write_journal);
             Rc::default()
         };
-        (*file).pMethods = Box::into_raw(Box::new(Methods { ours, real, buffers })).cast();
+        (*file).pMethods = Box::into_raw(Box::new(Methods { ours, real, buffers, is_wal })).cast();
         code
     }
 }
@@ -175,6 +182,9 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
     unsafe {
         let methods = Box::from_raw((*file).pMethods.cast::<Methods>().cast_mut());
         (*file).pMethods = methods.real;
+        if methods.is_wal {
+            methods.buffers.own_pages.take();
+        }
         methods.real.xClose.map_or(ffi::SQLITE_OK, |close| close(file))
     }
 }
@@ -236,7 +246,10 @@ unsafe extern "C" fn write_db(
     unsafe {
         // A checkpoint continues to read the WAL, so only the database's buffer is dropped.
         methods(db).buffers.db_ahead.borrow_mut().forget();
-        written::add(usize::try_from(n).unwrap_or(0));
+        let own_pages = methods(db).buffers.own_pages.borrow();
+        if own_pages.as_ref().is_none_or(|pages| pages.take(at, n.into())) {
+            written::add(usize::try_from(n).unwrap_or(0));
+        }
         real!(xWrite(db, from, n, at))
     }
 }
@@ -294,7 +307,8 @@ unsafe extern "C" fn write(
     unsafe {
         let data = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
         methods(wal).buffers.wal_ahead.borrow_mut().forget();
-        written::add(data.len());
+        written::add_to_wal(data.len());
+        methods(wal).buffers.own_pages.borrow().iter().for_each(|pages| pages.note_write(data));
         let mut gather = methods(wal).buffers.gather.borrow_mut();
         let written = gather.write(data, at, &mut |data, at| write_through(wal, data, at));
         written.err().unwrap_or(ffi::SQLITE_OK)

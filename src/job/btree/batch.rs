@@ -39,8 +39,7 @@ pub(crate) fn transact<T>(
     body: impl FnOnce(&Connection, &mut Budget) -> Result<T>,
 ) -> Result<T> {
     job.turn()?;
-    let (budget, bytes_left) =
-        (job.pace.budget(), job.pace.wal.next_batch_bytes(job.pace.has_neighbour()));
+    let (budget, bytes_left) = (job.pace.budget(), job.pace.next_batch_bytes());
     // The commit takes the rest.
     let time = budget.time * 3 / 4;
     let mut rows = 0;

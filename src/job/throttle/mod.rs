@@ -31,12 +31,13 @@ pub use window::Window;
 const ASK_EVERY: Duration = Duration::from_millis(250);
 /// How much time's worth of unused rows or bytes is kept, so that a pause is followed by no burst.
 const BURST: Duration = Duration::from_millis(50);
+/// What a batch may write under any limit on bytes. Smaller ones would spend the limit on the pages that every transaction writes.
+const BATCH_BYTES_MIN: u64 = 512 << 10;
 
-/// What the job has written so far: the totals of this process, which never fall.
+/// What the job has written, in one batch or in this process so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Work {
     pub rows: u64,
-    /// As the estimate counts them.
     pub bytes: u64,
 }
 
@@ -171,14 +172,30 @@ impl Throttles {
         })
     }
 
-    /// The rows that the next batch may have so that the rates pass it without jerks, given what
-    /// rows weighed so far; at least 1.
-    pub fn batch_rows_max(&self, work: &Work) -> u64 {
-        let burst = |limit: Option<u64>| limit.map_or(u64::MAX, |per_second| per_second / 20);
-        let row_bytes = work.bytes.checked_div(work.rows).unwrap_or(0).max(1);
-        let heavy = burst(self.tuning.bytes_per_second) / row_bytes;
-        burst(self.tuning.rows_per_second).min(heavy).max(1)
+    /// How many bytes may follow the `total` so far within [`BURST`]; `None` without a limit.
+    pub fn bytes_allowed(&mut self, now: Duration, total: u64) -> Option<u64> {
+        let (limit, [_, rate]) = (self.tuning.bytes_per_second?, &mut self.rates);
+        rate.wait(limit, now, total);
+        let time = (now + BURST).saturating_sub(rate.paid_at);
+        u64::try_from((time.as_millis() * u128::from(limit)).div_ceil(1000)).ok()
     }
+
+    /// The bytes that the next batch may write, so that their rate stays even.
+    pub fn batch_bytes_max(&self) -> u64 {
+        burst(self.tuning.bytes_per_second).max(BATCH_BYTES_MIN)
+    }
+
+    /// The rows that the next batch may have so that both rates stay even, if they weigh as much as those of the `last`
+    /// one; at least 1.
+    pub fn batch_rows_max(&self, last: &Work) -> u64 {
+        let row_bytes = last.bytes.checked_div(last.rows).unwrap_or(0).max(1);
+        burst(self.tuning.rows_per_second).min(self.batch_bytes_max() / row_bytes).max(1)
+    }
+}
+
+/// What a limit allows within [`BURST`].
+fn burst(per_second: Option<u64>) -> u64 {
+    per_second.map_or(u64::MAX, |limit| limit / 20)
 }
 
 /// A limit on how fast a total grows. A batch larger than the limit allows is waited for in full:

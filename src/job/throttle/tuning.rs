@@ -27,7 +27,8 @@ pub struct Tuning {
     pub records_per_transaction: u64,
     /// `--rows-per-second`: rows written per second at most. Default `None`: no limit.
     pub rows_per_second: Option<u64>,
-    /// `--bytes-per-second`: bytes written per second at most. Default `None`: no limit.
+    /// `--bytes-per-second`: bytes written per second at most, to the database, its WAL and temporary files.
+    /// Default `None`: no limit.
     pub bytes_per_second: Option<u64>,
     /// `--wal-bytes-max`: the size, in bytes, that the write-ahead log may have. At least
     /// 4 MiB, where `SQLite` checkpoints by itself; default 64 MiB: small enough for any disk, large

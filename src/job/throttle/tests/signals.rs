@@ -94,7 +94,9 @@ fn a_rate_limits_the_next_batch_to_what_passes_without_jerks() {
     let work = Work { rows: 10, bytes: 1_000 };
     assert!(limited(None, None).batch_rows_max(&work) > 1 << 40);
     assert_eq!(limited(Some(10_000), None).batch_rows_max(&work), 500);
-    assert_eq!(limited(Some(10_000), Some(40_000)).batch_rows_max(&work), 20);
+    let heavy = Work { rows: 10, bytes: 40 << 10 };
+    assert_eq!(limited(Some(10_000), Some(20 << 20)).batch_rows_max(&heavy), 256);
+    assert_eq!(limited(Some(10_000), Some(40_000)).batch_rows_max(&heavy), 128);
     assert_eq!(limited(Some(1), Some(1)).batch_rows_max(&Work::default()), 1);
 }
 

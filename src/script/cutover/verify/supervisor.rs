@@ -20,7 +20,6 @@ const SCANNED_BYTES_PER_MS: u64 = 200_000;
 pub(super) struct Supervisor<'w> {
     watch: &'w Watch,
     rows_shown: u64,
-    bytes_counted: u64,
     wal_bytes_max: u64,
     snapshot_ends: Instant,
 }
@@ -38,7 +37,6 @@ impl<'w> Supervisor<'w> {
         Self {
             watch,
             rows_shown: 0,
-            bytes_counted: job.pace.bytes_written(),
             wal_bytes_max: limit.max(wal_bytes(job)),
             snapshot_ends: Instant::now() + SNAPSHOT_TIME + scan,
         }
@@ -47,8 +45,6 @@ impl<'w> Supervisor<'w> {
     pub fn look(&mut self, job: &mut Job<'_>) -> Result<()> {
         let rows = self.watch.rows_done().max(self.rows_shown);
         job.pace.passed(rows - std::mem::replace(&mut self.rows_shown, rows));
-        let bytes = job.pace.bytes_written();
-        job.pace.count_bytes(bytes - std::mem::replace(&mut self.bytes_counted, bytes));
         if let Some(_paused) = self.watch.hold() {
             return job.wait_while_paused();
         }
