@@ -111,6 +111,27 @@ impl Range {
         Self { rows, ..Self::beyond(None) }.closed(conn, table)
     }
 
+    /// At most `parts_max` ranges of equally many rowids, and at least `rowids_min`, which are found without a walk. The
+    /// first has no beginning and the last no end, so together they have every row of any snapshot. A table without rowids is one range.
+    pub(crate) fn by_rowids(
+        conn: &Connection,
+        table: &Table,
+        rowids_min: u64,
+        parts_max: u64,
+    ) -> Result<Vec<Self>, DbError> {
+        let (lowest, highest) = rowid_bounds(conn, table)?.unwrap_or_default();
+        let parts = (highest.abs_diff(lowest) / rowids_min).clamp(1, parts_max);
+        let (mut ranges, mut rest) = (Vec::new(), Self::beyond(None));
+        for part in 1..parts {
+            let through = lowest.saturating_add_unsigned(highest.abs_diff(lowest) / parts * part);
+            let (range, more) = rest.split_at(Position(vec![Datum::Integer(through)]), 0);
+            ranges.push(range);
+            rest = more;
+        }
+        ranges.push(rest);
+        Ok(ranges)
+    }
+
     /// Ends an open range at its last row; `None` if it has none.
     fn closed(self, conn: &Connection, table: &Table) -> Result<Option<Self>, DbError> {
         let (sql, after) = (last_sql(table, &self), params_from_iter(self.parameters()));
@@ -222,6 +243,18 @@ fn last_sql(table: &Table, range: &Range) -> String {
     format!("SELECT {columns} FROM {} ORDER BY {backwards} LIMIT 1", table.rows(range))
 }
 
+/// The lowest and the highest rowid, if the table has any.
+fn rowid_bounds(conn: &Connection, table: &Table) -> Result<Option<(i64, i64)>, DbError> {
+    if table.key_kind != KeyKind::Integer && table.scan.stable {
+        return Ok(None);
+    }
+    let (rowid, table) = (&table.scan.terms[0].sql, table.sql());
+    let sql = format!(
+        "SELECT (SELECT min({rowid}) FROM {table}), (SELECT max({rowid}) FROM {table}) FROM {table} LIMIT 1"
+    );
+    conn.first("look for the first and the last row", &sql, [], |row| row.try_into())
+}
+
 fn count_sql(table: &Table, range: &Range) -> String {
     format!("SELECT count(*) FROM {}", table.rows(range))
 }
@@ -274,11 +307,9 @@ impl<'a> Splitter<'a> {
         if self.table.key_kind != KeyKind::Rowid {
             return Ok(self);
         }
-        let (rowid, table) = (&self.table.scan.terms[0].sql, self.table.sql());
-        let sql = format!(
-            "SELECT (SELECT max({rowid}) FROM {table}) - (SELECT min({rowid}) FROM {table}) + 1 IS ?1"
-        );
-        Ok(Self { may_stride: conn.value("look for gaps between rowids", &sql, [rows])?, ..self })
+        let span =
+            rowid_bounds(conn, self.table)?.map(|(lowest, highest)| highest.abs_diff(lowest));
+        Ok(Self { may_stride: span.and_then(|span| span.checked_add(1)) == Some(rows), ..self })
     }
 
     /// Cuts ranges that fit into memory, whatever their rows weigh. That reads each row, so after a light range the

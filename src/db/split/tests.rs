@@ -250,3 +250,25 @@ fn ranges_keep_the_size_that_was_light() {
     let rows: Vec<u64> = ranges.map(|range| range.rows).collect();
     assert_eq!(rows, [2048, 2048, 2048, 2048, 2048, 4096, 4096, 8192, 8192, 5184]);
 }
+
+#[test]
+fn ranges_by_rowids_have_each_row_once() {
+    let ends = "[-9223372036854775808, 0, 9223372036854775807]";
+    for (definition, ids, expected) in [
+        ("(id INTEGER PRIMARY KEY)", "[]", vec![0]),
+        ("(id INTEGER PRIMARY KEY)", "[1, 2, 3, 4]", vec![4]),
+        ("(id INTEGER PRIMARY KEY)", ends, vec![1, 1, 1]),
+        ("(id TEXT PRIMARY KEY)", "[1, 2, 3, 4, 5]", vec![3, 2]),
+        ("(id INTEGER PRIMARY KEY) WITHOUT ROWID", ends, vec![3]),
+    ] {
+        let conn = Connection::open_in_memory().expect("a database");
+        let sql = format!(
+            "CREATE TABLE t {definition}; INSERT INTO t SELECT value FROM json_each('{ids}')"
+        );
+        conn.execute_batch(&sql).expect("a table");
+        let table = Table::read(&conn, "t").expect("a table");
+        let ranges = Range::by_rowids(&conn, &table, 2, 3).expect("ranges");
+        let rows = ranges.iter().map(|range| range.count(&conn, &table).expect("a count"));
+        assert_eq!(rows.collect::<Vec<_>>(), expected, "{sql}");
+    }
+}

@@ -1,10 +1,12 @@
-//! Compares a holder or an index with its table, by the checksums of their entries in one snapshot.
+//! Compares a holder or an index with its table, by the checksums of their entries in one snapshot. Several threads share
+//! the reading.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::batch;
@@ -20,6 +22,7 @@ use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::progress::{ReadProgress, listen};
+use crate::job::thresholds::thresholds;
 
 const WHAT: &str = "compare an index with its table";
 
@@ -28,6 +31,11 @@ const REPORT_EVERY: u64 = 1 << 14;
 
 /// The most indexes that share a snapshot. The WAL grows while that lasts.
 const INDEXES_MAX: usize = 6;
+const THREADS_MAX: usize = 8;
+/// The most threads that read one holder. Each must step over the entries of those before it.
+const HOLDER_PARTS_MAX: u64 = 4;
+/// The most ranges of a table.
+const TABLE_PARTS_MAX: u64 = 32;
 
 /// Where the entries are.
 #[derive(Clone, Copy)]
@@ -46,6 +54,24 @@ pub(super) enum Expected<'e> {
     Table(Option<&'e WriteLog<'e>>),
 }
 
+/// What one thread reads at a time.
+enum Part {
+    /// Of the index at this place; up to its end if there is no limit.
+    Entries {
+        at: usize,
+        offset: u64,
+        limit: Option<u64>,
+    },
+    Rows(Range),
+}
+
+/// The checksums of one index.
+#[derive(Clone, Copy, Default)]
+struct Sums {
+    held: Checksum,
+    expected: Checksum,
+}
+
 /// Returns the number of entries if they are those of the table, and `None` if they differ.
 pub(super) fn compare(
     job: &mut Job<'_>,
@@ -53,92 +79,77 @@ pub(super) fn compare(
     holder: &Holder,
     expected: Expected<'_>,
 ) -> Result<Option<u64>> {
-    let (leave, holder) = (Arc::<AtomicBool>::default(), Held::By(holder));
-    let (of_holder, of_table) = (open(job, index, &leave)?, open(job, index, &leave)?);
-    begin_snapshot(job, &[&of_holder, &of_table])?;
-    run_cancellable(job, &leave, &mut |_| Ok(()), move |read_progress| {
-        let log = match expected {
-            Expected::Table(log) => log,
-            Expected::Scanned(scanned) => {
-                drop(of_table);
-                let held =
-                    read_holder(&of_holder, (index, holder), &HashSet::new(), read_progress)?;
-                return Ok((held == scanned).then_some(held.entries));
-            }
-        };
-        let pending = &log.map_or_else(|| Ok(HashSet::new()), |log| read_log(&of_table, log))?;
-        std::thread::scope(|scope| {
-            let table = threads::spawn(scope, move || {
-                let mut checksum = Checksum::default();
-                index.scan(&of_table, &Range::beyond(None), &mut |entry| {
-                    add(&mut checksum, entry, pending);
-                })?;
-                Ok::<_, RunError>(checksum)
-            })?;
-            let held = read_holder(&of_holder, (index, holder), pending, read_progress)?;
-            let table = table.join().map_err(|_| RunError::Panicked { doing: "verifying" })??;
-            Ok((held == table).then_some(held.entries))
-        })
-    })
+    let Sums { held, expected } = sum(job, &[(index, Held::By(holder))], expected)?[0];
+    Ok((held == expected).then_some(held.entries))
 }
 
 /// Whether each of the named indexes has the entries of its definition. Neighbours share a scan of their table.
 pub(super) fn compare_existing(job: &mut Job<'_>, indexes: &[(&str, Definition)]) -> Result<bool> {
-    let alike = indexes.chunk_by(|(_, one), (_, next)| one.has_rows_of(next));
+    let indexes: Vec<_> = indexes.iter().map(|(name, index)| (index, Held::In(name))).collect();
+    let alike = indexes.chunk_by(|(one, _), (next, _)| one.has_rows_of(next));
     for group in alike.flat_map(|group| group.chunks(INDEXES_MAX)) {
-        match compare_group(job, group) {
-            Ok(true) => {}
+        match sum(job, group, Expected::Table(None)) {
+            Ok(sums) if sums.iter().all(|one| one.held == one.expected) => {}
             // Building the index names the row for which an expression fails.
             Err(RunError::Db(error))
                 if error.is_row_error() && !job.session.schema_changed()? =>
             {
                 return Ok(false);
             }
-            other => return other,
+            other => return other.map(|_| false),
         }
     }
     Ok(true)
 }
 
-/// One thread reads the table. The others read one index after another, and that one joins them when it is done.
-fn compare_group(job: &mut Job<'_>, indexes: &[(&str, Definition)]) -> Result<bool> {
-    let (leave, first) = (Arc::<AtomicBool>::default(), &indexes[0].1);
-    let threads = job.threads_beside_writers().clamp(2, indexes.len() + 1);
-    let own = open(job, first, &leave)?;
-    let others = (1..threads).map(|_| open(job, first, &leave)).collect::<Result<Vec<_>>>()?;
-    begin_snapshot(job, &others.iter().chain([&own]).collect::<Vec<_>>())?;
-    run_cancellable(job, &leave, &mut |_| Ok(()), move |read_progress| {
-        let next = AtomicUsize::new(0);
-        let read_indexes = &|conn: Connection| -> Result<Vec<(usize, Checksum)>> {
-            let places = std::iter::repeat_with(|| next.fetch_add(1, Relaxed));
-            let read = |at: usize| {
-                let (name, index) = &indexes[at];
-                Ok((
-                    at,
-                    read_holder(&conn, (index, Held::In(name)), &HashSet::new(), read_progress)?,
-                ))
-            };
-            places.take_while(|at| *at < indexes.len()).map(read).collect()
-        };
-        std::thread::scope(|scope| {
-            let mut running = Vec::new();
-            for conn in others {
-                running.push(threads::spawn(scope, move || read_indexes(conn))?);
-            }
-            let mut expected = vec![Checksum::default(); indexes.len()];
-            first.scan_together(
-                &own,
-                indexes.iter().map(|(_, index)| index),
-                &mut |at, entry| {
-                    expected[at].add(Checksum::of(entry));
-                },
-            )?;
-            let mut held = read_indexes(own)?;
-            for thread in running {
-                held.extend(thread.join().map_err(|_| RunError::Panicked { doing: "verifying" })??);
-            }
-            Ok(held.iter().all(|(at, checksum)| expected[*at] == *checksum))
-        })
+/// Reads `indexes`, which have the same rows, and what they are compared with.
+fn sum(
+    job: &mut Job<'_>,
+    indexes: &[(&Definition, Held<'_>)],
+    expected: Expected<'_>,
+) -> Result<Vec<Sums>> {
+    let (leave, first) = (Arc::<AtomicBool>::default(), indexes[0].0);
+    let mut sums = vec![Sums::default(); indexes.len()];
+    let mut threads = job.threads_beside_writers().min(THREADS_MAX);
+    let (parts, log): (Vec<Part>, _) = match expected {
+        Expected::Scanned(scanned) => {
+            sums[0].expected = scanned;
+            (holder_parts(scanned.entries, threads).collect(), None)
+        }
+        Expected::Table(log) => {
+            // A second thread shortens the snapshot.
+            threads = threads.max(2);
+            let whole = (0..indexes.len()).map(|at| Part::Entries { at, offset: 0, limit: None });
+            let rows = thresholds().snapshot_rows;
+            let ranges = Range::by_rowids(job.conn(), &first.table, rows, TABLE_PARTS_MAX)?;
+            let mut parts: Vec<Part> = ranges.into_iter().map(Part::Rows).collect();
+            // The long parts begin first. The first range may be the whole table.
+            parts.splice(1..1, whole);
+            (parts, log)
+        }
+    };
+    let readers = (0..threads.min(parts.len())).map(|_| open(job, first, &leave));
+    let readers = readers.collect::<Result<Vec<_>>>()?;
+    // Under the write lock, all get the same snapshot.
+    batch::transact(job, |_, _| Ok(readers.iter().try_for_each(db::begin_snapshot)?))?;
+    job.pace.stage(Stage::Verifying, 0, 0);
+    run_cancellable(job, &leave, &mut |_| Ok(()), move |progress| {
+        let pending = log.map(|log| read_log(&readers[0], log)).transpose()?.unwrap_or_default();
+        let reading = Reading { indexes, pending, progress, sums: Mutex::new(sums) };
+        reading.read_all(readers, &parts)?;
+        Ok(reading.sums.into_inner())
+    })
+}
+
+/// Divides a holder that should have so many `entries`. The last part also reads any that it should not have.
+fn holder_parts(entries: u64, threads: usize) -> impl Iterator<Item = Part> {
+    let parts =
+        (entries / thresholds().snapshot_rows).min(threads as u64).clamp(1, HOLDER_PARTS_MAX);
+    let size = entries / parts;
+    (0..parts).map(move |part| Part::Entries {
+        at: 0,
+        offset: part * size,
+        limit: (part + 1 < parts).then_some(size),
     })
 }
 
@@ -147,20 +158,6 @@ fn open(job: &Job<'_>, index: &Definition, leave: &Arc<AtomicBool>) -> Result<Co
     index.equip(&conn)?;
     listen(&mut conn, Some(leave))?;
     Ok(conn)
-}
-
-/// Under the write lock, all `readers` get the same snapshot.
-fn begin_snapshot(job: &mut Job<'_>, readers: &[&Connection]) -> Result<()> {
-    batch::transact(job, |_, _| Ok(readers.iter().copied().try_for_each(db::begin_snapshot)?))?;
-    job.pace.stage(Stage::Verifying, 0, 0);
-    Ok(())
-}
-
-fn add(checksum: &mut Checksum, entry: &[u8], pending: &HashSet<u128>) {
-    let one = Checksum::of(entry);
-    if pending.is_empty() || !pending.contains(&one.hash()) {
-        checksum.add(one);
-    }
 }
 
 /// The hashes of the entries that the log's records will delete or insert.
@@ -173,24 +170,78 @@ fn read_log(conn: &Connection, log: &WriteLog<'_>) -> Result<HashSet<u128>> {
     Ok(pending)
 }
 
-fn read_holder(
-    conn: &Connection,
-    (index, holder): (&Definition, Held<'_>),
-    pending: &HashSet<u128>,
-    read_progress: &ReadProgress<'_>,
-) -> Result<Checksum> {
-    let sql = index.select_held(&match holder {
-        Held::By(holder) => holder.open(conn, &index.layout),
-        Held::In(name) => index.layout.open(conn, Object::existing(conn, name)?.root_page),
-    }?);
-    let (mut checksum, mut read) = (Checksum::default(), 0);
-    db::scan(conn, (WHAT, &sql), [], &mut |row| {
-        add(&mut checksum, row.span(&(0..index.layout.fields)), pending);
-        read += 1;
-        if read % REPORT_EVERY == 0 {
-            read_progress.passed(REPORT_EVERY);
+/// What the threads share.
+struct Reading<'r> {
+    indexes: &'r [(&'r Definition, Held<'r>)],
+    pending: HashSet<u128>,
+    progress: &'r ReadProgress<'r>,
+    sums: Mutex<Vec<Sums>>,
+}
+
+impl Reading<'_> {
+    fn read_all(&self, readers: Vec<Connection>, parts: &[Part]) -> Result<()> {
+        let next = AtomicUsize::new(0);
+        let work = &|conn: Connection| {
+            let mut own = std::iter::from_fn(|| parts.get(next.fetch_add(1, Relaxed)));
+            own.try_for_each(|part| match part {
+                Part::Entries { at, offset, limit } => {
+                    self.read_entries(&conn, *at, *offset, *limit)
+                }
+                Part::Rows(range) => self.read_rows(&conn, range),
+            })
+        };
+        std::thread::scope(|scope| {
+            // Where the system allows no more threads, fewer do the work.
+            let mut started = readers.into_iter().map(|conn| threads::spawn(scope, || work(conn)));
+            let first = started.next().transpose()?;
+            let running: Vec<_> = first.into_iter().chain(started.flatten()).collect();
+            running.into_iter().try_for_each(|thread| {
+                thread.join().map_err(|_| RunError::Panicked { doing: "verifying" })?
+            })
+        })
+    }
+
+    fn add(&self, checksum: &mut Checksum, entry: &[u8]) {
+        let one = Checksum::of(entry);
+        if self.pending.is_empty() || !self.pending.contains(&one.hash()) {
+            checksum.add(one);
         }
-        Ok(true)
-    })?;
-    Ok(checksum)
+    }
+
+    fn read_rows(&self, conn: &Connection, range: &Range) -> Result<()> {
+        let mut found = vec![Checksum::default(); self.indexes.len()];
+        let mut add = |at: usize, entry: &[u8]| self.add(&mut found[at], entry);
+        match self.indexes {
+            [(index, Held::By(_))] => index.scan(conn, range, &mut |entry| add(0, entry))?,
+            all => all[0].0.scan_together(conn, range, all.iter().map(|one| one.0), &mut add)?,
+        }
+        self.sums.lock().iter_mut().zip(found).for_each(|(sums, more)| sums.expected.add(more));
+        Ok(())
+    }
+
+    fn read_entries(
+        &self,
+        conn: &Connection,
+        at: usize,
+        offset: u64,
+        limit: Option<u64>,
+    ) -> Result<()> {
+        let (index, held) = self.indexes[at];
+        let all = index.select_held(&match held {
+            Held::By(holder) => holder.open(conn, &index.layout),
+            Held::In(name) => index.layout.open(conn, Object::existing(conn, name)?.root_page),
+        }?);
+        let sql = format!("{all} LIMIT ifnull(?1, -1) OFFSET ?2");
+        let (mut checksum, mut read) = (Checksum::default(), 0);
+        db::scan(conn, (WHAT, &sql), (limit, offset), &mut |row| {
+            self.add(&mut checksum, row.span(&(0..index.layout.fields)));
+            read += 1;
+            if read % REPORT_EVERY == 0 {
+                self.progress.passed(REPORT_EVERY);
+            }
+            Ok(true)
+        })?;
+        self.sums.lock()[at].held.add(checksum);
+        Ok(())
+    }
 }

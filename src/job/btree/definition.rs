@@ -203,10 +203,11 @@ impl Definition {
         self.table.name == other.table.name && self.filter == other.filter
     }
 
-    /// Reads the table once for `all`, which [have its rows](Self::has_rows_of). `take` gets each entry with the place of its index.
+    /// Reads `range` once for `all`, which [have its rows](Self::has_rows_of). `take` gets each entry with the place of its index.
     pub fn scan_together<'d>(
         &self,
         conn: &Connection,
+        range: &Range,
         all: impl Iterator<Item = &'d Self>,
         take: &mut dyn FnMut(usize, &[u8]),
     ) -> Result<(), DbError> {
@@ -220,10 +221,11 @@ impl Definition {
         let places: Vec<Vec<usize>> =
             all.map(|index| index.values.iter().map(&mut place).collect()).collect();
         let values = list(values.iter().map(|value| self.encoding.read(value)));
+        let (table, within) = (self.table.sql(), self.table.scan.within(range));
         let sql =
-            format!("SELECT {values} FROM {} NOT INDEXED WHERE {}", self.table.sql(), self.filter);
+            format!("SELECT {values} FROM {table} NOT INDEXED WHERE {within} AND {}", self.filter);
         let mut entry = Vec::new();
-        db::scan(conn, (WHAT, &sql), [], &mut |row| {
+        db::scan(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
             for (at, places) in places.iter().enumerate() {
                 take(at, row.pick(places, &mut entry));
             }
