@@ -14,7 +14,7 @@ use super::judge::{Finding, Judge};
 use super::plain::{Run, Runner};
 use super::subject::{PlainRows, References, Source, Subject, SwitchedRows};
 use super::usage::TableId;
-use super::{Halt, Ids, Proof, Verdict, WHAT, Watch, kept};
+use super::{Halt, Ids, Proof, SnapshotGuard, SnapshotState, Verdict, WHAT, Watch, kept};
 use crate::db::quote::ident;
 use crate::db::{Doing, Overlay, threads};
 use crate::job::error::{Result, RunError};
@@ -27,25 +27,31 @@ impl Proof<'_> {
     /// Runs the file on the snapshot, and compares. The scratch database may take `room_bytes`.
     pub fn decide(mut self, readers: &Readers, ids: Ids, room_bytes: u64) -> Result<Verdict, Halt> {
         let (overlay, watch) = (self.overlay.clone(), Arc::clone(&self.watch));
-        let missing = || Halt::Undecided("its snapshot has not begun".to_owned());
-        let snapshot = self.snapshot.take().ok_or_else(missing)?;
+        let Some(SnapshotState::Begun { pages, of_pages, of_reader }) = self.snapshot.take() else {
+            return Err(Halt::Undecided("its snapshot has not begun".to_owned()));
+        };
         overlay.limit(room_bytes);
-        overlay.attach(&self.scratch, snapshot, std::mem::take(&mut self.trees))?;
+        overlay.attach(&self.scratch, pages, std::mem::take(&mut self.trees))?;
         let journal = if self.needs_journal(ids) { "DELETE" } else { "OFF" };
         self.scratch.execute_batch(&format!("PRAGMA main.journal_mode = {journal}")).doing(WHAT)?;
         let (end, ended) = bounded::<()>(0);
         // If the copy fails, so does the file. The first failure is the one to report.
         let ((), verdict) = beside(
-            || release_when_asked(&overlay, &watch, &ended),
+            || release_when_asked(&overlay, &watch, &ended).inspect(|()| drop(of_pages)),
             || {
                 let _end = end;
-                Ok(self.compare(readers, ids))
+                Ok(self.compare(readers, ids, of_reader))
             },
         )?;
         verdict
     }
 
-    fn compare(&mut self, readers: &Readers, ids: Ids) -> Result<Verdict, Halt> {
+    fn compare(
+        &mut self,
+        readers: &Readers,
+        ids: Ids,
+        of_reader: SnapshotGuard,
+    ) -> Result<Verdict, Halt> {
         let Coverage { subjects: others, untouched, gap } = std::mem::take(&mut self.coverage);
         let of_copies = |live: &mut _| {
             Ok(Coverage::of_copies(live, &self.usage, &self.results, self.candidate)?)
@@ -68,7 +74,7 @@ impl Proof<'_> {
         let (of_copies, of_plain) = beside(
             move || {
                 let in_sources = kept::of_sources(reader, candidate)?;
-                watch.note_released();
+                drop(of_reader);
                 let copies = SwitchedRows { conn: reader, readers, watch };
                 let (digests, in_copies) = kept::with_copies(&copies, all, candidate)?;
                 Ok((digests, in_sources == in_copies))
@@ -155,9 +161,7 @@ fn release_when_asked(overlay: &Overlay, watch: &Watch, ended: &Receiver<()>) ->
             return Ok(());
         }
     }
-    overlay.detach()?;
-    watch.note_released();
-    Ok(())
+    Ok(overlay.detach()?)
 }
 
 /// Does `other` on a second thread while this one does `own`.

@@ -49,6 +49,7 @@ pub(crate) use self::differences::{Difference, Differences};
 pub(crate) use self::narrowed::{NarrowedStep, with_sorted_sets};
 use self::scratch::Source;
 use self::usage::{TableId, Usage};
+use self::watch::SnapshotGuard;
 pub(crate) use self::watch::Watch;
 use super::analyse::rehearse::Step;
 use super::connection::Equipment;
@@ -176,6 +177,11 @@ impl From<FunctionError> for Halt {
     }
 }
 
+enum SnapshotState {
+    Due(Connection),
+    Begun { pages: Snapshot, of_pages: SnapshotGuard, of_reader: SnapshotGuard },
+}
+
 /// One proof. It can move from thread to thread.
 pub(crate) struct Proof<'p> {
     file: &'p File<'p>,
@@ -184,9 +190,8 @@ pub(crate) struct Proof<'p> {
     reader: Connection,
     scratch: Connection,
     overlay: Overlay,
-    /// The connection for the snapshot until that begins, and then the snapshot until the overlay has it.
-    for_snapshot: Option<Connection>,
-    snapshot: Option<Snapshot>,
+    /// `None` once the overlay has it.
+    snapshot: Option<SnapshotState>,
     /// The b-trees that the overlay gets from it.
     trees: Vec<String>,
     usage: Usage,
@@ -234,8 +239,7 @@ impl<'p> Proof<'p> {
             trees: scratch::trees(&scratch, live, sources.values())?,
             scratch,
             overlay,
-            for_snapshot: Some(for_snapshot),
-            snapshot: None,
+            snapshot: Some(SnapshotState::Due(for_snapshot)),
             usage,
             results,
             sources,
@@ -274,12 +278,17 @@ impl<'p> Proof<'p> {
 
     /// The same without a rehearsal, for a switch that has no copies and leaves no statement out. The caller holds the write lock.
     pub fn begin_snapshot(&mut self) -> Result<(), DbError> {
-        let earlier = self.snapshot.take().map(Snapshot::end).transpose()?;
-        let begin = if earlier.is_some() { "ROLLBACK; BEGIN" } else { "BEGIN" };
-        self.snapshot = earlier.or(self.for_snapshot.take()).map(Snapshot::begin).transpose()?;
+        let (conn, begin) = match self.snapshot.take() {
+            Some(SnapshotState::Due(conn)) => (conn, "BEGIN"),
+            Some(SnapshotState::Begun { pages, .. }) => (pages.end()?, "ROLLBACK; BEGIN"),
+            // An earlier call has failed, which leaves the proof undecided.
+            None => return Ok(()),
+        };
+        let pages = Snapshot::begin(conn)?;
         self.reader.execute_batch(begin).doing(WHAT)?;
         self.reader.has(WHAT, "SELECT 1 FROM live.sqlite_schema", [])?;
-        self.watch.set_snapshots(2);
+        let (of_pages, of_reader) = (self.watch.note_snapshot(), self.watch.note_snapshot());
+        self.snapshot = Some(SnapshotState::Begun { pages, of_pages, of_reader });
         Ok(())
     }
 }

@@ -32,6 +32,15 @@ struct Task {
     instructions_per_row: u64,
 }
 
+/// Counts a connection as holding the snapshot, until it is dropped.
+pub(super) struct SnapshotGuard(Arc<Watch>);
+
+impl Drop for SnapshotGuard {
+    fn drop(&mut self) {
+        self.0.snapshots.fetch_sub(1, Relaxed);
+    }
+}
+
 impl Watch {
     /// Stops the proof's threads until the result is dropped. Returns `None` while the proof holds its snapshot: a pause
     /// would then let the WAL grow.
@@ -59,12 +68,9 @@ impl Watch {
         task.rows_before + passed.min(task.rows)
     }
 
-    pub(super) fn set_snapshots(&self, connections: u64) {
-        self.snapshots.store(connections, Relaxed);
-    }
-
-    pub(super) fn note_released(&self) {
-        self.snapshots.fetch_sub(1, Relaxed);
+    pub(super) fn note_snapshot(self: &Arc<Self>) -> SnapshotGuard {
+        self.snapshots.fetch_add(1, Relaxed);
+        SnapshotGuard(Arc::clone(self))
     }
 
     /// Counts the previous statement as done, and begins one that passes `rows`.
