@@ -58,6 +58,9 @@ struct Shared {
     outer: Option<Count>,
 }
 
+// `WriteMeter` is unwind-safe in released versions. The allowance is replaced whole, so a panic cannot leave it half changed.
+impl std::panic::RefUnwindSafe for Shared {}
+
 /// The value of `temporary_bytes` beyond which threads wait.
 #[derive(Clone, Copy, Debug)]
 struct Allowance {
