@@ -74,6 +74,21 @@ fn a_rebuild_repairs_a_damaged_index() {
 }
 
 #[test]
+fn damage_is_found_in_any_range_of_a_large_table() {
+    let index = "CREATE INDEX i ON t (n)";
+    let rows = "WITH RECURSIVE c(x) AS (SELECT 100 UNION ALL SELECT x + 1 FROM c WHERE x < 17000)
+        INSERT INTO t (code, n) SELECT x, x FROM c";
+    let sql = rebuild(&COLUMNS.replace("spare", "spare TEXT"), "", index);
+    for (missing, expected) in [(-1, 2), (100, 0), (17_000, 0)] {
+        let schema = format!(
+            "{rows}; {index} WHERE n IS NOT {missing};
+             PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = '{index}' WHERE name = 'i'"
+        );
+        assert_eq!(taken_over(&mut scene("", &schema, &sql)), expected, "{missing}");
+    }
+}
+
+#[test]
 fn damage_is_found_in_any_of_the_indexes_that_share_a_scan() {
     let terms = ["n", "note, n", "n, note", "lower(note)", "n + 1", "code, n", "spare", "n, n"];
     let index = |at: usize| format!("CREATE INDEX i{at} ON t ({})", terms[at]);

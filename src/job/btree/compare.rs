@@ -190,6 +190,9 @@ impl Reading<'_> {
                 Part::Rows(range) => self.read_rows(&conn, range),
             })
         };
+        if readers.len() == 1 {
+            return readers.into_iter().try_for_each(work);
+        }
         std::thread::scope(|scope| {
             // Where the system allows no more threads, fewer do the work.
             let mut started = readers.into_iter().map(|conn| threads::spawn(scope, || work(conn)));
