@@ -133,6 +133,10 @@ impl<'a> Pace<'a> {
         if environment(conn)?.corrosion {
             throttles.watch_corrosion();
         }
+        let limits_estimate = Release::Fourth.is_selected();
+        if limits_estimate {
+            throttles.allow_small_batches();
+        }
         Ok(Self {
             clock: SystemClock::new(),
             monitor,
@@ -149,7 +153,7 @@ impl<'a> Pace<'a> {
             wal,
             work: Work::default(),
             last_batch: Work { rows: 1, bytes: ROW_BYTES_FIRST },
-            limits_estimate: Release::Fourth.is_selected(),
+            limits_estimate,
             meter: WriteMeter::start(),
             budget_bytes: options.sql.bytes_written_max,
             gap_ends: Duration::ZERO,
@@ -275,7 +279,15 @@ impl<'a> Pace<'a> {
 
     /// What the next transaction should write to the WAL.
     pub(crate) fn next_batch_bytes(&self) -> u64 {
-        self.wal.next_batch_bytes(self.has_neighbour()).min(self.throttles.batch_bytes_max() / 2)
+        let of_rate =
+            if self.limits_estimate { u64::MAX } else { self.throttles.batch_bytes_max() / 2 };
+        self.wal.next_batch_bytes(self.has_neighbour()).min(of_rate)
+    }
+
+    /// The most rows that the rates and `--batch-rows-max` allow the next transaction.
+    fn batch_rows_max(&self) -> u64 {
+        let sample = if self.limits_estimate { &self.work } else { &self.last_batch };
+        self.throttles.batch_rows_max(sample).min(self.tuning.batch_rows_max)
     }
 
     /// Corrects what the phase will pass.
@@ -316,12 +328,11 @@ impl<'a> Pace<'a> {
         let has_neighbour = self.has_neighbour();
         self.has_seen_neighbour |= has_neighbour;
         self.politeness.observe(now, has_neighbour, foreign, busy);
-        let rows =
-            self.politeness.batch_rows().min(self.throttles.batch_rows_max(&self.last_batch));
+        let rows = self.politeness.batch_rows().min(self.batch_rows_max());
         // The last batch may exceed a budget, and is written twice.
         let of_budget = self.budget_bytes.map_or(u64::MAX, |budget| budget / 16);
         let light = self.wal.next_batch_bytes(has_neighbour).min(of_budget) / self.row_bytes.max(1);
-        Ok(rows.min(light).min(self.tuning.batch_rows_max).max(1))
+        Ok(rows.min(light).max(1))
     }
 
     /// Waits for as long as a limit, a signal or the operator asks for.
@@ -506,9 +517,8 @@ impl<'a> Pace<'a> {
 
     /// What a transaction may do now that learns on the way how long its rows take.
     pub(crate) fn budget(&self) -> TransactionBudget {
-        let rows = self.throttles.batch_rows_max(&self.last_batch).min(self.tuning.batch_rows_max);
         TransactionBudget {
-            rows: rows.max(1),
+            rows: self.batch_rows_max().max(1),
             time: self.politeness.hold(),
             pages: self.wal.batch_pages(),
         }

@@ -89,12 +89,24 @@ pub(crate) struct Throttles {
     asked: Option<(Duration, Option<Pause>)>,
     /// Of rows and of bytes.
     rates: [Rate; 2],
+    batch_bytes_min: u64,
 }
 
 impl Throttles {
     /// The signals that `tuning` sets. Rates count from the first check.
     pub fn new(tuning: &Tuning) -> Self {
-        Self { tuning: tuning.clone(), corrosion: None, asked: None, rates: Default::default() }
+        Self {
+            tuning: tuning.clone(),
+            corrosion: None,
+            asked: None,
+            rates: Default::default(),
+            batch_bytes_min: BATCH_BYTES_MIN,
+        }
+    }
+
+    /// Lets batches shrink to one row, for a limit on bytes that leaves out the pages which every transaction writes.
+    pub fn allow_small_batches(&mut self) {
+        self.batch_bytes_min = 0;
     }
 
     /// Also pauses while the Corrosion agent of the database is behind; for every job on one.
@@ -182,13 +194,13 @@ impl Throttles {
 
     /// The bytes that the next batch may write, so that their rate stays even.
     pub fn batch_bytes_max(&self) -> u64 {
-        burst(self.tuning.bytes_per_second).max(BATCH_BYTES_MIN)
+        burst(self.tuning.bytes_per_second).max(self.batch_bytes_min)
     }
 
-    /// The rows that the next batch may have so that both rates stay even, if they weigh as much as those of the `last`
-    /// one; at least 1.
-    pub fn batch_rows_max(&self, last: &Work) -> u64 {
-        let row_bytes = last.bytes.checked_div(last.rows).unwrap_or(0).max(1);
+    /// The rows that the next batch may have so that both rates stay even, if they weigh as much as those of
+    /// `sample`; at least 1.
+    pub fn batch_rows_max(&self, sample: &Work) -> u64 {
+        let row_bytes = sample.bytes.checked_div(sample.rows).unwrap_or(0).max(1);
         burst(self.tuning.rows_per_second).min(self.batch_bytes_max() / row_bytes).max(1)
     }
 }
