@@ -21,6 +21,7 @@ const DELETE: &str = "DELETE FROM f WHERE rowid = old.id;";
 const UPDATE: &str = "UPDATE t SET note = 'new ' || n WHERE n % 2;";
 const STAMP: &str = "ALTER TABLE t ADD at;
     CREATE TRIGGER stamp AFTER UPDATE ON t BEGIN UPDATE t SET at = datetime('now') WHERE id = new.id; END";
+const DIRECT: &str = "INSERT INTO f (rowid, note) VALUES (900, 'only here')";
 const PROOF: &str = "SELECT state ->> '$.cutover.proof.outcome' FROM _dotfill_scripts";
 
 fn schema(options: &str, delete: &str, update: &str) -> String {
@@ -147,7 +148,7 @@ fn anything_else_names_its_reason() {
         (external().replace(REMOVE, DELETE), UPDATE, unusual),
         (external().replace(EXTERNAL, ", content = ''"), UPDATE, "no content"),
         (external() + "INSERT INTO f (f) VALUES ('delete-all')", UPDATE, "entries differ"),
-        (own() + "INSERT INTO f (rowid, note) VALUES (900, 'only here')", UPDATE, "entries differ"),
+        (own() + DIRECT, UPDATE, "entries differ"),
         (own() + "UPDATE f SET note = 'only here' WHERE rowid = 2", UPDATE, "entries differ"),
         (own() + touch, UPDATE, indirect),
         (own(), "UPDATE OR REPLACE t SET note = 'x'", indirect),
@@ -169,8 +170,7 @@ fn anything_else_names_its_reason() {
 fn the_proof_finds_an_index_that_is_not_current() {
     // `REPLACE` fires no delete trigger, so the former terms stay.
     let stale = "REPLACE INTO t VALUES (2, 0, 2, 'other')";
-    let direct = "INSERT INTO f (rowid, note) VALUES (900, 'only here')";
-    for (schema, write, prepares) in [(external(), stale, true), (own(), direct, false)] {
+    for (schema, write, prepares) in [(external(), stale, true), (own(), DIRECT, false)] {
         let (mut scene, plain) = (scene(&schema, UPDATE), Scene::new(&(schema + write), ""));
         prepare(&mut scene);
         scene.write(write);
@@ -187,5 +187,33 @@ fn the_proof_finds_an_index_that_is_not_current() {
             plain.write(UPDATE);
         }
         assert!(state(&scene.db) == state(&plain.db), "{write}");
+    }
+}
+
+#[test]
+fn only_a_proven_copy_replaces_an_index() {
+    let mut scene = scene(&own(), UPDATE);
+    (scene.options.sql.prepare, scene.options.sql.no_proof) = (true, true);
+    scene.fails(&["cannot be prepared", "leave out --no-proof"]);
+    scene.options.sql.no_proof = false;
+    prepare(&mut scene);
+    scene.options.sql.no_proof = true;
+    assert_eq!(scene.run().script.unwrap().way.unwrap(), "cut-over");
+    assert_eq!(scene.read(PROOF), "passed");
+}
+
+#[test]
+fn an_entry_that_is_written_during_the_copy_stays() {
+    let random = "UPDATE t SET note = 'new', n = random() WHERE id % 2";
+    for (schema, sql, no_proof) in [(own(), UPDATE, true), (own() + STAMP, random, false)] {
+        let mut scene = scene(&schema, sql);
+        scene.options.sql.max_lock = Some(Duration::ZERO);
+        scene.run_part(50.0);
+        scene.write(DIRECT);
+        scene.options.sql.max_lock = Some(Duration::from_secs(50));
+        scene.options.sql.no_proof = no_proof;
+        assert_eq!(scene.run().script.unwrap().way.unwrap(), "locked", "{sql}");
+        assert_eq!(scene.read("SELECT rowid FROM f('only')"), "900");
+        assert_eq!(scene.read("SELECT count(*) FROM f('new')"), "75");
     }
 }

@@ -140,6 +140,7 @@ pub(crate) struct Plan {
 }
 
 /// What a plan is made from.
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub(crate) struct PlanInput<'i> {
     pub live: &'i Connection,
     /// An empty database with the schema that the steps find, if that is not the one of `live`.
@@ -150,6 +151,7 @@ pub(crate) struct PlanInput<'i> {
     /// Whether the switch may be long in coming.
     pub waits: bool,
     pub skips_errors: bool,
+    pub skips_proof: bool,
     /// Whether the former rows of every table that the file writes are kept.
     pub is_reversible: bool,
     pub shortcuts: Shortcuts,

@@ -1,6 +1,6 @@
 //! The variant of a plan in which an existing search index gets a copy, because the file fires its triggers for many rows.
 //!
-//! It counts as a shortcut: if the proof finds that the index was not current, the file has no online way after all.
+//! It counts as a shortcut: unless the proof shows that the index was current, the file has no online way after all.
 
 use super::lineage::{Kind, Object, Operation, Role, Sizes, why_not_copied};
 use super::plan::{Obstacle, Plan, PlanInput};
@@ -21,7 +21,9 @@ pub(crate) fn has_refills(sizes: &Sizes) -> bool {
 impl Plan {
     /// That variant, if it removes the obstacle of this plan. Otherwise this plan, with the obstacle that remains.
     pub(super) fn or_with_refills(self, input: &PlanInput<'_>, sizes: &mut Sizes) -> Result<Self> {
-        sizes.remove(MARKER.0);
+        let is_begun = sizes.remove(MARKER.0).is_some();
+        // `--prepare` may have proven the copies already.
+        let can_be_proven = is_begun || !input.skips_proof;
         let rows = self.sources.iter().map(|source| source.rows).max().unwrap_or(0);
         let must_not_lock = input.waits || input.max_lock.is_zero();
         let is_wanted =
@@ -33,7 +35,7 @@ impl Plan {
         }
         let variant = Variant { refills: true, ..Variant::without_kept_ids() };
         let plan = Self::with(input, self.small, sizes, variant)?;
-        let of_index = |at: &ObjectId| plan.obstacle_of_refill(*at, input.steps);
+        let of_index = |at: &ObjectId| plan.obstacle_of_refill(*at, input.steps, can_be_proven);
         if let Some(obstacle) =
             plan.obstacle.clone().or_else(|| plan.computed.iter().find_map(of_index))
         {
@@ -70,8 +72,13 @@ impl Plan {
             && rows.varying.as_ref().is_some_and(|columns| columns.iter().all(is_unread))
     }
 
-    /// Why the rest of the file forbids the refill of `index`, if that has one.
-    fn obstacle_of_refill(&self, index: ObjectId, steps: &[Step]) -> Option<Obstacle> {
+    /// Why the rest of the file, or the lack of a proof, forbids the refill of `index`, if that has one.
+    fn obstacle_of_refill(
+        &self,
+        index: ObjectId,
+        steps: &[Step],
+        can_be_proven: bool,
+    ) -> Option<Obstacle> {
         let Object { name, is_altered, is_dropped, .. } = &self.objects[index];
         let fires = |one: &Operation| matches!(&one.role, Role::Rows(rows) if rows.refilled.contains(&index));
         let first = self.operations.iter().find(|one| fires(one))?.step;
@@ -89,12 +96,14 @@ impl Plan {
             StepId::enumerate(steps).find(|(at, step)| !is_known(*at, step)).map(|(at, _)| at);
         let why = if other.is_some() || *is_altered || *is_dropped {
             "the file also uses it without its triggers; do that in a file of its own"
-        } else if self.copies.iter().any(|copy| {
+        } else if !self.copies.iter().any(|copy| {
             copy.object == index && (copy.flow.keeps_keys || copy.flow.nodes.is_empty())
         }) {
+            "the file changes rowids, reads its own random values or times, or makes each row depend on many others"
+        } else if can_be_proven {
             return None;
         } else {
-            "the file changes rowids, reads its own random values or times, or makes each row depend on many others"
+            "only the proof shows that a copy has all of its entries; leave out --no-proof"
         };
         Some((other.unwrap_or(first), why_not_copied(name, why)))
     }

@@ -172,6 +172,7 @@ impl Survey {
             functions: &functions,
             waits,
             skips_errors: options.sql.skip_errors,
+            skips_proof: options.sql.no_proof,
             is_reversible: ledger.is_reversible,
             switch_rows_max: shortcut::switch_rows_max(options),
             transaction_rows_max: shortcut::transaction_rows_max(options),

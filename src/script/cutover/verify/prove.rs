@@ -98,9 +98,12 @@ pub(crate) fn prove(
         }
         state::announce(runner, ProgressOf::Stage)?;
     }
-    // Copies that were found wrong stay so until a proof has passed.
-    if earlier.outcome == Outcome::Failed && record.outcome != Outcome::Passed && has_caught_up {
-        return Err(unproven(runner.job, earlier.reason));
+    if record.outcome != Outcome::Passed && has_caught_up {
+        // Copies that were found wrong stay so until a proof has passed.
+        if earlier.outcome == Outcome::Failed {
+            return Err(unproven(runner.job, earlier.reason));
+        }
+        search_index::refuse_unproven_refills(runner.job, catch_up.slices.plan, &record.reason)?;
     }
     record.seconds = began.elapsed().as_secs_f64();
     if record.outcome == Outcome::Passed {

@@ -35,13 +35,24 @@ pub(crate) fn check_refills(job: &Job<'_>, plan: &Plan, differences: &Difference
             return Ok(());
         }
         job.monitor.warn(&format!(
-            "the search index {} differs from the rows of its table, so the file has no online way; \
-             fill the index again first, in a file of its own ({})",
+            "the copy of the search index {} differs from what its triggers leave ({}), so the file has no online way. \
+             If the index is out of date, fill it again in an earlier file; otherwise repeat the command, and report it if it recurs",
             ident(difference.table),
             difference.summary()
         ));
-        Err(plan.shortcut.abandon("a search index differs from its table"))
+        Err(plan.shortcut.abandon("a search index differs from its copy"))
     })
+}
+
+/// Abandons the copies if one is a refilled index, for a proof that has not passed because of `reason`. No trigger logs
+/// the writes to a virtual table, so nothing else can show that the copy lacks no entry.
+pub(crate) fn refuse_unproven_refills(job: &Job<'_>, plan: &Plan, reason: &str) -> Result<()> {
+    let Some(copy) = plan.copies.iter().find(|copy| copy.is_refilled()) else { return Ok(()) };
+    job.monitor.warn(&format!(
+        "the copy of the search index {} is not proven, because {reason}; without a proof the file has no online way",
+        ident(&copy.name)
+    ));
+    Err(plan.shortcut.abandon("the copy of a search index is not proven"))
 }
 
 /// Merges the segments that changes have added to the index of a copy, in short transactions.
