@@ -109,7 +109,14 @@ WAY_BACK_DATABASES = {
 }
 
 # Those releases also have shortcuts, which small tables take only with lowered thresholds.
+SEARCH = (
+    "CREATE VIRTUAL TABLE names USING fts5(name); INSERT INTO names(rowid, name) SELECT id, name FROM people;"
+    "CREATE TRIGGER added AFTER INSERT ON people BEGIN INSERT INTO names(rowid, name) VALUES (new.id, new.name); END;"
+    "CREATE TRIGGER changed AFTER UPDATE ON people BEGIN UPDATE names SET name = new.name WHERE rowid = old.id; END;"
+    "CREATE TRIGGER gone AFTER DELETE ON people BEGIN DELETE FROM names WHERE rowid = old.id; END;"
+)
 SHORTCUT_DATABASES = {
+    "shortcut-search-prepared": [SEARCH, f"run mark.sql {PREPARE}", ROW_WRITES],
     "shortcut-few-switched": ["INSERT INTO people VALUES (9, 'Bob');", "run prune.sql --batch-rows-max 4", ROW_WRITES],
     "shortcut-rebuild-half": [f"run require.sql {HALF}", ROW_WRITES],
     "shortcut-rebuild-prepared": [f"run require.sql {PREPARE}", ROW_WRITES],

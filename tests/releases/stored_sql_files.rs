@@ -93,6 +93,20 @@ fn rows_that_the_switch_has_deleted_come_back() {
 }
 
 #[test]
+fn the_prepared_copy_of_a_search_index_is_switched_to_or_discarded() {
+    let found = "SELECT rowid, name FROM names('al OR bob OR gus OR ed OR ann') ORDER BY 1";
+    each("shortcut-search-prepared", "mark", |scene| {
+        let report = scene.done("run mark.sql --close");
+        assert!(report["copy_proof"] == "passed" && report["rows_written"] == 0, "{report}");
+        assert_eq!(scene.rows(found), "1:Al! 2:Bob! 7:Gus!");
+    });
+    each("shortcut-search-prepared", "mark", |scene| {
+        scene.done("rollback mark.sql");
+        assert_eq!(scene.rows(found), "1:Al 2:Bob 7:Gus");
+    });
+}
+
+#[test]
 fn a_new_row_under_a_reused_id_is_recognised() {
     let admins = "SELECT name FROM members WHERE role = 'admin'";
     // Only a switch notes the last keys, by which the rollback lists an inserted row.
