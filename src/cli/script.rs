@@ -142,6 +142,10 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         _ if script.prepared => {
             lines.extend(output::next(with_functions(context, "run"), "catches up and switches"));
         }
+        _ if script.switched_at.is_some() && script.statements.iter().all(|one| one.is_done) => {
+            let what = "continues to clean up; the file has already taken effect";
+            lines.extend(output::next(with_functions(context, "run"), what));
+        }
         _ => lines.extend(output::next(with_functions(context, "run"), "continues")),
     }
     format!("{}: {}\n{}", report.migration, headline(report, script), output::aligned(&lines))

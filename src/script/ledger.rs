@@ -198,6 +198,13 @@ impl Ledger {
         self.way.as_ref().is_some_and(|recorded| recorded.way == "cut-over")
     }
 
+    /// Whether an option of an earlier run has asked for a cut-over that has not switched. That outlasts its copies.
+    pub fn awaits_requested_cut_over(&self) -> bool {
+        self.done.is_empty()
+            && self.cuts_over()
+            && self.way.as_ref().is_some_and(|recorded| recorded.line.is_none())
+    }
+
     /// The ledgers of all files, with their ids.
     pub fn all(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
         Self::select(conn, "?1 IS NULL", None)

@@ -45,7 +45,11 @@ impl Runner<'_, '_> {
         // Maintenance at the end of a file says nothing about the way that the file has taken.
         let is_only_rest =
             !self.ledger.done.is_empty() && steps.iter().all(|step| step.upkeep().is_some());
-        if !steps.is_empty() && !is_only_rest {
+        // A lock may be refused. It replaces a requested cut-over in the ledger only when it commits.
+        let keeps_request = self.ledger.awaits_requested_cut_over()
+            && choice.survey.is_none()
+            && !choice.is_in_turn;
+        if !steps.is_empty() && !is_only_rest && !keeps_request {
             self.ledger.way = self
                 .ledger
                 .way

@@ -185,7 +185,9 @@ pub(crate) fn choose(
         .find_map(|(at, step)| Some((step, why_not_in_place(step, &steps[..at])?)));
     let choice = match deciding {
         Some((step, why)) => Choice::new(Way::CutOver, Some(step), why),
-        None if has_begun => Choice::new(Way::CutOver, None, "it has begun that way"),
+        None if has_begun || ledger.awaits_requested_cut_over() => {
+            Choice::new(Way::CutOver, None, "it has begun that way")
+        }
         None if ledger.needs_way_back() => {
             Choice::new(Way::CutOver, None, "--reversible asks for that")
         }

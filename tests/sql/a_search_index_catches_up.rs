@@ -217,3 +217,21 @@ fn an_entry_that_is_written_during_the_copy_stays() {
         assert_eq!(scene.read("SELECT count(*) FROM f('new')"), "75");
     }
 }
+
+#[test]
+fn a_prepared_file_stays_atomic_after_its_copies_are_discarded() {
+    for (in_place, way) in [(false, "locked"), (true, "in place")] {
+        let mut scene = scene(&own(), UPDATE);
+        prepare(&mut scene);
+        scene.write(DIRECT);
+        let sql = &mut scene.options.sql;
+        (sql.atomic, sql.prove, sql.max_lock) = (false, true, Some(Duration::ZERO));
+        scene.fails(&["no online way", "nothing has changed"]);
+        scene.options.sql.prove = false;
+        scene.fails(&["no online way", "nothing has changed"]);
+        let sql = &mut scene.options.sql;
+        (sql.in_place, sql.max_lock) = (in_place, Some(Duration::from_secs(50)));
+        assert_eq!(scene.run().script.unwrap().way.unwrap(), way);
+        assert_eq!(scene.read("SELECT count(*) FROM f('new OR only')"), "76");
+    }
+}

@@ -36,8 +36,11 @@ pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
         let prefix = prefix(runner.ledger.n);
         runner.transact(|conn, ledger| {
             if let Some(state) = &mut ledger.cutover {
-                (state.stage, state.undo) =
-                    (if state.is_open() { Stage::Discarding } else { state.stage }, None);
+                state.undo = None;
+                if state.is_open() {
+                    (state.stage, state.proof, state.switch_seconds) =
+                        (Stage::Discarding, None, None);
+                }
             }
             Ok(track::drop_all(conn, &prefix)?)
         })?;
