@@ -225,7 +225,7 @@ fn a_prepared_file_stays_atomic_after_its_copies_are_discarded() {
         prepare(&mut scene);
         scene.write(DIRECT);
         let sql = &mut scene.options.sql;
-        (sql.atomic, sql.prove, sql.max_lock) = (false, true, Some(Duration::ZERO));
+        (sql.atomic, sql.prove, sql.max_lock) = (false, true, Some(Duration::from_nanos(1)));
         scene.fails(&["no online way", "nothing has changed"]);
         scene.options.sql.prove = false;
         scene.fails(&["no online way", "nothing has changed"]);
