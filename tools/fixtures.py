@@ -122,6 +122,10 @@ SHORTCUT_DATABASES = {
     "shortcut-rebuild-prepared": [f"run require.sql {PREPARE}", ROW_WRITES],
 }
 
+# They store which table drives a join, if that is not the largest. With low thresholds, 30 rows are many.
+VISITS = "CREATE TABLE visits(person INTEGER); INSERT INTO visits SELECT value FROM generate_series(1, 60, 2);"
+JOIN_DATABASES = {"join-prepared": [VISITS, f"run visitors.sql {PREPARE}", ROW_WRITES]}
+
 # Their undo logs also describe updated rows. The application replaces the last member, an admin, and adds one.
 MEMBERS = (
     "CREATE TABLE members(id INTEGER PRIMARY KEY, name, role, seen, mail);"
@@ -188,11 +192,13 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         # These releases build an index without a copy of its table, and --stage does not stop that.
         del databases["index-half"]
     if b"--reversible" in usage:
-        databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES | REUSED_DATABASES
+        databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES | JOIN_DATABASES | REUSED_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:
                 here.environment["DOTFILL_TEST_THRESHOLDS"] = "shortcuts"
+            elif name in JOIN_DATABASES:
+                here.environment["DOTFILL_TEST_THRESHOLDS"] = "low"
             for step in steps:
                 here.step(step)
             dump = here.sql(".dump" if name in DATABASES else ".dump --preserve-rowids")

@@ -44,6 +44,7 @@ impl Scene {
             "shout.sql",
             "shout.down.sql",
             "tokens.sql",
+            "visitors.sql",
         ] {
             scene.write(name, text(&format!("files/{name}")));
         }

@@ -15,7 +15,10 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
-        _ if ["back-", "shortcut-", "reused-"].iter().any(|kind| name.starts_with(kind)) => {
+        _ if ["back-", "shortcut-", "reused-", "join-"]
+            .iter()
+            .any(|kind| name.starts_with(kind)) =>
+        {
             &all[4..]
         }
         _ if name.starts_with("cut-") || name.ends_with("prepared") => &all[3..],
@@ -103,6 +106,14 @@ fn the_prepared_copy_of_a_search_index_is_switched_to_or_discarded() {
     each("shortcut-search-prepared", "mark", |scene| {
         scene.done("rollback mark.sql");
         assert_eq!(scene.rows(found), "1:Al 2:Bob 7:Gus");
+    });
+}
+
+#[test]
+fn a_prepared_join_keeps_its_driving_table() {
+    each("join-prepared", "visitors", |scene| {
+        assert_eq!(scene.done("run visitors.sql --close")["rows_written"], 0);
+        assert_eq!(scene.rows("SELECT * FROM visitors ORDER BY id"), "1:Al 3:Cy 7:Gus");
     });
 }
 

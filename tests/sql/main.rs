@@ -13,6 +13,7 @@ mod a_failure_keeps_the_work;
 mod a_file_cuts_over;
 mod a_file_is_followed;
 mod a_file_rolls_back_and_attaches;
+mod a_join_catches_up_at_any_size;
 mod a_prepared_file_meets_changes;
 mod a_rebuild_keeps_its_records;
 mod a_replicated_table_gets_change_records;

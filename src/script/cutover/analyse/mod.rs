@@ -5,6 +5,7 @@
 //! | [`lineage`] | on which source rows each row of the result depends |
 //! | [`computed`], [`layout`] | which tables get a copy, and what each copy stores |
 //! | [`flow`], [`matching`] | how a copy is partitioned, and the SQL that follows the lineage in both directions |
+//! | [`drivers`] | from which table of a join the rows of a copy are found |
 //! | [`checks`] | which statements must also run to see whether they fail |
 //! | [`guards`] | which statements would have another meaning in a cut-over |
 //! | [`refills`] | whether an existing search index gets a copy in place of its triggers |
@@ -15,6 +16,7 @@
 
 pub(super) mod checks;
 mod computed;
+mod drivers;
 pub(super) mod file;
 pub(super) mod flow;
 pub(super) mod groups;

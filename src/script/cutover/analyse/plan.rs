@@ -116,6 +116,9 @@ pub(crate) struct Plan {
     pub(crate) operations: Vec<Operation>,
     pub(crate) volatile: BTreeSet<usize>,
     pub(crate) numberings: Vec<Numbering>,
+    /// The tables that drive their joins by preference, and the sources that could: see [`super::drivers`].
+    pub(super) drivers: Vec<String>,
+    pub(super) other_drivers: BTreeSet<SourceId>,
     /// The tables whose rows come from slices: see [`super::computed`].
     pub(crate) computed: BTreeSet<ObjectId>,
     pub copies: TiVec<CopyId, CopyPlan>,
@@ -165,6 +168,15 @@ pub(crate) struct PlanInput<'i> {
 impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
     pub(crate) fn new(input: &PlanInput<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
+        let is_begun = !sizes.is_empty();
+        Self::best_variant(input, small, sizes)?.or_with_other_drivers(input, is_begun, sizes)
+    }
+
+    pub(super) fn best_variant(
+        input: &PlanInput<'_>,
+        small: u64,
+        sizes: &mut Sizes,
+    ) -> Result<Self> {
         let mut plan = Self::with(input, small, sizes, Variant::default())?;
         if !assigned_ids::can_be_kept(&plan) {
             plan = Self::with(input, small, sizes, Variant::without_kept_ids())?;
@@ -199,6 +211,7 @@ impl Plan {
             volatile,
             shared,
             unread,
+            other_drivers,
             numberings,
             risks,
             trials,
@@ -224,6 +237,8 @@ impl Plan {
             operations,
             volatile,
             numberings,
+            drivers: lineage::preferred_drivers(sizes).map(str::to_owned).collect(),
+            other_drivers,
             computed,
             copies,
             narrowed,
@@ -429,6 +444,7 @@ impl Plan {
             .chain([shape])
             .chain(kept)
             .chain(options)
+            .chain(self.drivers.iter().map(|name| format!("{name} drives")))
             .chain(self.takes_shortcut().then(|| "shortcut".to_owned()))
             .chain(self.settings(steps, equipment))
             .chain(self.all_checks.iter().map(|check| format!("check {}", check.operation)))

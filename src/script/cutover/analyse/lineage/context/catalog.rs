@@ -33,6 +33,8 @@ pub(crate) struct Catalog<'a> {
     pub objects: TiVec<ObjectId, Object>,
     /// The sources of which a query has read only the first or the last row, as `max(id)` does.
     pub sought: BTreeSet<SourceId>,
+    /// The sources that could drive a join in place of the table that does.
+    pub other_drivers: BTreeSet<SourceId>,
     /// Set if all slices are to agree on random values.
     pub seed: Option<Seed>,
     /// Whether a table that becomes an object brings the parents of its foreign keys with it. This decides the ids of the

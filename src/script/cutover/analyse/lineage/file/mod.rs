@@ -68,7 +68,7 @@ pub(crate) fn trace(
     TraceOptions { ids: policy, seed, refills }: TraceOptions,
 ) -> Result<Trace, RunError> {
     let arena = &Bump::new();
-    let (sources, objects, sought) = Default::default();
+    let (sources, objects, sought, other_drivers) = Default::default();
     let mut tracer = FileTracer {
         steps,
         remembered,
@@ -89,6 +89,7 @@ pub(crate) fn trace(
             sources,
             objects,
             sought,
+            other_drivers,
             seed,
             adds_parents: false,
         },
@@ -124,6 +125,7 @@ pub(crate) fn trace(
         volatile: volatility.volatile,
         shared: volatility.shared,
         unread: volatility.unread,
+        other_drivers: catalog.other_drivers,
         numberings: numberings.all,
         risks: risks.all,
         trials,

@@ -1,0 +1,94 @@
+//! Lets another table than the largest drive a join, if the file then catches up better.
+//!
+//! A copy is partitioned by columns of the driving table. If the result has none of them, it is computed whole; and if
+//! they have few values, each write affects many rows.
+
+use std::cmp::Reverse;
+
+use rusqlite::Connection;
+
+use super::flow::Flow;
+use super::lineage::{Node, Reach, Sizes, Source, prefer_driver};
+use super::plan::{Plan, PlanInput};
+use crate::db::Sql;
+use crate::db::quote::list;
+use crate::job::error::Result;
+use crate::job::thresholds::thresholds;
+
+/// The most tables that are tried. Each costs one more plan.
+const TRIES_MAX: usize = 8;
+/// The average number of root rows in a partition above which it counts as coarse.
+const PARTITION_ROWS_MAX: u64 = 10;
+
+/// How many results of a plan catch up badly. The worse kind decides first.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Cost {
+    whole: usize,
+    coarse: usize,
+}
+
+impl Plan {
+    /// The best of this plan and those with other drivers. `sizes` then records the choice.
+    pub(super) fn or_with_other_drivers(
+        mut self,
+        input: &PlanInput<'_>,
+        is_begun: bool,
+        sizes: &mut Sizes,
+    ) -> Result<Self> {
+        // Preferred drivers come from an earlier run, whose choice stands.
+        if self.other_drivers.is_empty() || !self.drivers.is_empty() || self.obstacle.is_some() {
+            return Ok(self);
+        }
+        // A sample may differ by now, and copies that have begun must not begin again for that.
+        let sampled = (!is_begun).then_some(input.live);
+        let mut tables: Vec<Source> =
+            self.other_drivers.iter().map(|at| self.sources[*at].clone()).collect();
+        tables.sort_by_key(|table| Reverse(table.rows));
+        let mut least = self.cost(sampled);
+        for table in tables.iter().take(TRIES_MAX) {
+            if least == Cost::default() {
+                break;
+            }
+            let mut own_sizes = sizes.clone();
+            prefer_driver(&mut own_sizes, table);
+            let plan = Self::best_variant(input, self.small, &mut own_sizes)?;
+            let cost = plan.cost(sampled);
+            if plan.obstacle.is_none() && cost < least {
+                (self, *sizes, least) = (plan, own_sizes, cost);
+            }
+        }
+        Ok(self)
+    }
+
+    /// Without a database to sample, no partitions count as coarse.
+    fn cost(&self, sampled: Option<&Connection>) -> Cost {
+        let reads_large =
+            |flow: &&Flow| flow.nodes.iter().any(|node| self.sources[node.source].is_large());
+        let copies = self.copies.iter().map(|copy| &copy.flow).filter(reads_large);
+        let checks = self.checks().flat_map(|check| &check.flows).filter(reads_large);
+        let is_coarse = |flow: &&Flow| {
+            let mut roots = flow.roots().map(|root| &flow.nodes[root]);
+            !flow.is_whole()
+                && sampled.is_some_and(|live| roots.any(|root| self.has_few_values(live, root)))
+        };
+        Cost {
+            whole: copies.clone().chain(checks).filter(|flow| flow.is_whole()).count(),
+            coarse: copies.filter(is_coarse).count(),
+        }
+    }
+
+    /// Whether the first rows of a root have few values of the partition key. A tiny table always has: each of its rows may
+    /// join many. A sample that fails, as for a column that an earlier file would add, gives no reason to try another plan.
+    fn has_few_values(&self, live: &Connection, root: &Node) -> bool {
+        let (table, rows) = (self.sources[root.source].table.sql(), thresholds().shared_rows);
+        let values = list(root.keys.iter().map(|key| key.to.clone()));
+        let sql = format!(
+            "SELECT count(*) FROM (SELECT DISTINCT * FROM (SELECT {values} FROM main.{table} NOT INDEXED LIMIT {rows}))"
+        );
+        root.reach == Reach::Rows
+            && root.keys.iter().all(|key| key.is_safe)
+            && live
+                .value("sample a table", &sql, [])
+                .is_ok_and(|values: u64| values * PARTITION_ROWS_MAX < rows)
+    }
+}
