@@ -31,7 +31,7 @@ fn catches_up(program: &Program) -> bool {
 }
 
 fn prefers_tokens(program: &Program) -> bool {
-    program.ask("SELECT * FROM _dotfill_scripts").contains("_dotfill_driver tokens")
+    program.ask("SELECT * FROM _dotfill_scripts").contains(r#"_dotfill_driver \"tokens"#)
 }
 
 /// Switches after `writes`, and expects the plain file's result. Returns the rows that this run has copied.
@@ -80,6 +80,38 @@ fn a_column_with_few_values_does_not_partition_a_copy_and_the_choice_lasts() {
         let writes = format!("{WRITES}; UPDATE users SET region = mail, mail = region");
         assert_eq!(finish(&program, &writes), 0, "{column}");
     }
+}
+
+#[test]
+fn each_join_of_a_file_has_its_own_driver() {
+    let uses = "SELECT 'u' || s.id, NULL FROM uses s JOIN tokens t ON t.token = s.token";
+    let tokens = format!("SELECT token, NULL {JOIN}");
+    for rows in [2500, 6000] {
+        for query in [
+            format!("{tokens} UNION ALL {uses}"),
+            format!("{tokens}; CREATE TABLE kept AS {}", uses.replace("tokens", "new")),
+        ] {
+            let program = shop(3000, &query);
+            program.ask(&format!(
+                "CREATE TABLE uses (id INTEGER PRIMARY KEY, token TEXT);
+                 INSERT INTO uses SELECT value, 't' || value FROM generate_series(1, {rows})"
+            ));
+            assert!(catches_up(&program), "{rows}: {query}");
+            prepare(&program);
+            assert_eq!(finish(&program, WRITES), 0, "{rows}: {query}");
+        }
+    }
+}
+
+#[test]
+fn a_choice_that_loses_alone_is_made_if_the_next_one_gains() {
+    let later = "CREATE TABLE kept AS SELECT id, note FROM uses JOIN new USING (token)";
+    let program = shop(3000, &format!("SELECT token, region {JOIN}; {later}"));
+    program.ask("CREATE TABLE uses AS SELECT rowid AS id, token FROM tokens LIMIT 2500");
+    assert!(catches_up(&program));
+    prepare(&program);
+    assert!(prefers_tokens(&program));
+    assert_eq!(finish(&program, WRITES), 0);
 }
 
 #[test]

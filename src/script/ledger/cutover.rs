@@ -27,8 +27,8 @@
 //! Until the switch, `sizes` also holds the seed of shared random values, as `_dotfill_seed1` to `_dotfill_seed3`. The hash in
 //! `connection/seeded.rs` is part of the format: a later run must compute the values that the copies have. `digest` covers the
 //! seed, so copies that were made without it, as in versions 1 and 2, begin again. The key `_dotfill_refills` in `sizes`
-//! says that an existing search index is among the copies: see `cutover/analyse/refills.rs`. A key `_dotfill_driver TABLE`
-//! says that this table drives its joins, and `digest` covers it too: see `cutover/analyse/drivers.rs`.
+//! says that an existing search index is among the copies: see `cutover/analyse/refills.rs`. A key `_dotfill_driver "a" for "b"`
+//! says that table `a` drives its joins with `b`, and `digest` covers it too: see `cutover/analyse/drivers.rs`.
 //!
 //! Version 1 has no `proof`, `open_ids` or `activity`. A run that continues such a cut-over adds the table, takes all ids
 //! for open, and proves the copies. Versions 1 and 2 have no `takes_shortcut`, and continue with their copies.

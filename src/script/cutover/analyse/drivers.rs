@@ -3,20 +3,20 @@
 //! A copy is partitioned by columns of the driving table. If the result has none of them, it is computed whole; and if
 //! they have few values, each write affects many rows.
 
-use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
 use super::flow::Flow;
-use super::lineage::{Node, Reach, Sizes, Source, prefer_driver};
+use super::lineage::{DriverChoice, Node, Reach, Sizes};
 use super::plan::{Plan, PlanInput};
 use crate::db::Sql;
 use crate::db::quote::list;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
 
-/// The most tables that are tried. Each costs one more plan.
-const TRIES_MAX: usize = 8;
+/// The most other plans that are made for one file.
+const TRIES_MAX: usize = 16;
 /// The average number of root rows in a partition above which it counts as coarse.
 const PARTITION_ROWS_MAX: u64 = 10;
 
@@ -27,6 +27,14 @@ struct Cost {
     coarse: usize,
 }
 
+/// A plan that is yet to be made.
+#[derive(Clone)]
+struct Candidate {
+    choices: BTreeSet<DriverChoice>,
+    /// The cost of the plan that it extends. The least is tried first.
+    cost_before: Cost,
+}
+
 impl Plan {
     /// The best of this plan and those with other drivers. `sizes` then records the choice.
     pub(super) fn or_with_other_drivers(
@@ -35,29 +43,45 @@ impl Plan {
         is_begun: bool,
         sizes: &mut Sizes,
     ) -> Result<Self> {
-        // Preferred drivers come from an earlier run, whose choice stands.
+        // If it follows any choices, an earlier run has made them, and they stand.
         if self.other_drivers.is_empty() || !self.drivers.is_empty() || self.obstacle.is_some() {
             return Ok(self);
         }
         // A sample may differ by now, and copies that have begun must not begin again for that.
         let sampled = (!is_begun).then_some(input.live);
-        let mut tables: Vec<Source> =
-            self.other_drivers.iter().map(|at| self.sources[*at].clone()).collect();
-        tables.sort_by_key(|table| Reverse(table.rows));
-        let mut least = self.cost(sampled);
-        for table in tables.iter().take(TRIES_MAX) {
-            if least == Cost::default() {
+        let (first_sizes, mut least) = (sizes.clone(), self.cost(sampled));
+        let mut waiting: Vec<Candidate> = self.candidates(least).collect();
+        let mut tried = BTreeSet::new();
+        for _ in 0..TRIES_MAX {
+            let next = waiting.iter().min_by_key(|one| one.cost_before).cloned();
+            let Some(Candidate { choices, .. }) = next.filter(|_| least != Cost::default()) else {
                 break;
+            };
+            let mut own_sizes = first_sizes.clone();
+            for choice in &choices {
+                choice.store(&mut own_sizes);
             }
-            let mut own_sizes = sizes.clone();
-            prefer_driver(&mut own_sizes, table);
+            tried.insert(choices);
             let plan = Self::best_variant(input, self.small, &mut own_sizes)?;
-            let cost = plan.cost(sampled);
-            if plan.obstacle.is_none() && cost < least {
-                (self, *sizes, least) = (plan, own_sizes, cost);
+            if plan.obstacle.is_none() {
+                let cost = plan.cost(sampled);
+                // Also after no gain: joins that fill one table, or read each other's rows, may only gain together.
+                waiting.extend(plan.candidates(cost));
+                if cost < least {
+                    (self, *sizes, least) = (plan, own_sizes, cost);
+                }
             }
+            waiting.retain(|one| !tried.contains(&one.choices));
         }
         Ok(self)
+    }
+
+    /// The plans with one choice more than this one, which has that cost.
+    fn candidates(&self, cost_before: Cost) -> impl Iterator<Item = Candidate> {
+        self.other_drivers.iter().map(move |other| Candidate {
+            choices: self.drivers.iter().chain([other]).cloned().collect(),
+            cost_before,
+        })
     }
 
     /// Without a database to sample, no partitions count as coarse.

@@ -11,8 +11,8 @@ use super::checks::Check;
 use super::flow::Flow;
 use super::groups::Groups;
 use super::lineage::{
-    self, Anchor, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape, Trace,
-    TraceOptions, Use,
+    self, Anchor, DriverChoice, Numbering, Object, Operation, Role, Search, Sizes, Sources,
+    TableShape, Trace, TraceOptions, Use,
 };
 use super::variant::Variant;
 use crate::db::{self, Doing, Sql, Table};
@@ -116,9 +116,9 @@ pub(crate) struct Plan {
     pub(crate) operations: Vec<Operation>,
     pub(crate) volatile: BTreeSet<usize>,
     pub(crate) numberings: Vec<Numbering>,
-    /// The tables that drive their joins by preference, and the sources that could: see [`super::drivers`].
-    pub(super) drivers: Vec<String>,
-    pub(super) other_drivers: BTreeSet<SourceId>,
+    /// The choices of driving tables that it follows, and the other possible ones: see [`super::drivers`].
+    pub(super) drivers: Vec<DriverChoice>,
+    pub(super) other_drivers: Vec<DriverChoice>,
     /// The tables whose rows come from slices: see [`super::computed`].
     pub(crate) computed: BTreeSet<ObjectId>,
     pub copies: TiVec<CopyId, CopyPlan>,
@@ -237,7 +237,7 @@ impl Plan {
             operations,
             volatile,
             numberings,
-            drivers: lineage::preferred_drivers(sizes).map(str::to_owned).collect(),
+            drivers: DriverChoice::stored(sizes),
             other_drivers,
             computed,
             copies,
@@ -444,7 +444,7 @@ impl Plan {
             .chain([shape])
             .chain(kept)
             .chain(options)
-            .chain(self.drivers.iter().map(|name| format!("{name} drives")))
+            .chain(self.drivers.iter().map(|choice| choice.0.clone()))
             .chain(self.takes_shortcut().then(|| "shortcut".to_owned()))
             .chain(self.settings(steps, equipment))
             .chain(self.all_checks.iter().map(|check| format!("check {}", check.operation)))

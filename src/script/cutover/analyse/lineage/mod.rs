@@ -35,7 +35,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
-pub(crate) use self::context::{prefer_driver, preferred_drivers};
+pub(crate) use self::context::DriverChoice;
 pub(crate) use self::file::trace;
 pub(crate) use self::ids::{IdPolicy, Numbering};
 pub(crate) use self::model::{
@@ -45,7 +45,7 @@ pub(crate) use self::model::{
 pub(crate) use self::risks::{Cause, Risk};
 pub(crate) use self::search::{Search, why_not_copied};
 pub(crate) use self::seed::Seed;
-use crate::script::cutover::index_types::{ObjectId, SourceId, StepId};
+use crate::script::cutover::index_types::{ObjectId, StepId};
 
 pub(crate) use crate::script::ledger::cutover::Sizes;
 
@@ -70,8 +70,8 @@ pub(crate) struct Trace {
     pub shared: BTreeSet<usize>,
     /// Operations whose only such values are defaults that no statement reads.
     pub unread: BTreeSet<usize>,
-    /// The sources that could drive a join in place of the table that does.
-    pub other_drivers: BTreeSet<SourceId>,
+    /// The choices that would give a join another driving table.
+    pub other_drivers: Vec<DriverChoice>,
     pub numberings: Vec<Numbering>,
     pub risks: Vec<Risk>,
     /// The steps that the file rolls back, each with the objects that it uses if they are known.

@@ -12,6 +12,7 @@ use typed_index_collections::TiVec;
 use super::super::error::{Opaque, TraceError};
 use super::super::model::{Class, IdOf, Kind, Object, Part, Source, Sources, TableShape, Value};
 use super::super::seed::Seed;
+use super::drivers::DriverChoice;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::ParsedSql;
 use crate::script::cutover::index_types::{ObjectId, SourceId};
@@ -33,8 +34,8 @@ pub(crate) struct Catalog<'a> {
     pub objects: TiVec<ObjectId, Object>,
     /// The sources of which a query has read only the first or the last row, as `max(id)` does.
     pub sought: BTreeSet<SourceId>,
-    /// The sources that could drive a join in place of the table that does.
-    pub other_drivers: BTreeSet<SourceId>,
+    /// The choices that would give a join another driving table.
+    pub other_drivers: Vec<DriverChoice>,
     /// Set if all slices are to agree on random values.
     pub seed: Option<Seed>,
     /// Whether a table that becomes an object brings the parents of its foreign keys with it. This decides the ids of the

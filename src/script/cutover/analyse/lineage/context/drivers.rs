@@ -2,42 +2,39 @@
 //!
 //! Every choice gives the same rows. It only decides how many of them a write affects.
 
-use std::cmp::Reverse;
-
-use super::super::model::{Part, Source};
+use super::super::model::Part;
 use super::catalog::Catalog;
 use crate::script::ledger::cutover::Sizes;
 
-/// What precedes the name of a preferred table in the stored sizes.
 const PREFIX: &str = "_dotfill_driver ";
 
-/// Makes `source` drive its joins in a plan with these sizes. The entry is too large to be counted again.
-pub(crate) fn prefer_driver(sizes: &mut Sizes, source: &Source) {
-    sizes.insert(format!("{PREFIX}{}", source.table.name), 1 << 32);
-}
+/// Says that one table drives its joins with another, in place of that one. The text is its key in the stored sizes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DriverChoice(pub String);
 
-/// The names of the tables that drive their joins although others are larger.
-pub(crate) fn preferred_drivers(sizes: &Sizes) -> impl Iterator<Item = &str> {
-    sizes.keys().filter_map(|entry| entry.strip_prefix(PREFIX))
-}
+impl DriverChoice {
+    /// Applies it to the plans that are made with `sizes`. The entry is too large to be counted again.
+    pub fn store(&self, sizes: &mut Sizes) {
+        sizes.insert(self.0.clone(), 1 << 32);
+    }
 
-/// The order in which the tables of a join are tried.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum DriverRank {
-    /// Of two preferred tables, the smaller one was preferred to the other.
-    Preferred(u64),
-    /// The largest table reaches the fewest rows from each of its own.
-    BySize(Reverse<u64>),
+    pub fn stored(sizes: &Sizes) -> Vec<Self> {
+        sizes.keys().filter(|key| key.starts_with(PREFIX)).cloned().map(Self).collect()
+    }
 }
 
 impl Catalog<'_> {
-    pub fn driver_rank(&self, parts: &[Part]) -> DriverRank {
-        let roots = parts.iter().filter_map(Part::root).map(|root| &self.sources[root]);
-        let preferred =
-            roots.filter(|root| preferred_drivers(self.sizes).any(|name| name == root.table.name));
-        match preferred.map(|root| root.rows).min() {
-            Some(rows) => DriverRank::Preferred(rows),
-            None => DriverRank::BySize(Reverse(self.largest_source(parts))),
+    /// Moves the item that the stored choices prefer to the front of `items`, and notes the choices that remain.
+    pub fn choose_driver<'p>(&mut self, items: &mut [usize], parts: impl Fn(usize) -> &'p [Part]) {
+        let table = |item| Some(self.sources[parts(item).iter().find_map(Part::root)?].table.sql());
+        for at in 1..items.len() {
+            let (Some(other), Some(first)) = (table(items[at]), table(items[0])) else { continue };
+            let choice = DriverChoice(format!("{PREFIX}{other} for {first}"));
+            if self.sizes.contains_key(&choice.0) {
+                items[..=at].rotate_right(1);
+            } else if !self.other_drivers.contains(&choice) {
+                self.other_drivers.push(choice);
+            }
         }
     }
 }

@@ -78,16 +78,16 @@ impl<'a> QueryTracer<'_, 'a> {
             Some(join) => join,
             None => Join::new(self.trace_from(Some(from))?, *where_clause),
         };
+        // Any table of an inner join can drive it. The largest reaches the fewest rows from each of its own.
         let mut drivers: Vec<usize> =
             (0..join.items.len()).filter(|at| join.items[*at].can_drive()).collect();
         drivers.sort_by_key(|at| {
             let Relation { parts, object, .. } = &join.items[*at].relation;
             let is_lookup = parts.iter().any(|part| !part.alike.is_empty())
                 || object.is_some_and(|object| self.numberings.keeps_ids_of(object));
-            (self.catalog.driver_rank(parts), is_lookup)
+            (std::cmp::Reverse(self.catalog.largest_source(parts)), is_lookup)
         });
-        let others = drivers.iter().skip(1).flat_map(|at| &join.items[*at].relation.parts);
-        self.catalog.other_drivers.extend(others.filter_map(Part::root));
+        self.catalog.choose_driver(&mut drivers, |at| &join.items[at].relation.parts);
         let mut best: Option<((bool, u64), Relation)> = None;
         for driver in if drivers.is_empty() { vec![0] } else { drivers } {
             let relation = self.trace_from_driver(arm, order, &join, driver)?;
