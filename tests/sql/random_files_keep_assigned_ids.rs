@@ -112,7 +112,9 @@ fn beside_a_steady_application() {
         let (mut schema, lookup) = (schema(values, dice.pick(&KEYS)), dice.pick(&LOOKUPS));
         let is_upsert = fill.contains("DO UPDATE");
         let lookup = if is_upsert { LOOKUPS[0] } else { lookup };
-        let seeded = format!("{lookup}; INSERT INTO l (name) VALUES ('s1'), ('other');");
+        // A write of a value whose existing row the upsert updates computes all rows again. No write has this one.
+        let existing = if is_upsert { "s500" } else { "s1" };
+        let seeded = format!("{lookup}; INSERT INTO l (name) VALUES ('{existing}'), ('other');");
         let head = match dice.below(3) {
             0 => format!("{lookup};"),
             1 if !is_upsert => seeded,
@@ -170,6 +172,21 @@ fn an_id_outlasts_its_run_and_yields_to_a_row_of_the_application() {
     scene.run();
     assert_eq!(scene.read("SELECT id || name FROM l ORDER BY id"), "1theirs,2s4,3s1,4s0,5x,6y,7s2");
     assert_eq!(scene.read("SELECT lid FROM a WHERE k < 6 ORDER BY k"), "5,7,6,2,5");
+}
+
+#[test]
+fn an_upsert_counts_later_writes_for_a_row_that_existed() {
+    let schema =
+        format!("{} {}; INSERT INTO l VALUES (1, 's1', 0);", schema(701, KEYS[0]), LOOKUPS[0]);
+    let [mut scene, model] =
+        [(); 2].map(|()| Scene::new(&schema, &format!("{}; {}", FILLS[6].0, READERS[0])));
+    prepare(&mut scene);
+    for one in [&scene, &model] {
+        one.write("UPDATE a SET s = 's1' WHERE k = 2");
+    }
+    scene.run();
+    assert_eq!(Some(contents(&scene.db)), model.in_one_go());
+    assert_eq!(scene.read("SELECT n FROM l WHERE id = 1"), "4");
 }
 
 #[test]
