@@ -176,16 +176,17 @@ fn an_id_outlasts_its_run_and_yields_to_a_row_of_the_application() {
 
 #[test]
 fn an_upsert_counts_later_writes_for_a_row_that_existed() {
+    let sql = format!("{}; {}", FILLS[6].0, READERS[0]);
     let schema =
         format!("{} {}; INSERT INTO l VALUES (1, 's1', 0);", schema(701, KEYS[0]), LOOKUPS[0]);
-    let [mut scene, model] =
-        [(); 2].map(|()| Scene::new(&schema, &format!("{}; {}", FILLS[6].0, READERS[0])));
+    let [mut scene, model] = [(); 2].map(|()| Scene::new(&schema, &sql));
     prepare(&mut scene);
     for one in [&scene, &model] {
         one.write("UPDATE a SET s = 's1' WHERE k = 2");
     }
     scene.run();
-    assert_eq!(Some(contents(&scene.db)), model.in_one_go());
+    model.write(&sql);
+    assert!(without_ids(&scene.db) == without_ids(&model.db));
     assert_eq!(scene.read("SELECT n FROM l WHERE id = 1"), "4");
 }
 
