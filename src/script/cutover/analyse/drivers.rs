@@ -13,12 +13,13 @@ use super::plan::{Plan, PlanInput};
 use crate::db::Sql;
 use crate::db::quote::list;
 use crate::job::error::Result;
-use crate::job::thresholds::thresholds;
 
 /// The most other plans that are made for one file.
 const TRIES_MAX: usize = 16;
 /// The average number of root rows in a partition above which it counts as coarse.
 const PARTITION_ROWS_MAX: u64 = 10;
+/// The rows of a root from which that average is taken.
+const SAMPLE_ROWS: u64 = 2000;
 
 /// How many results of a plan catch up badly. The worse kind decides first.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,15 +105,15 @@ impl Plan {
     /// Whether the first rows of a root have few values of the partition key. A tiny table always has: each of its rows may
     /// join many. A sample that fails, as for a column that an earlier file would add, gives no reason to try another plan.
     fn has_few_values(&self, live: &Connection, root: &Node) -> bool {
-        let (table, rows) = (self.sources[root.source].table.sql(), thresholds().shared_rows);
+        let table = self.sources[root.source].table.sql();
         let values = list(root.keys.iter().map(|key| key.to.clone()));
         let sql = format!(
-            "SELECT count(*) FROM (SELECT DISTINCT * FROM (SELECT {values} FROM main.{table} NOT INDEXED LIMIT {rows}))"
+            "SELECT count(*) FROM (SELECT DISTINCT * FROM (SELECT {values} FROM main.{table} NOT INDEXED LIMIT {SAMPLE_ROWS}))"
         );
         root.reach == Reach::Rows
             && root.keys.iter().all(|key| key.is_safe)
             && live
                 .value("sample a table", &sql, [])
-                .is_ok_and(|values: u64| values * PARTITION_ROWS_MAX < rows)
+                .is_ok_and(|values: u64| values * PARTITION_ROWS_MAX < SAMPLE_ROWS)
     }
 }
