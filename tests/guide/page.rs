@@ -100,7 +100,7 @@ impl Reader {
         symlink(env!("CARGO_MANIFEST_DIR"), home.path().join("dotfill")).unwrap();
         fs::create_dir(home.path().join("node_modules")).unwrap();
         let package = home.path().join("node_modules/dotfill");
-        symlink(concat!(env!("CARGO_MANIFEST_DIR"), "/src/node"), package).unwrap();
+        symlink(concat!(env!("CARGO_MANIFEST_DIR"), "/src/packages/node"), package).unwrap();
         let mut path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
         if needs_packages {
             let tool = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/recipes");

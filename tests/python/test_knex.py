@@ -133,7 +133,7 @@ class Results(Scene):
             "(...all) => helper(all)",
             "(async (knex) => {}).bind(null)",
         ]
-        module = json.dumps(str(ROOT / "src/node/results.cjs"))
+        module = json.dumps(str(ROOT / "src/packages/node/results.cjs"))
         script = f"console.log(JSON.stringify([{', '.join(ignoring + using)}].map(require({module}).ignoresResults)))"
         found = dict(zip(ignoring + using, json.loads(self.python("node", "-e", script)), strict=True))
         self.assertEqual([source for source, ignores in found.items() if ignores], ignoring)

@@ -30,7 +30,7 @@ TAGS = """
       SQLite3::Database.prepend(Module.new { def execute(sql, *rest) = super("#{sql} /*application='Shop'*/", *rest) })
     end
 """
-RAKE = ("ruby", "-I", str(Path(__file__).parents[2] / "src/ruby/lib"), "-rrake", "-e", "Rake.application.run")
+RAKE = ("ruby", "-I", str(Path(__file__).parents[2] / "src/packages/ruby/lib"), "-rrake", "-e", "Rake.application.run")
 FIRST = "create_table(:item) { |t| t.text :name; t.integer :price; t.text :old }"
 ITEM = 'Class.new(ActiveRecord::Base) { self.table_name = "item" }'
 

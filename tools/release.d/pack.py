@@ -127,7 +127,7 @@ def write_tar(path: Path, entries: list[Entry]) -> Path:
 
 
 def sources(language: str, pattern: str) -> list[Entry]:
-    folder = ROOT / "src" / language
+    folder = ROOT / "src/packages" / language
     return files_of(folder, *(str(path.relative_to(folder)) for path in sorted(folder.glob(pattern))))
 
 
@@ -151,7 +151,7 @@ def write_npm_package(out: Path, builds: list[Contents]) -> Path:
     contents, binaries = builds[0], {machine_of(one.binary): one.binary for one in builds}
     cpus = [NPM_PROCESSORS.get(machine, machine) for machine in binaries]
     package = {
-        **json.loads((ROOT / "src/node/package.json").read_text("utf-8")),
+        **json.loads((ROOT / "src/packages/node/package.json").read_text("utf-8")),
         "version": contents.version,
         "description": manifest()["description"],
         "license": manifest()["license"],
