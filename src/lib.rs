@@ -58,10 +58,10 @@ mod derived;
 #[cfg(feature = "postgres")]
 pub mod ensure;
 mod exchange;
-mod former;
 pub mod function;
 pub mod guide;
 mod job;
+mod legacy_api;
 mod replica;
 mod script;
 
@@ -73,13 +73,6 @@ pub use api::inspect::status::MigrationStatus;
 pub use db::Datum as Value;
 #[doc(inline)]
 pub use derived::plan::Plan;
-#[doc(hidden)]
-#[allow(deprecated, reason = "former names")]
-pub use former::library::{delta, phase, split, transform, verify};
-#[doc(hidden)]
-pub use former::paths::{demo, digest, doctor, engine, input, monitor, segment, state, throttle};
-#[doc(hidden)]
-pub use former::paths::{plan, status};
 #[doc(inline)]
 pub use function::Functions;
 pub use job::error::{Result, RunError as Error, Stop};
@@ -87,6 +80,15 @@ pub use job::error::{Result, RunError as Error, Stop};
 pub use job::monitor::{Monitor, Progress};
 #[doc(inline)]
 pub use job::state::Phase;
+#[doc(hidden)]
+#[allow(deprecated, reason = "former names")]
+pub use legacy_api::library::{delta, phase, split, transform, verify};
+#[doc(hidden)]
+pub use legacy_api::paths::{
+    demo, digest, doctor, engine, input, monitor, segment, state, throttle,
+};
+#[doc(hidden)]
+pub use legacy_api::paths::{plan, status};
 #[doc(inline)]
 pub use migration::{Migration, MigrationError};
 #[doc(inline)]
