@@ -12,7 +12,7 @@ use crate::db::{self, Access};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::tools::folder;
-use crate::script::way_back;
+use crate::script::undo::reversible;
 
 /// Runs `close`: derives what has changed, verifies, and stops following.
 pub fn close(context: &Context) -> Result<Outcome, Failure> {
@@ -69,7 +69,7 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
 fn down_file(migration: &Migration, context: &Context) -> Result<Option<Migration>, Failure> {
     let is_given = context.cli.args.value_source("down").is_some();
     let is_kept =
-        || way_back::is_kept(&db::open(&context.db, Access::Read)?, migration.id.as_str());
+        || reversible::is_kept(&db::open(&context.db, Access::Read)?, migration.id.as_str());
     let path = match context.get::<PathBuf>("down") {
         Some(path) => Some(path),
         None if context.part.in_folder.is_some() => {

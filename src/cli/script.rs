@@ -258,7 +258,8 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
     let Some(reason) = &report.reason else {
         let conn = crate::db::open(&context.db, crate::db::Access::Read);
         let was_reversible = conn.as_ref().is_ok_and(|conn| {
-            crate::script::way_back::was_reversible(conn, &report.migration).unwrap_or(false)
+            crate::script::undo::reversible::was_reversible(conn, &report.migration)
+                .unwrap_or(false)
         });
         if conn
             .and_then(|conn| crate::script::has_kept_records(&conn, &report.migration))

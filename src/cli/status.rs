@@ -10,7 +10,7 @@ use crate::api::inspect::doctor::shell::dotfill;
 use crate::api::inspect::doctor::{self, Finding, Severity};
 use crate::api::inspect::status::{MigrationStatus, StatusReader, WayStatus};
 use crate::job::state::{Mode, Phase};
-use crate::script::way_back;
+use crate::script::undo::reversible;
 
 /// Time between two looks while somebody watches.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -72,7 +72,7 @@ struct Status<'s> {
 impl Status<'_> {
     /// Whether the migration `id` is the way back from this one.
     fn goes_back_by(&self, id: &str) -> bool {
-        way_back::is_named_after(id, self.stored.id.as_str())
+        reversible::is_named_after(id, self.stored.id.as_str())
             && self.way.as_ref().is_some_and(|way| way.way_back.is_some())
     }
 }

@@ -15,7 +15,7 @@ use super::check::judge;
 use super::ledger::Ledger;
 use super::locked::gaps::Gaps;
 use super::locked::statement;
-use super::undo::capture;
+use super::undo::log::capture;
 use super::way::{Recorded, Way};
 use super::{application, history, locked};
 use crate::db::locks::LockWatch;

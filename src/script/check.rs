@@ -66,7 +66,10 @@ pub(crate) fn ways_back_in_the_way(
         return Ok(Vec::new());
     }
     let (_, steps, _) = judge(&conn, &mut None, migration, options)?;
-    Ok(super::way_back::holders(&conn, migration, &steps)?.into_iter().map(|(id, _)| id).collect())
+    Ok(super::undo::reversible::holders(&conn, migration, &steps)?
+        .into_iter()
+        .map(|(id, _)| id)
+        .collect())
 }
 
 /// The statements because of which the application sees a state that the file's author has not meant, if it runs in place.
@@ -109,9 +112,9 @@ pub(super) fn judge(
     listen(schema, Some(&options.cancel))?;
     let before = Definition::all(schema)?;
     let mut steps = rehearse(schema, migration, &ledger, options)?;
-    super::way_back::check_reversible(conn, migration, &ledger, &steps)?;
+    super::undo::reversible::check_reversible(conn, migration, &ledger, &steps)?;
     let closable = options.sql.folder.as_deref().unwrap_or_default();
-    super::way_back::check_is_free(conn, migration, &steps, closable)?;
+    super::undo::reversible::check_is_free(conn, migration, &steps, closable)?;
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     for step in &steps {

@@ -9,9 +9,9 @@ use super::in_place::{follow, stale};
 use super::ledger::Ledger;
 use super::ledger::packed;
 use super::ledger::phase::not_finished;
-use super::rollback::purge_log;
-use super::rollback::rollback_obstacle;
 use super::runner::Runner;
+use super::undo::from_log::purge_log;
+use super::undo::from_log::rollback_obstacle;
 use crate::db::{DbError, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
@@ -134,7 +134,7 @@ pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
 
 /// Drops the copies, the triggers and the records of a file. The caller holds a write transaction.
 pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
-    super::way_back::forget(conn, ledger)?;
+    super::undo::reversible::forget(conn, ledger)?;
     super::cutover::forget(conn, ledger)?;
     ledger.write_logs.iter().try_for_each(|write_log| write_log.remove(conn))?;
     ledger.remove(conn)

@@ -4,9 +4,9 @@
 //! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
 //!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
 //! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
-//!   without gaps. `data` is a [`super::undo::block`] if `kind` is `rows`, else a [`super::undo::schema_undo::Inverse`] as JSON.
+//!   without gaps. `data` is a [`super::undo::log::block`] if `kind` is `rows`, else a [`super::undo::log::schema_undo::Inverse`] as JSON.
 //!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries, and keeps
-//!   what it does not restore under negative ids ([`super::undo::kept`]).
+//!   what it does not restore under negative ids ([`super::undo::log::kept`]).
 //! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`super::in_place::pins`]).
 //! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole.
 //! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
@@ -96,7 +96,7 @@ pub(super) struct Ledger {
     /// Empty in a cut-over, whose switch treats new columns like any other, as its copies do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added_columns: Vec<AddedColumn>,
-    /// The positions of the statements that are known to have changed no orphans ([`super::undo::orphans`]).
+    /// The positions of the statements that are known to have changed no orphans ([`super::undo::log::orphans`]).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub had_parents: Vec<i64>,
     /// Whether its last rollback has ended at an obstacle. It may then be forgotten.

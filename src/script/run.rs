@@ -17,7 +17,7 @@ use super::ledger::Ledger;
 use super::plan::warning_if_wasteful;
 use super::replicated;
 use super::runner::Runner;
-use super::undo::schema_undo::Inverse;
+use super::undo::log::schema_undo::Inverse;
 use super::way;
 use super::{cutover, end};
 use crate::db::{self, DbError, Sql};
@@ -39,7 +39,7 @@ impl Runner<'_, '_> {
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
         let steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
-        super::way_back::check_is_free(self.job.conn(), migration, &steps, &[])?;
+        super::undo::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
         let (conn, options) = (self.job.conn(), self.job.options);
         let choice = way::choose((conn, None), migration, ledger, &steps, options, surveyed)?;
         // Maintenance at the end of a file says nothing about the way that the file has taken.
@@ -178,7 +178,7 @@ impl Runner<'_, '_> {
             )?;
             Ok(proof.save(conn, id, Phase::Following)?)
         })?;
-        if self.ledger.keeps_undo { Ok(()) } else { super::rollback::purge_log(self) }
+        if self.ledger.keeps_undo { Ok(()) } else { super::undo::from_log::purge_log(self) }
     }
 }
 

@@ -11,7 +11,7 @@ use super::conflicts::rules::{Pass, RowStates, drain_all};
 use super::conflicts::write_log;
 use super::ledger::Ledger;
 use super::replicated::{self, Route};
-use super::undo::capture;
+use super::undo::log::capture;
 use crate::db::{self, Sql};
 use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;

@@ -7,7 +7,7 @@ use super::analyse::rehearse::statements;
 use super::cutover;
 use super::ledger::Ledger;
 use super::ledger::proof::{Outcome, Record};
-use super::way_back::WayBackStatus;
+use super::undo::reversible::WayBackStatus;
 use crate::db::DbError;
 use crate::job::monitor::Progress;
 use crate::job::report::CopyProof;

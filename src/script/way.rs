@@ -253,7 +253,7 @@ fn cut_over_if_possible(
     if let Some(step) = steps.iter().find(|step| step.attaches()) {
         return locks(step, "it attaches another database file".to_owned());
     }
-    let shortcuts = if super::way_back::is_way_back(&migration.text) {
+    let shortcuts = if super::undo::reversible::is_way_back(&migration.text) {
         Shortcuts::Forbidden
     } else {
         Shortcuts::of_file(ledger, options)

@@ -13,7 +13,7 @@ use crate::job::options::{RunOptions, SqlOptions};
 use crate::job::report::Outcome;
 use crate::job::state::Phase;
 use crate::migration::{HistoryRow, Migration, MigrationId, script};
-use crate::script::way_back;
+use crate::script::undo::reversible;
 
 /// The id under which the way down of the file `id` runs.
 fn own_id(id: &str) -> Option<MigrationId> {
@@ -24,7 +24,7 @@ fn own_id(id: &str) -> Option<MigrationId> {
 pub(crate) fn is_being_undone(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let own = own_id(id).map(|own| Phase::of(conn, own.as_str())).transpose()?.flatten();
     Ok(own.is_some_and(|phase| phase != Phase::RolledBack)
-        || Phase::of(conn, id)? == Some(Phase::RolledBack) && way_back::is_kept(conn, id)?)
+        || Phase::of(conn, id)? == Some(Phase::RolledBack) && reversible::is_kept(conn, id)?)
 }
 
 /// Runs `down` at one moment. The same transaction records the file `id` as rolled back, and deletes the history row that

@@ -1,4 +1,4 @@
-//! Rolls a reversible file back, by running the migration that [`crate::script::way_back`] writes for it.
+//! Rolls a reversible file back, by running the migration that [`crate::script::undo::reversible`] writes for it.
 //!
 //! That migration has its own id, lease and record while it exists. The job of the reversible file holds its lease meanwhile.
 
@@ -13,12 +13,13 @@ use crate::job::options::{RunOptions, SqlOptions};
 use crate::job::report::{Cleared, Outcome};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
-use crate::script::{self, way_back};
+use crate::script;
+use crate::script::undo::reversible;
 
 /// Rolls a SQL file back under its lease: by its way back if it has one, else by its undo log.
 pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     let (id, phase, sql) = (job.id(), job.phase()?, &job.options.sql);
-    if phase == Some(Phase::Closed) || !way_back::is_kept(job.conn(), id)? {
+    if phase == Some(Phase::Closed) || !reversible::is_kept(job.conn(), id)? {
         if (sql.down.is_some() || sql.prepare)
             && !matches!(phase, Some(Phase::RolledBack | Phase::Closed))
         {
@@ -30,7 +31,7 @@ pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> 
             ));
         }
         // An earlier command may have been killed while it freed the former rows.
-        if phase == Some(Phase::RolledBack) && way_back::was_reversible(job.conn(), id)? {
+        if phase == Some(Phase::RolledBack) && reversible::was_reversible(job.conn(), id)? {
             return script::finish_way_back(job, cleared);
         }
         return script::rollback(job, cleared);
@@ -39,7 +40,7 @@ pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> 
         let mut error = explained(id, error);
         if let RunError::Blocked { problem, .. } = &error {
             if problem.contains("UNIQUE") {
-                error = way_back::blame_taken_keys(job)?.unwrap_or(error);
+                error = reversible::blame_taken_keys(job)?.unwrap_or(error);
             }
             give_up(job)?;
         }
@@ -50,13 +51,13 @@ pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> 
 }
 
 fn switch_back(job: &mut Job<'_>) -> Result<()> {
-    let rollback = if let Some(rollback) = way_back::prepared(job)? {
+    let rollback = if let Some(rollback) = reversible::prepared(job)? {
         rollback
     } else {
         remove_migration(job)?;
-        way_back::prepare(job)?
+        reversible::prepare(job)?
     };
-    let migration = way_back::migration(job.id(), &rollback.sql)?;
+    let migration = reversible::migration(job.id(), &rollback.sql)?;
     if rollback.has_switched && Phase::of(job.conn(), migration.id.as_str())?.is_none() {
         return Ok(());
     }
@@ -108,7 +109,7 @@ impl Monitor for WithoutWarnings<'_> {
 
 /// Blames the file `id` for a row or a statement that its way back refuses.
 fn explained(id: &str, error: RunError) -> RunError {
-    let own = way_back::path(id).display().to_string();
+    let own = reversible::path(id).display().to_string();
     let problem = match &error {
         RunError::Statement { at, problem } | RunError::Blocked { at, problem }
             if at.starts_with(&own) =>
@@ -135,19 +136,19 @@ fn explained(id: &str, error: RunError) -> RunError {
 
 /// Removes what a rollback of the job's file has prepared, if there is one. The file stays reversible.
 pub(super) fn give_up(job: &mut Job<'_>) -> Result<()> {
-    if job.phase()? != Some(Phase::RolledBack) && way_back::is_kept(job.conn(), job.id())? {
+    if job.phase()? != Some(Phase::RolledBack) && reversible::is_kept(job.conn(), job.id())? {
         remove_migration(job)?;
-        way_back::abandon(job)?;
+        reversible::abandon(job)?;
     }
     Ok(())
 }
 
 /// Ends the migration that takes the job's file back, and removes its record.
 fn remove_migration(job: &mut Job<'_>) -> Result<()> {
-    let (path, options) = (way_back::path(job.id()), own_options(job.options));
-    let id = way_back::migration(job.id(), "")?.id;
+    let (path, options) = (reversible::path(job.id()), own_options(job.options));
+    let id = reversible::migration(job.id(), "")?.id;
     let Some(row) = MigrationRow::read(job.conn(), id.as_str())? else { return Ok(()) };
-    if !way_back::is_way_back(&row.text) {
+    if !reversible::is_way_back(&row.text) {
         return Ok(());
     }
     let (migration, monitor) = (Migration::parse(&row.text, &path)?, WithoutWarnings(job.monitor));

@@ -11,7 +11,8 @@ use crate::cli::{Context, Failure, script};
 use crate::db::{self, Access};
 use crate::migration::Migration;
 use crate::migration::tools::{State, folder};
-use crate::script::{NO_ROLLBACK, way_back};
+use crate::script::NO_ROLLBACK;
+use crate::script::undo::reversible;
 
 /// The position of the one file to roll back; `None` if the command takes all files.
 pub(super) fn position(
@@ -26,7 +27,7 @@ pub(super) fn position(
         if engine::is_being_undone(&conn, id)? {
             return Ok(Some(at));
         }
-        goes_singly |= way_back::was_reversible(&conn, id)?;
+        goes_singly |= reversible::was_reversible(&conn, id)?;
     }
     let is_applied = |at: &usize| match survey.states[*at] {
         Some(State::Applied) => true,
@@ -52,7 +53,7 @@ pub(super) fn roll_back(
 ) -> Result<Outcome, Failure> {
     let (id, item, conn) =
         (&sequence.ids[at], &sequence.items[at], db::open(&context.db, Access::Read)?);
-    if way_back::is_kept(&conn, id)? {
+    if reversible::is_kept(&conn, id)? {
         return crate::cli::dispatch(context);
     }
     let is_asked =

@@ -2,7 +2,7 @@
 //!
 //! `_dotfill_left_<n>(position, line, table_name, key, reason, matches)` has one row for each statement and row. `key` is
 //! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1, and -5
-//! for rows that were inserted since a switch; under the positions between it keeps notes of its own ([`crate::script::rollback::restore`]).
+//! for rows that were inserted since a switch; under the positions between it keeps notes of its own ([`crate::script::undo::from_log::restore`]).
 
 use std::path::Path;
 

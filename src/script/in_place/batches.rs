@@ -29,7 +29,7 @@ use crate::script::key::Key;
 use crate::script::ledger::{Current, Ledger};
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
-use crate::script::undo::capture;
+use crate::script::undo::log::capture;
 
 /// The rows of the first ranges, and of the largest.
 const GRAIN_FIRST: u64 = 16;

@@ -14,7 +14,7 @@ use crate::job::monitor::Bottleneck;
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
-use crate::script::undo::block::{compress, decompress};
+use crate::script::undo::log::block::{compress, decompress};
 
 /// The most readers of a statement with calls. They mostly wait, and each can keep many workers busy.
 const READERS_MAX: usize = 8;

@@ -19,7 +19,7 @@ use super::proposal::Piece;
 use super::write::Source;
 use crate::db::DbError;
 use crate::script::analyse::{Batched, Verb};
-use crate::script::undo::block::dense;
+use crate::script::undo::log::block::dense;
 
 /// The most columns of a statement that is fed: `SQLite` limits arguments and parameters.
 const COLUMNS_MAX: usize = 99;

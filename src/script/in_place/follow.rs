@@ -226,7 +226,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
             store_picked(runner, writer, reading, &condition, ROUNDS)
         })?
         .0;
-        crate::script::undo::capture::uninstall(runner.job.conn())?;
+        crate::script::undo::log::capture::uninstall(runner.job.conn())?;
         if !steps[number + 1..].iter().any(|later| is_same_table(&later)) {
             let sql = format!("DELETE FROM {} WHERE follow > ?1", marks.write_log.marks());
             runner.transact(|conn, ledger| {
@@ -236,7 +236,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         }
     }
     if !runner.ledger.keeps_undo {
-        crate::script::rollback::purge_log(runner)?;
+        crate::script::undo::from_log::purge_log(runner)?;
     }
     Ok(is_behind)
 }

@@ -23,7 +23,7 @@ use crate::script::conflicts::rules::RowStates;
 use crate::script::key::Key;
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
-use crate::script::undo::block::{compress, decompress};
+use crate::script::undo::log::block::{compress, decompress};
 
 const NOT_COPIED: &str = "it did not match when an earlier statement copied rows";
 const WHAT: &str = "record the rows that were copied";

@@ -17,7 +17,7 @@ use crate::script::locked::statement::{check_drop, failure, run_one};
 use crate::script::locked::{self, Limit, Locked, long};
 use crate::script::replicated::{self, Route};
 use crate::script::runner::Runner;
-use crate::script::undo::capture;
+use crate::script::undo::log::capture;
 
 /// How many of the first `steps` share a transaction. An index takes long, so it gets its own, unless it belongs to a
 /// table that has just been replaced: the application must not see that table without its constraints.

@@ -33,7 +33,7 @@ use crate::script::conflicts::rules::{RowState, RowStates};
 use crate::script::key::{Key, take};
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
-use crate::script::undo::block::{compress, decompress};
+use crate::script::undo::log::block::{compress, decompress};
 
 /// The proposals of one stored row, unless they are large.
 const FRAME_ROWS: usize = 2000;

@@ -24,7 +24,7 @@ use crate::script::conflicts::rules::{Frontier, Pass, RowState, RowStates, drain
 use crate::script::conflicts::write_log::label;
 use crate::script::key::{Key, bind};
 use crate::script::ledger::Ledger;
-use crate::script::undo::capture::{Capture, Event, SideEffect, take_events};
+use crate::script::undo::log::capture::{Capture, Event, SideEffect, take_events};
 
 const CHANGED_SINCE: &str = "changed after the statement read it";
 const PARENT_GONE: &str = "the application has deleted the row that it would refer to";

@@ -35,7 +35,7 @@ use crate::script::ledger::phase::not_finished;
 use crate::script::ledger::{Ledger, Record};
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
-use crate::script::undo::block::{Block, Entry, Tables};
+use crate::script::undo::log::block::{Block, Entry, Tables};
 
 /// How many rows that differ a thread collects before it looks for their later records.
 const SUSPECTS_MAX: usize = 1 << 16;

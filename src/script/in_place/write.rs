@@ -25,7 +25,7 @@ use crate::script::conflicts::rules::{Frontier, Pass};
 use crate::script::key::Key;
 use crate::script::replicated::{Route, records_per_row};
 use crate::script::runner::Runner;
-use crate::script::undo::capture::{self, Capture};
+use crate::script::undo::log::capture::{self, Capture};
 
 /// How long the writer waits for further proposals while it has some.
 const GATHER_TIME: Duration = Duration::from_millis(100);

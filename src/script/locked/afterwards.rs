@@ -21,7 +21,7 @@ use crate::script::analyse::settings;
 use crate::script::locked;
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
-use crate::script::way_back::keeping_statistics;
+use crate::script::undo::reversible::keeping_statistics;
 
 /// The pages that one transaction of `incremental_vacuum` frees.
 const PAGES_PER_STEP: u64 = 128;

@@ -16,8 +16,8 @@ use crate::script::analyse::{Refusal, attached, queries, rolled_back, settings, 
 use crate::script::conflicts::rules::{RowState, RowStates};
 use crate::script::conflicts::write_log::label;
 use crate::script::ledger::Ledger;
-use crate::script::undo::capture::{self, Capture};
-use crate::script::undo::schema_undo::Inverse;
+use crate::script::undo::log::capture::{self, Capture};
+use crate::script::undo::log::schema_undo::Inverse;
 
 /// Stops before `step` drops writes that the file has not seen, or a table to which rows refer.
 pub(crate) fn check_drop(

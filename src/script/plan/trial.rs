@@ -28,7 +28,7 @@ use crate::script::key::{bind, values};
 use crate::script::ledger::AddedColumn;
 use crate::script::locked::estimate::ratio;
 use crate::script::planned::{IndexWays, SampleRow, StatementPlan};
-use crate::script::undo::capture::{self, Capture};
+use crate::script::undo::log::capture::{self, Capture};
 
 /// The rows that are shown of each statement.
 const SHOWN: usize = 3;

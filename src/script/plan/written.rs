@@ -23,7 +23,7 @@ use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::key::Key;
 use crate::script::planned::Warning;
-use crate::script::undo::block::Block;
+use crate::script::undo::log::block::Block;
 use crate::script::warning::Concern;
 
 /// What the writer takes for a row in one b-tree, and for a page that it dirties. They give the size of a batch.

@@ -157,7 +157,7 @@ fn fails_unless(ledger: &Ledger, condition: &str) -> String {
 /// Creates the triggers that write down the changes of all tables that a file writes.
 fn journal_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     let names = |sql: &str| conn.all(WHAT, sql, [], |row| row.get::<_, String>(0));
-    crate::script::undo::capture::drop_temporary(conn, "_dotfill_journal_*")?;
+    crate::script::undo::log::capture::drop_temporary(conn, "_dotfill_journal_*")?;
     let mut own: Vec<String> = ["undo", "staged", "left"].map(|name| ledger.table(name)).into();
     own.extend(
         ledger.write_logs.iter().flat_map(|write_log| [write_log.notes(), write_log.marks()]),

@@ -1,11 +1,8 @@
-//! The undo log of a SQL file: what each transaction did. [`super::rollback`] replays it.
+//! Undoes a SQL file. There are two mechanisms, with different promises and stored formats.
+//!
+//! Every run writes an undo [`log`], which [`from_log`] replays; that cannot restore what the file has dropped.
+//! A [`reversible`] run keeps the former tables instead, and its rollback is a migration of its own.
 
-pub(crate) mod block;
-pub(crate) mod capture;
-pub(crate) mod emptied;
-mod ends;
-pub(crate) mod kept;
-pub(crate) mod later;
-pub(crate) mod likeness;
-pub(crate) mod orphans;
-pub(crate) mod schema_undo;
+pub(super) mod from_log;
+pub(super) mod log;
+pub(crate) mod reversible;

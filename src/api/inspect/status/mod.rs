@@ -23,7 +23,7 @@ use crate::migration::Migration;
 use crate::replica::epoch::{OutcomeCount, disagreements, old_write_count, outcomes};
 
 pub use crate::script::WayStatus;
-pub use crate::script::way_back::WayBackStatus;
+pub use crate::script::undo::reversible::WayBackStatus;
 
 /// The newest events that are shown.
 const EVENTS: u32 = 10;

@@ -8,7 +8,7 @@ use crate::script::cutover::analyse::lineage::{Kind, Object, Role};
 use crate::script::cutover::analyse::plan::Plan;
 use crate::script::ledger::Ledger;
 use crate::script::ledger::cutover::prefix;
-use crate::script::way_back::{Former, Keeper, Touched};
+use crate::script::undo::reversible::{Former, Keeper, Touched};
 
 impl Plan {
     /// Called at the beginning of the switch. `None` unless the file is reversible.

@@ -19,7 +19,7 @@ use crate::job::error::Result;
 use crate::script::ledger::Ledger;
 use crate::script::locked::statement;
 use crate::script::runner::Runner;
-use crate::script::undo::capture;
+use crate::script::undo::log::capture;
 
 const WHAT: &str = "switch to the copies";
 

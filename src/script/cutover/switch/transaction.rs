@@ -34,7 +34,7 @@ use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::cutover::tables::storage::{Heir, retire};
 use crate::script::ledger::Ledger;
 use crate::script::locked::statement;
-use crate::script::way_back::SwitchBack;
+use crate::script::undo::reversible::SwitchBack;
 
 pub(super) struct Switch<'s> {
     conn: &'s Connection,

@@ -14,7 +14,7 @@ use crate::db::{DbError, Doing, KeyKind, Range, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::cutover::state::Pass;
 use crate::script::key::Key;
-use crate::script::undo::block::{Shape, read_rows, vacant_key};
+use crate::script::undo::log::block::{Shape, read_rows, vacant_key};
 
 /// Where the row of an entry is now.
 #[derive(Clone, Copy)]

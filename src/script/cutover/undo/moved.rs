@@ -19,7 +19,7 @@ use crate::script::cutover::analyse::plan::SMALL_ROWS_MAX;
 use crate::script::cutover::state::{Pass, Undo};
 use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::ledger::Ledger;
-use crate::script::undo::later::LaterUpdates;
+use crate::script::undo::log::later::LaterUpdates;
 
 /// A table in which a row may have the key that another had before, and to which rows refer.
 pub(crate) struct Moved {

@@ -13,9 +13,9 @@ use crate::script::analyse::Verb;
 use crate::script::cutover::state::Pass;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::key::Key;
-use crate::script::undo::block::{Block, Shape};
-use crate::script::undo::emptied::Defaults;
-use crate::script::undo::later::LaterUpdates;
+use crate::script::undo::log::block::{Block, Shape};
+use crate::script::undo::log::emptied::Defaults;
+use crate::script::undo::log::later::LaterUpdates;
 
 /// The rows that one record of the undo log covers at most.
 const BLOCK_ROWS: u64 = 1000;

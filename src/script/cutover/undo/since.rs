@@ -16,8 +16,8 @@ use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::state::Pass;
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
-use crate::script::undo::block::Tables;
-use crate::script::undo::later::LaterUpdates;
+use crate::script::undo::log::block::Tables;
+use crate::script::undo::log::later::LaterUpdates;
 
 /// The position under which the list of left rows has those that were inserted since the switch.
 pub(crate) const INSERTED: i64 = -5;

@@ -10,7 +10,7 @@ use crate::db::{DbError, Doing, KeyKind, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::in_place::proposal::Proposals;
 use crate::script::key::Key;
-use crate::script::undo::block::{Block, Entry, Fingerprint, Shape, read_rows};
+use crate::script::undo::log::block::{Block, Entry, Fingerprint, Shape, read_rows};
 
 /// The most rows that are deleted between two looks at the clock.
 const STEP_ROWS_MAX: usize = 128;

@@ -16,7 +16,7 @@ use crate::script::analyse::{Batched, Verb};
 use crate::script::in_place::proposal::Proposals;
 use crate::script::in_place::propose::encode_as_stored;
 use crate::script::key::{Key, bind, values};
-use crate::script::undo::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::script::undo::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
 
 /// The rows of the statements. Larger ones take longer to compile, and gain nothing.
 const STATEMENT_ROWS: [usize; 3] = [128, 8, 1];

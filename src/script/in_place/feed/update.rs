@@ -18,9 +18,9 @@ use crate::script::connection::register_once;
 use crate::script::in_place::proposal::Proposals;
 use crate::script::key::{Key, take, values};
 use crate::script::ledger::AddedColumn;
-use crate::script::undo::block::{Block, Shape, Tables, fingerprint};
-use crate::script::undo::emptied::Defaults;
-use crate::script::undo::likeness::Describer;
+use crate::script::undo::log::block::{Block, Shape, Tables, fingerprint};
+use crate::script::undo::log::emptied::Defaults;
+use crate::script::undo::log::likeness::Describer;
 
 /// The proposals that the statement of this thread stores.
 #[derive(Default)]
@@ -113,7 +113,7 @@ impl Update {
         })
     }
 
-    /// Has its blocks get [likenesses](crate::script::undo::likeness), if they need any.
+    /// Has its blocks get [likenesses](crate::script::undo::log::likeness), if they need any.
     pub fn add_likenesses(
         &mut self,
         conn: &Connection,

@@ -13,7 +13,7 @@ use crate::db::DbError;
 use crate::script::analyse::Verb;
 use crate::script::key::Key;
 use crate::script::ledger::Ledger;
-use crate::script::undo::block::{Block, Entry, Tables};
+use crate::script::undo::log::block::{Block, Entry, Tables};
 
 /// How many rows that differ are in memory at once. With more of them, a statement's records are read several times.
 const ROWS_MAX: u64 = 1 << 20;

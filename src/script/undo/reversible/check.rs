@@ -28,7 +28,7 @@ pub(in crate::script) fn check_reversible(
                    put them into a new file";
         return refuse(first, why.to_owned());
     }
-    if crate::script::undo::kept::has_kept_records(conn, migration.id.as_str())? {
+    if crate::script::undo::log::kept::has_kept_records(conn, migration.id.as_str())? {
         let why = "the file cannot be reversible while the undo log of its last rollback keeps values; \
                    repeat that rollback, or give them up with `dotfill forget`";
         return refuse(first, why.to_owned());

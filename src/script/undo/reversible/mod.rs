@@ -23,7 +23,7 @@
 //! | [`taken`] | names the rows for which a unique key has refused that migration |
 //! | [`prepare`], [`switch`], [`end`] | before that migration, in its switch, and after it |
 //!
-//! [`super::ledger::way_back`] specifies what is stored.
+//! [`crate::script::ledger::way_back`] specifies what is stored.
 
 mod check;
 mod down;
@@ -48,22 +48,22 @@ mod taken;
 
 use rusqlite::Connection;
 
-pub(super) use self::check::{check_is_free, check_reversible, holders};
+pub(in crate::script) use self::check::{check_is_free, check_reversible, holders};
 pub use self::end::WayBackStatus;
 pub(crate) use self::end::abandon;
-pub(super) use self::end::{finish, forget, release};
-pub(super) use self::keep::{Former, Keeper, Touched};
-pub(super) use self::prepare::runner;
+pub(in crate::script) use self::end::{finish, forget, release};
+pub(in crate::script) use self::keep::{Former, Keeper, Touched};
+pub(in crate::script) use self::prepare::runner;
 pub(crate) use self::prepare::{prepare, prepared};
 pub(crate) use self::script::{is_named_after, is_way_back, migration, path};
-pub(super) use self::statistics::keeping_statistics;
-pub(super) use self::switch::SwitchBack;
+pub(in crate::script) use self::statistics::keeping_statistics;
+pub(in crate::script) use self::switch::SwitchBack;
 pub(crate) use self::taken::blame_taken_keys;
-use super::ledger::Ledger;
-use super::ledger::way_back::Kept;
-pub(crate) use super::ledger::way_back::Rollback;
 use crate::db::DbError;
 use crate::job::error::RunError;
+use crate::script::ledger::Ledger;
+use crate::script::ledger::way_back::Kept;
+pub(crate) use crate::script::ledger::way_back::Rollback;
 
 /// The names of what the file with this number keeps.
 #[derive(Clone, Copy)]
@@ -72,7 +72,7 @@ struct Names(i64);
 impl Names {
     /// A table that exists from the switch on.
     fn kept(self, what: &str) -> String {
-        format!("{}back_{what}", super::ledger::cutover::prefix(self.0))
+        format!("{}back_{what}", crate::script::ledger::cutover::prefix(self.0))
     }
 
     /// A table of a rollback.

@@ -23,9 +23,9 @@ use crate::script::analyse::Verb;
 use crate::script::conflicts::left::{LeftRow, shown};
 use crate::script::key::{Key, values};
 use crate::script::ledger::Ledger;
-use crate::script::undo::block::{Block, Entry, Shape, Tables};
-use crate::script::undo::likeness::Recogniser;
-use crate::script::undo::schema_undo::Rename;
+use crate::script::undo::log::block::{Block, Entry, Shape, Tables};
+use crate::script::undo::log::likeness::Recogniser;
+use crate::script::undo::log::schema_undo::Rename;
 
 /// The position under which the list of left rows has those of a rollback.
 pub(crate) const ROLLBACK: i64 = -1;
@@ -43,9 +43,9 @@ const LOST_PARENT: &str = "the row that it refers to was not restored";
 pub(super) enum Stay {
     /// A write of the application wins.
     Overtaken(String),
-    /// Its cell is still empty, but the row may be a new one ([`crate::script::undo::emptied`]).
+    /// Its cell is still empty, but the row may be a new one ([`crate::script::undo::log::emptied`]).
     Unsure,
-    /// It has the file's values, but its other cells suggest a new row ([`crate::script::undo::likeness`]).
+    /// It has the file's values, but its other cells suggest a new row ([`crate::script::undo::log::likeness`]).
     Unlike,
     /// A later entry about its key stays, and is listed.
     Held,

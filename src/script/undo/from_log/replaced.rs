@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::script::undo::schema_undo::Inverse;
+use crate::script::undo::log::schema_undo::Inverse;
 
 /// A table, or a column of it, in lower case.
 type Name = (String, Option<String>);

@@ -14,7 +14,7 @@ use crate::db::{DbError, Table};
 use crate::script::analyse::Verb;
 use crate::script::key::Key;
 use crate::script::ledger::AddedColumn;
-use crate::script::undo::block::{Block, Entry, Fingerprint, Shape, fingerprint};
+use crate::script::undo::log::block::{Block, Entry, Fingerprint, Shape, fingerprint};
 
 /// A block whose rows are all below the last rows names every so many of those. Any one proves that no id was reused.
 const LAST_ROWS_STEP: usize = 16;

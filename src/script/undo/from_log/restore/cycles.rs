@@ -19,7 +19,7 @@ use crate::script::analyse::Verb;
 use crate::script::connection::set_foreign_keys;
 use crate::script::key::Key;
 use crate::script::ledger::Ledger;
-use crate::script::undo::block::{Block, Entry};
+use crate::script::undo::log::block::{Block, Entry};
 
 /// The most kept rows that are held in memory. Later ones stay.
 const ROWS_MAX: usize = 2_000_000;
@@ -46,7 +46,7 @@ enum State {
 
 /// The kept updates, and how far they are restored.
 #[derive(Default)]
-pub(in crate::script::rollback) struct Cycles {
+pub(in crate::script::undo::from_log) struct Cycles {
     blocks: Vec<Block>,
     /// The latest entry about each row of each table.
     rows: HashMap<String, HashMap<Key, (Place, State)>>,

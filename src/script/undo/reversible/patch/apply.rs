@@ -17,13 +17,13 @@ use crate::db::{self, DbError, Doing, KeyKind, Splitter, Sql, Table};
 use crate::job::btree;
 use crate::job::error::Result;
 use crate::script::runner::Runner;
-use crate::script::way_back::down::Down;
-use crate::script::way_back::intact::CarriedTable;
-use crate::script::way_back::log::{DELETE, INSERT, Side, UPDATE};
-use crate::script::way_back::prepare::{follow_log, in_batches};
-use crate::script::way_back::schema::was_renumbered;
-use crate::script::way_back::scratch::loaded_columns;
-use crate::script::way_back::{Kept, Names};
+use crate::script::undo::reversible::down::Down;
+use crate::script::undo::reversible::intact::CarriedTable;
+use crate::script::undo::reversible::log::{DELETE, INSERT, Side, UPDATE};
+use crate::script::undo::reversible::prepare::{follow_log, in_batches};
+use crate::script::undo::reversible::schema::was_renumbered;
+use crate::script::undo::reversible::scratch::loaded_columns;
+use crate::script::undo::reversible::{Kept, Names};
 
 /// The former rows that one transaction searches for patched ones.
 const RANGE_ROWS: u64 = 2000;
@@ -59,7 +59,7 @@ fn hidden_rowid(table: &Table) -> Option<(String, String)> {
 
 impl Patch {
     /// Applies the log, and has a trigger apply its later entries. Returns false if the table must be copied instead.
-    pub(in crate::script::way_back) fn apply(
+    pub(in crate::script::undo::reversible) fn apply(
         &self,
         runner: &mut Runner<'_, '_>,
         down: &Down<'_>,
@@ -249,7 +249,7 @@ impl Trigger<'_> {
 }
 
 /// Whether the patched rows of any table cannot return.
-pub(in crate::script::way_back) fn has_mismatch(
+pub(in crate::script::undo::reversible) fn has_mismatch(
     conn: &Connection,
     names: Names,
     kept: &Kept,
@@ -263,7 +263,10 @@ pub(in crate::script::way_back) fn has_mismatch(
 }
 
 /// Makes the former rows what they were at the switch. The triggers are gone. After an interruption, it continues.
-pub(in crate::script::way_back) fn revert(runner: &mut Runner<'_, '_>, kept: &Kept) -> Result<()> {
+pub(in crate::script::undo::reversible) fn revert(
+    runner: &mut Runner<'_, '_>,
+    kept: &Kept,
+) -> Result<()> {
     let names = Names(runner.ledger.n);
     for (number, old) in kept.tables.iter().enumerate() {
         let (tables, conn) = (Tables::of(names, number), runner.job.conn());

@@ -11,17 +11,17 @@ mod restore;
 use rusqlite::Connection;
 
 use self::restore::ROLLBACK;
-use super::analyse::Verb;
-use super::cutover::{INSERTED, Moved};
-use super::ledger::Ledger;
-use super::runner::Runner;
-use super::undo::block::{Block, Shape, Tables};
-use super::undo::schema_undo::{Inverse, Rename};
 use crate::db::{self, DbError, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::report::Cleared;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::script::analyse::Verb;
+use crate::script::cutover::{INSERTED, Moved};
+use crate::script::ledger::Ledger;
+use crate::script::runner::Runner;
+use crate::script::undo::log::block::{Block, Shape, Tables};
+use crate::script::undo::log::schema_undo::{Inverse, Rename};
 
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;
@@ -73,8 +73,10 @@ pub(crate) fn rollback_obstacle(
     if let Some(table) = ledger.missing_table(conn)? {
         return Ok(Some(format!("table {table} was dropped")));
     }
-    why_renumbered(conn, ledger)?
-        .map_or_else(|| super::cutover::rollback_obstacle(conn, ledger), |why| Ok(Some(why)))
+    why_renumbered(conn, ledger)?.map_or_else(
+        || crate::script::cutover::rollback_obstacle(conn, ledger),
+        |why| Ok(Some(why)),
+    )
 }
 
 /// Why the rowids in the undo log no longer tell which row is which.
@@ -113,7 +115,7 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         if let Some(ledger) = ledger.filter(|one| one.can_roll_back())
             && ledger.missing_table(conn)?.is_none()
         {
-            super::cutover::check_rowids(conn, id, ledger)?;
+            crate::script::cutover::check_rowids(conn, id, ledger)?;
             if ledger.cuts_over() && why_renumbered(conn, ledger)? == Some(why) {
                 let (at, problem) = (format!("migration {id}"), format!("{problem}; {remedy}"));
                 return Err(RunError::Blocked { at, problem });
@@ -182,7 +184,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
             })?;
         }
         done?;
-        super::cutover::discard(&mut runner)?;
+        crate::script::cutover::discard(&mut runner)?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }
     let detail = [format!("{} rows restored", cleared.removed)]
@@ -201,9 +203,9 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
 
 /// Completes the rollback of a reversible file after it has switched back: frees what was kept, and reports what is lost.
 pub(crate) fn finish_way_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
-    let mut runner = super::way_back::runner(job)?;
+    let mut runner = crate::script::undo::reversible::runner(job)?;
     runner.retry_on_schema_change(|runner| {
-        super::way_back::finish(runner, cleared)?;
+        crate::script::undo::reversible::finish(runner, cleared)?;
         purge_log(runner)
     })?;
     Ok(list_left(runner.job.conn(), &runner.ledger, cleared)?)
@@ -217,8 +219,12 @@ fn look_at_later_writes(runner: &mut Runner<'_, '_>, phase: Option<Phase>) -> Re
         runner.transact(|conn, _| Ok(conn.run("update the list of rows", &sql, [])?))?;
     }
     runner.retry_on_schema_change(|runner| {
-        super::cutover::check_rows_are_known(runner.job.conn(), runner.job.id(), &runner.ledger)?;
-        super::cutover::list_inserted(runner)
+        crate::script::cutover::check_rows_are_known(
+            runner.job.conn(),
+            runner.job.id(),
+            &runner.ledger,
+        )?;
+        crate::script::cutover::list_inserted(runner)
     })
 }
 
@@ -242,8 +248,8 @@ fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Resul
 
 /// Deletes the undo log and the former rows of a cut-over, after which no rollback is possible.
 pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
-    super::way_back::release(runner)?;
-    super::cutover::discard(runner)?;
+    crate::script::undo::reversible::release(runner)?;
+    crate::script::cutover::discard(runner)?;
     runner.empty_in_batches(&runner.ledger.table("undo"))?;
     runner.transact(|_, ledger| {
         ledger.verified = 0;

@@ -19,7 +19,7 @@ use crate::db::{self, DbError, KeyKind, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::key::Key;
 use crate::script::ledger::Ledger;
-use crate::script::undo::block::{Block, Entry, Shape, Tables};
+use crate::script::undo::log::block::{Block, Entry, Shape, Tables};
 
 /// A parent, as [`ForeignKey::lost`] names it.
 pub(super) type Parent = (String, String);

@@ -9,7 +9,7 @@ use crate::job::btree::twin::Index;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::Verb;
 use crate::script::key::{Key, values};
-use crate::script::undo::block::Shape;
+use crate::script::undo::log::block::Shape;
 
 /// A row that is in the way.
 pub(super) struct Holder {

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::db::Datum;
 use crate::script::key::values;
-use crate::script::undo::block::Shape;
+use crate::script::undo::log::block::Shape;
 
 /// The rows of one table that have lost their values in the same columns.
 #[derive(Debug)]

@@ -9,9 +9,9 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::key::{Key, bind, values};
-use crate::script::rollback::copies::Copies;
-use crate::script::undo::block::{Entry, Shape, fingerprint, is_vacant, read_rows};
-use crate::script::undo::emptied::Defaults;
+use crate::script::undo::from_log::copies::Copies;
+use crate::script::undo::log::block::{Entry, Shape, fingerprint, is_vacant, read_rows};
+use crate::script::undo::log::emptied::Defaults;
 
 const CHANGED: &str = "it has changed since";
 

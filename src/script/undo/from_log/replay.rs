@@ -1,5 +1,5 @@
 //! Goes through the undo log from its end. A record is deleted, or says how many of its entries are done, in the
-//! transaction that undoes them; that transaction also keeps the entries that stay ([`crate::script::undo::kept`]).
+//! transaction that undoes them; that transaction also keeps the entries that stay ([`crate::script::undo::log::kept`]).
 //!
 //! After an obstacle the rest of that statement is undone, and no earlier one: those may rely on what is missing.
 //!
@@ -29,9 +29,9 @@ use crate::script::cutover::Moved;
 use crate::script::ledger::{Ledger, Record};
 use crate::script::replicated::Route;
 use crate::script::runner::Runner;
-use crate::script::undo::block::Block;
-use crate::script::undo::kept::KEPT;
-use crate::script::undo::schema_undo::{Applied, Inverse};
+use crate::script::undo::log::block::Block;
+use crate::script::undo::log::kept::KEPT;
+use crate::script::undo::log::schema_undo::{Applied, Inverse};
 
 /// How often entries that wait for others are tried again, while that helps.
 const RETRIES: u32 = 16;

@@ -10,8 +10,8 @@ use crate::db::quote::{ident, text};
 use crate::db::{self, DbError, Doing};
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::Verb;
-use crate::script::undo::block::Block;
-use crate::script::undo::capture::{drop_temporary, is_filled_by_triggers};
+use crate::script::undo::log::block::Block;
+use crate::script::undo::log::capture::{drop_temporary, is_filled_by_triggers};
 
 /// How the error of a guard begins, if the rows that depend on the inserted one are the application's.
 pub(super) const DEPENDED_ON: &str = "a trigger would delete or unlink rows of";

@@ -12,9 +12,9 @@ use crate::db::{self, DbError};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::script::analyse::Verb;
 use crate::script::ledger::Ledger;
-use crate::script::undo::block::Shape;
-use crate::script::undo::later::LaterFile;
-use crate::script::undo::schema_undo::Inverse;
+use crate::script::undo::log::block::Shape;
+use crate::script::undo::log::later::LaterFile;
+use crate::script::undo::log::schema_undo::Inverse;
 
 /// A later file, and what it uses.
 pub(super) struct Dependent {

@@ -12,11 +12,11 @@ use crate::job::error::{Result, RunError};
 use crate::script::analyse::Verb;
 use crate::script::connection::set_foreign_keys;
 use crate::script::ledger::{Ledger, Record};
-use crate::script::rollback::guard;
-use crate::script::rollback::restore::{Restored, Stay};
 use crate::script::runner::Runner;
-use crate::script::undo::block::{Block, Entry};
-use crate::script::undo::kept::KEPT;
+use crate::script::undo::from_log::guard;
+use crate::script::undo::from_log::restore::{Restored, Stay};
+use crate::script::undo::log::block::{Block, Entry};
+use crate::script::undo::log::kept::KEPT;
 
 impl Replay<'_> {
     pub(super) fn undo_block(

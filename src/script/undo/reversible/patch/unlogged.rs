@@ -11,10 +11,10 @@ use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::Result;
 use crate::job::progress::listen;
-use crate::script::way_back::follow::key_text;
-use crate::script::way_back::intact::CarriedTable;
-use crate::script::way_back::loss::Loss;
-use crate::script::way_back::{Kept, Names, blocked};
+use crate::script::undo::reversible::follow::key_text;
+use crate::script::undo::reversible::intact::CarriedTable;
+use crate::script::undo::reversible::loss::Loss;
+use crate::script::undo::reversible::{Kept, Names, blocked};
 
 const WHAT: &str = "compare the former rows with the present ones";
 
@@ -38,7 +38,7 @@ pub(super) fn query(pair: &CarriedTable<'_>, loss: &Loss) -> String {
 ///
 /// # Errors
 /// [`crate::job::error::RunError::Blocked`] if they lack a write that the log lacks too.
-pub(in crate::script::way_back) fn is_current(
+pub(in crate::script::undo::reversible) fn is_current(
     job: &mut Job<'_>,
     names: Names,
     kept: &Kept,

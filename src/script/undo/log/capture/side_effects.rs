@@ -17,7 +17,7 @@ use crate::script::analyse::Verb;
 use crate::script::analyse::query::guards;
 use crate::script::key::Key;
 #[cfg(doc)]
-use crate::script::undo::block::Shape;
+use crate::script::undo::log::block::Shape;
 
 /// What the events of a shape are, if they are side effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
