@@ -20,6 +20,7 @@ mod ahead;
 mod buffered;
 mod checkpoint_lock;
 mod clock;
+mod data_sync;
 mod gather;
 mod nameless;
 mod overlay;
@@ -38,6 +39,7 @@ pub(super) use self::buffered::take_failed_folder;
 use self::checkpoint_lock::Keeping;
 pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
 pub(crate) use self::clock::ShiftedClock;
+use self::data_sync::DataSync;
 use self::gather::Gather;
 pub(crate) use self::overlay::{Overlay, Snapshot};
 use self::own_pages::OwnPages;
@@ -81,6 +83,7 @@ struct Methods {
     ours: sqlite3_io_methods,
     real: &'static sqlite3_io_methods,
     buffers: Rc<Buffers>,
+    data_sync: DataSync,
     is_wal: bool,
 }
 
@@ -152,6 +155,7 @@ unsafe extern "C" fn open(
             ours.xRead = Some(read_db);
             ours.xWrite = Some(write_db);
             ours.xTruncate = Some(truncate_db);
+            ours.xSync = Some(sync_data);
             ours.xLock = Some(lock_db);
             ours.xUnlock = Some(unlock_db);
             ours.xShmLock = real.xShmLock.and(Some(lock_index));
@@ -172,7 +176,9 @@ unsafe extern "C" fn open(
             ours.xWrite = Some(write_journal);
             Rc::default()
         };
-        (*file).pMethods = Box::into_raw(Box::new(Methods { ours, real, buffers, is_wal })).cast();
+        let data_sync = DataSync::new(unix, file, CStr::from_ptr(name), is_wal);
+        let methods = Methods { ours, real, buffers, data_sync, is_wal };
+        (*file).pMethods = Box::into_raw(Box::new(methods)).cast();
         code
     }
 }
@@ -333,12 +339,17 @@ unsafe extern "C" fn read(wal: *mut sqlite3_file, to: *mut c_void, n: c_int, at:
     unsafe { after_flush(wal, || read_with((wal, &methods(wal).buffers.wal_ahead), to, n, at)) }
 }
 
+unsafe extern "C" fn sync_data(file: *mut sqlite3_file, flags: c_int) -> c_int {
+    // SAFETY: see `methods`.
+    unsafe { methods(file).data_sync.sync(|| real!(xSync(file, flags))) }
+}
+
 unsafe extern "C" fn sync(wal: *mut sqlite3_file, flags: c_int) -> c_int {
     // SAFETY: see `methods`.
     unsafe {
         after_flush(wal, || {
             methods(wal).buffers.gather.borrow_mut().synced();
-            real!(xSync(wal, flags))
+            sync_data(wal, flags)
         })
     }
 }
