@@ -83,7 +83,7 @@ fn connect(path: &Path, access: Access, is_guest: bool) -> Result<Connection, Db
     let tidies = access == Access::Read
         && is_in_wal_mode(path)
         && (is_guest || !beside(path, "-wal").exists())
-        && reserved::in_file(path) == 0
+        && reserved::needs_no_extension(path)
         && writable(path);
     let flags = match access {
         Access::Read if !tidies => OpenFlags::SQLITE_OPEN_READ_ONLY,
@@ -271,13 +271,18 @@ fn read_head(file: &File) -> io::Result<Vec<u8>> {
     }
 }
 
+/// The page size in a complete header. The error describes the damage.
+pub(super) fn page_bytes(head: &[u8]) -> Result<u64, String> {
+    match u16::from_be_bytes([head[16], head[17]]) {
+        1 => Ok(65_536),
+        n if n >= 512 && n.is_power_of_two() => Ok(u64::from(n)),
+        n => Err(format!("damaged header: page size {n}")),
+    }
+}
+
 /// The header's own page count must fit the file; `SQLite` checks that only when it gets there.
 fn check_length(head: &[u8], file_bytes: u64) -> Result<(), String> {
-    let page = match u16::from_be_bytes([head[16], head[17]]) {
-        1 => 65_536,
-        n if n >= 512 && n.is_power_of_two() => u64::from(n),
-        n => return Err(format!("damaged header: page size {n}")),
-    };
+    let page = page_bytes(head)?;
     let bytes = page * u64::from(u32::from_be_bytes([head[28], head[29], head[30], head[31]]));
     // The count is valid only if the change counter equals the version-valid-for number.
     if head[24..28] == head[92..96] && bytes > file_bytes {

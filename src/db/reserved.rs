@@ -1,24 +1,59 @@
 //! Databases that reserve bytes at the end of each page for an extension, such as `SQLite`'s checksum VFS. A connection
 //! without that extension writes pages which the application can no longer read.
+//!
+//! The `SQLite` of macOS reserves 12 bytes in every database and leaves them zero. Such a file needs no extension.
 
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ffi};
 
-use super::{DbError, Doing, Sql, open, vfs};
+use super::{DbError, Doing, Sql, file, open, vfs};
 use crate::compat::Release;
 
 /// Where the header says how many bytes are reserved.
 const HEADER_BYTE: usize = 20;
 /// The checksum VFS is active if exactly so many are.
 const CHECKSUM_BYTES: i32 = 8;
+/// An extension fills the reserved bytes of each page that it writes, so a sample finds them.
+const SAMPLE_PAGES: u64 = 256;
 
 const WHAT: &str = "read the reserved bytes of a page";
 
 /// The bytes that the header in the file itself reserves.
-pub(super) fn in_file(path: &Path) -> u8 {
+fn in_file(path: &Path) -> u8 {
     open::head(path).ok().and_then(|head| head.get(HEADER_BYTE).copied()).unwrap_or(0)
+}
+
+/// Whether any connection may write the file's pages.
+pub(super) fn needs_no_extension(path: &Path) -> bool {
+    judge(path, in_file(path).into(), |_| false).is_ok()
+}
+
+/// Whether the file reserves `bytes` in each page, and they are zero in a sample of pages from the first to the last.
+fn are_unused(path: &Path, bytes: i32) -> io::Result<bool> {
+    let head = open::head(path)?;
+    // If the header in the WAL is another one, the pages of the file say nothing.
+    let Some(&reserved) = head.get(HEADER_BYTE).filter(|found| i32::from(**found) == bytes) else {
+        return Ok(false);
+    };
+    let page_bytes = open::page_bytes(&head).map_err(io::Error::other)?;
+    let file = file::open(path)?;
+    let pages = file.metadata()?.len() / page_bytes;
+
+    let mut tail = vec![0; reserved.into()];
+    let samples = pages.min(SAMPLE_PAGES);
+    for sample in 0..samples {
+        let page = 1 + sample * (pages - 1) / (samples - 1).max(1);
+        // A checkpoint can truncate the file meanwhile, so a short read is no error.
+        let read = file.read_at(&mut tail, page * page_bytes - u64::from(reserved))?;
+        if tail[..read].iter().any(|byte| *byte != 0) {
+            return Ok(false);
+        }
+    }
+    Ok(samples > 0)
 }
 
 /// Refuses a database that this process must not write, by its header. An extension that uses reserved bytes makes its VFS
@@ -68,7 +103,7 @@ fn judge(path: &Path, bytes: i32, is_loaded: impl Fn(i32) -> bool) -> Result<(),
                        application could not read what dotfill writes";
         return Err(DbError::unusable(path, problem, load));
     }
-    if Release::Fourth.is_selected() {
+    if Release::Fourth.is_selected() || are_unused(path, bytes).map_err(DbError::io(path, WHAT))? {
         return Ok(());
     }
     let problem = format!(

@@ -125,19 +125,38 @@ fn maintenance_is_reported_as_a_lock() {
     assert!(ran["way"] == "in place" && ran["lock_seconds"].is_f64(), "{ran}");
 }
 
+fn reserve_bytes(program: &Program, bytes: u8) {
+    let mut shell = Command::new("sqlite3");
+    shell.arg(program.path("a.db")).stdin(Stdio::piped()).stdout(Stdio::null());
+    let mut shell = shell.spawn().unwrap();
+    writeln!(shell.stdin.take().unwrap(), ".filectrl reserve_bytes {bytes}\nVACUUM;").unwrap();
+    assert!(shell.wait().unwrap().success());
+}
+
 #[test]
-fn reserved_bytes_are_refused_by_every_command_that_writes() {
+fn reserved_bytes_that_nothing_uses_need_no_extension() {
+    let program = Program::new(LARGE);
+    reserve_bytes(&program, 12);
+    assert_eq!(std::fs::read(program.path("a.db")).unwrap()[20], 12);
+    program.write("m.sql", "UPDATE t SET n = 2; DROP INDEX c");
+    assert_eq!(program.ends(0, "run m.sql --json").json()["copy_proof"], "passed");
+    assert_eq!(program.ask("SELECT sum(n) FROM t"), "80000");
+    program.ends(0, "rollback m");
+    assert_eq!(program.ask("SELECT sum(n = id) FROM t"), "40000");
+    assert_eq!(program.ask("PRAGMA integrity_check(t)"), "ok");
+}
+
+#[test]
+fn reserved_bytes_in_use_are_refused_by_every_command_that_writes() {
     for (bytes, words) in [(8, "cksumvfs"), (12, "reserves 12 bytes")] {
         let program = Program::new(HUNDRED);
         program.write("m.sql", "UPDATE t SET n = 0");
         program.write("n.sql", "UPDATE t SET n = 1");
         program.ends(0, "run m.sql");
-        let mut shell = Command::new("sqlite3");
-        shell.arg(program.path("a.db")).stdin(Stdio::piped()).stdout(Stdio::null());
-        let mut shell = shell.spawn().unwrap();
-        writeln!(shell.stdin.take().unwrap(), ".filectrl reserve_bytes {bytes}\nVACUUM;").unwrap();
-        assert!(shell.wait().unwrap().success());
-        let before = std::fs::read(program.path("a.db")).unwrap();
+        reserve_bytes(&program, bytes);
+        let mut before = std::fs::read(program.path("a.db")).unwrap();
+        *before.last_mut().unwrap() = 1;
+        std::fs::write(program.path("a.db"), &before).unwrap();
         for command in ["plan n.sql", "run n.sql", "rollback m", "close m", "forget m", "pause m"] {
             program.ends(2, command).says(&[words, "--load-extension"]);
         }
