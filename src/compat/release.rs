@@ -18,12 +18,15 @@ pub(crate) enum Release {
     Third,
     /// 2026-12.3, the first with the cut-over.
     Fourth,
+    /// 2026-12.4, the first with the proof.
+    Fifth,
     /// The release that this source builds.
     Current,
 }
 
 impl Release {
-    const ALL: [Self; 5] = [Self::First, Self::Second, Self::Third, Self::Fourth, Self::Current];
+    const ALL: [Self; 6] =
+        [Self::First, Self::Second, Self::Third, Self::Fourth, Self::Fifth, Self::Current];
 
     /// The name in `CHANGELOG.md`: the month, and a number if the month has several releases.
     pub(crate) const fn name(self) -> &'static str {
@@ -32,7 +35,8 @@ impl Release {
             Self::Second => "2026-12",
             Self::Third => "2026-12.2",
             Self::Fourth => "2026-12.3",
-            Self::Current => "2026-12.4",
+            Self::Fifth => "2026-12.4",
+            Self::Current => "2026-12.5",
         }
     }
 
@@ -43,6 +47,7 @@ impl Release {
             Self::Second => Some("ebacf3c"),
             Self::Third => Some("30d5802"),
             Self::Fourth => Some("bcd8b598"),
+            Self::Fifth => Some("ffefeacb"),
             Self::Current => None,
         }
     }
