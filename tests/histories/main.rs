@@ -1,7 +1,7 @@
 //! Random histories of replicas on which old clients, new clients, operators and dotfill do anything in
-//! any order, against the five promises of a migration of sets: 3,000 over plain databases in memory
-//! and 300 over replicas with the real extension; 10,000 and 1,000 in `tools/test --long`. Plain `tools/test` leaves
-//! them out. A failure prints its seed, the promise, and the shortest history that breaks it.
+//! any order, against the five promises of a migration of sets: 100 over plain databases in memory
+//! and 10 over replicas with the real extension; 10,000 and 1,000 in `tools/test --long`.
+//! A failure prints its seed, the promise, and the shortest history that breaks it.
 //!
 //! `DOTFILL_TEST_HISTORIES=N` tells so many of each kind, `DOTFILL_TEST_SEED=N` begins with that seed,
 //! `DOTFILL_TEST_MODEL=off` looks at the promises alone and not at what the model says.

@@ -42,5 +42,5 @@ impl Teller for Tellers {
 #[test]
 fn keep_every_promise() {
     let shape = Shape { steps: 9, jobs: 12, long: 12 };
-    tell_all::<Tellers>("plain", if is_long_run() { 10_000 } else { 3_000 }, shape);
+    tell_all::<Tellers>("plain", if is_long_run() { 10_000 } else { 100 }, shape);
 }

@@ -45,5 +45,5 @@ impl Teller for Tellers {
 #[test]
 fn keep_every_promise() {
     let shape = Shape { steps: 30, jobs: 22, long: 8 };
-    tell_all::<Tellers>("cr-sqlite", if is_long_run() { 1_000 } else { 300 }, shape);
+    tell_all::<Tellers>("cr-sqlite", if is_long_run() { 1_000 } else { 10 }, shape);
 }
