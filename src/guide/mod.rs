@@ -41,7 +41,7 @@ macro_rules! pages {
 /// The headings of the list of pages, each with the name of its first page.
 #[cfg(feature = "cli")]
 pub(crate) const GROUPS: [(&str, &str); 7] = [
-    ("Start", "application"),
+    ("Start", "install"),
     ("SQL files", "sql"),
     ("Tasks", "review"),
     ("Operating", "tuning"),
@@ -51,6 +51,7 @@ pub(crate) const GROUPS: [(&str, &str); 7] = [
 ];
 
 pages! {
+    install: "build the command, the packages for Python, Ruby and Node.js, or the library",
     application: "what the application needs to tolerate a second writer",
     tools: "keep dbmate, Drizzle, goose, Prisma or another migration tool, and run its folder online",
     django: "one app makes `manage.py migrate` run online",
@@ -60,7 +61,7 @@ pages! {
     recipes: "call dotfill from a deploy script",
 
     sql: "run a SQL file online: the three ways, long locks, and how a file is read",
-    guarantees: "what you can rely on, and the limits that can cost data",
+    guarantees: "what you can rely on, in each of the three ways",
     inplace: "a file runs in batches: what happens to rows that the application writes meanwhile",
     cutover: "a file takes effect at one moment: stages, disk, shortcuts, and catching up",
     proof: "how SQLite confirms a cut-over before it switches",
@@ -82,7 +83,8 @@ pages! {
     troubleshooting: "messages and symptoms, with cause and remedy",
     upgrading: "move to a new release; scripts and programs written for an earlier one",
 
-    constructs: "which SQL runs online: each construct with its way, the reason and a remedy",
+    constructs: "which SQL runs online: twenty common constructs, and pragmas",
+    limits: "what dotfill cannot do, beginning with the limits that can cost data",
     differences: "the rare cases of a cut-over: assigned ids, failures, and few changes",
     versions: "an application with another SQLite than dotfill: indexes, syntax, and numbers as text",
     commands: "every command with all its flags",

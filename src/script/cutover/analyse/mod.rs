@@ -13,6 +13,7 @@
 //! | [`groups`] | which tables a slice need not create |
 //!
 //! The result is a [`plan::Plan`]. [`survey`] adds its cost, and is what the rest of dotfill asks.
+//! `constructs.md` in this folder lists the outcome for each rare construct.
 
 pub(super) mod checks;
 mod computed;

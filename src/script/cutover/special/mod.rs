@@ -13,6 +13,8 @@
 //! | [`row_counts`] | a statement stores the number of rows of a large table |
 //! | [`search_index`] | the copy is an FTS5 table |
 //! | [`utf16`] | a UTF-16 database has a text that UTF-8 cannot hold |
+//!
+//! `conditions.md` in this folder says when each shortcut applies.
 
 pub(super) mod assigned_ids;
 pub(super) mod autoincrement;
