@@ -39,6 +39,24 @@ impl Action {
     }
 }
 
+/// The child's side of a foreign key, which exists even if the parent table does not.
+pub(crate) struct Reference {
+    pub child: String,
+    pub columns: Vec<String>,
+    pub on_delete: Action,
+}
+
+/// The foreign keys that name the table `parent`.
+pub(crate) fn references_to(conn: &Connection, parent: &str) -> Result<Vec<Reference>, DbError> {
+    let sql = "SELECT t.name, json_group_array(k.\"from\"), k.on_delete \
+               FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k \
+               WHERE t.type = 'table' AND k.\"table\" = ?1 COLLATE NOCASE GROUP BY t.rowid, k.id";
+    conn.all("list foreign keys", sql, [parent], |row| {
+        let on_delete = Action::named(&row.get::<_, String>(2)?);
+        Ok(Reference { child: row.get(0)?, columns: super::json_column(row, 1)?, on_delete })
+    })
+}
+
 impl ForeignKey {
     /// The condition that the row `c` refers to the row `p`.
     pub fn refers(&self) -> String {

@@ -35,6 +35,7 @@ pub(crate) mod quote;
 pub(crate) mod replace;
 pub(crate) mod reserved;
 mod scan;
+pub(crate) mod schema;
 pub(crate) mod scratch;
 pub(crate) mod series;
 pub(crate) mod size;

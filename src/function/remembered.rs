@@ -18,6 +18,7 @@ use super::protocol::Answer;
 use super::sites::{PREFIX, restore_names};
 use super::{AskOptions, FunctionError, Functions};
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::sql_tokens::tokens;
 use crate::db::{self, DbError, Doing, Sql};
 
@@ -215,10 +216,10 @@ fn reads_rows(sql: &str) -> bool {
 
 /// Whether a placeholder could roll back the caller's transaction, by `OR ROLLBACK` or `RAISE(ROLLBACK)`.
 fn may_end_transaction(conn: &Connection, sql: &str) -> Result<bool, DbError> {
-    let select = "SELECT 1 FROM (SELECT sql FROM sqlite_schema UNION ALL SELECT sql FROM sqlite_temp_schema \
-                  UNION ALL SELECT ?) WHERE instr(lower(sql), 'rollback')";
-    let found = conn.prepare_cached(select).and_then(|mut select| select.exists([sql]));
-    Ok(!conn.is_autocommit() && found.doing("read the schema")?)
+    Ok(!conn.is_autocommit()
+        && (sql.to_ascii_lowercase().contains("rollback")
+            || Objects::of(conn).mentioning("rollback").exists()?
+            || Objects::temporary(conn).mentioning("rollback").exists()?))
 }
 
 /// `CREATE TABLE .. AS` names a column without an alias after the text of its expression.

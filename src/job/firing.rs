@@ -4,6 +4,7 @@ use rusqlite::Connection;
 
 use crate::db::effects::{Trigger, application_triggers};
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
 
@@ -23,9 +24,20 @@ pub enum Fire {
 
 /// Whether a cut-over or a reversible file records the writes to `table`, so that triggers must fire for each.
 pub(crate) fn is_logged(conn: &Connection, table: &str) -> Result<bool, DbError> {
-    let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE \
-               AND (name GLOB '_dotfill_cut_*' OR name GLOB '_dotfill_back_*')";
-    conn.has("list triggers", sql, [table])
+    let names = Objects::triggers(conn).on_table(table).names()?;
+    Ok(names
+        .iter()
+        .any(|name| name.starts_with("_dotfill_cut_") || name.starts_with("_dotfill_back_")))
+}
+
+/// Whether one of dotfill's triggers tracks writes for another migration than SQL file `file`.
+fn is_of_other_migration(trigger: &str, file: i64) -> bool {
+    let name = trigger.trim_start_matches("_dotfill_");
+    match name.split_once('_') {
+        Some(("watch" | "cut" | "back", rest)) => !rest.starts_with(&format!("{file}_")),
+        Some(("kept", _)) => true,
+        _ => name.starts_with(|first: char| first.is_ascii_digit()),
+    }
 }
 
 /// The trigger state of one write connection.
@@ -106,31 +118,18 @@ impl Firing {
     /// Temporary triggers fire even while triggers are disabled, so copies of ours run alone.
     fn copy_own_triggers(&self, conn: &Connection) -> Result<(), DbError> {
         let what = "copy dotfill's triggers";
-        let texts = |sql: &str| conn.all(what, sql, [], |row| row.get::<_, String>(0));
-        let copies =
-            texts("SELECT name FROM temp.sqlite_schema WHERE name GLOB '_dotfill_copy_*'")?;
-        for name in copies {
+        for name in Objects::temporary(conn).prefixed("_dotfill_copy_").names()? {
             conn.execute_batch(&format!("DROP TRIGGER IF EXISTS temp.{}", ident(&name)))
                 .doing(what)?;
         }
-        let copied = match self.fire {
+        let left_out = match self.fire {
             Fire::None | Fire::All => return Ok(()),
-            Fire::Own => "name GLOB '_dotfill_*'".to_owned(),
-            Fire::OtherMigrations(file) => {
-                let logs = ["watch", "cut", "back"].map(|kind| {
-                    format!(
-                        "name GLOB '_dotfill_{kind}_*' AND name NOT GLOB '_dotfill_{kind}_{file}_*'"
-                    )
-                });
-                format!(
-                    "name GLOB '_dotfill_[0-9]*' OR name GLOB '_dotfill_kept_*' OR {}",
-                    logs.join(" OR ")
-                )
-            }
+            Fire::Own => None,
+            Fire::OtherMigrations(file) => Some(file),
         };
-        let own =
-            format!("SELECT sql FROM main.sqlite_schema WHERE type = 'trigger' AND ({copied})");
-        for sql in texts(&own)? {
+        let mut copied = Objects::triggers(conn).prefixed("_dotfill_").named_definitions()?;
+        copied.retain(|(name, _)| left_out.is_none_or(|file| is_of_other_migration(name, file)));
+        for (_, sql) in copied {
             let copy = sql.replacen("CREATE ", "CREATE TEMP ", 1);
             conn.execute_batch(&copy.replacen("_dotfill_", "_dotfill_copy_", 1)).doing(what)?;
         }

@@ -8,7 +8,8 @@
 use rusqlite::Connection;
 
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Sql, definition};
+use crate::db::schema::Objects;
+use crate::db::{DbError, Doing, definition};
 use crate::job::earlier::triggers::{Earlier, with_keyed_notes};
 
 /// The statements of `schema` whose object is not there, or is another one, each with its name.
@@ -86,14 +87,10 @@ fn is_of_change(trigger: &str) -> bool {
 
 /// The triggers of migrations that name a table of ours that is gone: every write that fires them fails.
 pub fn broken(conn: &Connection) -> Result<Vec<String>, DbError> {
-    let of = |triggers: bool| -> Result<Vec<(String, String)>, DbError> {
-        let sql = "SELECT name, coalesce(sql, '') FROM sqlite_schema \
-                   WHERE name GLOB '_dotfill_*' AND (type = 'trigger') = ?1";
-        conn.all("list dotfill's tables and triggers", sql, [triggers], |row| row.try_into())
-    };
-    let tables = of(false)?;
-    let is_gone = |word: &str| is_own(word) && !tables.iter().any(|(name, _)| name == word);
-    let mut triggers = of(true)?;
+    let own = |kinds: &[&str]| Objects::of(conn).kinds(kinds).prefixed("_dotfill_");
+    let tables = own(&["table", "index", "view"]).names()?;
+    let is_gone = |word: &str| is_own(word) && !tables.iter().any(|name| name == word);
+    let mut triggers = own(&["trigger"]).named_definitions()?;
     triggers.retain(|(name, sql)| {
         let mut words = sql.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         // Those that stay of a closed epoch are the operator's.

@@ -9,7 +9,8 @@ use rusqlite::Connection;
 
 use crate::db::marker::{self, COMMENT};
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing};
 
 /// The first column of a table that triggers write, with the version of that table's form. It is unused: notes are ordered
 /// by their rowid.
@@ -90,9 +91,9 @@ fn is_stored(conn: &Connection, name: &str, sql: &str) -> Result<bool, DbError> 
 
 /// The names of the stored triggers that begin with `prefix`, in order.
 pub(crate) fn names(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbError> {
-    let sql = "SELECT name FROM sqlite_schema WHERE type = 'trigger' \
-               AND substr(name, 1, length(?1)) = ?1 ORDER BY 1";
-    conn.all("list dotfill's triggers", sql, [prefix], |row| row.get(0))
+    let mut names = Objects::triggers(conn).prefixed(prefix).names()?;
+    names.sort();
+    Ok(names)
 }
 
 /// Drops the triggers whose names begin with `prefix`.

@@ -19,6 +19,7 @@ use super::undo::log::capture;
 use super::way::{Recorded, Way};
 use super::{application, history, locked};
 use crate::db::locks::LockWatch;
+use crate::db::schema::Objects;
 use crate::db::written::WriteMeter;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::application::sqlite_version;
@@ -109,8 +110,8 @@ impl Shared {
         conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
         // A ledger that has no row yet has the number 0. Temporary tables serve all files in turn.
         Ledger::default().create_tables_in(&conn, "temp")?;
-        let may_be_open = conn.setting::<String>("journal_mode")? != "wal"
-            && conn.has("read the schema", "SELECT 1 FROM main.sqlite_schema", [])?;
+        let may_be_open =
+            conn.setting::<String>("journal_mode")? != "wal" && Objects::of(&conn).exists()?;
         Ok(Self {
             conn,
             scratch: None,

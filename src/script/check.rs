@@ -13,9 +13,10 @@ use super::in_place::follow;
 use super::ledger::Ledger;
 use super::locked::deadline::until_cancelled;
 use super::warning::Concern;
+use crate::db::Doing;
 use crate::db::application::Definition;
 use crate::db::crdt::reader;
-use crate::db::{Doing, Sql};
+use crate::db::schema::Objects;
 use crate::function::Functions;
 use crate::job::error::{Result, RunError};
 use crate::job::known::rolled_back;
@@ -143,8 +144,7 @@ pub(super) fn judge(
 fn copy_schema_exactly(conn: &Connection, equipment: &Equipment) -> Result<Connection> {
     let copy = copy_schema(conn, equipment)?;
     // `conn` is read-only, and an extension may write as it loads. Only virtual tables need one there.
-    let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
-    if conn.has("list virtual tables", sql, [])? {
+    if Objects::virtual_tables(conn).exists()? {
         equipment.equip(conn)?;
     } else {
         Equipment { functions: Functions::default(), ..equipment.clone() }.equip(conn)?;

@@ -32,7 +32,7 @@ use self::scratch::Scratch;
 use super::outcome::Outcome;
 use super::{Context, Failure};
 use crate::cli::earlier::adapters::{self as earlier, FirstPart};
-use crate::db::Sql;
+use crate::db::schema::Objects;
 
 /// Flags of `run` that make no sense for a framework's migration.
 const FOREIGN_FLAGS: [&str; 7] =
@@ -159,10 +159,8 @@ impl Session<'_> {
                 self.attempts().settle()?;
                 earlier::tidy(&self.context.db)?;
             }
-            let sql =
-                "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*'";
-            let tables: Vec<String> =
-                self.attempts().reader()?.all("list the tables", sql, [], |row| row.get(0))?;
+            let tables =
+                Objects::tables(&self.attempts().reader()?).not_prefixed("sqlite_").names()?;
             is_new = tables.iter().all(|table| history_tables.contains(table));
         }
         self.is_greeted = true;

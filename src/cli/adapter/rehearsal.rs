@@ -114,7 +114,7 @@ impl Rehearsal {
         }
         Ok(Self {
             migration,
-            unchanged: scratch.names("type = 'view' OR type = 'table' AND rootpage <> 0")?,
+            unchanged: scratch.ordinary_relations()?,
             scratch,
             held: Vec::new(),
             first_settings: profile.settings.clone(),
@@ -133,7 +133,7 @@ impl Rehearsal {
     /// Forgets the held statements, because the database already has their result.
     pub fn discard_held(&mut self) -> Result<(), DbError> {
         self.held.retain(|held| matches!(held.kind, Kind::Setting(..)));
-        self.unchanged = self.scratch.names("type = 'view' OR type = 'table' AND rootpage <> 0")?;
+        self.unchanged = self.scratch.ordinary_relations()?;
         Ok(())
     }
 
@@ -302,7 +302,7 @@ impl Rehearsal {
             let sql = inlined()?;
             return self.write(offer, (sql, tokens), compiled);
         }
-        let relations = self.scratch.names("type IN ('table', 'view')")?;
+        let relations = self.scratch.relations()?;
         let is_schema = |name: &String| {
             let schema_tables =
                 ["sqlite_master", "sqlite_schema", "sqlite_temp_master", "sqlite_temp_schema"];

@@ -13,7 +13,8 @@ use super::connection::Needs;
 use super::parameters::literal;
 use super::protocol::Answer;
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing};
 use crate::function::Functions;
 use crate::migration::script::tokens::Tokens;
 
@@ -60,9 +61,11 @@ pub(super) struct Scratch {
 
 /// The application's definitions, in an order in which they can be created.
 pub(super) fn definitions(conn: &Connection) -> Result<Vec<String>, DbError> {
-    let sql = "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL AND name NOT GLOB 'sqlite_*' \
-               AND name NOT GLOB '_dotfill*' ORDER BY type <> 'table', type = 'table' AND rootpage <> 0, rowid";
-    conn.all("read the schema", sql, [], |row| row.get(0))
+    let mut objects = Objects::of(conn).of_application().all()?;
+    objects.sort_by_key(|object| {
+        (object.kind != "table", object.kind == "table" && object.root_page != 0)
+    });
+    Ok(objects.into_iter().filter_map(|object| object.sql).collect())
 }
 
 impl Scratch {
@@ -154,11 +157,10 @@ impl Scratch {
         tables: &BTreeSet<String>,
         needs: &mut Needs,
     ) -> Result<(), DbError> {
-        let sql = "SELECT tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL \
-                   UNION ALL SELECT tbl_name, sql FROM sqlite_temp_schema WHERE sql IS NOT NULL";
-        for (table, sql) in self.conn.all(WHAT, sql, [], |row| <(String, String)>::try_from(row))? {
-            if tables.contains(&table.to_ascii_lowercase())
-                && let Ok(tokens) = Tokens::new(&sql)
+        let main = Objects::of(&self.conn).defined().all()?;
+        for object in main.into_iter().chain(Objects::temporary(&self.conn).defined().all()?) {
+            if tables.contains(&object.table.to_ascii_lowercase())
+                && let Ok(tokens) = Tokens::new(object.definition())
             {
                 add_needs(&tokens, needs);
             }
@@ -166,24 +168,34 @@ impl Scratch {
         Ok(())
     }
 
-    /// The names of the tables and views that meet `condition`, in lower case.
-    pub fn names(&self, condition: &str) -> Result<BTreeSet<String>, DbError> {
-        let sql = format!("SELECT lower(name) FROM sqlite_schema WHERE {condition}");
-        Ok(self.conn.all(WHAT, &sql, [], |row| row.get(0))?.into_iter().collect())
+    /// The names of the tables and views, in lower case.
+    pub fn relations(&self) -> Result<BTreeSet<String>, DbError> {
+        Ok(Objects::of(&self.conn)
+            .kinds(&["table", "view"])
+            .lowercase_names()?
+            .into_iter()
+            .collect())
+    }
+
+    /// As [`Self::relations`], without virtual tables.
+    pub fn ordinary_relations(&self) -> Result<BTreeSet<String>, DbError> {
+        let left_out = Objects::virtual_tables(&self.conn).lowercase_names()?;
+        Ok(&self.relations()? - &BTreeSet::from_iter(left_out))
     }
 
     /// The columns of all stored tables.
     pub fn columns(&self) -> Result<BTreeSet<ColumnName>, DbError> {
-        let sql = "WITH t AS (SELECT lower(name) AS name FROM sqlite_schema WHERE type = 'table' AND rootpage <> 0) \
-                   SELECT name, '' FROM t UNION ALL SELECT t.name, lower(c.name) FROM t, pragma_table_xinfo(t.name) AS c";
-        let all = self
-            .conn
-            .all(WHAT, sql, [], |row| Ok(ColumnName { table: row.get(0)?, column: row.get(1)? }))?;
-        Ok(all.into_iter().collect())
+        let tables = Objects::tables(&self.conn).stored();
+        let whole = tables.names()?.into_iter().map(|table| (table, String::new()));
+        let all = whole.chain(tables.columns()?).map(|(table, column)| ColumnName {
+            table: table.to_ascii_lowercase(),
+            column: column.to_ascii_lowercase(),
+        });
+        Ok(all.collect())
     }
 
     pub fn has_temporary_objects(&self) -> Result<bool, DbError> {
-        self.conn.has(WHAT, "SELECT 1 FROM sqlite_temp_schema WHERE name NOT GLOB 'sqlite_*'", [])
+        Objects::temporary(&self.conn).not_prefixed("sqlite_").exists()
     }
 
     /// Answers a query.

@@ -11,7 +11,8 @@ use crate::api::inspect::standing::{self, Standing};
 use crate::cli::{Context, Failure};
 use crate::compat::Release;
 use crate::db::quote::ident;
-use crate::db::{self, Access, DbError, Doing, Sql};
+use crate::db::schema::Objects;
+use crate::db::{self, Access, DbError, Doing};
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
@@ -229,8 +230,7 @@ impl Survey {
 
 /// The names of the tables, in lower case.
 fn application_tables(conn: &Connection) -> Result<HashSet<String>, DbError> {
-    let sql = "SELECT lower(name) FROM sqlite_schema WHERE type = 'table'";
-    Ok(conn.all("list the tables", sql, [], |row| row.get(0))?.into_iter().collect())
+    Ok(Objects::tables(conn).lowercase_names()?.into_iter().collect())
 }
 
 /// The first of `tables` that a file creates. One that a statement needs before that, as a rebuild does, is taken out of

@@ -11,7 +11,8 @@ use crate::db::cluster::TABLES;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::{environment, reader};
 use crate::db::quote::{ident, text};
-use crate::db::{DbError, Sql, Table, has_table, with_column};
+use crate::db::schema::Objects;
+use crate::db::{DbError, Table, has_table, with_column};
 use crate::derived::kind::index::resolve::{Found, one_line, resolve_index};
 use crate::derived::kind::resolve::At;
 use crate::derived::kind::set::tables::{adds_schema, removes_schema};
@@ -83,8 +84,7 @@ fn column(
         let create = if let Some(before) = &before {
             before.sql.trim_end_matches(";\n").to_owned()
         } else {
-            let sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1";
-            conn.value("read how a table is made", sql, [&table.name])?
+            Objects::tables(conn).named(&table.name).one()?.definition().to_owned()
         };
         let definition = bare(conn, definition, [&change.column]);
         format!("{};\n", if exists { create } else { with_column(&create, &definition) })

@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use crate::db::crdt::crsqlite::{self, CrTable};
 use crate::db::keys::same;
 use crate::db::quote::{ident, list, text};
+use crate::db::schema::Objects;
 use crate::db::{
     Datum, DbError, Doing, Pick, Position, Range, Splitter, Sql, Table, absent, beside, clock,
     scratch, used_bytes,
@@ -94,13 +95,12 @@ impl Scratch {
     /// Makes tables like those of `original`, with their indexes.
     pub fn imitate(&self, original: &Connection, tables: &[String]) -> Result<(), DbError> {
         let what = "copy the table's schema into the plan's sample";
-        let sql = "SELECT type = 'table', sql FROM sqlite_schema WHERE tbl_name = ?1 \
-                   AND sql IS NOT NULL AND type IN ('table', 'index') ORDER BY type DESC";
         for name in tables {
-            let made: Vec<(bool, String)> =
-                original.all(what, sql, [name], |row| Ok((row.get(0)?, row.get(1)?)))?;
-            for (is_table, sql) in made {
-                if is_table {
+            let mut made = Objects::of(original).kinds(&["table", "index"]).on_table(name).all()?;
+            made.sort_by_key(|object| object.kind != "table");
+            for object in made {
+                let Some(sql) = object.sql else { continue };
+                if object.kind == "table" {
                     absent::imitate(&self.conn, &sql).doing(what)?;
                 } else {
                     // An index may need a function that only the application has.

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 
 use super::layout::{Layout, close_imposters};
 use super::schema::{self, Object};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::track;
 
@@ -150,16 +151,13 @@ impl Holder {
 
 /// Whether a schema tool has dropped the state, and left triggers or holders behind.
 pub(super) fn has_orphans(conn: &Connection) -> Result<bool, DbError> {
-    let sql = "SELECT 1 FROM sqlite_schema WHERE name GLOB '_dotfill_btree_*'";
-    Ok(!db::has_table(conn, STATE)? && conn.has(WHAT, sql, [])?)
+    Ok(!db::has_table(conn, STATE)? && Objects::of(conn).prefixed("_dotfill_btree_").exists()?)
 }
 
 pub(super) fn remove_orphans(conn: &Connection) -> Result<(), DbError> {
     if has_orphans(conn)? {
         track::drop_all(conn, "_dotfill_btree_")?;
-        let sql =
-            "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '_dotfill_btree_*'";
-        for name in conn.all(WHAT, sql, [], |row| row.get::<_, String>(0))? {
+        for name in Objects::tables(conn).prefixed("_dotfill_btree_").names()? {
             conn.execute_batch(&format!("DROP TABLE {}", db::quote::ident(&name))).doing(WHAT)?;
         }
     }

@@ -8,6 +8,7 @@ use rusqlite::{Connection, ffi};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::db::quote::list;
+use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql};
 
 const WHAT: &str = "open the b-tree of an index";
@@ -123,7 +124,7 @@ pub(crate) fn create_imposter(
     control(0, 0);
     created.doing(WHAT)?;
     // A build of SQLite without that operation has created a real table.
-    if conn.has(WHAT, "SELECT 1 FROM main.sqlite_schema WHERE name = ?1", [name])? {
+    if Objects::of(conn).named(name).exists()? {
         let problem = "this build of SQLite cannot write an index in batches";
         let remedy = "build dotfill without SQLITE_UNTESTABLE";
         return Err(DbError::unusable(conn.path().unwrap_or_default(), problem, remedy));

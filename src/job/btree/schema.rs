@@ -6,55 +6,16 @@
 
 use std::collections::HashSet;
 
-use rusqlite::{Connection, Row};
+use rusqlite::Connection;
 
+pub(crate) use crate::db::schema::Object;
+use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql};
 
 const WHAT: &str = "edit the schema";
-const SELECT: &str = "SELECT rowid, type, name, tbl_name, rootpage, sql FROM main.sqlite_schema";
 const INSERT: &str = "INSERT INTO main.sqlite_schema (rowid, type, name, tbl_name, rootpage, sql) VALUES (?, ?, ?, ?, ?, ?)";
 const UPDATE: &str = "UPDATE main.sqlite_schema SET type = ?2, name = ?3, tbl_name = ?4, rootpage = ?5, sql = ?6 \
                       WHERE rowid = ?1";
-
-/// A row of `sqlite_schema`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Object {
-    pub rowid: i64,
-    /// `table`, `index`, `view` or `trigger`.
-    pub kind: String,
-    pub name: String,
-    pub table: String,
-    pub root_page: i64,
-    /// An automatic index has none.
-    pub sql: Option<String>,
-}
-
-impl Object {
-    /// The table or index of that name, whatever its case.
-    pub fn named(conn: &Connection, name: &str) -> Result<Option<Self>, DbError> {
-        let sql = format!("{SELECT} WHERE type IN ('table', 'index') AND name = ?1 COLLATE NOCASE");
-        conn.first(WHAT, &sql, [name], Self::read)
-    }
-
-    /// As [`Self::named`], of one that must exist.
-    pub fn existing(conn: &Connection, name: &str) -> Result<Self, DbError> {
-        let found = Self::named(conn, name)?.ok_or(rusqlite::Error::QueryReturnedNoRows);
-        found.doing(format!("find {name} in the schema"))
-    }
-
-    /// A table and then its indexes.
-    pub fn of_table(conn: &Connection, table: &str) -> Result<Vec<Self>, DbError> {
-        let sql = format!(
-            "{SELECT} WHERE type IN ('table', 'index') AND tbl_name = ?1 COLLATE NOCASE ORDER BY rowid"
-        );
-        conn.all(WHAT, &sql, [table], Self::read)
-    }
-
-    fn read(row: &Row<'_>) -> rusqlite::Result<Self> {
-        let (rowid, kind, name, table, root_page, sql) = row.try_into()?;
-        Ok(Self { rowid, kind, name, table, root_page, sql })
-    }
-}
 
 /// Writes each of `objects` to the row that has its `rowid`, inside the caller's transaction.
 pub(crate) fn write(conn: &Connection, objects: &[Object]) -> Result<(), DbError> {
@@ -96,8 +57,7 @@ impl Hidden {
         if conn.setting::<i64>("auto_vacuum")? != 0 {
             return Ok(None);
         }
-        let (mut hidden, mut objects) =
-            (Self(Vec::new()), conn.all(WHAT, SELECT, [], Object::read)?);
+        let (mut hidden, mut objects) = (Self(Vec::new()), Objects::of(conn).all()?);
         objects.retain(|one| tables.contains(&one.table));
         hidden.write(conn, &[], objects).map(|()| Some(hidden))
     }

@@ -5,7 +5,8 @@
 
 use rusqlite::Connection;
 
-use crate::db::{DbError, Doing, Sql, definition, has_table};
+use crate::db::schema::Objects;
+use crate::db::{DbError, Doing, definition, has_table};
 
 const WHAT: &str = "upgrade _dotfill_self";
 
@@ -39,6 +40,5 @@ pub fn detach(conn: &Connection) -> Result<(), DbError> {
 }
 
 fn is_used(conn: &Connection) -> Result<bool, DbError> {
-    let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND instr(sql, '_dotfill_self')";
-    conn.has(WHAT, sql, [])
+    Objects::triggers(conn).mentioning("_dotfill_self").exists()
 }

@@ -10,6 +10,7 @@ use rusqlite::Connection;
 use super::rows;
 use crate::db::marker::{self, VERSION};
 use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql, definition, has_table};
 
 /// One table that changed after a version.
@@ -81,8 +82,7 @@ const WHAT: &str = "upgrade dotfill's tables";
 
 /// The version of this database's state tables, or `None` if it has none.
 pub fn version(conn: &Connection) -> Result<Option<u32>, DbError> {
-    let sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = '_dotfill_migrations'";
-    let text = conn.first("look for dotfill's tables", sql, [], |row| row.get::<_, String>(0))?;
+    let text = Objects::tables(conn).named("_dotfill_migrations").definitions()?.pop();
     let Some(text) = text else { return Ok(None) };
     let version = match marker::of_table(&text) {
         None if has_table(conn, "_dotfill_meta")? => {
@@ -163,8 +163,7 @@ pub(super) fn rebuild(
     create: &str,
 ) -> Result<(), DbError> {
     let texts = |sql: &str| conn.all(WHAT, sql, [table], |row| row.get::<_, String>(0));
-    let indexes =
-        texts("SELECT sql FROM sqlite_schema WHERE type = 'index' AND tbl_name = ?1 AND sql > ''")?;
+    let indexes = Objects::indexes(conn).on_table(table).definitions()?;
     conn.execute_batch(&format!(
         "CREATE TABLE _dotfill_upgrading AS SELECT * FROM {source}; DROP TABLE {table}; {create}"
     ))

@@ -13,6 +13,7 @@ use super::rows;
 use super::state::rebuild;
 use crate::db::marker;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql, definition};
 use crate::job::standing::{Statement, put_back, statements};
 use crate::job::state::side_table;
@@ -64,9 +65,7 @@ pub fn with_keyed_notes(sql: &str) -> Option<String> {
 
 /// Whether any change in this database has triggers that wait to be replaced.
 pub fn any_earlier(conn: &Connection) -> Result<bool, DbError> {
-    let sql =
-        "SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill_[0-9]*'";
-    let texts = conn.all("list dotfill's triggers", sql, [], |row| row.get::<_, String>(0))?;
+    let texts = Objects::triggers(conn).matching("_dotfill_[0-9]*").definitions()?;
     Ok(texts.iter().any(|sql| marker::of_trigger(sql).is_none()))
 }
 
@@ -106,10 +105,7 @@ impl<'s> Earlier<'s> {
         let Some(prefix) = statements(schema).find_map(|one| prefix(one.name)) else {
             return Ok(None);
         };
-        let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'trigger' \
-                   AND substr(name, 1, length(?1)) = ?1";
-        let mut triggers: Vec<(String, String)> =
-            conn.all("list dotfill's triggers", sql, [&prefix], |row| row.try_into())?;
+        let mut triggers = Objects::triggers(conn).prefixed(&prefix).named_definitions()?;
         for (name, sql) in &triggers {
             marker::check(conn, &format!("trigger {name}"), marker::of_trigger(sql))?;
         }

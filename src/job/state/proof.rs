@@ -4,7 +4,8 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use super::{ChangeRow, MigrationRow, Phase, SetRow};
-use crate::db::{DbError, Sql};
+use crate::db::DbError;
+use crate::db::schema::Objects;
 
 /// What a proof over a whole table found.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,15 +43,12 @@ pub fn is_unchanged(conn: &Connection, id: &str, proof: &Proof) -> Result<bool, 
 /// these are also its adds, its removes, its view and the table of the old form.
 pub fn schema(conn: &Connection, id: &str) -> Result<String, DbError> {
     let mut hasher = blake3::Hasher::new();
-    let what = "read the definitions of the tables";
-    let sql = "SELECT type, name, coalesce(sql, '') FROM sqlite_schema \
-             WHERE tbl_name = ?1 COLLATE NOCASE ORDER BY type, name";
     for change in ChangeRow::of(conn, id)? {
         for name in names(conn, change)? {
-            for row in
-                conn.all(what, sql, [&name], |row| <(String, String, String)>::try_from(row))?
-            {
-                for text in <[String; 3]>::from(row) {
+            let mut objects = Objects::of(conn).on_table(&name).all()?;
+            objects.sort_by(|a, b| (&a.kind, &a.name).cmp(&(&b.kind, &b.name)));
+            for object in &objects {
+                for text in [object.kind.as_str(), object.name.as_str(), object.definition()] {
                     hasher.update(&(text.len() as u64).to_le_bytes());
                     hasher.update(text.as_bytes());
                 }

@@ -8,6 +8,7 @@ use rusqlite::{Connection, TransactionBehavior};
 use super::schema::{Part, create_parts, tables_in_use};
 use crate::db::marker;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, has_table};
 use crate::job::earlier;
 
@@ -77,9 +78,11 @@ enum Damage {
 
 impl Damage {
     fn find(conn: &Connection) -> Result<Option<Self>, DbError> {
-        let sql = "SELECT type, name FROM sqlite_schema WHERE name GLOB '_dotfill_*' \
-                   AND type <> 'index' AND name NOT GLOB '_dotfill_kept_*' ORDER BY type = 'table'";
-        let mut objects: Vec<(String, String)> = conn.all(WHAT, sql, [], |row| row.try_into())?;
+        let own = Objects::of(conn).prefixed("_dotfill_").not_prefixed("_dotfill_kept_");
+        let own = own.kinds(&["table", "view", "trigger"]).all()?;
+        let mut objects: Vec<_> =
+            own.into_iter().map(|object| (object.kind, object.name)).collect();
+        objects.sort_by_key(|(kind, _)| kind == "table");
         objects.retain(|(kind, name)| crate::job::standing::is_own_object(kind, name));
         if objects.is_empty() {
             return Ok(None);

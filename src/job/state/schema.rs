@@ -4,6 +4,7 @@ use rusqlite::Connection;
 
 use crate::db::marker;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql, has_table};
 use crate::job::earlier;
 
@@ -255,8 +256,7 @@ pub fn create_parts(conn: &Connection, parts: &[Part]) -> Result<(), DbError> {
     if parts.is_empty() {
         return Ok(());
     }
-    let names = "SELECT name FROM sqlite_schema";
-    let names: Vec<String> = conn.all(what, names, [], |row| row.get(0))?;
+    let names = Objects::of(conn).names()?;
     for statement in parts.iter().flat_map(|part| part.schema().split(';')) {
         let name = statement.split_whitespace().find(|word| word.starts_with("_dotfill_"));
         if name.is_some_and(|name| !names.iter().any(|known| known == name)) {
@@ -276,8 +276,7 @@ pub fn next_change_number(conn: &Connection) -> Result<i64, DbError> {
 pub fn drop_all(conn: &Connection) -> Result<(), DbError> {
     let what = "drop dotfill's tables";
     let stay = tables_in_use(conn)?;
-    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '_dotfill_*'";
-    for name in conn.all("list dotfill's tables", sql, [], |row| row.get::<_, String>(0))? {
+    for name in Objects::tables(conn).prefixed("_dotfill_").names()? {
         if crate::job::standing::is_own(&name) && !stay.contains(&name) {
             conn.execute_batch(&format!("DROP TABLE {}", ident(&name))).doing(what)?;
         }
@@ -288,11 +287,11 @@ pub fn drop_all(conn: &Connection) -> Result<(), DbError> {
 /// Tables of ours that triggers look at which stay when a migration is forgotten: without them every
 /// write that fires such a trigger would fail.
 pub fn tables_in_use(conn: &Connection) -> Result<Vec<String>, DbError> {
-    let sql = "SELECT t.name FROM sqlite_schema AS t WHERE t.type IN ('table', 'view') \
-               AND t.name GLOB '_dotfill_*' AND EXISTS (SELECT 1 FROM sqlite_schema AS k \
-               WHERE k.type = 'trigger' AND k.name GLOB '_dotfill_kept_*' \
-               AND instr(k.sql, t.name) > 0) ORDER BY t.name";
-    conn.all("look for tables that triggers look at", sql, [], |row| row.get(0))
+    let kept = Objects::triggers(conn).prefixed("_dotfill_kept_").definitions()?;
+    let mut names = Objects::of(conn).kinds(&["table", "view"]).prefixed("_dotfill_").names()?;
+    names.retain(|name| kept.iter().any(|sql| sql.contains(name)));
+    names.sort();
+    Ok(names)
 }
 
 #[cfg(test)]
@@ -302,9 +301,7 @@ mod tests {
     #[test]
     fn tables_are_made_when_they_are_needed_and_go_together() {
         let conn = Connection::open_in_memory().expect("a database");
-        let count = || {
-            conn.value::<i64>("count", "SELECT count(*) FROM sqlite_schema", []).expect("a count")
-        };
+        let count = || Objects::of(&conn).names().expect("names").len();
         assert!(!exists(&conn).expect("none"));
         create_parts(&conn, &[]).expect("the first");
         let few = count();

@@ -4,9 +4,9 @@ use rusqlite::Connection;
 
 use super::Refusal;
 use super::rehearse::with_foreign_key_hint;
-use crate::db::Sql;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, text};
+use crate::db::schema::Objects;
 use crate::function::{Functions, restore_names};
 use crate::migration::nearest;
 use crate::migration::script::Statement;
@@ -53,8 +53,9 @@ pub(super) fn imitate_tokenizer(scratch: &Connection, definition: &str) {
 
 /// The tables that [`note_missing_module`] has recorded.
 pub(super) fn missing_tables(scratch: &Connection) -> Result<Vec<String>, crate::db::DbError> {
-    let sql = "SELECT substr(name, length('_dotfill_missing_') + 1) FROM sqlite_schema WHERE name GLOB '_dotfill_missing_*'";
-    scratch.all("read the schema", sql, [], |row| row.get(0))
+    let prefix = "_dotfill_missing_";
+    let notes = Objects::of(scratch).prefixed(prefix).names()?;
+    Ok(notes.iter().map(|note| note[prefix.len()..].to_owned()).collect())
 }
 
 fn note_of(table: &str) -> String {
@@ -87,10 +88,12 @@ pub(crate) fn explained(
             ));
         }
         Some(("no such table", name)) => {
-            ("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')", name)
+            (Objects::of(scratch).kinds(&["table", "view"]).names(), name)
         }
         Some(("no such column", name)) => (
-            "SELECT c.name FROM sqlite_schema AS t, pragma_table_xinfo(t.name) AS c WHERE t.type = 'table'",
+            Objects::tables(scratch)
+                .columns()
+                .map(|all| all.into_iter().map(|(_, column)| column).collect()),
             name,
         ),
         Some(("no such function", name)) => {
@@ -120,8 +123,7 @@ pub(crate) fn explained(
         }
         _ => return Refusal(problem),
     };
-    let names: Vec<String> =
-        scratch.all("list names", names, [], |row| row.get(0)).unwrap_or_default();
+    let names: Vec<String> = names.unwrap_or_default();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let missing = missing.rsplit('.').next().unwrap_or_default();
     match nearest(missing, &names).filter(|name| !name.eq_ignore_ascii_case(missing)) {

@@ -2,11 +2,15 @@
 
 use rusqlite::Connection;
 
-use crate::db::{DbError, Sql};
+use crate::db::DbError;
+use crate::db::schema::Objects;
 
 /// Such names in `scratch`.
 pub(super) fn hidden_names(scratch: &Connection) -> Result<Vec<String>, DbError> {
-    let sql = "SELECT name FROM sqlite_temp_schema WHERE name NOT GLOB 'sqlite_*' AND name NOT GLOB '_dotfill*' \
-               AND name COLLATE NOCASE IN (SELECT name FROM main.sqlite_schema)";
-    scratch.all("read the schema", sql, [], |row| row.get(0))
+    let mut names = Objects::temporary(scratch).of_application().names()?;
+    if !names.is_empty() {
+        let main = Objects::of(scratch).lowercase_names()?;
+        names.retain(|name| main.contains(&name.to_ascii_lowercase()));
+    }
+    Ok(names)
 }

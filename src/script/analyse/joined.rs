@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::db::schema::Objects;
 use crate::db::{DbError, Sql};
 use crate::migration::script::tokens::Tokens;
 
@@ -31,9 +32,15 @@ impl Joined {
             return Ok(joined);
         }
         joined.add(scratch, sql);
-        let stored = "SELECT name, sql FROM (SELECT * FROM sqlite_schema UNION ALL SELECT * FROM sqlite_temp_schema) \
-                      WHERE type IN ('view', 'trigger') AND (sql LIKE '%using%' OR sql LIKE '%natural%')";
-        for (name, sql) in scratch.all(WHAT, stored, [], |row| <(String, String)>::try_from(row))? {
+        let code = |database| {
+            Objects::in_database(scratch, database).kinds(&["view", "trigger"]).named_definitions()
+        };
+        let mut stored = [code("main")?, code("temp")?].concat();
+        stored.retain(|(_, sql)| {
+            let sql = sql.to_ascii_lowercase();
+            sql.contains("using") || sql.contains("natural")
+        });
+        for (name, sql) in stored {
             let is_named = through.iter().any(|one| one.eq_ignore_ascii_case(&name));
             if is_named || lower.contains(&name.to_ascii_lowercase()) {
                 joined.add(scratch, &sql);

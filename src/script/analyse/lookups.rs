@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::thresholds::thresholds;
 use crate::migration::script::ParsedSql;
@@ -35,8 +36,7 @@ impl LookupIndexes {
             let create =
                 format!("CREATE INDEX {schema}.{name} ON {} ({})", ident(&table), ident(&column));
             conn.execute_batch(&create).doing(WHAT)?;
-            let root = format!("SELECT rootpage FROM {schema}.sqlite_schema WHERE name = ?1");
-            let tree = (database, conn.value(WHAT, &root, [&name])?);
+            let tree = (database, Objects::in_database(conn, schema).named(&name).one()?.root_page);
             let after = Compiled::read(conn, sql).doing(WHAT)?;
             if !db::absent::has_compared()
                 && after.read_trees.contains(&tree)

@@ -5,8 +5,9 @@ use rusqlite::Connection;
 use super::Refusal;
 use super::rehearse::Step;
 use crate::db::effects::TableWrites;
-use crate::db::foreign_keys::ForeignKey;
+use crate::db::foreign_keys::{self, ForeignKey, references_to};
 use crate::db::quote::{all, ident};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary};
 use crate::script::warning::Concern;
@@ -42,15 +43,15 @@ pub(crate) fn refers(columns: &[String], qualifier: &str) -> String {
 
 /// Notes on each `DROP TABLE` the foreign keys that it leaves dangling. `scratch` has the schema that `steps` leave.
 pub(super) fn mark_dangling(scratch: &Connection, steps: &mut [Step]) -> Result<(), DbError> {
-    let sql = "SELECT t.name, json_group_array(k.\"from\") \
-               FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k \
-               WHERE t.type = 'table' AND k.\"table\" = ?1 COLLATE NOCASE GROUP BY t.name, k.id";
     for step in steps.iter_mut().filter(|step| step.is_effective) {
         let Some(table) = step.dropped_table() else { continue };
         if db::relation(scratch, table)?.is_none() {
-            step.dangling = scratch.all("list foreign keys", sql, [table], |row| {
-                Ok(Dangling { child: row.get(0)?, columns: db::json_column(row, 1)? })
-            })?;
+            let mut keys = references_to(scratch, table)?;
+            keys.sort_by(|a, b| a.child.cmp(&b.child));
+            step.dangling = keys
+                .into_iter()
+                .map(|key| Dangling { child: key.child, columns: key.columns })
+                .collect();
         }
     }
     Ok(())
@@ -65,10 +66,12 @@ pub(super) fn cascading_children(
     if kind != "table" || !statement.foreign_keys || statement.temporary == Temporary::Target {
         return Ok(Vec::new());
     }
-    let sql = "SELECT DISTINCT t.name FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k \
-               WHERE t.type = 'table' AND k.\"table\" = ?1 COLLATE NOCASE AND t.name <> ?1 COLLATE NOCASE \
-               AND k.on_delete NOT IN ('NO ACTION', 'RESTRICT')";
-    scratch.all("list foreign keys", sql, [name], |row| row.get(0))
+    let mut keys = references_to(scratch, name)?;
+    keys.retain(|key| {
+        key.on_delete != foreign_keys::Action::Check && !key.child.eq_ignore_ascii_case(name)
+    });
+    keys.dedup_by(|a, b| a.child == b.child);
+    Ok(keys.into_iter().map(|key| key.child).collect())
 }
 
 /// Warns that the `DROP TABLE` of `step` leaves `children` alone, unless they are gone or dangle at the end of the file.
@@ -135,11 +138,11 @@ pub(super) fn is_renamed_away(statements: &[Statement]) -> bool {
 /// The deferred foreign keys that `step` may violate. `scratch` has the schema as the step finds it.
 pub(super) fn deferred_keys(scratch: &Connection, step: &Step) -> Result<Vec<ForeignKey>, DbError> {
     let defers_all = step.statement.settings.defers_foreign_keys;
-    let any = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%deferred%'";
+    let deferring = Objects::tables(scratch).mentioning("deferred");
     let Some(effects) = step.effects().filter(|effects| !effects.direct.is_empty()) else {
         return Ok(Vec::new());
     };
-    if !step.statement.foreign_keys || !defers_all && !scratch.has("read the schema", any, [])? {
+    if !step.statement.foreign_keys || !defers_all && !deferring.exists()? {
         return Ok(Vec::new());
     }
     let writes = |table: &str| {

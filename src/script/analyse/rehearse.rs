@@ -17,6 +17,7 @@ use crate::db::application::quoted_text;
 use crate::db::crdt::crsqlite;
 use crate::db::effects::{Effects, is_application_trigger};
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::function::{Functions, restore_names};
 use crate::job::error::{Result, RunError};
@@ -85,9 +86,12 @@ pub(crate) fn copy_schema_to(
 /// Creates the tables, indexes, views and triggers. A statement that uses one which cannot be created is refused later.
 fn copy_objects(conn: &Connection, scratch: &Connection) -> Result<(), DbError> {
     let what = "copy the schema";
-    let sql = "SELECT name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
-               ORDER BY type <> 'table', rootpage <> 0, type = 'trigger', rowid";
-    let mut objects = conn.all(what, sql, [], |row| <(String, String)>::try_from(row))?;
+    let mut all = Objects::of(conn).not_prefixed("sqlite_").all()?;
+    all.sort_by_key(|object| {
+        (object.kind != "table", object.root_page != 0, object.kind == "trigger")
+    });
+    let mut objects: Vec<_> =
+        all.into_iter().filter_map(|object| Some((object.name, object.sql?))).collect();
     objects.retain(|(name, _)| is_application_trigger(name));
     let imitate = |(name, sql): &(String, String)| {
         if let Err(error) = db::absent::imitate(scratch, sql) {
@@ -101,8 +105,7 @@ fn copy_objects(conn: &Connection, scratch: &Connection) -> Result<(), DbError> 
         objects.iter().take_while(|(_, sql)| sql.starts_with("CREATE VIRTUAL")).count();
     let mut others = objects.split_off(virtual_tables);
     objects.iter().try_for_each(imitate)?;
-    let tables = "SELECT name FROM sqlite_schema WHERE type = 'table'";
-    let inner: Vec<String> = scratch.all(what, tables, [], |row| row.get(0))?;
+    let inner = Objects::tables(scratch).names()?;
     others.retain(|(name, sql)| !(sql.starts_with("CREATE TABLE") && inner.contains(name)));
     if !others.is_empty() {
         db::absent::imitate_collations(scratch).doing(what)?;
@@ -370,8 +373,7 @@ fn rehearse_rows(
 /// Creates a table of `CREATE TABLE .. AS` again, with columns that are named after the calls as they were written.
 /// Returns the statement, which calls nothing.
 fn without_calls(scratch: &Connection, table: &str) -> Result<String, Refusal> {
-    let sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1 COLLATE NOCASE";
-    let create = restore_names(&scratch.value::<String>("read the schema", sql, [table])?);
+    let create = restore_names(Objects::tables(scratch).named(table).one()?.definition());
     scratch.execute_batch(&format!("DROP TABLE {}; {create}", ident(table)))?;
     Ok(create)
 }

@@ -8,7 +8,8 @@ use rusqlite::Connection;
 use super::counts::Counts;
 use super::rehearse::{How, Step, prepared, refused, run_to_end};
 use super::{Refusal, queries, reads, settings};
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -82,8 +83,7 @@ pub(crate) fn run(
 /// The table of the index or the trigger that `action` is about to drop.
 fn owner(scratch: &Connection, action: &Action) -> Result<Option<String>, DbError> {
     let Action::Schema(Ddl::Drop { kind, name }) = action else { return Ok(None) };
-    let sql = "SELECT tbl_name FROM sqlite_schema WHERE type = ?1 AND name = ?2 COLLATE NOCASE";
-    scratch.first("read the schema", sql, (kind, name), |row| row.get(0))
+    Ok(Objects::of(scratch).kinds(&[kind]).named(name).first()?.map(|object| object.table))
 }
 
 impl Trial {

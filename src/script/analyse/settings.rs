@@ -4,7 +4,8 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Sql};
+use crate::db::schema::Objects;
+use crate::db::{DbError, Doing};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Statement};
@@ -86,9 +87,9 @@ pub(crate) fn delete_securely(conn: &Connection, migration: &Migration) -> Resul
 /// Drops the temporary objects that a file has left, as closing its connection would.
 pub(crate) fn drop_temporary_objects(conn: &Connection) -> Result<(), DbError> {
     let what = "drop temporary tables";
-    let sql = "SELECT type, name FROM sqlite_temp_schema WHERE type <> 'index' \
-               AND name NOT GLOB '_dotfill*' AND name NOT GLOB 'sqlite_*' ORDER BY rowid";
-    let objects: Vec<(String, String)> = conn.all(what, sql, [], |row| row.try_into())?;
+    let objects =
+        Objects::temporary(conn).kinds(&["table", "view", "trigger"]).of_application().all()?;
+    let objects: Vec<_> = objects.into_iter().map(|object| (object.kind, object.name)).collect();
     if objects.is_empty() {
         return Ok(());
     }

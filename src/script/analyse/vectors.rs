@@ -5,6 +5,7 @@
 
 use rusqlite::Connection;
 
+use crate::db::schema::Objects;
 use crate::db::sql_tokens::{Token, items, tokens};
 use crate::db::{DbError, Sql};
 use crate::migration::script::clauses::{Body, Clauses};
@@ -16,9 +17,8 @@ pub(super) fn subtypes(
 ) -> Result<Vec<Option<&'static str>>, DbError> {
     let Body::Insert { columns, .. } = &clauses.body else { return Ok(Vec::new()) };
     let (what, table) = ("read a virtual table's columns", [&clauses.table]);
-    let sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND rootpage = 0 AND name = ?1 COLLATE NOCASE";
     let definition =
-        tokens(&scratch.all(what, sql, table, |row| row.get::<_, String>(0))?.concat());
+        tokens(&Objects::virtual_tables(scratch).named(&clauses.table).definitions()?.concat());
     let is_module = |pair: &[Token]| matches!(pair, [(using, _), (name, _)] if using == "using" && name == "vec0");
     let Some(module) = definition.windows(2).position(is_module) else { return Ok(Vec::new()) };
     let declared = items(&definition[module..]).0;

@@ -15,6 +15,7 @@ use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::track::{self, Triggers};
 use crate::migration::script::Ddl;
@@ -236,11 +237,11 @@ impl WriteLog {
 
     /// Whether its triggers and tables are all there, so that no write has gone unnoticed.
     pub fn is_intact(&self, conn: &Connection) -> Result<bool, DbError> {
-        let sql = "SELECT count(*) FROM sqlite_schema \
-                   WHERE name IN (?2, ?3) OR name IN (?4, ?5, ?6) AND tbl_name = ?1 COLLATE NOCASE";
-        let [insert, update, delete] = EVENTS.map(|event| self.trigger(event));
-        let names = (&self.table, self.notes(), self.marks(), insert, update, delete);
-        Ok(conn.value::<u8>("look for dotfill's triggers", sql, names)? == 5)
+        let triggers = Objects::triggers(conn).on_table(&self.table).names()?;
+        let exists = |name: &str| Objects::of(conn).named(name).exists();
+        Ok(EVENTS.map(|event| self.trigger(event)).iter().all(|name| triggers.contains(name))
+            && exists(&self.notes())?
+            && exists(&self.marks())?)
     }
 
     /// The last note, and the last one that has been read.

@@ -4,7 +4,8 @@ use rusqlite::Connection;
 
 use super::special::search_index;
 use super::state::{Stage, prefix};
-use crate::db::{DbError, Doing, Sql};
+use crate::db::schema::Objects;
+use crate::db::{DbError, Doing};
 use crate::job::error::Result;
 use crate::job::{btree, track};
 use crate::script::ledger::Ledger;
@@ -12,16 +13,14 @@ use crate::script::runner::Runner;
 
 const WHAT: &str = "remove the copies";
 
-/// The names of the cut-over's objects that `condition` selects.
-fn names(conn: &Connection, prefix: &str, condition: &str) -> Result<Vec<String>, DbError> {
-    let sql = format!(
-        "SELECT name FROM sqlite_schema WHERE substr(name, 1, length(?1)) = ?1 AND {condition} ORDER BY rowid"
-    );
-    conn.all(WHAT, &sql, [prefix], |row| row.get(0))
+/// The names of the cut-over's indexes on the application's tables.
+fn helper_indexes(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbError> {
+    let indexes = Objects::indexes(conn).prefixed(prefix).all()?.into_iter();
+    Ok(indexes
+        .filter(|index| !index.table.starts_with("_dotfill"))
+        .map(|index| index.name)
+        .collect())
 }
-
-const VIRTUAL: &str = "type = 'table' AND NOT rootpage";
-const ON_OTHER_TABLES: &str = "type = 'index' AND tbl_name NOT GLOB '_dotfill*'";
 
 /// Removes everything: a cut-over that has not switched leaves no trace, and one that has can no longer be rolled back.
 pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
@@ -59,13 +58,15 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     );
     let way_back = runner.ledger.way_back.clone();
     btree::abandon(runner.job)?;
-    for name in names(runner.job.conn(), &prefix, VIRTUAL)? {
+    for name in Objects::virtual_tables(runner.job.conn()).prefixed(&prefix).names()? {
         runner.job.session.transact(|conn| Ok(search_index::drop_copy(conn, &name)?))?;
     }
-    for name in names(runner.job.conn(), &prefix, ON_OTHER_TABLES)? {
+    for name in helper_indexes(runner.job.conn(), &prefix)? {
         btree::drop_index(runner.job, &name)?;
     }
-    for name in names(runner.job.conn(), &prefix, "type = 'table'")?
+    for name in Objects::tables(runner.job.conn())
+        .prefixed(&prefix)
+        .names()?
         .iter()
         .filter(|name| !kept.contains(&name.as_str()))
         .filter(|name| !way_back.as_ref().is_some_and(|kept| kept.needs(name)))
@@ -85,13 +86,13 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
 pub(crate) fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     let prefix = prefix(ledger.n);
     track::drop_all(conn, &prefix)?;
-    for (kind, condition) in
-        [("TABLE", VIRTUAL), ("INDEX", ON_OTHER_TABLES), ("TABLE", "type = 'table'")]
-    {
-        names(conn, &prefix, condition)?
+    let drop_all = |kind: &str, names: Vec<String>| {
+        names
             .iter()
             .try_for_each(|name| conn.execute_batch(&format!("DROP {kind} {name}")))
-            .doing(WHAT)?;
-    }
-    Ok(())
+            .doing(WHAT)
+    };
+    drop_all("TABLE", Objects::virtual_tables(conn).prefixed(&prefix).names()?)?;
+    drop_all("INDEX", helper_indexes(conn, &prefix)?)?;
+    drop_all("TABLE", Objects::tables(conn).prefixed(&prefix).names()?)
 }

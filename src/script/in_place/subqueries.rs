@@ -8,6 +8,7 @@ use super::batches::with_constants;
 use crate::db::Sql;
 use crate::db::effects::is_application_trigger;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::job::error::Result;
 use crate::migration::script::clauses::Body;
 use crate::migration::script::tokens::Tokens;
@@ -44,8 +45,7 @@ pub(super) fn may_be_slow(conn: &Connection, steps: &[Step], at: usize) -> bool 
         other => matches!(other, None | Some(Ddl::AddColumn { .. })),
     };
     let has_triggers = |table: &String| {
-        let sql = "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE";
-        let names = conn.all("list triggers", sql, [table], |row| row.get::<_, String>(0));
+        let names = Objects::triggers(conn).on_table(table).names();
         names.map_or(true, |names| names.iter().any(|name| is_application_trigger(name)))
     };
     clauses.body == Body::Values

@@ -13,6 +13,7 @@ use super::proposal::{Piece, Verdict};
 use super::rewrites;
 use super::store::{Batch, Stored};
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{self, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
@@ -217,10 +218,9 @@ impl<'w> Writer<'w> {
                 Some(capture.with_side_effects(conn, &self.batched.effects, &recorded)?);
         }
         // The tracking triggers do nothing for our own writes, but they make an update of a range take two passes.
-        let others = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND name NOT GLOB ?2";
-        let own = format!("_dotfill_watch_{}_*", runner.ledger.n);
-        let fires =
-            !feeds || conn.has("list triggers", others, [&self.batched.clauses.table, &own])?;
+        let own = format!("_dotfill_watch_{}_", runner.ledger.n);
+        let triggers = Objects::triggers(conn).on_table(&self.batched.clauses.table);
+        let fires = !feeds || triggers.not_prefixed(&own).exists()?;
         Ok(db::fire_triggers(conn, fires)?)
     }
 

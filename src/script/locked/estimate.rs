@@ -8,6 +8,7 @@ use std::time::Duration;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
 use crate::script::analyse::rehearse::Step;
@@ -168,12 +169,8 @@ impl Sizes<'_> {
                 size.read() * (1.0 + size.indexes)
             }
             Ddl::Drop { kind, name } if kind == "index" => {
-                let sql = "SELECT tbl_name FROM sqlite_schema WHERE name = ?1 COLLATE NOCASE";
-                match self
-                    .conn
-                    .first("read the schema", sql, [name], |row| row.get::<_, String>(0))?
-                {
-                    Some(table) => self.of(&table)?.rows * ROW_READ,
+                match Objects::indexes(self.conn).named(name).first()? {
+                    Some(index) => self.of(&index.table)?.rows * ROW_READ,
                     None => 0.0,
                 }
             }
@@ -263,8 +260,8 @@ fn measure(conn: &Connection, name: &str) -> Result<Size, DbError> {
         }
         Err(_) => 0,
     };
-    let indexes = "SELECT count(*) FROM sqlite_schema WHERE type = 'index' AND tbl_name = ?1";
-    let (rows, indexes) = (ratio(rows, 1), conn.value(what, indexes, [&name])?);
+    let indexes = Objects::indexes(conn).on_table(&name).names()?.len();
+    let (rows, indexes) = (ratio(rows, 1), ratio(indexes as u64, 1));
     let columns = "SELECT name FROM pragma_table_info(?1)";
     let columns = conn.all(what, columns, [&name], |row| row.get::<_, String>(0))?;
     let lengths = list(columns.iter().map(|column| format!("octet_length({})", ident(column))));

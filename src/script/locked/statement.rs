@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -164,9 +165,8 @@ fn why_unrecorded(
     step: &Step,
     table: &str,
 ) -> Result<Option<&'static str>, DbError> {
-    let hides = "SELECT 1 FROM sqlite_temp_schema WHERE name = ?1 COLLATE NOCASE";
     if step.statement.temporary == Temporary::Reads
-        && conn.has("read the schema", hides, [table])?
+        && Objects::temporary(conn).named(table).exists()?
     {
         return Ok(Some("a temporary table had the same name"));
     }

@@ -3,7 +3,8 @@
 use rusqlite::Connection;
 
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing};
 use crate::job::options::RunOptions;
 use crate::script::analyse::rehearse::copy_schema;
 use crate::script::analyse::{Batched, Verb};
@@ -33,10 +34,8 @@ pub(super) fn advise_indexes(
     // The sample may read a table in place, where nothing can be indexed.
     let equipment = Equipment { functions: options.functions.clone(), ..Default::default() };
     let trial = copy_schema(conn, &equipment)?;
-    let attached = "SELECT sql FROM _dotfill_source.sqlite_schema WHERE type IN ('table', 'index') AND sql IS NOT NULL";
-    for sql in
-        conn.all("copy the schema", attached, [], |row| row.get::<_, String>(0)).unwrap_or_default()
-    {
+    let attached = Objects::in_database(conn, "_dotfill_source").kinds(&["table", "index"]);
+    for sql in attached.definitions().unwrap_or_default() {
         let _ = db::absent::imitate(&trial, &sql);
     }
     for (table, column) in batched

@@ -7,6 +7,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::migration::script::ParsedSql;
 use crate::script::analyse::rehearse::{How, Step, copy_schema};
@@ -116,8 +117,8 @@ impl Sample {
 
     /// Indexes the sampled rows in the full-text tables that take their content from another table.
     fn fill_search_indexes(&self) -> Result<(), DbError> {
-        let sql = "SELECT name FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL TABLE%USING fts%content%'";
-        for name in self.conn.all(WHAT, sql, [], |row| row.get::<_, String>(0))? {
+        let indexes = Objects::virtual_tables(&self.conn).mentioning("using fts");
+        for name in indexes.mentioning("content").names()? {
             // A table without content cannot be rebuilt, and stays empty.
             let _ = self
                 .conn

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use super::{Doctor, Finding, shell};
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Sql, has_table};
+use crate::db::schema::Objects;
+use crate::db::{DbError, has_table};
 use crate::derived::kind::set::epoch::MERGING_TABLE;
 use crate::job::state::{ChangeRow, Phase};
 
@@ -28,13 +29,12 @@ impl Doctor<'_> {
         }
         let followed = changes.filter(|c| !matches!(c.phase, Phase::Closed | Phase::RolledBack));
         let followed: Vec<i64> = followed.map(|change| change.n).collect();
-        let ours: Vec<(String, String)> = self.conn.all(
-            "list dotfill's tables",
-            "SELECT upper(type), name FROM sqlite_schema WHERE type IN ('trigger', 'table') \
-             AND name GLOB '_dotfill_*' ORDER BY type DESC, name",
-            [],
-            |row| Ok((row.get(0)?, row.get(1)?)),
-        )?;
+        let mut ours = Vec::new();
+        for kind in ["trigger", "table"] {
+            let mut names = Objects::of(&self.conn).kinds(&[kind]).prefixed("_dotfill_").names()?;
+            names.sort();
+            ours.extend(names.into_iter().map(|name| (kind.to_ascii_uppercase(), name)));
+        }
         // For each change that nobody follows: triggers, then the tables that they write.
         let mut left: BTreeMap<i64, Vec<(String, String)>> = BTreeMap::new();
         for (kind, name) in ours.into_iter().filter(|(_, name)| !self.broken.contains(name)) {
@@ -67,18 +67,14 @@ impl Doctor<'_> {
 
     /// The triggers that refuse writes of an old form that has gone, whosever they are.
     pub(super) fn kept_triggers(&mut self) -> Result<(), DbError> {
-        let (names, look): (Option<String>, Option<bool>) = self
-            .conn
-            .query_row(
-                "SELECT group_concat(name, ', '), max(instr(sql, ?1) > 0) FROM sqlite_schema \
-             WHERE type = 'trigger' AND name GLOB '_dotfill_kept_*'",
-                [MERGING_TABLE],
-                |row| Ok((row.get(0)?, row.get(1)?)),
-            )
-            .doing("look at the triggers that have stayed")?;
-        let Some(names) = names else { return Ok(()) };
+        let kept = Objects::triggers(&self.conn).prefixed("_dotfill_kept_");
+        let names = kept.names()?.join(", ");
+        if names.is_empty() {
+            return Ok(());
+        }
+        let need_table = kept.mentioning(MERGING_TABLE).exists()?;
         let what = "triggers that have stayed";
-        self.findings.push(if look == Some(true) && !has_table(&self.conn, MERGING_TABLE)? {
+        self.findings.push(if need_table && !has_table(&self.conn, MERGING_TABLE)? {
             let detail =
                 format!("{names} lost table {MERGING_TABLE}: every write that fires them FAILS");
             let sql = format!("CREATE TABLE {MERGING_TABLE} (token INTEGER);");

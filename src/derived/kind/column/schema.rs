@@ -7,6 +7,7 @@ use super::notes::{correct_notes, forget_deleted, note_indexes, note_schema, ref
 use crate::db::crdt::crsqlite::add_column;
 use crate::db::effects::SchemaCopy;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{Datum, DbError, Doing, Sql, Table, has_table};
 use crate::derived::kind::resolve::At;
 use crate::derived::kind::{Kind, May, Schema, Subject};
@@ -88,8 +89,8 @@ impl Schema for Target {
         self.load_state(change);
         if self.is_followed() {
             // A table that was copied from another database may have brought triggers along.
-            let ours = "SELECT 1 FROM sqlite_schema WHERE name LIKE '_dotfill%' || ?1 || '%'";
-            let has_leftovers = conn.has("look for dotfill's triggers", ours, [self.n])?;
+            let has_leftovers =
+                Objects::of(conn).matching(&format!("_dotfill*{}*", self.n)).exists()?;
             let leftovers = if has_leftovers { note_schema_drop(self.n) } else { String::new() };
             let schema = leftovers + &note_schema(self) + &refused_schema(self);
             conn.execute_batch(&schema).doing("create the triggers that mark dirty rows")?;

@@ -15,7 +15,8 @@ use super::lineage::{
     TableShape, Trace, TraceOptions, Use,
 };
 use super::variant::Variant;
-use crate::db::{self, Doing, Sql, Table};
+use crate::db::schema::Objects;
+use crate::db::{self, Doing, Table};
 use crate::function::Remembered;
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
@@ -198,11 +199,13 @@ impl Plan {
         Variant { ids, seed, refills, narrowed, indexed }: Variant,
     ) -> Result<Self> {
         let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
-        let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_dotfill*' ORDER BY rowid";
-        let mut definitions = schema.all(what, sql, [], |row| {
-            let (kind, name, table, sql): (_, _, _, String) = row.try_into()?;
-            Ok(SchemaEntry { kind, name, table, sql: ParsedSql::new(sql) })
-        })?;
+        let stored = Objects::of(schema).not_prefixed("_dotfill").all()?.into_iter();
+        let mut definitions: Vec<_> = stored
+            .filter_map(|object| {
+                let sql = ParsedSql::new(object.sql?);
+                Some(SchemaEntry { kind: object.kind, name: object.name, table: object.table, sql })
+            })
+            .collect();
         let empty = copy_schema(schema, input.equipment)?;
         let Trace {
             sources,

@@ -11,6 +11,7 @@ use super::lineage::{Role, Sizes};
 use super::plan::{Plan, PlanInput, SMALL_ROWS_MAX};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{DbError, Sql, size, used_bytes};
 use crate::function::{AskOptions, Remembered};
 use crate::job::error::Result;
@@ -290,13 +291,13 @@ impl Survey {
 
     /// Why the cut-over cannot begin now, with the remedy.
     pub fn why_not_now(&self, conn: &Connection, ledger: &Ledger) -> Result<Option<String>> {
-        let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND name GLOB '_dotfill_*' \
-                   AND name NOT GLOB '_dotfill_kept_*' AND name NOT GLOB '_dotfill_rebuild_*' AND name NOT GLOB '_dotfill_btree_*' \
-                   AND name NOT GLOB '_dotfill_back_*' AND name NOT GLOB ?2 AND name NOT GLOB ?3";
-        let own =
-            (format!("_dotfill_watch_{}_*", ledger.n), format!("{}*", state::prefix(ledger.n)));
+        let mut others =
+            Objects::triggers(conn).prefixed("_dotfill_").not_prefixed(&state::prefix(ledger.n));
+        for harmless in ["kept", "rebuild", "btree", "back", &format!("watch_{}", ledger.n)] {
+            others = others.not_prefixed(&format!("_dotfill_{harmless}_"));
+        }
         for table in self.replaced_tables() {
-            if conn.has("list triggers", sql, (table, &own.0, &own.1))? {
+            if others.clone().on_table(table).exists()? {
                 return Ok(Some(format!(
                     "another migration is open on table {}; `dotfill status --db FILE` lists it: close it or roll it back first",
                     ident(table)

@@ -11,7 +11,8 @@ use super::table::{Loading, RowTally, SliceTable};
 use super::{Capacity, Slice, SliceRunner, Statements, WHAT};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::analyse::checks::Check;
 use crate::script::cutover::analyse::flow::{Flow, Selection, VALUES};
@@ -276,9 +277,7 @@ fn fill_values(conn: &Connection, flow: &Flow, values: &RowBuffer) -> rusqlite::
 /// Copies the counters of `AUTOINCREMENT`, and for a slice that searches, the statistics by which `SQLite` orders its loops.
 fn copy_bookkeeping(slice: &Slice) -> Result<(), DbError> {
     let conn = &slice.conn;
-    let has = |schema: &str, name: &str| {
-        conn.has(WHAT, &format!("SELECT 1 FROM {schema}.sqlite_schema WHERE name = ?1"), [name])
-    };
+    let has = |schema: &str, name: &str| Objects::in_database(conn, schema).named(name).exists();
     let own = "IN (SELECT name FROM main.sqlite_schema)";
     if has("main", "sqlite_sequence")? && has("live", "sqlite_sequence")? {
         let sql = format!(

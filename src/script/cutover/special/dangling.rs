@@ -6,6 +6,7 @@
 use rusqlite::Connection;
 
 use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
 use crate::db::{self, Doing, Sql};
 use crate::job::Job;
 use crate::job::btree::{self, NewIndex, Writers};
@@ -130,8 +131,7 @@ pub(crate) fn build_indexes(
 }
 
 fn reference_indexes(tables: &CutoverTables<'_>, conn: &Connection) -> Result<Vec<String>> {
-    let sql = "SELECT name FROM main.sqlite_schema WHERE type = 'index' AND name GLOB ?1";
-    Ok(conn.all(WHAT, sql, [format!("{}refers_*", tables.prefix)], |row| row.get(0))?)
+    Ok(Objects::indexes(conn).prefixed(&format!("{}refers_", tables.prefix)).names()?)
 }
 
 /// Fails if a row refers to a dropped table; else drops the indexes. The switch calls it after the file's statements,

@@ -10,6 +10,7 @@ use rusqlite::Connection;
 use super::rows::RowBuffer;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::job::track::Triggers;
 use crate::script::cutover::analyse::flow::{Dependents, Flow};
@@ -170,9 +171,7 @@ impl<'p> SourceLog<'p> {
 
 /// How many images the logs of the file with the number `n` have.
 pub(crate) fn backlog(conn: &Connection, n: i64) -> Result<u64, DbError> {
-    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB ?1";
-    let logs =
-        conn.all(WHAT, sql, [format!("{}log*", state::prefix(n))], |row| row.get::<_, String>(0))?;
+    let logs = Objects::tables(conn).prefixed(&format!("{}log", state::prefix(n))).names()?;
     logs.iter().map(|name| db::rows_of(conn, name)).sum()
 }
 

@@ -6,6 +6,7 @@
 use rusqlite::Connection;
 
 use crate::db::quote::list;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::Object;
@@ -86,17 +87,16 @@ fn was_created_again(conn: &Connection, log: &SourceLog<'_>) -> Result<bool, DbE
 /// Whether a trigger of the application may keep a write and prevent the log's from running. The youngest trigger fires first,
 /// and `RAISE(IGNORE)` or a conflict that is resolved by `FAIL` abandons the others.
 fn may_be_cut_off(conn: &Connection, log: &SourceLog<'_>) -> Result<bool, DbError> {
-    let sql = "SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE \
-               AND name NOT GLOB '_dotfill*' AND rowid > (SELECT rowid FROM sqlite_schema WHERE name = ?2)";
-    let texts = |row: &rusqlite::Row<'_>| row.get::<_, String>(0).map(ParsedSql::new);
-    let mut younger = conn.all(WHAT, sql, [&log.source.table.name, &log.name], texts)?;
+    let Some(own) = Objects::of(conn).named(&log.name).first()? else { return Ok(false) };
+    let parse = |texts: Vec<String>| texts.into_iter().map(ParsedSql::new).collect::<Vec<_>>();
+    let triggers = Objects::triggers(conn).on_table(&log.source.table.name).of_application();
+    let mut younger = parse(triggers.created_after(own.rowid).definitions()?);
     // A BEFORE trigger that abandons the log's also prevents the write.
     younger.retain(|sql| may_have(sql, "after"));
     if younger.is_empty() {
         return Ok(false);
     }
-    let failing =
-        conn.all(WHAT, "SELECT sql FROM sqlite_schema WHERE sql LIKE '%fail%'", [], texts)?;
+    let failing = parse(Objects::of(conn).mentioning("fail").definitions()?);
     Ok(younger.iter().any(|sql| may_have(sql, "raise ( ignore"))
         || failing.iter().any(|sql| may_have(sql, "fail")))
 }

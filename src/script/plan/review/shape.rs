@@ -6,6 +6,7 @@ use rusqlite::Connection;
 
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::tokens::Tokens;
 
@@ -68,8 +69,7 @@ impl Shape {
             let (name, is_unique, is_partial) = (row.get(0)?, row.get(1)?, row.get(2)?);
             Ok(Index { name, is_unique, is_partial, columns: db::json_column(row, 3)? })
         })?;
-        let triggers = "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE";
-        let triggers = conn.all(WHAT, triggers, [&name], |row| row.get(0))?;
+        let triggers = Objects::triggers(conn).on_table(&name).names()?;
         let (is_view, checks) = (kind == "view", checks(&definition));
         let foreign_keys = foreign_keys(conn, ("t.name", &name))?;
         Ok(Some(Self { name, is_view, columns, indexes, triggers, foreign_keys, checks }))
@@ -122,10 +122,12 @@ fn checks(definition: &str) -> Vec<Vec<String>> {
 
 /// For each view, and for the triggers of each table, why statements that use them do not compile; `None` if they do.
 pub(super) fn dependents(conn: &Connection) -> Result<BTreeMap<String, Option<String>>, DbError> {
-    let sql = "SELECT DISTINCT type = 'view', tbl_name FROM sqlite_schema WHERE type IN ('view', 'trigger')";
+    let code = Objects::of(conn).kinds(&["view", "trigger"]).all()?;
+    let owners: std::collections::BTreeSet<_> =
+        code.into_iter().map(|object| (object.kind == "view", object.table)).collect();
     let mut found = BTreeMap::new();
     db::fire_triggers(conn, true)?;
-    for (is_view, name) in conn.all(WHAT, sql, [], |row| <(bool, String)>::try_from(row))? {
+    for (is_view, name) in owners {
         let table = ident(&name);
         let failure = |sql: &str| conn.prepare(sql).err().map(|error| db::expr::plain(&error));
         if is_view {

@@ -18,6 +18,7 @@ use super::likeness::Describer;
 use crate::db::effects::Writes;
 use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::analyse::query::{declared, guards};
@@ -83,8 +84,7 @@ pub(crate) fn uninstall(conn: &Connection) -> Result<(), DbError> {
 /// Drops the temporary triggers whose names match `pattern`.
 pub(crate) fn drop_temporary(conn: &Connection, pattern: &str) -> Result<(), DbError> {
     let what = "drop temporary triggers";
-    let names = "SELECT name FROM sqlite_temp_schema WHERE name GLOB ?1";
-    for name in conn.all(what, names, [pattern], |row| row.get::<_, String>(0))? {
+    for name in Objects::temporary(conn).matching(pattern).names()? {
         conn.execute_batch(&format!("DROP TRIGGER temp.{name}")).doing(what)?;
     }
     Ok(())

@@ -5,6 +5,7 @@ use rusqlite::Connection;
 
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Ddl, ParsedSql};
@@ -50,9 +51,10 @@ impl Inverse {
     pub fn of(conn: &Connection, ddl: &Ddl) -> Result<Option<Self>, DbError> {
         let definitions = |kind: &str, name: &str| {
             // A view takes its triggers with it.
-            let sql = "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL AND (type = ?1 AND name = ?2 COLLATE NOCASE \
-                       OR ?1 = 'view' AND tbl_name = ?2 COLLATE NOCASE) ORDER BY type DESC";
-            conn.all("read the schema", sql, [kind, name], |row| row.get::<_, String>(0))
+            match kind {
+                "view" => Objects::of(conn).on_table(name).definitions(),
+                _ => Objects::of(conn).kinds(&[kind]).named(name).definitions(),
+            }
         };
         Ok(match ddl.clone() {
             Ddl::Create { kind, name } => {
@@ -122,9 +124,7 @@ impl Inverse {
 
     /// Creates `table` again, empty, with its indexes and triggers: earlier records of the undo log expect them.
     pub fn creating(conn: &Connection, table: &str) -> Result<Self, DbError> {
-        let sql = "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL AND tbl_name = ?1 COLLATE NOCASE \
-                   AND name NOT GLOB '_dotfill*' ORDER BY rowid";
-        conn.all("read the schema", sql, [table], |row| row.get(0)).map(Self::Execute)
+        Objects::of(conn).on_table(table).not_prefixed("_dotfill").definitions().map(Self::Execute)
     }
 
     /// The inverses in the undo log of a file with their ids, the latest first.
@@ -290,8 +290,7 @@ fn rename_as_legacy(conn: &Connection, sql: &str, from: &str) -> Result<bool, Db
         Err(error) if db::is_row_error(&error) => return Ok(false),
         renamed => renamed.doing(what)?,
     };
-    let refers = "SELECT 1 FROM sqlite_schema WHERE type IN ('view', 'trigger') AND instr(lower(sql), lower(?1))";
-    Ok(!conn.has(what, refers, [ident(from)])?)
+    Ok(!Objects::of(conn).kinds(&["view", "trigger"]).mentioning(&ident(from)).exists()?)
 }
 
 /// Whether a column holds anything but its default; `None` if it does not exist.

@@ -6,6 +6,7 @@ use serde::Serialize;
 use super::Names;
 use super::follow::Stop;
 use super::prepare::{in_batches, runner};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::job::report::Cleared;
@@ -75,9 +76,7 @@ impl WayBackStatus {
 }
 
 fn work_tables(conn: &Connection, names: Names) -> Result<Vec<String>, DbError> {
-    let sql =
-        "SELECT name FROM sqlite_schema WHERE type = 'table' AND substr(name, 1, length(?1)) = ?1";
-    conn.all(WHAT, sql, [names.work("")], |row| row.get(0))
+    Objects::tables(conn).prefixed(&names.work("")).names()
 }
 
 /// Removes the triggers and tables of a rollback, and its record unless it has switched.

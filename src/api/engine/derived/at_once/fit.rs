@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
+use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
@@ -31,9 +32,11 @@ pub(super) struct Found {
 impl Found {
     pub fn read(conn: &Connection, migration: &Migration) -> Result<Self, DbError> {
         let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
-        let sql = "SELECT coalesce(group_concat(type || ' ' || name || ' ' || coalesce(sql, ''), \
-                   char(10)), '') FROM sqlite_schema";
-        let schema: String = conn.value("read the schema", sql, [])?;
+        let objects = Objects::of(&conn).all()?;
+        let lines = objects
+            .iter()
+            .map(|object| format!("{} {} {}", object.kind, object.name, object.definition()));
+        let schema = lines.collect::<Vec<_>>().join("\n");
         let schema = Some(schema).filter(|schema| !schema.contains("_dotfill"));
         let is_known = schema.is_none()
             && state::exists(&conn)?
@@ -94,13 +97,11 @@ impl Fit {
             return Ok((subject.clone(), change.clone()));
         }
         let mut subject = self.subjects[index].clone();
-        let last: i64 = conn.value(what, "SELECT max(rowid) FROM sqlite_schema", [])?;
+        let last = Objects::of(conn).all()?.last().map_or(0, |object| object.rowid);
         let (change, _) = create(conn, &mut subject, (id, index), true)?;
         let added = subject.as_column().filter(|_| change.column_added);
         let mut statements = Vec::from_iter(added.map(Target::add_sql));
-        let created =
-            "SELECT sql FROM sqlite_schema WHERE rowid > ?1 AND sql NOT NULL ORDER BY rowid";
-        statements.extend(conn.all(what, created, [last], |row| row.get::<_, String>(0))?);
+        statements.extend(Objects::of(conn).created_after(last).definitions()?);
         let prepared = Prepared { subject: subject.clone(), change: change.clone() };
         self.begun[index].get_or_init(|| (prepared, statements));
         Ok((subject, change))

@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use super::{Budget, IndexedWrites};
 use crate::db::Sql;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::job::options::SqlOptions;
 use crate::migration::script::ParsedSql;
 use crate::script::analyse::lookups::Compiled;
@@ -99,8 +100,8 @@ fn add_indexes(
         let name = format!("_dotfill_lookup{number}_");
         let create = format!("CREATE INDEX {name} ON {} ({column})", ident(&table));
         scratch.execute_batch(&create).ok()?;
-        let root = "SELECT rootpage FROM sqlite_schema WHERE name = ?1";
-        let (root, after) = (scratch.value("try an index", root, [&name]).ok()?, compile_all()?);
+        let root = Objects::indexes(scratch).named(&name).one().ok()?.root_page;
+        let after = compile_all()?;
         let is_harmless =
             statements.iter().zip(before.iter().zip(&after)).all(|((step, _), (old, new))| {
                 old == new || new.keeps_order(old, &step.sql, &name, root)

@@ -13,6 +13,7 @@ use super::super::error::{Opaque, TraceError};
 use super::super::model::{Class, IdOf, Kind, Object, Part, Source, Sources, TableShape, Value};
 use super::super::seed::Seed;
 use super::drivers::DriverChoice;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::ParsedSql;
 use crate::script::cutover::index_types::{ObjectId, SourceId};
@@ -161,10 +162,12 @@ impl<'a> Catalog<'a> {
         if !self.scratch.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER).unwrap_or(true) {
             return Ok(Vec::new());
         }
-        let sql = "SELECT lower(name), sql FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE";
-        self.scratch.all("list triggers", sql, [table], |row| {
-            Ok(StoredTrigger { name: row.get(0)?, sql: ParsedSql::new(row.get::<_, String>(1)?) })
-        })
+        let all = Objects::triggers(&self.scratch).on_table(table).named_definitions()?;
+        let parse = |(name, sql): (String, String)| StoredTrigger {
+            name: name.to_ascii_lowercase(),
+            sql: ParsedSql::new(sql),
+        };
+        Ok(all.into_iter().map(parse).collect())
     }
 
     /// The syntax tree of one statement.

@@ -5,7 +5,8 @@ use super::super::model::{Kind, Object, Operation, Role, TableShape, Use, defaul
 use super::super::search::{Search, stand_in};
 use super::FileTracer;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing};
 use crate::migration::script::{Ddl, ParsedSql, Temporary};
 use crate::script::analyse::strict;
 use crate::script::cutover::index_types::{ObjectId, StepId};
@@ -22,8 +23,7 @@ impl FileTracer<'_> {
     ) -> Result<(), DbError> {
         let changed = match ddl {
             Ddl::Drop { kind, name } if kind == "index" => {
-                let table = "SELECT tbl_name FROM sqlite_schema WHERE type = 'index' AND name = ?1 COLLATE NOCASE";
-                Some(self.catalog.scratch.value::<String>(WHAT, table, [name])?)
+                Some(Objects::indexes(&self.catalog.scratch).named(name).one()?.table)
             }
             Ddl::Create { kind, .. } if kind == "index" || kind == "trigger" => sql.owning_table(),
             _ => ddl.changed_table().map(str::to_owned),

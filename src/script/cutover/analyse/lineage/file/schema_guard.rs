@@ -10,8 +10,9 @@ use std::ops::Range;
 use rusqlite::Connection;
 use rusqlite::types::Value;
 
+use crate::db::DbError;
 use crate::db::quote::ident;
-use crate::db::{DbError, Sql};
+use crate::db::schema::Objects;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{ParsedSql, Temporary};
@@ -42,9 +43,10 @@ impl SchemaGuards {
             return Ok(None);
         }
         let entries = |conn: &Connection| {
-            let sql = "SELECT lower(name), sql FROM main.sqlite_schema";
-            let all = conn.all("read the schema", sql, [], |row| row.try_into());
-            all.map(BTreeSet::<(String, Option<String>)>::from_iter)
+            let all = Objects::of(conn).all()?.into_iter();
+            Ok::<BTreeSet<_>, DbError>(
+                all.map(|object| (object.name.to_ascii_lowercase(), object.sql)).collect(),
+            )
         };
         let inexact = &entries(live)? - &entries(scratch)?;
         Ok(Some(Self { inexact: inexact.into_iter().map(|(name, _)| name).collect() }))

@@ -8,8 +8,9 @@ use super::super::model::{
     Anchor, IdOf, Kind, Link, Nulls, Operation, Part, SortKey, TableShape, Target, Use, Value,
     link_group, statements_from,
 };
+use crate::db::KeyKind;
+use crate::db::foreign_keys::references_to;
 use crate::db::quote::ident;
-use crate::db::{KeyKind, Sql};
 use crate::job::thresholds::thresholds;
 use crate::script::cutover::index_types::ObjectId;
 
@@ -188,10 +189,8 @@ fn is_undisturbed(
     assigning: &Assigning,
 ) -> bool {
     let first = if statement.any_defers_keys { 0 } else { assigning.first };
-    let sql = "SELECT 1 FROM sqlite_schema, pragma_foreign_key_list(name) WHERE type = 'table' AND \"table\" = ?1 COLLATE NOCASE";
-    let has_children =
-        catalog.scratch.has("list foreign keys", sql, [&catalog.objects[object].name]);
-    let has_children = has_children.unwrap_or(true);
+    let references = references_to(&catalog.scratch, &catalog.objects[object].name);
+    let has_children = !references.is_ok_and(|keys| keys.is_empty());
     statements_from(operations, first).all(|(at, rows)| {
         let only_inserts = assigning.inserts.contains(&at) && rows.writes.len() == 1;
         let may_refer = has_children && rows.reads.contains(&object);

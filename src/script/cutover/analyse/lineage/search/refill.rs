@@ -14,7 +14,8 @@ use super::mirror::{Entry, Pair};
 use super::table::Search;
 use super::triggers::finds_nothing;
 use crate::db::quote::{all, ident, list};
-use crate::db::{self, DbError, Sql};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError};
 use crate::migration::script::clauses::Body;
 use crate::migration::script::{Ddl, ParsedSql};
 use crate::script::analyse::rehearse::Step;
@@ -52,10 +53,12 @@ pub(crate) struct Triggers(BTreeMap<String, ParsedSql>);
 
 impl Triggers {
     pub fn read(conn: &Connection) -> Result<Self, DbError> {
-        let sql = "SELECT lower(name), sql FROM sqlite_schema WHERE type = 'trigger' AND name NOT GLOB '_dotfill*'";
-        let all: Vec<(String, String)> =
-            conn.all("list triggers", sql, [], |row| row.try_into())?;
-        Ok(Self(all.into_iter().map(|(name, sql)| (name, ParsedSql::new(sql))).collect()))
+        let all = Objects::triggers(conn).of_application().named_definitions()?;
+        Ok(Self(
+            all.into_iter()
+                .map(|(name, sql)| (name.to_ascii_lowercase(), ParsedSql::new(sql)))
+                .collect(),
+        ))
     }
 
     fn naming(&self, index: &str) -> (Vec<String>, Vec<ParsedSql>) {
