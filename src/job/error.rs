@@ -264,6 +264,14 @@ pub enum RunError {
         /// What it was doing.
         doing: &'static str,
     },
+    /// Internal: the rows show that the shortcut of a cut-over does not apply.
+    #[doc(hidden)]
+    #[error("a table must be copied after all, because {0}")]
+    ShortcutAbandoned(&'static str),
+    /// Internal: the copies of a cut-over must build the indexes that they were to inherit.
+    #[doc(hidden)]
+    #[error("an index does not fit the copy of its table")]
+    IndexNotInherited,
 }
 
 /// Separates a requested stop (the inner error) from a failure (the outer one).

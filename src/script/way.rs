@@ -47,6 +47,8 @@ pub(crate) struct Choice {
     pub survey: Option<Survey>,
     /// Whether the statements run one after another, each with a lock of its own.
     pub is_in_turn: bool,
+    /// Whether the way is locked only because the planner has failed.
+    pub is_unplanned: bool,
 }
 
 impl Choice {
@@ -57,7 +59,14 @@ impl Choice {
     fn new(way: Way, step: Option<&Step>, reason: impl Into<String>) -> Self {
         let (line, reason) = (step.map(|step| step.statement.line), reason.into());
         let reason = line.map_or_else(|| reason.clone(), |line| format!("line {line} {reason}"));
-        Self { way, line, reason, survey: None, is_in_turn: way == Way::InPlace }
+        Self {
+            way,
+            line,
+            reason,
+            survey: None,
+            is_in_turn: way == Way::InPlace,
+            is_unplanned: false,
+        }
     }
 }
 
@@ -264,7 +273,8 @@ fn cut_over_if_possible(
                 && !error.is_busy()
                 && !locked::deadline::is_cancelled(&options.cancel) =>
         {
-            return locks(first, format!("the file cannot run on a copy ({error})"));
+            let choice = locks(first, format!("dotfill failed to plan the copies ({error})"))?;
+            return Ok(Choice { is_unplanned: true, ..choice });
         }
         survey => survey?,
     };
@@ -368,6 +378,13 @@ pub(super) fn run_at_one_moment(
             return Err(RunError::Stopped(Stop::Stage(
                 "--stage stops before a file that runs locked".to_owned(),
             )));
+        }
+        if choice.is_unplanned {
+            runner.job.monitor.warn(&format!(
+                "{}, so the file needs the write lock. If the schema needs an extension, pass \
+                 --load-extension PATH; otherwise please report this with the file and the schema",
+                choice.reason
+            ));
         }
         // An earlier run with other options may have begun a shortcut.
         if runner

@@ -34,6 +34,15 @@ pub(crate) enum Outcome {
     Impossible(Obstacle),
 }
 
+/// How one pass through the stages has ended. Each reason for another pass occurs at most once.
+enum Attempt {
+    Ended(Outcome),
+    /// The shortcut does not apply. The reason follows "because".
+    NeedsCopies(&'static str),
+    /// The copies cannot inherit their indexes.
+    NeedsIndexes,
+}
+
 /// Runs `steps`, which are the ledger's next statements, as one cut-over.
 ///
 /// # Errors
@@ -48,19 +57,26 @@ pub(crate) fn run(
         let mut with_copies = None;
         loop {
             let survey = with_copies.as_ref().unwrap_or(survey);
-            if let Some(outcome) = attempt(runner, steps, survey, around)? {
-                match outcome {
-                    Outcome::Switched => clean_up::tidy(runner)?,
-                    Outcome::Overtaken | Outcome::Impossible(_) => clean_up::discard(runner)?,
+            match attempt(runner, steps, survey, around)? {
+                Attempt::Ended(outcome) => {
+                    match outcome {
+                        Outcome::Switched => clean_up::tidy(runner)?,
+                        Outcome::Overtaken | Outcome::Impossible(_) => clean_up::discard(runner)?,
+                    }
+                    return Ok(outcome);
                 }
-                return Ok(outcome);
-            }
-            if let Some(why) = survey.plan.shortcut.why_abandoned() {
-                let survey = plan_copies(runner, steps, why)?;
-                if let Some(obstacle) = survey.plan.obstacle {
-                    return Ok(Outcome::Impossible(obstacle));
+                Attempt::NeedsCopies(why) => {
+                    let survey = plan_copies(runner, steps, why)?;
+                    if let Some(obstacle) = survey.plan.obstacle {
+                        return Ok(Outcome::Impossible(obstacle));
+                    }
+                    with_copies = Some(survey);
                 }
-                with_copies = Some(survey);
+                Attempt::NeedsIndexes => {
+                    let file =
+                        PlannedFile { plan: &survey.plan, steps, migration: runner.job.migration };
+                    inherited_indexes::build_instead(runner, file)?;
+                }
             }
         }
     })
@@ -85,14 +101,12 @@ fn plan_copies(runner: &mut Runner<'_, '_>, steps: &[Step], why: &str) -> Result
     }
 }
 
-/// Returns `None` if the stages must run again, because a shortcut does not apply or an index cannot be inherited. Each
-/// happens at most once.
 fn attempt(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     survey: &Survey,
     around: Option<Around<'_>>,
-) -> Result<Option<Outcome>> {
+) -> Result<Attempt> {
     let file = PlannedFile { plan: &survey.plan, steps, migration: runner.job.migration };
     let equipment = runner.ledger.equipment(runner.job.options);
     runner.route(false)?;
@@ -103,18 +117,15 @@ fn attempt(
     let outcome = begin::begin_or_continue(runner, file, survey, &tables, initial)
         .and_then(|begun| run_stages(runner, &slices, &tables, begun, around));
     runner.job.pace.store_progress_by(None);
-    if tables.inherited.is_abandoned() && file.plan.keeps_records() {
-        file.plan.shortcut.abandon("an index does not fit its rows");
-    }
-    if matches!(outcome, Err(RunError::Statement { .. })) && !file.plan.shortened_steps().is_empty()
-    {
-        file.plan.shortcut.abandon("a statement fails, and only slices can name the row");
-    }
     match outcome {
-        Ok(outcome) => Ok(Some(outcome)),
-        Err(_) if file.plan.shortcut.why_abandoned().is_some() => Ok(None),
-        Err(_) if tables.inherited.is_abandoned() => {
-            inherited_indexes::build_instead(runner, file).map(|()| None)
+        Ok(outcome) => Ok(Attempt::Ended(outcome)),
+        Err(RunError::ShortcutAbandoned(why)) => Ok(Attempt::NeedsCopies(why)),
+        Err(RunError::IndexNotInherited) if file.plan.keeps_records() => {
+            Ok(Attempt::NeedsCopies("an index does not fit its rows"))
+        }
+        Err(RunError::IndexNotInherited) => Ok(Attempt::NeedsIndexes),
+        Err(RunError::Statement { .. }) if !file.plan.shortened_steps().is_empty() => {
+            Ok(Attempt::NeedsCopies("a statement fails, and only slices can name the row"))
         }
         Err(error) => {
             Err(advise_on_random_values(file, copy::name_failed_index(file, &tables, error)))

@@ -2,10 +2,7 @@
 //!
 //! The plan proposes one, but only the rows show whether it applies. If it does not, the cut-over begins again with copies.
 
-use std::sync::OnceLock;
-
 use crate::compat::Release;
-use crate::job::error::RunError;
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
 use crate::script::ledger::Ledger;
@@ -57,20 +54,4 @@ pub(crate) fn transaction_rows_max(options: &RunOptions) -> u64 {
         || tuning.rows_per_second.is_some()
         || tuning.bytes_per_second.is_some();
     if is_gradual { 0 } else { tuning.batch_rows_max }
-}
-
-/// Remembers why the shortcut of a plan does not apply.
-#[derive(Debug, Default)]
-pub(crate) struct Verdict(OnceLock<&'static str>);
-
-impl Verdict {
-    /// Returns an error that ends the stages. `why` follows "because".
-    pub fn abandon(&self, why: &'static str) -> RunError {
-        self.0.get_or_init(|| why);
-        RunError::SchemaChanged
-    }
-
-    pub fn why_abandoned(&self) -> Option<&'static str> {
-        self.0.get().copied()
-    }
 }

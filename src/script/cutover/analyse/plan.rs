@@ -25,7 +25,7 @@ use crate::migration::script::{ParsedSql, Temporary};
 use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{CopyId, ObjectId, SourceId, StepId};
-use crate::script::cutover::shortcut::{self, Shortcuts};
+use crate::script::cutover::shortcut::Shortcuts;
 use crate::script::cutover::special::assigned_ids;
 use crate::script::cutover::special::dangling::Reference;
 use crate::script::cutover::special::few_changes::{self, Narrowed};
@@ -140,7 +140,6 @@ pub(crate) struct Plan {
     /// The most rows of a table that counts as small.
     pub(crate) small: u64,
     pub obstacle: Option<Obstacle>,
-    pub(crate) shortcut: shortcut::Verdict,
 }
 
 /// What a plan is made from.
@@ -159,9 +158,9 @@ pub(crate) struct PlanInput<'i> {
     /// Whether the former rows of every table that the file writes are kept.
     pub is_reversible: bool,
     pub shortcuts: Shortcuts,
-    /// See [`shortcut::switch_rows_max`].
+    /// See `shortcut::switch_rows_max`.
     pub switch_rows_max: u64,
-    /// See [`shortcut::transaction_rows_max`].
+    /// See `shortcut::transaction_rows_max`.
     pub transaction_rows_max: u64,
     pub max_lock: Duration,
 }
@@ -256,7 +255,6 @@ impl Plan {
             groups: Groups::default(),
             small,
             obstacle,
-            shortcut: shortcut::Verdict::default(),
         };
         plan.mark_pragma_readers(input.steps);
         while plan.mark_computed(input) {}

@@ -30,7 +30,7 @@ use super::tables::write_log::Dirty;
 use super::tables::writer::{CopyWriter, Purpose, check_same};
 use super::{copy, pace};
 use crate::job::Job;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::script::runner::Runner;
 
@@ -150,7 +150,7 @@ impl<'c> CatchUp<'c> {
         copies: &[CopyId],
     ) -> Result<()> {
         if self.slices.plan.keeps_records() {
-            return Err(self.slices.plan.shortcut.abandon("a write affects all of its rows"));
+            return Err(RunError::ShortcutAbandoned("a write affects all of its rows"));
         }
         assigned_ids::while_renumbering(runner, self.slices.plan, copies, |runner| {
             copy::copy_whole(runner, self.slices, &mut self.writer, copies, Purpose::CatchUp)

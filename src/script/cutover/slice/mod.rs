@@ -66,7 +66,7 @@ pub(crate) struct SliceRunner<'w> {
     adds_values: &'w str,
     /// Whether slices also load the columns that seem to be unused.
     loads_all: bool,
-    index_check: SliceCheck<'w>,
+    index_check: SliceCheck,
     /// The tables that slices do not load: see [`in_source`]. Their snapshot lasts until their statements have run.
     pub searched_in_source: BTreeSet<SourceId>,
     keyless: Keyless,

@@ -91,7 +91,7 @@ impl<'s> Switch<'s> {
                 late.push(at);
             } else if plan.indexed.steps.contains(&at) {
                 let run = || statement::run_whole(conn, ledger, step, (&mut counts, is_undoable));
-                self.written[at.index()] = budget.spend(conn, plan, run)?;
+                self.written[at.index()] = budget.spend(conn, run)?;
             } else if let Some(step) = self.shorten(at, step)? {
                 self.written[at.index()] =
                     statement::run_whole(conn, ledger, &step, (&mut counts, is_undoable))?;

@@ -218,7 +218,7 @@ fn prove_and_repair(
             }
             Attempt::Skipped(why) => (Outcome::Skipped, why),
             Attempt::Ended(Ok(Verdict::Equal { keeps_columns: false, .. })) => {
-                return Err(catch_up.tables.inherited.abandon());
+                return Err(RunError::IndexNotInherited);
             }
             Attempt::Ended(Ok(Verdict::Equal { has_other_ids: true, .. }))
                 if !assigned_ids::may_differ(state::of(runner), catch_up.slices.plan) =>
@@ -260,7 +260,7 @@ fn prove_and_repair(
                 return Err(name_row(runner.job, catch_up.slices, step.into(), message)?);
             }
             Attempt::Ended(Err(Halt::OtherRows)) => {
-                return Err(catch_up.tables.candidates.reject());
+                return Err(few_changes::Candidates::reject());
             }
             Attempt::Ended(Err(Halt::Error(error))) => return Err(error),
         };

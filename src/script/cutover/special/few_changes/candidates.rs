@@ -52,8 +52,8 @@ impl<'p> Candidates<'p> {
     }
 
     /// Abandons the shortcut, because a narrowed statement does not do what the author's does.
-    pub fn reject(&self) -> RunError {
-        self.plan.shortcut.abandon(
+    pub fn reject() -> RunError {
+        RunError::ShortcutAbandoned(
             "the file changes other rows than were found, as after a write that no trigger saw",
         )
     }
@@ -81,7 +81,7 @@ impl<'p> Candidates<'p> {
                     found.extend(rows);
                 }
                 if found.len() as u64 > statement.rows_max {
-                    return Err(self.plan.shortcut.abandon(TOO_MANY));
+                    return Err(RunError::ShortcutAbandoned(TOO_MANY));
                 }
             }
         }
@@ -100,7 +100,7 @@ impl<'p> Candidates<'p> {
         let explain = format!("EXPLAIN QUERY PLAN {}", select(table, &condition));
         let loops = conn.all(WHAT, &explain, [], |row| row.get::<_, String>(3))?;
         if !rows.is_empty() && loops.iter().any(|line| line.starts_with("SCAN")) {
-            return Err(self.plan.shortcut.abandon("SQLite would read all rows in the switch"));
+            return Err(RunError::ShortcutAbandoned("SQLite would read all rows in the switch"));
         }
         let sizes =
             table.columns.iter().map(|one| format!("total(octet_length({}))", ident(&one.name)));
@@ -111,7 +111,7 @@ impl<'p> Candidates<'p> {
             within(table, &rows)
         );
         if conn.value(WHAT, &weigh, [BYTES_MAX / self.statements.len() as u64])? {
-            return Err(self.plan.shortcut.abandon(TOO_MANY));
+            return Err(RunError::ShortcutAbandoned(TOO_MANY));
         }
         Ok(Some(Step { sql: ParsedSql::new(sql), ..step.clone() }))
     }
@@ -171,10 +171,10 @@ impl<'p> Candidates<'p> {
         let sql = format!("{sql} LIMIT {}", statement.rows_max + 1);
         match conn.all(WHAT, &sql, rusqlite::params_from_iter(id), |row| row.get(0)) {
             Ok(rows) if rows.len() as u64 > statement.rows_max => {
-                Err(self.plan.shortcut.abandon(TOO_MANY))
+                Err(RunError::ShortcutAbandoned(TOO_MANY))
             }
             Err(error) if error.is_row_error() => {
-                Err(self.plan.shortcut.abandon("a condition fails for a row"))
+                Err(RunError::ShortcutAbandoned("a condition fails for a row"))
             }
             rows => Ok(BTreeSet::from_iter(rows?)),
         }
@@ -189,7 +189,7 @@ impl<'p> Candidates<'p> {
             let narrowed = statement.condition_within(table, &self.of_table(statement.source));
             let plain = with_sorted_sets(&ParsedSql::new(statement.condition.clone()));
             if rows(&plain)? != rows(&narrowed)? {
-                return Err(self.reject());
+                return Err(Self::reject());
             }
         }
         Ok(())

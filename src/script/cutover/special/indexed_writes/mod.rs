@@ -14,8 +14,7 @@ use rusqlite::Connection;
 
 pub(crate) use self::matching::find;
 use crate::db::DbError;
-use crate::job::error::Result;
-use crate::script::cutover::analyse::plan::Plan;
+use crate::job::error::{Result, RunError};
 use crate::script::cutover::index_types::StepId;
 use crate::script::locked::deadline;
 
@@ -42,18 +41,18 @@ impl Budget {
     pub fn spend(
         &mut self,
         conn: &Connection,
-        plan: &Plan,
         statement: impl FnOnce() -> Result<u64, DbError>,
     ) -> Result<u64> {
         let began = Instant::now();
         let (written, is_late) =
             deadline::within(conn, Some(self.time), &AtomicBool::new(false), statement);
         if is_late {
-            return Err(plan.shortcut.abandon("the file takes too long for the switch"));
+            return Err(RunError::ShortcutAbandoned("the file takes too long for the switch"));
         }
         let written = written?;
-        let too_many = || plan.shortcut.abandon("the file changes more than fits into the switch");
-        self.rows = self.rows.checked_sub(written).ok_or_else(too_many)?;
+        let too_many =
+            RunError::ShortcutAbandoned("the file changes more than fits into the switch");
+        self.rows = self.rows.checked_sub(written).ok_or(too_many)?;
         self.time = self.time.saturating_sub(began.elapsed());
         Ok(written)
     }

@@ -9,9 +9,6 @@
 
 mod matching;
 
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-
 use rusqlite::Connection;
 
 pub(crate) use self::matching::Inheritance;
@@ -66,7 +63,6 @@ impl Plan {
 pub(crate) struct InheritedIndexes<'p> {
     choice: UnchangedIndexes,
     transfers: Vec<Transfer<'p>>,
-    is_abandoned: AtomicBool,
 }
 
 /// An index, the table that has it now, and the index of the copy that it becomes.
@@ -87,7 +83,7 @@ impl<'p> InheritedIndexes<'p> {
                 becomes: twins[index.at].clone(),
             }));
         }
-        Self { choice, transfers, is_abandoned: AtomicBool::new(false) }
+        Self { choice, transfers }
     }
 
     /// The other indexes of a copy, each with its number among all of them.
@@ -102,8 +98,8 @@ impl<'p> InheritedIndexes<'p> {
             .collect()
     }
 
-    pub fn slice_check(&self) -> SliceCheck<'_> {
-        SliceCheck((self.choice == UnchangedIndexes::Inherited).then_some(self))
+    pub fn slice_check(&self) -> SliceCheck {
+        SliceCheck { is_needed: self.choice == UnchangedIndexes::Inherited }
     }
 
     /// The columns of `copy` that the proof must find unchanged.
@@ -116,7 +112,7 @@ impl<'p> InheritedIndexes<'p> {
         // An earlier run may have decided otherwise and built the index, as when a backup has a newer file format.
         for Transfer { becomes, .. } in &self.transfers {
             if db::definition(runner.job.conn(), "index", &becomes.name)?.is_some() {
-                return Err(self.abandon());
+                return Err(RunError::IndexNotInherited);
             }
         }
         let mut due = Vec::new();
@@ -133,7 +129,7 @@ impl<'p> InheritedIndexes<'p> {
         if !due.is_empty() {
             state::enter(runner, Stage::Verifying)?;
         }
-        if btree::are_sound(runner.job, &due)? { Ok(()) } else { Err(self.abandon()) }
+        if btree::are_sound(runner.job, &due)? { Ok(()) } else { Err(RunError::IndexNotInherited) }
     }
 
     /// The indexes that the switch hands over. It asks before it runs the file's statements.
@@ -144,24 +140,16 @@ impl<'p> InheritedIndexes<'p> {
         };
         self.transfers.iter().map(heir).collect()
     }
-
-    /// Records that an index does not fit its copy. Returns an error that ends the stages; [`build_instead`] follows.
-    pub fn abandon(&self) -> RunError {
-        self.is_abandoned.store(true, Relaxed);
-        RunError::SchemaChanged
-    }
-
-    pub fn is_abandoned(&self) -> bool {
-        self.is_abandoned.load(Relaxed)
-    }
 }
 
 /// Checks that the file leaves the indexed columns of a slice unchanged.
 #[derive(Clone, Copy)]
-pub(crate) struct SliceCheck<'i>(Option<&'i InheritedIndexes<'i>>);
+pub(crate) struct SliceCheck {
+    is_needed: bool,
+}
 
-impl SliceCheck<'_> {
-    pub const NONE: Self = Self(None);
+impl SliceCheck {
+    pub const NONE: Self = Self { is_needed: false };
 
     /// Hashes those columns in the application's tables, which must be attached to the slice.
     pub fn hash_sources(
@@ -170,17 +158,19 @@ impl SliceCheck<'_> {
         copies: &[&CopyPlan],
     ) -> Result<Vec<u128>, DbError> {
         inheriting(copies)
-            .filter(|_| self.0.is_some())
+            .filter(|_| self.is_needed)
             .map(|one| rows::hash(slice, &one.source_query))
             .collect()
     }
 
     /// Compares the results in the slice with the `hashes` of their sources.
     pub fn compare(self, slice: &Connection, copies: &[&CopyPlan], hashes: &[u128]) -> Result<()> {
-        let Some(indexes) = self.0 else { return Ok(()) };
+        if !self.is_needed {
+            return Ok(());
+        }
         for (one, hash) in inheriting(copies).zip(hashes) {
             if rows::hash(slice, &one.result_query)? != *hash {
-                return Err(indexes.abandon());
+                return Err(RunError::IndexNotInherited);
             }
         }
         Ok(())

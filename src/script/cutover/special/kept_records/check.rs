@@ -8,7 +8,7 @@ use super::KeptRecords;
 use crate::db::crdt::reader;
 use crate::db::{Doing, Position, Range, Splitter, Sql, Table};
 use crate::job::btree::{self, schema::Object};
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::monitor;
 use crate::job::ordered::{HandOut, Ordered, ordered};
 use crate::script::cutover::analyse::plan::CopyPlan;
@@ -66,7 +66,7 @@ fn check_table(
         return Ok(());
     }
     let Some(kept) = copy.kept.as_ref().filter(|_| progress.by_ranges) else {
-        return Err(plan.shortcut.abandon("its rows cannot be checked in slices"));
+        return Err(RunError::ShortcutAbandoned("its rows cannot be checked in slices"));
     };
     let (table, after) =
         (plan.root_table(copy), progress.checkpoint.as_deref().and_then(Position::from_text));
@@ -145,7 +145,7 @@ fn check_range(
     match compute_range(slices, copy_table, range, limit)?.failure {
         None => Ok(rows),
         Some(_) if slices.plan.may_fail_falsely(copy) => {
-            Err(slices.plan.shortcut.abandon("only all rows together show whether one fails"))
+            Err(RunError::ShortcutAbandoned("only all rows together show whether one fails"))
         }
         Some(failure) => Err(failure.into()),
     }
@@ -183,10 +183,10 @@ fn confirm(
     picks: &[Pick<'_>],
     changes: Option<&str>,
 ) -> Result<()> {
-    let (table, shortcut) = (slices.plan.root_table(copy), &slices.plan.shortcut);
+    let table = slices.plan.root_table(copy);
     slices.readers.read(|conn| {
         if changes.map_or(Ok(false), |sql| has_row(conn, table, &table.sql(), picks, sql))? {
-            return Err(shortcut.abandon("the file changes a stored value"));
+            return Err(RunError::ShortcutAbandoned("the file changes a stored value"));
         }
         let Some((storage, differs)) = copy.kept.iter().flat_map(|kept| &kept.lengths).next()
         else {
@@ -198,7 +198,9 @@ fn confirm(
         let root_page = Object::existing(&own, &table.name)?.root_page;
         btree::create_imposter(&own, name, &storage.definition(name), root_page)?;
         if has_row(&own, table, name, picks, differs)? {
-            return Err(shortcut.abandon("a row is older than a column whose default changes"));
+            return Err(RunError::ShortcutAbandoned(
+                "a row is older than a column whose default changes",
+            ));
         }
         Ok(())
     })

@@ -16,7 +16,7 @@ pub(crate) use self::exchange::{drop_copy, drop_exchanged, exchanged, retire, wh
 pub(crate) use self::finder::Finder;
 use crate::db::Sql;
 use crate::db::quote::ident;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::{Job, btree};
 use crate::script::cutover::analyse::plan::{CopyLayout, Plan};
 use crate::script::cutover::tables::copy_table::CopyTable;
@@ -40,7 +40,7 @@ pub(crate) fn check_refills(job: &Job<'_>, plan: &Plan, differences: &Difference
             ident(difference.table),
             difference.summary()
         ));
-        Err(plan.shortcut.abandon("a search index differs from its copy"))
+        Err(RunError::ShortcutAbandoned("a search index differs from its copy"))
     })
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn refuse_unproven_refills(job: &Job<'_>, plan: &Plan, reason: &str) 
         "the copy of the search index {} is not proven, because {reason}; without a proof the file has no online way",
         ident(&copy.name)
     ));
-    Err(plan.shortcut.abandon("the copy of a search index is not proven"))
+    Err(RunError::ShortcutAbandoned("the copy of a search index is not proven"))
 }
 
 /// Merges the segments that changes have added to the index of a copy, in short transactions.
