@@ -14,6 +14,7 @@ pub(crate) mod claim;
 pub(crate) mod earlier;
 pub(crate) mod error;
 pub(crate) mod firing;
+pub(crate) mod gap;
 pub(crate) mod journal;
 pub(crate) mod known;
 #[doc(hidden)]
@@ -38,7 +39,6 @@ pub(crate) mod track;
 pub(crate) mod triggers;
 mod unclaimed;
 pub(crate) mod verifiers;
-mod waiters;
 pub(crate) mod wal;
 
 use std::path::{Path, PathBuf};

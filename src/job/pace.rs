@@ -1,25 +1,29 @@
 //! When the next batch may be written, and how large it may be: one place that asks the limits,
 //! the signals, the neighbours, the WAL, the operator and the budget.
 
+mod progress;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rusqlite::Connection;
 
+use self::progress::Reporter;
 use super::budget::TransactionBudget;
+use super::gap::Gap;
 use super::options::RunOptions;
 use super::session::{Committed, Session};
 use super::settings::Settings;
 use super::wal::Wal;
 use crate::compat::Release;
+use crate::db::PinnedFile;
 use crate::db::crdt::environment;
 use crate::db::locks::LockWatch;
 use crate::db::written::WriteMeter;
-use crate::db::{PinnedFile, Sql};
 use crate::job::error::{Result, RunError, Stop};
-use crate::job::monitor::{Bottleneck, Monitor, Progress, Stage};
+use crate::job::monitor::Monitor;
 use crate::job::readers::Readers;
 use crate::job::state;
 use crate::job::state::lease::Fence;
@@ -41,12 +45,6 @@ const PAGES_OF_OURS: u64 = 16;
 const ROW_BYTES_OF_SMALL_BATCH: u64 = 100;
 /// How often it is looked for what operators ask.
 const HEARS: Duration = Duration::from_millis(250);
-/// How often progress is shown at most.
-const SHOW: Duration = Duration::from_millis(100);
-
-/// How often the progress of a stage is stored at most.
-const STORE: Duration = Duration::from_secs(1);
-
 /// Whether a signal is `--rows-per-second` or `--bytes-per-second`.
 fn is_rate(signal: &str) -> bool {
     signal.ends_with("per-second")
@@ -89,8 +87,7 @@ pub(crate) struct Pace<'a> {
     meter: WriteMeter,
     /// `--bytes-written-max`.
     budget_bytes: Option<u64>,
-    /// When the gap that others are owed ends, by the monotonic clock.
-    gap_ends: Duration,
+    gap: Gap,
     /// What a row weighs that is written, in bytes.
     row_bytes: u64,
     /// How often the lease's row is looked at while nothing is written.
@@ -104,12 +101,7 @@ pub(crate) struct Pace<'a> {
     unseen: bool,
     /// Warnings that are no events yet.
     warnings: Vec<String>,
-    progress: Progress,
-    /// In real time, because people read it.
-    shown: Instant,
-    rate: RateMeter,
-    /// The statement that stores the progress, and when and with how many rows it has last run.
-    storing: Option<(String, Instant, u64)>,
+    reporter: Reporter<'a>,
     /// Whether another process has had the database open at any look.
     has_seen_neighbour: bool,
     longest_lock: Option<Duration>,
@@ -156,7 +148,7 @@ impl<'a> Pace<'a> {
             limits_estimate,
             meter: WriteMeter::start(),
             budget_bytes: options.sql.bytes_written_max,
-            gap_ends: Duration::ZERO,
+            gap: Gap::new(SystemClock::new()),
             row_bytes: ROW_BYTES_FIRST,
             listens: options.lease / 4,
             listened: Duration::ZERO,
@@ -165,10 +157,7 @@ impl<'a> Pace<'a> {
             stop: None,
             unseen: false,
             warnings: Vec::new(),
-            progress: Progress { migration: migration.as_str().to_owned(), ..Progress::default() },
-            shown: Instant::now(),
-            rate: RateMeter::new(),
-            storing: None,
+            reporter: Reporter::new(monitor, migration),
             has_seen_neighbour: false,
             longest_lock: None,
         })
@@ -201,17 +190,6 @@ impl<'a> Pace<'a> {
         self.longest_lock
     }
 
-    /// Time spent in pauses that a signal or a limit asked for.
-    pub(crate) fn paused(&self) -> Duration {
-        self.progress.pauses.values().sum()
-    }
-
-    /// The part of [`Self::paused`] that was spent keeping to a rate limit.
-    pub(crate) fn throttled(&self) -> Duration {
-        let pauses = self.progress.pauses.iter();
-        pauses.filter(|(signal, _)| is_rate(signal)).map(|(_, time)| *time).sum()
-    }
-
     /// Batches so far.
     pub(crate) fn batches(&self) -> u64 {
         self.batches
@@ -221,44 +199,6 @@ impl<'a> Pace<'a> {
     pub(crate) fn bytes_written(&self) -> u64 {
         // The meter counts nothing under a foreign VFS.
         self.meter.bytes().max(self.work.bytes)
-    }
-
-    /// Begins a phase of `total` rows of which `done` are behind us.
-    pub(crate) fn stage(&mut self, phase: Stage, done: u64, total: u64) {
-        let progress = &mut self.progress;
-        (progress.phase, progress.rows_done, progress.rows_total) = (phase, done, total);
-        (progress.paused, progress.bottleneck) = (None, None);
-        self.rate = RateMeter::new();
-        self.show(true);
-    }
-
-    /// Shows what limits the pace, until the next stage.
-    pub(crate) fn set_bottleneck(&mut self, bottleneck: Option<Bottleneck>) {
-        self.progress.bottleneck = bottleneck;
-    }
-
-    /// Has the progress of each stage stored for other processes, by a statement that gets the rows that are done, all rows,
-    /// and the rows per second.
-    pub(crate) fn store_progress_by(&mut self, sql: Option<String>) {
-        self.storing = sql.map(|sql| (sql, Instant::now(), 0));
-    }
-
-    /// Runs that statement if it is due, and if nobody is writing.
-    pub(crate) fn store_progress(&mut self, session: &mut Session<'_>) -> Result<()> {
-        let Progress { rows_done, rows_total, rows_per_second, .. } = self.progress;
-        let Some((sql, at, rows)) = &mut self.storing else { return Ok(()) };
-        if at.elapsed() < STORE || *rows == rows_done || self.locks.writer().is_some() {
-            return Ok(());
-        }
-        (*at, *rows) = (Instant::now(), rows_done);
-        let values = (rows_done, rows_total, rows_per_second);
-        match session.transact(|conn| Ok(conn.run("store the progress", sql, values)?)) {
-            Ok(done) if done.stop => self.stop(Stop::Requested),
-            // The next batch finds out what changed.
-            Ok(_) | Err(RunError::SchemaChanged) => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
     }
 
     /// What counts for the rates so far.
@@ -288,11 +228,6 @@ impl<'a> Pace<'a> {
     fn batch_rows_max(&self) -> u64 {
         let sample = if self.limits_estimate { &self.work } else { &self.last_batch };
         self.throttles.batch_rows_max(sample).min(self.tuning.batch_rows_max)
-    }
-
-    /// Corrects what the phase will pass.
-    pub(crate) fn total(&mut self, total: u64) {
-        self.progress.rows_total = total;
     }
 
     /// Ends the job after this batch.
@@ -356,7 +291,7 @@ impl<'a> Pace<'a> {
         if session.throttle().is_some() {
             session.set_throttle(None);
         }
-        self.progress.paused = None;
+        self.reporter.progress.paused = None;
         Ok(())
     }
 
@@ -470,12 +405,13 @@ impl<'a> Pace<'a> {
             self.told = (self.clock.elapsed(), if began { NEWS } else { patience * 4 });
             self.tell_unless_locked(session)?;
         }
-        self.progress.paused = reason;
-        self.show(false);
+        self.reporter.progress.paused = reason;
+        self.reporter.show(false);
         self.pace_workers(session.conn());
         let slice = pause.wait.clamp(Duration::from_millis(1), SLICE);
         self.clock.sleep(slice);
-        *self.progress.pauses.entry(pause.signal.trim_end_matches(':')).or_default() += slice;
+        *self.reporter.progress.pauses.entry(pause.signal.trim_end_matches(':')).or_default() +=
+            slice;
         self.listen(session)
     }
 
@@ -557,20 +493,17 @@ impl<'a> Pace<'a> {
 
     /// Lengthens the gap after the last batch, because the job's own threads work during it.
     pub(crate) fn allow_for_late_waiters(&mut self) {
-        self.gap_ends += self.politeness.late_wake_up();
+        self.gap.lengthen(self.politeness.late_wake_up());
     }
 
     /// What is left of the gap after the last batch.
     pub(crate) fn gap_left(&self) -> Duration {
-        self.gap_ends.saturating_sub(self.clock.now().monotonic)
+        self.gap.left()
     }
 
     /// Waits until that gap has ended.
     pub(crate) fn finish_gap(&self) {
-        let left = self.gap_left();
-        if !left.is_zero() {
-            self.clock.sleep(left);
-        }
+        self.gap.finish();
     }
 
     /// As [`Self::after_batch`], for a transaction that read `rows` rows and wrote only `written` of them. A limit on
@@ -597,7 +530,7 @@ impl<'a> Pace<'a> {
 
     fn leave_turn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
         self.batches += 1;
-        self.progress.locked += done.hold;
+        self.reporter.progress.locked += done.hold;
         self.listened = self.clock.elapsed();
         self.work.rows += rows;
         if rows > 0 {
@@ -618,29 +551,8 @@ impl<'a> Pace<'a> {
         let neighbour = self.locks.neighbour().is_some();
         self.has_seen_neighbour |= neighbour;
         self.politeness.observe(now, neighbour, done.foreign, done.was_busy);
-        self.gap_ends = now + self.politeness.gap(done.hold);
+        self.gap.begin(self.politeness.gap(done.hold));
         done.value
-    }
-
-    /// Counts rows as passed, and shows it now and then.
-    pub(crate) fn passed(&mut self, rows: u64) {
-        self.progress.rows_done += rows;
-        // Until they are counted, nothing is said of how many there are.
-        if self.progress.rows_total > 0 && self.progress.rows_done > self.progress.rows_total {
-            // Others insert ahead of us: how many are left is not known, and it is not done.
-            self.progress.rows_total = self.progress.rows_done + 1;
-        }
-        self.show(false);
-    }
-
-    fn show(&mut self, always: bool) {
-        if !always && self.shown.elapsed() < SHOW {
-            return;
-        }
-        self.shown = Instant::now();
-        self.progress.rows_per_second =
-            self.rate.update(self.clock.now().monotonic, self.progress.rows_done);
-        self.monitor.progress(&self.progress);
     }
 
     /// Waits while nothing is to be done, hearing the operator.
@@ -660,35 +572,7 @@ impl<'a> Pace<'a> {
                 return Err(RunError::Stopped(stop));
             }
         }
-        self.show(false);
+        self.reporter.show(false);
         self.store_progress(session)
-    }
-}
-
-/// Rows per second over about the last two seconds.
-#[derive(Debug)]
-struct RateMeter {
-    samples: std::collections::VecDeque<(Duration, u64)>,
-}
-
-impl RateMeter {
-    fn new() -> Self {
-        Self { samples: std::collections::VecDeque::with_capacity(32) }
-    }
-
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
-    fn update(&mut self, now: Duration, rows: u64) -> f64 {
-        self.samples.push_back((now, rows));
-        while self.samples.len() > 2
-            && self.samples.front().is_some_and(|(at, _)| now.saturating_sub(*at).as_secs() >= 2)
-        {
-            self.samples.pop_front();
-        }
-        match self.samples.front() {
-            Some((at, then)) if now > *at => {
-                rows.saturating_sub(*then) as f64 / (now.saturating_sub(*at)).as_secs_f64()
-            }
-            _ => 0.0,
-        }
     }
 }

@@ -12,7 +12,8 @@ use rusqlite::{Connection, TransactionBehavior};
 use super::alarm::Alarm;
 use super::budget::TransactionBudget;
 use super::firing::Firing;
-use super::waiters::Waiters;
+use super::gap::Waiters;
+use super::throttle::SystemClock;
 use crate::db::cluster::AgentStart;
 use crate::db::crdt::crsqlite;
 use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
@@ -185,7 +186,7 @@ impl<'a> Session<'a> {
             monitor,
             schema_version: 0,
             data_version: 0,
-            waiters: Waiters::default(),
+            waiters: Waiters::new(SystemClock::real()),
             throttle: None,
             began: Instant::now(),
             sampled: None,
@@ -375,7 +376,7 @@ impl<'a> Session<'a> {
         let hold = began.elapsed();
         self.monitor.commit(true);
         let foreign = data_version != self.data_version;
-        self.waiters.note(began, foreign);
+        self.waiters.note(hold, foreign);
         (self.data_version, self.schema_version) = (data_version, schema_version);
         Ok(Committed {
             value: (),

@@ -13,7 +13,6 @@ use super::analyse::rehearse::Step;
 use super::analyse::settings;
 use super::check::judge;
 use super::ledger::Ledger;
-use super::locked::gaps::Gaps;
 use super::locked::statement;
 use super::undo::log::capture;
 use super::way::{Recorded, Way};
@@ -24,6 +23,7 @@ use crate::db::written::WriteMeter;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::application::sqlite_version;
 use crate::job::error::Result;
+use crate::job::gap::Stretch;
 use crate::job::journal::SMALL_BYTES_MAX;
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
@@ -31,6 +31,7 @@ use crate::job::report::{Outcome, RunReport};
 use crate::job::session;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
+use crate::job::throttle::SystemClock;
 use crate::job::throttle::Tuning;
 use crate::migration::Migration;
 
@@ -52,9 +53,9 @@ pub(crate) fn run(
         }
         let Some(shared) = &mut shared else { break };
         let done = shared.run(migration, &options, monitor);
-        shared.gaps.iter_mut().for_each(Gaps::after_lock);
+        shared.gaps.iter_mut().for_each(Stretch::after_lock);
         let Ok(Some(mut report)) = done else {
-            shared.gaps.iter_mut().for_each(Gaps::leave);
+            shared.gaps.iter_mut().for_each(Stretch::leave);
             break;
         };
         count_bytes(&mut report);
@@ -100,7 +101,7 @@ struct Shared {
     scratch: Option<Connection>,
     schema_version: Option<i64>,
     /// If an application may have the database open unseen: it has tables, and is not in WAL mode.
-    gaps: Option<Gaps>,
+    gaps: Option<Stretch>,
 }
 
 impl Shared {
@@ -116,7 +117,7 @@ impl Shared {
             conn,
             scratch: None,
             schema_version: None,
-            gaps: may_be_open.then(Gaps::default),
+            gaps: may_be_open.then(|| Stretch::new(SystemClock::real())),
         })
     }
 

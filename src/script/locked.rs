@@ -3,7 +3,6 @@
 pub(crate) mod afterwards;
 pub(crate) mod deadline;
 pub(crate) mod estimate;
-pub(crate) mod gaps;
 pub(crate) mod long;
 pub(crate) mod statement;
 

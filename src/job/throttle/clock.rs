@@ -29,16 +29,24 @@ pub(crate) trait Clock: Send + Sync {
 
 /// The clock of the machine, whose monotonic time begins when it is made.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SystemClock(Instant);
+pub(crate) struct SystemClock {
+    began: Instant,
+    speed: u32,
+}
 
 impl SystemClock {
     pub fn new() -> Self {
-        Self(Instant::now())
+        Self { began: Instant::now(), speed: *SPEED }
+    }
+
+    /// A clock that is never accelerated, to wait for the busy handler of another process.
+    pub fn real() -> Self {
+        Self { began: Instant::now(), speed: 1 }
     }
 
     /// The monotonic time alone.
     pub fn elapsed(&self) -> Duration {
-        self.0.elapsed().saturating_mul(*SPEED)
+        self.began.elapsed().saturating_mul(self.speed)
     }
 
     /// The timeout to give to the operating system, so that `wait` passes on this clock.
@@ -53,6 +61,6 @@ impl Clock for SystemClock {
     }
 
     fn sleep(&self, wait: Duration) {
-        std::thread::sleep(Self::real_time(wait));
+        std::thread::sleep(wait / self.speed);
     }
 }

@@ -21,7 +21,7 @@ mod window;
 
 pub(crate) use clock::{Clock, Moment, SystemClock};
 use corrosion::Corrosion;
-pub(crate) use politeness::{Company, Politeness, least_gap};
+pub(crate) use politeness::{Company, Politeness};
 #[cfg(test)]
 pub(crate) use tests::SimulatedClock;
 pub use tuning::{Limits, Tuning, TuningError};

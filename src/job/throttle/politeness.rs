@@ -2,15 +2,10 @@
 //!
 //! Owns the judgement of who else is there and the measured speed of holds. Does not look at the
 //! database, sleep or count: the engine says what it saw and does what this says.
-//!
-//! # Why gaps
-//! `SQLite`'s busy handler only polls, so a job that locks again at once starves every waiter, at
-//! any batch size: what counts is gap / hold. A waiter cannot be seen either, so gaps stay as long
-//! as anybody else has the database open.
 
 use std::time::Duration;
 
-use crate::db::busy_handler;
+use crate::job::gap::{self, Rival};
 
 /// The smallest batch, unless `--batch-rows-max` is smaller: fewer rows cost more than they save.
 const BATCH_ROWS_MIN: u64 = 16;
@@ -28,18 +23,10 @@ const HOLD_ALONE: Duration = Duration::from_millis(25);
 const HOLD_QUIET: Duration = Duration::from_millis(4);
 /// The hold when others have been quiet for [`CALM_AFTER`].
 const HOLD_CALM: Duration = Duration::from_millis(8);
-/// The longest sleep of `SQLite`'s busy handler that a gap waits for.
-const AWAITED_SLEEP_MAX: Duration = Duration::from_millis(10);
-/// By how much a gap exceeds the sleep of a waiter, who may be woken late.
-const GAP_MARGIN: Duration = Duration::from_micros(250);
 /// How much of the longest hold a batch aims at while others write: the rest is for what varies.
 const BUSY_SHARE: f64 = 0.8;
-/// The same two for batches that are [`Politeness::set_tight`].
-const TIGHT_GAP_MARGIN: Duration = Duration::from_micros(150);
+/// The same for batches that are [`Politeness::set_tight`].
 const TIGHT_BUSY_SHARE: f64 = 0.9;
-/// How late a waiter may wake up on a core that the job's readers use. With it, a hold and its gap also take clearly longer
-/// than the waiter's second sleep of 2 ms, which would otherwise lead from one hold into the next.
-const LATE_WAKE_UP: Duration = Duration::from_micros(400);
 /// How much of a new measurement enters the estimate when a hold did not overrun.
 const WEIGHT: f64 = 0.3;
 
@@ -192,17 +179,17 @@ impl Politeness {
 
     /// The time that the writer owes the others after a hold.
     pub fn gap(&self, hold: Duration) -> Duration {
-        let margin = if self.is_tight { TIGHT_GAP_MARGIN } else { GAP_MARGIN };
+        let is_tight = self.is_tight;
         match self.company() {
             Company::Alone => Duration::ZERO,
-            Company::Quiet => (hold / 3).max(longest_sleep(Duration::ZERO) + margin),
-            Company::Busy => hold.max(longest_sleep(hold) + margin),
+            Company::Quiet => gap::length(hold, Rival::Quiet { is_tight }),
+            Company::Busy => gap::length(hold, Rival::Writing { is_tight }),
         }
     }
 
     /// What a gap needs in addition if the job's own threads work during it.
     pub(crate) fn late_wake_up(&self) -> Duration {
-        if self.company() == Company::Busy { LATE_WAKE_UP } else { Duration::ZERO }
+        if self.company() == Company::Busy { gap::LATE_WAKE_UP } else { Duration::ZERO }
     }
 
     /// How long nobody came, wrote or held the lock; forever when nobody ever did.
@@ -224,14 +211,4 @@ impl Politeness {
             Company::Busy => self.hold.mul_f64(BUSY_SHARE),
         }
     }
-}
-
-/// The shortest gap in which everybody who has met a `hold` gets the lock.
-pub(crate) fn least_gap(hold: Duration) -> Duration {
-    longest_sleep(hold) + TIGHT_GAP_MARGIN
-}
-
-/// The time in which everybody is due to wake up who has met a `hold`: the longer it was, the longer they sleep by its end.
-fn longest_sleep(hold: Duration) -> Duration {
-    busy_handler::sleep_after(hold.saturating_sub(GAP_MARGIN / 4)).min(AWAITED_SLEEP_MAX)
 }
