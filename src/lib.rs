@@ -67,7 +67,7 @@ mod script;
 
 #[doc(inline)]
 pub use api::engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
-pub use api::facade::{Options, close, forget, plan, rollback, run, status, verify};
+pub use api::facade::{Options, close, forget, plan, rollback, run, run_all, status, verify};
 pub use api::inspect::status::MigrationStatus;
 #[doc(inline)]
 pub use db::Datum as Value;

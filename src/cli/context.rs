@@ -64,7 +64,7 @@ impl Context {
 
     /// The id of the migration.
     pub fn id(&self) -> Result<String, Failure> {
-        id(self.name())
+        self.part.group.as_ref().map_or_else(|| id(self.name()), |group| Ok(group.id.to_string()))
     }
 
     /// The id of the migration, if the command is about one.
@@ -128,6 +128,9 @@ impl Context {
     }
 
     fn load_migration(&self) -> Result<Migration, Failure> {
+        if let Some(group) = &self.part.group {
+            return Ok(Migration::clone(group));
+        }
         let (name, path) = (self.name(), Path::new(self.name()));
         if !is_id(name) {
             return Ok(Migration::load(path)?);

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use super::front::front_of;
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, modes, output, units};
+use super::{Context, Failure, group, modes, output, units};
 use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
 use crate::db::quote::ident;
 use crate::db::{self, Access};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::migration::tools::folder;
 use crate::script::undo::reversible;
 
 /// Runs `close`: derives what has changed, verifies, and stops following.
@@ -70,20 +69,15 @@ fn down_file(migration: &Migration, context: &Context) -> Result<Option<Migratio
     let is_given = context.cli.args.value_source("down").is_some();
     let is_kept =
         || reversible::is_kept(&db::open(&context.db, Access::Read)?, migration.id.as_str());
-    let path = match context.get::<PathBuf>("down") {
-        Some(path) => Some(path),
-        None if context.part.in_folder.is_some() => {
-            is_kept()?.then(|| folder::way_down(&migration.path)).flatten()
+    match context.get::<PathBuf>("down") {
+        Some(path) => Ok(Some(Migration::load_down(&path)?)),
+        None if context.part.in_folder.is_some() && is_kept()? => group::way_down(migration),
+        None if context.part.in_folder.is_none() && is_given => {
+            let problem = format!("{} has no way down; name one with --down FILE", context.name());
+            group::way_down(migration)?.map(Some).ok_or_else(|| Failure::refused(problem))
         }
-        None if is_given => Some(folder::way_down(&migration.path).ok_or_else(|| {
-            Failure::refused(format!(
-                "{} has no way down; name one with --down FILE",
-                context.name()
-            ))
-        })?),
-        None => None,
-    };
-    Ok(path.map(|path| Migration::load_down(&path)).transpose()?)
+        None => Ok(None),
+    }
 }
 
 pub(super) fn rolled_back(
@@ -127,7 +121,7 @@ pub(super) fn rolled_back(
 pub fn forget(context: &Context) -> Result<Outcome, Failure> {
     let id = context.id()?;
     let options = RunOptions { cancel: Arc::clone(&context.cancel), ..RunOptions::default() };
-    let report = engine::forget_with(&context.db, &id, &options)?;
+    let report = engine::group::forget(&context.db, &id, &options)?;
     context.tell(&Ending::done(&id), &report, || forgotten(&report))
 }
 

@@ -22,6 +22,11 @@ pub(super) struct InFolder {
     pub double_quoted_text: bool,
     /// The ids of all its files.
     pub ids: Arc<[String]>,
+    /// A digest of all its files.
+    pub digest: String,
+    /// For a group: the history rows of its members, and whether one has begun with `--reversible`.
+    pub member_history: std::collections::BTreeMap<String, HistoryRow>,
+    pub is_reversible: bool,
 }
 
 /// The flag of the commands that depend on a folder's tool.
@@ -55,6 +60,12 @@ pub(super) fn add_to(mut options: SqlOptions, context: &Context) -> SqlOptions {
         options.foreign_keys = options.foreign_keys.or(folder.foreign_keys);
         options.double_quoted_text |= folder.double_quoted_text;
         options.folder = Some(folder.ids);
+        options.deploy = Some(folder.digest);
+        options.member_history = folder.member_history;
+        options.reversible |= folder.is_reversible;
+    }
+    if context.part.precedes_failed_file {
+        options.precede_failed_file();
     }
     options
 }

@@ -16,6 +16,7 @@ mod flag_groups;
 mod fleet;
 mod front;
 mod functions;
+mod group;
 mod help;
 mod history;
 mod init;
@@ -127,6 +128,9 @@ fn dispatch(context: &Context) -> Result<Outcome, Failure> {
     }
     if let Some(sequence) = &context.part.sequence {
         return sequence::run(sequence, context);
+    }
+    if let Some(resolved) = group::resolve(context)? {
+        return dispatch(&resolved).map_err(|failure| resolved.with_member_lines(failure));
     }
     match context.cli.verb.as_str() {
         "init" => init::run(context),

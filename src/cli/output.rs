@@ -86,6 +86,10 @@ impl Context {
         about: &impl Serialize,
         text: impl FnOnce() -> String,
     ) -> Result<Outcome, Failure> {
+        if let Some(group) = &self.part.group {
+            let about = serde_json::to_value(about).unwrap_or_default();
+            return super::group::tell(group, self, (ending, about), &text());
+        }
         if let Some(answer) = &self.part.answer {
             *answer.lock() = Some(Answer::new(ending, about));
             // Only the text of a sequence is shown step by step.

@@ -21,6 +21,10 @@ pub(super) struct Part {
     pub name: Option<String>,
     /// What its folder says about that migration.
     pub in_folder: Option<super::history::InFolder>,
+    /// Replaces that migration by a group.
+    pub group: Option<Arc<crate::migration::Migration>>,
+    /// Whether its group was given up, because a later member has failed.
+    pub precedes_failed_file: bool,
     /// Whether the database is one of many: then only the summary of all is shown.
     pub is_one_of_many: bool,
     /// Replaces `--follow`.
@@ -40,6 +44,8 @@ impl Part {
             sequence: None,
             name: None,
             in_folder: None,
+            group: None,
+            precedes_failed_file: false,
             is_one_of_many: false,
             follow: None,
             limits: Map::new(),
@@ -83,6 +89,12 @@ impl Answer {
 }
 
 impl Context {
+    /// Has the failure of a group name the files and lines of its members.
+    pub(super) fn with_member_lines(&self, failure: Failure) -> Failure {
+        let Some(group) = &self.part.group else { return failure };
+        Failure { message: group.with_member_lines(&failure.message), ..failure }
+    }
+
     /// Runs `command` and returns its result; `None` if it reported none.
     pub(super) fn capture<T>(
         &self,
@@ -95,7 +107,7 @@ impl Context {
             Err(mut failure) => {
                 let name = Some(self.name()).filter(|name| !name.is_empty());
                 failure.message = filled_in(&failure.message, name, &self.db);
-                Some(Answer::failed(failure))
+                Some(Answer::failed(self.with_member_lines(failure)))
             }
         }
     }

@@ -69,6 +69,15 @@ pub(super) fn tell(
     context: &Context,
 ) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
+    if let Some((group, script)) = context.part.group.as_ref().zip(report.script.as_ref()) {
+        let (members, mut about) = (engine::member_reports(group, report), json!(report));
+        if context.part.in_folder.is_some() {
+            about["members"] = json!(members);
+        }
+        let texts: String = members.iter().map(super::script::ran_member).collect();
+        return context
+            .tell(&ending, &about, || texts + &super::script::ran(report, script, context));
+    }
     if let Some(script) = &report.script {
         return context.tell(&ending, report, || super::script::ran(report, script, context));
     }

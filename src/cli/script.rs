@@ -27,7 +27,10 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         online_indexes: is_set("online-indexes"),
         history: None,
         folder: None,
-        atomic: is_set("atomic"),
+        deploy: None,
+        together: is_set("together"),
+        member_history: std::collections::BTreeMap::new(),
+        atomic: is_set("atomic") || is_set("together"),
         prepare: is_set("prepare"),
         no_proof: is_set("no-proof"),
         prove: is_set("prove"),
@@ -53,16 +56,26 @@ fn rows(count: u64) -> String {
     units::several(count, "row")
 }
 
-/// What a run has done.
+/// The label and the result of each statement.
+fn statement_lines(script: &ScriptReport) -> Vec<(String, String)> {
+    let line = |one: &StatementReport| (format!("line {}", one.line), statement(one, script));
+    script.statements.iter().map(line).collect()
+}
+
+/// What a run has done for one member of a group.
+pub(super) fn ran_member(report: &RunReport) -> String {
+    let Some(script) = &report.script else { return String::new() };
+    let lines = statement_lines(script);
+    let lines: Vec<_> = lines.iter().map(|(label, text)| (label.as_str(), text.clone())).collect();
+    format!("{}: {}\n{}", report.migration, headline(report, script), output::aligned(&lines))
+}
+
+/// What a run has done. The statements of a group are listed by [`ran_member`].
 pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) -> String {
     let outcome = Outcome::from(report.outcome);
-    let labels: Vec<String> =
-        script.statements.iter().map(|statement| format!("line {}", statement.line)).collect();
-    let mut lines: Vec<(&str, String)> = labels
-        .iter()
-        .map(String::as_str)
-        .zip(script.statements.iter().map(|one| statement(one, script)))
-        .collect();
+    let own = if context.part.group.is_some() { Vec::new() } else { statement_lines(script) };
+    let mut lines: Vec<(&str, String)> =
+        own.iter().map(|(label, text)| (label.as_str(), text.clone())).collect();
     if let Some((way, reason)) = script.way.as_ref().zip(script.way_reason.as_ref()) {
         lines.push(("way", format!("{way}, because {}", shown(reason))));
     }
@@ -281,7 +294,7 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
         .get::<PathBuf>("down")
         .map(|path| format!(" --down {}", shell::word(&path.to_string_lossy())));
     // The command names the file, which takes its tool's way down only if it is asked to.
-    let own = crate::migration::tools::folder::way_down(context.name().as_ref());
+    let own = context.migration().and_then(|file| super::group::way_down(&file)).ok().flatten();
     let is_implied = context.part.in_folder.is_some() || context.cli.args.contains_id("down");
     let down = down.or_else(|| (is_implied && own.is_some()).then(|| " --down".to_owned()));
     let again = with_functions(context, "rollback") + &down.unwrap_or_default();
@@ -296,6 +309,14 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
     format!("{}: rolled back in part: {reason}\n{}", report.migration, output::aligned(&lines))
 }
 
+/// A row that a member of a group has left alone.
+#[derive(serde::Serialize)]
+struct LeftInGroup<'m> {
+    #[serde(flatten)]
+    row: engine::LeftRow,
+    migration: &'m str,
+}
+
 /// Writes the rows that were left alone where `--left` says, as JSON lines.
 pub(super) fn list_left(context: &Context, id: &str) -> Result<(), Failure> {
     let Some(path) = context.get::<PathBuf>("left") else { return Ok(()) };
@@ -304,9 +325,15 @@ pub(super) fn list_left(context: &Context, id: &str) -> Result<(), Failure> {
     let mut output = BufWriter::new(NewFile::create(&path, Some(&context.db)).map_err(&failed)?);
     let mut written = Ok(());
     engine::rows_left(&context.db, id, &mut |row| {
-        written = serde_json::to_writer(&mut output, &row)
-            .map_err(std::io::Error::from)
-            .and_then(|()| writeln!(output));
+        let stored = if let Some(group) = &context.part.group {
+            let (file, line) = group.locate(row.line);
+            let row =
+                LeftInGroup { row: engine::LeftRow { line, ..row }, migration: file.id.as_str() };
+            serde_json::to_writer(&mut output, &row)
+        } else {
+            serde_json::to_writer(&mut output, &row)
+        };
+        written = stored.map_err(std::io::Error::from).and_then(|()| writeln!(output));
         written.is_ok()
     })?;
     Ok(written.and_then(|()| output.into_inner()?.finish()).map_err(failed)?)
@@ -321,7 +348,13 @@ fn with_functions(context: &Context, verb: &str) -> String {
 fn new_run(context: &Context) -> String {
     let folder = context.cli.migration().filter(|name| std::path::Path::new(name).is_dir());
     let mut words = vec![shell::dotfill("run", folder.unwrap_or(context.name()), &context.db)];
-    for name in ["reversible", "atomic", "in-place", "double-quoted-text"] {
+    if let Some(group) = context.part.group.as_ref().filter(|_| folder.is_none()) {
+        let paths = group.members().iter().map(|member| member.file.path.to_string_lossy());
+        let files: Vec<_> = paths.map(|path| shell::word(&path)).collect();
+        let db = shell::word(&context.db.to_string_lossy());
+        words = vec![format!("dotfill run {} --db {db}", files.join(" "))];
+    }
+    for name in ["together", "reversible", "atomic", "in-place", "double-quoted-text"] {
         words.extend((context.get(name) == Some(true)).then(|| format!("--{name}")));
     }
     for name in ["tool", "foreign-keys", "max-lock"] {

@@ -70,9 +70,14 @@ struct Status<'s> {
 }
 
 impl Status<'_> {
+    /// The id of its group, or else its own.
+    fn running_id(&self) -> &str {
+        self.way.as_ref().and_then(|way| way.group.as_deref()).unwrap_or(&self.stored.id)
+    }
+
     /// Whether the migration `id` is the way back from this one.
     fn goes_back_by(&self, id: &str) -> bool {
-        reversible::is_named_after(id, self.stored.id.as_str())
+        reversible::is_named_after(id, self.running_id())
             && self.way.as_ref().is_some_and(|way| way.way_back.is_some())
     }
 }
@@ -168,10 +173,18 @@ fn phase(one: &MigrationStatus, phase: &str) -> String {
 /// What else there is to know or to do, one line each.
 fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
     let (one, way) = (status.stored, status.way.as_ref());
-    let (id, count) = (&one.id, units::count);
+    let (id, count) = (status.running_id(), units::count);
+    let members = all.iter().filter(|other| id != one.id && other.running_id() == id);
+    let members: Vec<&str> = members.map(|member| member.stored.id.as_str()).collect();
+    if members.last().is_some_and(|last| *last != one.id) {
+        return String::new();
+    }
     let closing = "old writes that arrive wait until all replicas refuse them".to_owned();
     let mut lines: Vec<String> = one.is_closing.then_some(closing).into_iter().collect();
     lines.extend(one.problem.clone());
+    if !members.is_empty() && !matches!(one.phase, Phase::Closed | Phase::RolledBack) {
+        lines.push(format!("the group of {}", members.join(", ")));
+    }
     // The way of a file that is over matters only if it has switched something.
     let is_unfinished = matches!(one.phase, Phase::Filling | Phase::Failed);
     let is_told =
@@ -207,7 +220,7 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
         _ => return text,
     };
     if let Some(file) = all.iter().find(|file| file.goes_back_by(id)) {
-        let command = dotfill("rollback", &file.stored.id, &context.db);
+        let command = dotfill("rollback", file.running_id(), &context.db);
         return text
             + &output::aligned(&output::next(
                 command,

@@ -1,12 +1,29 @@
 //! The foreign keys of a schema.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, ffi};
 
 use super::quote::{all, ident};
 use super::{DbError, Sql};
 
 /// One column of a foreign key: child, parent, position, both columns and both actions.
 type Listed = (String, String, u32, String, Option<String>, String, String);
+
+/// Does to deferred foreign keys what a commit does, and leaves the transaction open: fails if one
+/// is violated, and ends `defer_foreign_keys`.
+#[expect(unsafe_code, reason = "SQLite tells it through its C interface only")]
+pub(crate) fn settle_deferred(conn: &Connection) -> rusqlite::Result<()> {
+    let (mut violated, mut most) = (0, 0);
+    // SAFETY: the connection is open, and the call only writes the two numbers.
+    unsafe {
+        let counter = ffi::SQLITE_DBSTATUS_DEFERRED_FKS;
+        ffi::sqlite3_db_status(conn.handle(), counter, &raw mut violated, &raw mut most, 0);
+    }
+    if violated == 0 {
+        return conn.pragma_update(None, "defer_foreign_keys", false);
+    }
+    let error = ffi::Error::new(ffi::SQLITE_CONSTRAINT_FOREIGNKEY);
+    Err(rusqlite::Error::SqliteFailure(error, Some("FOREIGN KEY constraint failed".to_owned())))
+}
 
 /// A foreign key.
 #[derive(Clone, Debug)]

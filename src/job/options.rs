@@ -114,11 +114,23 @@ pub struct SqlOptions {
     pub ignore_sqlite_version: bool,
     /// The ids of all files of the folder that it belongs to.
     pub(crate) folder: Option<Arc<[String]>>,
+    /// A digest of all files of the command, which has joined those that depend on each other.
+    pub(crate) deploy: Option<String>,
+    /// Makes one group of all pending files.
+    pub(crate) together: bool,
+    /// For a group: the history row of each member, by its id.
+    pub(crate) member_history: std::collections::BTreeMap<String, crate::migration::HistoryRow>,
     /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
     pub(crate) tracks_writes: bool,
 }
 
 impl SqlOptions {
+    /// Adapts them to the members of a group before one that has failed. Until such a file has
+    /// taken effect, the next command can join it with the failed one again.
+    pub(crate) fn precede_failed_file(&mut self) {
+        (self.deploy, self.atomic) = (None, !self.in_place);
+    }
+
     /// Whether the file is one of many that a database will run.
     pub(crate) fn is_part_of_history(&self) -> bool {
         self.folder.is_some() || self.history.is_some()

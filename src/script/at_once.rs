@@ -2,6 +2,8 @@
 //! connection and one copy of the schema for all files, and one transaction for each. It takes no lease, and leaves the
 //! same records as the locked way does for a packed file.
 //!
+//! Files that depend on each other share one transaction, and still get a record each.
+//!
 //! A file that does not fit, fails or takes too long is rolled back and left to the usual way, which says why.
 
 use std::path::Path;
@@ -35,10 +37,14 @@ use crate::job::throttle::SystemClock;
 use crate::job::throttle::Tuning;
 use crate::migration::Migration;
 
+/// A file with its options.
+type File<'m> = (&'m Migration, RunOptions);
+
 /// Runs the first of `files`, as many as fit this way, and returns their reports once all of them are durable.
+/// Each item is a single file or a group.
 pub(crate) fn run(
     db: &Path,
-    files: &mut dyn Iterator<Item = (&Migration, RunOptions)>,
+    files: &mut dyn Iterator<Item = Vec<File<'_>>>,
     monitor: &dyn Monitor,
 ) -> Result<Vec<RunReport>> {
     let (mut shared, mut reports) = (None, Vec::<RunReport>::new());
@@ -47,19 +53,19 @@ pub(crate) fn run(
         let before = std::mem::replace(&mut counted, meter.bytes());
         report.script.iter_mut().for_each(|script| script.bytes_written += counted - before);
     };
-    for (migration, options) in files.take_while(|(_, options)| fits(db, options)) {
+    for group in files.take_while(|group| group.iter().all(|(_, options)| fits(db, options))) {
         if shared.is_none() {
             shared = Shared::open(db).ok();
         }
         let Some(shared) = &mut shared else { break };
-        let done = shared.run(migration, &options, monitor);
+        let done = shared.run(&group, monitor);
         shared.gaps.iter_mut().for_each(Stretch::after_lock);
-        let Ok(Some(mut report)) = done else {
+        let Ok(Some(mut done)) = done else {
             shared.gaps.iter_mut().for_each(Stretch::leave);
             break;
         };
-        count_bytes(&mut report);
-        reports.push(report);
+        done.last_mut().into_iter().for_each(&mut count_bytes);
+        reports.extend(done);
     }
     // An interrupted statement leaves its rows there.
     capture::take_events();
@@ -121,14 +127,9 @@ impl Shared {
         })
     }
 
-    /// Runs one file in one transaction. After `None` or an error nothing is written, and `self` is of no further use.
-    fn run(
-        &mut self,
-        migration: &Migration,
-        options: &RunOptions,
-        monitor: &dyn Monitor,
-    ) -> Result<Option<RunReport>> {
-        let (began, id) = (Instant::now(), migration.id.as_str());
+    /// Runs `files` in one transaction. After `None` or an error nothing is written, and `self` is of no further use.
+    fn run(&mut self, files: &[File<'_>], monitor: &dyn Monitor) -> Result<Option<Vec<RunReport>>> {
+        let (began, options) = (Instant::now(), &files[0].1);
         // The usual way closes a reversible file that is in the way.
         if Ledger::unpacked(&self.conn)?.iter().any(|(_, other)| other.way_back.is_some()) {
             return Ok(None);
@@ -142,20 +143,12 @@ impl Shared {
         let early = self.gaps.is_none().then(lock).transpose()?;
         let data_version: i64 = conn.setting("data_version")?;
         let version: i64 = conn.setting("schema_version")?;
-        let is_recorded =
-            options.sql.history.as_ref().map(|row| row.is_present(conn)).transpose()?;
-        if self.schema_version.is_some_and(|known| known != version)
-            || is_recorded.flatten() == Some(true)
-            || Phase::of(conn, id)?.is_some()
-        {
+        if self.schema_version.is_some_and(|known| known != version) {
             return Ok(None);
         }
-        let (mut ledger, steps, _) = judge(conn, &mut self.scratch, migration, options)?;
-        if !locked::can_run(conn, &ledger, &steps)?
-            || steps.iter().any(|step| step.upkeep().is_some() || step.attaches())
-        {
-            return Ok(None);
-        }
+        let judged = files.iter().map(|file| judge_new(conn, &mut self.scratch, file));
+        let Some(mut judged) = judged.collect::<Result<Option<Vec<_>>>>()? else { return Ok(None) };
+
         let max_lock = options.sql.effective_max_lock();
         let limit = self.gaps.as_mut().map_or(max_lock, |gaps| gaps.before_lock(max_lock));
         let tx = early.map_or_else(lock, Ok)?;
@@ -167,22 +160,65 @@ impl Shared {
             state::create_parts(conn, &[Part::Job])?;
             db::application::record(conn, sqlite)?;
         }
-        MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
-        let Some(rows_written) = apply(conn, (migration, options), &mut ledger, &steps, limit)?
-        else {
+        let Some(mut reports) = apply_all(conn, files, &mut judged, limit)? else {
             return Ok(None);
         };
-        let report = complete(conn, (migration, options), &mut ledger)?;
         self.schema_version = Some(conn.setting("schema_version")?);
         monitor.commit(false);
         tx.commit().doing("commit a migration")?;
         monitor.commit(true);
-        for warning in &application::warnings(migration, &steps) {
-            monitor.warn(warning);
+
+        for ((migration, _), (_, steps)) in files.iter().zip(&judged) {
+            for warning in &application::warnings(migration, steps) {
+                monitor.warn(warning);
+            }
         }
-        let report = RunReport { outcome: Outcome::Complete, rows_written, batches: 1, ..report };
-        Ok(Some(report.timed(began)))
+        let last = reports.pop().map(|last| RunReport { batches: 1, ..last }.timed(began));
+        reports.extend(last);
+        Ok(Some(reports))
     }
+}
+
+/// The ledger and the steps of a file; `None` if it has begun, or does not fit this way.
+fn judge_new(
+    conn: &Connection,
+    scratch: &mut Option<Connection>,
+    (migration, options): &File<'_>,
+) -> Result<Option<(Ledger, Vec<Step>)>> {
+    let is_recorded = options.sql.history.as_ref().map(|row| row.is_present(conn)).transpose()?;
+    if is_recorded.flatten() == Some(true) || Phase::of(conn, migration.id.as_str())?.is_some() {
+        return Ok(None);
+    }
+    history::members::check_runs_once(conn, migration)?;
+
+    let (ledger, steps, _) = judge(conn, scratch, migration, options)?;
+    let fits = locked::can_run(conn, &ledger, &steps)?
+        && !steps.iter().any(|step| step.upkeep().is_some() || step.attaches());
+    Ok(fits.then_some((ledger, steps)))
+}
+
+/// Runs and records each file in the caller's transaction; `None` if that takes longer than `limit`.
+fn apply_all(
+    conn: &Connection,
+    files: &[File<'_>],
+    judged: &mut [(Ledger, Vec<Step>)],
+    limit: Duration,
+) -> Result<Option<Vec<RunReport>>> {
+    let (began, mut reports) = (Instant::now(), Vec::new());
+    for ((migration, options), (ledger, steps)) in files.iter().zip(judged) {
+        let (id, left) = (migration.id.as_str(), limit.saturating_sub(began.elapsed()));
+        if !reports.is_empty() {
+            db::foreign_keys::settle_deferred(conn).doing("check foreign keys")?;
+        }
+
+        MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
+        let Some(rows_written) = apply(conn, (migration, options), ledger, steps, left)? else {
+            return Ok(None);
+        };
+        let report = complete(conn, (migration, options), ledger)?;
+        reports.push(RunReport { outcome: Outcome::Complete, rows_written, ..report });
+    }
+    Ok(Some(reports))
 }
 
 /// Runs the statements, and counts the rows that they write; `None` if that takes longer than `limit`.

@@ -1,5 +1,6 @@
 //! What is refused of a SQL file before anything is written, and how a file begins or continues.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use rusqlite::Connection;
@@ -9,6 +10,7 @@ use super::analyse::references::check_dangling;
 use super::analyse::rehearse::{Step, copy_schema, place, refused, rehearse, statements};
 use super::conflicts::checks::{check_is_free, lost};
 use super::connection::Equipment;
+use super::history::members::StoredGroup;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use super::locked::deadline::until_cancelled;
@@ -114,8 +116,8 @@ pub(super) fn judge(
     let before = Definition::all(schema)?;
     let mut steps = rehearse(schema, migration, &ledger, options)?;
     super::undo::reversible::check_reversible(conn, migration, &ledger, &steps)?;
-    let closable = options.sql.folder.as_deref().unwrap_or_default();
-    super::undo::reversible::check_is_free(conn, migration, &steps, closable)?;
+    let closable = ids_of_folder(conn, options)?;
+    super::undo::reversible::check_is_free(conn, migration, &steps, &closable)?;
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     for step in &steps {
@@ -137,6 +139,17 @@ pub(super) fn judge(
     super::application::check(conn, (&before, schema), migration, (&mut steps, &choice), options)?;
     ledger.way = Some(choice.recorded());
     Ok((ledger, steps, choice))
+}
+
+/// The ids of the files in the folder of this run, and of their groups.
+fn ids_of_folder<'o>(conn: &Connection, options: &'o RunOptions) -> Result<Cow<'o, [String]>> {
+    let mut ids = Cow::from(options.sql.folder.as_deref().unwrap_or_default());
+    for group in StoredGroup::all(conn)? {
+        if group.roster.members.iter().all(|member| ids.contains(&member.id)) {
+            ids.to_mut().push(group.id);
+        }
+    }
+    Ok(ids)
 }
 
 /// A copy of the schema on which a statement that needs a function or collation of the application
@@ -209,6 +222,9 @@ pub(super) fn continued(
 /// Refuses the text of a file that has run under another name.
 fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) -> Result<()> {
     let id = migration.id.as_str();
+    if let members @ [_, ..] = migration.recorded_members() {
+        return members.iter().try_for_each(|member| check_is_new(conn, &member.file, options));
+    }
     // For a single file with a history row, the caller's history says what is new.
     let is_recorded = options.sql.history.is_some() && options.sql.folder.is_none();
     if options.sql.run_again || is_recorded || statements(migration).is_empty() {

@@ -2,17 +2,15 @@
 
 use rusqlite::Connection;
 
-use super::analyse::rehearse::statements;
 use super::conflicts::checks::check_intact;
 use super::conflicts::rules::RowStates;
 use super::in_place::{follow, stale};
 use super::ledger::Ledger;
-use super::ledger::packed;
 use super::ledger::phase::not_finished;
 use super::runner::Runner;
 use super::undo::from_log::purge_log;
 use super::undo::from_log::rollback_obstacle;
-use crate::db::{DbError, Sql};
+use crate::db::DbError;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::known::check_unedited;
@@ -29,21 +27,6 @@ pub(super) fn pack(runner: &mut Runner<'_, '_>) -> Result<()> {
         runner.transact(|conn, ledger| Ok(ledger.pack(conn)?))?;
     }
     Ok(())
-}
-
-/// Records a file as run and closed, without running it. It has a row in `_dotfill_migrations` and no ledger, and the
-/// caller holds a write transaction.
-pub(crate) fn record_as_closed(conn: &Connection, migration: &Migration) -> Result<(), DbError> {
-    let (id, mut ledger) = (migration.id.as_str(), Ledger::new(conn)?);
-    ledger.done = statements(migration).iter().map(|one| one.digest.clone()).collect();
-    packed::create(conn)?;
-    ledger.create_row(conn, id)?;
-    ledger.is_packed = true;
-    ledger.save(conn)?;
-    let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
-    conn.run("record the file", sql, (id, migration.digest, &migration.text))?;
-    state::event(conn, id, "closed", "recorded as applied by --baseline, and not run")?;
-    Proof::default().save(conn, id, Phase::Closed)
 }
 
 /// Closes a file under its lease; returns the rows that were verified.

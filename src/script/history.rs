@@ -7,6 +7,8 @@
 //! `_dotfill_history(migration, insert_sql, delete_sql, exists_sql, is_written)` keeps the caller's statements from the
 //! file's start, so that a command that names the file only by its id writes and deletes the row too.
 
+pub(crate) mod members;
+
 use rusqlite::Connection;
 
 use crate::db::{self, DbError, Doing, Sql};
@@ -28,7 +30,11 @@ const CREATE: &str = "CREATE TABLE IF NOT EXISTS _dotfill_history (/* version 1 
 
 /// Stores the statements that `options` has for the row. The caller holds a write transaction.
 pub(super) fn begin(conn: &Connection, id: &str, options: &RunOptions) -> Result<(), DbError> {
-    let Some(row) = &options.sql.history else { return Ok(()) };
+    options.sql.member_history.iter().try_for_each(|(member, row)| store(conn, member, row))?;
+    options.sql.history.iter().try_for_each(|row| store(conn, id, row))
+}
+
+fn store(conn: &Connection, id: &str, row: &HistoryRow) -> Result<(), DbError> {
     let what = "store the history row";
     conn.execute_batch(CREATE).doing(what)?;
     let sql = "INSERT INTO _dotfill_history VALUES (?1, ?2, ?3, ?4, 0) \
@@ -45,9 +51,14 @@ pub(crate) fn complete(
 ) -> Result<()> {
     let id = migration.id.as_str();
     begin(conn, id, options)?;
+    members::record_done(conn, migration, usize::MAX)?;
+    Ok(write(conn, id)?)
+}
+
+fn write(conn: &Connection, id: &str) -> Result<(), DbError> {
     let Some((row, false)) = read(conn, id)? else { return Ok(()) };
     insert(conn, &row)?;
-    Ok(set_written(conn, id, true)?)
+    set_written(conn, id, true)
 }
 
 /// Writes a row into the tool's table, unless it is there.
@@ -71,9 +82,15 @@ pub(super) fn is_reverted(conn: &Connection, id: &str) -> Result<bool, DbError> 
 
 /// Refuses to roll back a finished file if the tool has reverted it, or if its row cannot be deleted afterwards.
 pub(super) fn check_roll_back(job: &mut Job<'_>) -> Result<()> {
-    let (id, options) = (job.id(), job.options);
-    let has_row = options.sql.history.is_some() || is_written(job.conn(), id)?;
-    if !has_row || job.phase()? != Some(Phase::Following) {
+    if job.phase()? != Some(Phase::Following) {
+        return Ok(());
+    }
+    members::check_roll_back(job.conn(), job.migration)?;
+
+    // The row of a group's last member is deleted first.
+    let last = job.migration.recorded_members().last();
+    let (id, options) = (last.map_or(job.id(), |member| member.file.id.as_str()), job.options);
+    if options.sql.history.is_none() && !is_written(job.conn(), id)? {
         return Ok(());
     }
     let checked = job.session.transact_again(|conn| {
@@ -112,6 +129,11 @@ fn set_written(conn: &Connection, id: &str, is_written: bool) -> Result<(), DbEr
 
 /// Deletes the history row. The caller holds the write transaction that completes the rollback.
 pub(super) fn roll_back(conn: &Connection, id: &str) -> Result<(), DbError> {
+    members::roll_back(conn, id)?;
+    delete(conn, id)
+}
+
+fn delete(conn: &Connection, id: &str) -> Result<(), DbError> {
     let Some((row, true)) = read(conn, id)? else { return Ok(()) };
     let what = "delete the history row";
     if let Some(delete) = &row.delete

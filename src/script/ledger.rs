@@ -83,6 +83,12 @@ pub(super) struct Ledger {
     pub is_reversible: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub way_back: Option<way_back::Kept>,
+    /// The group as part of which it has run. That group has its undo log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// A digest of the files of the command that began it. No later one of those depends on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deploy: Option<String>,
     /// The last block whose rows were read back.
     pub verified: i64,
     /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
@@ -397,6 +403,7 @@ impl Ledger {
             let version = db::application::imitated(sqlite_version(conn, options)?);
             self.sqlite = Some(version).filter(|version| *version != SqliteVersion::own());
             self.skips_triggers = triggers::are_skipped(conn, id, options)?;
+            self.deploy = options.sql.deploy.clone().filter(|_| !options.sql.drop_anyway);
             self.now = options.sql.now.clone().unwrap_or(std::mem::take(&mut self.now));
         }
         self.is_reversible |= options.sql.reversible && self.done.is_empty();

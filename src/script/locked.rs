@@ -134,6 +134,7 @@ pub(crate) fn apply<'s>(
         before(step, ledger)?;
         edits.before(conn, step)?;
         written.push(statement::run_whole(conn, ledger, step, (&mut counts, keeps_undo))?);
+        settings::end_member(conn, &step.statement)?;
         ledger.done.push(step.statement.digest.clone());
     }
     edits.finish(conn)?;

@@ -13,6 +13,7 @@ mod conflicts;
 mod connection;
 mod cutover;
 mod end;
+pub(crate) mod group;
 pub(crate) mod history;
 mod in_place;
 mod key;
@@ -31,7 +32,7 @@ mod way;
 
 pub(crate) use check::{Checked, check, ways_back_in_the_way};
 pub use conflicts::left::{LeftRow, rows_left};
-pub(crate) use end::{close, forget, record_as_closed, why_only_forget};
+pub(crate) use end::{close, forget, why_only_forget};
 pub(crate) use in_place::calls::bottleneck;
 pub(crate) use in_place::follow::has_pending_rows;
 pub(crate) use in_place::verify::verify_record;

@@ -11,6 +11,7 @@ use super::check::{Checked, continued};
 use super::conflicts::checks::check_intact;
 use super::conflicts::rules::RowStates;
 use super::conflicts::write_log;
+use super::history::members;
 use super::in_place::plain;
 use super::in_place::{batches, follow, rebuild};
 use super::ledger::Ledger;
@@ -78,6 +79,7 @@ impl Runner<'_, '_> {
         self.track_and_count(steps)?;
         let mut rest = steps;
         while let Some(step) = rest.first() {
+            self.record_members()?;
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
             let taken = match &step.how {
                 _ if let Some(part) = &step.rebuild => rebuild::run(self, rest, part),
@@ -89,6 +91,15 @@ impl Runner<'_, '_> {
                 How::Afterwards => super::locked::afterwards::run(self, &rest[..1]).map(|()| 1),
             }?;
             rest = &rest[taken..];
+        }
+        Ok(())
+    }
+
+    /// In a group that runs in place, records the members whose statements are done.
+    fn record_members(&mut self) -> Result<()> {
+        let (group, done) = (self.job.migration, self.ledger.done.len());
+        if done > 0 && !group.recorded_members().is_empty() {
+            self.transact(|conn, _| Ok(members::record_done(conn, group, done)?))?;
         }
         Ok(())
     }
@@ -206,7 +217,7 @@ pub(crate) fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u6
         | RunError::Unverified { .. }),
     ) = &done
     {
-        let (id, message) = (job.id(), error.to_string());
+        let (id, message) = (job.id(), job.migration.with_member_lines(&error.to_string()));
         job.session.transact_again(|conn| {
             state::event(conn, id, "failed", &message)?;
             Ok(MigrationRow::set_phase(conn, id, Phase::Failed, None)?)
@@ -338,6 +349,7 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         let mut ledger = if let Some(ledger) = continued(conn, migration, options)? {
             ledger
         } else {
+            members::check_runs_once(conn, migration)?;
             let rolled_back = Ledger::read(conn, id)?;
             ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
             let mut ledger = Ledger::new(conn)?;

@@ -21,6 +21,9 @@ pub struct WayStatus {
     pub way: String,
     /// Why: a clause that follows "because".
     pub way_reason: String,
+    /// The id of the group of files with which it takes effect, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// Of a cut-over: `copying`, `loading`, `verifying`, `proving`, `catching up`, `prepared`, `switched` or `discarding`.
     pub stage: Option<&'static str>,
     /// The rows that this stage has passed, and all that it has to pass, once it has run for a second.

@@ -79,3 +79,12 @@ pub(super) fn allowed(migration: &Migration) -> Vec<&str> {
     });
     lists.flat_map(|names| names.split([',', ' ', '\t'])).collect()
 }
+
+/// A test for the warnings that no comment allows. In a group, a comment applies to its own file.
+pub(super) fn is_not_allowed(migration: &Migration) -> impl FnMut(&Warning) -> bool {
+    let mut by_file = std::collections::HashMap::new();
+    move |warning| {
+        let (file, _) = migration.locate(warning.line);
+        !by_file.entry(&file.id).or_insert_with(|| allowed(file)).contains(&warning.name.as_str())
+    }
+}

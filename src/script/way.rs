@@ -200,6 +200,9 @@ pub(crate) fn choose(
         None if ledger.needs_way_back() => {
             Choice::new(Way::CutOver, None, "--reversible asks for that")
         }
+        None if migration.roster().is_some() => {
+            Choice::new(Way::CutOver, None, "its migrations take effect together")
+        }
         None if options.sql.is_atomic() => Choice::new(
             Way::CutOver,
             None,

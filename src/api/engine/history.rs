@@ -82,7 +82,7 @@ pub(crate) fn record_as_applied(
                 Some(Phase::RolledBack) => discard(conn, id)?,
                 Some(_) => continue,
             }
-            script::record_as_closed(conn, file)?;
+            history::members::record_as_closed(conn, file, None)?;
         }
         Ok(())
     })
@@ -94,7 +94,7 @@ fn discard(conn: &Connection, id: &str) -> Result<(), DbError> {
     ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))
 }
 
-fn write(
+pub(super) fn write(
     db: &Path,
     options: &RunOptions,
     body: impl FnOnce(&Connection) -> Result<()>,

@@ -7,7 +7,9 @@ mod choice;
 mod close;
 mod derived;
 mod forget;
+pub(crate) mod group;
 mod history;
+mod member_names;
 #[cfg(feature = "cli")]
 mod revert;
 mod rollback;
@@ -40,6 +42,7 @@ pub use derived::revert::failure;
 pub use derived::run::run_with_deltas;
 pub use forget::{ForgetReport, forget, forget_with};
 pub(crate) use history::record_as_applied;
+pub(crate) use member_names::member_reports;
 #[cfg(feature = "cli")]
 pub(crate) use revert::{is_being_undone, revert};
 pub use rollback::{KeptColumn, RollbackReport, rollback};

@@ -13,6 +13,7 @@ use crate::job::options::{RunOptions, SqlOptions};
 use crate::job::report::Outcome;
 use crate::job::state::Phase;
 use crate::migration::{HistoryRow, Migration, MigrationId, script};
+use crate::script::history::members::StoredGroup;
 use crate::script::undo::reversible;
 
 /// The id under which the way down of the file `id` runs.
@@ -37,12 +38,20 @@ pub(crate) fn revert(
     monitor: &dyn Monitor,
 ) -> Result<RollbackReport> {
     down.id = own_id(id).ok_or_else(|| RunError::never_run(id, db))?;
-    let row = options.sql.history.as_ref().and_then(|row| row.delete.clone()).unwrap_or_default();
-    let record = format!(
-        "UPDATE _dotfill_migrations SET phase = {}, proof = NULL WHERE id = {};\n{row}",
-        text(Phase::RolledBack.as_str()),
-        text(id)
-    );
+    let group = StoredGroup::read(&db::open(db, Access::Read)?, id)?;
+    let members = group.iter().flat_map(|group| group.roster.members.iter().rev());
+    let rows =
+        members.map(|member| (member.id.as_str(), options.sql.member_history.get(&member.id)));
+    let undo = |(id, row): (&str, Option<&HistoryRow>)| {
+        format!(
+            "UPDATE _dotfill_migrations SET phase = {}, proof = NULL WHERE id = {};\n{}",
+            text(Phase::RolledBack.as_str()),
+            text(id),
+            row.and_then(|row| row.delete.as_deref()).unwrap_or_default()
+        )
+    };
+    let record = rows.chain([(id, options.sql.history.as_ref())]).map(undo);
+    let record = record.collect::<Vec<_>>().join(";\n");
     let sql = SqlOptions {
         history: Some(HistoryRow::new(record)),
         atomic: true,

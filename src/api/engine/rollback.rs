@@ -88,6 +88,7 @@ pub fn rollback(
     caught("rolling a migration back", || {
         engine_of(migration).roll_back(Call { db, migration, options, monitor })
     })
+    .map_err(|error| super::member_names::in_error(migration, error))
 }
 
 /// Ends `job`, which has rolled back what `cleared` says, with this `result`.

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 use super::attach::{Ended, Waiting, looking, stopped, told};
 use super::attest;
 use super::choice::{Call, Findings, engine_of};
+use super::member_names::{self, NamingMonitor};
 use crate::db::{self, Access, DbError};
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop};
@@ -40,12 +41,14 @@ pub fn run(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RunReport> {
+    let naming = NamingMonitor(migration, monitor);
+    let monitor: &dyn Monitor = if migration.roster().is_some() { &naming } else { monitor };
     match caught("running a migration", || run_or_wait(db, migration, options, monitor)) {
         Err(RunError::Panicked { doing }) => {
             let stage = caught(doing, || engine_of(migration).stage_after_panic(db, migration));
             Err(RunError::Panicked { doing: stage.ok().flatten().unwrap_or(doing) })
         }
-        done => done,
+        done => done.map_err(|error| member_names::in_error(migration, error)),
     }
 }
 

@@ -37,6 +37,7 @@ impl Engine for ScriptEngine {
 
     fn reconcile(&self, call: Call<'_>) -> Result<()> {
         super::history::reconcile(call.db, call.migration, call.options)?;
+        super::group::make_room(&call)?;
         way_back::close_earlier(&call)
     }
 

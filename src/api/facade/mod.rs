@@ -1,10 +1,12 @@
 //! The functions that applications call, re-exported at the crate's root. They add one rule to the engine:
 //! `Ok` means that the work is finished and verified.
 
+mod deploy;
 mod options;
 
 use std::path::Path;
 
+pub use deploy::run_all;
 pub use options::Options;
 
 use crate::api::engine::{
@@ -47,6 +49,8 @@ pub fn verify(
     migration: &Migration,
     options: &Options,
 ) -> Result<VerifyReport> {
+    let group = engine::group::of_member(db.as_ref(), migration.id.as_str())?;
+    let migration = group.as_ref().unwrap_or(migration);
     let report = engine::verify(db.as_ref(), migration, &options.look(), options.monitor.as_ref())?;
     if report.verdict == Verdict::Equal {
         return Ok(report);
@@ -79,6 +83,8 @@ pub fn close(
     migration: &Migration,
     options: &Options,
 ) -> Result<CloseReport> {
+    let group = engine::group::of_member(db.as_ref(), migration.id.as_str())?;
+    let migration = group.as_ref().unwrap_or(migration);
     let report = engine::close(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
     require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref())?;
     Ok(report)
@@ -93,6 +99,8 @@ pub fn rollback(
     migration: &Migration,
     options: &Options,
 ) -> Result<RollbackReport> {
+    let group = engine::group::to_roll_back(db.as_ref(), migration.id.as_str())?;
+    let migration = group.as_ref().unwrap_or(migration);
     let report = engine::rollback(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
     require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref())?;
     Ok(report)
@@ -103,7 +111,7 @@ pub fn rollback(
 /// # Errors
 /// Refuses a migration that is still open or running, and changes nothing then.
 pub fn forget(db: impl AsRef<Path>, id: &str, options: &Options) -> Result<ForgetReport> {
-    engine::forget_with(db.as_ref(), id, &options.run)
+    engine::group::forget(db.as_ref(), id, &options.run)
 }
 
 impl RunError {

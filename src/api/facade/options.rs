@@ -109,6 +109,12 @@ impl Options {
         self
     }
 
+    /// Makes all pending files of [`run_all`](crate::run_all) take effect at one moment, or none.
+    pub fn together(mut self, together: bool) -> Self {
+        self.run.sql.together = together;
+        self
+    }
+
     /// Keeps the former tables of a SQL file and a log of later writes until `close`, so that [`rollback`](crate::rollback)
     /// loses nothing, also after drops. Implies [`Self::atomic`].
     pub fn reversible(mut self, reversible: bool) -> Self {

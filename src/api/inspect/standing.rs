@@ -13,6 +13,7 @@ use crate::job::state::proof::{is_unchanged, recorded};
 use crate::job::state::{MigrationRow, Phase};
 use crate::replica::epoch::rows_waiting;
 use crate::script;
+use crate::script::history::members::StoredGroup;
 
 /// A migration that the database knows.
 #[derive(Clone, Debug)]
@@ -28,6 +29,8 @@ pub(crate) struct Standing {
     pub is_paused: bool,
     /// Whether dotfill has written its row into the history of the application's own tool.
     pub has_written_history: bool,
+    /// The group whose phase and lease these are.
+    pub group: Option<String>,
 }
 
 /// Reads the standing of each migration in one snapshot; `None` for those that never ran here.
@@ -39,7 +42,18 @@ pub(crate) fn read(db: &Path, ids: &[String]) -> Result<Vec<Option<Standing>>, D
 
 /// As [`read`], in the caller's snapshot.
 pub(crate) fn read_in(conn: &Connection, ids: &[String]) -> Result<Vec<Option<Standing>>, DbError> {
-    ids.iter().map(|id| read_one(conn, id)).collect()
+    let groups = StoredGroup::all(conn)?;
+    let read = |id: &String| {
+        let own = read_one(conn, id)?;
+        let Some(group) = StoredGroup::among(&groups, conn, id)? else { return Ok(own) };
+        Ok(read_one(conn, &group.id)?.map(|whole| Standing {
+            has_written_history: own.as_ref().is_some_and(|own| own.has_written_history),
+            digest: own.map(|own| own.digest).unwrap_or_default(),
+            group: Some(group.id.clone()),
+            ..whole
+        }))
+    };
+    ids.iter().map(read).collect()
 }
 
 fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
@@ -62,5 +76,6 @@ fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
         is_running: Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()),
         is_paused: Settings::read(conn, id)?.asked.0.contains_key("paused"),
         has_written_history: script::history::is_written(conn, id)?,
+        group: None,
     }))
 }

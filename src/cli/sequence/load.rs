@@ -19,6 +19,8 @@ use crate::migration::{Migration, MigrationError, MigrationId, script};
 pub(in crate::cli) struct Sequence {
     pub items: Vec<Item>,
     pub ids: Arc<[String]>,
+    /// A digest of all migrations.
+    pub digest: String,
     /// The application's own tool, whose history is read and written.
     pub tool: Option<&'static Tool>,
     /// The migrations as that tool sees them.
@@ -114,6 +116,7 @@ impl Sequence {
         Ok(Self {
             items,
             ids: Arc::default(),
+            digest: String::new(),
             tool: None,
             entries: Vec::new(),
             foreign_keys: None,
@@ -143,7 +146,15 @@ impl Sequence {
         }
         let foreign_keys = Some((tool.foreign_keys)(folder));
         let problem = tool.check_settings(folder).err().filter(|_| !Release::Fourth.is_selected());
-        Ok(Self { items, ids: Arc::default(), tool: Some(tool), entries, foreign_keys, problem })
+        Ok(Self {
+            items,
+            ids: Arc::default(),
+            digest: String::new(),
+            tool: Some(tool),
+            entries,
+            foreign_keys,
+            problem,
+        })
     }
 
     fn with_ids(mut self) -> Result<Self, Failure> {
@@ -162,6 +173,7 @@ impl Sequence {
             ids.push(id.to_string());
         }
         self.ids = ids.into();
+        self.digest = crate::script::group::digest(self.migrations());
         Ok(self)
     }
 }

@@ -4,23 +4,22 @@
 //! tool, so the sequence keeps no state. Over many databases, each database goes through the whole sequence on its own.
 
 mod baseline;
+mod groups;
 mod load;
 mod newest;
 mod step;
 mod survey;
-
-use std::collections::HashMap;
+mod walk;
 
 use serde_json::{Value, json};
 
 pub(super) use self::load::Sequence;
-use self::step::Step;
 use self::survey::Survey;
+use self::walk::Walk;
 use super::outcome::{Ending, Outcome};
 use super::part::Answer;
-use super::progress::Show;
-use super::{Context, Failure, script, status};
-use crate::api::engine::{self, RunOptions, RunReport, ScriptPlan};
+use super::{Context, Failure, status};
+use crate::api::engine;
 use crate::db::{self, Access};
 use crate::migration::{HistoryRow, Migration};
 
@@ -36,7 +35,7 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
     if verb == "status" {
         return status::run(context);
     }
-    let mut survey = Survey::read(sequence, &context.db)?;
+    let survey = Survey::read(sequence, &context.db)?;
     if load::is_given(context, "baseline") {
         return baseline::run(sequence, &survey, context);
     }
@@ -49,50 +48,15 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
     if verb == "rollback"
         && let Some(at) = newest::position(sequence, &survey, context)?
     {
-        let step = Step::new(sequence, &survey, at, context);
-        let answer = step
-            .context
-            .capture(|context| newest::roll_back(&step, (sequence, &survey), at, context));
-        return summarize(answer.as_slice(), &[], (sequence, 0), context);
+        let answers = newest::answers(sequence, &survey, at, context)?;
+        return summarize(&answers, &[], (sequence, 0), context);
     }
-    let mut order: Vec<usize> = (0..sequence.items.len()).collect();
-    if matches!(verb, "rollback" | "forget") {
-        order.reverse();
-    }
-    let foreign = order.iter().filter(|at| survey.is_foreign(**at)).count();
-    let (mut answers, mut not_started) = (Vec::<Answer>::new(), Vec::new());
-    let mut is_stale = false;
-    let mut previews =
-        if verb == "plan" { previews(sequence, &survey, context)? } else { HashMap::new() };
-    let mut finished = HashMap::new();
-    for at in order {
-        if let Some(report) = finished.remove(&at) {
-            answers.extend(Step::new(sequence, &survey, at, context).tell(&report));
-            continue;
-        }
-        let has_failed = answers.last().is_some_and(|last| last.outcome != Outcome::Done);
-        if has_failed && verb != "verify" || context.is_cancelled() {
-            not_started.extend((!survey.is_foreign(at)).then_some(sequence.ids[at].as_str()));
-            continue;
-        }
-        if matches!(verb, "run" | "wait") && is_stale {
-            survey.refresh(sequence, at, &context.db)?;
-        }
-        let step = Step::new(sequence, &survey, at, context);
-        is_stale |= step.reason_to_skip().is_none();
-        if verb == "run" {
-            finished = run_at_once(sequence, &survey, at, context)?;
-        }
-        if let Some(report) = finished.remove(&at) {
-            answers.extend(step.tell(&report));
-            continue;
-        }
-        answers.extend(step.context.capture(|context| match previews.remove(&at) {
-            Some(plan) => script::tell_plan(context, &plan?),
-            None => step.run(context),
-        }));
-    }
-    summarize(&answers, &not_started, (sequence, foreign), context)
+
+    let all = 0..sequence.items.len();
+    let foreign = all.clone().filter(|at| survey.is_foreign(*at)).count();
+    let mut walk = Walk::new(sequence, survey);
+    walk.run(all, context)?;
+    summarize(&walk.answers, &walk.not_started(context), (sequence, foreign), context)
 }
 
 /// Creates the tool's history table if a new file uses it. Otherwise the first history row does, so that a run that is
@@ -130,28 +94,6 @@ fn awaits_history_table(
     Ok(names_table && !tool.has_table(&db::open(&context.db, Access::Read)?)?)
 }
 
-/// Runs the new SQL files from position `first` on in the short way, as far as they fit it. Returns their reports by position.
-fn run_at_once(
-    sequence: &Sequence,
-    survey: &Survey,
-    first: usize,
-    context: &Context,
-) -> Result<HashMap<usize, RunReport>, Failure> {
-    let needs_job = ["listen", "on-event", "left", "nodes-percent"];
-    if !survey.is_new(first) || needs_job.iter().any(|flag| load::is_given(context, flag)) {
-        return Ok(HashMap::new());
-    }
-    let mut files = (first..sequence.items.len()).map_while(|at| {
-        let file = survey.new_script(sequence, at)?;
-        let options = Step::new(sequence, survey, at, context).context.options().ok()?;
-        Some((file, RunOptions { close: context.flag("close"), ..options }))
-    });
-    let show = Show::new(context);
-    let reports = engine::run_files_at_once(&context.db, &mut files, &show);
-    show.finish();
-    Ok((first..).zip(reports?).collect())
-}
-
 /// The ids of the migrations that the application's own tool has dealt with without dotfill.
 pub(super) fn foreign_ids<'s>(
     sequence: &'s Sequence,
@@ -163,26 +105,6 @@ pub(super) fn foreign_ids<'s>(
     let survey = Survey::read(sequence, &context.db)?;
     let foreign = (0..sequence.ids.len()).filter(|at| survey.is_foreign(*at));
     Ok(foreign.map(|at| sequence.ids[at].as_str()).collect())
-}
-
-/// The plans of the SQL files that will run first and have not begun, each on what those before it leave; by position.
-fn previews(
-    sequence: &Sequence,
-    survey: &Survey,
-    context: &Context,
-) -> Result<HashMap<usize, Result<ScriptPlan, Failure>>, Failure> {
-    let new_script = |at: usize| {
-        let is_ready = !awaits_history_table(sequence, at, context).unwrap_or(false);
-        Some((at, survey.new_script(sequence, at).filter(|_| is_ready)?))
-    };
-    let unfinished =
-        (0..sequence.items.len()).filter(|at| !survey.is_verified(*at) && !survey.is_foreign(*at));
-    let (positions, files): (Vec<usize>, Vec<&Migration>) =
-        unfinished.map_while(new_script).unzip();
-    let Some(&first) = positions.first() else { return Ok(HashMap::new()) };
-    let step = Step::new(sequence, survey, first, context);
-    let options = super::plan::run_options(&step.context, &sequence.ids[first])?;
-    Ok(positions.into_iter().zip(script::plan_in_order(context, &files, &options)?).collect())
 }
 
 /// Reports the worst result, with all results under `migrations`. `foreign` migrations were applied by the tool alone.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::Sequence;
+use super::groups::Unit;
 use super::survey::Survey;
 use crate::api::inspect::standing::Standing;
 use crate::cli::history::InFolder;
@@ -41,8 +42,40 @@ impl<'s> Step<'s> {
             foreign_keys: sequence.foreign_keys.filter(|_| !survey.continues(at)),
             double_quoted_text: sequence.tool.is_some_and(|tool| tool.double_quoted_text),
             ids: std::sync::Arc::clone(&sequence.ids),
+            digest: sequence.digest.clone(),
+            member_history: std::collections::BTreeMap::new(),
+            is_reversible: false,
         });
         Self { sequence, survey, at, context }
+    }
+
+    /// The step for the whole group of this migration, if it has one.
+    pub fn of_group(mut self, unit: Option<&Unit>) -> Self {
+        let (sequence, stored) =
+            (self.sequence, self.standing().and_then(|one| one.group.as_deref()));
+        let part = &mut self.context.part;
+        if let Some((unit, folder)) = unit.zip(part.in_folder.as_mut()) {
+            let row =
+                |at: &usize| Some((sequence.ids[*at].clone(), sequence.entry(*at)?.row.clone()));
+            folder.member_history = unit.positions.iter().filter_map(row).collect();
+            (folder.history, folder.is_reversible) = (None, unit.is_reversible);
+            if stored != Some(unit.group.id.as_str()) {
+                folder.foreign_keys = sequence.foreign_keys;
+            }
+            part.name = Some(unit.group.id.to_string());
+            part.group = Some(std::sync::Arc::clone(&unit.group));
+        }
+        self
+    }
+
+    /// Whether the command has to act on the group in which this migration has begun or run.
+    pub fn needs_stored_group(&self) -> bool {
+        self.reason_to_skip().is_none()
+            && match self.context.cli.verb.as_str() {
+                "wait" | "forget" | "plan" => false,
+                "run" => !self.survey.is_pending(self.at) && self.is_same(),
+                _ => true,
+            }
     }
 
     pub fn run(&self, context: &Context) -> Result<Outcome, Failure> {

@@ -102,6 +102,11 @@ impl Survey {
         self.is_unknown(at) && !self.is_foreign(at)
     }
 
+    /// Whether a run has to apply it, or to finish it.
+    pub fn is_pending(&self, at: usize) -> bool {
+        !(self.is_foreign(at) || self.is_verified(at) && self.continues(at))
+    }
+
     /// Whether a run would continue what dotfill has begun, and not start the migration again.
     pub fn continues(&self, at: usize) -> bool {
         let is_reverted = self.states[at] == Some(State::Pending)
@@ -140,18 +145,26 @@ impl Survey {
             let digests = self.standings[at].as_ref().zip(item.migration.as_ref().ok());
             digests.is_some_and(|(standing, migration)| standing.digest != migration.digest)
         };
+        // The switch writes the history row, and a run may end before it has cleaned up.
+        let is_own_row = self.standings[at]
+            .as_ref()
+            .is_some_and(|one| one.has_written_history && one.phase != Phase::RollingBack);
         let problem = match (&self.states[at], &item.migration) {
             (Some(State::Conflict(problem)), _) => problem.clone(),
             // The migrations before one that only the tool can run are run first.
             (Some(State::Pending), Err(error)) if entry.obstacle.is_none() => {
                 return Err(error.clone().into());
             }
-            (Some(State::Applied), _) if !self.is_unknown(at) && !self.is_verified(at) => format!(
-                "{} has recorded it as applied, but dotfill's own run or rollback of it is not \
+            (Some(State::Applied), _)
+                if !self.is_unknown(at) && !self.is_verified(at) && !is_own_row =>
+            {
+                format!(
+                    "{} has recorded it as applied, but dotfill's own run or rollback of it is not \
                  finished, so rows may have been changed twice; check them, then end it with \
                  `dotfill rollback {id} --db FILE`",
-                tool.name
-            ),
+                    tool.name
+                )
+            }
             (Some(State::Applied), _)
                 if self.is_verified(at) && !tool.has_checksums && is_edited() =>
             {

@@ -34,6 +34,9 @@ pub struct ScriptReport {
     pub way: Option<String>,
     /// Why it runs that way: a clause that follows "because".
     pub way_reason: Option<String>,
+    /// The id of the group of files with which it takes effect, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// Whether only the switch of its cut-over is left.
     pub prepared: bool,
     /// For how long the switch has held the write lock; while it is prepared, its rehearsal.

@@ -5,6 +5,7 @@
 mod action;
 mod attach;
 pub(crate) mod clauses;
+pub(crate) mod group;
 mod parsed;
 mod pragma;
 pub(super) mod saved;
@@ -41,6 +42,9 @@ pub struct Script {
     pub(crate) statements: Vec<Statement>,
     /// The line of a block comment that only the end of the file closes.
     pub(crate) unclosed_comment: Option<usize>,
+    /// Of a group of files.
+    roster: Option<group::Roster>,
+    members: Vec<group::Member>,
 }
 
 /// One statement, with the pragmas that are in force for it.
@@ -87,8 +91,12 @@ pub(crate) fn is_stored_sql(text: &str) -> bool {
     text.starts_with(MARKER)
 }
 
-/// Reads a SQL file.
+/// Reads a SQL file, or the stored text of a group.
 pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationError> {
+    if group::is_group(text) { group::parse(text, path) } else { single_file(text, path) }
+}
+
+fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
     let refused = |line, problem: String| MigrationError { at: place(path, line), problem };
     let is_stored = is_stored_sql(text);
     let text = text.strip_prefix(MARKER).unwrap_or(text);
@@ -131,7 +139,7 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
         text: format!("{MARKER}{text}"),
         digest: blake3::derive_key("dotfill 2026-12 sql file digest v1", digests.as_bytes()),
         said: Vec::new(),
-        script: Some(Script { statements, unclosed_comment }),
+        script: Some(Script { statements, unclosed_comment, ..Script::empty() }),
     })
 }
 

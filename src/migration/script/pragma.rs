@@ -30,6 +30,8 @@ pub(crate) struct Settings {
     pub defers_foreign_keys: bool,
     pub writable_schema: bool,
     pub secure_delete: bool,
+    /// In a group: whether the statement is the last of a member that another one follows.
+    pub ends_member: bool,
     /// Other settings that change what a statement does: name, value and default.
     pub pragmas: Vec<(&'static str, i64, i64)>,
     /// The value of `auto_vacuum`, which the next `VACUUM` applies.

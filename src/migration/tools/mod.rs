@@ -200,6 +200,11 @@ impl Entry {
 }
 
 impl Tool {
+    /// Whether it applies all pending migrations in one transaction.
+    pub fn has_one_transaction(&self) -> bool {
+        self.name == drizzle::TOOL.name
+    }
+
     /// The tool that a folder belongs to. `conn` is a database that the folder is for.
     pub fn of(folder: &Folder, conn: Option<&Connection>) -> Option<&'static Self> {
         let claims = TOOLS.map(|tool| (tool, (tool.claim)(folder)));

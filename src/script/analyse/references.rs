@@ -130,7 +130,8 @@ pub(super) fn is_renamed_away(statements: &[Statement]) -> bool {
     else {
         return false;
     };
-    statements.iter().any(|later| {
+    let mut files = statements.split_inclusive(|statement| statement.settings.ends_member);
+    files.next().unwrap_or_default().iter().any(|later| {
         matches!(&later.action, Action::Schema(Ddl::Drop { kind, name }) if kind == "table" && name.eq_ignore_ascii_case(to))
     })
 }

@@ -35,7 +35,8 @@ pub(crate) fn statements(migration: &Migration) -> &[Statement] {
 
 /// `FILE:LINE` of a statement.
 pub(crate) fn place(migration: &Migration, statement: &Statement) -> String {
-    format!("{}:{}", migration.path.display(), statement.line)
+    let (file, line) = migration.locate(statement.line);
+    format!("{}:{line}", file.path.display())
 }
 
 /// The error for a statement that cannot run.

@@ -75,6 +75,14 @@ pub(crate) fn restore(conn: &Connection, statement: &Statement) -> Result<(), Db
     pragmas.try_for_each(|(name, _, default)| conn.pragma_update(None, name, default)).doing(WHAT)
 }
 
+/// Checks the deferred foreign keys if `statement` ends a member of a group, as its commit would.
+pub(crate) fn end_member(conn: &Connection, statement: &Statement) -> Result<(), DbError> {
+    if statement.settings.ends_member {
+        crate::db::foreign_keys::settle_deferred(conn).doing("check foreign keys")?;
+    }
+    Ok(())
+}
+
 /// Makes `conn` overwrite what it deletes if the file asks for that anywhere: the undo log and copies of tables hold
 /// the same values, and are deleted later.
 pub(crate) fn delete_securely(conn: &Connection, migration: &Migration) -> Result<(), DbError> {

@@ -109,8 +109,7 @@ fn plan_each(
                 let mut seen = std::collections::BTreeSet::new();
                 plan.warnings.retain(|warning| seen.insert((warning.line, warning.to_string())));
                 plan.warnings.sort_by_key(|warning| warning.line);
-                let allowed = super::warning::allowed(migration);
-                plan.warnings.retain(|warning| !allowed.contains(&warning.name.as_str()));
+                plan.warnings.retain(super::warning::is_not_allowed(migration));
                 Ok(ScriptPlan {
                     migration: migration.id.to_string(),
                     database: db.display().to_string(),

@@ -115,6 +115,9 @@ impl Runner<'_> {
                         .map(|()| true)
                 }
             };
+            let done = done.and_then(|is_same| {
+                Ok(settings::end_member(conn, &step.statement).map(|()| is_same)?)
+            });
             run.has_drawn = values.was_used() || self.usage.calls_volatile;
             if db::absent::has_compared() {
                 let why = format!("line {}: {}", step.statement.line, db::absent::NEEDS_COLLATION);

@@ -1,6 +1,7 @@
 //! The state of the migrations of a database, as `status` shows it. Only reads, in one
 //! snapshot, whatever else continues; takes no lease.
 
+mod members;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ use crate::job::state::{
 };
 use crate::migration::Migration;
 use crate::replica::epoch::{OutcomeCount, disagreements, old_write_count, outcomes};
+use crate::script::history::members::StoredGroup;
 
 pub use crate::script::WayStatus;
 pub use crate::script::undo::reversible::WayBackStatus;
@@ -159,7 +161,7 @@ impl StatusReader {
             Some(id) => MigrationRow::read(conn, id)?.into_iter().collect(),
             None => MigrationRow::all(conn)?,
         };
-        rows.into_iter().map(|row| status(conn, row)).collect()
+        members::statuses(conn, rows, id)
     }
 
     /// All migrations, by id; none if dotfill was never here.
@@ -174,13 +176,26 @@ impl StatusReader {
 
     /// How the SQL file `id` runs; `None` for other migrations.
     pub fn way(&self, id: &str) -> Result<Option<WayStatus>, DbError> {
-        WayStatus::read(&*self.conn.unchecked_transaction().doing("begin a snapshot")?, id)
+        let conn = &self.conn.unchecked_transaction().doing("begin a snapshot")?;
+        let id = members::running_id(conn, id)?;
+        let mut way = WayStatus::read(conn, &id)?;
+        if let (Some(way), Some(group)) = (&mut way, StoredGroup::read(conn, &id)?) {
+            way.way_reason = group.roster.with_member_lines(&way.way_reason);
+            way.proof.reason =
+                way.proof.reason.take().map(|why| group.roster.with_member_lines(&why));
+            way.group = Some(id);
+        }
+        Ok(way)
     }
 
     /// The phase as people read it. JSON has the stored one.
     pub(crate) fn shown_phase(&self, status: &MigrationStatus) -> Result<&'static str, DbError> {
         if status.is_sql {
-            crate::script::shown_phase(&self.conn, &status.id, status.phase)
+            crate::script::shown_phase(
+                &self.conn,
+                &members::running_id(&self.conn, &status.id)?,
+                status.phase,
+            )
         } else {
             Ok(status.phase.as_str())
         }
@@ -190,7 +205,7 @@ impl StatusReader {
     /// by its largest. The sums in [`MigrationStatus`] count a row once for each change.
     pub(crate) fn table_rows(&self, id: &str) -> Result<(u64, u64), DbError> {
         let mut tables: HashMap<String, (bool, u64, u64)> = HashMap::new();
-        for change in ChangeRow::of(&self.conn, id)? {
+        for change in ChangeRow::of(&self.conn, &members::running_id(&self.conn, id)?)? {
             if change.kind == state::ChangeKind::Index {
                 continue;
             }

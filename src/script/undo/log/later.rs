@@ -35,7 +35,11 @@ impl Ledger {
     /// The latest comes first.
     pub fn later_files(&self, conn: &Connection) -> Result<Vec<LaterFile>, DbError> {
         let (mut later, mut files) = (Self::all(conn)?, Vec::new());
-        later.retain(|(_, other)| other.n > self.n);
+        // A group that is still recorded stands for its members.
+        let ids: Vec<String> = later.iter().map(|(id, _)| id.clone()).collect();
+        later.retain(|(_, other)| {
+            other.n > self.n && other.group.as_ref().is_none_or(|group| !ids.contains(group))
+        });
         later.sort_by_key(|(_, other)| -other.n);
         for (id, other) in later {
             let row = MigrationRow::read(conn, &id)?.filter(|row| row.phase != Phase::RolledBack);

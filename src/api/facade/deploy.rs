@@ -1,0 +1,97 @@
+//! Runs several migrations, as the program runs a folder.
+
+use std::path::Path;
+
+use super::{Options, run};
+use crate::api::engine::{self, RunReport};
+use crate::api::inspect::standing;
+use crate::job::error::{Result, RunError};
+use crate::job::panics::caught;
+use crate::job::state::Phase;
+use crate::migration::Migration;
+use crate::script::group::{self, Group};
+
+/// Runs those of `migrations` that are pending, in the given order, and returns a report for each
+/// of those. SQL files that depend on each other take effect at one moment, so that no write of the
+/// application is lost between them; with [`Options::together`], all do. Calling [`run`] for one file
+/// after another gives no such guarantee.
+///
+/// # Errors
+/// As [`run`]. If a statement fails, the migrations before its own are applied, except with
+/// [`Options::together`].
+pub fn run_all(
+    db: impl AsRef<Path>,
+    migrations: &[Migration],
+    options: &Options,
+) -> Result<Vec<RunReport>> {
+    let ids: Vec<String> = migrations.iter().map(|file| file.id.to_string()).collect();
+    if let Some(at) = (1..ids.len()).find(|at| ids[..*at].contains(&ids[*at])) {
+        return Err(RunError::refused(&ids[at], "two migrations have this id", "rename one"));
+    }
+
+    let mut options = options.clone();
+    options.run.sql.folder = Some(ids.into());
+    options.run.sql.deploy = Some(group::digest(migrations.iter()));
+    options.run.sql.atomic |= options.run.sql.together;
+    caught("running migrations", || run_pending(db.as_ref(), migrations.iter().collect(), &options))
+}
+
+fn run_pending(db: &Path, mut files: Vec<&Migration>, options: &Options) -> Result<Vec<RunReport>> {
+    let mut reports = Vec::new();
+    loop {
+        files = pending(db, files)?;
+        if files.is_empty() {
+            return Ok(reports);
+        }
+
+        let division = group::divide(db, &files, &options.run)?;
+        for (at, file) in files.iter().enumerate().take(division.judged) {
+            match division.groups.iter().find(|group| group.files.contains(&at)) {
+                Some(group) if group.files.start == at => {
+                    reports.extend(run_group(db, group, options)?)
+                }
+                Some(_) => {}
+                None => reports.push(run_single(db, file, options)?),
+            }
+        }
+        files.drain(..division.judged);
+    }
+}
+
+/// Leaves out the files that are finished. One that was edited since stays: its run judges the edit.
+fn pending<'m>(db: &Path, files: Vec<&'m Migration>) -> Result<Vec<&'m Migration>> {
+    let ids: Vec<String> = files.iter().map(|file| file.id.to_string()).collect();
+    let unfinished = files.into_iter().zip(standing::read(db, &ids)?).filter(|(file, standing)| {
+        standing.as_ref().is_none_or(|known| {
+            !matches!(known.phase, Phase::Following | Phase::Closed) || known.digest != file.digest
+        })
+    });
+    Ok(unfinished.map(|(file, _)| file).collect())
+}
+
+fn run_single(db: &Path, file: &Migration, options: &Options) -> Result<RunReport> {
+    let mut options = options.clone();
+    if file.script().is_none() {
+        options.run.sql = options.run.sql.for_toml_files();
+    }
+    run(db, file, &options)
+}
+
+fn run_group(db: &Path, group: &Group, options: &Options) -> Result<Vec<RunReport>> {
+    let (whole, mut options) = (&group.migration, options.clone());
+    options.run.sql.reversible |= group.is_reversible;
+    let error = match run(db, whole, &options) {
+        Ok(report) => return Ok(engine::member_reports(whole, &report)),
+        Err(error) => error,
+    };
+
+    let (message, monitor) = (error.to_string(), options.monitor.as_ref());
+    if let Some(failed) = group::failed_member(whole, &error)
+        && engine::group::give_up(db, whole, (failed, &message), &options.run, monitor)?
+    {
+        options.run.sql.precede_failed_file();
+        let earlier = whole.members()[..failed].iter().map(|member| &member.file);
+        run_pending(db, earlier.collect(), &options)?;
+    }
+    Err(error)
+}

@@ -1,0 +1,158 @@
+//! A command that acts on a group of migrations, and its result in terms of the members.
+
+use std::sync::Arc;
+
+use serde_json::{Map, Value, json};
+
+use super::outcome::{Ending, Outcome};
+use super::part::Answer;
+use super::{Context, Failure};
+use crate::api::engine;
+use crate::db::{self, Access};
+use crate::migration::Migration;
+use crate::migration::script::group::Joining;
+use crate::migration::tools::folder;
+use crate::script::history::members::StoredGroup;
+
+/// The keys of results whose value is a line, each with the key that names the member.
+const LINES: [(&str, &str); 4] = [
+    ("line", "migration"),
+    ("way_line", "way_migration"),
+    ("dropped_at_line", "dropped_in_migration"),
+    ("point_of_no_return", "point_of_no_return_migration"),
+];
+
+/// The context of a command that names a group, or a member for which only the group can act.
+pub(super) fn resolve(context: &Context) -> Result<Option<Context>, Failure> {
+    let verb = context.cli.verb.as_str();
+    let acts_for_member =
+        matches!(verb, "verify" | "close" | "rollback" | "stop" | "pause" | "resume" | "tune");
+    let may_name_group = matches!(verb, "run" | "plan") && context.is_named_by_id();
+    if context.part.name.is_some() || !acts_for_member && !may_name_group {
+        return Ok(None);
+    }
+
+    // The command itself reports a database or a file that cannot be read.
+    let Ok(conn) = db::open(&context.db, Access::Read) else { return Ok(None) };
+    let groups = StoredGroup::all(&conn).unwrap_or_default();
+    let Some(Ok(id)) = (!groups.is_empty()).then(|| context.id()) else { return Ok(None) };
+    let group = match groups.iter().find(|group| group.id == id) {
+        Some(group) => Some(group.migration(&conn)?),
+        None if verb == "rollback" => engine::group::to_roll_back(&context.db, &id)?,
+        None if acts_for_member => engine::group::of_member(&context.db, &id)?,
+        None => None,
+    };
+
+    Ok(group.map(|group| {
+        let mut resolved = context.clone();
+        resolved.part.name = Some(context.name().to_owned());
+        resolved.part.group = Some(Arc::new(group));
+        resolved
+    }))
+}
+
+/// The way down that a file's tool has for it. For a group, those of its members, last first.
+pub(super) fn way_down(migration: &Migration) -> Result<Option<Migration>, Failure> {
+    let load =
+        |file: &Migration| folder::way_down(&file.path).map(|path| Migration::load_down(&path));
+    if migration.members().is_empty() {
+        return Ok(load(migration).transpose()?);
+    }
+
+    let files = migration.members().iter().rev().filter_map(|member| load(&member.file));
+    let files: Vec<Migration> = files.collect::<Result<_, _>>()?;
+    let Some(first) = files.first() else { return Ok(None) };
+    Ok(Some(Migration::group(first.id.clone(), &Vec::from_iter(&files), Joining::Anonymous)?))
+}
+
+/// Tells the result of a command on `group`, with the files and lines of its members.
+pub(super) fn tell(
+    group: &Migration,
+    context: &Context,
+    (ending, mut about): (&Ending<'_>, Value),
+    text: &str,
+) -> Result<Outcome, Failure> {
+    name_members(group, &mut about);
+    if let Some(keys) = about.as_object_mut() {
+        keys.insert("group".to_owned(), group.id.as_str().into());
+    }
+    let named = super::context::id(context.name())?;
+    let reason = ending.reason.map(|reason| group.with_member_lines(reason));
+
+    let names = group.roster().map(|roster| format!("{} ({})", group.id, roster.names()));
+    let heading = |line: &str| match line.strip_prefix(group.id.as_str()) {
+        Some(rest) => names.clone().unwrap_or_default() + rest,
+        None => line.to_owned(),
+    };
+    let text = || group.with_member_lines(text).split_inclusive('\n').map(heading).collect();
+
+    let mut plain = context.clone();
+    plain.part.group = None;
+    plain.tell(&Ending::new(&named, ending.outcome, reason.as_deref()), &about, text)
+}
+
+/// Replaces each line of the group in `value` by a member and its line.
+fn name_members(group: &Migration, value: &mut Value) {
+    match value {
+        Value::String(text) => *text = group.with_member_lines(text),
+        Value::Array(items) => items.iter_mut().for_each(|item| name_members(group, item)),
+        Value::Object(keys) => {
+            let is_ours = |key: &str| !matches!(key, "sql" | "sample" | "key");
+            keys.iter_mut()
+                .filter(|(key, _)| is_ours(key))
+                .for_each(|(_, item)| name_members(group, item));
+
+            for (key, member_key) in LINES {
+                let line = keys.get(key).and_then(|line| usize::try_from(line.as_u64()?).ok());
+                let found = line.map(|line| group.locate(line));
+                if let Some((file, line)) = found.filter(|(file, _)| file.id != group.id) {
+                    keys.insert(key.to_owned(), line.into());
+                    keys.insert(member_key.to_owned(), file.id.as_str().into());
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// One answer for each member of `group`.
+pub(super) fn member_answers(group: &Migration, whole: &Answer) -> Vec<Answer> {
+    let (about, members) = (whole.value(), group.members());
+    let blamed = whole.reason.as_ref().and_then(|reason| group.roster()?.blamed_in(reason));
+
+    let answer = |(at, id): (usize, &str)| {
+        let mut own = match about["members"].get(at) {
+            Some(Value::Object(report)) => report.clone(),
+            _ => share(&about, id, at + 1 == members.len()),
+        };
+        own.insert("group".to_owned(), group.id.as_str().into());
+        let culprit = members[blamed.unwrap_or(at)].file.id.as_str();
+        let ending = Ending::new(id, whole.outcome, whole.reason.as_deref());
+        let failure = whole.failure.clone().map(|failure| failure.of(culprit));
+        Answer { failure, ..Answer::new(&ending, &own) }
+    };
+    members.iter().map(|member| member.file.id.as_str()).enumerate().map(answer).collect()
+}
+
+/// The part of a group's result that is about the member `id`. Sums count for the last member.
+fn share(about: &Value, id: &str, is_last: bool) -> Map<String, Value> {
+    let mut own = about.as_object().cloned().unwrap_or_default();
+    own.retain(|key, _| !matches!(key.as_str(), "id" | "outcome" | "reason"));
+    for (key, member_key) in LINES {
+        if own.remove(member_key).is_some_and(|member| member != id) {
+            own.insert(key.to_owned(), Value::Null);
+        }
+    }
+
+    for (key, value) in &mut own {
+        let is_sum = key == "seconds" || key.starts_with("rows_") || key.contains("bytes");
+        match value {
+            Value::Array(items) => {
+                items.retain(|item| item.get("migration").is_none_or(|member| member == id));
+            }
+            Value::Number(_) if is_sum && !is_last => *value = json!(0),
+            _ => {}
+        }
+    }
+    own
+}

@@ -1,0 +1,164 @@
+//! The groups of a sequence in one database: those that a run forms, and those that are stored.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::Sequence;
+use super::step::Step;
+use super::survey::Survey;
+use crate::api::engine::{self, RunOptions};
+use crate::cli::{Context, Failure, filled_in, plan};
+use crate::migration::Migration;
+use crate::script::group::{self, Division};
+
+/// How often files are divided again because another process has applied some of them meanwhile.
+const DIVISIONS_MAX: usize = 100;
+
+/// A group, and the positions of its members in the sequence.
+#[derive(Clone)]
+pub(super) struct Unit {
+    pub group: Arc<Migration>,
+    pub positions: Vec<usize>,
+    pub is_reversible: bool,
+}
+
+impl Unit {
+    /// The stored group of the migration at a position. Its members get their present paths.
+    pub fn stored(
+        sequence: &Sequence,
+        survey: &Survey,
+        at: usize,
+        context: &Context,
+    ) -> Result<Option<Self>, Failure> {
+        let id = &sequence.ids[at];
+        let is_member = survey.standings[at].as_ref().is_some_and(|one| one.group.is_some());
+        let stored = if is_member { engine::group::of_member(&context.db, id)? } else { None };
+        let Some((stored, roster)) = stored.as_ref().and_then(|one| Some((one, one.roster()?)))
+        else {
+            return Ok(None);
+        };
+
+        let mut files: Vec<_> = stored.members().iter().map(|member| member.file.clone()).collect();
+        let mut positions = Vec::new();
+        for file in &mut files {
+            if let Some(at) = sequence.ids.iter().position(|id| id == file.id.as_str()) {
+                file.path.clone_from(&sequence.items[at].path);
+                positions.push(at);
+            }
+        }
+        if context.cli.verb == "rollback" && positions.len() < files.len() {
+            engine::group::to_roll_back(&context.db, id)?;
+        }
+
+        let group = Migration::group(stored.id.clone(), &Vec::from_iter(&files), roster.joining)?;
+        Ok(Some(Self { group: Arc::new(group), positions, is_reversible: false }))
+    }
+}
+
+/// The groups that `run` forms of the pending migrations.
+pub(super) struct Groups {
+    units: Vec<Unit>,
+    /// The migrations before this position are divided.
+    judged: usize,
+    /// The command runs nothing from this position on.
+    end: usize,
+}
+
+impl Groups {
+    pub fn until(end: usize) -> Self {
+        Self { units: Vec::new(), judged: 0, end }
+    }
+
+    pub fn starting_at(&self, at: usize) -> Option<&Unit> {
+        self.units.iter().find(|unit| unit.positions[0] == at)
+    }
+
+    pub fn is_later_member(&self, at: usize) -> bool {
+        self.units.iter().any(|unit| unit.positions[1..].contains(&at))
+    }
+
+    /// The positions of each single file and each group from `first` on, as far as they are known.
+    pub fn spans_from(&self, first: usize) -> impl Iterator<Item = Range<usize>> {
+        let span = move |at: usize| {
+            let last = self.starting_at(at).and_then(|unit| unit.positions.last());
+            let end = last.unwrap_or(&at) + 1;
+            (at < self.judged).then_some(at..end)
+        };
+        std::iter::successors(span(first), move |before| span(before.end))
+    }
+
+    /// Divides the pending migrations from position `at` on, unless a division still holds for it.
+    pub fn extend_to(
+        &mut self,
+        sequence: &Sequence,
+        survey: &mut Survey,
+        at: usize,
+        context: &Context,
+    ) -> Result<(), Failure> {
+        let verb = context.cli.verb.as_str();
+        // A preview changes no schema, so it cannot get further by dividing again.
+        if verb != "run" && (verb != "plan" || self.judged > 0) {
+            return Ok(());
+        }
+
+        for _ in 0..DIVISIONS_MAX {
+            if self.is_outdated(survey, at) {
+                (self.judged, self.units) = (at, Vec::new());
+            }
+            if at < self.judged || !survey.is_pending(at) {
+                break;
+            }
+            self.divide(sequence, survey, at, context).map_err(|failure| Failure {
+                message: filled_in(&failure.message, None, &context.db),
+                ..failure
+            })?;
+            survey.refresh(sequence, at, &context.db)?;
+        }
+        Ok(())
+    }
+
+    /// Whether another process has applied the first member of a group, or has begun a group with
+    /// a file that is single here.
+    fn is_outdated(&self, survey: &Survey, at: usize) -> bool {
+        let is_run_in_group =
+            survey.standings[at].as_ref().is_some_and(|one| one.is_running && one.group.is_some());
+        if self.starting_at(at).is_some() { !survey.is_pending(at) } else { is_run_in_group }
+    }
+
+    fn divide(
+        &mut self,
+        sequence: &Sequence,
+        survey: &Survey,
+        first: usize,
+        context: &Context,
+    ) -> Result<(), Failure> {
+        let (mut positions, mut files) = (Vec::new(), Vec::new());
+        for at in (first..self.end).filter(|at| survey.is_pending(*at)) {
+            match &sequence.items[at].migration {
+                Ok(file) => files.push(file),
+                Err(error) if context.flag("together") => return Err(error.clone().into()),
+                // The command ends at a file that only its tool can run.
+                Err(_) => break,
+            }
+            positions.push(at);
+        }
+
+        let step = Step::new(sequence, survey, first, context);
+        let mut options = if context.cli.verb == "run" {
+            step.context.options()?
+        } else {
+            let planned = plan::run_options(&step.context, &sequence.ids[first])?;
+            RunOptions { functions: context.functions.clone(), ..planned }
+        };
+        options.sql.foreign_keys = options.sql.foreign_keys.or(sequence.foreign_keys);
+
+        let Division { groups, judged } = group::divide(&context.db, &files, &options)?;
+        self.judged = positions.get(judged).copied().unwrap_or(self.end);
+        self.units.extend(groups.into_iter().map(|group| Unit {
+            positions: positions[group.files].to_vec(),
+            group: Arc::new(group.migration),
+            is_reversible: group.is_reversible,
+        }));
+        Ok(())
+    }
+}

@@ -1,0 +1,221 @@
+//! Takes a command through the migrations of a sequence. A group is one step.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
+
+use super::groups::{Groups, Unit};
+use super::step::Step;
+use super::survey::Survey;
+use super::{Sequence, awaits_history_table, load};
+use crate::api::engine::{self, RunOptions, ScriptPlan};
+use crate::cli::outcome::Outcome;
+use crate::cli::part::Answer;
+use crate::cli::progress::Show;
+use crate::cli::{Context, Failure, group, plan, script};
+use crate::migration::Migration;
+
+pub(super) struct Walk<'w> {
+    sequence: &'w Sequence,
+    survey: Survey,
+    pub answers: Vec<Answer>,
+    /// The positions that have had their turn.
+    passed: HashSet<usize>,
+    /// Whether a step may have changed the database since the survey.
+    is_stale: bool,
+}
+
+impl<'w> Walk<'w> {
+    pub fn new(sequence: &'w Sequence, survey: Survey) -> Self {
+        Self { sequence, survey, answers: Vec::new(), passed: HashSet::new(), is_stale: false }
+    }
+
+    /// The ids that the command has not reached, in its order.
+    pub fn not_started(&self, context: &Context) -> Vec<&'w str> {
+        let all = in_order(0..self.sequence.items.len(), context).into_iter();
+        let left = all.filter(|at| !self.passed.contains(at) && !self.survey.is_foreign(*at));
+        left.map(|at| self.sequence.ids[at].as_str()).collect()
+    }
+
+    /// Runs the command on the migrations at `positions`, until one does not succeed.
+    pub fn run(&mut self, positions: Range<usize>, context: &Context) -> Result<(), Failure> {
+        let (verb, mut groups) = (context.cli.verb.as_str(), Groups::until(positions.end));
+        let mut previews = None;
+        for at in in_order(positions, context) {
+            if self.has_failed() && verb != "verify" || context.is_cancelled() {
+                break;
+            }
+            if self.passed.contains(&at) {
+                continue;
+            }
+            if matches!(verb, "run" | "wait" | "forget") && self.is_stale {
+                self.survey.refresh(self.sequence, at, &context.db)?;
+            }
+
+            if let Err(failure) = groups.extend_to(self.sequence, &mut self.survey, at, context) {
+                self.answers.push(Answer::failed(failure.of(&self.sequence.ids[at])));
+                self.passed.insert(at);
+                break;
+            }
+            if verb == "plan" && previews.is_none() && self.survey.is_pending(at) {
+                previews = Some(self.previews(&groups, context)?);
+            }
+            if verb != "run" || !self.run_at_once(&groups, at, context)? {
+                let preview = previews.as_mut().and_then(|all| all.remove(&at));
+                self.run_step(&groups, at, preview, context)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn has_failed(&self) -> bool {
+        self.answers.last().is_some_and(|last| last.outcome != Outcome::Done)
+    }
+
+    /// Runs the command on the migration at a position, or on its group.
+    fn run_step(
+        &mut self,
+        groups: &Groups,
+        at: usize,
+        preview: Option<Result<ScriptPlan, Failure>>,
+        context: &Context,
+    ) -> Result<(), Failure> {
+        let step = Step::new(self.sequence, &self.survey, at, context);
+        self.is_stale |= step.reason_to_skip().is_none();
+        let unit = match groups.starting_at(at) {
+            None if step.needs_stored_group() => {
+                Unit::stored(self.sequence, &self.survey, at, context)?
+            }
+            unit => unit.cloned(),
+        };
+
+        let step = step.of_group(unit.as_ref());
+        let answer = step.context.capture(|context| match preview {
+            Some(plan) => script::tell_plan(context, &plan?),
+            None => step.run(context),
+        });
+        let (Some(unit), Some(whole)) = (&unit, &answer) else {
+            self.answers.extend(answer);
+            self.passed.insert(at);
+            return Ok(());
+        };
+
+        if let Some(failed) = self.give_up(unit, whole, &step.context)? {
+            return self.run_before_failure(at..unit.positions[failed], whole, context);
+        }
+        self.answers.extend(in_order(group::member_answers(&unit.group, whole), context));
+        self.passed.extend(&unit.positions);
+        Ok(())
+    }
+
+    /// Gives up a group in which a statement has failed, if the members before that one are to be
+    /// applied. Returns the index of the failed member then.
+    fn give_up(
+        &self,
+        unit: &Unit,
+        answer: &Answer,
+        context: &Context,
+    ) -> Result<Option<usize>, Failure> {
+        let message = answer.reason.as_deref().unwrap_or_default();
+        let failed = unit.group.roster().and_then(|roster| roster.blamed_in(message));
+        let applies_earlier = context.cli.verb == "run"
+            && answer.outcome == Outcome::Failed
+            && self.sequence.tool.is_none_or(|tool| !tool.has_one_transaction());
+        let Some(failed) = failed.filter(|_| applies_earlier) else { return Ok(None) };
+
+        let options = context.options()?;
+        let is_given_up = context.with_progress(|show| {
+            engine::group::give_up(&context.db, &unit.group, (failed, message), &options, show)
+        })?;
+        Ok(is_given_up.then_some(failed))
+    }
+
+    /// Applies the migrations at `positions`, and then reports the `failure` of the next one.
+    fn run_before_failure(
+        &mut self,
+        positions: Range<usize>,
+        failure: &Answer,
+        context: &Context,
+    ) -> Result<(), Failure> {
+        let (failed, mut context) = (positions.end, context.clone());
+        context.part.precedes_failed_file = true;
+        self.survey = Survey::read(self.sequence, &context.db)?;
+        self.run(positions, &context)?;
+
+        if !self.has_failed() {
+            let named =
+                failure.failure.clone().map(|failure| failure.of(&self.sequence.ids[failed]));
+            self.answers.push(named.map_or_else(|| failure.clone(), Answer::failed));
+            self.passed.insert(failed);
+        }
+        Ok(())
+    }
+
+    /// Runs the new SQL files from position `first` on in the short way, as far as they fit it.
+    /// Returns whether any has run.
+    fn run_at_once(
+        &mut self,
+        groups: &Groups,
+        first: usize,
+        context: &Context,
+    ) -> Result<bool, Failure> {
+        let (sequence, survey) = (self.sequence, &self.survey);
+        let needs_job = ["listen", "on-event", "left", "nodes-percent", "together"];
+        if !survey.is_new(first) || needs_job.iter().any(|flag| load::is_given(context, flag)) {
+            return Ok(false);
+        }
+
+        let file = |at: usize| {
+            let is_in_group = survey.standings[at].as_ref().is_some_and(|one| one.group.is_some());
+            let file = survey.new_script(sequence, at).filter(|_| !is_in_group)?;
+            let options = Step::new(sequence, survey, at, context).context.options().ok()?;
+            Some((file, RunOptions { close: context.flag("close"), ..options }))
+        };
+        let mut files =
+            groups.spans_from(first).map_while(|span| span.map(file).collect::<Option<Vec<_>>>());
+        let show = Show::new(context);
+        let reports = engine::run_files_at_once(&context.db, &mut files, &show);
+        show.finish();
+
+        let reports = reports?;
+        for (at, report) in (first..).zip(&reports) {
+            self.answers.extend(Step::new(sequence, survey, at, context).tell(report));
+            self.passed.insert(at);
+        }
+        self.is_stale = true;
+        Ok(!reports.is_empty())
+    }
+
+    /// The plans of the SQL files and groups that will run first and have not begun, each on what
+    /// those before it leave; by position.
+    fn previews(
+        &self,
+        groups: &Groups,
+        context: &Context,
+    ) -> Result<HashMap<usize, Result<ScriptPlan, Failure>>, Failure> {
+        let (sequence, survey) = (self.sequence, &self.survey);
+        let new_script = |at: usize| {
+            let is_ready = !awaits_history_table(sequence, at, context).unwrap_or(false);
+            let file = survey.new_script(sequence, at).filter(|_| is_ready)?;
+            Some((at, groups.starting_at(at).map_or(file, |unit| &*unit.group)))
+        };
+        let unfinished = (0..sequence.items.len()).filter(|at| {
+            !survey.is_verified(*at) && !survey.is_foreign(*at) && !groups.is_later_member(*at)
+        });
+        let (positions, files): (Vec<usize>, Vec<&Migration>) =
+            unfinished.map_while(new_script).unzip();
+
+        let Some(&first) = positions.first() else { return Ok(HashMap::new()) };
+        let step = Step::new(sequence, survey, first, context);
+        let options = plan::run_options(&step.context, &sequence.ids[first])?;
+        Ok(positions.into_iter().zip(script::plan_in_order(context, &files, &options)?).collect())
+    }
+}
+
+/// Commands that undo something take the last migration first.
+pub(super) fn in_order<T>(items: impl IntoIterator<Item = T>, context: &Context) -> Vec<T> {
+    let mut items: Vec<T> = items.into_iter().collect();
+    if matches!(context.cli.verb.as_str(), "rollback" | "forget") {
+        items.reverse();
+    }
+    items
+}

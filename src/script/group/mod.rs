@@ -1,0 +1,237 @@
+//! Divides the pending migrations of a deploy into groups that must take effect together.
+//!
+//! Between two migrations the application can write for as long as they take. If the later one
+//! destroys what the earlier one has read, those writes are lost. As one cut-over they lose nothing.
+
+mod dependencies;
+mod touches;
+
+use std::ops::Range;
+use std::path::Path;
+
+use rusqlite::Connection;
+
+pub(crate) use self::dependencies::Dependencies;
+use super::history::members::{StoredGroup, has_taken_effect};
+use super::ledger::Ledger;
+use crate::compat::Release;
+use crate::db::Doing;
+use crate::db::crdt::reader;
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::job::state::Phase;
+use crate::migration::Migration;
+use crate::migration::script::group::Joining;
+
+/// The groups among the first pending files.
+#[derive(Debug, Default)]
+pub(crate) struct Division {
+    pub groups: Vec<Group>,
+    /// How many files this covers. The others are divided once these have run.
+    pub judged: usize,
+}
+
+/// Files that take effect together.
+#[derive(Debug)]
+pub(crate) struct Group {
+    /// Their indexes among the pending files.
+    pub files: Range<usize>,
+    pub migration: Migration,
+    /// Whether an earlier command has begun one of them with `--reversible`.
+    pub is_reversible: bool,
+}
+
+/// The index of the member whose statement has failed.
+pub(crate) fn failed_member(group: &Migration, error: &RunError) -> Option<usize> {
+    let RunError::Statement { at, .. } = error else { return None };
+    group.roster()?.blamed_in(at)
+}
+
+/// The value of `SqlOptions::deploy` for these files.
+pub(crate) fn digest<'m>(files: impl Iterator<Item = &'m Migration>) -> String {
+    let digests: Vec<u8> = files.flat_map(|file| file.digest).collect();
+    blake3::hash(&digests).to_hex()[..16].to_owned()
+}
+
+/// Divides `files`, which are pending and in their order. Writes nothing.
+///
+/// # Errors
+/// [`RunError::Blocked`] if files depend on each other, and cannot be a group.
+pub(crate) fn divide(db: &Path, files: &[&Migration], options: &RunOptions) -> Result<Division> {
+    let conn = reader(db)?;
+    let conn = &conn.unchecked_transaction().doing("begin a snapshot")?;
+    let mut begun = StoredGroup::all(conn)?;
+    begun.retain(StoredGroup::is_unfinished);
+    let group_of =
+        |file: &Migration| begun.iter().find(|one| one.roster.member(file.id.as_str()).is_some());
+
+    for (at, file) in files.iter().enumerate() {
+        let group = group_of(file);
+        if must_continue(conn, group.map_or(file.id.as_str(), |group| &group.id), options)? {
+            return match at {
+                0 => continue_first(conn, files, group, options),
+                _ => divide_new(conn, &files[..at], &begun, options),
+            };
+        }
+    }
+    divide_new(conn, files, &begun, options)
+}
+
+/// The ledger of an unfinished file or group.
+fn unfinished(conn: &Connection, id: &str) -> Result<Option<Ledger>> {
+    Ok(match Phase::of(conn, id)? {
+        Some(Phase::Filling | Phase::Failed | Phase::RollingBack) => Ledger::read(conn, id)?,
+        _ => None,
+    })
+}
+
+/// Whether the file or group `id` has to finish in the form in which it has begun.
+fn must_continue(conn: &Connection, id: &str, options: &RunOptions) -> Result<bool> {
+    let Some(ledger) = unfinished(conn, id)? else { return Ok(false) };
+    Ok(has_taken_effect(conn, id)? || is_judged(&ledger, options) && !options.sql.together)
+}
+
+/// Whether the command that began a file had the same files, and so knew that none depends on it.
+fn is_judged(ledger: &Ledger, options: &RunOptions) -> bool {
+    ledger.deploy.is_some() && ledger.deploy == options.sql.deploy
+}
+
+/// Whether dependent files are joined without being asked for.
+fn guards_writes(options: &RunOptions) -> bool {
+    !options.sql.drop_anyway && !Release::Third.is_selected()
+}
+
+/// The indexes from the first to the last of `files` that belongs to `group`.
+fn span(files: &[&Migration], group: &StoredGroup) -> Option<Range<usize>> {
+    let is_member = |file: &&Migration| group.roster.member(file.id.as_str()).is_some();
+    Some(files.iter().position(is_member)?..files.iter().rposition(is_member)? + 1)
+}
+
+/// The division that only continues the first of `files`, or its `group`.
+fn continue_first(
+    conn: &Connection,
+    files: &[&Migration],
+    group: Option<&StoredGroup>,
+    options: &RunOptions,
+) -> Result<Division> {
+    let Some(group) = group else {
+        check_nothing_depends(conn, files[0], &files[1..], options)?;
+        return Ok(Division { groups: Vec::new(), judged: 1 });
+    };
+
+    let is_member = |file: &&&Migration| group.roster.member(file.id.as_str()).is_some();
+    let judged = files.iter().take_while(is_member).count();
+    // The files may have been corrected. If some are missing, the run refuses this other group.
+    let migration = Migration::recorded_group(&files[..judged], group.roster.joining)?;
+    check_nothing_depends(conn, &migration, &files[judged..], options)?;
+    Ok(Division {
+        groups: vec![Group { files: 0..judged, migration, is_reversible: false }],
+        judged,
+    })
+}
+
+/// Stops if one of `later` depends on a file that has begun in place without it.
+fn check_nothing_depends(
+    conn: &Connection,
+    begun: &Migration,
+    later: &[&Migration],
+    options: &RunOptions,
+) -> Result<()> {
+    let id = begun.id.as_str();
+    let Some(ledger) = unfinished(conn, id)? else { return Ok(()) };
+    if ledger.cuts_over() || is_judged(&ledger, options) || !guards_writes(options) {
+        return Ok(());
+    }
+
+    // A file that does not compile ends the deploy, and its own run says why.
+    let mut dependencies = Dependencies::new(conn, options)?;
+    if dependencies.add_begun(begun, &ledger, options).is_err() {
+        return Ok(());
+    }
+    let mut judged =
+        later.iter().map_while(|file| Some((file, dependencies.add(file, options).ok()?)));
+    let Some((file, _)) = judged.find(|(_, earliest)| *earliest == Some(0)) else { return Ok(()) };
+
+    let problem = format!(
+        "this would lose what the application has written since {id} began in place; nothing has \
+         changed: `dotfill rollback {id} --db FILE` and the same command apply both at one moment; \
+         or add --drop-anyway if the application has written nothing"
+    );
+    Err(RunError::Blocked { at: file.path.display().to_string(), problem })
+}
+
+/// Divides files of which none has taken effect. The members of a `begun` group stay together.
+fn divide_new(
+    conn: &Connection,
+    files: &[&Migration],
+    begun: &[StoredGroup],
+    options: &RunOptions,
+) -> Result<Division> {
+    let mut spans: Vec<_> = begun.iter().filter_map(|group| span(files, group)).collect();
+    let mut judged = files.len();
+    if options.sql.together {
+        spans.push(0..files.len());
+    } else if guards_writes(options) && dependencies::are_possible(conn, files, options)? {
+        let mut dependencies = Dependencies::new(conn, options)?;
+        judged = files.iter().take_while(|file| dependencies.add(file, options).is_ok()).count();
+        spans.extend(dependencies.groups());
+    }
+
+    let mut division = Division { groups: Vec::new(), judged: judged.max(1) };
+    for range in merge(spans) {
+        division.judged = division.judged.max(range.end);
+        division.groups.push(join(conn, files, range, begun, options)?);
+    }
+    Ok(division)
+}
+
+/// Makes a group of a `range` of `files`. It keeps the choices with which they have begun.
+fn join(
+    conn: &Connection,
+    files: &[&Migration],
+    range: Range<usize>,
+    begun: &[StoredGroup],
+    options: &RunOptions,
+) -> Result<Group> {
+    let members = &files[range.clone()];
+    let earlier = || begun.iter().filter(|group| span(members, group).is_some());
+    let is_requested =
+        options.sql.together || earlier().any(|group| group.roster.joining == Joining::Requested);
+
+    if let Some(between) = members.iter().find(|file| file.script().is_none() && !is_requested) {
+        let problem = format!(
+            "this would lose what the application writes after {}, and {} between them is no SQL \
+             file, so they cannot take effect together; nothing has changed: move that file before \
+             or after them, or stop the application and add --drop-anyway",
+            members[0].path.display(),
+            between.path.display()
+        );
+        let at = files[range.end - 1].path.display().to_string();
+        return Err(RunError::Blocked { at, problem });
+    }
+
+    let mut is_reversible = false;
+    let ids = members.iter().map(|file| file.id.as_str());
+    for id in ids.chain(earlier().map(|group| group.id.as_str())) {
+        is_reversible |= unfinished(conn, id)?.is_some_and(|ledger| ledger.is_reversible);
+    }
+    let joining = if is_requested { Joining::Requested } else { Joining::Dependent };
+    Ok(Group {
+        migration: Migration::recorded_group(members, joining)?,
+        files: range,
+        is_reversible,
+    })
+}
+
+/// Joins ranges that overlap, and leaves out those of one file.
+fn merge(mut ranges: Vec<Range<usize>>) -> Vec<Range<usize>> {
+    ranges.sort_by_key(|range| range.start);
+    let mut merged: Vec<Range<usize>> = Vec::new();
+    for range in ranges.into_iter().filter(|range| range.len() > 1) {
+        match merged.last_mut() {
+            Some(last) if range.start < last.end => last.end = last.end.max(range.end),
+            _ => merged.push(range),
+        }
+    }
+    merged
+}
