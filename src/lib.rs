@@ -64,10 +64,11 @@ mod job;
 mod legacy_api;
 mod replica;
 mod script;
+mod shrink;
 
 #[doc(inline)]
 pub use api::engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
-pub use api::facade::{Options, close, forget, plan, rollback, run, run_all, status, verify};
+pub use api::facade::{Options, close, forget, plan, rollback, run, run_all, shrink, status, verify};
 pub use api::inspect::status::MigrationStatus;
 #[doc(inline)]
 pub use db::Datum as Value;
@@ -95,6 +96,8 @@ pub use migration::{Migration, MigrationError};
 pub use replica::admit;
 /// The version of `rusqlite` whose errors [`Error`] carries.
 pub use rusqlite;
+#[doc(inline)]
+pub use shrink::ShrinkReport;
 
 /// Types that appear inside options, reports and errors.
 pub mod types {

@@ -34,6 +34,7 @@ mod run;
 mod script;
 mod sequence;
 mod settings;
+mod shrink;
 mod signals;
 mod status;
 mod time;
@@ -111,7 +112,7 @@ pub fn run(cli: &Cli) -> u8 {
             output::about(&database);
             context.check_names(&database)?;
         }
-        dispatch(&context)
+        shrink::after(&context, dispatch)
     });
     match result {
         Ok(outcome) => outcome.code(),
@@ -146,6 +147,7 @@ fn dispatch(context: &Context) -> Result<Outcome, Failure> {
         "close" => end::close(context),
         "rollback" => end::rollback(context),
         "forget" => end::forget(context),
+        "shrink" => shrink::run(context),
         "doctor" => status::doctor(context),
         "report" => watch::report(context),
         "verify" => compare::verify(context),

@@ -1,6 +1,5 @@
 //! What a cell holds if an insert does not name its column. `SQLite` itself says it.
 
-use rusqlite::Connection;
 
 use super::{Affinity, Datum};
 
@@ -23,7 +22,7 @@ pub fn default_value(affinity: Affinity, default: Option<&str>) -> Option<Datum>
     ]
     .iter()
     .find_map(|schema| {
-        let conn = Connection::open_in_memory().ok()?;
+        let conn = crate::db::open_in_memory().ok()?;
         conn.execute_batch(schema).ok()?;
         let value: Datum = conn.query_row("SELECT c FROM t", [], |row| row.get(0)).ok()?;
         // Statements hold it as a literal, which no text with a NUL character has.

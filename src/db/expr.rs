@@ -84,7 +84,7 @@ pub fn judge(table: &Table, target: &str, expression: &str) -> Result<Judged, St
 
 /// An empty table in memory that has these columns of `table`.
 fn court(table: &Table, columns: &[&Column]) -> rusqlite::Result<Connection> {
-    let conn = Connection::open_in_memory()?;
+    let conn = crate::db::open_in_memory()?;
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)?;
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
     conn.set_limit(Limit::SQLITE_LIMIT_LENGTH, CONSTANT_BYTES_MAX)?;

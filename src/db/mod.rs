@@ -32,6 +32,7 @@ mod names;
 mod open;
 pub(crate) mod output;
 pub(crate) mod quote;
+mod raw_pages;
 pub(crate) mod replace;
 pub(crate) mod reserved;
 mod scan;
@@ -70,8 +71,9 @@ pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, PinnedFile, check_single};
 pub use open::{Access, open};
 pub(crate) use open::{
-    attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
+    attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private, open_with_raw_pages,
 };
+pub(crate) use raw_pages::{forget_pages, open_in_memory, without_raw_pages};
 pub(crate) use scan::{Cells, scan};
 pub(crate) use split::Pick;
 pub use split::{Position, Range, Splitter};

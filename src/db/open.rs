@@ -36,6 +36,15 @@ pub enum Access {
 /// opens the file; keeps at most 8 MiB of pages; treats a name in double quotes that is not a
 /// column as an error, except in a definition; and calls no function named by the schema that is not innocuous.
 pub fn open(path: &Path, access: Access) -> Result<Connection, DbError> {
+    open_unrestricted(path, access).map(super::without_raw_pages)
+}
+
+/// As [`open`], for a connection that can write raw pages. It must run no SQL of a user.
+pub(crate) fn open_with_raw_pages(path: &Path) -> Result<Connection, DbError> {
+    open_unrestricted(path, Access::Write)
+}
+
+fn open_unrestricted(path: &Path, access: Access) -> Result<Connection, DbError> {
     check_file(path, access)?;
     scratch::note_database(path);
     let began = Instant::now();
@@ -101,7 +110,7 @@ fn connect(path: &Path, access: Access, is_guest: bool) -> Result<Connection, Db
 /// Opens or creates a database that only dotfill uses: a temporary one for an empty path, or `:memory:`. What it writes
 /// is counted, see [`super::written`]. A temporary one is a file without a name in the [`scratch`] folder.
 pub(crate) fn open_private(path: impl AsRef<Path>) -> rusqlite::Result<Connection> {
-    open_with_our_vfs(path.as_ref(), OpenFlags::default())
+    open_with_our_vfs(path.as_ref(), OpenFlags::default()).map(super::without_raw_pages)
 }
 
 /// Attaches the database at `path` to a private one, so that its rows can be read there.

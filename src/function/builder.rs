@@ -97,7 +97,7 @@ impl Builder {
         if self.sources.is_empty() && self.extensions.is_empty() {
             return Ok(Functions::default());
         }
-        let scratch = Connection::open_in_memory().doing("open a database in memory")?;
+        let scratch = crate::db::open_in_memory().doing("open a database in memory")?;
         db::math::register(&scratch)?;
         for library in self.extensions {
             // The system's loader would not look for a bare name in the working directory.

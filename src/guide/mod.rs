@@ -76,6 +76,7 @@ pages! {
     purging: "delete old rows, and get the space back",
     functions: "call your own Python, JavaScript or other code from a SQL file, on all cores",
 
+    disk: "how much disk a migration needs, and how to shrink a live file",
     tuning: "throttle, pause and monitor a migration; several processes at once",
     files: "migrate thousands of databases, such as one per customer, with one command",
     backups: "backups and Litestream during a migration",

@@ -38,6 +38,7 @@ pub mod throttle;
 pub(crate) mod track;
 pub(crate) mod triggers;
 mod unclaimed;
+pub(crate) mod upkeep;
 pub(crate) mod verifiers;
 pub(crate) mod wal;
 
@@ -181,14 +182,7 @@ impl<'a> Job<'a> {
         if let Err(error) = self.pulse.stop() {
             self.monitor.warn(&format!("the heartbeat could not be written: {error}"));
         }
-        if let Err(replaced) = self.pace.file.check() {
-            // Whoever opens the new file would take the log of the old one for its own. Who has done so by
-            // now may have written to it.
-            if !LockWatch::new(&self.db).is_in_use() {
-                Wal::empty(self.session.conn())?;
-            }
-            return Err(replaced.into());
-        }
+        check_not_replaced(&self.pace, self.conn(), &self.db)?;
         self.session.release()?;
         Wal::end(self.session.conn(), self.pace.has_neighbour() && self.session.has_seen_writer())?;
         if self.options.crsqlite.is_some() {
@@ -210,6 +204,17 @@ impl Drop for Job<'_> {
             let _ = self.session.release();
         }
     }
+}
+
+/// At the end of a job: fails if another file has taken the name of its database.
+fn check_not_replaced(pace: &Pace<'_>, conn: &Connection, db: &Path) -> Result<(), DbError> {
+    let checked = pace.file.check();
+    // Whoever opens the new file would take the log of the old one for its own. Who has done so by
+    // now may have written to it.
+    if checked.is_err() && !LockWatch::new(db).is_in_use() {
+        Wal::empty(conn)?;
+    }
+    checked
 }
 
 /// Threads that may read `db` for a command that takes no lease.

@@ -331,7 +331,7 @@ impl<'a> Pace<'a> {
             self.throttles.check(self.clock.now(), &self.paced_work(), &mut &*self.readers);
         for warning in self.throttles.take_warnings() {
             self.monitor.warn(&warning);
-            self.warnings.push(warning);
+            self.warnings.extend(session.has_lease().then_some(warning));
         }
         self.record_warnings(session)?;
         Ok(verdict)

@@ -62,10 +62,10 @@ pub fn wal_pages() -> u64 {
 
 type Body<'b> = Box<dyn FnOnce(&Connection) -> Result<()> + 'b>;
 
-/// A write connection of ours, which holds a lease.
+/// A write connection of ours. That of a migration holds its lease.
 pub struct Session<'a> {
     conn: Connection,
-    lease: Lease,
+    lease: Option<Lease>,
     monitor: &'a dyn Monitor,
     schema_version: i64,
     data_version: i64,
@@ -178,11 +178,16 @@ impl<'a> Session<'a> {
         monitor: &'a dyn Monitor,
         cancel: &Arc<AtomicBool>,
     ) -> Result<Self, DbError> {
+        Ok(Self { lease: Some(lease), ..Self::without_lease(conn, monitor, cancel)? })
+    }
+
+    /// A session for work that belongs to no migration, and needs none of dotfill's tables.
+    pub(crate) fn without_lease(conn: Connection, monitor: &'a dyn Monitor, cancel: &Arc<AtomicBool>) -> Result<Self, DbError> {
         let mut session = Self {
             firing: Firing::new(&conn)?,
             writes_only: None,
             conn,
-            lease,
+            lease: None,
             monitor,
             schema_version: 0,
             data_version: 0,
@@ -206,7 +211,11 @@ impl<'a> Session<'a> {
 
     /// The fencing token of our lease.
     pub fn token(&self) -> i64 {
-        self.lease.token()
+        self.lease.as_ref().map_or(0, Lease::token)
+    }
+
+    pub(crate) fn has_lease(&self) -> bool {
+        self.lease.is_some()
     }
 
     /// Has triggers fire for our writes if they are `needed`; the application's unless they are `skipped`.
@@ -329,7 +338,9 @@ impl<'a> Session<'a> {
 
     fn transact_all(&mut self, body: Body<'_>) -> Result<Committed<()>> {
         let only = self.writes_only.take();
-        self.firing.prepare(&self.conn, self.schema_version, self.lease.migration())?;
+let lease = self.lease.as_ref();
+let migration = lease.map_or("", Lease::migration);
+        self.firing.prepare(&self.conn, self.schema_version, migration)?;
         let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
         let before = written.now();
@@ -339,7 +350,7 @@ impl<'a> Session<'a> {
         let tx = db::begin_unless(&mut self.conn, behavior, "begin a batch", &self.cancel)?;
         let began = Instant::now();
         let conn: &Connection = &tx;
-        let fence = self.lease.check(conn, self.throttle.as_deref())?;
+        let fence = lease.map_or(Ok(Fence::Ours), |lease| lease.check(conn, self.throttle.as_deref()))?;
         if fence == Fence::Replaced {
             return Err(RunError::Replaced);
         }
@@ -349,11 +360,11 @@ impl<'a> Session<'a> {
         let data_version = conn.setting("data_version")?;
         let pauses = self.throttle.is_some();
         let every = SAMPLE_EVERY.max(self.began.elapsed() / SAMPLE_SHARE);
-        if self.sampled.is_none_or(|(at, paused)| paused != pauses || at.elapsed() >= every) {
-            Sample::take(conn, self.lease.migration(), self.throttle.as_deref())?;
+        if lease.is_some() && self.sampled.is_none_or(|(at, paused)| paused != pauses || at.elapsed() >= every) {
+            Sample::take(conn, migration, self.throttle.as_deref())?;
             self.sampled = Some((began, pauses));
         }
-        self.firing.mark(conn, self.lease.migration(), only)?;
+        self.firing.mark(conn, migration, only)?;
         let _ = db::absent::has_compared();
         let result = body(conn);
         if db::absent::has_compared() {
@@ -402,7 +413,8 @@ impl<'a> Session<'a> {
 
     /// Whether the lease is ours still and whether somebody asked us to stop. Writes nothing.
     pub fn fence(&self) -> Result<Fence, DbError> {
-        Ok(match self.lease.read(&self.conn)? {
+        let Some(lease) = &self.lease else { return Ok(Fence::Ours) };
+Ok(match lease.read(&self.conn)? {
             None => Fence::Replaced,
             Some(holder) if holder.stop => Fence::StopRequested,
             Some(_) => Fence::Ours,
@@ -412,6 +424,6 @@ impl<'a> Session<'a> {
     /// Gives the lease back.
     pub fn release(&self) -> Result<(), DbError> {
         self.agent_start.wait();
-        self.lease.release(&self.conn)
+        self.lease.as_ref().map_or(Ok(()), |lease| lease.release(&self.conn))
     }
 }

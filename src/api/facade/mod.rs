@@ -18,6 +18,7 @@ use crate::derived::plan::Plan;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::panics::caught;
 use crate::migration::Migration;
+use crate::shrink::ShrinkReport;
 
 /// Estimates what a migration will cost. Writes nothing.
 ///
@@ -112,6 +113,16 @@ pub fn rollback(
 /// Refuses a migration that is still open or running, and changes nothing then.
 pub fn forget(db: impl AsRef<Path>, id: &str, options: &Options) -> Result<ForgetReport> {
     engine::group::forget(db.as_ref(), id, &options.run)
+}
+
+/// Returns the free pages of a database to the file system, beside its application and without a
+/// second copy. No row changes. The options of pace apply, with pages in place of rows.
+///
+/// # Errors
+/// Refuses a damaged file, and a build without `sqlite_dbpage`; see the guide's page on
+/// [disk](crate::guide::disk). If this fails or is cancelled, the same call continues.
+pub fn shrink(db: impl AsRef<Path>, options: &Options) -> Result<ShrinkReport> {
+    caught("shrinking the file", || crate::shrink::run(db.as_ref(), &options.run, options.monitor.as_ref()))
 }
 
 impl RunError {

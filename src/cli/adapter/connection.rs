@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use rusqlite::Connection;
 
 use super::protocol::Description;
 use crate::db::{DbError, Doing, Sql, SqliteVersion};
@@ -66,7 +65,7 @@ impl Profile {
             profile.obstacle = Some("its SQLite cannot list the connection's functions".to_owned());
             return Ok(profile);
         };
-        let ours = Connection::open_in_memory().doing(WHAT)?;
+        let ours = crate::db::open_in_memory().doing(WHAT)?;
         let describe = || ours.all(WHAT, DESCRIBE, [], |row| <(String, String)>::try_from(row));
         let plain = describe()?;
         given.load_extensions(&ours)?;

@@ -70,7 +70,7 @@ pub(super) fn definitions(conn: &Connection) -> Result<Vec<String>, DbError> {
 
 impl Scratch {
     pub fn new(definitions: &[String], functions: &Functions) -> Result<Self, DbError> {
-        let conn = Connection::open_in_memory().doing(WHAT)?;
+        let conn = crate::db::open_in_memory().doing(WHAT)?;
         db::math::register(&conn)?;
         functions.load_extensions(&conn)?;
         for name in functions.names() {

@@ -6,6 +6,7 @@ mod pace;
 mod replicas;
 mod sets;
 mod shared;
+mod shrink;
 mod sql;
 
 use std::ffi::OsString;
@@ -162,7 +163,7 @@ const GROUPS: [Group; 8] = [
     (Some("replicas"), replicas),
     (None, || vec![fleet()]),
     (Some("sets"), sets),
-    (Some("other"), || vec![ensure(), super::adapter::command(run())]),
+    (Some("other"), || vec![shrink::command(), ensure(), super::adapter::command(run())]),
     (None, help),
 ];
 

@@ -301,7 +301,7 @@ pub(super) fn name(column: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let bare = || {
         let sql = format!("SELECT {column} FROM (SELECT 7 AS {})", ident(column));
-        let read = Connection::open_in_memory()?.query_row(&sql, [], |row| row.get::<_, i64>(0));
+        let read = crate::db::open_in_memory()?.query_row(&sql, [], |row| row.get::<_, i64>(0));
         read.map(|value| value == 7)
     };
     let is_number = column.starts_with(|c: char| c.is_ascii_digit());

@@ -33,6 +33,7 @@ fn success_word(context: &Context) -> Option<&'static str> {
         "close" => "closed",
         "rollback" => "rolled back",
         "forget" => "forgotten",
+        "shrink" => "shrunk",
         "plan" => "estimated",
         "stop" => "stopped",
         "pause" => "paused",

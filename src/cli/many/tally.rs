@@ -283,7 +283,7 @@ impl Tally {
             |path| ("progress", format!("saved in {path}; a rerun skips finished databases"));
         lines.extend(journal.map(saved));
         let is_resumable =
-            self.outcome() == Outcome::Stopped && ["run", "close", "rollback"].contains(&verb);
+            self.outcome() == Outcome::Stopped && ["run", "close", "rollback", "shrink"].contains(&verb);
         if is_resumable {
             lines.push(("next", "the same command continues".to_owned()));
         } else if verb == "run" && self.failed() > 0 {

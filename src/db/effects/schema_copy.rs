@@ -61,7 +61,7 @@ impl SchemaCopy {
         if objects.is_empty() {
             return Ok(None);
         }
-        let copy = Connection::open_in_memory().doing(WHAT)?;
+        let copy = crate::db::open_in_memory().doing(WHAT)?;
         copy.execute_batch("PRAGMA foreign_keys = OFF").doing(WHAT)?;
         for object in objects.iter().filter(|object| object.kind != "trigger") {
             let created = absent::imitate(&copy, &object.sql);

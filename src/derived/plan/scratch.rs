@@ -173,7 +173,7 @@ fn create_folder() -> Result<TempDir, DbError> {
 
 fn connect(path: &Path) -> Result<Connection, DbError> {
     let what = "open the plan's sample";
-    let conn = Connection::open(path).doing(what)?;
+    let conn = Connection::open(path).map(crate::db::without_raw_pages).doing(what)?;
     clock::register(&conn)?;
     absent::imitate_collations(&conn).doing(what)?;
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).doing(what)?;

@@ -22,7 +22,7 @@ pub(crate) fn suits_any_row(table: &str, sql: &ParsedSql) -> bool {
         "PRAGMA foreign_keys = OFF; CREATE TABLE {table} (_dotfill INT) STRICT; INSERT INTO {table} VALUES (1)"
     );
     !sql.checks_rows()
-        && Connection::open_in_memory()
+        && crate::db::open_in_memory()
             .and_then(|conn| conn.execute_batch(&one_row).and_then(|()| conn.execute_batch(sql)))
             .is_ok()
 }

@@ -12,6 +12,11 @@ pub(crate) fn dotfill(verb: &str, id: &str, db: &Path) -> String {
     format!("dotfill {verb} {name} --db {}", path(&db.display().to_string()))
 }
 
+/// `dotfill shrink --db FILE`.
+pub(crate) fn shrink(db: &Path) -> String {
+    format!("dotfill shrink --db {}", path(&db.display().to_string()))
+}
+
 /// `dotfill apply PLACE --db FILE`.
 pub(crate) fn apply(place: &str, db: &Path) -> String {
     format!("dotfill apply {} --db {}", self::place(place), path(&db.display().to_string()))

@@ -46,7 +46,7 @@ impl Overlay {
         OPENING.set(Some(file.clone()));
         let conn = Connection::open_with_flags_and_vfs(PATH, OpenFlags::default(), NAME);
         OPENING.take();
-        let conn = conn.doing(WHAT)?;
+        let conn = conn.map(crate::db::without_raw_pages).doing(WHAT)?;
         conn.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = MEMORY").doing(WHAT)?;
         Ok((Self(file), conn))
     }

@@ -312,7 +312,7 @@ fn court(
     table: &Table,
     planned: &[ColumnChange],
 ) -> rusqlite::Result<Connection> {
-    let court = Connection::open_in_memory()?;
+    let court = crate::db::open_in_memory()?;
     let sql: String = conn.query_row(
         "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1",
         [&table.name],

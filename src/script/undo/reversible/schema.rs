@@ -56,7 +56,7 @@ pub(super) fn target(present: &[Definition], kept: &Kept) -> Vec<Definition> {
 
 /// An empty database with the ordinary tables of `definitions`, and their indexes.
 pub(super) fn with_tables(definitions: &[Definition]) -> Result<Connection, DbError> {
-    let conn = Connection::open_in_memory().doing(WHAT)?;
+    let conn = crate::db::open_in_memory().doing(WHAT)?;
     for one in definitions.iter().filter(|one| is_ordinary_table(one)) {
         db::absent::imitate(&conn, &one.sql).doing(WHAT)?;
     }

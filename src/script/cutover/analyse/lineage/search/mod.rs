@@ -8,7 +8,6 @@ mod refill;
 mod table;
 mod triggers;
 
-use rusqlite::Connection;
 
 pub(crate) use self::refill::why_not_copied;
 pub(super) use self::refill::{
@@ -27,7 +26,7 @@ const WHAT: &str = "rehearse a change of the schema";
 
 /// The `CREATE TABLE` and the shape of the ordinary table that slices have in place of the FTS5 table `name`.
 pub(crate) fn stand_in(search: &Search, name: &str) -> Result<(ParsedSql, TableShape), DbError> {
-    let (sql, apart) = (search.stand_in(name), Connection::open_in_memory().doing(WHAT)?);
+    let (sql, apart) = (search.stand_in(name), crate::db::open_in_memory().doing(WHAT)?);
     apart.execute_batch(&sql).doing(WHAT)?;
     Ok((ParsedSql::new(sql), TableShape::read(&apart, name)?))
 }

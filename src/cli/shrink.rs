@@ -1,0 +1,131 @@
+//! `shrink`, and the flag `--shrink` of `run` and `close`.
+
+use serde_json::{Value, json};
+
+use super::outcome::{Ending, Outcome};
+use super::progress::{STEPS, Show, Told};
+use super::{Context, Failure, output, units};
+use crate::api::inspect::doctor::shell;
+use crate::db::{self, Access};
+use crate::job::error::{RunError, Stop};
+use crate::job::monitor::{Monitor, Progress};
+use crate::shrink::{self, ShrinkReport};
+
+/// Runs the command.
+pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
+    let report = shrink(context)?;
+    context.tell(&Ending::none(Outcome::Done, None), &report, || render(&report, context))
+}
+
+/// Runs any `command` on one database. If that succeeds, shrinks the database or suggests that.
+pub(super) fn after(
+    context: &Context,
+    command: fn(&Context) -> Result<Outcome, Failure>,
+) -> Result<Outcome, Failure> {
+    if !matches!(context.cli.verb.as_str(), "run" | "close") {
+        return command(context);
+    }
+    if !context.flag("shrink") {
+        let outcome = command(context)?;
+        return if outcome == Outcome::Done { suggest(context).map(|()| outcome) } else { Ok(outcome) };
+    }
+
+    shrink::check_available(&context.db)?;
+    let answer = context.capture(command).expect("these commands report a result");
+    let Value::Object(mut about) = answer.value() else { unreachable!("a result is an object") };
+    answer.failure.map_or(Ok(()), Err)?;
+    let [id, reason, _] = ["id", "reason", "outcome"].map(|key| about.remove(key).unwrap_or_default());
+
+    let mut text = String::new();
+    if answer.outcome == Outcome::Done {
+        let report = shrink(context).map_err(|failure| Failure {
+            message: format!("the migration is done, but shrinking is not: {}", failure.message),
+            // A refusal would mean that nothing was written.
+            outcome: if failure.outcome == Outcome::Refused { Outcome::Failed } else { failure.outcome },
+            details: about.clone(),
+            ..failure
+        })?;
+        text = render(&report, context);
+        about.insert("shrink".to_owned(), json!(report));
+    }
+    let ending = Ending { id: id.as_str(), outcome: answer.outcome, reason: reason.as_str() };
+    context.tell(&ending, &about, || text)
+}
+
+fn suggest(context: &Context) -> Result<(), Failure> {
+    let is_large = context.db.metadata().is_ok_and(|meta| meta.len() > shrink::SUGGESTED_BYTES_MIN);
+    if !is_large || context.flag("json") || context.part.is_one_of_many || context.cli.streams() {
+        return Ok(());
+    }
+
+    // The command has succeeded, whether or not the file can be measured now.
+    let free = db::open(&context.db, Access::Read).and_then(|conn| shrink::worthwhile_bytes(&conn));
+    let Ok(Some(free)) = free else { return Ok(()) };
+    let (free, command) = (units::bytes(free), shell::shrink(&context.db));
+    output::print(&format!("  {free} of the file are free; `{command}` releases them\n"))
+}
+
+fn shrink(context: &Context) -> Result<ShrinkReport, Failure> {
+    let options = context.options()?;
+    context.with_progress(|show| {
+        shrink::run(&context.db, &options, &InPages(show)).map_err(|error| match error {
+            RunError::Stopped(Stop::Budget(_)) => Failure::new(Outcome::OverBudget, error.to_string()),
+            other => other.into(),
+        })
+    })
+}
+
+fn render(report: &ShrinkReport, context: &Context) -> String {
+    let (before, after) = (units::bytes(report.bytes_before), units::bytes(report.bytes_after));
+    let mut lines = Vec::new();
+    if report.bytes_free > 0 {
+        lines.push(("free", format!("{} stay in the file", units::bytes(report.bytes_free))));
+    }
+    if report.awaits_checkpoint {
+        let text = "keeps its length until a checkpoint completes; a reader may prevent that";
+        lines.push(("file", text.to_owned()));
+    }
+    if report.batches > 0 {
+        lines.push(("time", units::seconds(report.seconds)));
+        lines.push(super::run::written(report.bytes_written));
+    }
+
+    let headline = if report.bytes_after < report.bytes_before {
+        format!("shrunk from {before} to {after}")
+    } else {
+        format!("nothing released; it has {after}")
+    };
+    format!("{}: {headline}\n{}", context.db.display(), output::aligned(&lines))
+}
+
+/// Shows progress that counts pages.
+struct InPages<'s>(&'s Show);
+
+impl Monitor for InPages<'_> {
+    fn progress(&self, progress: &Progress) {
+        let (done, total) = (progress.rows_done, progress.rows_total);
+        let verb = if progress.phase == shrink::CHECKING { "checking" } else { "moving" };
+        let outlook = match (&progress.paused, progress.eta()) {
+            (Some(reason), _) => format!(", paused: {reason}"),
+            (None, Some(rest)) => format!(", {} left", units::duration(rest)),
+            (None, None) => String::new(),
+        };
+
+        let pauses = progress.paused.is_some();
+        self.0.show(Told {
+            steps: (STEPS * done).checked_div(total).unwrap_or(0),
+            line: format!("{verb} {} of {} pages{outlook}", units::percent(done, total), units::count(total)),
+            topic: format!("{verb} {pauses}"),
+            waits: false,
+            pauses,
+        });
+    }
+
+    fn note(&self, message: &str) {
+        self.0.note(message);
+    }
+
+    fn warn(&self, message: &str) {
+        self.0.warn(message);
+    }
+}

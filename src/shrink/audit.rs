@@ -1,0 +1,206 @@
+//! Confirms a transaction before it commits, from the pages as `SQLite` has them before and after.
+//!
+//! The census has shown that each page is referred to once or is free. The audit shows that the
+//! transaction preserves this, and changes nothing but pointers. It decodes pages by itself, so
+//! that it does not repeat a mistake of the code that moves them.
+
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Node,
+    Overflow,
+}
+
+/// A page in use that is written. It stays in its place if `from` equals `to`.
+#[derive(Clone, Copy, Debug)]
+pub struct Move {
+    pub from: u32,
+    pub to: u32,
+    pub kind: Kind,
+}
+
+/// What a transaction says that it does.
+#[derive(Debug, Default)]
+pub struct Claims {
+    /// Always includes page 1.
+    pub moves: Vec<Move>,
+    /// The moved pages to which the schema refers.
+    pub roots: Vec<u32>,
+    /// The trunks of the freelist that it removes, and those that it adds. A changed one is in both.
+    pub old_trunks: Vec<u32>,
+    pub new_trunks: Vec<u32>,
+}
+
+/// Returns a page without its reserved bytes.
+type Read<'r, E> = &'r dyn Fn(u32) -> Result<Vec<u8>, E>;
+
+pub struct Audit<'c> {
+    claims: &'c Claims,
+    lock_page: u32,
+    /// The page of each move.
+    originals: Vec<Vec<u8>>,
+    before: FreeSpace,
+}
+
+impl<'c> Audit<'c> {
+    /// Call this before the first write.
+    pub fn begin<E>(claims: &'c Claims, lock_page: u32, read: Read<'_, E>) -> Result<Self, E> {
+        let originals = claims.moves.iter().map(|moved| read(moved.from)).collect::<Result<_, E>>()?;
+        Ok(Self { claims, lock_page, originals, before: FreeSpace::read(&claims.old_trunks, read)? })
+    }
+
+    /// Call this after the last write. Returns what is wrong.
+    pub fn finish<E>(mut self, written: &[u32], read: Read<'_, E>) -> Result<Option<&'static str>, E> {
+        let Claims { moves, roots, new_trunks, .. } = self.claims;
+        let relocated = moves.iter().filter(|moved| moved.from != moved.to);
+        let (sources, places): (Vec<u32>, Vec<u32>) = relocated.map(|moved| (moved.from, moved.to)).unzip();
+        let place_of = sources.iter().copied().zip(places.iter().copied()).collect();
+
+        let mut redirected = roots.clone();
+        for (moved, mut expected) in moves.iter().zip(std::mem::take(&mut self.originals)) {
+            let actual = read(moved.to)?;
+            if moved.from == 1 {
+                // The size of the file and of its freelist are checked below.
+                expected[28..40].copy_from_slice(&actual[28..40]);
+            }
+            match redirect(&mut expected, *moved, &place_of) {
+                Some(pages) if expected == actual => redirected.extend(pages),
+                _ => return Ok(Some("a page differs from its original")),
+            }
+        }
+
+        let stored: Vec<u32> = moves.iter().map(|moved| moved.to).collect();
+        Ok(if !is_same_set(&[&redirected], &[&sources]) {
+            Some("a moved page is not referred to exactly once")
+        } else if !is_same_set(&[written], &[&stored, new_trunks]) {
+            Some("a page is written twice, or without a reason")
+        } else {
+            self.compare_free_space(&FreeSpace::read(new_trunks, read)?, &sources, &places)
+        })
+    }
+
+    fn compare_free_space(&self, after: &FreeSpace, sources: &[u32], places: &[u32]) -> Option<&'static str> {
+        let (before, Claims { old_trunks, new_trunks, .. }) = (&self.before, self.claims);
+        let removed = (after.page_count..before.page_count).map(|page| page + 1);
+        let removed: Vec<u32> = removed.filter(|page| *page != self.lock_page).collect();
+
+        if after.page_count > before.page_count
+            || after.page_count == self.lock_page
+            || after.free_count as usize + removed.len() != before.free_count as usize
+        {
+            Some("the header has a wrong count")
+        } else if !is_same_set(&[&before.free, sources], &[&after.free, places, &removed]) {
+            Some("a page is lost, or is both in use and free")
+        } else if sorted(&[&before.links, new_trunks]) != sorted(&[&after.links, old_trunks]) {
+            Some("the chain of the freelist is broken")
+        } else {
+            None
+        }
+    }
+}
+
+/// What the header and some trunks say.
+struct FreeSpace {
+    page_count: u32,
+    free_count: u32,
+    /// Those trunks, and the pages that they list.
+    free: Vec<u32>,
+    /// The trunks to which they and the header point.
+    links: Vec<u32>,
+}
+
+impl FreeSpace {
+    fn read<E>(trunks: &[u32], read: Read<'_, E>) -> Result<Self, E> {
+        let header = words(&read(1)?[28..40]);
+        let (mut free, mut links) = (Vec::new(), vec![header[1]]);
+        for trunk in trunks {
+            let page = read(*trunk)?;
+            let start = words(&page[..8]);
+            links.push(start[0]);
+            // No page has the number 0, so an impossible count fails the audit.
+            free.extend(page[8..].get(..4 * start[1] as usize).map_or(vec![0], words));
+            free.push(*trunk);
+        }
+        Ok(Self { page_count: header[0], free_count: header[2], free, links })
+    }
+}
+
+fn words(bytes: &[u8]) -> Vec<u32> {
+    bytes.as_chunks().0.iter().map(|word| u32::from_be_bytes(*word)).collect()
+}
+
+#[expect(clippy::stable_sort_primitive, reason = "it merges the sorted runs of the trunks")]
+fn sorted(parts: &[&[u32]]) -> Vec<u32> {
+    let mut all = parts.concat();
+    all.sort();
+    all
+}
+
+/// Whether both sides have the same pages, each of them once.
+fn is_same_set(left: &[&[u32]], right: &[&[u32]]) -> bool {
+    let left = sorted(left);
+    left.is_sorted_by(|a, b| a < b) && left == sorted(right)
+}
+
+/// Replaces each pointer to a moved page, and returns those pages.
+fn redirect(page: &mut [u8], moved: Move, place_of: &BTreeMap<u32, u32>) -> Option<Vec<u32>> {
+    let offsets = match moved.kind {
+        Kind::Node => pointer_offsets(moved.from, page)?,
+        Kind::Overflow => vec![0],
+    };
+
+    let mut redirected = Vec::new();
+    for offset in offsets {
+        let pointer = page.get_mut(offset..)?.first_chunk_mut()?;
+        if let Some((source, place)) = place_of.get_key_value(&u32::from_be_bytes(*pointer)) {
+            *pointer = place.to_be_bytes();
+            redirected.push(*source);
+        }
+    }
+    Some(redirected)
+}
+
+/// Where b-tree page `number` has pointers, in the order of their keys.
+pub fn pointer_offsets(number: u32, page: &[u8]) -> Option<Vec<usize>> {
+    let base = if number == 1 { 100 } else { 0 };
+    let header: &[u8; 8] = page.get(base..)?.first_chunk()?;
+    let (is_table, is_interior) = (header[0] & 1 != 0, header[0] & 8 == 0);
+    let child_bytes = if is_interior { 4 } else { 0 };
+    let cell_count = usize::from(u16::from_be_bytes([header[3], header[4]]));
+
+    let mut offsets = Vec::new();
+    for cell in page.get(base + 8 + child_bytes..)?.as_chunks().0.get(..cell_count)? {
+        let cell = usize::from(u16::from_be_bytes(*cell));
+        if is_interior {
+            offsets.push(cell);
+        }
+        if is_table && is_interior {
+            continue;
+        }
+        let (payload, rest) = split_varint(page.get(cell + child_bytes..)?)?;
+        if let Some(local) = bytes_before_overflow(payload, page.len(), is_table) {
+            let rest = if is_table { split_varint(rest)?.1 } else { rest };
+            offsets.push(page.len() - rest.len() + local);
+        }
+    }
+    offsets.extend(is_interior.then_some(base + 8));
+    Some(offsets)
+}
+
+/// `None` if the whole payload is in its cell.
+fn bytes_before_overflow(payload: usize, usable: usize, is_table: bool) -> Option<usize> {
+    let fraction = |of_255: usize| (usable - 12) * of_255 / 255 - 23;
+    let most = if is_table { usable - 35 } else { fraction(64) };
+    (payload > most).then(|| {
+        let full_pages = (payload - fraction(32)) / (usable - 4);
+        Some(payload - full_pages * (usable - 4)).filter(|left| *left <= most).unwrap_or(fraction(32))
+    })
+}
+
+fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let continued = bytes.iter().take(8).take_while(|byte| **byte >= 0x80).count();
+    let (last, rest) = bytes[continued..].split_first()?;
+    let high = bytes[..continued].iter().fold(0, |sum, byte| sum << 7 | usize::from(byte - 0x80));
+    Some((high << if continued == 8 { 8 } else { 7 } | usize::from(*last), rest))
+}

@@ -1,0 +1,214 @@
+//! Shrinks a file without `auto_vacuum`: chooses the target, and runs the transactions.
+
+use std::path::Path;
+
+use super::edit::{Edit, TRUNKS_MAX};
+use super::freelist::Freelist;
+use super::pages::{Header, Pages};
+use super::walk::Cursor;
+use super::{MOVING, in_snapshot, next_batch_pages};
+use crate::db::{self, DbError};
+use crate::job::error::{Result, RunError};
+use crate::job::pace::Next;
+use crate::job::upkeep::Upkeep;
+
+/// How often the file is truncated, if the application keeps freeing or taking pages at its end.
+const ROUNDS_MAX: u32 = 4;
+/// The passes over all b-trees in one round.
+const PASSES_MAX: u32 = 8;
+/// The work of one snapshot that looks for pages to move, in bytes that could be written instead.
+const SEEK_BYTES: u32 = 512 << 10;
+/// The fewest roots that a transaction moves: each such transaction changes the schema's version.
+const ROOTS_MIN: u32 = 64;
+/// How often one transaction starts again because the application has changed the schema.
+const SCHEMA_CHANGES_MAX: u32 = 1000;
+
+/// The free pages that stay for an application that is writing.
+fn spare_pages(header: &Header) -> u32 {
+    header.used_count() / 100 + 16
+}
+
+/// The file, as the last transaction has seen it.
+struct Layout {
+    header: Header,
+    freelist: Freelist,
+    /// The last page that is to stay. It rises if the application needs the room.
+    target: u32,
+}
+
+impl Layout {
+    fn refresh(&mut self, pages: &Pages<'_>, has_company: bool) -> Result<(), DbError> {
+        if pages.header.has_auto_vacuum {
+            return Err(pages.refusal("auto_vacuum was turned on meanwhile", "repeat the command"));
+        }
+        self.header = pages.header;
+        self.freelist.refresh(pages)?;
+
+        let spare = if has_company { spare_pages(&self.header) } else { 0 };
+        if self.target < self.header.last_page_with(spare / 2) {
+            self.target = self.header.last_page_with(spare);
+        }
+        Ok(())
+    }
+
+    fn used_after(&self, page: u32) -> u32 {
+        self.header.pages_after(page).saturating_sub(self.freelist.count_after(page))
+    }
+
+    fn pages_to_move(&self) -> u32 {
+        self.used_after(self.target)
+    }
+
+    /// Raises the target to the last page that is in use.
+    fn keep_unmoved_pages(&mut self) {
+        let mut end = self.header.page_count;
+        while self.target < end {
+            let middle = self.target.midpoint(end);
+            if self.used_after(middle) == 0 {
+                end = middle;
+            } else {
+                self.target = middle + 1;
+            }
+        }
+    }
+}
+
+struct Compactor<'c, 'a> {
+    db: &'c Path,
+    job: &'c mut Upkeep<'a>,
+    layout: Layout,
+}
+
+pub(super) fn run(db: &Path, job: &mut Upkeep<'_>, header: Header) -> Result<()> {
+    let layout = Layout { header, freelist: Freelist::default(), target: 0 };
+    let mut compactor = Compactor { db, job, layout };
+    for round in 0..ROUNDS_MAX {
+        compactor.layout.target = 0;
+        compactor.refresh()?;
+        let Layout { header, target, .. } = compactor.layout;
+        let negligible = if round == 0 { 0 } else { spare_pages(&header) };
+        if header.pages_after(target) <= negligible {
+            break;
+        }
+
+        compactor.job.pace.stage(MOVING, 0, compactor.layout.pages_to_move().into());
+        compactor.sink_high_pages()?;
+        for _ in 0..PASSES_MAX {
+            compactor.move_roots()?;
+            compactor.move_other_pages()?;
+        }
+        compactor.truncate()?;
+    }
+    Ok(())
+}
+
+impl Compactor<'_, '_> {
+    /// Rearranges the freelist, so that the application fills the start of the file.
+    fn sink_high_pages(&mut self) -> Result<()> {
+        for _ in 0..self.layout.freelist.trunks.len() {
+            if self.layout.freelist.first_misplaced(self.layout.target).is_none() {
+                break;
+            }
+            self.write(&mut |edit, _| edit.sink_high_pages().map(|()| 0))?;
+        }
+        Ok(())
+    }
+
+    fn move_roots(&mut self) -> Result<()> {
+        let roots = self.read(|pages, layout| pages.roots_after(layout.target, i64::MIN, u32::MAX))?;
+        let mut left = roots.len();
+        while left > 0 {
+            self.write(&mut |edit, limit| {
+                let moved = edit.move_roots(u32::try_from(limit).unwrap_or(u32::MAX).max(ROOTS_MIN))?;
+                left = if moved == 0 { 0 } else { left.saturating_sub(moved) };
+                Ok(0)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// One pass. It takes the write lock only where a page has to move.
+    fn move_other_pages(&mut self) -> Result<()> {
+        let mut cursor = Cursor::default();
+        let limit = u64::from(SEEK_BYTES / self.layout.header.page_bytes);
+        self.refresh()?;
+        while !cursor.is_at_end && self.layout.pages_to_move() > 0 {
+            if self.read(|pages, layout| cursor.seek(pages, &layout.freelist, layout.target, limit))? {
+                self.write(&mut |edit, limit| cursor.move_pages(edit, limit))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the free end of the file. Its pages are scattered over the trunks, so this halves
+    /// it until one transaction can remove the last part.
+    fn truncate(&mut self) -> Result<()> {
+        self.refresh()?;
+        self.layout.keep_unmoved_pages();
+
+        let mut ends = vec![self.layout.target];
+        while let Some(end) = ends.last().map(|end| self.layout.target.max(*end))
+            && self.layout.used_after(end) == 0
+        {
+            let Layout { header, freelist, .. } = &self.layout;
+            if freelist.trunks.iter().filter(|trunk| trunk.has_after(end)).count() <= TRUNKS_MAX {
+                self.write(&mut |edit, _| edit.truncate(end).map(|()| 0))?;
+                // A file system that frees gigabytes at once delays the application's syncs.
+                self.job.shorten_file(self.db)?;
+                ends.pop();
+            } else if freelist.first_straddling(end).is_some() {
+                self.write(&mut |edit, _| edit.split_trunks(end).map(|()| 0))?;
+            } else {
+                ends.push(end.midpoint(header.page_count));
+            }
+            self.refresh()?;
+        }
+        Ok(())
+    }
+
+    fn refresh(&mut self) -> Result<()> {
+        self.read(|_, _| Ok(()))
+    }
+
+    fn read<T>(&mut self, work: impl FnOnce(&Pages<'_>, &Layout) -> Result<T, DbError>) -> Result<T> {
+        let Upkeep { pace, session } = &mut *self.job;
+        pace.wait_while_paused(session, Next::Reading)?;
+        in_snapshot(session.conn(), |pages| {
+            self.layout.refresh(pages, pace.has_neighbour() || session.has_seen_writer())?;
+            Ok(work(pages, &self.layout)?)
+        })
+    }
+
+    /// Runs one transaction. `work` gets how many pages it should write, and returns how many it
+    /// has, or 0 if its time says nothing about that of other transactions.
+    fn write(&mut self, work: &mut dyn FnMut(&mut Edit<'_>, u64) -> Result<u64, DbError>) -> Result<()> {
+        for _ in 0..SCHEMA_CHANGES_MAX {
+            let limit = next_batch_pages(self.job)?;
+            if self.job.session.schema_changed()? {
+                // That may have been a VACUUM or a restore, which replace the whole freelist.
+                self.job.session.accept_schema()?;
+                self.layout.freelist = Freelist::default();
+                self.refresh()?;
+            }
+
+            let (Upkeep { pace, session }, layout) = (&mut *self.job, &mut self.layout);
+            let has_company = pace.has_neighbour() || session.has_seen_writer();
+            let done = session.transact(|conn| {
+                let pages = Pages::open(conn)?;
+                layout.refresh(&pages, has_company)?;
+                let mut edit = Edit::new(&pages, &mut layout.freelist, layout.target);
+                Ok((work(&mut edit, limit)?, edit.finish()?))
+            });
+            db::forget_pages(session.conn());
+
+            if !matches!(done, Err(RunError::SchemaChanged)) {
+                let done = done?;
+                let (written, moved) = done.value;
+                pace.after_batch(done, written, 0);
+                pace.passed(moved);
+                return Ok(());
+            }
+        }
+        Err(RunError::SchemaChanged)
+    }
+}

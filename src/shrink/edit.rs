@@ -1,0 +1,239 @@
+//! The changes of one transaction. They stay in memory until [`Edit::finish`] writes and audits them.
+//!
+//! A page is *low* if it lies at or before the target, and *high* otherwise. Free low pages return
+//! to the top of the freelist, where the application takes them, and high ones to its bottom.
+
+use super::audit::{Audit, Claims, Kind, Move};
+use super::freelist::{Freelist, Trunk};
+use super::pages::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT, Pages, write_u32};
+use crate::db::{DbError, Sql};
+use crate::job::btree::schema;
+
+/// The trunks that one transaction rearranges.
+pub(super) const TRUNKS_MAX: usize = 8;
+/// The pages of a new trunk, however large a page is.
+const MEMBERS_MAX: usize = 1000;
+
+pub(super) struct Edit<'e> {
+    pub pages: &'e Pages<'e>,
+    pub target: u32,
+    freelist: &'e mut Freelist,
+    /// Free pages that are in no trunk now. The lowest of `low` comes last.
+    low: Vec<u32>,
+    high: Vec<u32>,
+    /// No new trunk gets pages from both sides of this one.
+    boundary: u32,
+    last_page: u32,
+    writes: Vec<(u32, Vec<u8>)>,
+    /// The rowid in `sqlite_schema` and the new page of each root that moves.
+    new_roots: Vec<(i64, u32)>,
+    claims: Claims,
+}
+
+impl<'e> Edit<'e> {
+    /// `freelist` must be up to date. It is invalid if the transaction does not commit.
+    pub fn new(pages: &'e Pages<'e>, freelist: &'e mut Freelist, target: u32) -> Self {
+        assert!(!pages.header.has_auto_vacuum, "pointer maps are not maintained");
+        Self {
+            pages,
+            target,
+            freelist,
+            low: Vec::new(),
+            high: Vec::new(),
+            boundary: target,
+            last_page: pages.header.page_count,
+            writes: Vec::new(),
+            new_roots: Vec::new(),
+            claims: Claims::default(),
+        }
+    }
+
+    pub fn freelist(&self) -> &Freelist {
+        self.freelist
+    }
+
+    /// Takes a trunk out of the list, which makes its pages available.
+    fn dissolve(&mut self, position: usize) -> Result<(), DbError> {
+        let trunk = self.freelist.trunks.remove(position);
+        trunk.confirm(self.pages)?;
+        self.claims.old_trunks.push(trunk.page);
+
+        let (low, high) = trunk.members.split_at(trunk.members.partition_point(|at| *at <= self.target));
+        self.high.extend(high);
+        self.low.extend(low.iter().rev());
+        Ok(())
+    }
+
+    /// Dissolves the trunks that `find` names, as many as one transaction should.
+    fn dissolve_some(&mut self, find: impl Fn(&Freelist) -> Option<usize>) -> Result<(), DbError> {
+        while self.claims.old_trunks.len() < TRUNKS_MAX
+            && self.low.len() + self.high.len() < TRUNKS_MAX * MEMBERS_MAX
+            && let Some(position) = find(self.freelist)
+        {
+            self.dissolve(position)?;
+        }
+        Ok(())
+    }
+
+    /// Takes some high pages out of the application's reach.
+    pub fn sink_high_pages(&mut self) -> Result<(), DbError> {
+        let target = self.target;
+        self.dissolve_some(|freelist| freelist.first_misplaced(target))
+    }
+
+    /// Divides some trunks that have pages on both sides of `boundary`.
+    pub fn split_trunks(&mut self, boundary: u32) -> Result<(), DbError> {
+        self.boundary = boundary;
+        self.dissolve_some(|freelist| freelist.first_straddling(boundary))
+    }
+
+    /// Frees the high page `page`, and returns the low page where the caller must store it.
+    pub fn relocate(&mut self, page: u32) -> Result<u32, DbError> {
+        if self.low.is_empty()
+            && let Some(at) = self.freelist.trunks.iter().position(|trunk| trunk.has_up_to(self.target))
+        {
+            self.dissolve(at)?;
+        }
+        self.high.push(page);
+        // The target leaves room for every page that is in use.
+        self.low.pop().ok_or_else(|| self.pages.damaged(page, "is both in use and free"))
+    }
+
+    /// Stores a page that has moved, or whose pointers have changed.
+    pub fn store(&mut self, moved: Move, bytes: Vec<u8>) {
+        self.writes.push((moved.to, bytes));
+        self.claims.moves.push(moved);
+    }
+
+    /// Moves up to `limit` high roots, and returns how many. The transaction must move no other
+    /// page, because `SQLite` has yet to write the schema.
+    pub fn move_roots(&mut self, limit: u32) -> Result<usize, DbError> {
+        for (rowid, from) in self.pages.roots_after(self.target, i64::MIN, limit)? {
+            let (to, (_, bytes)) = (self.relocate(from)?, self.pages.read_node(from)?);
+            self.store(Move { from, to, kind: Kind::Node }, bytes);
+            self.claims.roots.push(from);
+            self.new_roots.push((rowid, to));
+        }
+        Ok(self.new_roots.len())
+    }
+
+    /// Removes the pages after `last_page` from the file, if they are all free.
+    pub fn truncate(&mut self, last_page: u32) -> Result<(), DbError> {
+        let removed = self.pages.header.pages_after(last_page);
+        if removed == 0 || self.freelist.count_after(last_page) != removed {
+            return Ok(());
+        }
+
+        while let Some(at) = self.freelist.trunks.iter().position(|trunk| trunk.has_after(last_page)) {
+            self.dissolve(at)?;
+        }
+        self.low.retain(|page| *page <= last_page);
+        self.high.retain(|page| *page <= last_page);
+        self.last_page = last_page - u32::from(last_page == self.pages.header.lock_page());
+        Ok(())
+    }
+
+    /// Writes everything, and returns how many pages have moved. After an error, the caller must
+    /// roll back.
+    pub fn finish(mut self) -> Result<u64, DbError> {
+        if self.claims.old_trunks.is_empty() && self.writes.is_empty() {
+            return Ok(0);
+        }
+        self.form_trunks()?;
+        self.link_trunks()?;
+        self.update_header()?;
+
+        let pages = self.pages;
+        let read = |page| pages.read(page);
+        let audit = Audit::begin(&self.claims, pages.header.lock_page(), &read)?;
+        let written: Vec<u32> = self.writes.iter().map(|(page, _)| *page).collect();
+        self.writes.into_iter().try_for_each(|(page, bytes)| pages.write(page, bytes))?;
+        if let Some(problem) = audit.finish(&written, &read)? {
+            return Err(failed_audit(pages, problem));
+        }
+
+        update_roots(pages, &self.new_roots)?;
+        if self.last_page < pages.header.page_count {
+            pages.truncate(self.last_page)?;
+        }
+        Ok(self.claims.moves.iter().filter(|moved| moved.from != moved.to).count() as u64)
+    }
+
+    /// Puts the loose free pages into new trunks.
+    fn form_trunks(&mut self) -> Result<(), DbError> {
+        // SQLite leaves the last six entries of a trunk empty, for its earliest versions.
+        let capacity = (self.pages.header.usable_bytes as usize / 4 - 8).min(MEMBERS_MAX);
+        let is_short = |trunk: &Trunk| trunk.members.len() < capacity / 2;
+        if !self.high.is_empty() && self.freelist.trunks.last().is_some_and(is_short) {
+            self.dissolve(self.freelist.trunks.len() - 1)?;
+        }
+        if !self.low.is_empty() && self.freelist.trunks.first().is_some_and(is_short) {
+            self.dissolve(0)?;
+        }
+
+        self.low.sort_unstable();
+        self.high.sort_unstable();
+        let (near, far) = self.high.split_at(self.high.partition_point(|at| *at <= self.boundary));
+        let trunks = &mut self.freelist.trunks;
+        trunks.splice(..0, self.low.rchunks(capacity).rev().map(Trunk::new));
+        trunks.extend(near.chunks(capacity).chain(far.chunks(capacity)).map(Trunk::new));
+        Ok(())
+    }
+
+    /// Stores the trunks that are new, or have a new successor.
+    fn link_trunks(&mut self) -> Result<(), DbError> {
+        let mut next = 0;
+        for trunk in self.freelist.trunks.iter_mut().rev() {
+            if !trunk.is_written() || trunk.next != next {
+                if trunk.is_written() {
+                    trunk.confirm(self.pages)?;
+                    self.claims.old_trunks.push(trunk.page);
+                }
+                self.writes.push((trunk.page, trunk.link(next, &self.pages.header)));
+                self.claims.new_trunks.push(trunk.page);
+            }
+            next = trunk.page;
+        }
+        Ok(())
+    }
+
+    fn update_header(&mut self) -> Result<(), DbError> {
+        let position = self.writes.iter().position(|(page, _)| *page == 1);
+        let position = position.unwrap_or(self.writes.len());
+        if position == self.writes.len() {
+            self.store(Move { from: 1, to: 1, kind: Kind::Node }, self.pages.read(1)?);
+        }
+
+        let first = &mut self.writes[position].1;
+        write_u32(first, PAGE_COUNT, self.last_page);
+        write_u32(first, FIRST_TRUNK, self.freelist.trunks.first().map_or(0, |trunk| trunk.page));
+        write_u32(first, FREE_COUNT, self.freelist.count_after(0));
+        Ok(())
+    }
+}
+
+/// This is ordinary SQL, which may allocate pages. So the freelist must be written already.
+fn update_roots(pages: &Pages<'_>, roots: &[(i64, u32)]) -> Result<(), DbError> {
+    if roots.is_empty() {
+        return Ok(());
+    }
+    schema::edit(pages.conn, || {
+        let mut update = pages.conn.prepare("UPDATE sqlite_schema SET rootpage = ?2 WHERE rowid = ?1")?;
+        roots.iter().try_for_each(|root| update.execute(*root).map(drop))
+    })?;
+
+    let sql = "SELECT 1 FROM sqlite_schema WHERE rowid = ?1 AND rootpage = ?2";
+    for root in roots {
+        if !pages.conn.has("read the schema", sql, *root)? {
+            return Err(failed_audit(pages, "the schema does not name a moved root"));
+        }
+    }
+    Ok(())
+}
+
+fn failed_audit(pages: &Pages<'_>, problem: &str) -> DbError {
+    pages.refusal(
+        &format!("a transaction has failed its audit, and was rolled back: {problem}"),
+        "if `PRAGMA integrity_check` finds nothing, this is a defect of dotfill; please report it",
+    )
+}

@@ -1,0 +1,187 @@
+//! Returns the free pages of a live database to the file system, without a second copy.
+//!
+//! ```text
+//! census --> compact: walk --> edit --> audit --> commit, many times --> truncate
+//! ```
+//!
+//! Pages in use move from the end of the file into free ones, in ordinary transactions of the WAL.
+//! Each leaves a sound database, and no state is stored: after a kill, the next call starts from
+//! the file as it is. A file with `auto_vacuum` uses `SQLite`'s own steps instead.
+
+mod audit;
+mod census;
+mod compact;
+mod edit;
+mod format;
+mod freelist;
+mod pages;
+mod walk;
+
+use std::fs::{File, TryLockError};
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+use serde::Serialize;
+
+pub(crate) use self::pages::check_available;
+use self::pages::{Header, Pages};
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::application::litestream_warning;
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::monitor::{Monitor, Progress, Stage};
+use crate::job::options::RunOptions;
+use crate::job::upkeep::Upkeep;
+
+/// The stages that a [`Monitor`] hears of. Their rows are pages.
+pub(crate) const CHECKING: Stage = Stage::Scanning;
+const MOVING: Stage = Stage::Filling;
+
+/// How long the last checkpoint waits for the application's readers.
+const READER_WAIT_MAX: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(20);
+/// Less free space than this is not worth a suggestion.
+pub(crate) const SUGGESTED_BYTES_MIN: u64 = 4 << 20;
+
+/// What [`shrink`](crate::shrink()) has done.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct ShrinkReport {
+    /// The size of the database at the start.
+    pub bytes_before: u64,
+    /// Its size at the end.
+    pub bytes_after: u64,
+    /// The part of `bytes_after` that is still free.
+    pub bytes_free: u64,
+    /// Whether the file keeps its length until the next complete checkpoint, because a reader
+    /// still needs the former pages.
+    pub awaits_checkpoint: bool,
+    /// What was written to the database and its WAL.
+    pub bytes_written: u64,
+    /// The number of write transactions.
+    pub batches: u64,
+    /// How long it took.
+    pub seconds: f64,
+}
+
+/// The free bytes of a database, if they are enough to suggest shrinking it.
+pub(crate) fn worthwhile_bytes(conn: &Connection) -> Result<Option<u64>, DbError> {
+    let (all, free) = measure(conn)?;
+    Ok((free >= SUGGESTED_BYTES_MIN.max(all / 4)).then_some(free))
+}
+
+/// The bytes of all pages, and of the free ones.
+fn measure(conn: &Connection) -> Result<(u64, u64), DbError> {
+    let bytes = |count| Ok(conn.setting::<u64>(count)? * conn.setting::<u64>("page_size")?);
+    Ok((bytes("page_count")?, bytes("freelist_count")?))
+}
+
+/// Shrinks `db`. A requested stop is [`RunError::Stopped`].
+pub(crate) fn run(db: &Path, options: &RunOptions, monitor: &dyn Monitor) -> Result<ShrinkReport> {
+    let started = Instant::now();
+    options.tuning.validate()?;
+    check_available(db)?;
+    let conn = db::open_with_raw_pages(db)?;
+    let (bytes_before, bytes_free) = measure(&conn)?;
+    let mut report = ShrinkReport { bytes_before, bytes_after: bytes_before, ..Default::default() };
+
+    // An earlier call may have ended before its last checkpoint.
+    if bytes_free > 0 || std::fs::metadata(db).is_ok_and(|meta| meta.len() > bytes_before) {
+        // Without a WAL, a long read would block writers. Otherwise a refusal should write nothing.
+        let checks_first = db::is_in_wal_mode(db) || bytes_before <= crate::job::journal::SMALL_BYTES_MAX;
+        let checked = checks_first.then(|| check(&conn, options, monitor)).transpose()?;
+        litestream_warning(&conn)?.inspect(|warning| monitor.warn(warning));
+
+        Upkeep::run((db, conn), options, monitor, |job| {
+            let header = checked.map_or_else(|| check(job.session.conn(), options, monitor), Ok)?;
+            let _turn = wait_for_other_shrinks(db, job, monitor)?;
+            if header.has_auto_vacuum { vacuum_in_steps(job) } else { compact::run(db, job, header) }?;
+
+            report.awaits_checkpoint = !wait_until_shortened(db, job)?;
+            (report.bytes_after, report.bytes_free) = measure(job.session.conn())?;
+            (report.bytes_written, report.batches) = (job.pace.bytes_written(), job.pace.batches());
+            Ok(())
+        })?;
+    }
+    Ok(ShrinkReport { seconds: started.elapsed().as_secs_f64(), ..report })
+}
+
+fn in_snapshot<T>(conn: &Connection, work: impl FnOnce(&Pages<'_>) -> Result<T>) -> Result<T> {
+    let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+    work(&Pages::open(&snapshot)?)
+}
+
+/// Refuses a file that is damaged, or that this module does not understand.
+fn check(conn: &Connection, options: &RunOptions, monitor: &dyn Monitor) -> Result<Header> {
+    in_snapshot(conn, |pages| {
+        census::check(pages, &|checked| {
+            if options.cancel.load(Ordering::Relaxed) {
+                return Err(RunError::Stopped(Stop::Interrupted));
+            }
+            let (rows_done, rows_total) = (checked.into(), pages.header.page_count.into());
+            monitor.progress(&Progress { phase: CHECKING, rows_done, rows_total, ..Progress::default() });
+            Ok(())
+        })?;
+        Ok(pages.header)
+    })
+}
+
+/// Returns a lock that excludes other processes which shrink `db`: they would not treat the
+/// freelist as a stack. It is a lock on the WAL, because closing any other file of the database
+/// would release `SQLite`'s own locks.
+fn wait_for_other_shrinks(db: &Path, job: &mut Upkeep<'_>, monitor: &dyn Monitor) -> Result<File> {
+    let path = db::beside(db, "-wal");
+    let failed = DbError::io(&path, "lock it");
+    let (wal, mut has_warned) = (File::open(&path).map_err(&failed)?, false);
+    loop {
+        match wal.try_lock() {
+            Ok(()) => return Ok(wal),
+            Err(TryLockError::Error(error)) => return Err(failed(error).into()),
+            Err(TryLockError::WouldBlock) => job.pace.idle(&mut job.session, POLL)?,
+        }
+        if !std::mem::replace(&mut has_warned, true) {
+            monitor.warn("waiting for another process that is shrinking this database");
+        }
+    }
+}
+
+/// Waits for the job's turn, and returns how many pages its next transaction should write.
+fn next_batch_pages(job: &mut Upkeep<'_>) -> Result<u64> {
+    let pages = job.pace.before_batch(&mut job.session)?;
+    Ok(pages.min(job.pace.next_batch_bytes() / job.pace.wal.bytes(1)).max(1))
+}
+
+fn vacuum_in_steps(job: &mut Upkeep<'_>) -> Result<()> {
+    let mut left: u64 = job.session.conn().setting("freelist_count")?;
+    job.pace.stage(MOVING, 0, left);
+    while left > 0 {
+        let (pages, budget) = (next_batch_pages(job)?.min(left), job.pace.budget());
+        let done = job.session.transact_again(|conn| {
+            // Each row is one page. Its time varies, because SQLite searches the freelist for it.
+            let (began, mut removed) = (Instant::now(), 0);
+            db::each_row(conn, ("free pages", "PRAGMA incremental_vacuum"), [], &mut |_| {
+                removed += 1;
+                Ok(removed < pages && began.elapsed() < budget.time)
+            })?;
+            Ok(removed)
+        })?;
+
+        let removed = job.pace.after_batch(done, done.value, 0);
+        job.pace.passed(removed);
+        left = if removed == 0 { 0 } else { left - removed };
+    }
+    Ok(())
+}
+
+/// Returns false if a reader keeps the file at its length.
+fn wait_until_shortened(db: &Path, job: &mut Upkeep<'_>) -> Result<bool> {
+    let began = Instant::now();
+    while !job.shorten_file(db)? {
+        if began.elapsed() >= READER_WAIT_MAX {
+            return Ok(false);
+        }
+        job.pace.idle(&mut job.session, POLL)?;
+    }
+    Ok(true)
+}
