@@ -73,6 +73,8 @@ pub use api::inspect::status::MigrationStatus;
 #[doc(inline)]
 pub use db::Datum as Value;
 #[doc(inline)]
+pub use db::free_space::set_disk_reserve;
+#[doc(inline)]
 pub use derived::plan::Plan;
 #[doc(inline)]
 pub use function::Functions;

@@ -93,6 +93,7 @@ pub fn run(cli: &Cli) -> u8 {
         let (cancel, terminate) = signals::flags()?;
         earlier::begin(&cli.verb)?;
         db::end_waits_with(&cancel);
+        db::free_space::set_disk_reserve(cli.get("disk-reserve").copied());
         if let Some(folder) = cli.get::<PathBuf>("temp-dir") {
             db::scratch::use_folder(folder)?;
         }

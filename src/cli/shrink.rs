@@ -27,21 +27,30 @@ pub(super) fn after(
     }
     if !context.flag("shrink") {
         let outcome = command(context)?;
-        return if outcome == Outcome::Done { suggest(context).map(|()| outcome) } else { Ok(outcome) };
+        return if outcome == Outcome::Done {
+            suggest(context).map(|()| outcome)
+        } else {
+            Ok(outcome)
+        };
     }
 
     shrink::check_available(&context.db)?;
     let answer = context.capture(command).expect("these commands report a result");
     let Value::Object(mut about) = answer.value() else { unreachable!("a result is an object") };
     answer.failure.map_or(Ok(()), Err)?;
-    let [id, reason, _] = ["id", "reason", "outcome"].map(|key| about.remove(key).unwrap_or_default());
+    let [id, reason, _] =
+        ["id", "reason", "outcome"].map(|key| about.remove(key).unwrap_or_default());
 
     let mut text = String::new();
     if answer.outcome == Outcome::Done {
         let report = shrink(context).map_err(|failure| Failure {
             message: format!("the migration is done, but shrinking is not: {}", failure.message),
             // A refusal would mean that nothing was written.
-            outcome: if failure.outcome == Outcome::Refused { Outcome::Failed } else { failure.outcome },
+            outcome: if failure.outcome == Outcome::Refused {
+                Outcome::Failed
+            } else {
+                failure.outcome
+            },
             details: about.clone(),
             ..failure
         })?;
@@ -69,7 +78,9 @@ fn shrink(context: &Context) -> Result<ShrinkReport, Failure> {
     let options = context.options()?;
     context.with_progress(|show| {
         shrink::run(&context.db, &options, &InPages(show)).map_err(|error| match error {
-            RunError::Stopped(Stop::Budget(_)) => Failure::new(Outcome::OverBudget, error.to_string()),
+            RunError::Stopped(Stop::Budget(_)) => {
+                Failure::new(Outcome::OverBudget, error.to_string())
+            }
             other => other.into(),
         })
     })
@@ -114,7 +125,11 @@ impl Monitor for InPages<'_> {
         let pauses = progress.paused.is_some();
         self.0.show(Told {
             steps: (STEPS * done).checked_div(total).unwrap_or(0),
-            line: format!("{verb} {} of {} pages{outlook}", units::percent(done, total), units::count(total)),
+            line: format!(
+                "{verb} {} of {} pages{outlook}",
+                units::percent(done, total),
+                units::count(total)
+            ),
             topic: format!("{verb} {pauses}"),
             waits: false,
             pauses,

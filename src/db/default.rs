@@ -1,6 +1,5 @@
 //! What a cell holds if an insert does not name its column. `SQLite` itself says it.
 
-
 use super::{Affinity, Datum};
 
 /// The value that a column of this affinity stores for the SQL text of its DEFAULT: NULL without

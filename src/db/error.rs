@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::ErrorCode;
 
-use super::{begin, scratch, vfs};
+use super::{begin, free_space, scratch, vfs};
 
 /// A failure of the database, with what we were doing to it.
 #[derive(Debug, thiserror::Error)]
@@ -64,6 +64,16 @@ pub enum DbError {
          rolled back, and what was committed stays; the same call continues from there; please report this with the log"
     )]
     Panicked { doing: &'static str },
+    /// The job has stopped so that the application keeps its reserve of disk. What it has committed
+    /// stays, and the same call continues once there is room.
+    #[error(
+        "{}: stopped before the disk is full: {problem}; free some disk space and repeat the \
+         command: it continues where it stopped. A SQL file needs less with --no-undo, and any \
+         migration reuses the pages that `close` frees of earlier ones",
+        path.display()
+    )]
+    #[non_exhaustive]
+    LowDisk { path: PathBuf, problem: String },
 }
 
 /// What helps when the file or the disk has failed.
@@ -152,7 +162,12 @@ impl<T> Doing<T> for Result<T, rusqlite::Error> {
 #[cold]
 #[inline(never)]
 fn failed(doing: impl Into<String>, source: rusqlite::Error) -> DbError {
-    let mut doing = doing.into();
+    let (mut doing, source) = (doing.into(), recognise_full_disk(source));
+    if source.sqlite_error_code() == Some(ErrorCode::DiskFull)
+        && let Some(why) = free_space::take_refusal()
+    {
+        doing = format!("{doing} ({why})");
+    }
     if let Some(folder) = of_file(&source).and_then(|_| vfs::take_failed_folder()) {
         let (folder, remedy) = (folder.display(), scratch::REMEDY);
         doing = format!("{doing}, with a temporary file in {folder} ({remedy})");
@@ -162,6 +177,18 @@ fn failed(doing: impl Into<String>, source: rusqlite::Error) -> DbError {
     } else {
         DbError::Sql { doing, source }
     }
+}
+
+/// `SQLite` reports a general I/O error if there is no space for the index of a WAL.
+fn recognise_full_disk(error: rusqlite::Error) -> rusqlite::Error {
+    let free_bytes = || scratch::free_bytes(&scratch::database_folder()?);
+    if error.sqlite_error_code() != Some(ErrorCode::SystemIoFailure)
+        || free_bytes().is_none_or(|free| free >= free_space::NEGLIGIBLE_BYTES)
+    {
+        return error;
+    }
+    let full = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_FULL);
+    rusqlite::Error::SqliteFailure(full, Some("database or disk is full".to_owned()))
 }
 
 /// Whether it is `SQLITE_BUSY` or `SQLITE_LOCKED`, in any of their extended forms.

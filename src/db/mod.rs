@@ -19,6 +19,7 @@ mod extension;
 pub(crate) mod feed;
 mod file;
 pub(crate) mod foreign_keys;
+pub(crate) mod free_space;
 pub(crate) mod full_text;
 pub(crate) mod index;
 mod inserts;
@@ -71,7 +72,8 @@ pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, PinnedFile, check_single};
 pub use open::{Access, open};
 pub(crate) use open::{
-    attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private, open_with_raw_pages,
+    attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
+    open_with_raw_pages,
 };
 pub(crate) use raw_pages::{forget_pages, open_in_memory, without_raw_pages};
 pub(crate) use scan::{Cells, scan};

@@ -9,7 +9,13 @@ pub(crate) fn without_raw_pages(conn: Connection) -> Connection {
     // SAFETY: the connection is open, and a null module is the documented way to remove one.
     let code = unsafe {
         let name = c"sqlite_dbpage".as_ptr();
-        ffi::sqlite3_create_module_v2(conn.handle(), name, std::ptr::null(), std::ptr::null_mut(), None)
+        ffi::sqlite3_create_module_v2(
+            conn.handle(),
+            name,
+            std::ptr::null(),
+            std::ptr::null_mut(),
+            None,
+        )
     };
     assert_eq!(code, ffi::SQLITE_OK, "removing a module allocates nothing");
     conn

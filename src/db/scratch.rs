@@ -69,9 +69,7 @@ pub(crate) fn folder() -> PathBuf {
     if let Some(folder) = variable("SQLITE_TMPDIR") {
         return folder;
     }
-    let of_thread = OF_THREAD.try_with(|folder| folder.borrow().clone()).ok().flatten();
-    let of_database = of_thread.or_else(|| OF_PROCESS.lock().clone());
-    match (of_database.filter(|one| is_writable(one)), variable("TMPDIR")) {
+    match (database_folder().filter(|one| is_writable(one)), variable("TMPDIR")) {
         (Some(ours), Some(other)) if has_more_space(&other, &ours) => other,
         (Some(folder), _) | (None, Some(folder)) => folder,
         (None, None) => {
@@ -79,6 +77,11 @@ pub(crate) fn folder() -> PathBuf {
             usual.find(|one| is_writable(one)).unwrap_or_else(std::env::temp_dir)
         }
     }
+}
+
+pub(super) fn database_folder() -> Option<PathBuf> {
+    let of_thread = OF_THREAD.try_with(|folder| folder.borrow().clone()).ok().flatten();
+    of_thread.or_else(|| OF_PROCESS.lock().clone())
 }
 
 /// Calls `create` with [`folder`], and returns that too.
@@ -107,7 +110,7 @@ fn is_writable(folder: &Path) -> bool {
 
 /// The free bytes of the file system of `path`, if it tells.
 pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
-    rustix::fs::statvfs(path).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    super::free_space::FreeSpace::at(path).map(|space| space.free)
 }
 
 fn has_more_space(folder: &Path, than: &Path) -> bool {

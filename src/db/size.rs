@@ -17,10 +17,11 @@ pub(crate) fn trees_of(conn: &Connection, table: &str) -> Result<Vec<String>, Db
     conn.all(WHAT, sql, [table], |row| row.get(0))
 }
 
-/// The bytes of each of `trees`. Reads all of their pages.
-pub(crate) fn exact(conn: &Connection, trees: &[String]) -> Result<Vec<u64>, DbError> {
-    let sql = "SELECT coalesce(sum(pgsize), 0) FROM dbstat WHERE aggregate = TRUE AND name = ?1";
-    trees.iter().map(|tree| conn.value(WHAT, sql, [tree])).collect()
+/// The bytes that a fresh copy of `tree` has at least. Reads all of its pages.
+pub(crate) fn packed(conn: &Connection, tree: &str) -> Result<u64, DbError> {
+    let sql =
+        "SELECT coalesce(sum(pgsize - unused), 0) FROM dbstat WHERE aggregate = TRUE AND name = ?1";
+    conn.value(WHAT, sql, [tree])
 }
 
 /// The bytes of each of `trees`, exact for small ones. The time does not grow with a tree.

@@ -14,6 +14,7 @@ use std::ops::Deref;
 use std::path::Path;
 use std::time::Instant;
 
+use super::free_space::{self, FreeSpace, Growth};
 use super::vfs::holds_write_lock;
 
 /// What one step frees, and what closing may free.
@@ -62,11 +63,22 @@ pub(crate) struct TemporaryFile {
     /// The bytes that were appended, and the offset up to which the kernel was asked to write.
     appended: u64,
     written_back: u64,
+    growth: Growth,
 }
 
 impl TemporaryFile {
     pub fn create(folder: &Path) -> io::Result<Self> {
-        tempfile::tempfile_in(folder).map(|file| Self { file, appended: 0, written_back: 0 })
+        tempfile::tempfile_in(folder).map(|file| Self {
+            file,
+            appended: 0,
+            written_back: 0,
+            growth: Growth::default(),
+        })
+    }
+
+    /// Whether `bytes` more leave the application its reserve. Call this before each write.
+    pub fn has_room_for(&mut self, bytes: usize) -> bool {
+        self.growth.allows(bytes, || FreeSpace::of(&self.file))
     }
 
     /// Is called after a write that ends at the offset `end`.
@@ -90,6 +102,11 @@ impl Deref for TemporaryFile {
 
 impl Write for TemporaryFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.has_room_for(bytes.len()) {
+            let why =
+                free_space::take_refusal().unwrap_or_else(|| "the disk is nearly full".to_owned());
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
         let count = self.file.write(bytes)?;
         self.appended += count as u64;
         self.note_write(self.appended);

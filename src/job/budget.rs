@@ -43,3 +43,16 @@ impl TransactionBudget {
         if done < FEW { self.time * 4 } else { self.time }
     }
 }
+
+/// How many of the first rows, which have these sizes, one transaction of `bytes_max` takes. The
+/// last of them may exceed it.
+pub(crate) fn rows_within(bytes_max: u64, sizes: impl Iterator<Item = usize>) -> usize {
+    let mut bytes = 0;
+    sizes
+        .take_while(|size| {
+            let has_room = bytes <= bytes_max;
+            bytes += *size as u64;
+            has_room
+        })
+        .count()
+}

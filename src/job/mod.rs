@@ -11,6 +11,7 @@ pub(crate) mod budget;
 pub(crate) mod cancellable;
 pub(crate) mod checkpointer;
 pub(crate) mod claim;
+pub(crate) mod disk;
 pub(crate) mod earlier;
 pub(crate) mod error;
 pub(crate) mod firing;
@@ -184,7 +185,10 @@ impl<'a> Job<'a> {
         }
         check_not_replaced(&self.pace, self.conn(), &self.db)?;
         self.session.release()?;
-        Wal::end(self.session.conn(), self.pace.has_neighbour() && self.session.has_seen_writer())?;
+        self.pace.wal.end(
+            self.session.conn(),
+            self.pace.has_neighbour() && self.session.has_seen_writer(),
+        )?;
         if self.options.crsqlite.is_some() {
             crsqlite::finalize(self.session.conn())?;
         }

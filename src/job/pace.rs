@@ -12,6 +12,7 @@ use rusqlite::Connection;
 
 use self::progress::Reporter;
 use super::budget::TransactionBudget;
+use super::disk::Disk;
 use super::gap::Gap;
 use super::options::RunOptions;
 use super::session::{Committed, Session};
@@ -78,6 +79,7 @@ pub(crate) struct Pace<'a> {
     pub file: PinnedFile,
     /// The WAL, for its checkpointer.
     pub(crate) wal: Wal,
+    disk: Disk,
     /// All batches. Their bytes are an estimate of the rows' pages.
     work: Work,
     /// The last batch that had rows, with their pages counted twice.
@@ -143,6 +145,7 @@ impl<'a> Pace<'a> {
             locks: LockWatch::new(db),
             file: PinnedFile::at(db),
             wal,
+            disk: Disk::new(db, conn)?,
             work: Work::default(),
             last_batch: Work { rows: 1, bytes: ROW_BYTES_FIRST },
             limits_estimate,
@@ -255,6 +258,7 @@ impl<'a> Pace<'a> {
     /// [`RunError::Stopped`] if the job is to end.
     pub(crate) fn before_batch(&mut self, session: &mut Session<'_>) -> Result<u64> {
         self.store_progress(session)?;
+        self.wal.fit_into(self.disk.check(session.conn(), &self.reporter.progress)?);
         self.wait_while_paused(session, Next::Batch)?;
         // The transaction may wait for a worker, under the write lock.
         self.meter.allow_temporary(None);

@@ -158,6 +158,8 @@ impl<T> Committed<T> {
 /// The failure of a transaction that is no longer open; one that names its row stays as it is.
 fn taken_back(error: Option<RunError>) -> RunError {
     match error {
+        // No row is to blame for a full disk.
+        Some(RunError::Db(error)) if error.is_of_file() => error.into(),
         // Whoever interrupted it knows why.
         Some(RunError::Db(DbError::Sql { source, .. }))
             if source.sqlite_error_code() != Some(rusqlite::ErrorCode::OperationInterrupted) =>
@@ -182,7 +184,11 @@ impl<'a> Session<'a> {
     }
 
     /// A session for work that belongs to no migration, and needs none of dotfill's tables.
-    pub(crate) fn without_lease(conn: Connection, monitor: &'a dyn Monitor, cancel: &Arc<AtomicBool>) -> Result<Self, DbError> {
+    pub(crate) fn without_lease(
+        conn: Connection,
+        monitor: &'a dyn Monitor,
+        cancel: &Arc<AtomicBool>,
+    ) -> Result<Self, DbError> {
         let mut session = Self {
             firing: Firing::new(&conn)?,
             writes_only: None,
@@ -338,8 +344,8 @@ impl<'a> Session<'a> {
 
     fn transact_all(&mut self, body: Body<'_>) -> Result<Committed<()>> {
         let only = self.writes_only.take();
-let lease = self.lease.as_ref();
-let migration = lease.map_or("", Lease::migration);
+        let lease = self.lease.as_ref();
+        let migration = lease.map_or("", Lease::migration);
         self.firing.prepare(&self.conn, self.schema_version, migration)?;
         let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
@@ -350,7 +356,8 @@ let migration = lease.map_or("", Lease::migration);
         let tx = db::begin_unless(&mut self.conn, behavior, "begin a batch", &self.cancel)?;
         let began = Instant::now();
         let conn: &Connection = &tx;
-        let fence = lease.map_or(Ok(Fence::Ours), |lease| lease.check(conn, self.throttle.as_deref()))?;
+        let fence =
+            lease.map_or(Ok(Fence::Ours), |lease| lease.check(conn, self.throttle.as_deref()))?;
         if fence == Fence::Replaced {
             return Err(RunError::Replaced);
         }
@@ -360,7 +367,9 @@ let migration = lease.map_or("", Lease::migration);
         let data_version = conn.setting("data_version")?;
         let pauses = self.throttle.is_some();
         let every = SAMPLE_EVERY.max(self.began.elapsed() / SAMPLE_SHARE);
-        if lease.is_some() && self.sampled.is_none_or(|(at, paused)| paused != pauses || at.elapsed() >= every) {
+        if lease.is_some()
+            && self.sampled.is_none_or(|(at, paused)| paused != pauses || at.elapsed() >= every)
+        {
             Sample::take(conn, migration, self.throttle.as_deref())?;
             self.sampled = Some((began, pauses));
         }
@@ -414,7 +423,7 @@ let migration = lease.map_or("", Lease::migration);
     /// Whether the lease is ours still and whether somebody asked us to stop. Writes nothing.
     pub fn fence(&self) -> Result<Fence, DbError> {
         let Some(lease) = &self.lease else { return Ok(Fence::Ours) };
-Ok(match lease.read(&self.conn)? {
+        Ok(match lease.read(&self.conn)? {
             None => Fence::Replaced,
             Some(holder) if holder.stop => Fence::StopRequested,
             Some(_) => Fence::Ours,

@@ -11,7 +11,6 @@ use super::monitor::Monitor;
 use super::options::RunOptions;
 use super::pace::Pace;
 use super::session::{self, Session};
-use super::wal::Wal;
 use super::{application, state};
 use crate::db::cluster::AgentStart;
 use crate::db::crdt::reader;
@@ -73,7 +72,7 @@ impl<'a> Upkeep<'a> {
     fn end(&self, db: &Path, journal: Journal, monitor: &dyn Monitor) -> Result<()> {
         let Self { pace, session } = self;
         super::check_not_replaced(pace, session.conn(), db)?;
-        Wal::end(session.conn(), pace.has_neighbour() && session.has_seen_writer())?;
+        pace.wal.end(session.conn(), pace.has_neighbour() && session.has_seen_writer())?;
         pace.readers.close_idle();
         journal.finish(session.conn(), monitor)?;
         Ok(db::make_durable(db)?)

@@ -10,6 +10,7 @@ use rusqlite::Connection;
 
 use super::checkpointer::{Checkpointer, NEIGHBOUR_PAGES, checkpoint, count_pages, with_helper};
 use super::session::{wal_pages, without_waiting};
+use crate::db::free_space::{FreeSpace, NEGLIGIBLE_BYTES};
 use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing, beside, has_table};
 use crate::job::error::Result;
@@ -26,6 +27,8 @@ const FRAME_HEADER_BYTES: u64 = 24;
 const CHECKPOINT_BYTES: u64 = 600 << 10;
 /// A WAL that another process has written so recently is in use.
 const IN_USE: Duration = Duration::from_millis(100);
+/// How long a job without room waits for a reader that holds the WAL back.
+const READER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The size to which transactions shrink before a restart.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
 
@@ -38,6 +41,8 @@ pub(crate) struct Wal {
     floor_bytes: u64,
     /// Whether a reader kept the last checkpoint from completing.
     is_held: bool,
+    /// The space on a disk that does not have plenty.
+    space: Option<FreeSpace>,
     peak_bytes: u64,
     seen_pages: u64,
     /// What the next transaction will write, if that is known.
@@ -62,6 +67,7 @@ impl Wal {
             max_bytes: max_bytes.max(floor_bytes),
             floor_bytes,
             is_held: false,
+            space: None,
             peak_bytes: 0,
             seen_pages: 0,
             next_pages: None,
@@ -72,6 +78,21 @@ impl Wal {
     pub(crate) fn retune(&mut self, max_bytes: u64) {
         self.max_bytes = max_bytes.max(self.floor_bytes);
         self.checkpointer.set_urgent_pages(self.restart_bytes() / self.page_bytes.max(1));
+    }
+
+    /// Keeps the WAL and its transactions small enough for `space`.
+    pub(crate) fn fit_into(&mut self, space: Option<FreeSpace>) {
+        self.space = space;
+        self.retune(self.max_bytes);
+    }
+
+    /// The size that the disk allows. Most of the room is left for the database itself. Work below the
+    /// reserve gets a small part of that.
+    fn affordable_bytes(&self) -> u64 {
+        self.space.map_or(u64::MAX, |space| {
+            let share = if space.room() > 0 { space.room() / 8 } else { space.free / 16 };
+            share.max(NEGLIGIBLE_BYTES)
+        })
     }
 
     /// Explains why the limit in force is higher than the one that was `asked` for, if it is.
@@ -104,12 +125,12 @@ impl Wal {
     /// What one transaction may write, so that the limit holds between two copies of the WAL.
     pub(crate) fn batch_bytes(&self) -> u64 {
         let room = if self.is_held { self.room_bytes() / 4 } else { u64::MAX };
-        (self.max_bytes / 8).min(room.max(self.page_bytes))
+        (self.max_bytes / 8).min(room.max(self.page_bytes)).min(self.affordable_bytes() / 4)
     }
 
     /// The size at which the WAL is restarted.
     fn restart_bytes(&self) -> u64 {
-        self.max_bytes / 8 * 5
+        (self.max_bytes / 8 * 5).min(self.affordable_bytes())
     }
 
     /// What the next transaction should write. The last ones before a restart are small, because the writer waits
@@ -189,6 +210,9 @@ impl Wal {
         }
         let complete = self.checkpointer.prepare_restart(conn, locks)?;
         self.is_held = !complete;
+        if self.is_held {
+            self.check_may_grow(locks)?;
+        }
         let near_limit = self.room_bytes() <= (self.max_bytes / 4).min(8 << 20);
         let litestream_bytes = LITESTREAM_PAGES * (self.page_bytes + FRAME_HEADER_BYTES);
         if complete || !near_limit || (used..self.max_bytes).contains(&(litestream_bytes - 1)) {
@@ -209,6 +233,28 @@ impl Wal {
         }))
     }
 
+    /// Fails if a reader of another process makes the WAL grow into the application's reserve.
+    fn check_may_grow(&self, locks: &LockWatch) -> Result<(), DbError> {
+        let is_at_end = || self.path.metadata().is_ok_and(|meta| meta.len() <= self.used_bytes());
+        let is_short = |space: &FreeSpace| {
+            space.room() < NEGLIGIBLE_BYTES && self.used_bytes() > space.free / 4
+        };
+        let Some(space) = self.space.filter(|space| is_short(space) && is_at_end()) else {
+            return Ok(());
+        };
+
+        // The readers of an application are usually brief.
+        let began = Instant::now();
+        while !locks.readers().is_empty() {
+            if began.elapsed() > READER_WAIT_MAX {
+                let problem = format!("a long read keeps the WAL from being reused; {space}");
+                return Err(DbError::LowDisk { path: self.path.clone(), problem });
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
     /// Before a job: a WAL that others have left above the limit is truncated, if nobody uses it.
     pub(crate) fn begin(&self, conn: &Connection, has_neighbour: bool) -> Result<(), DbError> {
         let is_left = |meta: std::fs::Metadata| {
@@ -220,8 +266,15 @@ impl Wal {
     }
 
     /// At the end of a job. Writers would wait while the file is truncated, and then make it grow again.
-    pub(crate) fn end(conn: &Connection, has_writers: bool) -> Result<(), DbError> {
-        if has_writers { checkpoint(conn, "PASSIVE").map(drop) } else { Self::finish(conn) }
+    /// On a disk that is nearly full, they need the space more.
+    pub(crate) fn end(&self, conn: &Connection, has_writers: bool) -> Result<(), DbError> {
+        let wal_bytes = self.path.metadata().map_or(0, |meta| meta.len());
+        let is_cramped = FreeSpace::at(&self.path).is_some_and(|space| space.room() < wal_bytes);
+        if has_writers && !is_cramped {
+            checkpoint(conn, "PASSIVE").map(drop)
+        } else {
+            Self::finish(conn)
+        }
     }
 
     /// Copies what is left, and truncates the file where nobody uses it.

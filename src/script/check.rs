@@ -131,6 +131,7 @@ pub(super) fn judge(
         super::way::choose((conn, found.as_ref()), migration, &ledger, &steps, options, None)?;
     if choice.way == super::way::Way::InPlace && found.is_none() {
         super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
+        super::in_place::fan_out::check(conn, migration, &mut steps, options)?;
     }
     if choice.way == super::way::Way::InPlace {
         super::in_place::unindexed::warn(conn, &mut steps, options)?;

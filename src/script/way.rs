@@ -301,7 +301,14 @@ fn cut_over_if_possible(
         return locks(&steps[at], why);
     }
     match survey.why_not_now(conn, ledger)? {
-        Some(why) if has_run_locked(steps) && options.sql.max_lock.is_none() => locks(first, why),
+        // The locked way needs as much disk, for its WAL.
+        Some(why)
+            if has_run_locked(steps)
+                && options.sql.max_lock.is_none()
+                && survey.why_disk_is_too_small(conn, ledger)?.is_none() =>
+        {
+            locks(first, why)
+        }
         Some(why) => {
             refusal(steps.iter().find(|step| step.batched().is_some()).unwrap_or(first), why)
         }

@@ -46,15 +46,26 @@ pub struct Audit<'c> {
 impl<'c> Audit<'c> {
     /// Call this before the first write.
     pub fn begin<E>(claims: &'c Claims, lock_page: u32, read: Read<'_, E>) -> Result<Self, E> {
-        let originals = claims.moves.iter().map(|moved| read(moved.from)).collect::<Result<_, E>>()?;
-        Ok(Self { claims, lock_page, originals, before: FreeSpace::read(&claims.old_trunks, read)? })
+        let originals =
+            claims.moves.iter().map(|moved| read(moved.from)).collect::<Result<_, E>>()?;
+        Ok(Self {
+            claims,
+            lock_page,
+            originals,
+            before: FreeSpace::read(&claims.old_trunks, read)?,
+        })
     }
 
     /// Call this after the last write. Returns what is wrong.
-    pub fn finish<E>(mut self, written: &[u32], read: Read<'_, E>) -> Result<Option<&'static str>, E> {
+    pub fn finish<E>(
+        mut self,
+        written: &[u32],
+        read: Read<'_, E>,
+    ) -> Result<Option<&'static str>, E> {
         let Claims { moves, roots, new_trunks, .. } = self.claims;
         let relocated = moves.iter().filter(|moved| moved.from != moved.to);
-        let (sources, places): (Vec<u32>, Vec<u32>) = relocated.map(|moved| (moved.from, moved.to)).unzip();
+        let (sources, places): (Vec<u32>, Vec<u32>) =
+            relocated.map(|moved| (moved.from, moved.to)).unzip();
         let place_of = sources.iter().copied().zip(places.iter().copied()).collect();
 
         let mut redirected = roots.clone();
@@ -80,7 +91,12 @@ impl<'c> Audit<'c> {
         })
     }
 
-    fn compare_free_space(&self, after: &FreeSpace, sources: &[u32], places: &[u32]) -> Option<&'static str> {
+    fn compare_free_space(
+        &self,
+        after: &FreeSpace,
+        sources: &[u32],
+        places: &[u32],
+    ) -> Option<&'static str> {
         let (before, Claims { old_trunks, new_trunks, .. }) = (&self.before, self.claims);
         let removed = (after.page_count..before.page_count).map(|page| page + 1);
         let removed: Vec<u32> = removed.filter(|page| *page != self.lock_page).collect();
@@ -194,7 +210,9 @@ fn bytes_before_overflow(payload: usize, usable: usize, is_table: bool) -> Optio
     let most = if is_table { usable - 35 } else { fraction(64) };
     (payload > most).then(|| {
         let full_pages = (payload - fraction(32)) / (usable - 4);
-        Some(payload - full_pages * (usable - 4)).filter(|left| *left <= most).unwrap_or(fraction(32))
+        Some(payload - full_pages * (usable - 4))
+            .filter(|left| *left <= most)
+            .unwrap_or(fraction(32))
     })
 }
 

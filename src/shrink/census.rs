@@ -63,7 +63,11 @@ impl Census<'_> {
 
         self.seen[page as usize / 64] |= 1 << (page % 64);
         self.count += 1;
-        if self.count.is_multiple_of(REPORT_PAGES) { (self.on_progress)(self.count) } else { Ok(()) }
+        if self.count.is_multiple_of(REPORT_PAGES) {
+            (self.on_progress)(self.count)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the depth of the leaves. `has_rowids` is the kind of the page's parent.

@@ -115,11 +115,13 @@ impl Compactor<'_, '_> {
     }
 
     fn move_roots(&mut self) -> Result<()> {
-        let roots = self.read(|pages, layout| pages.roots_after(layout.target, i64::MIN, u32::MAX))?;
+        let roots =
+            self.read(|pages, layout| pages.roots_after(layout.target, i64::MIN, u32::MAX))?;
         let mut left = roots.len();
         while left > 0 {
             self.write(&mut |edit, limit| {
-                let moved = edit.move_roots(u32::try_from(limit).unwrap_or(u32::MAX).max(ROOTS_MIN))?;
+                let moved =
+                    edit.move_roots(u32::try_from(limit).unwrap_or(u32::MAX).max(ROOTS_MIN))?;
                 left = if moved == 0 { 0 } else { left.saturating_sub(moved) };
                 Ok(0)
             })?;
@@ -133,7 +135,9 @@ impl Compactor<'_, '_> {
         let limit = u64::from(SEEK_BYTES / self.layout.header.page_bytes);
         self.refresh()?;
         while !cursor.is_at_end && self.layout.pages_to_move() > 0 {
-            if self.read(|pages, layout| cursor.seek(pages, &layout.freelist, layout.target, limit))? {
+            if self
+                .read(|pages, layout| cursor.seek(pages, &layout.freelist, layout.target, limit))?
+            {
                 self.write(&mut |edit, limit| cursor.move_pages(edit, limit))?;
             }
         }
@@ -170,7 +174,10 @@ impl Compactor<'_, '_> {
         self.read(|_, _| Ok(()))
     }
 
-    fn read<T>(&mut self, work: impl FnOnce(&Pages<'_>, &Layout) -> Result<T, DbError>) -> Result<T> {
+    fn read<T>(
+        &mut self,
+        work: impl FnOnce(&Pages<'_>, &Layout) -> Result<T, DbError>,
+    ) -> Result<T> {
         let Upkeep { pace, session } = &mut *self.job;
         pace.wait_while_paused(session, Next::Reading)?;
         in_snapshot(session.conn(), |pages| {
@@ -181,7 +188,10 @@ impl Compactor<'_, '_> {
 
     /// Runs one transaction. `work` gets how many pages it should write, and returns how many it
     /// has, or 0 if its time says nothing about that of other transactions.
-    fn write(&mut self, work: &mut dyn FnMut(&mut Edit<'_>, u64) -> Result<u64, DbError>) -> Result<()> {
+    fn write(
+        &mut self,
+        work: &mut dyn FnMut(&mut Edit<'_>, u64) -> Result<u64, DbError>,
+    ) -> Result<()> {
         for _ in 0..SCHEMA_CHANGES_MAX {
             let limit = next_batch_pages(self.job)?;
             if self.job.session.schema_changed()? {

@@ -58,7 +58,8 @@ impl<'e> Edit<'e> {
         trunk.confirm(self.pages)?;
         self.claims.old_trunks.push(trunk.page);
 
-        let (low, high) = trunk.members.split_at(trunk.members.partition_point(|at| *at <= self.target));
+        let (low, high) =
+            trunk.members.split_at(trunk.members.partition_point(|at| *at <= self.target));
         self.high.extend(high);
         self.low.extend(low.iter().rev());
         Ok(())
@@ -90,7 +91,8 @@ impl<'e> Edit<'e> {
     /// Frees the high page `page`, and returns the low page where the caller must store it.
     pub fn relocate(&mut self, page: u32) -> Result<u32, DbError> {
         if self.low.is_empty()
-            && let Some(at) = self.freelist.trunks.iter().position(|trunk| trunk.has_up_to(self.target))
+            && let Some(at) =
+                self.freelist.trunks.iter().position(|trunk| trunk.has_up_to(self.target))
         {
             self.dissolve(at)?;
         }
@@ -124,7 +126,9 @@ impl<'e> Edit<'e> {
             return Ok(());
         }
 
-        while let Some(at) = self.freelist.trunks.iter().position(|trunk| trunk.has_after(last_page)) {
+        while let Some(at) =
+            self.freelist.trunks.iter().position(|trunk| trunk.has_after(last_page))
+        {
             self.dissolve(at)?;
         }
         self.low.retain(|page| *page <= last_page);
@@ -218,7 +222,8 @@ fn update_roots(pages: &Pages<'_>, roots: &[(i64, u32)]) -> Result<(), DbError> 
         return Ok(());
     }
     schema::edit(pages.conn, || {
-        let mut update = pages.conn.prepare("UPDATE sqlite_schema SET rootpage = ?2 WHERE rowid = ?1")?;
+        let mut update =
+            pages.conn.prepare("UPDATE sqlite_schema SET rootpage = ?2 WHERE rowid = ?1")?;
         roots.iter().try_for_each(|root| update.execute(*root).map(drop))
     })?;
 

@@ -87,7 +87,12 @@ impl Node {
     }
 
     /// Returns the offset after the pointer.
-    fn add_pointer(&mut self, page: &[u8], offset: usize, chain_pages: Option<u32>) -> Option<usize> {
+    fn add_pointer(
+        &mut self,
+        page: &[u8],
+        offset: usize,
+        chain_pages: Option<u32>,
+    ) -> Option<usize> {
         let page = read_u32(page, offset).filter(|page| *page > 1)?;
         self.pointers.push(Pointer { offset, page, chain_pages });
         Some(offset + 4)

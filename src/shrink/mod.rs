@@ -89,14 +89,19 @@ pub(crate) fn run(db: &Path, options: &RunOptions, monitor: &dyn Monitor) -> Res
     // An earlier call may have ended before its last checkpoint.
     if bytes_free > 0 || std::fs::metadata(db).is_ok_and(|meta| meta.len() > bytes_before) {
         // Without a WAL, a long read would block writers. Otherwise a refusal should write nothing.
-        let checks_first = db::is_in_wal_mode(db) || bytes_before <= crate::job::journal::SMALL_BYTES_MAX;
+        let checks_first =
+            db::is_in_wal_mode(db) || bytes_before <= crate::job::journal::SMALL_BYTES_MAX;
         let checked = checks_first.then(|| check(&conn, options, monitor)).transpose()?;
         litestream_warning(&conn)?.inspect(|warning| monitor.warn(warning));
 
         Upkeep::run((db, conn), options, monitor, |job| {
             let header = checked.map_or_else(|| check(job.session.conn(), options, monitor), Ok)?;
             let _turn = wait_for_other_shrinks(db, job, monitor)?;
-            if header.has_auto_vacuum { vacuum_in_steps(job) } else { compact::run(db, job, header) }?;
+            if header.has_auto_vacuum {
+                vacuum_in_steps(job)
+            } else {
+                compact::run(db, job, header)
+            }?;
 
             report.awaits_checkpoint = !wait_until_shortened(db, job)?;
             (report.bytes_after, report.bytes_free) = measure(job.session.conn())?;
@@ -120,7 +125,12 @@ fn check(conn: &Connection, options: &RunOptions, monitor: &dyn Monitor) -> Resu
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
             let (rows_done, rows_total) = (checked.into(), pages.header.page_count.into());
-            monitor.progress(&Progress { phase: CHECKING, rows_done, rows_total, ..Progress::default() });
+            monitor.progress(&Progress {
+                phase: CHECKING,
+                rows_done,
+                rows_total,
+                ..Progress::default()
+            });
             Ok(())
         })?;
         Ok(pages.header)

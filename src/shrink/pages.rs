@@ -59,13 +59,13 @@ impl Header {
 
 /// Refuses a build whose `SQLite` lacks the virtual table.
 pub(crate) fn check_available(db: &Path) -> Result<(), DbError> {
-let what = "read the options of SQLite";
+    let what = "read the options of SQLite";
     let sql = "SELECT sqlite_compileoption_used('ENABLE_DBPAGE_VTAB')";
     if db::open_in_memory().doing(what)?.value(what, sql, [])? {
         return Ok(());
     }
     Err(DbError::unusable(
-db,
+        db,
         "this build of dotfill cannot shrink files, because its SQLite lacks sqlite_dbpage",
         "build it with LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_DBPAGE_VTAB, as `dotfill guide install` \
          shows",
@@ -95,7 +95,8 @@ impl<'c> Pages<'c> {
         };
 
         let pages = Self { conn, header };
-        let has_known_versions = matches!(first[18..20], [1 | 2, 1 | 2]) && word(SCHEMA_FORMAT) <= 4;
+        let has_known_versions =
+            matches!(first[18..20], [1 | 2, 1 | 2]) && word(SCHEMA_FORMAT) <= 4;
         if !has_known_versions || first[EXPANSION].iter().any(|byte| *byte != 0) {
             return Err(pages.unsupported("its header has fields that dotfill does not know"));
         }
@@ -141,12 +142,20 @@ impl<'c> Pages<'c> {
 
     /// Has the commit remove all pages after `last`. A later [`Self::write`] would cancel that.
     pub fn truncate(&self, last: u32) -> Result<(), DbError> {
-        self.conn.execute(WRITE, (last + 1, rusqlite::types::Null)).map(drop).doing("truncate the file")
+        self.conn
+            .execute(WRITE, (last + 1, rusqlite::types::Null))
+            .map(drop)
+            .doing("truncate the file")
     }
 
     /// Up to `limit` b-trees whose root lies after `page`, from row `first_rowid` of the schema on.
     /// Returns the rowid and the root of each.
-    pub fn roots_after(&self, page: u32, first_rowid: i64, limit: u32) -> Result<Vec<(i64, u32)>, DbError> {
+    pub fn roots_after(
+        &self,
+        page: u32,
+        first_rowid: i64,
+        limit: u32,
+    ) -> Result<Vec<(i64, u32)>, DbError> {
         let sql = "SELECT rowid, rootpage FROM sqlite_schema \
                    WHERE rootpage > ?1 AND rowid >= ?2 ORDER BY rowid LIMIT ?3";
         self.conn.all("list the b-trees", sql, (page, first_rowid, limit), |row| row.try_into())

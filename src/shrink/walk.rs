@@ -35,7 +35,13 @@ struct ChainMark {
 impl Cursor {
     /// Advances to the next page after `target` without writing, for as long as `limit` writes
     /// would take. Returns whether it has found one.
-    pub fn seek(&mut self, pages: &Pages<'_>, freelist: &Freelist, target: u32, limit: u64) -> Result<bool, DbError> {
+    pub fn seek(
+        &mut self,
+        pages: &Pages<'_>,
+        freelist: &Freelist,
+        target: u32,
+        limit: u64,
+    ) -> Result<bool, DbError> {
         self.check_mark(pages, freelist)?;
         Ok(Walk::new(self, pages, None, target, limit).run()?.has_found)
     }
@@ -51,7 +57,10 @@ impl Cursor {
     /// Skips the marked chain unless its page is unchanged and still in use.
     fn check_mark(&mut self, pages: &Pages<'_>, freelist: &Freelist) -> Result<(), DbError> {
         let Some(mark) = self.chain.take() else { return Ok(()) };
-        if pages.exists(mark.page) && !freelist.contains(mark.page) && pages.read(mark.page)? == mark.bytes {
+        if pages.exists(mark.page)
+            && !freelist.contains(mark.page)
+            && pages.read(mark.page)? == mark.bytes
+        {
             self.chain = Some(mark);
         } else if let Some(index) = self.path.last_mut() {
             *index += 1;
@@ -75,8 +84,24 @@ struct Walk<'w, 'e> {
 }
 
 impl<'w, 'e> Walk<'w, 'e> {
-    fn new(cursor: &'w mut Cursor, pages: &'w Pages<'w>, edit: Option<&'w mut Edit<'e>>, target: u32, limit: u64) -> Self {
-        Self { cursor, pages, edit, target, limit, reads: 0, writes: 0, has_advanced: false, has_found: false }
+    fn new(
+        cursor: &'w mut Cursor,
+        pages: &'w Pages<'w>,
+        edit: Option<&'w mut Edit<'e>>,
+        target: u32,
+        limit: u64,
+    ) -> Self {
+        Self {
+            cursor,
+            pages,
+            edit,
+            target,
+            limit,
+            reads: 0,
+            writes: 0,
+            has_advanced: false,
+            has_found: false,
+        }
     }
 
     fn work(&self) -> u64 {
@@ -179,7 +204,8 @@ impl<'w, 'e> Walk<'w, 'e> {
                 write_u32(&mut bytes, 0, place);
             } else if next != 0 {
                 let bytes = bytes.clone();
-                self.cursor.chain = Some(ChainMark { first_page, length, page: to, pages_after, bytes });
+                self.cursor.chain =
+                    Some(ChainMark { first_page, length, page: to, pages_after, bytes });
             }
             if from != to || place.is_some_and(|place| place != next) {
                 self.store(Move { from, to, kind: Kind::Overflow }, bytes);

@@ -122,7 +122,9 @@ pub fn forget(db: impl AsRef<Path>, id: &str, options: &Options) -> Result<Forge
 /// Refuses a damaged file, and a build without `sqlite_dbpage`; see the guide's page on
 /// [disk](crate::guide::disk). If this fails or is cancelled, the same call continues.
 pub fn shrink(db: impl AsRef<Path>, options: &Options) -> Result<ShrinkReport> {
-    caught("shrinking the file", || crate::shrink::run(db.as_ref(), &options.run, options.monitor.as_ref()))
+    caught("shrinking the file", || {
+        crate::shrink::run(db.as_ref(), &options.run, options.monitor.as_ref())
+    })
 }
 
 impl RunError {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-
 use super::protocol::Description;
 use crate::db::{DbError, Doing, Sql, SqliteVersion};
 use crate::function::Functions;

@@ -5,7 +5,9 @@ use clap::{ArgGroup, Command, arg, value_parser};
 use super::EXIT_CODES;
 use super::pace::{limits, tuning};
 use super::sets::MODES_HELP;
-use super::shared::{application_sqlite, db, linked, one, several, temp_dir, user_triggers};
+use super::shared::{
+    application_sqlite, db, disk_reserve, linked, one, several, temp_dir, user_triggers,
+};
 use super::shrink::shrink_flag;
 use super::sql::{deny, left, online_indexes, sql_files, way_back, ways};
 use crate::cli::functions;
@@ -34,6 +36,7 @@ pub(super) fn begin() -> Vec<Command> {
                 online_indexes(),
                 arg!(--exact "Count all rows instead of sampling them"),
                 temp_dir(),
+disk_reserve(),
                 user_triggers(),
             ])
             .args(sql_files())
@@ -94,7 +97,7 @@ pub(super) fn run() -> Command {
             arg!(--deltas <"DIR|-">
                 "Also export the values to a folder for `apply`; - for standard output"),
             online_indexes(),
-shrink_flag().conflicts_with_all(["follow", "prepare"]),
+            shrink_flag().conflicts_with_all(["follow", "prepare"]),
             arg!(--retry "Retry a migration that has failed permanently"),
         ])
         .args(ways())
@@ -142,7 +145,7 @@ pub(super) fn end() -> Vec<Command> {
             .about("Finish a migration permanently; it cannot be rolled back afterwards")
             .args(several())
             .arg(tool_arg())
-.arg(shrink_flag())
+            .arg(shrink_flag())
             .args(functions::args())
             .args(tuning()),
         Command::new("rollback")

@@ -2,7 +2,7 @@
 
 use clap::{Arg, arg, value_parser};
 
-use super::shared::{agent, linked, temp_dir, threads, user_triggers};
+use super::shared::{agent, disk_reserve, linked, temp_dir, threads, user_triggers};
 
 /// What may change while a job runs; each has the name of its field in [`crate::job::throttle::Tuning`].
 pub(super) fn limits() -> [Arg; 8] {
@@ -38,6 +38,7 @@ pub(super) fn tuning() -> impl Iterator<Item = Arg> {
         user_triggers(),
         linked(),
         temp_dir(),
+        disk_reserve(),
     ];
     let all = [threads()].into_iter().chain(limits()).chain(more);
     all.map(|arg| arg.help_heading("Tuning"))

@@ -36,6 +36,10 @@ pub(super) fn temp_dir() -> Arg {
     arg!(--"temp-dir" <DIR> "Put temporary files here instead of beside the database")
 }
 
+pub(super) fn disk_reserve() -> Arg {
+    arg!(--"disk-reserve" <SIZE> "Stop before less than this is free (64MiB, or 1/32 of a small disk)")
+}
+
 pub(super) fn linked() -> Arg {
     arg!(--linked "Allow a database that has hard links, if no program opens it through them")
 }

@@ -7,7 +7,15 @@ use super::shared::db;
 
 /// The flags of a job that also apply here.
 const PACE_FLAGS: [&str; 9] = [
-    "threads", "hold-ms", "bytes-per-second", "wal-bytes-max", "pause-when", "window", "bytes-written-max", "disk-reserve", "linked",
+    "threads",
+    "hold-ms",
+    "bytes-per-second",
+    "wal-bytes-max",
+    "pause-when",
+    "window",
+    "bytes-written-max",
+    "disk-reserve",
+    "linked",
 ];
 
 const HELP: &str = "\

@@ -282,8 +282,8 @@ impl Tally {
         let saved =
             |path| ("progress", format!("saved in {path}; a rerun skips finished databases"));
         lines.extend(journal.map(saved));
-        let is_resumable =
-            self.outcome() == Outcome::Stopped && ["run", "close", "rollback", "shrink"].contains(&verb);
+        let is_resumable = self.outcome() == Outcome::Stopped
+            && ["run", "close", "rollback", "shrink"].contains(&verb);
         if is_resumable {
             lines.push(("next", "the same command continues".to_owned()));
         } else if verb == "run" && self.failed() > 0 {

@@ -71,7 +71,7 @@ impl<'w> Work<'w> {
     ) -> Result<Self, Failure> {
         let is_run = context.cli.verb == "run";
         let is_paced = is_run || context.cli.verb == "shrink";
-let tuning = if is_paced { context.options()?.tuning } else { Tuning::default() };
+        let tuning = if is_paced { context.options()?.tuning } else { Tuning::default() };
         let workers = match tuning.threads {
             _ if has_rate(&tuning) => 1,
             0 => files::workers(),
@@ -83,7 +83,8 @@ let tuning = if is_paced { context.options()?.tuning } else { Tuning::default() 
         // The journal is about these migrations, and a tool's folder may have others that dotfill cannot run.
         let has_journal = is_by_file
             && migrations.len() == ids.len()
-            && !context.flag("recheck") && !context.flag("shrink")
+            && !context.flag("recheck")
+            && !context.flag("shrink")
             && !context.flag("follow");
         let journal = has_journal.then(|| open_journal(&migrations, context)).transpose()?;
         Ok(Self {
@@ -304,7 +305,8 @@ let tuning = if is_paced { context.options()?.tuning } else { Tuning::default() 
 
     /// The migration, if this turn tries to run it in one transaction.
     fn single_step(&self, file: &File, turn: Turn) -> Option<&Migration> {
-        let is_tried = turn == Turn::First && !self.context.flag("shrink")
+        let is_tried = turn == Turn::First
+            && !self.context.flag("shrink")
             && self.context.part.sequence.is_none()
             && engine::may_run_at_once(file.size);
         self.migrations.first().filter(|_| is_tried)

@@ -57,6 +57,9 @@ impl BufferedFile {
 
     fn flush(&mut self) -> Result<(), c_int> {
         self.ahead.forget_within(self.start.cast_signed()..self.pending_end().cast_signed());
+        if !self.file.has_room_for(self.pending.len()) {
+            return Err(failure(&self.folder, &ErrorKind::StorageFull.into(), ffi::SQLITE_FULL));
+        }
         let stored = self.file.write_all_at(&self.pending, self.start);
         stored.map_err(|error| failure(&self.folder, &error, ffi::SQLITE_IOERR_WRITE))?;
         self.file.note_write(self.pending_end());

@@ -25,6 +25,7 @@ mod gather;
 mod nameless;
 mod overlay;
 mod own_pages;
+mod wal_growth;
 mod write_lock;
 
 use std::cell::{Cell, RefCell};
@@ -43,6 +44,7 @@ use self::data_sync::DataSync;
 use self::gather::Gather;
 pub(crate) use self::overlay::{Overlay, Snapshot};
 use self::own_pages::OwnPages;
+use self::wal_growth::WalGrowth;
 use self::write_lock::WriteLock;
 pub(super) use self::write_lock::holds_write_lock;
 use super::written;
@@ -95,6 +97,7 @@ struct Buffers {
     wal_ahead: RefCell<Ahead>,
     checkpoint_lock: Cell<Keeping>,
     write_lock: WriteLock,
+    wal_growth: RefCell<WalGrowth>,
     /// Set while the WAL is open. Only checkpoints write the database file then.
     own_pages: RefCell<Option<Arc<OwnPages>>>,
 }
@@ -170,6 +173,7 @@ unsafe extern "C" fn open(
             // A WAL of this connection that was closed in exclusive locking mode may have left frames behind.
             buffers.gather.borrow_mut().discard();
             buffers.forget_reads();
+            buffers.wal_growth.replace(WalGrowth::new(CStr::from_ptr(name)));
             buffers.own_pages.replace(Some(OwnPages::of(CStr::from_ptr(name))));
             buffers
         } else {
@@ -200,6 +204,7 @@ unsafe extern "C" fn lock_index(db: *mut sqlite3_file, at: c_int, n: c_int, flag
     unsafe {
         if at == WRITE_LOCK && flags & ffi::SQLITE_SHM_UNLOCK != 0 {
             methods(db).buffers.gather.borrow_mut().discard();
+            methods(db).buffers.wal_growth.borrow_mut().end_transaction();
         }
         methods(db).buffers.forget_reads();
         let keeping = &methods(db).buffers.checkpoint_lock;
@@ -313,6 +318,9 @@ unsafe extern "C" fn write(
     unsafe {
         let data = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
         methods(wal).buffers.wal_ahead.borrow_mut().forget();
+        if !methods(wal).buffers.wal_growth.borrow_mut().allows(data, at.unsigned_abs()) {
+            return ffi::SQLITE_FULL;
+        }
         written::add_to_wal(data.len());
         methods(wal).buffers.own_pages.borrow().iter().for_each(|pages| pages.note_write(data));
         let mut gather = methods(wal).buffers.gather.borrow_mut();

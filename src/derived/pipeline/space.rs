@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::db::free_space::{FreeSpace, in_mib};
 use crate::derived::kind::resolve::ResolvedChange;
 use crate::derived::plan::predicted_growth;
 use crate::job::error::{Result, RunError};
@@ -9,7 +10,7 @@ use crate::job::throttle::Tuning;
 use crate::migration::Migration;
 
 /// Checks the free space of the database's file system against what the changes will need: the
-/// growth of the file, and the WAL at its limit. The growth is predicted from a sample only if
+/// growth of the file; the WAL adapts to the rest. The growth is predicted from a sample only if
 /// the space would not do for twice the whole file.
 pub(crate) fn check(
     db: &Path,
@@ -23,23 +24,19 @@ pub(crate) fn check(
     if !resolved.iter().any(writes) {
         return Ok(());
     }
-    let Ok(stat) = rustix::fs::statvfs(db) else {
-        return Ok(());
-    };
-    let free = stat.f_bavail.saturating_mul(stat.f_frsize);
     let file = std::fs::metadata(db).map_or(0, |meta| meta.len());
-    if free > file.saturating_mul(2).saturating_add(tuning.wal_bytes_max) {
-        return Ok(());
-    }
+    let is_tight = |space: &FreeSpace| {
+        space.lacks(file.saturating_mul(2).saturating_add(tuning.wal_bytes_max))
+    };
+    let Some(space) = FreeSpace::at(db).filter(is_tight) else { return Ok(()) };
+
     let growth = predicted_growth(db, migration)?;
-    let need =
-        growth.saturating_add(tuning.wal_bytes_max.min(growth.saturating_mul(4).max(1 << 20)));
-    if free >= need {
+    if !space.lacks(growth) {
         return Ok(());
     }
     Err(RunError::unfit(
         db.display().to_string(),
-        format!("the file will need about {need} bytes of disk (growth {growth}), {free} are free"),
-        "free some space, or lower --wal-bytes-max",
+        format!("the file will need about {} of disk; {space}", in_mib(growth)),
+        "free some space, or `close` earlier migrations, whose pages are then reused",
     ))
 }

@@ -242,10 +242,14 @@ impl Batch<'_> {
             crate::db::absent::naming_functions(conn, || conn.prepare_cached(&sql)).doing(what)?;
         let marked: Vec<_> =
             self.marks.iter().filter(|marks| marks.any(conn, "1").unwrap_or(true)).collect();
+        // Pages are written before the commit only once they overflow the connection's cache.
+        let pages = crate::db::PagesWritten::of(conn);
+        let pages_before = pages.now();
+        let is_spent = || Instant::now() > deadline || pages.now() > pages_before;
         for at in piece.next..end {
             let (rows, row) = (&piece.proposals.rows, &piece.proposals.rows[at]);
             let is_first_of_row = at == piece.next || rows[at - 1].key != row.key;
-            if is_first_of_row && at > piece.next && Instant::now() > deadline {
+            if is_first_of_row && at > piece.next && is_spent() {
                 return Ok(at);
             }
             if !piece.verdicts.is_empty() && piece.verdicts.contains_key(&row.key) {

@@ -71,7 +71,7 @@ fn removes_parents(step: &Step, key: &ForeignKey) -> bool {
     })
 }
 
-fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {
+pub(super) fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {
     let condition = all(key.columns.iter().map(|(column, _)| format!("{} = ?1", ident(column))));
     let sql =
         format!("EXPLAIN QUERY PLAN SELECT 1 FROM main.{} WHERE {condition}", ident(&key.child));

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::Sender;
 
 use super::calls::Balance;
+use super::fan_out;
 use super::feed::Feed;
 use super::pins::Pins;
 use super::proposal::{Piece, Verdict};
@@ -15,7 +16,8 @@ use super::store::{Batch, Stored};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, Sql};
-use crate::job::error::{Result, RunError};
+use crate::job::budget::{TransactionBudget, rows_within};
+use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
 use crate::job::state::ChangeRow;
 use crate::script::analyse::Batched;
@@ -24,6 +26,8 @@ use crate::script::analyse::rehearse::{Step, place};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::{Frontier, Pass};
 use crate::script::key::Key;
+use crate::script::locked::Limit;
+use crate::script::locked::deadline::Timer;
 use crate::script::replicated::{Route, records_per_row};
 use crate::script::runner::Runner;
 use crate::script::undo::log::capture::{self, Capture};
@@ -34,6 +38,9 @@ const GATHER_TIME: Duration = Duration::from_millis(100);
 const GATHER_BYTES: usize = 8 << 20;
 /// Rows that a reader may go through at once however few a transaction may write.
 const RANGE_ROWS_MIN: u64 = 128;
+
+/// The time of a transaction that only its pages limit.
+const UNLIMITED: Duration = Duration::from_hours(1);
 
 /// Where proposals come from, which decides what the checkpoint is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +81,7 @@ pub(crate) struct Writer<'w> {
     /// The most rows of the next transaction, while the row that makes one fail is looked for.
     suspects: u64,
     rewrite_warning: rewrites::Pending,
+    fan_out: fan_out::Watch,
 }
 
 impl<'w> Writer<'w> {
@@ -105,6 +113,7 @@ impl<'w> Writer<'w> {
             suspects: u64::MAX,
             rewrite_warning: rewrites::Pending::new(runner, step),
             pins: Pins::default(),
+            fan_out: fan_out::Watch::default(),
             step,
             batched,
             source,
@@ -186,7 +195,8 @@ impl<'w> Writer<'w> {
                 runner.job.pace.idle(&mut runner.job.session, Duration::from_micros(1))?;
                 continue;
             }
-            self.write(runner, rows.min(passed_max))?;
+            let rows = self.rows_that_fit(rows.min(passed_max), runner.job.pace.next_batch_bytes());
+            self.write(runner, rows)?;
             balance.writing += began.elapsed().saturating_sub(waited);
             if is_walk {
                 let (done, total) = self.progress();
@@ -200,6 +210,32 @@ impl<'w> Writer<'w> {
         sum(|piece| piece.waiting() as u64) < rows
             && sum(|piece| piece.range.as_ref().map_or(0, |range| range.rows)) < passed_max
             && sum(|piece| piece.proposals.size() as u64) < GATHER_BYTES as u64
+    }
+
+    /// Lowers `rows` if the next proposals are larger than `bytes_max` together.
+    fn rows_that_fit(&self, rows: u64, bytes_max: u64) -> u64 {
+        if self.queue.iter().map(|piece| piece.proposals.bytes.len() as u64).sum::<u64>()
+            <= bytes_max
+        {
+            return rows;
+        }
+        let waiting = self.queue.iter().flat_map(|piece| &piece.proposals.rows[piece.next..]);
+        let sizes = waiting.map(|row| row.bounds[3] - row.bounds[2]);
+        let granted = sizes.take(usize::try_from(rows).unwrap_or(usize::MAX));
+        rows_within(bytes_max, granted).max(1) as u64
+    }
+
+    /// Bounds the next transaction where its proposals do not show what it writes. Returns the timer
+    /// for cascades and triggers, if they have a limit.
+    fn set_limits(&self, runner: &mut Runner<'_, '_>) -> Option<Timer> {
+        let job = &mut *runner.job;
+        if self.capture.is_none() && matches!(self.feed, Some(Feed::Update(_))) {
+            // A small value rewrites its whole row. After an alarm, rows are stored one by one.
+            let pages = job.pace.next_batch_bytes() / job.pace.wal.bytes(1);
+            job.session.within(TransactionBudget { pages, time: UNLIMITED, rows: u64::MAX });
+        }
+        let limit = fan_out::Watch::limit(self.step, job.options);
+        (limit != Limit::None && self.capture.is_some()).then(|| Timer::new(limit, &job.db))
     }
 
     /// Has the temporary triggers in place, or out of the way, as the first piece needs them.
@@ -258,6 +294,8 @@ impl<'w> Writer<'w> {
         self.choose_method(runner)?;
         runner.job.pace.finish_gap();
         self.send_to_verifiers();
+        let (timer, options) = (self.set_limits(runner), runner.job.options);
+        let changes_before = runner.job.conn().total_changes();
         let mut batch = Batch {
             step: self.step,
             batched: self.batched,
@@ -271,7 +309,12 @@ impl<'w> Writer<'w> {
             skips_errors: runner.job.options.sql.skip_errors,
             evaluates_in_lock: self.evaluates_in_lock,
             gives_up: self.gives_up,
-            time: runner.job.pace.budget().time,
+            time: runner
+                .job
+                .pace
+                .budget()
+                .time
+                .min(timer.as_ref().map_or(UNLIMITED, |_| options.sql.statement_lock() / 4)),
             stored: Stored::default(),
         };
         let (queue, mut change) = (&mut self.queue, self.change.clone());
@@ -280,7 +323,11 @@ impl<'w> Writer<'w> {
             if matches!(runner.route, Route::Local) { 0 } else { records_per_row(self.batched) };
         let done = runner.route.transact(runner.job, &runner.ledger, |conn| {
             let before = change.counters.rows_written;
-            batch.store(conn, queue, rows, &mut change)?;
+            let mut store = || batch.store(conn, queue, rows, &mut change);
+            match &timer {
+                Some(timer) => timer.run(conn, &options.cancel, store),
+                None => store(),
+            }?;
             change.counters.change_records_written += if is_recorded {
                 conn.value("count change records", "SELECT crsql_get_seq()", [])?
             } else {
@@ -292,6 +339,13 @@ impl<'w> Writer<'w> {
         match done {
             Ok(None) => Ok(()),
             Ok(Some(done)) => {
+                let changes = runner.job.conn().total_changes() - changes_before;
+                self.fan_out.committed(
+                    runner,
+                    self.step,
+                    changes.saturating_sub(stored.attempted),
+                    done.hold,
+                );
                 let passed = change.counters.rows_passed - self.change.counters.rows_passed;
                 runner.rows_written +=
                     change.counters.rows_written - self.change.counters.rows_written;
@@ -305,6 +359,12 @@ impl<'w> Writer<'w> {
                 self.change = change;
                 self.committed(runner, stored)
             }
+            Err(_) if timer.as_ref().is_some_and(Timer::has_run_out) => {
+                capture::take_events();
+                self.suspects = 1;
+                self.fan_out.overran(runner, self.step)
+            }
+            Err(RunError::Interrupted { .. }) => Err(RunError::Stopped(Stop::Interrupted)),
             Err(error @ (RunError::TooMuch | RunError::TakenBack { .. })) => {
                 let message =
                     if let RunError::TakenBack { message } = error { Some(message) } else { None };

@@ -8,6 +8,8 @@ use rusqlite::Connection;
 use super::deadline::{self, Timer};
 use super::statement::failure;
 use super::{Limit, Locked, long};
+use crate::db::free_space::{NEGLIGIBLE_BYTES, in_mib};
+use crate::db::locks::LockWatch;
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
@@ -78,8 +80,10 @@ fn run_one(runner: &mut Runner<'_, '_>, step: &Step, upkeep: &Upkeep) -> Result<
         Upkeep::Optimize | Upkeep::Analyze | Upkeep::Reindex => {
             run_locked(runner, step).map(|()| None)
         }
-        Upkeep::FreePages(pages) => free_pages(runner, *pages).map(|()| None),
-        Upkeep::Vacuum => vacuum(runner, step).map(|()| None),
+        Upkeep::FreePages(pages) => {
+            free_pages(runner, *pages).and_then(|()| why_file_stays_large(runner))
+        }
+        Upkeep::Vacuum => vacuum(runner, step).and_then(|()| why_file_stays_large(runner)),
         Upkeep::Checkpoint => {
             // The other modes block writers, so they get only what a passive checkpoint leaves.
             let conn = runner.job.conn();
@@ -195,6 +199,18 @@ fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
     Ok(())
 }
 
+/// Warns that old values, which are deleted only later, keep a file from shrinking.
+fn why_file_stays_large(runner: &Runner<'_, '_>) -> Result<Option<String>> {
+    let (conn, ledger) = (runner.job.conn(), &runner.ledger);
+    let former =
+        ledger.cutover.as_ref().map_or(0, crate::script::ledger::cutover::State::kept_bytes);
+    let kept = ledger.summarise_log(conn)?.1 + former;
+    let matters = ledger.keeps_undo && kept >= (db::used_bytes(conn)? / 10).max(NEGLIGIBLE_BYTES);
+    Ok(matters.then(|| format!(
+        "{} of old values for a rollback still occupy the file; pass --no-undo to keep none, or \
+         --shrink when you close the migration", in_mib(kept))))
+}
+
 /// Refuses a `VACUUM` that is expected to block writers for longer than they may be blocked.
 pub(crate) fn check(
     conn: &Connection,
@@ -206,7 +222,8 @@ pub(crate) fn check(
         return Ok(());
     };
     let needed = locked::estimate::vacuum(conn)?;
-    if needed <= options.sql.effective_max_lock() {
+    let is_alone = || !LockWatch::new(conn.path().unwrap_or_default().as_ref()).is_in_use();
+    if needed <= options.sql.effective_max_lock() || options.sql.max_lock.is_none() && is_alone() {
         return Ok(());
     }
     Err(refused(migration, &steps[at].statement, Refusal(vacuum_needs(needed))))
@@ -215,9 +232,25 @@ pub(crate) fn check(
 fn vacuum_needs(time: Duration) -> String {
     format!(
         "VACUUM has no online way, and blocks writers for longer than is allowed; pass --max-lock={} if they can wait \
-         that long, or remove the statement",
+         that long, or remove the statement and pass --shrink",
         locked::sufficient(time)
     )
+}
+
+/// Also returns whether the time has run out.
+fn try_vacuum(runner: &Runner<'_, '_>, sql: &str) -> (Result<(), DbError>, bool) {
+    let (conn, options) = (runner.job.conn(), runner.job.options);
+    let limit = match long::limit_of_file(runner) {
+        Limit::None => Limit::BesideOthers(options.sql.effective_max_lock()),
+        limit => limit,
+    };
+    let (timer, mut done) = (Timer::new(limit, &runner.job.db), Ok(()));
+    // VACUUM commits by itself, so one that ends late has still succeeded.
+    let _ = timer.run(conn, &options.cancel, || {
+        done = without_waiting(|| conn.execute_batch(sql).doing(WHAT));
+        Ok(())
+    });
+    (done, timer.has_run_out())
 }
 
 fn vacuum(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
@@ -228,9 +261,7 @@ fn vacuum(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     let (cancel, began) = (&runner.job.options.cancel, Instant::now());
     let (done, is_late, held) = loop {
         let tried = Instant::now();
-        let (done, is_late) = deadline::within(conn, Some(limit), cancel, || {
-            without_waiting(|| conn.execute_batch(&step.sql).doing(WHAT))
-        });
+        let (done, is_late) = try_vacuum(runner, &step.sql);
         let gives_up = deadline::is_cancelled(cancel) || began.elapsed() > LOCK_WAIT_MAX;
         if gives_up || !done.as_ref().is_err_and(DbError::is_busy) {
             break (done, is_late, tried.elapsed());

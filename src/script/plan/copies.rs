@@ -96,7 +96,7 @@ pub(super) fn charge_copies(
 
 /// The share of the rows of `table` that cascades leave. The sample enforces no foreign keys, so a `DELETE` is taken to
 /// remove the same share of the children as of their parents.
-fn surviving(steps: &[Step], planned: &[StatementPlan], table: &str) -> f64 {
+pub(super) fn surviving(steps: &[Step], planned: &[StatementPlan], table: &str) -> f64 {
     let cascades = |batched: &Batched| {
         batched.verb == Verb::Delete
             && !batched.clauses.table.eq_ignore_ascii_case(table)

@@ -2,6 +2,7 @@
 
 mod advice;
 mod copies;
+mod disk;
 mod review;
 pub(crate) mod sample;
 mod trial;
@@ -165,7 +166,12 @@ fn plan_file(
         {
             ledger.dropped_at.get_or_insert(step.statement.line);
         }
+        let before = used_bytes(&sample.conn)?;
         computing.push(try_step(conn, sample, step, options, (&mut planned, &mut warnings))?);
+        if let Some(batched) = step.batched().filter(|_| step.rebuild.is_none()) {
+            let grown = used_bytes(&sample.conn)?.saturating_sub(before);
+            plan.disk_bytes += scaled(grown, sample.scale(&batched.clauses.table));
+        }
         let unsampled = written::beyond_the_sample(conn, step)?;
         planned.bytes_written += unsampled;
         planned.bytes_written_beside_writers += unsampled;
@@ -187,6 +193,9 @@ fn plan_file(
     if let Some(survey) = survey.filter(|_| ledger.can_roll_back() && !options.sql.no_undo) {
         copies::charge_fingerprints(sample, (steps, survey), &mut plan.statements)?;
     }
+    if let Some(survey) = survey {
+        plan.disk_bytes = disk::of_cut_over(sample, (steps, survey), &plan.statements, options)?;
+    }
     for planned in &plan.statements {
         plan.seconds += planned.seconds;
         plan.bytes_written += planned.bytes_written;
@@ -207,12 +216,21 @@ fn estimated_locks(conn: &Connection, steps: &[Step]) -> Result<Vec<Option<f64>>
             || step.trial.is_some()
             || step.reads_attached
             || step.sql.is_search_command()
+            || writes_virtual_rows(conn, step)
     };
     if !steps.iter().any(is_estimated) {
         return Ok(vec![None; steps.len()]);
     }
     let each = steps.iter().zip(estimate::each(conn, steps)?);
     Ok(each.map(|(step, time)| is_estimated(step).then_some(time.as_secs_f64())).collect())
+}
+
+/// Whether `step` updates or deletes any number of rows of a virtual table, in one transaction.
+fn writes_virtual_rows(conn: &Connection, step: &Step) -> bool {
+    step.statement.action == Action::Rows
+        && step.batched().is_none()
+        && !step.sql.inserts_values()
+        && matches!(db::relation(conn, &step.sql.clauses().table), Ok(Some([kind, ..])) if kind == "virtual")
 }
 
 /// Returns the seconds that computing the rows of `step` takes, without storing them.

@@ -11,6 +11,7 @@ use crate::script::analyse::rehearse::{Step, place};
 use crate::script::check::intermediate_states;
 use crate::script::connection::Equipment;
 use crate::script::cutover::Survey;
+use crate::script::in_place::fan_out::Cascade;
 use crate::script::in_place::rewrites;
 use crate::script::locked;
 use crate::script::locked::long::LongLock;
@@ -52,7 +53,15 @@ impl Tried<'_> {
                     |ways| if ways.is_online { ways.online_bytes } else { ways.index_bytes },
                 )
         });
-        plan.disk_bytes = plan.undo_bytes + bytes.sum::<u64>();
+        let undo = if self.options.sql.no_undo { 0 } else { plan.undo_bytes };
+        plan.disk_bytes +=
+            undo + bytes.sum::<u64>() + super::disk::of_wal(plan.bytes_written, self.options);
+        for (at, planned) in plan.statements.iter_mut().enumerate() {
+            if let Some(cascade) = Cascade::find(self.conn, self.steps, at, self.options)? {
+                planned.lock_seconds = planned.lock_seconds.max(cascade.lock().as_secs_f64());
+                plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
+            }
+        }
         plan.warnings.extend(intermediate_states(self.steps));
         // The review warns of maintenance.
         let is_other = |at: usize| self.steps[at].upkeep().is_none();
@@ -78,7 +87,6 @@ impl Tried<'_> {
         // In the switch the statements run on empty tables, after one last batch of catching up.
         let batch = Duration::from_millis(self.options.tuning.hold_ms);
         self.at_one_moment(plan, (self.on_empty_tables + batch).as_secs_f64(), true);
-        plan.disk_bytes = survey.disk_bytes(self.conn)?;
         let cost = (!self.options.sql.no_proof)
             .then(|| survey.proof_cost(self.conn, self.steps, self.equipment));
         if let Some(cost) = cost.flatten() {

@@ -28,7 +28,8 @@ impl Doctor<'_> {
         let mib = (page * pages) >> 20;
         let size = format!("{mib} MiB in pages of {page} bytes, {free} of {pages} pages free");
         let next = crate::shrink::worthwhile_bytes(&self.conn)?.map(|_| shell::shrink(self.db));
-self.findings.push(Finding { next, ..Finding::ok("file", format!("readable, {size}, {mode}")) });
+        self.findings
+            .push(Finding { next, ..Finding::ok("file", format!("readable, {size}, {mode}")) });
         let wal = self.wal(locks)?;
         self.findings.push(wal);
         self.findings.extend(writer(locks));

@@ -17,6 +17,7 @@
 
 pub(super) mod checks;
 mod computed;
+mod disk;
 mod drivers;
 pub(super) mod file;
 pub(super) mod flow;

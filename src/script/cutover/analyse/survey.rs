@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use rusqlite::Connection;
@@ -12,7 +11,7 @@ use super::plan::{Plan, PlanInput, SMALL_ROWS_MAX};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
-use crate::db::{DbError, Sql, size, used_bytes};
+use crate::db::{DbError, Sql, size};
 use crate::function::{AskOptions, Remembered};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
@@ -40,13 +39,6 @@ pub(crate) fn without_wal(disk_bytes: u64) -> u64 {
     disk_bytes - (disk_bytes / 2).min(WAL_BYTES)
 }
 
-/// The bytes by which the database can grow, if the file system tells.
-pub(crate) fn free_bytes(conn: &Connection) -> Result<Option<u64>, DbError> {
-    let unused = conn.setting::<u64>("page_size")? * conn.setting::<u64>("freelist_count")?;
-    let free = crate::db::scratch::free_bytes(Path::new(conn.path().unwrap_or_default()));
-    Ok(free.map(|free| free + unused))
-}
-
 /// The plan of a cut-over, with what decides it.
 pub(crate) struct Survey {
     pub plan: Plan,
@@ -57,6 +49,7 @@ pub(crate) struct Survey {
     /// Whether a cut-over has begun with it.
     pub(crate) has_begun: Cell<bool>,
     basis: Option<Basis>,
+    may_drop_rows: bool,
     disk_bytes: Cell<Option<u64>>,
 }
 
@@ -190,6 +183,7 @@ impl Survey {
             functions,
             has_begun: Cell::new(false),
             basis: None,
+            may_drop_rows: super::disk::may_drop_rows(steps),
             disk_bytes: Cell::new(None),
         })
     }
@@ -243,7 +237,7 @@ impl Survey {
 
     /// The disk that the copies and their indexes need, about. Reads a few pages of each table, once.
     pub fn disk_bytes(&self, conn: &Connection) -> Result<u64, DbError> {
-        self.disk_bytes.get().map_or_else(|| self.weigh(conn, size::estimated), Ok)
+        self.disk_bytes.get().map_or_else(|| self.weigh(conn), Ok)
     }
 
     /// For each copy and each new index, its source tables, and the multiple of their size that it needs in quarters.
@@ -266,11 +260,7 @@ impl Survey {
         copies.chain(prebuilt)
     }
 
-    fn weigh(
-        &self,
-        conn: &Connection,
-        measure: fn(&Connection, &[String]) -> Result<Vec<u64>, DbError>,
-    ) -> Result<u64, DbError> {
+    fn weigh(&self, conn: &Connection) -> Result<u64, DbError> {
         let mut trees: BTreeMap<String, u64> = BTreeMap::new();
         for (tables, quarters) in self.weights() {
             for table in tables {
@@ -282,7 +272,7 @@ impl Survey {
         for index in inherited_indexes::source_names(&self.plan, self.indexes) {
             trees.entry(index).and_modify(|quarters| *quarters = quarters.saturating_sub(4));
         }
-        let sizes = measure(conn, &trees.keys().cloned().collect::<Vec<_>>())?;
+        let sizes = size::estimated(conn, &trees.keys().cloned().collect::<Vec<_>>())?;
         let bytes = sizes.iter().zip(trees.values()).map(|(bytes, quarters)| bytes * quarters / 4);
         let bytes = with_wal(bytes.sum());
         self.disk_bytes.set(Some(bytes));
@@ -304,20 +294,19 @@ impl Survey {
                 )));
             }
         }
-        if ledger.cutover.as_ref().is_some_and(crate::script::cutover::State::is_open) {
+        self.why_disk_is_too_small(conn, ledger)
+    }
+
+    pub fn why_disk_is_too_small(
+        &self,
+        conn: &Connection,
+        ledger: &Ledger,
+    ) -> Result<Option<String>> {
+        if self.may_drop_rows
+            || ledger.cutover.as_ref().is_some_and(crate::script::cutover::State::is_open)
+        {
             return Ok(None);
         }
-        let Some(free) = free_bytes(conn)? else { return Ok(None) };
-        let quarters: u64 = self.weights().map(|(_, quarters)| quarters).sum();
-        if free >= with_wal(used_bytes(conn)? * quarters / 4) {
-            return Ok(None);
-        }
-        // A refusal does not rest on a sample.
-        let need = self.disk_bytes.get().map_or_else(|| self.weigh(conn, size::exact), Ok)?;
-        Ok((free < need).then(|| {
-            format!(
-                "its copies need about {need} bytes of disk, and {free} are free; free some space"
-            )
-        }))
+        Ok(super::disk::why_too_small(conn, &self.plan)?)
     }
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::sizing;
 use crate::db::{Position, Range, Splitter};
+use crate::job::budget::rows_within;
 use crate::job::error::Result;
 use crate::job::ordered::{HandOut, Ordered, ordered};
 use crate::script::cutover::analyse::file::PlannedFile;
@@ -97,7 +98,9 @@ fn store_range(
     let skipped = &writer.tables.skipped;
     writer.prepare(runner.job)?;
     loop {
-        let end = total.min(first + pace::next_batch_rows(runner)?.min(total));
+        let granted = (first..total).take(pace::next_batch_rows(runner)?);
+        let sizes = granted.map(|row| result.rows.get(row).len());
+        let end = first + rows_within(runner.job.pace.next_batch_bytes(), sizes);
         let rows = (first..end).map(|row| result.rows.get(row));
         let is_last = end == total;
         let after = checkpoint(runner, at);

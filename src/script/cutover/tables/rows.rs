@@ -138,8 +138,13 @@ pub(crate) enum RowChange {
 impl RowChange {
     /// The key of the changed row, which has `count` values.
     pub fn key(&self, count: usize) -> &[u8] {
+        split(self.row(), count).0
+    }
+
+    /// The new row, or the key of a deleted one.
+    pub fn row(&self) -> &[u8] {
         let (Self::Delete(row) | Self::Insert(row) | Self::Update { new: row, .. }) = self;
-        split(row, count).0
+        row
     }
 }
 

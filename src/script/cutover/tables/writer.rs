@@ -10,6 +10,7 @@ use super::rows::{self, RowBuffer, RowChange};
 use super::skipped::Skipped;
 use crate::db::{DbError, Range};
 use crate::job::Job;
+use crate::job::budget::rows_within;
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::pace;
@@ -91,7 +92,11 @@ impl<'c> CopyWriter<'c> {
         let (copy_table, mut transactions) = (&self.tables.copies[at], 0);
         self.prepare(runner.job)?;
         while !changes.is_empty() {
-            let rows = pace::next_batch_rows(runner)?.min(changes.len());
+            let granted = changes.iter().take(pace::next_batch_rows(runner)?);
+            let rows = rows_within(
+                runner.job.pace.next_batch_bytes(),
+                granted.map(|change| change.row().len()),
+            );
             let time = runner.job.pace.budget().time / 2 * self.urgency;
             let done = runner.job.session.transact(|conn| match purpose {
                 Purpose::FirstCopy => self.append_or_apply(conn, at, &changes[..rows], time),

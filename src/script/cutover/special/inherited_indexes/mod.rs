@@ -20,7 +20,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
-use crate::script::cutover::analyse::survey::{free_bytes, with_wal, without_wal};
+use crate::script::cutover::analyse::survey::{with_wal, without_wal};
 use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::state::{self, Stage, UnchangedIndexes, Verification};
 use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
@@ -188,11 +188,13 @@ fn inheriting<'c>(copies: &[&'c CopyPlan]) -> impl Iterator<Item = &'c Inheritan
 pub(crate) fn build_instead(runner: &mut Runner<'_, '_>, file: PlannedFile<'_>) -> Result<()> {
     let names = source_names(file.plan, UnchangedIndexes::Inherited);
     let bytes: u64 = size::estimated(runner.job.conn(), &names)?.iter().sum();
-    if let Some(free) = free_bytes(runner.job.conn())?.filter(|free| *free < with_wal(bytes)) {
+    if let Some(space) =
+        crate::job::disk::space_for_rows(runner.job.conn())?.filter(|space| space.lacks(bytes))
+    {
         let problem = format!(
-            "an index does not fit the copy of its table, and building the indexes again needs about {} bytes of disk, \
-             of which {free} are free; the application's tables are unchanged: free some space, and repeat the command",
-            with_wal(bytes)
+            "an index does not fit the copy of its table, and building the indexes again needs about {} of disk; \
+             {space}; the application's tables are unchanged: free some space, and repeat the command",
+            crate::db::free_space::in_mib(bytes)
         );
         return Err(RunError::Blocked { at: file.place(StepId::FIRST), problem });
     }

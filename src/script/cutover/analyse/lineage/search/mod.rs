@@ -8,7 +8,6 @@ mod refill;
 mod table;
 mod triggers;
 
-
 pub(crate) use self::refill::why_not_copied;
 pub(super) use self::refill::{
     Refill, Refills, Triggers, find_refills, leave_out_refilled_triggers, needed_refills,
