@@ -19,6 +19,7 @@ mod a_kill_at_any_file_operation_is_resumed;
 mod a_power_cut_at_any_commit_is_resumed;
 mod a_slow_disk_changes_nothing;
 mod an_error_at_any_file_operation_is_told_and_resumed;
+mod disk;
 mod others_write_meanwhile;
 mod random_kills_end_equal;
 mod what_is_told_is_durable_first;

@@ -1,0 +1,168 @@
+//! `shrink` returns the free pages, and changes nothing else.
+
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use dotfill::Options;
+
+use super::random_file::{Author, connect, contents, pragma};
+use crate::common::job::assert_sound;
+use crate::common::tool::Folder;
+use crate::common::watch::AfterCommit;
+use crate::common::{Records, Replica, is_long_run, merge};
+
+const BALLAST: &str = "CREATE TABLE ballast AS SELECT zeroblob(6000000)";
+
+#[test]
+fn every_commit_leaves_a_sound_file_with_all_writes() {
+    for seed in 0..if is_long_run() { 200 } else { 12 } {
+        println!("seed {seed}");
+        let folder = tempfile::tempdir().unwrap();
+        let [db, mirror] = ["a.db", "mirror.db"].map(|name| folder.path().join(name));
+        let mut author = Author::new(seed);
+        author.create(&db, 600, if seed % 6 == 5 { "INCREMENTAL" } else { "NONE" });
+        std::fs::copy(&db, &mirror).unwrap();
+
+        let both = [connect(&db), connect(&mirror)];
+        let application = AfterCommit::new(move |commits| {
+            assert_sound(&both[0]);
+            for _ in 0..author.below(3) {
+                let sql = if seed % 12 == 7 && commits == 9 {
+                    "VACUUM".to_owned()
+                } else {
+                    author.write()
+                };
+                for conn in &both {
+                    conn.execute_batch(&sql).expect(&sql);
+                }
+            }
+        });
+        let options =
+            Options::new().batch_rows_max(4 + seed % 3 * 8).monitor(Arc::new(application));
+        let report = dotfill::shrink(&db, &options).unwrap();
+        assert!(report.bytes_after < report.bytes_before, "{report:?}");
+        drop(options);
+
+        let report = dotfill::shrink(&db, &Options::new()).unwrap();
+        assert_eq!((report.bytes_free, report.bytes_after), (0, db.metadata().unwrap().len()));
+        assert_sound(&connect(&db));
+        assert_eq!(contents(&connect(&db)), contents(&connect(&mirror)));
+    }
+}
+
+#[test]
+fn one_large_value_moves_in_many_transactions() {
+    let folder = Folder::with_rows(10);
+    let sql = format!(
+        "{BALLAST}; UPDATE t SET a = hex(randomblob(1000000)) WHERE id = 5; DROP TABLE ballast"
+    );
+    folder.conn().execute_batch(&sql).unwrap();
+    let before = contents(&folder.conn());
+
+    let report = dotfill::shrink(folder.path("t.db"), &Options::new().batch_rows_max(16)).unwrap();
+    assert!(report.batches > 25 && report.bytes_free == 0, "{report:?}");
+    assert_eq!(contents(&folder.conn()), before);
+}
+
+#[test]
+fn a_replica_gets_no_change_record_and_continues_to_merge() {
+    let (replica, other) = (Replica::machines(), Replica::machines());
+    replica.run(BALLAST, []);
+    replica.insert_machines(2000);
+    replica.run("DROP TABLE ballast", []);
+    let records = Records::of(&replica);
+
+    assert_eq!(dotfill::shrink(replica.path(), &Options::new()).unwrap().bytes_free, 0);
+    records.assert_none_created(&replica);
+    replica.assert_sound();
+    replica.run("DELETE FROM machines WHERE id % 3 = 0", []);
+    merge(&replica, &other);
+    assert_eq!(other.machines_rows(), replica.machines_rows());
+}
+
+#[test]
+fn a_prepared_cut_over_still_switches() {
+    let folder = Folder::with_rows(5000);
+    folder.conn().execute_batch(BALLAST).unwrap();
+    folder.write("m.sql", "ALTER TABLE t ADD n; UPDATE t SET n = length(a); ALTER TABLE t DROP a; CREATE INDEX t_n ON t (n)");
+    folder.shell("dotfill run m.sql --db t.db --prepare").expect(4);
+    folder.conn().execute_batch("DROP TABLE ballast").unwrap();
+
+    folder.shell("dotfill doctor --db t.db").says(&["dotfill shrink --db t.db"]);
+    folder.shell("dotfill shrink --db t.db").expect(0).says(&["shrunk from"]);
+    folder.conn().execute_batch("UPDATE t SET a = 'later' WHERE id % 100 = 0").unwrap();
+    let lengths = folder.number("SELECT sum(id * length(a)) FROM t");
+
+    let result =
+        folder.shell("dotfill run m.sql --db t.db --close --shrink --json").expect(0).json();
+    assert_eq!(
+        (result["id"].as_str(), result["shrink"]["bytes_free"].as_u64()),
+        (Some("m"), Some(0))
+    );
+    assert_eq!(folder.number("SELECT sum(id * n) FROM t"), lengths);
+    assert_sound(&folder.conn());
+}
+
+#[test]
+fn many_databases_shrink_only_when_asked() {
+    let folder = Folder::with_rows(10);
+    folder.conn().execute_batch(BALLAST).unwrap();
+    folder.write("m.sql", "DROP TABLE ballast");
+    folder.shell("dotfill run m.sql --db t.db").expect(0).says(&["dotfill shrink --db t.db"]);
+
+    for command in ["shrink", "close m.sql --shrink", "run m.sql --shrink"] {
+        folder
+            .shell(&format!("cp t.db a1.db; cp t.db a2.db; dotfill {command} --db 'a*.db'"))
+            .expect(0)
+            .says(&["2 files"]);
+        let free =
+            ["a1.db", "a2.db"].map(|name| pragma(&connect(&folder.path(name)), "freelist_count"));
+        assert_eq!(free, [0, 0], "{command}");
+    }
+}
+
+#[test]
+fn a_damaged_or_unknown_file_is_refused_unchanged() {
+    let cases: [(u64, &[u8], &str); 5] = [
+        (36, &[0, 0, 0, 1], "wrong number of free pages"),
+        (80, &[1], "does not know"),
+        (4096, &[7], "not a valid b-tree page"),
+        (4096 + 8, &[0, 0, 0, 3], "referred to twice"),
+        (4096 + 8, &[1, 0, 0, 0], "does not exist"),
+    ];
+    for (offset, bytes, problem) in cases {
+        let folder = Folder::with_rows(2000);
+        folder.conn().execute_batch(&format!("{BALLAST}; DROP TABLE ballast")).unwrap();
+        let db = folder.path("t.db");
+        std::fs::File::options()
+            .write(true)
+            .open(&db)
+            .unwrap()
+            .write_all_at(bytes, offset)
+            .unwrap();
+
+        let digest = || blake3::hash(&std::fs::read(&db).unwrap());
+        let before = digest();
+        folder.shell("dotfill shrink --db t.db").expect(2).says(&[problem]);
+        assert_eq!(digest(), before, "{problem}");
+    }
+}
+
+#[test]
+fn the_sql_of_users_cannot_reach_raw_pages() {
+    let folder = Folder::with_rows(10);
+    folder.conn().execute_batch(&format!("{BALLAST}; DROP TABLE ballast")).unwrap();
+    for sql in [
+        "UPDATE sqlite_dbpage SET data = zeroblob(4096) WHERE pgno = 2",
+        "UPDATE t SET a = (SELECT data FROM sqlite_dbpage)",
+        "CREATE VIRTUAL TABLE pages USING sqlite_dbpage",
+    ] {
+        folder.write("m.sql", sql);
+        folder.shell("dotfill run m.sql --db t.db").expect(2).says(&["sqlite_dbpage"]);
+    }
+    let asked = "dotfill shrink --db t.db --pause-when 'SELECT 0 FROM sqlite_dbpage'";
+    folder.shell(asked).expect(2).says(&["no such table"]);
+
+    let writer = dotfill::db::open(&folder.path("t.db"), dotfill::db::Access::Write).unwrap();
+    assert!(writer.prepare("SELECT 1 FROM sqlite_dbpage").is_err());
+}

@@ -1,0 +1,8 @@
+//! The reserve of disk, the size of transactions, and `shrink`.
+
+mod a_file_shrinks_beside_its_application;
+mod a_shrink_survives_kills_and_power_cuts;
+mod a_transaction_is_bounded_by_its_writes;
+mod random_file;
+mod raw_pages_are_parsed_and_audited;
+mod the_application_keeps_its_reserve;

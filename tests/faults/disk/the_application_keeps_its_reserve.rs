@@ -1,0 +1,100 @@
+//! On a small volume, every way stops before the reserve, and continues once there is room. The
+//! tests need user namespaces.
+
+use crate::common::tool::{Folder, Output};
+
+/// A table of 8 MiB.
+fn folder(sql: &str) -> Folder {
+    let folder = Folder::with_rows(4000);
+    folder
+        .conn()
+        .execute_batch("UPDATE t SET a = hex(randomblob(1000)); PRAGMA journal_mode = WAL")
+        .unwrap();
+    folder.write("m.sql", sql);
+    folder
+}
+
+/// Runs `commands` on a volume that has so many KiB free until they remove the file `filler`.
+fn on_volume(folder: &Folder, free_kib: u32, commands: &str) -> Output {
+    let script = format!(
+        "unset TMPDIR SQLITE_TMPDIR
+        mkdir -p volume; mount -t tmpfs -o size=128m none volume; cp t.db m.sql volume; cd volume
+        free() {{ df -k --output=avail . | tail -1; }}
+        fallocate -l $(($(free) - {free_kib}))KiB filler
+        {commands}
+        cp t.db .."
+    );
+    folder.write("volume.sh", script);
+    folder.shell("unshare -rm sh -ex volume.sh").expect(0)
+}
+
+#[test]
+fn a_run_stops_and_continues() {
+    let attaches = "ATTACH '../t.db' AS old; CREATE TABLE u AS SELECT * FROM old.t";
+    for (sql, flags, code, result) in [
+        ("UPDATE t SET a = a || 'x'", "--skip-errors", 1, "t WHERE length(a) = 2001"),
+        ("UPDATE t SET a = a || 'x'", "--atomic", 2, "t WHERE length(a) = 2001"),
+        ("CREATE TABLE u AS SELECT * FROM t WHERE id > 0", "--atomic", 1, "u"),
+        ("CREATE INDEX t_a ON t (a)", "--online-indexes", 1, "t INDEXED BY t_a WHERE a > ''"),
+        (attaches, "--max-lock 1m", 1, "u"),
+    ] {
+        let (folder, run) = (folder(sql), format!("dotfill run m.sql --db t.db {flags}"));
+        let commands = format!(
+            "{run} --disk-reserve 3MiB || code=$?; test $code = {code}; test $(free) -ge 3072; rm filler; {run}"
+        );
+        on_volume(&folder, 5500, &commands).says(&["need", "keeps 3.0 MiB"]);
+        assert_eq!(folder.number(&format!("SELECT count(*) FROM {result}")), 4000, "{sql}");
+    }
+}
+
+#[test]
+fn space_can_be_regained_below_the_reserve() {
+    let folder = folder("DELETE FROM t WHERE id <= 3000");
+    on_volume(
+        &folder,
+        1500,
+        "dotfill run m.sql --db t.db --no-undo --close --shrink; test $(free) -ge 7000",
+    );
+    assert_eq!(folder.number("SELECT count(*) FROM t"), 1000);
+}
+
+#[test]
+fn a_full_disk_is_blamed_on_no_row_and_no_hardware() {
+    for free_kib in [0, 2000] {
+        let folder = folder("UPDATE t SET a = a || 'x'");
+        let run = "dotfill run m.sql --db t.db --skip-errors --disk-reserve 0";
+        on_volume(&folder, free_kib, &format!("{run} || rm filler; {run}")).says(&["disk is full"]);
+        assert_eq!(folder.number("SELECT count(*) FROM t WHERE length(a) = 2001"), 4000);
+    }
+}
+
+#[test]
+fn the_plan_counts_the_rows_that_are_stored() {
+    for (sql, flags, mib) in [
+        ("CREATE TABLE u AS SELECT * FROM t", "", 8..16),
+        ("UPDATE t SET a = lower(a)", "--atomic", 8..16),
+        ("DELETE FROM t WHERE a < 'E'", "--atomic", 1..3),
+    ] {
+        let plan = folder(sql)
+            .shell(&format!("dotfill plan m.sql --db t.db --json {flags}"))
+            .expect(0)
+            .json();
+        assert!(
+            mib.contains(&(plan["disk_bytes"].as_u64().unwrap() >> 20)),
+            "{sql}: {}",
+            plan["disk_bytes"]
+        );
+    }
+}
+
+#[test]
+fn vacuum_runs_alone_and_names_the_undo_log() {
+    let folder = folder("DELETE FROM t WHERE id > 1000; VACUUM");
+    let application = folder.conn();
+    application.execute_batch("CREATE TABLE seen (x)").unwrap();
+    folder.shell("dotfill run m.sql --db t.db").expect(2).says(&["--max-lock", "--shrink"]);
+
+    drop(application);
+    folder.shell("dotfill run m.sql --db t.db").expect(0).says(&["--no-undo"]);
+    assert!(folder.path("t.db").metadata().unwrap().len() < 6 << 20);
+}
