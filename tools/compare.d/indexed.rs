@@ -7,6 +7,7 @@ mod cache;
 pub mod jobs;
 mod process;
 mod report;
+pub mod shrink;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -101,6 +101,10 @@ fn measure(options: &Options) -> Outcome<Results> {
             .wants(Part::Back)
             .then(|| indexed::back::way_back(options))
             .transpose()?,
+        shrinking: options
+            .wants(Part::Shrink)
+            .then(|| indexed::shrink::shrinking(options))
+            .transpose()?,
         files: options.wants(Part::Files).then(|| files::files(options)).transpose()?,
         functions: (options.wants(Part::Functions).then(|| functions::functions(options)))
             .transpose()?,

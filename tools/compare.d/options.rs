@@ -27,6 +27,9 @@ pub struct Options {
     /// Page size of each database, in bytes
     #[arg(long, default_value_t = 4096)]
     pub page_size: u32,
+    /// Size of the file that is shrunk, in MiB
+    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
+    pub shrink_mib: u64,
     /// Rounds; in each, every contestant of a part runs once, in turn (medians are reported)
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub repeat: u32,
@@ -107,6 +110,8 @@ pub enum Part {
     Indexed,
     /// The rollback of a reversible rebuild of that table, after 10,000 later writes
     Back,
+    /// `dotfill shrink` against `VACUUM`
+    Shrink,
     /// Two hundred small files
     Files,
     /// Python functions called from SQL

@@ -20,6 +20,7 @@ pub fn record(results: &Results, targets: &[Target]) -> Value {
         "foreground_others": results.foreground_others,
         "indexed": results.indexed.as_ref().map(crate::indexed::Indexed::record),
         "way_back": results.way_back,
+        "shrinking": results.shrinking,
         "files": results.files.as_ref().map(crate::files::Files::record),
         "functions": results.functions.as_ref().map(crate::functions::Functions::record),
         "deltas": results.deltas.as_ref().map(crate::deltas::Deltas::record),

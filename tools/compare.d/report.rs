@@ -28,6 +28,9 @@ pub fn print(results: &Results, targets: &[Target]) {
         heading("A table with a random text key and three more indexes", indexed.others);
         print!("{}", indexed.markdown());
     }
+    if let Some(shrinking) = &results.shrinking {
+        print!("\n{}", shrinking.render());
+    }
     if let Some(back) = &results.way_back {
         print!("\nThe way back from a rebuild\n\n{}", back.table().render());
     }

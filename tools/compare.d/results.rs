@@ -27,6 +27,8 @@ pub struct Results {
     pub indexed: Option<Indexed>,
     /// The part about the way back.
     pub way_back: Option<crate::indexed::back::WayBack>,
+    /// The part about shrinking a file.
+    pub shrinking: Option<crate::indexed::shrink::Shrinking>,
     /// The part about many files.
     pub files: Option<Files>,
     /// The part about the user's own functions.
