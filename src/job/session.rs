@@ -313,6 +313,13 @@ impl<'a> Session<'a> {
         self.conn.setting("data_version")
     }
 
+    /// Empties the connection's cache, after a transaction that has written raw pages.
+    pub(crate) fn forget_pages(&mut self) {
+        db::forget_pages(&self.conn);
+        // SQLite counts that like a commit of another connection.
+        self.data_version += 1;
+    }
+
     /// Whether its transactions have found within the last second that somebody else writes.
     pub(crate) fn has_seen_writer(&self) -> bool {
         self.waiters.are_there()

@@ -7,7 +7,7 @@ use super::freelist::Freelist;
 use super::pages::{Header, Pages};
 use super::walk::Cursor;
 use super::{MOVING, in_snapshot, next_batch_pages};
-use crate::db::{self, DbError};
+use crate::db::DbError;
 use crate::job::error::{Result, RunError};
 use crate::job::pace::Next;
 use crate::job::upkeep::Upkeep;
@@ -209,7 +209,7 @@ impl Compactor<'_, '_> {
                 let mut edit = Edit::new(&pages, &mut layout.freelist, layout.target);
                 Ok((work(&mut edit, limit)?, edit.finish()?))
             });
-            db::forget_pages(session.conn());
+            session.forget_pages();
 
             if !matches!(done, Err(RunError::SchemaChanged)) {
                 let done = done?;
