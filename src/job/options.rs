@@ -90,6 +90,9 @@ pub struct SqlOptions {
     /// For the rollback of a reversible file: the statements that translate later writes to the former schema. See
     /// [`Migration::load_down`](crate::migration::Migration::load_down).
     pub down: Option<crate::migration::Migration>,
+    /// For the rollback of a reversible file: whether the application enforces foreign keys, so that
+    /// their actions apply to restored rows. Without it, the rollback stops where that is in doubt.
+    pub assume_foreign_keys: Option<bool>,
     /// The one instant of a file that begins, in place of the present time.
     pub(crate) now: Option<String>,
     /// Runs the statements one after another on the application's tables, so the application sees each batch.

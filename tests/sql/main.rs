@@ -74,4 +74,5 @@ mod sqlite_confirms_each_cut_over;
 mod statements_end_as_in_one_go;
 mod the_application_wins;
 mod the_applications_sqlite_is_respected;
+mod the_way_back_is_checked;
 mod unusual_tables_run_in_every_way;

@@ -1,5 +1,6 @@
 //! Random reversible files beside a random application, with kills and power cuts in both directions. After the rollback, the database
-//! equals a mirror that has got each write in its old form. `DOTFILL_TEST_FILES=N` tries more seeds.
+//! equals a mirror that has got each write in its old form. A file with a trap may stop the rollback
+//! instead. `DOTFILL_TEST_FILES=N` tries more seeds, from `DOTFILL_TEST_SEED` on.
 
 use std::fs;
 use std::time::Duration;
@@ -10,10 +11,28 @@ use crate::a_reversible_file_goes_back::{BLOG, POINTS, POINTS_DOWN};
 use crate::power_cut::{Kept, after_cut};
 use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
+use crate::random_files_take_effect_at_one_moment::seeds;
 use crate::scene::{connect, contents};
 
+/// A child table with a search index, and a table without a key that has one duplicate.
+const MORE: &str = "
+    CREATE TABLE notes (id INTEGER PRIMARY KEY, user INT REFERENCES users ON DELETE SET NULL ON UPDATE CASCADE, text, size INT);
+    CREATE VIRTUAL TABLE found USING fts5 (text, content = notes, content_rowid = id);
+    CREATE TRIGGER notes_insert AFTER INSERT ON notes BEGIN INSERT INTO found (rowid, text) VALUES (NEW.id, NEW.text); END;
+    CREATE TRIGGER notes_delete AFTER DELETE ON notes BEGIN
+      INSERT INTO found (found, rowid, text) VALUES ('delete', OLD.id, OLD.text); END;
+    INSERT INTO notes SELECT id, id, name, id FROM users;
+    CREATE TABLE grants (who INT, what INT); INSERT INTO grants SELECT id, 1 FROM users UNION ALL VALUES (1, 1);";
+
+const ROLLBACK: &str = "rollback m.sql --down m.down.sql --assume-foreign-keys on";
+
 /// The writes of the old version. `$k` is a key, and `$n` a number that is used once.
-const WRITES: [&str; 9] = [
+const WRITES: [&str; 14] = [
+    "INSERT INTO notes (id, user, text, size) VALUES ($n + 5000, $k, 'w$n', $n + 200)",
+    "UPDATE notes SET size = $n + 200 WHERE id = $k",
+    "DELETE FROM notes WHERE id = $k",
+    "INSERT INTO grants (who, what) VALUES ($k, $n + 1)",
+    "DELETE FROM grants WHERE who = $k AND what = 1",
     "UPDATE users SET score = ($n + 5000) / 10.0 WHERE id = $k",
     "UPDATE users SET name = 'n$n' WHERE id = $k",
     "UPDATE users SET id = $n + 5000 WHERE id = $k",
@@ -52,6 +71,45 @@ const CHANGES: [Change; 7] = [
     },
 ];
 
+/// Parts for which some writes have no known old form, most because the way down forgets something.
+const TRAPS: [Change; 9] = [
+    Change { up: "UPDATE notes SET size = size * 8;", down: "", edit: ("$n + 200", "($n + 200) * 8") },
+    Change {
+        up: "UPDATE notes SET size = size * 8;",
+        down: "UPDATE notes SET size = size / 8 WHERE id < 5000;",
+        edit: ("$n + 200", "($n + 200) * 8"),
+    },
+    Change {
+        up: "ALTER TABLE notes ADD bits; UPDATE notes SET bits = size * 8;",
+        down: "UPDATE notes SET size = bits / 8; ALTER TABLE notes DROP bits;",
+        edit: ("", ""),
+    },
+    Change {
+        up: "ALTER TABLE notes ADD gone;",
+        down: "DELETE FROM notes WHERE gone; ALTER TABLE notes DROP gone;",
+        edit: ("DELETE FROM notes", "UPDATE notes SET gone = 1"),
+    },
+    Change { up: "DROP TRIGGER notes_delete;", down: "", edit: ("", "") },
+    Change {
+        up: "CREATE TABLE g (who INT, what INT, PRIMARY KEY (who, what)); INSERT OR IGNORE INTO g SELECT * FROM grants;
+             DROP TABLE grants; ALTER TABLE g RENAME TO grants;",
+        down: "",
+        edit: ("", ""),
+    },
+    Change {
+        up: "CREATE TABLE g (who INT REFERENCES notes ON DELETE CASCADE, what INT); INSERT INTO g SELECT * FROM grants;
+             DROP TABLE grants; ALTER TABLE g RENAME TO grants;",
+        down: "",
+        edit: ("", ""),
+    },
+    Change {
+        up: "UPDATE grants SET what = -what;",
+        down: "UPDATE grants SET what = -what WHERE who < 60;",
+        edit: ("$n + 1)", "-$n - 1)"),
+    },
+    Change { up: "INSERT INTO kinds VALUES ('c', 'C');", down: "DELETE FROM kinds WHERE code > 'b';", edit: ("", "") },
+];
+
 struct Application {
     live: Connection,
     mirror: Connection,
@@ -77,7 +135,8 @@ impl Application {
         let own = edits.fold(old.to_owned(), |sql, (from, to)| sql.replace(from, to));
         match self.live.execute(&filled(&own), []) {
             Ok(0) => {}
-            Ok(_) => assert!(self.mirror.execute(&filled(old), []).unwrap() > 0, "{old}"),
+            // A note that the new version has only marked is gone in the mirror.
+            Ok(_) => assert!(self.mirror.execute(&filled(old), []).unwrap() > 0 || old.contains("notes"), "{old}"),
             Err(error) => assert!(error.to_string().contains("FOREIGN KEY"), "{own}: {error}"),
         }
         self.live.execute_batch("COMMIT").unwrap();
@@ -138,35 +197,85 @@ fn open(program: &Program, name: &str) -> Connection {
     conn
 }
 
+/// Writes a random file, with `trap` as its last part, and its way down.
+fn begin(seed: u64, trap: Option<&'static Change>) -> (Program, Application) {
+    let program = Program::new(&format!("PRAGMA journal_mode = WAL; {BLOG} {MORE}"));
+    let mut dice = Dice(seed);
+    let changes: Vec<&Change> = CHANGES.iter().filter(|_| dice.below(3) > 0).chain(trap).collect();
+    let up: String = changes.iter().map(|change| change.up).chain(["CREATE TABLE marker (x);"]).collect();
+    let down: String = changes.iter().rev().map(|change| change.down).collect();
+    println!("seed {seed}: {up}");
+    program.write("m.sql", &up);
+    program.write("m.down.sql", &down);
+
+    fs::copy(program.path("a.db"), program.path("mirror.db")).unwrap();
+    let [live, mirror] = ["a.db", "mirror.db"].map(|name| open(&program, name));
+    (program, Application { live, mirror, changes, dice, writes: 0 })
+}
+
+fn assert_equals_mirror(program: &Program) {
+    let [got, wanted] = ["a.db", "mirror.db"].map(|name| contents(&program.path(name)));
+    for name in got.keys().chain(wanted.keys()) {
+        assert_eq!(got.get(name), wanted.get(name), "{name}");
+    }
+
+    let check = "INSERT INTO found (found, rank) VALUES ('integrity-check', 1)";
+    open(program, "a.db").execute_batch(check).unwrap();
+}
+
 #[test]
 fn the_database_ends_as_if_the_file_had_never_run() {
-    let seeds = std::env::var("DOTFILL_TEST_FILES").map_or(4, |count| count.parse().unwrap());
-    for seed in 0..seeds {
-        let (program, mut dice) =
-            (Program::new(&format!("PRAGMA journal_mode = WAL; {BLOG}")), Dice(seed));
-        let changes: Vec<&Change> = CHANGES.iter().filter(|_| dice.below(3) > 0).collect();
-        let up: String =
-            changes.iter().map(|change| change.up).chain(["CREATE TABLE marker (x);"]).collect();
-        program.write("m.sql", &up);
-        program.write(
-            "m.down.sql",
-            &changes.iter().rev().map(|change| change.down).collect::<String>(),
-        );
-        fs::copy(program.path("a.db"), program.path("mirror.db")).unwrap();
-        let [live, mirror] = ["a.db", "mirror.db"].map(|name| open(&program, name));
-        let mut application = Application { live, mirror, changes, dice, writes: 0 };
+    for seed in seeds(4) {
+        let (program, mut application) = begin(seed, None);
         application.cut_power(&program, "run m.sql --reversible");
         application.beside(&program, "run m.sql --reversible", 0);
         (0..40).for_each(|_| application.write());
+
         if seed % 2 == 1 {
-            application.beside(&program, "rollback m.sql --down m.down.sql --prepare", 4);
+            application.beside(&program, &format!("{ROLLBACK} --prepare"), 4);
             (0..20).for_each(|_| application.write());
         }
-        application.cut_power(&program, "rollback m.sql --down m.down.sql");
-        application.beside(&program, "rollback m.sql --down m.down.sql", 0);
-        assert!(
-            contents(&program.path("a.db")) == contents(&program.path("mirror.db")),
-            "seed {seed}: {up}"
-        );
+        application.cut_power(&program, ROLLBACK);
+        application.beside(&program, ROLLBACK, 0);
+        assert_equals_mirror(&program);
     }
+}
+
+/// Returns false if the trap of this seed has stopped the rollback.
+fn goes_back_or_stops(seed: u64) -> bool {
+    let trap = TRAPS.get(usize::try_from(seed).unwrap() % (TRAPS.len() + 2));
+    let (program, mut application) = begin(seed, trap);
+    program.ends(0, "run m.sql --reversible");
+    if application.dice.below(3) == 0 {
+        program.ends(4, &format!("{ROLLBACK} --prepare"));
+    }
+    (0..=application.dice.below(40)).for_each(|_| application.write());
+
+    let before = contents(&program.path("a.db"));
+    let ended = program.command(ROLLBACK).output().unwrap();
+    if ended.status.success() {
+        assert_equals_mirror(&program);
+        return true;
+    }
+
+    let said = String::from_utf8_lossy(&ended.stderr);
+    assert!(trap.is_some() && ended.status.code() == Some(6) && said.contains(", row ("), "{said}");
+    assert!(!said.contains("cannot be checked"), "{said}");
+    let after = contents(&program.path("a.db"));
+    for (name, rows) in before.iter().filter(|(name, _)| !name.contains("_dotfill")) {
+        assert_eq!(after.get(name), Some(rows), "{name}");
+    }
+    false
+}
+
+#[test]
+fn a_rollback_is_right_or_stops() {
+    let mut all = seeds(40);
+    if crate::common::is_long_run() {
+        all.end = all.end.max(all.start + 1000);
+    }
+
+    let (right, stopped): (Vec<u64>, Vec<u64>) = all.partition(|seed| goes_back_or_stops(*seed));
+    let quarter = (right.len() + stopped.len()) / 4;
+    assert!(right.len() >= quarter && stopped.len() >= quarter, "these have stopped: {stopped:?}");
 }

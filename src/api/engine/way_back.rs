@@ -62,17 +62,43 @@ fn switch_back(job: &mut Job<'_>) -> Result<()> {
         return Ok(());
     }
     let mut options = own_options(job.options);
-    options.sql.prepare = job.options.sql.prepare && !rollback.has_switched;
     (options.sql.now, options.sql.double_quoted_text) =
-        (Some(rollback.now), rollback.double_quoted_text);
-    let report = super::run(&job.db, &migration, &options, &WithoutWarnings(job.monitor))?;
-    match report.script {
-        _ if report.outcome == Outcome::Complete => Ok(()),
-        Some(script) if script.prepared && options.sql.prepare => Err(RunError::Stopped(
-            Stop::Stage("prepared: the same command without --prepare switches back".to_owned()),
-        )),
-        _ => Err(RunError::Stopped(Stop::Stage(report.reason.unwrap_or_default()))),
+        (Some(rollback.now.clone()), rollback.double_quoted_text);
+    if rollback.has_switched {
+        return run_back(job, &migration, &options);
     }
+
+    // The check follows the copy, so that it also sees the writes during that.
+    if job.options.sql.prepare || reversible::has_rows_to_copy(job.conn(), &migration)? {
+        let mut options = options.clone();
+        options.sql.prepare = true;
+        match run_back(job, &migration, &options) {
+            // Without an online way, it may still run under the lock.
+            Err(error) if !job.options.sql.prepare && error.to_string().contains("cannot be prepared") => {}
+            prepared => prepared?,
+        }
+    }
+    let checked = reversible::writes_logged(job.conn(), job.id())?;
+    reversible::confirm(job, &rollback)?;
+    if job.options.sql.prepare {
+        let why = "prepared: the same command without --prepare switches back";
+        return Err(RunError::Stopped(Stop::Stage(why.to_owned())));
+    }
+
+    run_back(job, &migration, &options)?;
+    let later = reversible::writes_logged(job.conn(), job.id())?.saturating_sub(checked);
+    job.monitor.note(&format!("the check has covered {checked} writes; {later} came after it"));
+    Ok(())
+}
+
+/// Runs the migration that goes back until it is complete, or prepared if `options` asks for that.
+fn run_back(job: &Job<'_>, migration: &Migration, options: &RunOptions) -> Result<()> {
+    let report = super::run(&job.db, migration, options, &WithoutWarnings(job.monitor))?;
+    let is_prepared = options.sql.prepare && report.script.is_some_and(|script| script.prepared);
+    if report.outcome == Outcome::Complete || is_prepared {
+        return Ok(());
+    }
+    Err(RunError::Stopped(Stop::Stage(report.reason.unwrap_or_default())))
 }
 
 /// The options of the migration that goes back. The definitions that it restores have worked for the application before.

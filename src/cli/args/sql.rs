@@ -32,11 +32,14 @@ pub(super) fn ways() -> [Arg; 10] {
 }
 
 /// How a reversible file is rolled back.
-pub(super) fn way_back() -> [Arg; 4] {
+pub(super) fn way_back() -> [Arg; 5] {
     [
         arg!(--down [FILE] "SQL that translates later writes to the former schema; by default the tool's way down"),
         arg!(--prepare "Do everything but the switch back, and exit with 4"),
         arg!(--"drop-anyway" "Go back although some writes have no old form; they are listed"),
+        arg!(--"assume-foreign-keys" <"on|off"> "The application's setting, which decides whether cascades reach restored rows")
+            .value_parser(["on", "off"])
+            .hide_possible_values(true),
         arg!(--"max-lock" <TIME> "Maximum time that the rollback blocks other writers (100ms)"),
     ]
     .map(|arg| arg.help_heading("Files that have run with --reversible"))

@@ -31,6 +31,9 @@ use crate::db::application::Definition;
 
 pub(crate) const VERSION: u32 = 1;
 
+/// The version of a rollback's triggers. A rollback with another one is prepared again.
+pub(crate) const RULES: u32 = 2;
+
 /// What the way back from a file needs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Kept {
@@ -82,6 +85,12 @@ pub(crate) struct Successor {
 /// A rollback whose tables are complete.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Rollback {
+    /// The [`RULES`] by which it was prepared; 0 for release 2026-12.4.
+    #[serde(default)]
+    pub rules: u32,
+    /// Whether the application has enforced foreign keys, if the user has said so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign_keys: Option<bool>,
     /// The digests of the down file, and of the schema for which it was prepared.
     pub down: Option<String>,
     pub schema: String,

@@ -5,18 +5,21 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use super::flow::Flow;
 use super::log::Log;
 use super::loss::Loss;
+use super::references::Enforcement;
 use super::schema::{self, definitions, is_keyless, is_ordinary_table, is_virtual};
 use super::{Names, blocked, is_same, kept_of};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::state::MigrationRow;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
-use crate::script::analyse::rehearse::{Step, copy_schema, place, rehearse};
+use crate::script::analyse::rehearse::{Step, copy_schema, place, rehearse, statements};
 use crate::script::connection::Equipment;
 use crate::script::ledger::Ledger;
 use crate::script::ledger::way_back::{Kept, OldTable, Successor};
@@ -28,6 +31,11 @@ pub(super) struct Down<'d> {
     pub kept: &'d Kept,
     pub equipment: Equipment,
     pub file: Option<&'d Migration>,
+    /// The file itself, as it has run.
+    pub up: Migration,
+    pub up_flow: Flow,
+    pub down_flow: Flow,
+    pub enforcement: Enforcement,
     /// The statements of the down file that change tables, rows, indexes or views.
     pub steps: Vec<Step>,
     /// The triggers that go before those statements, so that none fires.
@@ -66,6 +74,8 @@ pub(super) struct Pairing<'d> {
     kept_columns: Vec<String>,
     /// The number of the table in which the new version has its rows.
     pub heir: Option<usize>,
+    /// For each of `columns`, its number in the log of that table.
+    pub heir_columns: Vec<Option<usize>>,
     /// The table that has its rows after the down file.
     pub source: Option<Table>,
     /// The number of the new table that has become `source`, unless the down file has created that.
@@ -104,8 +114,10 @@ impl<'d> Down<'d> {
         let mut scratch = copy_schema(conn, &equipment)?;
         drop_all(&scratch, &silenced)?;
         let steps =
-            file.map(|file| rehearse_down(&mut scratch, file, ledger, options)).transpose()?;
+            file.map(|file| rehearse_plainly(&mut scratch, file, ledger, options)).transpose()?;
         let target = schema::target(&present, kept);
+        let down_flow =
+            Flow::of(logs.iter().map(|log| &log.table), file.map(statements).unwrap_or_default());
         let new = logs.into_iter().map(|log| NewTable {
             successor: Some(Successor::of(&log.table)),
             log,
@@ -119,6 +131,10 @@ impl<'d> Down<'d> {
             kept,
             equipment,
             file,
+            up: stored_file(conn, id)?,
+            up_flow: Flow::default(),
+            down_flow,
+            enforcement: Enforcement::of(ledger, options),
             steps: Vec::new(),
             silenced,
             left_schema: scratch,
@@ -135,7 +151,13 @@ impl<'d> Down<'d> {
         let left = definitions(&down.left_schema)?;
         down.old =
             kept.tables.iter().map(|old| down.pair(conn, &left, old)).collect::<Result<_, _>>()?;
+        down.up_flow = Flow::of(down.old.iter().map(|old| &old.table), statements(&down.up));
         Ok(down)
+    }
+
+    /// The number of the new table `name`.
+    pub fn logged(&self, name: &str) -> Option<usize> {
+        self.kept.logged.iter().position(|table| is_same(table, name))
     }
 
     /// The error for a statement of the down file.
@@ -237,7 +259,12 @@ impl<'d> Down<'d> {
         };
         let cells = columns.iter().map(cell).collect();
         let kept_columns = kept_columns(live, old, &table)?;
+        let in_heir = |column: &String| {
+            let log = &self.new[heir?].log;
+            log.position(&old.heir_column(&log.table, column)?)
+        };
         Ok(Pairing {
+            heir_columns: columns.iter().map(in_heir).collect(),
             old,
             table,
             columns,
@@ -281,10 +308,16 @@ impl Pairing<'_> {
     }
 
     /// The number of the column in the log of the heir that continues `column`.
-    pub fn in_heir(&self, down: &Down<'_>, column: &str) -> Option<usize> {
-        let log = &down.new[self.heir?].log;
-        log.position(&self.old.heir_column(&log.table, column)?)
+    pub fn in_heir(&self, column: &str) -> Option<usize> {
+        self.heir_columns[self.columns.iter().position(|own| is_same(own, column))?]
     }
+}
+
+/// The text that has run. The file on disk may have been corrected since.
+fn stored_file(conn: &Connection, id: &str) -> Result<Migration> {
+    let db = std::path::Path::new(conn.path().unwrap_or_default());
+    let row = MigrationRow::read(conn, id)?.ok_or_else(|| RunError::never_run(id, db))?;
+    Ok(Migration::parse(&row.text, std::path::Path::new("file.sql"))?)
 }
 
 /// The names that the columns of `table` have among its former rows. The switch retires a dropped table just before its
@@ -309,8 +342,8 @@ pub(super) fn drop_all(scratch: &Connection, objects: &[Definition]) -> Result<(
     objects.iter().try_for_each(drop).doing("copy the schema")
 }
 
-/// Rehearses what matters of a down file. Foreign keys are off: the rollback applies their actions itself.
-fn rehearse_down(
+/// Rehearses the statements that change tables, rows, indexes or views, with foreign keys off.
+pub(super) fn rehearse_plainly(
     scratch: &mut Connection,
     file: &Migration,
     ledger: &Ledger,

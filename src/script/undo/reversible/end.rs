@@ -51,16 +51,6 @@ impl WayBackStatus {
         let Some(kept) = ledger.way_back.as_ref().filter(|kept| !is_over(kept)) else {
             return Ok(None);
         };
-        let mut writes_logged = 0;
-        for log in (0..kept.logged.len()).map(|at| Names(ledger.n).kept(&format!("log{at}"))) {
-            if db::has_table(conn, &log)? {
-                writes_logged += conn.value::<u64>(
-                    "count writes",
-                    &format!("SELECT coalesce(max(rowid), 0) FROM {log}"),
-                    [],
-                )?;
-            }
-        }
         Ok(Some(Self {
             former_tables: kept
                 .tables
@@ -69,10 +59,22 @@ impl WayBackStatus {
                 .map(|one| one.name.clone())
                 .collect(),
             logged_tables: kept.logged.clone(),
-            writes_logged,
+            writes_logged: count_writes(conn, ledger)?,
             is_rolling_back: kept.rollback.is_some(),
         }))
     }
+}
+
+/// The entries of all logs of a file.
+pub(super) fn count_writes(conn: &Connection, ledger: &Ledger) -> Result<u64, DbError> {
+    let (logs, mut writes) = (ledger.way_back.as_ref().map_or(0, |kept| kept.logged.len()), 0);
+    for log in (0..logs).map(|at| Names(ledger.n).kept(&format!("log{at}"))) {
+        if db::has_table(conn, &log)? {
+            let sql = format!("SELECT coalesce(max(rowid), 0) FROM {log}");
+            writes += conn.value::<u64>("count writes", &sql, [])?;
+        }
+    }
+    Ok(writes)
 }
 
 fn work_tables(conn: &Connection, names: Names) -> Result<Vec<String>, DbError> {

@@ -6,17 +6,21 @@
 
 use std::fmt::Write;
 
-use super::down::{Down, NewTable, Pairing};
+use super::behaviour::{NewAction, stop_for_triggers};
+use super::down::{Down, Pairing};
+use super::flow::Value;
 use super::log::{DELETE, INSERT, Log, Side, UPDATE};
 use super::loss::{Loss, MADE, Match};
+use super::meaning::Meaning;
 use super::references::Reference;
+use super::schema::is_keyless;
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{self, Affinity};
 
 /// What is noted about a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// Its key is free. That stops nothing.
+    /// A mark that a later entry may look for, such as a key that is free. That stops nothing.
     Freed = 0,
     /// The down file drops what was written. That is listed, and stops nothing.
     Dropped = 1,
@@ -49,6 +53,19 @@ impl Stops<'_> {
     /// The statement that notes a stop if `when` holds.
     pub fn add(&self, stop: Stop, reason: &str, when: &str) -> String {
         self.add_at(&self.key, stop, reason, when)
+    }
+
+    /// The statement that leaves a mark, which is the SQL of a text, for the triggers of all logs.
+    pub fn mark(&self, mark: &str, when: &str) -> String {
+        self.of_marks().add_at(mark, Stop::Freed, "", when)
+    }
+
+    pub fn has_mark(&self, mark: &str) -> String {
+        self.of_marks().exists(mark, Stop::Freed)
+    }
+
+    fn of_marks(&self) -> Self {
+        Self { name: self.name.clone(), table: "", key: String::new() }
     }
 
     fn add_at(&self, key: &str, stop: Stop, reason: &str, when: &str) -> String {
@@ -107,12 +124,15 @@ impl Log {
         value.unwrap_or(db::Datum::Null)
     }
 
-    /// The condition that an entry writes column number `at`.
-    fn writes(&self, at: usize) -> String {
-        format!(
-            "(NEW.op = {UPDATE} AND NEW.o{at} IS NOT NEW.n{at} OR NEW.op = {INSERT} AND NEW.n{at} IS NOT {})",
-            self.default(at)
-        )
+    /// The condition that an entry writes column number `at`. An insert writes every cell.
+    fn writes(at: usize) -> String {
+        format!("(NEW.op = {INSERT} OR NEW.op = {UPDATE} AND NEW.o{at} IS NOT NEW.n{at})")
+    }
+
+    /// The same without an inserted default.
+    fn writes_value(&self, at: usize) -> String {
+        let default = self.default(at);
+        format!("{} AND (NEW.op = {UPDATE} OR NEW.n{at} IS NOT {default})", Self::writes(at))
     }
 }
 
@@ -121,6 +141,7 @@ pub(super) struct Follower<'f> {
     pub down: &'f Down<'f>,
     pub losses: &'f [Loss],
     pub references: &'f [Reference],
+    pub actions: &'f [NewAction],
     /// For each new table, whether each column had values at the switch.
     pub filled: &'f [Vec<bool>],
 }
@@ -142,7 +163,8 @@ impl Follower<'_> {
             &log.table.name,
             format!("CASE NEW.op WHEN {DELETE} THEN {old_key} ELSE {new_key} END"),
         );
-        let mut body = self.unexplained(at, &stops);
+        let mut body = self.unexplained(at, &stops) + &stop_for_triggers(self.down, at, &stops);
+        body.extend(self.actions.iter().map(|action| action.on_entry(self.down, at, &stops)));
         body.extend(
             self.references.iter().map(|one| one.on_entry(self.down, self.losses, at, &stops)),
         );
@@ -206,13 +228,15 @@ impl Follower<'_> {
 
     /// Notes the writes to new table number `number` that reach no former table, or reach it in the new form.
     fn unexplained(&self, number: usize, stops: &Stops<'_>) -> String {
-        let (new, mut body) = (&self.down.new[number], String::new());
+        let new = &self.down.new[number];
         let (log, has_consumed) = (&new.log, self.has_consumed_values());
         let is_used =
             new.read.is_some() || self.down.old.iter().any(|one| one.carrier == Some(number));
         let is_heir = self.down.old.iter().any(|one| one.heir == Some(number));
         if !is_used {
-            let has_values = is_heir || has_consumed && self.filled[number].contains(&true);
+            let replaces =
+                |at| self.down.replaces_dropped_column(&self.down.meaning(number, at).value);
+            let has_values = is_heir || (0..log.columns.len()).any(replaces) || has_consumed && self.filled[number].contains(&true);
             let is_dropped = new.successor.is_none() && !has_values;
             let when = if has_values { "1".to_owned() } else { format!("NEW.op <> {DELETE}") };
             let (stop, reason) = match () {
@@ -227,64 +251,76 @@ impl Follower<'_> {
             };
             return stops.add(stop, reason, &when);
         }
-        for (at, column) in log.table.stored_columns().enumerate() {
-            let name = ident(&column.name);
-            let now = new.successor.as_ref().and_then(|one| one.columns.get(&column.name));
-            let continues = |one: &Pairing<'_>| {
-                one.heir == Some(number)
-                    && one.columns.iter().any(|old| one.in_heir(self.down, old) == Some(at))
+        let columns = log.table.stored_columns().enumerate().filter_map(|(at, column)| {
+            let meaning = self.down.meaning(number, at);
+            let (stop, problem, when) = match self.conversion((number, at), &meaning) {
+                Some(when) => (Stop::Cell, "the file has converted it", when),
+                None => self.lost_write((number, at), &meaning, has_consumed)?,
             };
-            let (stop, reason) = match self.carried(number, now) {
-                Some((loss, old)) if self.down.file.is_none() && loss.converted.contains(&old) => (
-                    Stop::Cell,
-                    format!("column {name} was written since, and the file has converted it"),
-                ),
-                Some(_) => continue,
-                // A key that only numbers the rows means nothing by itself.
-                None if is_read(new, at)
-                    || log.table.key_kind == db::KeyKind::Integer && log.key == [at] =>
-                {
-                    continue;
-                }
-                None if now.is_some() => {
-                    (Stop::Cell, format!("column {name} was written since, and is new"))
-                }
-                None if has_consumed && self.filled[number][at]
-                    || self.down.old.iter().any(continues) =>
-                {
-                    (
-                        Stop::Cell,
-                        format!(
-                            "column {name} was written since, and the down file drops it unread"
-                        ),
-                    )
-                }
-                None => (
-                    Stop::Dropped,
-                    format!("column {name} was written since, and the down file drops it"),
-                ),
-            };
-            body += &stops.add(stop, &reason, &log.writes(at));
+            let why = format!("column {} was written since, and {problem}", ident(&column.name));
+            Some(stops.add(stop, &why, &when))
+        });
+        columns.collect()
+    }
+
+    /// The condition that an entry writes a value that the file has given a new form, if the down
+    /// file does not set that column.
+    fn conversion(&self, (number, at): (usize, usize), meaning: &Meaning<'_>) -> Option<String> {
+        let ((table, _), (_, old)) = (self.down.predecessor(number)?, meaning.former?);
+        if !meaning.is_copied_down() || self.down.accepts_new_forms() {
+            return None;
         }
-        body
+
+        // Only the rows show what a trigger, an affinity or a cascade has changed.
+        let refers = |key: &Reference| key.child == table && key.has_column(old);
+        let has_changed = self.losses[table].converted.contains(&old)
+            && (self.down.file.is_none()
+                || meaning.is_copied_up() && self.references.iter().any(refers));
+        match meaning.new_form_condition(&Side::New.value(at)) {
+            Some(is_new_form) if !has_changed => Some(format!("{} AND {is_new_form}", Log::writes(at))),
+            _ => (has_changed || !meaning.is_copied_up()).then(|| Log::writes(at)),
+        }
     }
 
-    /// The loss and the number of the former column that a column of new table `number` is carried to. `now` is its name
-    /// after the down file.
-    fn carried(&self, number: usize, now: Option<&String>) -> Option<(&Loss, usize)> {
-        let mut carried =
-            self.tables().filter(|(pairing, _)| now.is_some() && pairing.carrier == Some(number));
-        carried.find_map(|(pairing, loss)| {
-            let is_cell = |cell: &Option<String>| {
-                cell.as_ref().zip(now).is_some_and(|(cell, now)| cell.eq_ignore_ascii_case(now))
-            };
-            Some((loss, pairing.cells.iter().position(is_cell)?))
-        })
-    }
-}
+    /// For a column whose values may reach no former one: the stop, its reason and its condition.
+    fn lost_write(
+        &self,
+        (number, at): (usize, usize),
+        meaning: &Meaning<'_>,
+        has_consumed: bool,
+    ) -> Option<(Stop, &'static str, String)> {
+        let (new, log) = (&self.down.new[number], &self.down.new[number].log);
+        let now = new.successor.as_ref().and_then(|one| one.columns.get(&log.columns[at]));
+        // A key that only numbers the rows means nothing by itself.
+        let is_id = log.table.key_kind == db::KeyKind::Integer && log.key == [at];
+        if is_id || self.is_carried(number, now) {
+            return None;
+        }
 
-fn is_read(new: &NewTable, column: usize) -> bool {
-    new.read.as_ref().is_some_and(|read| read.contains(&column))
+        // A column that no statement sets gets its default again when the file runs again.
+        let is_unset = meaning.value == Value::Unset && meaning.former.is_none();
+        let (always, unless_default) = (Log::writes(at), log.writes_value(at));
+        let when = if is_unset { unless_default.clone() } else { always };
+        let unread = "the down file drops it unread";
+        match () {
+            () if self.down.uses_column(number, at) => {
+                is_unset.then_some((Stop::Dropped, "only what the down file makes of it stays", when))
+            }
+            () if now.is_some() => Some((Stop::Cell, "is new", when)),
+            () if meaning.former.is_some() || self.down.replaces_dropped_column(&meaning.value) => {
+                Some((Stop::Cell, unread, when))
+            }
+            () if has_consumed && self.filled[number][at] => Some((Stop::Cell, unread, unless_default)),
+            () => Some((Stop::Dropped, "the down file drops it", when)),
+        }
+    }
+
+    /// Whether a column of new table `number` becomes a former one. `now` is its name after the down file.
+    fn is_carried(&self, number: usize, now: Option<&String>) -> bool {
+        let carried = self.down.old.iter().filter(|pairing| pairing.carrier == Some(number));
+        let mut cells = carried.flat_map(|pairing| pairing.cells.iter().flatten());
+        cells.any(|cell| now.is_some_and(|now| cell.eq_ignore_ascii_case(now)))
+    }
 }
 
 /// Notes the new rows if the former table has a required column for which nothing gives a value.
@@ -363,6 +399,13 @@ fn guard(log: &Log, pairing: &Pairing<'_>, loss: &Loss, stops: &Stops<'_>) -> St
     }
     if loss.is_doubtful || loss.made > 0 && loss.destroyed > 0 {
         return stops.add(Stop::Row, &why, &format!("NEW.op <> {INSERT}"));
+    }
+    if loss.cells.is_some() && is_keyless(&pairing.table) && log.table.key_kind == db::KeyKind::Rowid {
+        let [freed, taken] = [Side::Old, Side::New]
+            .map(|side| format!("'{} ' || {}", log.name, side.value(log.scan_columns()[0])));
+        let is_reused = format!("({freed} <> {taken} OR {})", stops.has_mark(&taken));
+        return stops.add(Stop::Row, &why, &is_reused)
+            + &stops.mark(&freed, &format!("NEW.op = {DELETE}"));
     }
     if loss.changed == 0 || log.key.len() != pairing.key().len() {
         return String::new();

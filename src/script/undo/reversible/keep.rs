@@ -163,7 +163,7 @@ fn add_neighbours(
                 || is_same(&key.parent, table) && is_changed(&key.child)
         };
         if !touched.iter().any(|one| is_same(&one.name, table))
-            && (keys.iter().any(joins) || is_changed(table))
+            && (keys.iter().any(joins) || is_changed(table) || changes_behaviour(schema, steps, table))
         {
             found.push(Touched {
                 name: table.clone(),
@@ -174,6 +174,25 @@ fn add_neighbours(
     }
     touched.extend(found);
     Ok(())
+}
+
+/// Whether the file creates or drops a trigger on `table`, or declares a foreign key to it that may
+/// have an action.
+fn changes_behaviour(schema: &[Definition], steps: &[Step], table: &str) -> bool {
+    steps.iter().any(|step| match step.ddl() {
+        Some(Ddl::Create { kind, .. }) if kind == "trigger" => {
+            step.sql.owning_table().is_some_and(|owner| is_same(&owner, table))
+        }
+        Some(Ddl::Drop { kind, name }) if kind == "trigger" => {
+            schema.iter().any(|trigger| trigger.is(kind, name) && is_same(&trigger.table, table))
+        }
+        Some(Ddl::Create { .. } | Ddl::AddColumn { .. }) => {
+            let tokens = step.sql.tokens();
+            let refers = |at| tokens.is(at, "references") && is_same(&tokens.name(at + 1), table);
+            tokens.all().any(refers) && step.sql.has_any("cascade set")
+        }
+        _ => false,
+    })
 }
 
 /// Copies the rows of a small table to the new table `name`, and returns that name.

@@ -251,7 +251,14 @@ impl Comparison<'_> {
                 loss,
             )?;
         }
-        loss.is_doubtful = pairing.old.may_move_rows && !loss.converted.is_empty();
+        // In a rebuilt table without a key, a copied cell differs only if its rowid has changed.
+        let is_shifted = |at: &usize| {
+            is_keyless(&pairing.table)
+                && pairing.old.successor.is_none()
+                && pairing.carried_in_heir(self.down, &pairing.columns[*at]).is_some()
+        };
+        loss.is_doubtful =
+            loss.converted.iter().any(|at| pairing.old.may_move_rows || is_shifted(at));
         if loss.is_doubtful || loss.made > 0 && loss.destroyed > 0 {
             loss.converted.extend(&key);
         }
@@ -338,7 +345,7 @@ impl Comparison<'_> {
 }
 
 /// A type with the affinity of a column, or of the rowid.
-fn declaration(table: &Table, column: &str) -> &'static str {
+pub(super) fn declaration(table: &Table, column: &str) -> &'static str {
     table
         .column(column)
         .map_or("INT", |one| Affinity::of(&one.type_name, table.strict).declaration())

@@ -13,26 +13,33 @@
 //! | [`check`] | refuses a file that has no way back, and a later file on the same tables |
 //! | [`keep`], [`log`] | in the file's switch: keep A, and record the writes from then on |
 //! | [`schema`], [`down`] | the former schema, and what the down file does to each table |
+//! | [`flow`], [`meaning`] | which columns the statements of both files copy, and which they set |
 //! | [`intact`] | compares the tables whose cells are only carried, without copying them |
 //! | [`patch`] | applies the writes to the former rows of such a table, so that no loss is stored and nothing is copied |
 //! | [`scratch`], [`rewind`] | compute down(B) in a private database; B is C without the recorded writes |
 //! | [`loss`], [`probe`] | compare that with A, and find out which writes concern the lost values |
 //! | [`follow`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
+//! | [`behaviour`] | notes the writes that have met a changed trigger or foreign key |
 //! | [`script`], [`redefine`] | the SQL of the migration that goes back, and the tables that it need not copy |
+//! | [`mod@confirm`] | has `SQLite` check the result of that migration before it switches |
 //! | [`statistics`] | undoes the file's `ANALYZE` |
 //! | [`taken`] | names the rows for which a unique key has refused that migration |
 //! | [`prepare`], [`switch`], [`end`] | before that migration, in its switch, and after it |
 //!
 //! [`crate::script::ledger::way_back`] specifies what is stored.
 
+mod behaviour;
 mod check;
+mod confirm;
 mod down;
 mod end;
+mod flow;
 mod follow;
 mod intact;
 mod keep;
 mod log;
 mod loss;
+mod meaning;
 mod patch;
 mod prepare;
 mod probe;
@@ -49,12 +56,13 @@ mod taken;
 use rusqlite::Connection;
 
 pub(in crate::script) use self::check::{check_is_free, check_reversible, holders};
+pub(crate) use self::confirm::{confirm, writes_logged};
 pub use self::end::WayBackStatus;
 pub(crate) use self::end::abandon;
 pub(in crate::script) use self::end::{finish, forget, release};
 pub(in crate::script) use self::keep::{Former, Keeper, Touched};
 pub(in crate::script) use self::prepare::runner;
-pub(crate) use self::prepare::{prepare, prepared};
+pub(crate) use self::prepare::{has_rows_to_copy, prepare, prepared};
 pub(crate) use self::script::{is_named_after, is_way_back, migration, path};
 pub(in crate::script) use self::statistics::keeping_statistics;
 pub(in crate::script) use self::switch::SwitchBack;

@@ -4,6 +4,7 @@
 use rusqlite::config::DbConfig;
 use rusqlite::types::ToSqlOutput;
 
+use super::behaviour::NewAction;
 use super::down::{Down, intact_logs};
 use super::follow::{Follower, create_stops};
 use super::log::Log;
@@ -21,7 +22,12 @@ use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::track::Triggers;
-use crate::script::ledger::Ledger;
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::migration::script::Action;
+use crate::script::analyse::rehearse::statements;
+use crate::script::ledger::way_back::RULES;
+use crate::script::ledger::{Ledger, cutover};
 use crate::script::runner::Runner;
 
 const WHAT: &str = "store what the down file cannot restore";
@@ -50,7 +56,11 @@ pub(crate) fn prepared(job: &mut Job<'_>) -> Result<Option<Rollback>> {
     crate::script::history::check_roll_back(runner.job)?;
     intact_logs(runner.job.conn(), runner.job.id(), &runner.ledger)?;
     let (down, schema) = (down_digest(runner.job), schema::digest(runner.job.conn(), names)?);
-    let Some(rollback) = rollback.filter(|one| one.down == down && one.schema == schema) else {
+    let rules = (RULES, runner.job.options.sql.assume_foreign_keys);
+    let is_current = |one: &Rollback| {
+        one.down == down && one.schema == schema && (one.rules, one.foreign_keys) == rules
+    };
+    let Some(rollback) = rollback.filter(is_current) else {
         return Ok(None);
     };
     if !patch::is_current(runner.job, names, kept_of(&runner.ledger))? {
@@ -70,7 +80,7 @@ pub(crate) fn prepared(job: &mut Job<'_>) -> Result<Option<Rollback>> {
 /// [`RunError::Blocked`] if it has no known right answer.
 pub(crate) fn prepare(job: &mut Job<'_>) -> Result<Rollback> {
     job.pace.stage(Stage::Preparing, 0, 0);
-    let cancel = &job.options.cancel;
+    let options = job.options;
     let done = runner(job)?.retry_on_schema_change(|runner| {
         // Each further round copies one more table.
         let mut copied = Vec::new();
@@ -82,8 +92,20 @@ pub(crate) fn prepare(job: &mut Job<'_>) -> Result<Rollback> {
             }
         }
     });
+    interruptible(options, done)
+}
+
+/// Whether `back`, the migration that goes back, writes rows and has not prepared its copies yet.
+pub(crate) fn has_rows_to_copy(conn: &rusqlite::Connection, back: &Migration) -> Result<bool> {
+    let state = Ledger::read(conn, back.id.as_str())?.and_then(|ledger| ledger.cutover);
+    Ok(statements(back).iter().any(|statement| statement.action == Action::Rows)
+        && state.is_none_or(|state| state.stage != cutover::Stage::Prepared))
+}
+
+/// Reports a statement that the operator has interrupted as a stop.
+pub(super) fn interruptible<T>(options: &RunOptions, done: Result<T>) -> Result<T> {
     match done {
-        Err(RunError::Db(_)) if cancel.load(std::sync::atomic::Ordering::Relaxed) => {
+        Err(RunError::Db(_)) if options.cancel.load(std::sync::atomic::Ordering::Relaxed) => {
             Err(RunError::Stopped(crate::job::error::Stop::Interrupted))
         }
         done => done,
@@ -116,11 +138,14 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
     let (scratch, filled) = Scratch::after_down(runner.job, &down)?;
     let losses = compare(runner.job, &scratch, &down, &references)?;
     scratch.execute("DETACH live")?;
+    let actions = NewAction::all(runner.job.conn(), &down)?;
     let follower =
-        Follower { down: &down, losses: &losses, references: &references, filled: &filled };
+        Follower { down: &down, actions: &actions, losses: &losses, references: &references, filled: &filled };
     store_losses(runner, &scratch, &follower)?;
     let Script { sql, rebuilt, redefined } = Script::write(&down, &losses, &references)?;
     let rollback = Rollback {
+        rules: RULES,
+        foreign_keys: options.sql.assume_foreign_keys,
         down: down_digest(runner.job),
         schema,
         sql,
@@ -172,7 +197,7 @@ fn store_losses(
     runner.job.turn()?;
     runner.transact(|conn, _| Ok(conn.execute_batch(&statements.join(";\n")).doing(WHAT)?))?;
     for (name, _) in losses.iter().flat_map(|loss| loss.cells.iter().chain(&loss.rows)) {
-        load(runner, scratch, name)?;
+        load(runner, &scratch.conn, name)?;
     }
     for (at, new) in down.new.iter().enumerate() {
         follow_log(runner, &new.log, &format!("log{at}"), &follower.on_entry(at))?;
@@ -249,8 +274,8 @@ pub(super) fn in_batches(
 
 /// Copies the rows of a table from the private database to the application's. The query runs under the write lock, so
 /// it must not sort.
-fn load(runner: &mut Runner<'_, '_>, scratch: &Scratch<'_>, table: &str) -> Result<()> {
-    let mut select = scratch.conn.prepare(&format!("SELECT * FROM {table}")).doing(WHAT)?;
+pub(super) fn load(runner: &mut Runner<'_, '_>, scratch: &rusqlite::Connection, table: &str) -> Result<()> {
+    let mut select = scratch.prepare(&format!("SELECT * FROM {table}")).doing(WHAT)?;
     let count = select.column_count();
     let insert = format!(
         "INSERT INTO {table} ({}) VALUES ({})",

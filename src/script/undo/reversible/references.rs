@@ -4,14 +4,42 @@
 use std::fmt::Write;
 
 use super::down::Down;
-use super::follow::{Stop, Stops};
+use super::follow::{Stop, Stops, key_text};
 use super::is_same;
-use super::log::{DELETE, INSERT, Side, UPDATE};
+use super::log::{DELETE, INSERT, Log, Side, UPDATE};
 use super::loss::{Loss, MADE, ORPHANED};
 use super::scratch::WHAT;
 use crate::db::foreign_keys::{Action, ForeignKey};
-use crate::db::quote::{all, ident, list};
+use crate::db::quote::{all, ident, list, text};
 use crate::db::{DbError, Sql};
+use crate::job::options::RunOptions;
+use crate::script::ledger::Ledger;
+
+/// The most rows that one `REPLACE` is expected to delete, one for each unique key.
+const REPLACED_MAX: u32 = 8;
+
+/// Whether the application enforces foreign keys. The logs do not tell.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Enforcement {
+    On,
+    Off,
+    /// Actions apply to the children of a parent that is gone, but a replaced parent is a stop.
+    Likely,
+    /// The user has run the file without foreign keys, so every action is a stop.
+    Doubtful,
+}
+
+impl Enforcement {
+    pub fn of(ledger: &Ledger, options: &RunOptions) -> Self {
+        match options.sql.assume_foreign_keys {
+            Some(true) => Self::On,
+            Some(false) => Self::Off,
+            // The setting of a folder's tool says nothing about the application.
+            None if ledger.foreign_keys == Some(false) && options.sql.folder.is_none() => Self::Doubtful,
+            None => Self::Likely,
+        }
+    }
+}
 
 /// A foreign key between two former tables.
 pub(super) struct Reference {
@@ -54,9 +82,7 @@ impl Reference {
             let heir = |table: usize| {
                 down.old[table].heir.map_or("", |at| down.new[at].log.table.name.as_str())
             };
-            let is_enforced = present
-                .iter()
-                .any(|one| is_same(&one.child, heir(child)) && is_same(&one.parent, heir(parent)));
+            let is_enforced = present.iter().any(|now| down.continues_key(&key, now));
             let sql = "SELECT 1 FROM pragma_foreign_key_list(?1) WHERE \"from\" = ?2 AND 'SET DEFAULT' IN (on_update, on_delete)";
             found.push(Self {
                 child,
@@ -128,7 +154,7 @@ impl Reference {
         let logged =
             |table: &super::down::Pairing<'_>, columns: Vec<usize>| -> Option<Vec<usize>> {
                 table.heir.filter(|heir| *heir == new)?;
-                columns.into_iter().map(|at| table.in_heir(down, &table.columns[at])).collect()
+                columns.into_iter().map(|at| table.in_heir(&table.columns[at])).collect()
             };
         if let Some(key) = logged(parent, self.columns.iter().map(|pair| pair.1).collect()) {
             let values = |side: Side| key.iter().map(|at| side.value(*at)).collect::<Vec<_>>();
@@ -156,10 +182,13 @@ impl Reference {
                     &is_moved,
                 );
             }
+            let log = &down.new[new].log;
             for (when, new) in [(is_deleted, None), (is_moved, Some(values(Side::New)))] {
                 let old = values(Side::Old);
                 let when = self.unless_restored(losses, when, &old);
-                body += &self.act(down, losses, stops, &Event { when, old, new });
+                let event = Event { when, old, new };
+                body += &self.stop_in_doubt(down, losses, stops, (log, &key), &event);
+                body += &self.act(down, losses, stops, &event);
             }
         }
         let made = losses[self.parent].cells.as_ref().filter(|_| losses[self.parent].made > 0);
@@ -194,13 +223,80 @@ impl Reference {
         self.act(down, losses, stops, &Event { when: "1".to_owned(), old, new: None })
     }
 
+    /// The condition that a row of the child's loss refers to the key that `event` takes away.
+    fn refers(&self, down: &Down<'_>, event: &Event) -> String {
+        all(self.terms(down).iter().zip(&event.old).map(|(term, old)| format!("{term} = {old}")))
+    }
+
+    fn action(&self, event: &Event) -> Action {
+        if event.new.is_some() { self.on_update } else { self.on_delete }
+    }
+
+    /// Notes an `event` whose action reaches restored rows only if the application enforces foreign
+    /// keys. `key` has the numbers of the parent's columns in its `log`.
+    fn stop_in_doubt(
+        &self,
+        down: &Down<'_>,
+        losses: &[Loss],
+        stops: &Stops<'_>,
+        (log, key): (&Log, &[usize]),
+        event: &Event,
+    ) -> String {
+        let child = down.old[self.child].table.sql();
+        let why = format!(
+            "it was replaced, deleted or renumbered, and --assume-foreign-keys on|off must say \
+             whether that has reached the restored rows of {child}"
+        );
+        let [freed, taken] = [Side::Old, Side::New].map(|side| {
+            format!("'{} parent ' || {}", log.name, key_text(key.iter().map(|at| side.value(*at))))
+        });
+        // `REPLACE` logs its deletions directly before its insertion.
+        let is_replaced = format!(
+            "NEW.op = {INSERT} AND {1} AND (SELECT op = {DELETE} FROM {0} \
+             WHERE rowid BETWEEN NEW.rowid - {REPLACED_MAX} AND NEW.rowid - 1 AND (op <> {DELETE} OR {2}) \
+             ORDER BY rowid DESC LIMIT 1)",
+            log.name,
+            stops.has_mark(&taken),
+            all(key.iter().map(|at| format!("o{at} = NEW.n{at}")))
+        );
+
+        let (when, refers) = (&event.when, self.refers(down, event));
+        let note = |(table, counts): (&String, &str)| {
+            let acts = format!("{when} AND EXISTS (SELECT 1 FROM {table} WHERE {refers} AND {counts})");
+            match down.enforcement {
+                _ if self.action(event) == Action::Check => String::new(),
+                Enforcement::Doubtful => stops.add(Stop::Row, &why, &acts),
+                Enforcement::Likely if event.new.is_none() => {
+                    stops.mark(&freed, &acts) + &stops.add(Stop::Row, &why, &is_replaced)
+                }
+                _ => String::new(),
+            }
+        };
+        self.holders(&losses[self.child]).into_iter().map(note).collect()
+    }
+
+    /// If the file has removed it and kept its columns: notes the `rows` of `cells`, which the
+    /// application has kept although their parent is gone.
+    fn stop_for_removed(&self, down: &Down<'_>, cells: &str, rows: &str) -> Option<String> {
+        let child = &down.old[self.child];
+        let has_columns = self.columns.iter().all(|(own, _)| child.heir_columns[*own].is_some());
+        let heir = child.heir.filter(|_| self.is_unenforced && has_columns)?;
+        Some(format!(
+            "INSERT INTO {} SELECT {}, {}, {}, {} FROM {cells} WHERE {rows};\n",
+            down.names.work("stops"),
+            text(&down.kept.logged[heir]),
+            key_text((0..child.key().len()).map(|n| format!("k{n}"))),
+            Stop::Cell as u8,
+            text("its parent is gone, and the file has removed the foreign key that would have acted")
+        ))
+    }
+
     fn act(&self, down: &Down<'_>, losses: &[Loss], stops: &Stops<'_>, event: &Event) -> String {
         let (child, mut body) = (&down.old[self.child], String::new());
-        let refers = all(self
-            .terms(down)
-            .iter()
-            .zip(&event.old)
-            .map(|(term, old)| format!("{term} = {old}")));
+        if down.enforcement == Enforcement::Off {
+            return body;
+        }
+        let refers = self.refers(down, event);
         let set = |values: &mut dyn Iterator<Item = String>| {
             list(
                 self.columns
@@ -209,12 +305,15 @@ impl Reference {
                     .map(|((own, _), value)| format!("a{own} = {value}")),
             )
         };
-        let action = if event.new.is_some() { self.on_update } else { self.on_delete };
+        let action = self.action(event);
         // A trigger does not fire itself, so it cannot follow a cascade within one table.
         let is_nested = self.child == self.parent && event.when == "1";
         for (table, counts) in self.holders(&losses[self.child]) {
             let rows = format!("{} AND {refers} AND {counts}", event.when);
             let is_row = counts == "1";
+            if !is_row && action != Action::Check {
+                body.extend(self.stop_for_removed(down, table, &rows));
+            }
             let has_children = || {
                 ForeignKey::all(&down.former_schema).map_or(true, |all| {
                     all.iter().any(|key| is_same(&key.parent, &child.table.name))

@@ -4,7 +4,7 @@ use super::blocked;
 use super::log::{DELETE, INSERT, Log, Side, UPDATE};
 use super::schema::is_keyless;
 use super::scratch::{Scratch, WHAT};
-use crate::db::Sql;
+use crate::db::{KeyKind, Sql};
 use crate::db::quote::{all, list};
 use crate::job::error::Result;
 
@@ -28,6 +28,10 @@ pub(super) fn rewind(scratch: &Scratch<'_>, log: &Log, was_renumbered: bool) -> 
             "has no key for a written row, and a VACUUM or a restored dump may have renumbered its rows",
         );
     }
+    // A former table without a key is paired with these rows by their rowids.
+    let new = scratch.down.logged(&log.table.name);
+    let is_paired = scratch.down.old.iter().any(|old| old.carrier == new && is_keyless(&old.table));
+    let by_rowid = by_rowid || is_paired && log.table.key_kind == KeyKind::Rowid && !was_renumbered;
     match scratch.execute(&Rewinder { log, by_rowid }.statements()) {
         Err(error) if error.is_row_error() => refuse(
             "has rows that contradict its log: a write has fired no trigger, or a newer trigger has changed a unique value",

@@ -14,7 +14,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, Table};
 use crate::migration::script::MARKER;
 use crate::migration::{Migration, MigrationError};
-use crate::script::analyse::rehearse::Step;
+use crate::script::analyse::rehearse::{Step, statements};
 
 /// Its first line.
 const HEADER: &str = "-- dotfill way back 1\n";
@@ -67,6 +67,11 @@ impl Script {
         };
         writer.changed = (0..down.old.len()).filter(|at| writer.is_changed(*at)).collect();
         let mut sql = vec!["PRAGMA foreign_keys = OFF".to_owned()];
+        // Its copies have the values that the file has deleted.
+        let mut all = down.file.into_iter().chain([&down.up]).flat_map(statements);
+        if all.any(|statement| statement.settings.secure_delete) {
+            sql.push("PRAGMA secure_delete = ON".to_owned());
+        }
         sql.extend(down.silenced.iter().map(drop_statement));
         sql.extend(down.steps.iter().flat_map(with_settings));
         sql.extend(writer.kept.renames.clone());

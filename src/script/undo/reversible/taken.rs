@@ -73,7 +73,7 @@ fn search(down: &Down<'_>, pairing: &Pairing<'_>, restored: &str, key: &[Term]) 
     let (mut values, mut matches) = (Vec::new(), Vec::new());
     for (name, collation) in key {
         let old = pairing.columns.iter().position(|one| one == name)?;
-        let new = ident(&log.columns[pairing.in_heir(down, name)?]);
+        let new = ident(&log.columns[pairing.in_heir(name)?]);
         values.push(format!("d.{new} COLLATE {collation} AS v{old}"));
         matches.push(format!("w.v{old} = r.a{old}"));
     }

@@ -1,0 +1,118 @@
+//! What the statements of the file and of the down file say about one column of the new version.
+
+use super::down::{Down, NewTable, Pairing};
+use super::flow::{Origin, Value, origin};
+use crate::script::analyse::rehearse::statements;
+
+/// A stored column of a table after the file.
+pub(super) struct Meaning<'m> {
+    pub name: Origin,
+    /// What the file stores in it.
+    pub value: Value,
+    /// The former table, and the number of the former column, that it continues.
+    pub former: Option<(&'m Pairing<'m>, usize)>,
+    /// What the down file leaves in that former column.
+    pub returned: Value,
+}
+
+impl Meaning<'_> {
+    fn former_name(&self) -> Option<Origin> {
+        self.former.map(|(pairing, at)| pairing.origin(at))
+    }
+
+    /// Whether it has the values of the former column, and no statement of the file sets it.
+    pub fn is_copied_up(&self) -> bool {
+        self.former_name().is_some_and(|name| self.value == Value::Copy(name))
+    }
+
+    /// Whether the former column gets its values, and no statement of the down file sets it.
+    pub fn is_copied_down(&self) -> bool {
+        matches!(&self.returned, Value::Copy(name) if *name == self.name)
+    }
+
+    /// Whether neither file sets it.
+    pub fn is_carried(&self) -> bool {
+        self.is_copied_up() && self.is_copied_down()
+    }
+
+    /// The condition that the file can have turned another value into `cell`; `None` if that may
+    /// hold for any value.
+    pub fn new_form_condition(&self, cell: &str) -> Option<String> {
+        let (source, result) = match &self.value {
+            Value::Filled(source, literal) => (source, literal.clone()),
+            Value::Normalised(source, function) => (source, format!("{function}({cell})")),
+            _ => return None,
+        };
+        (self.former_name().as_ref() == Some(source))
+            .then(|| format!("({cell} = {result} OR {cell} || '' = {result} || '')"))
+    }
+}
+
+impl Pairing<'_> {
+    pub fn origin(&self, at: usize) -> Origin {
+        origin(&self.table.name, &self.columns[at])
+    }
+
+    /// What the down file leaves in column number `at`.
+    pub fn returned(&self, down: &Down<'_>, at: usize) -> Value {
+        let cell = self.source.as_ref().zip(self.cells[at].as_ref());
+        cell.map_or(Value::Unset, |(source, cell)| down.down_flow.value(&source.name, cell))
+    }
+
+    /// The number in the heir's log of a former column that neither file sets.
+    pub fn carried_in_heir(&self, down: &Down<'_>, column: &str) -> Option<usize> {
+        let at = self.in_heir(column)?;
+        down.meaning(self.heir?, at).is_carried().then_some(at)
+    }
+}
+
+impl Down<'_> {
+    /// The meaning of column number `at` of new table number `new`.
+    pub fn meaning(&self, new: usize, at: usize) -> Meaning<'_> {
+        let log = &self.new[new].log;
+        let former = self.predecessor(new).and_then(|(_, pairing)| {
+            Some((pairing, pairing.heir_columns.iter().position(|now| *now == Some(at))?))
+        });
+
+        Meaning {
+            name: origin(&log.table.name, &log.columns[at]),
+            value: self.up_flow.value(&log.table.name, &log.columns[at]),
+            returned: former.map_or(Value::Unset, |(pairing, at)| pairing.returned(self, at)),
+            former,
+        }
+    }
+
+    /// The former table whose heir is new table number `new`, with its number.
+    pub fn predecessor(&self, new: usize) -> Option<(usize, &Pairing<'_>)> {
+        self.old.iter().enumerate().find(|(_, pairing)| pairing.heir == Some(new))
+    }
+
+    /// Whether the down file reads column number `at` of new table number `new`, or renames it to
+    /// a former column.
+    pub fn uses_column(&self, new: usize, at: usize) -> bool {
+        let NewTable { log, read, .. } = &self.new[new];
+        let copy = Value::Copy(origin(&log.table.name, &log.columns[at]));
+        read.as_ref().is_some_and(|read| read.contains(&at))
+            || self.old.iter().any(|old| (0..old.declared()).any(|at| old.returned(self, at) == copy))
+    }
+
+    /// Whether the file computes `value` from a column that it drops, and that the down file does
+    /// not compute from anything.
+    pub fn replaces_dropped_column(&self, value: &Value) -> bool {
+        let sources = value.sources();
+        self.old.iter().any(|pairing| {
+            (0..pairing.declared()).any(|at| {
+                sources.contains(&pairing.origin(at))
+                    && pairing.heir_columns[at].is_none()
+                    && pairing.returned(self, at).sources().is_empty()
+            })
+        })
+    }
+
+    /// Whether the down file is `SELECT 1`, which says that the old version can read what the new
+    /// one has written to converted columns.
+    pub fn accepts_new_forms(&self) -> bool {
+        let Some([only]) = self.file.map(statements) else { return false };
+        only.text.tokens().all().len() == 2 && only.text.has_phrase("select 1")
+    }
+}
