@@ -36,7 +36,9 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         prove: is_set("prove"),
         reversible: is_set("reversible"),
         down: None,
-        assume_foreign_keys: context.get::<String>("assume-foreign-keys").map(|setting| setting == "on"),
+        assume_foreign_keys: context
+            .get::<String>("assume-foreign-keys")
+            .map(|setting| setting == "on"),
         now: None,
         in_place: is_set("in-place"),
         max_lock: context.get("max-lock"),

@@ -21,18 +21,30 @@ macro_rules! links {
     };
 }
 
+/// The text of a page, or of the page into which it was merged.
+macro_rules! text {
+    ($name:ident) => {
+        include_str!(concat!(stringify!($name), ".md"))
+    };
+    ($name:ident $merged:ident) => {
+        text!($merged)
+    };
+}
+
 macro_rules! pages {
-    ($($name:ident: $about:literal,)*) => { pages! { @all [$($name)*] $($name: $about,)* } };
-    (@all $all:tt $($name:ident: $about:literal,)*) => {
+    ($($name:ident $(= $merged:ident)?: $about:literal,)*) => {
+        pages! { @all [$($name)*] $($name $(= $merged)?: $about,)* }
+    };
+    (@all $all:tt $($name:ident $(= $merged:ident)?: $about:literal,)*) => {
         /// Every page, in reading order.
         pub const PAGES: &[Page] = &[$(Page {
             name: stringify!($name),
             about: $about,
-            text: include_str!(concat!(stringify!($name), ".md")),
+            text: text!($name $($merged)?),
         }),*];
         $(
             #[doc = links!($all)]
-            #[doc = include_str!(concat!(stringify!($name), ".md"))]
+            #[doc = text!($name $($merged)?)]
             pub mod $name {}
         )*
     };
@@ -65,8 +77,8 @@ pages! {
     inplace: "a file runs in batches: what happens to rows that the application writes meanwhile",
     cutover: "a file takes effect at one moment: stages, disk, shortcuts, and catching up",
     proof: "how SQLite confirms a cut-over before it switches",
-    rollback: "undo a file: what is restored, and what stays",
-    reversible: "undo a deploy without losing what was written since, also after drops",
+    rollback: "undo a file or a deploy, and keep what was written since",
+    reversible = rollback: "another name of that page",
 
     review: "preview a file with `plan`, and check it in CI",
     deploy: "prepare a migration ahead, and switch during the deploy",

@@ -57,7 +57,7 @@ pages! {
     adapters alembic application backups clusters columns commands constructs costs cutover decisions
     deltas deploy design development differences django files fleets functions glossary guarantees
     indexes inplace install limits lineage measurements modes node operations proof purging python rails rebuilds
-    recipes replicas results reversible review rollback rolling search servers sets sql state tools
+    recipes replicas results review rollback rolling search servers sets sql state tools
     troubleshooting trust tuning upgrading versions
 }
 

@@ -136,7 +136,10 @@ impl Application {
         match self.live.execute(&filled(&own), []) {
             Ok(0) => {}
             // A note that the new version has only marked is gone in the mirror.
-            Ok(_) => assert!(self.mirror.execute(&filled(old), []).unwrap() > 0 || old.contains("notes"), "{old}"),
+            Ok(_) => assert!(
+                self.mirror.execute(&filled(old), []).unwrap() > 0 || old.contains("notes"),
+                "{old}"
+            ),
             Err(error) => assert!(error.to_string().contains("FOREIGN KEY"), "{own}: {error}"),
         }
         self.live.execute_batch("COMMIT").unwrap();
@@ -202,7 +205,8 @@ fn begin(seed: u64, trap: Option<&'static Change>) -> (Program, Application) {
     let program = Program::new(&format!("PRAGMA journal_mode = WAL; {BLOG} {MORE}"));
     let mut dice = Dice(seed);
     let changes: Vec<&Change> = CHANGES.iter().filter(|_| dice.below(3) > 0).chain(trap).collect();
-    let up: String = changes.iter().map(|change| change.up).chain(["CREATE TABLE marker (x);"]).collect();
+    let up: String =
+        changes.iter().map(|change| change.up).chain(["CREATE TABLE marker (x);"]).collect();
     let down: String = changes.iter().rev().map(|change| change.down).collect();
     println!("seed {seed}: {up}");
     program.write("m.sql", &up);

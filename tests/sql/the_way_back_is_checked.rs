@@ -5,22 +5,27 @@ use std::time::Duration;
 
 use crate::a_reversible_file_goes_back::{POINTS, POINTS_DOWN, Trip};
 
-const SEARCH: &str = "CREATE VIRTUAL TABLE f USING fts5 (title, content = posts, content_rowid = id);
+const SEARCH: &str =
+    "CREATE VIRTUAL TABLE f USING fts5 (title, content = posts, content_rowid = id);
     INSERT INTO f (f) VALUES ('rebuild');";
 const COPY_OF_TITLES: &str = "CREATE VIRTUAL TABLE f USING fts5 (title);
     INSERT INTO f (rowid, title) SELECT id, title FROM posts;
     CREATE TRIGGER f_delete AFTER DELETE ON posts BEGIN DELETE FROM f WHERE rowid = OLD.id; END";
-const LIKES: &str = "CREATE TABLE likes (id INTEGER PRIMARY KEY, user REFERENCES users ON DELETE CASCADE);
+const LIKES: &str =
+    "CREATE TABLE likes (id INTEGER PRIMARY KEY, user REFERENCES users ON DELETE CASCADE);
     INSERT INTO likes SELECT id, id FROM users";
-const UNLINK: &str = "CREATE TABLE n (id INTEGER PRIMARY KEY, user); INSERT INTO n SELECT * FROM likes;
+const UNLINK: &str =
+    "CREATE TABLE n (id INTEGER PRIMARY KEY, user); INSERT INTO n SELECT * FROM likes;
     DROP TABLE likes; ALTER TABLE n RENAME TO likes";
 const LINK: &str = "CREATE TABLE n (post INT REFERENCES posts ON DELETE CASCADE, tag TEXT);
     INSERT INTO n SELECT * FROM tags WHERE post; DROP TABLE tags; ALTER TABLE n RENAME TO tags";
 const KEY_TAGS: &str = "CREATE TABLE n (post INT, tag TEXT, PRIMARY KEY (post, tag));
     INSERT OR IGNORE INTO n SELECT * FROM tags; DROP TABLE tags; ALTER TABLE n RENAME TO tags";
 const ONE_DUPLICATE: &str = "DELETE FROM tags; INSERT INTO tags SELECT id, 't' FROM posts; INSERT INTO tags VALUES (1, 't')";
-const BOTH_FORMS: &str = "ALTER TABLE users ADD points INT; UPDATE users SET points = round(score * 10)";
-const BOTH_FORMS_DOWN: &str = "UPDATE users SET score = points / 10.0; ALTER TABLE users DROP points";
+const BOTH_FORMS: &str =
+    "ALTER TABLE users ADD points INT; UPDATE users SET points = round(score * 10)";
+const BOTH_FORMS_DOWN: &str =
+    "UPDATE users SET score = points / 10.0; ALTER TABLE users DROP points";
 const MARK: &str = "ALTER TABLE posts ADD gone";
 const MARK_DOWN: &str = "DELETE FROM posts WHERE gone; ALTER TABLE posts DROP gone";
 const LOOKUP: &str = "CREATE TABLE notes (id INTEGER PRIMARY KEY, text UNIQUE);
@@ -33,45 +38,63 @@ const SPLIT_DOWN: &str = "ALTER TABLE users ADD note;
 
 #[test]
 fn a_column_is_converted_although_no_row_has_changed() {
-    Trip::new("", "UPDATE users SET score = score * 10 WHERE id < 0").write("UPDATE users SET score = 5 WHERE id = 7", "").stops("has converted");
+    Trip::new("", "UPDATE users SET score = score * 10 WHERE id < 0")
+        .write("UPDATE users SET score = 5 WHERE id = 7", "")
+        .stops("has converted");
 }
 
 #[test]
 fn a_down_file_excuses_only_the_columns_that_it_sets() {
-    Trip::new("", "UPDATE users SET note = 'new' WHERE id < 50").down("UPDATE users SET name = name").write("UPDATE users SET note = 'x' WHERE id = 7", "").stops("has converted");
+    Trip::new("", "UPDATE users SET note = 'new' WHERE id < 50")
+        .down("UPDATE users SET name = name")
+        .write("UPDATE users SET note = 'x' WHERE id = 7", "")
+        .stops("has converted");
 }
 
 #[test]
 fn setting_a_column_to_itself_excuses_it() {
-    let trip = Trip::new("", "UPDATE users SET name = lower(name)").down("UPDATE users SET name = name").both("UPDATE users SET name = 'x' WHERE id = 7");
+    let trip = Trip::new("", "UPDATE users SET name = lower(name)")
+        .down("UPDATE users SET name = name")
+        .both("UPDATE users SET name = 'x' WHERE id = 7");
     assert_eq!(trip.goes_back().len(), 0);
 }
 
 #[test]
 fn select_1_does_not_excuse_another_unit() {
-    Trip::new("", "UPDATE users SET score = score * 10").down("SELECT 1").write("UPDATE users SET score = 5 WHERE id = 7", "").stops("gives another value");
+    Trip::new("", "UPDATE users SET score = score * 10")
+        .down("SELECT 1")
+        .write("UPDATE users SET score = 5 WHERE id = 7", "")
+        .stops("gives another value");
 }
 
 #[test]
 fn a_value_that_the_file_cannot_give_is_in_the_old_form() {
-    let trip = Trip::new("", "UPDATE users SET name = upper(name)").down("").both("UPDATE users SET name = 'Al' WHERE id = 7");
+    let trip = Trip::new("", "UPDATE users SET name = upper(name)")
+        .down("")
+        .both("UPDATE users SET name = 'Al' WHERE id = 7");
     assert_eq!(trip.goes_back().len(), 0);
 }
 
 #[test]
 fn a_value_that_the_file_can_give_is_in_the_new_form() {
-    Trip::new("", "UPDATE users SET name = upper(name)").down("").write("UPDATE users SET name = 'AL' WHERE id = 7", "").stops("has converted");
+    Trip::new("", "UPDATE users SET name = upper(name)")
+        .down("")
+        .write("UPDATE users SET name = 'AL' WHERE id = 7", "")
+        .stops("has converted");
 }
 
 #[test]
 fn filling_nulls_converts_no_other_value() {
-    let trip = Trip::new("", "UPDATE users SET name = '?' WHERE name IS NULL").both("UPDATE users SET name = 'x' WHERE id = 7");
+    let trip = Trip::new("", "UPDATE users SET name = '?' WHERE name IS NULL")
+        .both("UPDATE users SET name = 'x' WHERE id = 7");
     assert_eq!(trip.goes_back().len(), 0);
 }
 
 #[test]
 fn the_value_that_fills_nulls_is_converted() {
-    Trip::new("", "UPDATE users SET name = coalesce(name, '?')").write("UPDATE users SET name = '?' WHERE id = 7", "").stops("has converted");
+    Trip::new("", "UPDATE users SET name = coalesce(name, '?')")
+        .write("UPDATE users SET name = '?' WHERE id = 7", "")
+        .stops("has converted");
 }
 
 #[test]
@@ -87,12 +110,18 @@ fn the_default_of_a_column_that_nothing_sets_is_no_loss() {
 
 #[test]
 fn a_down_file_with_the_wrong_factor_stops() {
-    Trip::new("", POINTS).down("ALTER TABLE users ADD score; UPDATE users SET score = points / 2.0").write("UPDATE users SET points = 5 WHERE id = 7", "").stops("gives another value");
+    Trip::new("", POINTS)
+        .down("ALTER TABLE users ADD score; UPDATE users SET score = points / 2.0")
+        .write("UPDATE users SET points = 5 WHERE id = 7", "")
+        .stops("gives another value");
 }
 
 #[test]
 fn a_down_file_that_rounds_a_write_stops() {
-    Trip::new("", POINTS).down("ALTER TABLE users ADD score; UPDATE users SET score = points / 10").write("UPDATE users SET points = 75 WHERE id = 7", "").stops("gives another value");
+    Trip::new("", POINTS)
+        .down("ALTER TABLE users ADD score; UPDATE users SET score = points / 10")
+        .write("UPDATE users SET points = 75 WHERE id = 7", "")
+        .stops("gives another value");
 }
 
 #[test]
@@ -103,62 +132,97 @@ fn a_file_that_cuts_values_short_goes_back() {
 
 #[test]
 fn a_file_that_fails_on_the_restored_rows_stops() {
-    Trip::new("", "UPDATE users SET score = json(score)").down("UPDATE users SET score = score").write("UPDATE users SET score = '{' WHERE id = 7", "").stops("row (7): it cannot be checked");
+    Trip::new("", "UPDATE users SET score = json(score)")
+        .down("UPDATE users SET score = score")
+        .write("UPDATE users SET score = '{' WHERE id = 7", "")
+        .stops("row (7): it cannot be checked");
 }
 
 #[test]
 fn a_wrong_value_that_meets_an_else_stops() {
-    Trip::new("", "UPDATE users SET note = CASE note WHEN 'open' THEN 'o' ELSE 'x' END").down("UPDATE users SET note = CASE note WHEN 'o' THEN 'opened' ELSE 'other' END").write("UPDATE users SET note = 'o' WHERE id = 7", "").stops("gives another value");
+    Trip::new("", "UPDATE users SET note = CASE note WHEN 'open' THEN 'o' ELSE 'x' END")
+        .down("UPDATE users SET note = CASE note WHEN 'o' THEN 'opened' ELSE 'other' END")
+        .write("UPDATE users SET note = 'o' WHERE id = 7", "")
+        .stops("gives another value");
 }
 
 #[test]
 fn a_file_that_truncates_goes_back() {
-    let trip = Trip::new("", "UPDATE users SET score = CAST(score * 100 AS INT)").down("UPDATE users SET score = score / 100").write("UPDATE users SET score = 29 WHERE id = 7", "UPDATE users SET score = 0.29 WHERE id = 7");
+    let trip = Trip::new("", "UPDATE users SET score = CAST(score * 100 AS INT)")
+        .down("UPDATE users SET score = score / 100")
+        .write(
+            "UPDATE users SET score = 29 WHERE id = 7",
+            "UPDATE users SET score = 0.29 WHERE id = 7",
+        );
     assert_eq!(trip.goes_back().len(), 0);
 }
 
 #[test]
 fn a_deletion_that_the_down_file_ignores_stops() {
-    Trip::new("", "CREATE TABLE notes AS SELECT id AS user, note AS text FROM users").down("UPDATE users SET note = text FROM notes WHERE user = id").write("DELETE FROM notes WHERE user = 7", "").stops("it was deleted");
+    Trip::new("", "CREATE TABLE notes AS SELECT id AS user, note AS text FROM users")
+        .down("UPDATE users SET note = text FROM notes WHERE user = id")
+        .write("DELETE FROM notes WHERE user = 7", "")
+        .stops("it was deleted");
 }
 
 #[test]
 fn a_down_file_overwrites_no_write_of_the_old_version() {
-    Trip::new("", BOTH_FORMS).down(BOTH_FORMS_DOWN).write("UPDATE users SET score = 9 WHERE id = 7", "").stops("overwrites");
+    Trip::new("", BOTH_FORMS)
+        .down(BOTH_FORMS_DOWN)
+        .write("UPDATE users SET score = 9 WHERE id = 7", "")
+        .stops("overwrites");
 }
 
 #[test]
 fn a_write_in_both_forms_goes_back() {
-    let trip = Trip::new("", BOTH_FORMS).down(BOTH_FORMS_DOWN).write("UPDATE users SET score = 9, points = 90 WHERE id = 7", "UPDATE users SET score = 9 WHERE id = 7");
+    let trip = Trip::new("", BOTH_FORMS).down(BOTH_FORMS_DOWN).write(
+        "UPDATE users SET score = 9, points = 90 WHERE id = 7",
+        "UPDATE users SET score = 9 WHERE id = 7",
+    );
     assert_eq!(trip.goes_back().len(), 0);
 }
 
 #[test]
 fn an_insert_of_only_the_new_form_is_listed() {
-    let trip = Trip::new("", BOTH_FORMS).down(BOTH_FORMS_DOWN).write("INSERT INTO users (points) VALUES (90)", "INSERT INTO users (score) VALUES (9)");
+    let trip = Trip::new("", BOTH_FORMS)
+        .down(BOTH_FORMS_DOWN)
+        .write("INSERT INTO users (points) VALUES (90)", "INSERT INTO users (score) VALUES (9)");
     assert_eq!(trip.goes_back().len(), 1);
 }
 
 #[test]
 fn a_value_that_the_down_file_maps_is_listed() {
-    let trip = Trip::new("", "ALTER TABLE users ADD more").down("UPDATE users SET name = coalesce(name, '')").write("UPDATE users SET name = NULL WHERE id = 7", "UPDATE users SET name = '' WHERE id = 7");
+    let trip = Trip::new("", "ALTER TABLE users ADD more")
+        .down("UPDATE users SET name = coalesce(name, '')")
+        .write(
+            "UPDATE users SET name = NULL WHERE id = 7",
+            "UPDATE users SET name = '' WHERE id = 7",
+        );
     assert_eq!(trip.goes_back().len(), 1);
 }
 
 #[test]
 fn a_row_that_the_down_file_deletes_by_a_new_column_is_listed() {
-    let trip = Trip::new("", MARK).down(MARK_DOWN).write("UPDATE posts SET gone = 1 WHERE id = 7", "DELETE FROM posts WHERE id = 7");
+    let trip = Trip::new("", MARK)
+        .down(MARK_DOWN)
+        .write("UPDATE posts SET gone = 1 WHERE id = 7", "DELETE FROM posts WHERE id = 7");
     assert_eq!(trip.goes_back().len(), 1);
 }
 
 #[test]
 fn a_down_file_deletes_no_other_written_row() {
-    Trip::new("", "INSERT INTO kinds VALUES ('c', 'C')").down("DELETE FROM kinds WHERE code > 'b'").write("INSERT INTO kinds VALUES ('d', 'D')", "").stops("removes it");
+    Trip::new("", "INSERT INTO kinds VALUES ('c', 'C')")
+        .down("DELETE FROM kinds WHERE code > 'b'")
+        .write("INSERT INTO kinds VALUES ('d', 'D')", "")
+        .stops("removes it");
 }
 
 #[test]
 fn a_down_file_restores_no_deleted_row() {
-    Trip::new("", "CREATE TABLE saved AS SELECT * FROM kinds; DELETE FROM kinds WHERE code = 'a'").down("INSERT OR IGNORE INTO kinds SELECT * FROM saved; DROP TABLE saved").write("DELETE FROM kinds", "").stops("row ('b'): it was deleted");
+    Trip::new("", "CREATE TABLE saved AS SELECT * FROM kinds; DELETE FROM kinds WHERE code = 'a'")
+        .down("INSERT OR IGNORE INTO kinds SELECT * FROM saved; DROP TABLE saved")
+        .write("DELETE FROM kinds", "")
+        .stops("row ('b'): it was deleted");
 }
 
 #[test]
@@ -169,39 +233,57 @@ fn a_lookup_table_may_get_other_ids() {
 
 #[test]
 fn a_row_of_a_new_table_goes_back() {
-    let trip = Trip::new("", SPLIT).down(SPLIT_DOWN).write("UPDATE notes SET text = 'x' WHERE user = 7", "UPDATE users SET note = 'x' WHERE id = 7");
+    let trip = Trip::new("", SPLIT).down(SPLIT_DOWN).write(
+        "UPDATE notes SET text = 'x' WHERE user = 7",
+        "UPDATE users SET note = 'x' WHERE id = 7",
+    );
     assert_eq!(trip.goes_back().len(), 0);
 }
 
 #[test]
 fn a_row_that_the_down_file_leaves_out_stops() {
-    Trip::new("", SPLIT).down(SPLIT_DOWN).write("INSERT INTO notes VALUES (7, 2, 'x')", "").stops("row (7, 2)");
+    Trip::new("", SPLIT)
+        .down(SPLIT_DOWN)
+        .write("INSERT INTO notes VALUES (7, 2, 'x')", "")
+        .stops("row (7, 2)");
 }
 
 #[test]
 fn a_new_orphan_stops() {
-    Trip::new("", "INSERT INTO users (id) VALUES (500)").down("DELETE FROM users WHERE id = 500").write("INSERT INTO posts VALUES (500, 500, '')", "").stops("row (500): its parent");
+    Trip::new("", "INSERT INTO users (id) VALUES (500)")
+        .down("DELETE FROM users WHERE id = 500")
+        .write("INSERT INTO posts VALUES (500, 500, '')", "")
+        .stops("row (500): its parent");
 }
 
 #[test]
 fn an_orphan_from_before_the_file_returns() {
-    let trip = Trip::new("PRAGMA foreign_keys = OFF; DELETE FROM users WHERE id = 3", "DELETE FROM posts WHERE user NOT IN (SELECT id FROM users)").both("PRAGMA foreign_keys = OFF; INSERT INTO posts VALUES (500, 500, '')");
+    let trip = Trip::new(
+        "PRAGMA foreign_keys = OFF; DELETE FROM users WHERE id = 3",
+        "DELETE FROM posts WHERE user NOT IN (SELECT id FROM users)",
+    )
+    .both("PRAGMA foreign_keys = OFF; INSERT INTO posts VALUES (500, 500, '')");
     assert_eq!(trip.goes_back().len(), 0);
 }
 
 #[test]
 fn an_orphan_under_a_removed_foreign_key_stops() {
-    Trip::new(LIKES, UNLINK).write("INSERT INTO likes VALUES (500, 500)", "").stops("row (500): its parent");
+    Trip::new(LIKES, UNLINK)
+        .write("INSERT INTO likes VALUES (500, 500)", "")
+        .stops("row (500): its parent");
 }
 
 #[test]
 fn a_removed_cascade_is_not_imitated() {
-    Trip::new(LIKES, UNLINK).write("DELETE FROM users WHERE id = 7", "").stops("has removed the foreign key");
+    Trip::new(LIKES, UNLINK)
+        .write("DELETE FROM users WHERE id = 7", "")
+        .stops("has removed the foreign key");
 }
 
 #[test]
 fn a_child_that_the_application_has_deleted_needs_no_cascade() {
-    let trip = Trip::new(LIKES, UNLINK).both("DELETE FROM likes WHERE id = 7; DELETE FROM users WHERE id = 7");
+    let trip = Trip::new(LIKES, UNLINK)
+        .both("DELETE FROM likes WHERE id = 7; DELETE FROM users WHERE id = 7");
     assert_eq!(trip.goes_back().len(), 0);
 }
 
@@ -212,39 +294,53 @@ fn a_new_cascade_that_has_fired_stops() {
 
 #[test]
 fn a_new_cascade_that_has_not_fired_goes_back() {
-    let trip = Trip::new("DELETE FROM tags WHERE NOT post", LINK).both("DELETE FROM posts WHERE id = 99; DELETE FROM tags WHERE post = 7");
+    let trip = Trip::new("DELETE FROM tags WHERE NOT post", LINK)
+        .both("DELETE FROM posts WHERE id = 99; DELETE FROM tags WHERE post = 7");
     assert_eq!(trip.goes_back().len(), 0);
 }
 
 #[test]
 fn a_replaced_parent_of_restored_rows_stops() {
-    Trip::new(LIKES, "DROP TABLE likes").write("REPLACE INTO users (id, email) VALUES (7, 'u8@x')", "").stops("--assume-foreign-keys");
+    Trip::new(LIKES, "DROP TABLE likes")
+        .write("REPLACE INTO users (id, email) VALUES (7, 'u8@x')", "")
+        .stops("--assume-foreign-keys");
 }
 
 #[test]
 fn a_search_index_with_removed_rows_stops() {
-    Trip::new(SEARCH, MARK).down(MARK_DOWN).write("UPDATE posts SET gone = 1 WHERE id = 7", "").stops("search index");
+    Trip::new(SEARCH, MARK)
+        .down(MARK_DOWN)
+        .write("UPDATE posts SET gone = 1 WHERE id = 7", "")
+        .stops("search index");
 }
 
 #[test]
 fn a_search_index_that_triggers_fill_stops_too() {
-    Trip::new(COPY_OF_TITLES, MARK).down(MARK_DOWN).write("UPDATE posts SET gone = 1 WHERE id = 7", "").stops("search index");
+    Trip::new(COPY_OF_TITLES, MARK)
+        .down(MARK_DOWN)
+        .write("UPDATE posts SET gone = 1 WHERE id = 7", "")
+        .stops("search index");
 }
 
 #[test]
 fn a_search_index_of_the_former_rows_fits() {
-    let trip = Trip::new(SEARCH, "DELETE FROM posts WHERE id < 9").both("UPDATE users SET name = 'x' WHERE id = 7");
+    let trip = Trip::new(SEARCH, "DELETE FROM posts WHERE id < 9")
+        .both("UPDATE users SET name = 'x' WHERE id = 7");
     assert_eq!(trip.goes_back().len(), 0);
 }
 
 #[test]
 fn a_search_index_that_was_rebuilt_since_stops() {
-    Trip::new(SEARCH, "DELETE FROM posts WHERE id < 9").write("INSERT INTO f (f) VALUES ('rebuild')", "").stops("search index");
+    Trip::new(SEARCH, "DELETE FROM posts WHERE id < 9")
+        .write("INSERT INTO f (f) VALUES ('rebuild')", "")
+        .stops("search index");
 }
 
 #[test]
 fn a_write_that_a_dropped_trigger_has_missed_stops() {
-    Trip::new("", "DROP TRIGGER audit").write("UPDATE posts SET title = 'x' WHERE id = 7", "").stops("dropped or changed");
+    Trip::new("", "DROP TRIGGER audit")
+        .write("UPDATE posts SET title = 'x' WHERE id = 7", "")
+        .stops("dropped or changed");
 }
 
 #[test]
@@ -255,7 +351,9 @@ fn a_write_that_a_dropped_trigger_ignores_goes_back() {
 
 #[test]
 fn a_new_trigger_that_writes_former_rows_stops() {
-    Trip::new("", "CREATE TRIGGER g AFTER DELETE ON kinds BEGIN DELETE FROM tags; END").write("DELETE FROM kinds", "").stops("added or changed");
+    Trip::new("", "CREATE TRIGGER g AFTER DELETE ON kinds BEGIN DELETE FROM tags; END")
+        .write("DELETE FROM kinds", "")
+        .stops("added or changed");
 }
 
 #[test]
@@ -272,7 +370,9 @@ fn a_deleted_row_of_a_table_with_a_new_key_stays_deleted() {
 
 #[test]
 fn the_duplicate_of_a_deleted_row_does_not_return() {
-    Trip::new(ONE_DUPLICATE, KEY_TAGS).write("DELETE FROM tags WHERE post = 1", "").stops("duplicate");
+    Trip::new(ONE_DUPLICATE, KEY_TAGS)
+        .write("DELETE FROM tags WHERE post = 1", "")
+        .stops("duplicate");
 }
 
 #[test]
@@ -310,7 +410,8 @@ fn a_down_file_without_an_online_way_runs_under_the_lock() {
 /// Prepares the rollback, and runs `damage` on its table whose name matches `pattern`, as `$table`.
 fn damaged(trip: Trip, pattern: &str, damage: &str) -> Trip {
     let trip = trip.prepared();
-    let name = format!("SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '{pattern}'");
+    let name =
+        format!("SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '{pattern}'");
     trip.scene.write(&damage.replace("$table", &trip.scene.read(&name)));
     trip
 }
@@ -343,10 +444,13 @@ fn deliberate_damage_is_found() {
 
 #[test]
 fn a_prepared_rollback_leaves_no_securely_deleted_value() {
-    let up = "PRAGMA secure_delete = ON; DELETE FROM users WHERE id > 99; ALTER TABLE users DROP note";
-    let Trip { mut scene, .. } = Trip::new("UPDATE users SET note = 'private'; VACUUM", up).prepared();
+    let up =
+        "PRAGMA secure_delete = ON; DELETE FROM users WHERE id > 99; ALTER TABLE users DROP note";
+    let Trip { mut scene, .. } =
+        Trip::new("UPDATE users SET note = 'private'; VACUUM", up).prepared();
     scene.options.sql.reversible = false;
-    dotfill::engine::close(&scene.db, &scene.migration(), &scene.options, &dotfill::monitor::Quiet).unwrap();
+    dotfill::engine::close(&scene.db, &scene.migration(), &scene.options, &dotfill::monitor::Quiet)
+        .unwrap();
 
     scene.read("PRAGMA wal_checkpoint(TRUNCATE)");
     assert!(!std::fs::read(&scene.db).unwrap().windows(7).any(|bytes| bytes == b"private"));

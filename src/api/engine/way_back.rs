@@ -74,7 +74,9 @@ fn switch_back(job: &mut Job<'_>) -> Result<()> {
         options.sql.prepare = true;
         match run_back(job, &migration, &options) {
             // Without an online way, it may still run under the lock.
-            Err(error) if !job.options.sql.prepare && error.to_string().contains("cannot be prepared") => {}
+            Err(error)
+                if !job.options.sql.prepare && error.to_string().contains("cannot be prepared") => {
+            }
             prepared => prepared?,
         }
     }

@@ -122,8 +122,9 @@ fn writes_former_cells(down: &Down<'_>, own: usize, trigger: &Definition) -> boo
         };
 
         let log = &down.new[new].log;
-        let is_added =
-            |name: &String| log.position(name).is_some_and(|at| down.meaning(new, at).former.is_none());
+        let is_added = |name: &String| {
+            log.position(name).is_some_and(|at| down.meaning(new, at).former.is_none())
+        };
         let added: Vec<&str> =
             log.columns.iter().filter(|name| is_added(name)).map(String::as_str).collect();
         !sets.iter().all(|set| {

@@ -236,7 +236,9 @@ impl Follower<'_> {
         if !is_used {
             let replaces =
                 |at| self.down.replaces_dropped_column(&self.down.meaning(number, at).value);
-            let has_values = is_heir || (0..log.columns.len()).any(replaces) || has_consumed && self.filled[number].contains(&true);
+            let has_values = is_heir
+                || (0..log.columns.len()).any(replaces)
+                || has_consumed && self.filled[number].contains(&true);
             let is_dropped = new.successor.is_none() && !has_values;
             let when = if has_values { "1".to_owned() } else { format!("NEW.op <> {DELETE}") };
             let (stop, reason) = match () {
@@ -277,7 +279,9 @@ impl Follower<'_> {
             && (self.down.file.is_none()
                 || meaning.is_copied_up() && self.references.iter().any(refers));
         match meaning.new_form_condition(&Side::New.value(at)) {
-            Some(is_new_form) if !has_changed => Some(format!("{} AND {is_new_form}", Log::writes(at))),
+            Some(is_new_form) if !has_changed => {
+                Some(format!("{} AND {is_new_form}", Log::writes(at)))
+            }
             _ => (has_changed || !meaning.is_copied_up()).then(|| Log::writes(at)),
         }
     }
@@ -303,14 +307,18 @@ impl Follower<'_> {
         let when = if is_unset { unless_default.clone() } else { always };
         let unread = "the down file drops it unread";
         match () {
-            () if self.down.uses_column(number, at) => {
-                is_unset.then_some((Stop::Dropped, "only what the down file makes of it stays", when))
-            }
+            () if self.down.uses_column(number, at) => is_unset.then_some((
+                Stop::Dropped,
+                "only what the down file makes of it stays",
+                when,
+            )),
             () if now.is_some() => Some((Stop::Cell, "is new", when)),
             () if meaning.former.is_some() || self.down.replaces_dropped_column(&meaning.value) => {
                 Some((Stop::Cell, unread, when))
             }
-            () if has_consumed && self.filled[number][at] => Some((Stop::Cell, unread, unless_default)),
+            () if has_consumed && self.filled[number][at] => {
+                Some((Stop::Cell, unread, unless_default))
+            }
             () => Some((Stop::Dropped, "the down file drops it", when)),
         }
     }
@@ -400,7 +408,10 @@ fn guard(log: &Log, pairing: &Pairing<'_>, loss: &Loss, stops: &Stops<'_>) -> St
     if loss.is_doubtful || loss.made > 0 && loss.destroyed > 0 {
         return stops.add(Stop::Row, &why, &format!("NEW.op <> {INSERT}"));
     }
-    if loss.cells.is_some() && is_keyless(&pairing.table) && log.table.key_kind == db::KeyKind::Rowid {
+    if loss.cells.is_some()
+        && is_keyless(&pairing.table)
+        && log.table.key_kind == db::KeyKind::Rowid
+    {
         let [freed, taken] = [Side::Old, Side::New]
             .map(|side| format!("'{} ' || {}", log.name, side.value(log.scan_columns()[0])));
         let is_reused = format!("({freed} <> {taken} OR {})", stops.has_mark(&taken));

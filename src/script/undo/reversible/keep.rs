@@ -163,7 +163,9 @@ fn add_neighbours(
                 || is_same(&key.parent, table) && is_changed(&key.child)
         };
         if !touched.iter().any(|one| is_same(&one.name, table))
-            && (keys.iter().any(joins) || is_changed(table) || changes_behaviour(schema, steps, table))
+            && (keys.iter().any(joins)
+                || is_changed(table)
+                || changes_behaviour(schema, steps, table))
         {
             found.push(Touched {
                 name: table.clone(),

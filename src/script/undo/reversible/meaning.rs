@@ -93,7 +93,10 @@ impl Down<'_> {
         let NewTable { log, read, .. } = &self.new[new];
         let copy = Value::Copy(origin(&log.table.name, &log.columns[at]));
         read.as_ref().is_some_and(|read| read.contains(&at))
-            || self.old.iter().any(|old| (0..old.declared()).any(|at| old.returned(self, at) == copy))
+            || self
+                .old
+                .iter()
+                .any(|old| (0..old.declared()).any(|at| old.returned(self, at) == copy))
     }
 
     /// Whether the file computes `value` from a column that it drops, and that the down file does

@@ -21,8 +21,8 @@ use crate::job::Job;
 use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::job::track::Triggers;
 use crate::job::options::RunOptions;
+use crate::job::track::Triggers;
 use crate::migration::Migration;
 use crate::migration::script::Action;
 use crate::script::analyse::rehearse::statements;
@@ -139,8 +139,13 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
     let losses = compare(runner.job, &scratch, &down, &references)?;
     scratch.execute("DETACH live")?;
     let actions = NewAction::all(runner.job.conn(), &down)?;
-    let follower =
-        Follower { down: &down, actions: &actions, losses: &losses, references: &references, filled: &filled };
+    let follower = Follower {
+        down: &down,
+        actions: &actions,
+        losses: &losses,
+        references: &references,
+        filled: &filled,
+    };
     store_losses(runner, &scratch, &follower)?;
     let Script { sql, rebuilt, redefined } = Script::write(&down, &losses, &references)?;
     let rollback = Rollback {
@@ -274,7 +279,11 @@ pub(super) fn in_batches(
 
 /// Copies the rows of a table from the private database to the application's. The query runs under the write lock, so
 /// it must not sort.
-pub(super) fn load(runner: &mut Runner<'_, '_>, scratch: &rusqlite::Connection, table: &str) -> Result<()> {
+pub(super) fn load(
+    runner: &mut Runner<'_, '_>,
+    scratch: &rusqlite::Connection,
+    table: &str,
+) -> Result<()> {
     let mut select = scratch.prepare(&format!("SELECT * FROM {table}")).doing(WHAT)?;
     let count = select.column_count();
     let insert = format!(

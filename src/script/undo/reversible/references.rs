@@ -35,7 +35,9 @@ impl Enforcement {
             Some(true) => Self::On,
             Some(false) => Self::Off,
             // The setting of a folder's tool says nothing about the application.
-            None if ledger.foreign_keys == Some(false) && options.sql.folder.is_none() => Self::Doubtful,
+            None if ledger.foreign_keys == Some(false) && options.sql.folder.is_none() => {
+                Self::Doubtful
+            }
             None => Self::Likely,
         }
     }
@@ -262,7 +264,8 @@ impl Reference {
 
         let (when, refers) = (&event.when, self.refers(down, event));
         let note = |(table, counts): (&String, &str)| {
-            let acts = format!("{when} AND EXISTS (SELECT 1 FROM {table} WHERE {refers} AND {counts})");
+            let acts =
+                format!("{when} AND EXISTS (SELECT 1 FROM {table} WHERE {refers} AND {counts})");
             match down.enforcement {
                 _ if self.action(event) == Action::Check => String::new(),
                 Enforcement::Doubtful => stops.add(Stop::Row, &why, &acts),
@@ -287,7 +290,9 @@ impl Reference {
             text(&down.kept.logged[heir]),
             key_text((0..child.key().len()).map(|n| format!("k{n}"))),
             Stop::Cell as u8,
-            text("its parent is gone, and the file has removed the foreign key that would have acted")
+            text(
+                "its parent is gone, and the file has removed the foreign key that would have acted"
+            )
         ))
     }
 

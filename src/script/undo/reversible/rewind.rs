@@ -4,8 +4,8 @@ use super::blocked;
 use super::log::{DELETE, INSERT, Log, Side, UPDATE};
 use super::schema::is_keyless;
 use super::scratch::{Scratch, WHAT};
-use crate::db::{KeyKind, Sql};
 use crate::db::quote::{all, list};
+use crate::db::{KeyKind, Sql};
 use crate::job::error::Result;
 
 /// Undoes the entries of `log`, which is in the database `live`, from the last to the first.

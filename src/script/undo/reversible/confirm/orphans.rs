@@ -55,9 +55,11 @@ impl KeyCheck {
             logged_values(down, parent, &theirs, Side::Old),
             logged_values(down, child, &own, Side::New),
         ];
-        was_orphan.extend(others.into_iter().flatten().map(|query| format!("NOT {}", is_in(query))));
+        was_orphan
+            .extend(others.into_iter().flatten().map(|query| format!("NOT {}", is_in(query))));
         let is_orphan = self.present.as_ref().map_or("0".to_owned(), |key| {
-            let [child, parent] = [&key.child, &key.parent].map(|name| format!("live.{}", ident(name)));
+            let [child, parent] =
+                [&key.child, &key.parent].map(|name| format!("live.{}", ident(name)));
             is_in(format!("SELECT {}", orphans(key, &child, &parent)))
         });
 
@@ -106,14 +108,16 @@ fn former_values(down: &Down<'_>, table: &str, columns: &[String]) -> String {
         let names = numbers.iter().filter_map(|at| successor.columns.get(&pairing.columns[*at]));
         Some((list(names.map(|name| ident(name))), successor.table.as_str()))
     });
-    let (values, table) = kept.unwrap_or_else(|| (list(columns.iter().map(|name| ident(name))), table));
+    let (values, table) =
+        kept.unwrap_or_else(|| (list(columns.iter().map(|name| ident(name))), table));
     format!("SELECT {values} FROM live.{} AS a", ident(table))
 }
 
 /// The query for the values that the application has removed from some columns, or stored there.
 fn logged_values(down: &Down<'_>, table: &str, columns: &[String], side: Side) -> Option<String> {
     let (pairing, numbers) = locate(down, table, columns)?;
-    let logged: Vec<usize> = numbers.iter().map(|at| pairing.heir_columns[*at]).collect::<Option<_>>()?;
+    let logged: Vec<usize> =
+        numbers.iter().map(|at| pairing.heir_columns[*at]).collect::<Option<_>>()?;
     Some(format!(
         "SELECT {} FROM live.{} WHERE NOT ({})",
         list(logged.iter().map(|at| side.column(*at))),

@@ -39,7 +39,9 @@ impl IndexCheck {
             let inner: Vec<String> = inner.filter(|_| !content.is_empty()).collect();
 
             for (table, pairing) in down.old.iter().enumerate() {
-                let Some(columns) = indexed_columns(down, pairing, index, &content) else { continue };
+                let Some(columns) = indexed_columns(down, pairing, index, &content) else {
+                    continue;
+                };
                 if !keeps_columns(live, down, &pairing.table.name, &columns)? {
                     let (index, inner) = (index.name.clone(), inner.clone());
                     found.push(Self { index, table, columns, inner, is_written });
@@ -102,7 +104,8 @@ impl IndexCheck {
 
         if !self.fits(trial)? {
             let index = ident(&self.index);
-            let why = format!("the rollback changes it, so the search index {index} must be rebuilt");
+            let why =
+                format!("the rollback changes it, so the search index {index} must be rebuilt");
             trial.note(&pairing.table.name, Stop::Row, &why, &changed)?;
         }
         Ok(())

@@ -221,7 +221,8 @@ impl<'t> Trial<'t> {
         let sql = if is_first {
             let values = list(names.iter().map(|name| format!("a.{name} AS {name}")));
             let terms = table.scan.terms.iter();
-            let is_pair = all(terms.map(|term| format!("a.{0} = d.{0}{1}", term.sql, term.collate)));
+            let is_pair =
+                all(terms.map(|term| format!("a.{0} = d.{0}{1}", term.sql, term.collate)));
             format!(
                 "CREATE TEMP TABLE {saved} AS SELECT {values} \
                  FROM main.{present} AS d CROSS JOIN live.{} AS a ON {is_pair}",

@@ -40,7 +40,9 @@ impl Value {
     pub fn sources(&self) -> BTreeSet<Origin> {
         match self {
             Self::Unset => BTreeSet::new(),
-            Self::Copy(source) | Self::Filled(source, _) | Self::Normalised(source, _) => BTreeSet::from([source.clone()]),
+            Self::Copy(source) | Self::Filled(source, _) | Self::Normalised(source, _) => {
+                BTreeSet::from([source.clone()])
+            }
             Self::Computed(sources) | Self::Arbitrary(sources) => sources.clone(),
         }
     }

@@ -117,7 +117,8 @@ impl<'r> RoundTrip<'r> {
     /// The query for the written rows `w` that satisfy `condition`, joined with these `captures`.
     fn rows(&self, captures: &[&str], condition: &str) -> String {
         let name = &self.written.name;
-        let join = |alias: &&str| format!("LEFT JOIN {name}_{alias} AS {alias} ON {alias}.id = w.id");
+        let join =
+            |alias: &&str| format!("LEFT JOIN {name}_{alias} AS {alias} ON {alias}.id = w.id");
         let joins: Vec<String> = captures.iter().map(join).collect();
         format!("SELECT w.key FROM {name} AS w {} WHERE {condition}", joins.join(" "))
     }
@@ -139,7 +140,8 @@ impl<'r> RoundTrip<'r> {
     /// Saves what has become of each written row, as `(id, c0, ..)`. An `alias` that begins with
     /// `r` is for the former table, and any other for the new one.
     fn capture(&self, trial: &Trial<'_>, alias: &str) -> Result<(), DbError> {
-        let (Some(Keyed { pairing, key, .. }), Written { log, name }) = (&self.keyed, &self.written)
+        let (Some(Keyed { pairing, key, .. }), Written { log, name }) =
+            (&self.keyed, &self.written)
         else {
             return Ok(());
         };
@@ -247,8 +249,11 @@ impl<'r> RoundTrip<'r> {
             return Ok(());
         }
 
-        let mut pairs: Vec<(usize, usize)> =
-            self.columns.iter().filter_map(|(at, meaning)| Some((*at, meaning.former?.1))).collect();
+        let mut pairs: Vec<(usize, usize)> = self
+            .columns
+            .iter()
+            .filter_map(|(at, meaning)| Some((*at, meaning.former?.1)))
+            .collect();
         // An update records only the key and the changed cells.
         let has_key = log.key.iter().all(|key| pairs.iter().any(|(at, _)| at == key));
         pairs.retain(|(at, _)| !has_key || log.key.contains(at));
@@ -305,8 +310,10 @@ impl<'r> RoundTrip<'r> {
     /// Compares the written rows with the file's result, if no key pairs them.
     fn compare_by_values(&self, trial: &Trial<'_>) -> Result<(), DbError> {
         let log = self.written.log;
-        let repeatable =
-            self.columns.iter().filter(|(_, meaning)| !matches!(meaning.value, Value::Arbitrary(_)));
+        let repeatable = self
+            .columns
+            .iter()
+            .filter(|(_, meaning)| !matches!(meaning.value, Value::Arbitrary(_)));
         let columns: Vec<_> = repeatable.map(|(at, _)| (*at, &log.columns[*at])).collect();
         // In a new table of the distinct values of a column, one that no row uses has no old form.
         let is_lookup = self.down.up_flow.rows(&log.table.name) == Rows::Distinct

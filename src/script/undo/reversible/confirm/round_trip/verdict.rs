@@ -28,8 +28,9 @@ fn is_caused_by_file(pairing: &Pairing<'_>, at: usize, meaning: &Meaning<'_>) ->
     let mut sources = meaning.value.sources();
     sources.extend(meaning.former.map(|(_, former)| pairing.origin(former)));
     let read = || (0..pairing.declared()).filter(|at| sources.contains(&pairing.origin(*at)));
-    let has_other_old_form =
-        any(read().map(|at| format!("NOT {}", is_equal(&format!("r.c{at}"), &format!("r2.c{at}")))));
+    let has_other_old_form = any(
+        read().map(|at| format!("NOT {}", is_equal(&format!("r.c{at}"), &format!("r2.c{at}"))))
+    );
     if matches!(meaning.value, Value::Arbitrary(_)) && !meaning.is_copied_down() {
         // Another id for the same old form is no difference.
         return format!("NOT {has_other_old_form}");
@@ -52,7 +53,9 @@ fn is_caused_by_file(pairing: &Pairing<'_>, at: usize, meaning: &Meaning<'_>) ->
         any(read().map(|at| format!("r.c{at} <> round(r.c{at}) AND typeof(r.c{at}) = 'real'")))
     );
     let is_stable = is_stable(at);
-    format!("{has_other_old_form} AND coalesce({is_stable} AND ({is_reduced}) OR {is_truncated}, 0)")
+    format!(
+        "{has_other_old_form} AND coalesce({is_stable} AND ({is_reduced}) OR {is_truncated}, 0)"
+    )
 }
 
 impl RoundTrip<'_> {
@@ -64,7 +67,8 @@ impl RoundTrip<'_> {
         for (at, meaning) in self.converted() {
             let passes = is_caused_by_file(pairing, *at, meaning);
             let fails = format!("{} AND NOT ({passes})", Self::differs(*at));
-            let is_listed = format!("{} AND {}", is_stable(*at), self.is_replaced_on_purpose(*at, meaning));
+            let is_listed =
+                format!("{} AND {}", is_stable(*at), self.is_replaced_on_purpose(*at, meaning));
             let problem = if meaning.is_copied_up() {
                 "the down file overwrites it"
             } else {
@@ -72,7 +76,8 @@ impl RoundTrip<'_> {
             };
 
             for (stop, not) in [(Stop::Dropped, ""), (Stop::Row, "NOT")] {
-                let rows = self.rows(&["r", "t", "r2", "t2"], &format!("{fails} AND {not} ({is_listed})"));
+                let rows =
+                    self.rows(&["r", "t", "r2", "t2"], &format!("{fails} AND {not} ({is_listed})"));
                 self.note(trial, stop, &self.reason(*at, problem), &rows)?;
             }
         }
@@ -97,7 +102,8 @@ impl RoundTrip<'_> {
             }
         });
         let log = self.written.log;
-        let is_given = any(other_forms.map(|(at, _)| format!("w.v{at} IS NOT {}", log.default(*at))));
+        let is_given =
+            any(other_forms.map(|(at, _)| format!("w.v{at} IS NOT {}", log.default(*at))));
         format!("w.w{at} = {INSERT} AND w.v{at} IS {} AND {is_given}", log.default(at))
     }
 }
