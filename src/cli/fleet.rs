@@ -19,8 +19,10 @@ use crate::migration::Migration;
 const POLL_EVERY: Duration = Duration::from_millis(250);
 /// A report of format 1 names no order, so its failure may be about an earlier one for this long.
 const STALE: Duration = Duration::from_secs(5);
-/// After this time a waiting command says what to do about a node that has not answered.
-const SILENT: Duration = Duration::from_secs(10);
+/// This long after an answer was due, a waiting command says what to do about the silent node.
+const SILENT: Duration = Duration::from_secs(7);
+/// The nodes that the line of progress describes.
+const DESCRIBED_MAX: usize = 5;
 
 /// Runs the command.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
@@ -149,7 +151,9 @@ fn wait(
                 let verdict = judge(&fleet);
                 return Ok::<_, Failure>((fleet, verdict));
             }
-            show_progress(show, &fleet, (began.elapsed() > SILENT).then_some(hints));
+            let cadence = fleet.order.wanted.cadence();
+            let is_overdue = began.elapsed() > cadence.grace() + cadence.reading_delay() + SILENT;
+            show_progress(show, &fleet, is_overdue.then_some(hints));
             std::thread::sleep(POLL_EVERY);
         }
     })
@@ -161,7 +165,7 @@ fn judge(fleet: &Fleet) -> Conclusion {
         _ => None,
     });
     let differing = fleet.reports.iter().find(|report| fleet.rows(report) == Some(Rows::Differs));
-    let open = open_nodes(fleet);
+    let open = fleet.open_nodes();
     if failed.is_some() {
         (Outcome::Failed, failed)
     } else if let Some(first) = open.first() {
@@ -182,14 +186,6 @@ fn judge(fleet: &Fleet) -> Conclusion {
     }
 }
 
-/// The nodes that are not done; first those that the others may be waiting for.
-fn open_nodes(fleet: &Fleet) -> Vec<&Report> {
-    let mut open: Vec<_> =
-        fleet.reports.iter().filter(|report| fleet.standing(report) != Standing::Done).collect();
-    open.sort_by_key(|report| fleet.standing(report) != Standing::Silent);
-    open
-}
-
 /// `edge-3: filling, 610412 of 1000000 rows`.
 fn activity(report: &Report) -> String {
     let Report { node, phase, mode, says, percent, .. } = report;
@@ -205,9 +201,9 @@ fn activity(report: &Report) -> String {
 
 /// `2 of 3 nodes done; edge-3: filling 61 %`.
 fn show_progress(show: &Show, fleet: &Fleet, hints: Option<&Hints>) {
-    let open = open_nodes(fleet);
+    let open = fleet.open_nodes();
     let (all, done) = (fleet.reports.len(), fleet.reports.len() - open.len());
-    let mut topic = open.iter().map(|report| activity(report)).collect::<Vec<_>>().join("; ");
+    let mut topic = open.iter().take(DESCRIBED_MAX).map(|report| activity(report)).collect::<Vec<_>>().join("; ");
     if let Some((silent, hints)) = first_silent(fleet).zip(hints) {
         topic = format!(
             "{topic}; start the service on {silent}, or if that node is gone: {}",
@@ -291,7 +287,8 @@ fn table(id: &str, fleet: &Fleet) -> String {
     let limits = if limits.is_empty() { limits } else { format!("; {limits}") };
     let mut rows =
         vec![["node", "phase", "done", "mode", "digest", "heard", ""].map(str::to_owned)];
-    rows.extend(fleet.reports.iter().map(|report| {
+    let summary = fleet.summary();
+    rows.extend(summary.listed.iter().map(|&report| {
         let percent =
             if report.updated_at == 0 { String::new() } else { format!("{} %", report.percent) };
         let digest = fleet.rows(report).map(|rows| rows.to_string()).unwrap_or_default();
@@ -301,7 +298,11 @@ fn table(id: &str, fleet: &Fleet) -> String {
         }
         [node, phase, percent, mode, digest, heard(report), says]
     }));
-    format!("{id}: wanted {what}{limits} (by {})\n{}", wanted.by, output::table("  ", &rows, 0..0))
+
+    let indent = |lines: &[String]| lines.iter().map(|it| format!("  {it}\n")).collect::<String>();
+    let (counts, omitted) = (indent(&summary.counts), indent(summary.omitted.as_slice()));
+    let listed = if rows.len() > 1 { output::table("  ", &rows, 0..0) } else { String::new() };
+    format!("{id}: wanted {what}{limits} (by {})\n{counts}{listed}{omitted}", wanted.by)
 }
 
 /// The command that helps now, and what it does.

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use crate::api::inspect::doctor::shell::word;
-use crate::db::cluster::{Cluster, FORMAT, Stamp};
+use crate::db::cluster::{Cadence, Cluster, FORMAT, Stamp};
 use crate::db::has_table;
 use crate::job::error::{Result, RunError};
 use crate::job::settings::asker;
@@ -67,6 +67,11 @@ impl Wanted {
         })?;
         check_is_derived(&migration)?;
         Ok(migration)
+    }
+
+    /// The intervals at which these nodes read and write reports.
+    pub fn cadence(&self) -> Cadence {
+        Cadence::of(self.nodes.len())
     }
 
     /// The share of the objects at which the nodes stop, one step before the wanted mode.

@@ -14,6 +14,17 @@ use crate::replica::epoch::{Ack, site};
 /// The digits of a digest that reports compare.
 pub(super) const DIGEST_DIGITS: usize = 16;
 
+/// The nodes that one sentence names.
+const NAMED_MAX: usize = 5;
+
+/// `a, b, c, d, e and 7 more`.
+pub fn name_some(names: &[&str]) -> String {
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names[..NAMED_MAX].join(", ")),
+    }
+}
+
 /// Where a node stands with the current order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
@@ -64,10 +75,7 @@ impl Fleet {
         let own = known.iter().find(|report| Some(&report.site) == own_site.as_ref());
         let flags = own.and_then(|report| Some(report.answer.as_ref()?.flags.clone()));
         let mut reports = Vec::new();
-        for node in &order.wanted.nodes {
-            let report = known.iter().find(|report| report.node == *node).cloned();
-            let mut report =
-                report.unwrap_or_else(|| Report { node: node.clone(), ..Report::default() });
+        for mut report in Report::of_nodes(known, order.wanted.nodes.clone()) {
             match report.format() {
                 0 => "has not reported".clone_into(&mut report.says),
                 1 => {}
@@ -76,7 +84,7 @@ impl Fleet {
                 later => {
                     return Err(later_release(
                         id,
-                        &format!("the report of node {node}"),
+                        &format!("the report of node {}", report.node),
                         &format!("format {later}"),
                     ));
                 }

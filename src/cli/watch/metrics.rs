@@ -41,7 +41,8 @@ pub fn read(
     };
     let wal = std::fs::metadata(beside(db, "-wal")).map_or(0, |about| about.len());
     let (mut refused, mut replicas, mut pauses) = (Values::new(), Values::new(), Values::new());
-    for Story { status, nodes, .. } in &stories {
+    for story in &stories {
+        let (status, nodes) = (&story.status, story.nodes());
         let with = |more: &[(&'static str, &str)]| {
             let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
             of(&status.id).into_iter().chain(more).collect()

@@ -49,8 +49,7 @@ impl Estimate {
 /// The data that the page shows for one migration.
 pub struct Story {
     pub status: MigrationStatus,
-    /// What the nodes of its fleet have reported; empty without one.
-    pub nodes: Vec<Report>,
+    fleet: Option<fleet::Fleet>,
     /// The migration file, as it was run.
     text: String,
     samples: Vec<Sample>,
@@ -67,7 +66,7 @@ pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
         let estimate = state::last_event(&conn, &status.id, ESTIMATE)?;
         let changes = ChangeRow::of(&conn, &status.id)?;
         Ok(Story {
-            nodes: fleet::look(db, &status.id).map(|fleet| fleet.reports).unwrap_or_default(),
+            fleet: fleet::look(db, &status.id).ok(),
             text: MigrationRow::read(&conn, &status.id)?.map(|row| row.text).unwrap_or_default(),
             samples: Sample::all(&conn, &status.id)?,
             way: WayStatus::read(&conn, &status.id)?,
@@ -112,6 +111,11 @@ pub fn draw(db: &Path, stories: &[Story], live: bool) -> String {
 }
 
 impl Story {
+    /// What the nodes of its fleet have reported; empty without one.
+    pub fn nodes(&self) -> &[Report] {
+        self.fleet.as_ref().map_or(&[], |fleet| &fleet.reports)
+    }
+
     /// The state in a word, and its CSS class.
     fn state(&self) -> (&'static str, &'static str) {
         let status = &self.status;
@@ -154,12 +158,12 @@ impl Story {
             return Some(format!("{} left", units::seconds(units::float(rest) / rate)));
         }
         let open: Vec<&str> = self
-            .nodes
+            .nodes()
             .iter()
             .filter(|node| node.phase != status.phase.to_string())
             .map(|node| node.node.as_str())
             .collect();
-        (!open.is_empty()).then(|| format!("not on every node yet: {}", open.join(", ")))
+        (!open.is_empty()).then(|| format!("not on every node yet: {}", fleet::name_some(&open)))
     }
 
     fn draw(&self) -> Markup {
@@ -306,21 +310,24 @@ impl Story {
     }
 
     fn fleet(&self) -> Markup {
+        let Some(summary) = self.fleet.as_ref().map(fleet::Fleet::summary) else { return html! {} };
         html! {
-            @if !self.nodes.is_empty() {
-                h2 { "Nodes" }
+            h2 { "Nodes" }
+            @if !summary.counts.is_empty() { ul { @for line in &summary.counts { li { (line) } } } }
+            @if !summary.listed.is_empty() {
                 div.scroll { table {
                     tr { th { "node" } th { "phase" } th.number { "done" } th { "mode" } th { "heard" } th {} }
-                    @for node in &self.nodes { tr {
+                    @for node in &summary.listed { tr {
                         td { (node.node) }
                         td { (node.phase) }
                         td.number { (node.percent) " %" }
                         td { (node.mode) }
                         td { (heard(node)) }
-                            td { (node.says) }
+                        td { (node.says) }
                     } }
                 } }
             }
+            @if let Some(omitted) = &summary.omitted { p.note { (omitted) } }
         }
     }
 }

@@ -12,11 +12,17 @@
 //! `by`, and an [`Answer`] follows the site id in `node_site`. Nodes of both formats can work in one fleet. A higher
 //! number is refused.
 //!
+//! A *brief* report is one of format 2 whose answer has the key [`Brief`]. It abridges its
+//! positions. In a fleet of five or more it leaves `mode`, `phase`, `percent`, `says` and
+//! `updated_at` empty, because every changed cell is a change record. A node writes whole reports
+//! while it has a peer of an earlier release.
+//!
 //! # Invariants
 //! Each process reads the tables in its local database. It writes them as an application would: through the API of
 //! the local Corrosion agent, or with cr-sqlite's extension. Every write is therefore replicated.
 
 mod agent;
+mod cadence;
 mod report;
 mod stamp;
 
@@ -33,7 +39,8 @@ use crate::db::threads;
 use crate::db::{self, Access, Datum, DbError, Doing, Sql, has_table};
 
 pub(crate) use agent::{Agent, AgentStart};
-pub use report::{Answer, AtRest, Refusing, Report, RowDigests};
+pub use cadence::Cadence;
+pub use report::{Answer, AtRest, Brief, Refusing, Report, RowDigests};
 pub use stamp::Stamp;
 
 /// The format of the orders and reports that this release writes. It also reads format 1.
@@ -179,18 +186,26 @@ impl Cluster {
     /// The last report of each node that takes part in a migration. It is empty for a node that has not reported,
     /// or that still has the state of a migration that was removed and started again since.
     pub fn reports(conn: &Connection, migration: &str) -> Result<Vec<Report>, DbError> {
-        let sql = "SELECT n.value, coalesce(json_extract(m.wanted, '$.by'), '') \
-                   FROM dotfill_migrations AS m, json_each(m.wanted, '$.nodes') AS n WHERE m.id = ?1";
-        let nodes: Vec<(String, String)> =
-            conn.all("read the nodes of the fleet", sql, [migration], |row| row.try_into())?;
-        let reports = Report::all(conn, migration)?;
-        let member = |(node, by): (String, String)| {
-            let run = Stamp::split(&by).1.map(|stamp| stamp.run).unwrap_or_default();
-            let report =
-                reports.iter().find(|report| report.node == node && report.is_of_run(&run));
-            report.cloned().unwrap_or(Report { node, ..Report::default() })
-        };
-        Ok(nodes.into_iter().map(member).collect())
+        let what = "read the nodes of the fleet";
+        let sql = "SELECT n.value FROM dotfill_migrations AS m, json_each(m.wanted, '$.nodes') AS n \
+                   WHERE m.id = ?1";
+        let nodes: Vec<String> = conn.all(what, sql, [migration], |row| row.get(0))?;
+        let sql = "SELECT coalesce(wanted ->> 'by', '') FROM dotfill_migrations WHERE id = ?1";
+        let by: Option<String> = conn.first(what, sql, [migration], |row| row.get(0))?;
+        let stamp = by.and_then(|by| Stamp::split(&by).1).unwrap_or_default();
+
+        let mut reports = Report::all(conn, migration)?;
+        reports.retain(|report| report.is_of_run(&stamp.run));
+        Ok(Report::of_nodes(reports, nodes))
+    }
+
+    /// The intervals of a migration's fleet; those of a single node if there is no cluster.
+    pub fn cadence(conn: &Connection, migration: &str) -> Result<Cadence, DbError> {
+        if !has_table(conn, TABLES[1].0)? {
+            return Ok(Cadence::of(1));
+        }
+        let sql = "SELECT count(*) FROM dotfill_replicas WHERE migration = ?1";
+        conn.value("count the reports", sql, [migration]).map(Cadence::of)
     }
 
     /// Replaces the order of a migration.

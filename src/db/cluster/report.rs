@@ -1,9 +1,12 @@
 //! The row of one node in `dotfill_replicas`.
 
-use rusqlite::Connection;
+use std::collections::HashMap;
+use std::ops::Not;
+
+use rusqlite::{Connection, Row};
 use serde::{Deserialize, Serialize};
 
-use super::{FORMAT, TABLES};
+use super::{Cadence, FORMAT, TABLES};
 use crate::db::crdt::positions::Position;
 use crate::db::quote::text;
 use crate::db::{Datum, DbError, Sql};
@@ -48,6 +51,7 @@ pub struct Answer {
     /// As [`Report::phase`].
     pub phase: String,
     /// Whether the node has carried out the order.
+    #[serde(skip_serializing_if = "Not::not")]
     pub done: bool,
     /// Why it cannot.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,7 +67,22 @@ pub struct Answer {
     /// The flags that an order needs on this node, such as ` --crsqlite PATH`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub flags: String,
+    /// Present in a brief report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub brief: Option<Brief>,
+    /// Set in a whole report of a node that can read brief ones.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub reads_brief: bool,
 }
+
+/// The values of `updated_at`, `percent` and `says` in a brief report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Brief(pub i64, pub u8, pub String);
+
+/// A brief acknowledgement leaves the cell `mode` empty.
+const SELECT: &str = "SELECT node, node_site, \
+    coalesce(iif(json_valid(ack), ack ->> 'mode', NULL), mode), \
+    phase, percent, digest, ack, says, updated_at FROM dotfill_replicas WHERE migration = ?1";
 
 /// A node that refuses old writes. Every old write that it accepted in this round is within `position`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +101,7 @@ pub struct RowDigests {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub sources: String,
     /// Whether rows were written since.
+    #[serde(skip_serializing_if = "Not::not")]
     pub outdated: bool,
     /// Present if no row has changed since before they were read, and another node reports other values.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,37 +120,77 @@ pub struct AtRest {
 impl Report {
     /// The reports about a migration, by node name.
     pub fn all(conn: &Connection, migration: &str) -> Result<Vec<Self>, DbError> {
-        let sql = "SELECT node, node_site, mode, phase, percent, digest, ack, says, updated_at \
-                   FROM dotfill_replicas WHERE migration = ?1 ORDER BY node";
-        conn.all("read the reports of the nodes", sql, [migration], |row| {
-            let (site, answer) = split_site(&row.get::<_, String>(1)?);
-            let readable = answer.as_ref().filter(|answer| answer.format == FORMAT);
-            Ok(Self {
-                node: row.get(0)?,
-                site,
-                mode: row.get(2)?,
-                phase: readable.map_or_else(|| row.get(3), |answer| Ok(answer.phase.clone()))?,
-                percent: row.get(4)?,
-                digest: row.get(5)?,
-                ack: row.get(6)?,
-                says: row.get(7)?,
-                updated_at: row.get(8)?,
-                answer,
-            })
+        let sql = format!("{SELECT} ORDER BY node");
+        conn.all("read the reports of the nodes", &sql, [migration], Self::from_row)
+    }
+
+    /// The report of one node; an empty one if there is none.
+    pub fn read(conn: &Connection, migration: &str, node: &str) -> Result<Self, DbError> {
+        let sql = format!("{SELECT} AND node = ?2");
+        let report = conn.first("read a node's report", &sql, [migration, node], Self::from_row)?;
+        Ok(report.unwrap_or_default())
+    }
+
+    /// The report of each of `nodes`; an empty one for a node that has none.
+    pub fn of_nodes(reports: Vec<Self>, mut nodes: Vec<String>) -> Vec<Self> {
+        let mut known: HashMap<_, _> =
+            reports.into_iter().map(|report| (report.node.clone(), report)).collect();
+        let take = |node| known.remove(&node).unwrap_or(Self { node, ..Self::default() });
+        nodes.dedup();
+        nodes.into_iter().map(take).collect()
+    }
+
+    fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
+        let (site, answer) = split_site(&row.get::<_, String>(1)?);
+        let readable = answer.as_ref().filter(|answer| answer.format == FORMAT);
+        let Brief(updated_at, percent, says) = match readable.and_then(|it| it.brief.clone()) {
+            Some(brief) => brief,
+            None => Brief(row.get(8)?, row.get(4)?, row.get(7)?),
+        };
+        Ok(Self {
+            node: row.get(0)?,
+            site,
+            mode: row.get(2)?,
+            phase: readable.map_or_else(|| row.get(3), |answer| Ok(answer.phase.clone()))?,
+            percent,
+            digest: row.get(5)?,
+            ack: row.get(6)?,
+            says,
+            updated_at,
+            answer,
         })
     }
 
+    /// Whether this is a brief report.
+    pub fn is_brief(&self) -> bool {
+        self.answer.as_ref().is_some_and(|answer| answer.brief.is_some())
+    }
+
+    /// Whether the node has reported, and runs a release that cannot read brief reports.
+    pub fn needs_whole_reports(&self) -> bool {
+        let reads_brief = self.answer.as_ref().is_some_and(|answer| answer.reads_brief);
+        self.format() > 0 && !self.is_brief() && !reads_brief
+    }
+
+    /// The position at which the node began to refuse old writes in `round`.
+    pub fn refusing_in(&self, round: u32) -> Option<&Position> {
+        let refusing = self.answer.as_ref()?.refusing.as_ref()?;
+        (refusing.round == round).then_some(&refusing.position)
+    }
+
     /// The cells that a node's service writes. `mode` and `ack` are written with each acknowledgement.
-    pub fn cells(&self) -> Vec<(&'static str, Datum)> {
+    pub fn cells(&self, cadence: Cadence) -> Vec<(&'static str, Datum)> {
         let text = |text: &str| Datum::Text(text.into());
         let answer = self.answer.as_ref().map(|answer| format!(" {}", serde_json::json!(answer)));
+        let empty = Self::default();
+        let spread = if self.is_brief() && !cadence.fills_all_cells() { &empty } else { self };
         vec![
             ("node_site", text(&(self.site.clone() + &answer.unwrap_or_default()))),
-            ("phase", text(&self.phase)),
-            ("percent", Datum::Integer(self.percent.into())),
+            ("phase", text(&spread.phase)),
+            ("percent", Datum::Integer(spread.percent.into())),
             ("digest", text(&self.digest)),
-            ("says", text(&self.says)),
-            ("updated_at", Datum::Integer(self.updated_at)),
+            ("says", text(&spread.says)),
+            ("updated_at", Datum::Integer(spread.updated_at)),
         ]
     }
 
@@ -169,8 +229,10 @@ fn split_site(cell: &str) -> (String, Option<Answer>) {
         format: u32,
     }
     let Some((site, json)) = cell.split_once(' ') else { return (cell.to_owned(), None) };
-    let format = serde_json::from_str::<Marker>(json).map_or(0, |marker| marker.format);
-    let answer = serde_json::from_str(json).ok().filter(|_| format == FORMAT);
-    let later = || Answer { format: format.max(FORMAT + 1), ..Answer::default() };
+    let answer = serde_json::from_str::<Answer>(json).ok().filter(|answer| answer.format == FORMAT);
+    let later = || {
+        let format = serde_json::from_str::<Marker>(json).map_or(0, |marker| marker.format);
+        Answer { format: format.max(FORMAT + 1), ..Answer::default() }
+    };
     (site.to_owned(), Some(answer.unwrap_or_else(later)))
 }

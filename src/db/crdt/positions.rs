@@ -4,6 +4,8 @@
 //! A *position* maps site ids to versions. A replica's position has, for each site, the highest `db_version` up to
 //! which every version has been applied. cr-sqlite 0.16 keeps no version per site, so its position is empty.
 
+mod abridged;
+
 use std::collections::BTreeMap;
 
 use rusqlite::Connection;
@@ -13,17 +15,11 @@ use super::crsqlite::CrTable;
 use super::{corrosion, environment};
 use crate::db::{DbError, Doing, Sql};
 
+pub use abridged::Present;
+
 /// Versions by site id, in hexadecimal digits. A site that is absent has version 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position(BTreeMap<String, i64>);
-
-/// A site of which a replica has too little.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Missing<'p> {
-    pub site: &'p str,
-    pub has: i64,
-    pub needs: i64,
-}
 
 impl Position {
     /// The position of this replica.
@@ -115,19 +111,9 @@ impl Position {
         }
     }
 
-    /// The first site of which this position has less than `needed`.
-    pub fn missing<'p>(&self, needed: &'p Self) -> Option<Missing<'p>> {
-        let all = needed.0.iter().map(|(site, needs)| Missing {
-            site,
-            has: self.of(site),
-            needs: *needs,
-        });
-        all.into_iter().find(|one| one.has < one.needs)
-    }
-
     /// Whether this position has everything that `needed` has.
     pub fn covers(&self, needed: &Self) -> bool {
-        self.missing(needed).is_none()
+        needed.0.iter().all(|(site, version)| self.of(site) >= *version)
     }
 
     fn of(&self, site: &str) -> i64 {
@@ -165,7 +151,7 @@ mod tests {
         assert_eq!(received, position(r#"{"aa":9,"bb":3,"cc":5,"dd":9}"#));
         assert!(received.covers(&position(r#"{"aa":9,"bb":3}"#)));
         let needed = position(r#"{"aa":1,"bb":4}"#);
-        assert_eq!(received.missing(&needed), Some(Missing { site: "bb", has: 3, needs: 4 }));
+        assert!(!received.covers(&needed));
         assert!(!received.covers(&position(r#"{"ee":1}"#)));
     }
 }

@@ -1,14 +1,17 @@
 //! The questions about gates that only a cluster can answer, or only a fleet's service and orders ask.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
+
+use rusqlite::Connection;
 
 use super::fleet::Meeting;
 use super::gate::{Facts, Gate, Others, back, forward};
 use super::{Ack, Condition, sets_in};
 use crate::db::DbError;
 use crate::db::cluster::{Cluster, Report};
-use crate::db::crdt::positions::Position;
+use crate::db::crdt::positions::{Position, Present};
 use crate::db::crdt::reader;
 use crate::job::error::Result;
 use crate::job::state::{Mode, ModeRow};
@@ -32,7 +35,18 @@ impl Meeting {
         own: &str,
         round: u32,
     ) -> Result<AcceptedWrites, DbError> {
-        self.compare_positions(migration, &|report| (report.node != own).then_some(round))
+        let Some((conn, reports)) = self.reports_with_positions(migration)? else {
+            return Ok(AcceptedWrites::Unknown);
+        };
+        let sites = reports.iter().map(|report| report.site.clone());
+        let present = Present::read(&conn, sites.collect())?;
+
+        let mut peers = reports.iter().filter(|report| report.node != own);
+        Ok(if peers.all(|peer| has_reached(&present, peer, round)) {
+            AcceptedWrites::Received
+        } else {
+            AcceptedWrites::InFlight
+        })
     }
 
     /// Whether this replica has reached the position of every replica that has closed the epoch.
@@ -41,40 +55,44 @@ impl Meeting {
         migration: &str,
         others: &Others,
     ) -> Result<bool, DbError> {
-        let round_of = |report: &Report| {
-            let ack = others.acks().find(|ack| ack.replica == report.node && ack.has_closed());
-            ack.map(|ack| ack.round)
+        let Some((conn, reports)) = self.reports_with_positions(migration)? else {
+            return Ok(false);
         };
-        Ok(self.compare_positions(migration, &round_of)? == AcceptedWrites::Received)
+        let closed = others.acks().filter(|ack| ack.has_closed());
+        let closed: BTreeMap<_, _> = closed.map(|ack| (&ack.replica, ack.round)).collect();
+
+        for round in closed.values().copied().collect::<BTreeSet<_>>() {
+            let members = reports.iter().filter(|report| report.refusing_in(round).is_some());
+            let present = Present::read(&conn, members.map(|it| it.site.clone()).collect())?;
+            // An abridged position relies on those of all other members.
+            let needs_all =
+                reports.iter().filter_map(|it| it.refusing_in(round)).any(Position::is_abridged);
+            let mut needed = reports.iter().filter(|report| {
+                closed.get(&report.node) == Some(&round)
+                    || (needs_all && report.refusing_in(round).is_some())
+            });
+            if !needed.all(|report| has_reached(&present, report, round)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
-    /// `round_of` selects the replicas, and the round that each must report.
-    fn compare_positions(
+    /// The reports of a cluster, unless one of its nodes cannot report positions.
+    fn reports_with_positions(
         &self,
         migration: &str,
-        round_of: &dyn Fn(&Report) -> Option<u32>,
-    ) -> Result<AcceptedWrites, DbError> {
-        let Self::Cluster(cluster) = self else { return Ok(AcceptedWrites::Unknown) };
+    ) -> Result<Option<(Connection, Vec<Report>)>, DbError> {
+        let Self::Cluster(cluster) = self else { return Ok(None) };
         let conn = cluster.reader()?;
-        let members = Cluster::reports(&conn, migration)?;
-        if members.iter().any(|report| report.answer.is_none() && !report.ack.is_empty()) {
-            return Ok(AcceptedWrites::Unknown);
-        }
-        let received = Position::received(&conn)?;
-        let is_received = |report: &Report| {
-            let refusing = report.answer.as_ref().and_then(|answer| answer.refusing.as_ref());
-            round_of(report).is_none_or(|round| {
-                refusing.is_some_and(|theirs| {
-                    theirs.round == round && received.covers(&theirs.position)
-                })
-            })
-        };
-        Ok(if members.iter().all(is_received) {
-            AcceptedWrites::Received
-        } else {
-            AcceptedWrites::InFlight
-        })
+        let reports = Cluster::reports(&conn, migration)?;
+        let has_positions = reports.iter().all(|it| it.answer.is_some() || it.ack.is_empty());
+        Ok(has_positions.then_some((conn, reports)))
     }
+}
+
+fn has_reached(present: &Present, peer: &Report, round: u32) -> bool {
+    peer.refusing_in(round).is_some_and(|theirs| present.lacks(theirs, &peer.site).is_none())
 }
 
 /// The first condition of the step to `to` that the acknowledgements do not meet. Reads no rows, so a service can

@@ -28,7 +28,7 @@ use serde_json::Value;
 
 use super::gate::{Facts, version};
 use super::{check_has_sets, sets_in, site};
-use crate::db::cluster::{Cluster, Report};
+use crate::db::cluster::{Cadence, Cluster, Report};
 use crate::db::crdt::reader;
 use crate::db::output::{NewFile, make_folder};
 use crate::db::{self, Datum, DbError, Doing};
@@ -222,8 +222,16 @@ impl Meeting {
         let known = self.read(&ack.migration, &ack.replica)?;
         // Each write is sent to every node.
         if known.is_none_or(|known| Ack { at: ack.at.clone(), ..known } != *ack) {
-            let text = serde_json::json!(ack).to_string();
-            let cells = [("ack", text.as_str()), ("mode", ack.mode.as_str())];
+            let reports = Cluster::reports(&cluster.reader()?, &ack.migration)?;
+            let is_brief = reports.iter().any(|own| own.node == ack.replica && own.is_brief())
+                && !Cadence::of(reports.len()).fills_all_cells()
+                && !reports.iter().any(Report::needs_whole_reports);
+            let (text, mode) = if is_brief {
+                (ack.to_brief(), "")
+            } else {
+                (serde_json::json!(ack).to_string(), ack.mode.as_str())
+            };
+            let cells = [("ack", text.as_str()), ("mode", mode)];
             let cells = cells.map(|(name, text)| (name, Datum::Text(text.into())));
             cluster.report(&ack.migration, &ack.replica, &cells)?;
         }
@@ -328,10 +336,11 @@ impl Ack {
     }
 
     /// The acknowledgement in a node's report, if there is one.
-    fn of_report(
-        migration: &str,
-        Report { node, ack, .. }: &Report,
-    ) -> Result<Option<Self>, DbError> {
+    pub(crate) fn of_report(migration: &str, report: &Report) -> Result<Option<Self>, DbError> {
+        if let Some(ack) = Self::from_brief(migration, report) {
+            return Ok(Some(ack));
+        }
+        let Report { node, ack, .. } = report;
         (!ack.is_empty()).then(|| Self::parse(ack, Path::new(node), migration, node)).transpose()
     }
 
@@ -353,7 +362,7 @@ impl Ack {
     }
 
     /// Whether it has found that the epoch is closed everywhere.
-    pub(super) const fn has_closed(&self) -> bool {
+    pub(crate) const fn has_closed(&self) -> bool {
         self.is_ahead() && !self.is_closing
     }
 }

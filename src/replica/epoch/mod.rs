@@ -2,6 +2,7 @@
 //! what becomes of old writes. The triggers that refuse or note those are part of a set's schema, in
 //! [`crate::derived::kind::set::epoch`]; the modes themselves are in [`crate::job::state`].
 
+mod brief_ack;
 mod catch_up;
 pub(crate) mod chain;
 mod cluster;
@@ -29,6 +30,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::{ChangeRow, Phase, rows_dirty};
 use crate::migration::Migration;
 
+pub(crate) use brief_ack::expand_ack;
 pub(crate) use cluster::{blocks_going_back, waits_for_others};
 pub use compact::Compaction;
 pub(crate) use compact::is_left;

@@ -387,13 +387,16 @@ pub(crate) struct Follower {
     rests: Option<Instant>,
     /// When the cluster was last checked for a replica that has reopened the epoch.
     polled: Instant,
+    /// The interval at which the reports of the other replicas are read.
+    asks: Duration,
 }
 
 impl Follower {
     /// For the sets of a job, all of which have begun.
     pub fn new(job: &Job<'_>) -> Result<Self> {
         let sets = sets_in(job.conn(), job.migration)?;
-        Ok(Self { sets, grown: None, looked: false, rests: None, polled: Instant::now() })
+        let asks = ASKS + Cluster::cadence(job.conn(), job.id())?.reading_delay();
+        Ok(Self { sets, asks, grown: None, looked: false, rests: None, polled: Instant::now() })
     }
 
     /// Settles what is noted, and lets new objects join the cohort, at most so often.
@@ -408,7 +411,7 @@ impl Follower {
         if self.rests.is_some_and(|until| Instant::now() < until) {
             return Ok(Settled::default());
         }
-        if row.mode == Mode::ReadNewWriteNew && !row.is_closing && self.polled.elapsed() >= ASKS {
+        if row.mode == Mode::ReadNewWriteNew && !row.is_closing && self.polled.elapsed() >= self.asks {
             // A replica that went back and forward again waits until this one has joined its round.
             agree(job, &mut self.sets, true)?;
             self.polled = Instant::now();
@@ -417,7 +420,7 @@ impl Follower {
         self.looked = true;
         let is_closing = self.sets.iter().any(|set| set.mode.is_closing);
         let rests =
-            if settled.owed.is_empty() { is_closing.then_some(ASKS) } else { Some(PATIENCE) };
+            if settled.owed.is_empty() { is_closing.then_some(self.asks) } else { Some(PATIENCE) };
         self.rests = rests.map(|time| Instant::now() + time);
         Ok(settled)
     }

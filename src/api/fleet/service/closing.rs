@@ -21,8 +21,9 @@ use super::job::{Job, State};
 use super::plan::Next;
 use crate::api::engine::{self, LookOptions};
 use crate::api::fleet::orders::End;
+use crate::api::fleet::view::name_some;
 use crate::db::cluster::Report;
-use crate::db::crdt::positions::Position;
+use crate::db::crdt::positions::{Position, Present};
 use crate::db::crdt::reader;
 use crate::db::keys::has_row_key;
 use crate::db::{DbError, Range, Splitter, Sql, has_table};
@@ -33,19 +34,16 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Quiet;
 use crate::job::state::{ChangeRow, Mode, Phase};
 use crate::migration::Migration;
-use crate::replica::epoch::{is_left, sets_in};
+use crate::replica::epoch::{is_left, sets_in, site};
 
 /// The rows that one snapshot of the check reads.
 const RANGE_ROWS: u64 = 8192;
-
-/// The positions that this node has to reach, or the reason why they are not known yet.
-pub(super) type Needed = std::result::Result<Vec<(String, Position)>, String>;
 
 /// The names of the nodes whose report matches, if there are any.
 fn names(peers: &[Report], matches: impl Fn(&Report) -> bool) -> Option<String> {
     let names: Vec<&str> =
         peers.iter().filter(|peer| matches(peer)).map(|peer| peer.node.as_str()).collect();
-    (!names.is_empty()).then(|| names.join(", "))
+    (!names.is_empty()).then(|| name_some(&names))
 }
 
 fn is_closed(report: &Report) -> bool {
@@ -72,8 +70,7 @@ impl Node<'_> {
             return Ok(Next::WaitFor(format!("waiting for {names} to be ready to close")));
         }
         Self::record_position(job, conn, state, Phase::Following)?;
-        let needed = Self::positions_of(conn, &job.id, state, &peers)?;
-        Ok(missing(&Position::received(conn)?, &needed).map_or(Next::Act, Next::WaitFor))
+        Ok(missing_writes(conn, &job.id, state, &peers)?.map_or(Next::Act, Next::WaitFor))
     }
 
     /// Operation 4, for a node that is closed. The inspector does the check.
@@ -91,49 +88,38 @@ impl Node<'_> {
             return Ok(Next::Nothing);
         }
         Self::record_position(job, conn, state, Phase::Closed)?;
-        let needed = self.needed_after_closing(conn, &job.id, state)?;
-        Ok(match &state.attempt.checked {
-            Some((position, _)) if missing(position, &needed).is_none() => Next::Nothing,
-            _ => Next::WaitFor(
-                missing(&Position::received(conn)?, &needed)
-                    .unwrap_or_else(|| "checking for late rows".to_owned()),
-            ),
-        })
+
+        let Some(awaited) = self.awaited_after_closing(conn, &job.id, state)? else {
+            return Ok(if state.attempt.has_checked_all() {
+                Next::Nothing
+            } else {
+                Next::WaitFor("checking for late rows".to_owned())
+            });
+        };
+        // A node may have joined since the last check.
+        job.update(state, |attempt| {
+            attempt.was_done = false;
+            if let Some(checked) = &mut attempt.checked {
+                checked.is_complete = false;
+            }
+        });
+        Ok(Next::WaitFor(awaited))
     }
 
-    /// The positions at which the other nodes have closed.
-    pub(super) fn needed_after_closing(
+    /// What keeps this node from having everything that the others wrote until they closed.
+    pub(super) fn awaited_after_closing(
         &self,
         conn: &Connection,
         id: &str,
         state: &State,
-    ) -> Result<Needed> {
+    ) -> Result<Option<String>> {
         let peers = self.peers(conn, id)?;
         match names(&peers, |peer| !is_closed(peer)) {
-            Some(names) => Ok(Err(format!("waiting for {names} to close"))),
-            None => Self::positions_of(conn, id, state, &peers),
+            Some(names) => Ok(Some(format!("waiting for {names} to close"))),
+            // Later writes change the hash of a position that was reached.
+            None if state.attempt.has_checked_all() => Ok(None),
+            None => missing_writes(conn, id, state, &peers),
         }
-    }
-
-    fn positions_of(
-        conn: &Connection,
-        id: &str,
-        state: &State,
-        peers: &[Report],
-    ) -> Result<Needed> {
-        let mut needed = Vec::new();
-        for peer in peers {
-            let position = match peer.answer_to(&state.order.stamp.order) {
-                Some(answer) => answer.closing.clone(),
-                None if peer.format() == 1 => Some(peer.position_of_phase(conn, id)?),
-                None => None,
-            };
-            let Some(position) = position else {
-                return Ok(Err(format!("waiting for {} to agree to close", peer.node)));
-            };
-            needed.push((peer.node.clone(), position));
-        }
-        Ok(Ok(needed))
     }
 
     /// Takes this node's position once in each phase.
@@ -151,19 +137,30 @@ impl Node<'_> {
     }
 }
 
-/// What a node at `position` still waits for.
-pub(super) fn missing(position: &Position, needed: &Needed) -> Option<String> {
-    let needed = match needed {
-        Ok(needed) => needed,
-        Err(unknown) => return Some(unknown.clone()),
-    };
-    needed.iter().find_map(|(node, theirs)| {
-        let missing = position.missing(theirs)?;
-        Some(format!(
-            "waiting for writes that {node} has (site {} up to version {})",
-            missing.site, missing.needs
-        ))
-    })
+/// What this node lacks of the positions at which its peers agreed to close, or closed.
+fn missing_writes(
+    conn: &Connection,
+    id: &str,
+    state: &State,
+    peers: &[Report],
+) -> Result<Option<String>> {
+    let members = peers.iter().map(|peer| peer.site.clone()).chain(site(conn, id)?.0);
+    let present = Present::read(conn, members.collect())?;
+
+    for peer in peers {
+        let position = match peer.answer_to(&state.order.stamp.order) {
+            Some(answer) => answer.closing.clone(),
+            None if peer.format() == 1 => Some(peer.position_of_phase(conn, id)?),
+            None => None,
+        };
+        let Some(position) = position else {
+            return Ok(Some(format!("waiting for {} to agree to close", peer.node)));
+        };
+        if let Some(writes) = present.lacks(&position, &peer.site) {
+            return Ok(Some(format!("waiting for writes that {} has ({writes})", peer.node)));
+        }
+    }
+    Ok(None)
 }
 
 /// Rows that were written by old clients and reached this node after it had closed.

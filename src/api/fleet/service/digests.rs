@@ -27,6 +27,8 @@ use crate::replica::epoch::rows_waiting;
 
 /// How long rows must be unchanged before they are read again.
 const QUIET_FOR: Duration = Duration::from_secs(1);
+/// The same for a closed migration.
+const QUIET_AFTER_CLOSING: Duration = Duration::from_secs(15);
 /// How long a node tries to renew its digests before it reports them as outdated.
 const OUTDATED_AFTER: Duration = Duration::from_secs(2);
 
@@ -104,6 +106,16 @@ fn rows_of(report: &Report) -> Option<&RowDigests> {
     report.answer.as_ref()?.rows.as_ref()
 }
 
+/// Whether a node that has finished closing keeps its reported digests. It replaces only digests
+/// that have not shown the nodes to be equal, and only once the application has stopped writing.
+fn stays_silent(own: &Report, peers: &[Report], quiet_for: Duration) -> bool {
+    let has_closed = own.answer.as_ref().is_some_and(|it| it.done && it.closing.is_some());
+    rows_of(own).filter(|_| has_closed).is_some_and(|rows| {
+        let is_equal = peers.iter().filter_map(rows_of).all(|theirs| theirs.values == rows.values);
+        (is_equal && !rows.outdated) || quiet_for < QUIET_AFTER_CLOSING
+    })
+}
+
 impl Node<'_> {
     pub(super) fn renew_digests(
         &self,
@@ -117,11 +129,15 @@ impl Node<'_> {
         digests.seen.take_if(|(seen, _)| *seen != mark);
         let quiet_for =
             digests.seen.get_or_insert_with(|| (mark.clone(), Instant::now())).1.elapsed();
+        let (own, peers) = (self.own_report(conn, &job.id)?, self.peers(conn, &job.id)?);
+        if local.row.phase == Phase::Closed && stays_silent(&own, &peers, quiet_for) {
+            job.state.lock().keep_digests_of(&own);
+            return Ok(());
+        }
         let last = digests.last.get_or_insert_with(|| {
             let values = recorded(&local.row).map(|proof| proof.digest).unwrap_or_default();
             Reading { values, sources: String::new(), mark: mark.clone() }
         });
-        let peers = self.peers(conn, &job.id)?;
         let values = shorten(&last.values);
         let is_disputed = peers.iter().filter_map(rows_of).any(|rows| rows.values != values);
         let has_changed = last.mark != mark;
@@ -184,6 +200,15 @@ fn at_rest(
         relevant.extend(&theirs.written);
     }
     let received = Position::received(conn)?.capped_by(&relevant);
-    Ok((ChangeStamp::read(conn, id)? == *mark)
-        .then(|| AtRest { written: mark.written.clone(), received }))
+    if ChangeStamp::read(conn, id)? != *mark {
+        return Ok(None);
+    }
+
+    let written = mark.written.clone();
+    if (written.is_short() && received.is_short()) || peers.iter().any(Report::needs_whole_reports) {
+        return Ok(Some(AtRest { written, received }));
+    }
+    // Two nodes with the same last writes, and no gap before them, have each other's writes.
+    let hashed = written.fingerprint();
+    Ok(received.covers(&written).then(|| AtRest { written: hashed.clone(), received: hashed }))
 }

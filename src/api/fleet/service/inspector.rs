@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::Node;
-use super::closing::{LateRows, missing};
+use super::closing::LateRows;
 use super::digests::{ChangeStamp, Digests};
-use super::job::{Job, Local, State};
+use super::job::{Checked, Job, Local, State};
 use crate::api::engine::{self, AckOptions, LookOptions};
 use crate::db::crdt::corrosion::Backlog;
-use crate::db::crdt::positions::Position;
 use crate::db::threads;
 use crate::job::error::Result;
 use crate::job::panics::caught;
@@ -22,6 +21,8 @@ use crate::job::state::{Mode, Phase};
 use crate::migration::Migration;
 
 const POLL_EVERY: Duration = Duration::from_millis(300);
+/// The shortest steady interval of an acknowledgement that blocks a gate.
+const ACK_EVERY: Duration = Duration::from_secs(5);
 /// The time before the inspector tries again after an error.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// How long late rows must last before they are reported: a row is incomplete if its update overtakes its insert.
@@ -91,7 +92,7 @@ impl Check {
 impl Node<'_> {
     pub(super) fn inspect(&self, job: &Job) {
         let mut memory = Memory {
-            acks: Pacer::new(Duration::from_secs(5), 5),
+            acks: Pacer::new(ACK_EVERY, 5),
             checks: Pacer::new(Duration::from_secs(30), 20),
             last_check: None,
             digests: Digests::new(),
@@ -106,7 +107,10 @@ impl Node<'_> {
                 self.monitor.warn(message);
             }
             job.state.lock().inspector_error.clone_from(&message);
-            threads::rest(if message.is_some() { RETRY_AFTER } else { POLL_EVERY }, &job.is_over);
+            let cadence = job.state.lock().order.wanted.cadence();
+            memory.acks.every = ACK_EVERY.max(cadence.grace());
+            let rest = if message.is_some() { RETRY_AFTER } else { POLL_EVERY };
+            threads::rest(rest + cadence.reading_delay(), &job.is_over);
             logged = message;
         }
     }
@@ -180,17 +184,14 @@ impl Node<'_> {
         if state.attempt.may_reopen {
             return Ok(());
         }
-        let needed = self.needed_after_closing(conn, &job.id, state)?;
         // The position is read first, so that the check covers at least that much.
-        let position = Position::received(conn)?;
+        let is_complete = self.awaited_after_closing(conn, &job.id, state)?.is_none();
         let mark = ChangeStamp::read(conn, &job.id)?;
         let known = state.attempt.checked.as_ref();
-        let reported = known.and_then(|(_, failure)| failure.as_ref());
+        let reported = known.and_then(|checked| checked.failure.as_ref());
         let last = memory.last_check.as_ref();
         let suspicion = last.filter(|last| last.failing_since.is_some() && reported.is_none());
-        let is_awaited = known.is_none_or(|(checked, _)| {
-            missing(checked, &needed).is_some() && missing(&position, &needed).is_none()
-        });
+        let is_awaited = known.is_none_or(|checked| is_complete && !checked.is_complete);
         let is_due = match suspicion {
             Some(suspicion) if suspicion.is_too_early(conn)? => return Ok(()),
             Some(_) => true,
@@ -217,7 +218,7 @@ impl Node<'_> {
         if let Some(failure) = failure.as_ref().filter(|failure| reported != Some(failure)) {
             self.monitor.warn(&format!("{}: {failure}", job.id));
         }
-        job.update(state, |attempt| attempt.checked = Some((position, failure)));
+        job.update(state, |attempt| attempt.checked = Some(Checked { is_complete, failure }));
         Ok(())
     }
 }

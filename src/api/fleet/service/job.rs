@@ -82,13 +82,28 @@ pub(super) struct Attempt {
     pub closing: Option<(Phase, Position)>,
     /// Whether the worker has yet to decide if late rows are to be derived.
     pub may_reopen: bool,
-    /// The position up to which the closed migration was checked for late rows, and the result.
-    pub checked: Option<(Position, Option<String>)>,
+    /// The last check of the closed migration for late rows.
+    pub checked: Option<Checked>,
+    /// When the reports of the other nodes were last read for a decision.
+    pub planned_at: Option<Instant>,
     /// Whether the last service reported this order as done.
     pub was_done: bool,
 }
 
+/// The result of a check for late rows.
+#[derive(Clone, Debug)]
+pub(super) struct Checked {
+    /// Whether this node had everything that the others wrote until they closed.
+    pub is_complete: bool,
+    pub failure: Option<String>,
+}
+
 impl Attempt {
+    /// Whether a check for late rows has covered all that the others wrote until they closed.
+    pub fn has_checked_all(&self) -> bool {
+        self.checked.as_ref().map_or(self.was_done, |checked| checked.is_complete)
+    }
+
     /// Ends the rest after a failed gate, once: the writes of a node that refuses old writes may have overtaken its
     /// acknowledgement, and failed that gate.
     pub fn notice_peer_ahead(&mut self) {
@@ -162,6 +177,12 @@ impl State {
         self.was_closed && self.order.wanted.end == Some(End::Close) && !self.is_outdated()
     }
 
+    /// Repeats the digests of this node's last report.
+    pub fn keep_digests_of(&mut self, last: &Report) {
+        self.rows = last.answer.as_ref().and_then(|answer| answer.rows.clone());
+        self.digest.clone_from(&last.digest);
+    }
+
     fn begin(&mut self, id: &str, order: Order) {
         self.migration = order.wanted.migration(id).ok().map(Arc::new);
         let may_reopen = order.stamp.is_retry && order.wanted.end == Some(End::Close);
@@ -196,7 +217,15 @@ impl Job {
         if let Some(answer) = last.answer_to(&state.order.stamp.order).filter(|_| is_same_site) {
             state.attempt.may_reopen = false;
             state.attempt.was_done = answer.done;
-            state.attempt.closing = Phase::named(&answer.phase).zip(answer.closing.clone());
+            // The sites that an abridged position omits are lost. A later position is as safe.
+            let closing = match &answer.closing {
+                Some(position) if position.is_abridged() => Some(Position::received(conn)?),
+                whole => whole.clone(),
+            };
+            state.attempt.closing = Phase::named(&answer.phase).zip(closing);
+            if was_closed {
+                state.keep_digests_of(last);
+            }
         }
         let (wake, is_over) = (Arc::default(), Arc::default());
         Ok(Self {
@@ -219,6 +248,17 @@ impl Job {
             state.begin(&self.id, order);
             self.wake.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Whether it is time to read all reports again. A new order or new limits do not wait.
+    pub fn take_turn_to_plan(&self) -> bool {
+        let mut state = self.state.lock();
+        let delay = state.order.wanted.cadence().reading_delay();
+        let is_due = state.attempt.planned_at.is_none_or(|at| at.elapsed() >= delay);
+        if is_due {
+            state.attempt.planned_at = Some(Instant::now());
+        }
+        is_due || state.has_new_limits
     }
 
     pub fn snapshot(&self) -> State {

@@ -10,7 +10,9 @@ mod closing;
 mod digests;
 mod inspector;
 mod job;
+mod news;
 mod plan;
+mod positions;
 mod reporter;
 mod worker;
 
@@ -124,6 +126,9 @@ impl Node<'_> {
             Arc::clone(jobs.entry(id.to_owned()).or_insert(job))
         };
         job.receive(order);
+        if !job.take_turn_to_plan() {
+            return Ok(());
+        }
         let planned = self.plan(&job, conn);
         self.report(&job, conn).and(planned)
     }
@@ -156,8 +161,7 @@ impl Node<'_> {
 
     /// This node's last report; an empty one if there is none.
     fn own_report(&self, conn: &Connection, id: &str) -> Result<Report> {
-        let own = Report::all(conn, id)?.into_iter().find(|report| report.node == self.name);
-        Ok(own.unwrap_or_default())
+        Ok(Report::read(conn, id, self.name)?)
     }
 
     /// The reports of the other nodes of the current run.

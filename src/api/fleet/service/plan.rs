@@ -152,7 +152,7 @@ impl Node<'_> {
         let wanted = &state.order.wanted;
         // A copy of another node's database has that node's name.
         let has_name = FleetRow::read(conn, id)?.is_some_and(|fleet| fleet.replica == self.name);
-        let ack = serde_json::from_str::<Ack>(&self.own_report(conn, id)?.ack).ok();
+        let ack = Ack::of_report(id, &self.own_report(conn, id)?).ok().flatten();
         Ok(ack.filter(|ack| {
             has_name
                 && (ack.mode, ack.round, ack.is_closing) == (mode.mode, mode.round, mode.is_closing)

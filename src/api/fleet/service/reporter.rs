@@ -1,26 +1,23 @@
-//! A node's report: what it says, and when it is sent. Every report is a replicated write, so few are sent.
+//! A node's report: what it says. `news` decides when it is sent.
 
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
 use super::Node;
-use super::closing::missing;
 use super::job::{Job, Local, State, Trouble};
+use super::news::is_due;
 use super::plan::next_step;
+use super::positions::Audience;
 use crate::api::fleet::orders::{End, REMOVED, refusing};
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
-use crate::db::cluster::{Answer, FORMAT, Refusing, Report};
+use crate::db::cluster::{Answer, Brief, FORMAT, Report};
 use crate::job::error::Result;
 use crate::job::state::{ClosedObjects, Phase};
-use crate::replica::epoch::site;
+use crate::replica::epoch::{expand_ack, site};
 
-/// The intervals at which a node reports a new reason for waiting, its progress, and that it is alive.
-const REASON_EVERY: Duration = Duration::from_secs(3);
-const PROGRESS_EVERY: Duration = Duration::from_secs(30);
-const IDLE_EVERY: Duration = Duration::from_mins(5);
-/// A change of mode that takes less than this is reported only when it is done.
-const MODE_GRACE: Duration = Duration::from_secs(3);
+/// The longest message in a report. The service's log has the whole text.
+const MESSAGE_BYTES_MAX: usize = 800;
 /// How long following must run again before its last error no longer counts.
 const RECOVERED_AFTER: Duration = Duration::from_secs(3);
 
@@ -29,11 +26,22 @@ impl Node<'_> {
     pub(super) fn report(&self, job: &Job, conn: &Connection) -> Result<()> {
         let _reporting = job.reporting.lock();
         let state = job.snapshot();
-        let (last, now) = (self.own_report(conn, &job.id)?, self.compose(job, conn, &state)?);
-        if !is_due(&state, &last, &now) {
+        let audience = Audience {
+            conn,
+            state: &state,
+            site: site(conn, &job.id)?.0.unwrap_or_default(),
+            last: self.own_report(conn, &job.id)?,
+            peers: self.peers(conn, &job.id)?,
+        };
+        if !audience.reads_brief() {
+            expand_ack(&self.cluster, &job.id, &audience.last)?;
+        }
+
+        let now = self.compose(job, &audience)?;
+        if !is_due(&state, &audience.last, &now) {
             return Ok(());
         }
-        let sent = self.cluster.report(&job.id, self.name, &now.cells());
+        let sent = self.cluster.report(&job.id, self.name, &now.cells(state.order.wanted.cadence()));
         let mut state = job.state.lock();
         if sent.is_ok() {
             state.reported_at = Some(Instant::now());
@@ -47,23 +55,25 @@ impl Node<'_> {
         Ok(sent?)
     }
 
-    fn compose(&self, job: &Job, conn: &Connection, state: &State) -> Result<Report> {
+    fn compose(&self, job: &Job, audience: &Audience<'_>) -> Result<Report> {
+        let Audience { conn, state, .. } = *audience;
         let local = state.local(conn, &job.id)?;
         let status = StatusReader::open(self.db)?.one(&job.id)?.filter(|_| local.is_some());
         let phase = phase(state, local.as_ref());
         let is_closed = phase == Phase::Closed.as_str();
-        let failure = failure(state, local.as_ref(), status.as_ref());
+        let failure = failure(state, local.as_ref(), status.as_ref()).map(shorten);
         let is_sound = failure.is_none()
             && status.as_ref().is_none_or(|status| is_closed || status.problem.is_none());
         let done = is_sound && self.is_done(job, conn, state, local.as_ref())?;
-        // A position counts only together with the phase in which it was taken.
-        let closing =
-            state.attempt.closing.as_ref().filter(|(taken_in, _)| taken_in.as_str() == phase);
-        let refusing = state.refusing.as_ref().filter(|_| local.is_some()).map(
-            |Refusing { round, position }| {
-                position.reachable(conn).map(|position| Refusing { round: *round, position })
-            },
-        );
+        let refusing = local.as_ref().map(|local| audience.refusing(&job.id, local.mode));
+
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 100")]
+        let percent = status.as_ref().map_or(if is_closed { 100 } else { 0 }, |it| it.percent as u8);
+        let says = failure
+            .clone()
+            .unwrap_or_else(|| shorten(says(state, local.as_ref(), status.as_ref(), done)));
+        let (updated_at, is_brief) = (jiff::Timestamp::now().as_second(), audience.reads_brief());
+
         let answer = Answer {
             format: FORMAT,
             order: state.order.stamp.order.clone(),
@@ -71,22 +81,21 @@ impl Node<'_> {
             file: state.held.file.clone(),
             phase: phase.to_owned(),
             done,
-            failure: failure.clone(),
-            refusing: refusing.transpose()?,
-            closing: closing.map(|(_, position)| position.reachable(conn)).transpose()?,
+            failure,
+            refusing: refusing.transpose()?.flatten(),
+            closing: audience.closing(phase)?,
             rows: state.rows.clone().filter(|_| local.is_some()),
             flags: self.flags.clone(),
+            brief: is_brief.then(|| Brief(updated_at, percent, says.clone())),
+            reads_brief: !is_brief,
         };
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 100")]
         Ok(Report {
-            site: site(conn, &job.id)?.0.unwrap_or_default(),
+            site: audience.site.clone(),
             phase: phase.to_owned(),
-            percent: status
-                .as_ref()
-                .map_or(if is_closed { 100 } else { 0 }, |status| status.percent as u8),
+            percent,
             digest: if answer.rows.is_some() { state.digest.clone() } else { String::new() },
-            says: failure.unwrap_or_else(|| says(state, local.as_ref(), status.as_ref(), done)),
-            updated_at: jiff::Timestamp::now().as_second(),
+            says,
+            updated_at,
             answer: Some(answer),
             ..Report::default()
         })
@@ -105,12 +114,7 @@ impl Node<'_> {
         };
         Ok(match (local.row.phase, wanted.end) {
             _ if state.removes() || attempt.may_reopen => false,
-            (Phase::Closed, Some(End::Close)) => match &attempt.checked {
-                Some((position, _)) => {
-                    missing(position, &self.needed_after_closing(conn, &job.id, state)?).is_none()
-                }
-                None => attempt.was_done,
-            },
+            (Phase::Closed, Some(End::Close)) => attempt.has_checked_all(),
             (Phase::Closed, _) => true,
             (Phase::Following, None) => {
                 let has_sets =
@@ -152,7 +156,7 @@ fn failure(
     status: Option<&MigrationStatus>,
 ) -> Option<String> {
     let closed = local.filter(|local| local.row.phase == Phase::Closed && !state.removes());
-    let late_rows = closed.and_then(|_| state.attempt.checked.as_ref()?.1.clone());
+    let late_rows = closed.and_then(|_| state.attempt.checked.as_ref()?.failure.clone());
     let stuck = closed.zip(state.order.wanted.mode).filter(|(local, to)| local.mode.mode != *to);
     let stuck = stuck.map(|(local, _)| {
         format!("it was closed on this node in {}, and keeps that mode", local.mode.mode)
@@ -176,6 +180,9 @@ fn says(
         .map(|local| local.mode.cohort_percent);
     // A throttle that comes and goes while a node follows is no news.
     let is_paused = !done || state.order.wanted.limits.0.contains_key("paused");
+    // Every order makes a node wait for a moment.
+    let grace = state.order.wanted.cadence().grace();
+    let waits_long = !done && state.attempt.began.is_none_or(|at| at.elapsed() >= grace);
     let reasons = [
         troubles(state).next().map(|trouble| trouble.message.clone()),
         status.and_then(|status| status.problem.clone()),
@@ -184,7 +191,7 @@ fn says(
             .and_then(|status| status.pause_reason.as_ref())
             .filter(|_| is_paused)
             .map(|reason| format!("paused: {reason}")),
-        Some(state.attempt.waits_for.clone()).filter(|what| !what.is_empty() && !done),
+        Some(state.attempt.waits_for.clone()).filter(|what| !what.is_empty() && waits_long),
         local
             .filter(|_| state.is_outdated())
             .map(|_| "removing the earlier migration with this id".to_owned()),
@@ -200,31 +207,12 @@ fn progress(status: &MigrationStatus) -> String {
     format!("{} of {} rows{}", status.rows_passed, status.rows_total, rate.unwrap_or_default())
 }
 
-/// Whether the report `now` is to replace the `last` one in the database.
-fn is_due(state: &State, last: &Report, now: &Report) -> bool {
-    let since_report = state.reported_at.map_or(Duration::MAX, |at| at.elapsed());
-    if last.site != now.site {
-        // Two nodes with the same name must not overwrite each other's report at every poll.
-        return since_report >= REASON_EVERY;
+/// Cuts the middle out of a long message. The cause is at its start, and the remedy at its end.
+fn shorten(message: String) -> String {
+    if message.len() <= MESSAGE_BYTES_MAX {
+        return message;
     }
-    if last.answer != now.answer {
-        let (wanted, began) = (&state.order.wanted, state.attempt.began);
-        let is_young = wanted.end.is_none()
-            && wanted.mode.is_some()
-            && began.is_some_and(|at| at.elapsed() < MODE_GRACE);
-        let has_news =
-            |answer: &Answer| answer.done || answer.failure.is_some() || answer.refusing.is_some();
-        return !is_young
-            || now.answer.as_ref().is_some_and(has_news)
-            || last.answer_to(&state.order.stamp.order).is_some();
-    }
-    let is_progress = |report: &Report| report.says.starts_with(|c: char| c.is_ascii_digit());
-    let every = if last.says != now.says && !(is_progress(last) && is_progress(now)) {
-        REASON_EVERY
-    } else if now.percent < 100 && now.answer.as_ref().is_some_and(|answer| !answer.done) {
-        PROGRESS_EVERY
-    } else {
-        IDLE_EVERY
-    };
-    since_report >= every
+    let start = message.floor_char_boundary(MESSAGE_BYTES_MAX / 2);
+    let end = message.ceil_char_boundary(message.len() - MESSAGE_BYTES_MAX / 2);
+    format!("{} ... {}", &message[..start], &message[end..])
 }

@@ -1,0 +1,85 @@
+//! The replication positions in a node's report.
+//!
+//! An abridged position depends on the members, and on the outsiders that have written since it was
+//! taken. A node keeps it current only while a peer may still have to reach it.
+
+use rusqlite::Connection;
+
+use super::job::State;
+use crate::db::cluster::{Refusing, Report};
+use crate::db::crdt::positions::{Position, Present};
+use crate::job::error::Result;
+use crate::job::state::{Mode, ModeRow};
+use crate::replica::epoch::Ack;
+
+/// The readers of a node's next report, and what they were told last.
+pub(super) struct Audience<'a> {
+    pub conn: &'a Connection,
+    pub state: &'a State,
+    /// The site id of this node.
+    pub site: String,
+    pub last: Report,
+    pub peers: Vec<Report>,
+}
+
+impl Audience<'_> {
+    /// Whether every known reader understands brief reports.
+    pub fn reads_brief(&self) -> bool {
+        self.state.order.stamp.format > 1 && !self.peers.iter().any(Report::needs_whole_reports)
+    }
+
+    /// The position of closing. It counts only together with the phase in which it was taken.
+    pub fn closing(&self, phase: &str) -> Result<Option<Position>> {
+        let taken = self.state.attempt.closing.as_ref().filter(|(it, _)| it.as_str() == phase);
+        let Some((_, position)) = taken else { return Ok(None) };
+
+        let order = &self.state.order.stamp.order;
+        let is_done = |peer: &Report| peer.answer_to(order).is_some_and(|answer| answer.done);
+        let told = self.last.answer_to(order).filter(|answer| answer.phase == phase);
+        let told = told.and_then(|answer| answer.closing.as_ref());
+        let settled = told.filter(|_| self.peers.iter().all(is_done));
+        self.reported(position, settled, |_| true).map(Some)
+    }
+
+    /// The position at which this node began to refuse old writes.
+    pub fn refusing(&self, id: &str, mode: ModeRow) -> Result<Option<Refusing>> {
+        let Some(Refusing { round, position }) = &self.state.refusing else { return Ok(None) };
+        let round = *round;
+
+        let wanted = &self.state.order.wanted;
+        let goes_back = self.state.removes()
+            || wanted.mode.is_some_and(|to| Mode::ReadNewWriteNew.is_after(to));
+        let has_closed = |peer: &Report| {
+            let ack = Ack::of_report(id, peer).ok().flatten();
+            ack.is_some_and(|ack| ack.has_closed() && ack.round == round)
+        };
+        let told = self.last.refusing_in(round);
+        let settled = told.filter(|_| goes_back || self.peers.iter().all(has_closed));
+
+        // A node that joins a closed epoch has no position yet, so it is an outsider.
+        let is_member = |peer: &Report| mode.is_closing || peer.refusing_in(round).is_some();
+        Ok(Some(Refusing { round, position: self.reported(position, settled, is_member)? }))
+    }
+
+    /// `settled` is the form in which `position` was last reported, if no peer waits for it.
+    fn reported(
+        &self,
+        position: &Position,
+        settled: Option<&Position>,
+        is_member: impl Fn(&Report) -> bool,
+    ) -> Result<Position> {
+        let is_brief = self.reads_brief();
+        let is_valid = self.last.site == self.site && self.last.is_brief() == is_brief;
+        if let Some(settled) = settled.filter(|_| is_valid) {
+            return Ok(settled.clone());
+        }
+
+        let position = position.reachable(self.conn)?;
+        if !is_brief {
+            return Ok(position);
+        }
+        let members = self.peers.iter().filter(|peer| is_member(peer)).map(|peer| &peer.site);
+        let members = members.chain([&self.site]).cloned().collect();
+        Ok(Present::read(self.conn, members)?.abridge(position, &self.site))
+    }
+}
