@@ -129,11 +129,11 @@ pub mod sets {
     #[doc(inline)]
     pub use crate::api::engine::{
         Ack, AckOptions, AckReport, AdvanceOptions, AdvanceReport, BackReport, Compaction,
-        Condition, Readiness, SnapshotReport, SnapshotTo, acknowledge, advance, roll_back_to,
-        snapshot,
+        Condition, Readiness, SnapshotReport, SnapshotTo, acknowledge, advance, advance_objects,
+        roll_back_keeping_guards, roll_back_to, snapshot,
     };
     #[doc(inline)]
-    pub use crate::job::state::Mode;
+    pub use crate::job::state::{Mode, ObjectKey};
 }
 
 /// Comparing replicas, and copying derived values between them; see the guide's page on

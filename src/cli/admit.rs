@@ -60,6 +60,9 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let source = Interruptible { file: file.map_err(unreadable)?, cancel: &context.cancel };
     let mut admission = Admission::open(&context.db, AdmitLimits::default(), &Quiet)?;
     admission.set_cancel(&context.cancel);
+    if context.flag("by-object") {
+        admission.decide_by_object();
+    }
     let mut desk = Desk {
         name: ops,
         lines: BufReader::with_capacity(256 << 10, source),

@@ -77,6 +77,8 @@ fn request(verb: &str, id: &str, context: &Context) -> Result<Option<Request>, F
             Request::Mode(ModeRequest {
                 to,
                 percent,
+                objects: context.cli.all("object"),
+                keep_guards: context.flag("keep-guards"),
                 export,
                 oldest_client: context.get("oldest-client"),
                 readiness,
@@ -203,7 +205,12 @@ fn activity(report: &Report) -> String {
 fn show_progress(show: &Show, fleet: &Fleet, hints: Option<&Hints>) {
     let open = fleet.open_nodes();
     let (all, done) = (fleet.reports.len(), fleet.reports.len() - open.len());
-    let mut topic = open.iter().take(DESCRIBED_MAX).map(|report| activity(report)).collect::<Vec<_>>().join("; ");
+    let mut topic = open
+        .iter()
+        .take(DESCRIBED_MAX)
+        .map(|report| activity(report))
+        .collect::<Vec<_>>()
+        .join("; ");
     if let Some((silent, hints)) = first_silent(fleet).zip(hints) {
         topic = format!(
             "{topic}; start the service on {silent}, or if that node is gone: {}",
@@ -280,6 +287,12 @@ fn table(id: &str, fleet: &Fleet) -> String {
     let what = match (wanted.end, wanted.mode) {
         (Some(End::Close), _) => "closed".to_owned(),
         (Some(End::Remove), _) => "removed".to_owned(),
+        (None, Some(mode)) if wanted.keep_guards => {
+            format!("verified, in {mode}, with guards (`dotfill object {id}` lists them)")
+        }
+        (None, Some(mode)) if !wanted.objects.is_empty() => {
+            format!("verified, in {mode} for named objects ({})", wanted.objects.len())
+        }
         (None, Some(mode)) => format!("verified, in {mode}"),
         (None, None) => "verified".to_owned(),
     };
@@ -320,7 +333,7 @@ fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(Str
             format!("only if {node} is gone permanently; otherwise start its service"),
         ));
     }
-    if outcome != Outcome::Done || !fleet.is_done() || wanted.end.is_some() {
+    if outcome != Outcome::Done || !fleet.is_done() || wanted.end.is_some() || wanted.keep_guards {
         return None;
     }
     let mode = fleet.reports.iter().find_map(Fleet::mode_of);

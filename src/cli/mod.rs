@@ -23,6 +23,7 @@ mod init;
 mod log;
 mod many;
 mod modes;
+mod objects;
 pub mod outcome;
 pub(crate) mod output;
 mod part;
@@ -158,6 +159,7 @@ fn dispatch(context: &Context) -> Result<Outcome, Failure> {
         "apply" => deltas::apply(context),
         "inspect" => deltas::inspect(context),
         "advance" => modes::advance(context),
+        "object" => objects::show(context),
         "ack" => modes::ack(context),
         "quarantine list" => quarantine::list(context),
         "quarantine export" => quarantine::export(context),

@@ -5,10 +5,13 @@ use std::fmt::Write;
 use serde::Serialize;
 
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, output, units};
+use super::{Context, Failure, objects, output, units};
 use crate::api::engine;
+use crate::api::inspect::doctor::shell::word;
 use crate::job::state::Mode;
-use crate::replica::epoch::{AckOptions, AckReport, AdvanceOptions, AdvanceReport, Condition};
+use crate::replica::epoch::{
+    AckOptions, AckReport, AdvanceOptions, AdvanceReport, Condition, find_objects,
+};
 
 /// Runs `advance`: one mode forward, if every condition of the gate holds.
 pub fn advance(context: &Context) -> Result<Outcome, Failure> {
@@ -22,16 +25,23 @@ pub fn advance(context: &Context) -> Result<Outcome, Failure> {
         export: context.get("export"),
         no_export: context.flag("no-export"),
     };
-    let report = context
-        .with_progress(|show| engine::advance(&context.db, &migration, &asked, &options, show))?;
+    let named = find_objects(&context.db, &migration, &context.cli.all("object"))?;
+    let report = context.with_progress(|show| {
+        engine::advance_objects(&context.db, &migration, &asked, &named, &options, show)
+    })?;
     let ended = (report.gate.then_some(report.outcome), report.reason.as_deref());
     tell(&report.migration, ended, &report.conditions, &report, context, || {
-        advanced(&report, asked.percent.is_some(), context)
+        let named = named.iter().filter(|_| report.advanced);
+        let named = named.map(|object| format!("  clients are refused old writes of {object}\n"));
+        advanced(&report, asked.percent.is_some(), context) + &named.collect::<String>()
     })
 }
 
 /// Runs `rollback --to`.
 pub fn back(to: Mode, context: &Context) -> Result<Outcome, Failure> {
+    if context.flag("keep-guards") {
+        return objects::keep_guards(to, context);
+    }
     let (migration, options) = (context.migration()?, context.options()?);
     let report = context
         .with_progress(|show| engine::roll_back_to(&context.db, &migration, to, &options, show))?;
@@ -86,7 +96,12 @@ fn advanced(report: &AdvanceReport, in_part: bool, context: &Context) -> String 
         }
         (true, Outcome::Done) => format!("{id}: {} -> {mode}\n", report.from),
         (true, _) => {
-            let again = format!("{} --to {}", context.command("advance"), report.to);
+            // Without these flags, the command would advance every object.
+            let share = context.get::<u8>("percent").map(|share| format!(" --percent {share}"));
+            let keys = context.cli.all::<String>("object");
+            let named = keys.iter().map(|key| format!(" --object={}", word(key)));
+            let flags: String = share.into_iter().chain(named).collect();
+            let again = format!("{} --to {}{flags}", context.command("advance"), report.to);
             let reason = report.reason.as_deref().unwrap_or_default();
             format!("{id}: in {mode}, not done: {reason}\n{}", next(again, "continues"))
         }

@@ -7,6 +7,7 @@ use super::front::front_of;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine;
+use crate::api::fleet::Traffic;
 use crate::db::quote::{ident, list, shown};
 use crate::db::{self, from_json};
 use crate::derived::kind::column::triggers::UserTrigger;
@@ -44,8 +45,41 @@ pub(super) fn plan_derived(
     if run.user_triggers_skipped {
         plan.changes.iter_mut().for_each(|change| change.triggers.clear());
     }
-    context
-        .tell(&Ending::done(&plan.migration), &plan, || render(&plan) + &online_indexes(&plan, run))
+    let is_fleet = replicas > 1 && plan.changes.iter().any(|change| change.replicated);
+    let fleet_reports = is_fleet.then(|| Traffic::estimate(migration, replicas));
+    let about = PlanForFleet { plan: &plan, fleet_reports };
+    context.tell(&Ending::done(&plan.migration), &about, || {
+        render(&plan)
+            + &online_indexes(&plan, run)
+            + &fleet_reports.map(traffic).unwrap_or_default()
+    })
+}
+
+/// The JSON of a TOML file's plan.
+#[derive(serde::Serialize)]
+struct PlanForFleet<'p> {
+    #[serde(flatten)]
+    plan: &'p Plan,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fleet_reports: Option<Traffic>,
+}
+
+/// What controlling the migration with `dotfill fleet` adds to its cost.
+pub(super) fn traffic(traffic: Traffic) -> String {
+    let lines = [
+        format!(
+            "each node receives about {} change records, with {} of values",
+            units::count(traffic.change_records_per_node),
+            units::bytes(traffic.value_bytes_per_node)
+        ),
+        format!(
+            "with Corrosion's relays, about {} on the wire for each node, and {} in all",
+            units::bytes(traffic.wire_bytes_per_node),
+            units::bytes(traffic.wire_bytes)
+        ),
+    ];
+    let note = if traffic.is_extrapolated { " (extrapolated from smaller fleets)" } else { "" };
+    section(&format!("orders and reports of `dotfill fleet`, from start to close{note}:"), &lines)
 }
 
 /// What each new index costs online, and whether a run builds it that way.

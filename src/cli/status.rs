@@ -8,7 +8,7 @@ use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, ensure, output, settings, units};
 use crate::api::inspect::doctor::shell::dotfill;
 use crate::api::inspect::doctor::{self, Finding, Severity};
-use crate::api::inspect::status::{MigrationStatus, StatusReader, WayStatus};
+use crate::api::inspect::status::{Chosen, MigrationStatus, StatusReader, WayStatus};
 use crate::job::state::{Mode, Phase};
 use crate::script::undo::reversible;
 
@@ -39,6 +39,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
                 Ok(Status {
                     stored: status,
                     way: reader.way(&status.id)?,
+                    chosen: reader.chosen(status)?,
                     shown_phase: reader.shown_phase(status)?,
                     table_rows: reader.table_rows(&status.id)?,
                 })
@@ -63,6 +64,8 @@ struct Status<'s> {
     stored: &'s MigrationStatus,
     #[serde(flatten)]
     way: Option<WayStatus>,
+    #[serde(flatten)]
+    chosen: Option<Chosen>,
     #[serde(skip)]
     shown_phase: &'static str,
     #[serde(skip)]
@@ -128,7 +131,7 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
     }
     let mut rows =
         vec![["migration", "phase", "done", "rows", "dirty", "running"].map(str::to_owned)];
-    rows.extend(all.iter().map(|Status { stored: one, way, shown_phase, table_rows }| {
+    rows.extend(all.iter().map(|Status { stored: one, way, shown_phase, table_rows, .. }| {
         let stage = way
             .as_ref()
             .and_then(|way| way.stage)
@@ -194,7 +197,10 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
     if !one.settings.asked.0.is_empty() {
         text = text + "  " + &settings::shown(id, &one.settings);
     }
+    let chosen = status.chosen.unwrap_or_default();
     let counts = [
+        (chosen.objects_named, "named objects refuse old writes"),
+        (chosen.objects_guarded, "objects keep their guards; `dotfill object` lists them"),
         (one.disagreements, "objects whose old and new form differ"),
         (one.old_writes_undecided, "old writes undecided"),
         (one.quarantined, "in quarantine"),

@@ -55,6 +55,7 @@ pub use crate::replica::epoch::OutcomeCount;
 pub use crate::replica::epoch::{Ack, AckOptions, AckReport, Readiness, acknowledge};
 pub use crate::replica::epoch::{AdvanceOptions, AdvanceReport, BackReport, advance, roll_back_to};
 pub use crate::replica::epoch::{HeldSettled, HeldVerdict, settle_held};
+pub use crate::replica::epoch::{advance_objects, roll_back_keeping_guards};
 
 pub use crate::derived::kind::contents::Held;
 pub use crate::exchange::segment::SegmentSize;

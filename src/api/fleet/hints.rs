@@ -69,7 +69,12 @@ impl Hints {
                     .export
                     .as_ref()
                     .map(|path| format!("--export {}", word(&path.display().to_string())));
-                let more: Vec<&str> = percent.iter().chain(&export).map(String::as_str).collect();
+                // The order keeps its other named objects.
+                let object = wanted.objects.last().map(|last| serde_json::json!(last).to_string());
+                let object = object.map(|key| format!("--object {}", word(&key)));
+                let flags = percent.iter().chain(&export).chain(&object).map(String::as_str);
+                let more: Vec<&str> =
+                    flags.chain(wanted.keep_guards.then_some("--keep-guards")).collect();
                 self.mode_with(wanted, to, &more)
             }
             (None, None) => self.command("start", &["--nodes", &word(&wanted.nodes.join(","))]),

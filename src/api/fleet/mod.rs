@@ -12,10 +12,12 @@ mod orders;
 mod requests;
 mod service;
 mod summary;
+mod traffic;
 mod view;
 
 pub use hints::Hints;
 pub use orders::{End, Order, amend, check_is_derived};
 pub use requests::{ModeRequest, Request, drop_node, give};
 pub use service::serve;
+pub use traffic::Traffic;
 pub use view::{Fleet, Rows, Standing, look, name_some};

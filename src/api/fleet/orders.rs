@@ -11,7 +11,7 @@ use crate::db::cluster::{Cadence, Cluster, FORMAT, Stamp};
 use crate::db::has_table;
 use crate::job::error::{Result, RunError};
 use crate::job::settings::asker;
-use crate::job::state::Mode;
+use crate::job::state::{Mode, ObjectKey};
 use crate::job::throttle::Limits;
 use crate::migration::Migration;
 use crate::replica::epoch::Readiness;
@@ -47,6 +47,12 @@ pub struct Wanted {
     pub mode: Option<Mode>,
     /// The share of the objects, in percent, whose old writes are refused first.
     pub percent: Option<u8>,
+    /// The named objects whose old writes are refused first. Earlier releases refuse this key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub objects: Vec<ObjectKey>,
+    /// Whether objects whose forms differ keep refusing old writes. Earlier releases refuse it too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_guards: bool,
     /// The file in which each node keeps what compaction removes.
     pub export: Option<PathBuf>,
     /// The limits of every node. A pause is one of them.
@@ -77,6 +83,11 @@ impl Wanted {
     /// The share of the objects at which the nodes stop, one step before the wanted mode.
     pub(super) fn share(&self) -> Option<u8> {
         self.percent.filter(|n| self.mode == Some(Mode::ReadNewWriteNew) && (1..100).contains(n))
+    }
+
+    /// Whether only some objects are to enter the wanted mode.
+    pub(super) fn is_partial(&self) -> bool {
+        self.share().is_some() || !self.objects.is_empty()
     }
 
     /// Whether both ask the same of each node, apart from limits.

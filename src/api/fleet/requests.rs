@@ -12,7 +12,10 @@ use crate::db::cluster::{Cluster, Report};
 use crate::job::error::{Result, RunError};
 use crate::job::state::{ClosedObjects, MigrationRow, Mode, ModeRow, Phase};
 use crate::migration::Migration;
-use crate::replica::epoch::{Readiness, blocks_going_back, version};
+use crate::replica::epoch::{
+    Readiness, add_names, blocks_going_back, check_may_keep_guards, check_may_name, find_objects,
+    version,
+};
 
 /// A request that every node has to answer.
 #[derive(Clone, Debug)]
@@ -28,6 +31,9 @@ pub enum Request {
 pub struct ModeRequest {
     pub to: Mode,
     pub percent: Option<u8>,
+    /// The keys of objects, as the operator typed them.
+    pub objects: Vec<String>,
+    pub keep_guards: bool,
     pub export: Option<PathBuf>,
     pub oldest_client: Option<String>,
     pub readiness: Readiness,
@@ -181,7 +187,8 @@ impl Judge<'_> {
     }
 
     fn mode(&self, request: ModeRequest) -> Result<Wanted> {
-        let ModeRequest { to, percent, export, oldest_client, readiness } = request;
+        let ModeRequest { to, percent, objects, keep_guards, export, oldest_client, readiness } =
+            request;
         let before = self.wanted();
         let migration = before.migration(self.id)?;
         if !migration.has_sets() {
@@ -218,8 +225,10 @@ impl Judge<'_> {
             );
         }
         let oldest_client = oldest_client.or_else(|| before.oldest_client.clone());
-        let wanted = Wanted {
+        let mut wanted = Wanted {
             mode: Some(to),
+            objects: find_objects(self.cluster.db(), &migration, &objects)?,
+            keep_guards,
             percent,
             export,
             oldest_client,
@@ -227,6 +236,7 @@ impl Judge<'_> {
             end: None,
             ..before.clone()
         };
+        self.complete_cohort(&mut wanted, to)?;
         self.check_clients(&wanted, to, migration.minimum_client.as_deref())?;
         self.check_may_go_back(&migration, to)?;
         let reached = self.local_mode()?.filter(|row| row.closed() == ClosedObjects::Cohort);
@@ -243,6 +253,34 @@ impl Judge<'_> {
             );
         }
         Ok(wanted)
+    }
+
+    /// Carries the share and the named objects of the present order over to a partial one, so that
+    /// a node that has missed an order ends with the same cohort.
+    fn complete_cohort(&self, wanted: &mut Wanted, to: Mode) -> Result<()> {
+        check_may_name(self.id, &wanted.objects, to, wanted.percent)?;
+        if wanted.is_partial() {
+            wanted.objects = add_names(self.id, &self.wanted().objects, &wanted.objects)?;
+            wanted.percent = wanted.percent.or_else(|| self.wanted().share());
+        }
+        if wanted.objects.is_empty() && !wanted.keep_guards {
+            return Ok(());
+        }
+
+        let modes = self.fleet.reports.iter().filter_map(Fleet::mode_of);
+        let furthest = modes.reduce(|a, b| if b.is_after(a) { b } else { a }).unwrap_or_default();
+        if wanted.keep_guards {
+            check_may_keep_guards(self.id, furthest, to)?;
+        } else if furthest.is_after(Mode::ReadNewWriteBoth) {
+            return self
+                .refuse(format!("a node has all objects in {furthest}"), "leave out --object");
+        }
+        self.find(Report::needs_whole_reports).map_or(Ok(()), |node| {
+            self.refuse(
+                format!("node {node} runs an earlier release, without --object and --keep-guards"),
+                "upgrade dotfill there first",
+            )
+        })
     }
 
     /// Refuses an order whose statement about clients could never open the gate.

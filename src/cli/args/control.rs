@@ -156,6 +156,7 @@ pub(super) fn end() -> Vec<Command> {
                 arg!(--to <MODE> "Only return a set to this mode, if that loses no data")
                     .hide_possible_values(true),
             )
+            .arg(super::sets::keep_guards().requires("to"))
             .arg(left())
             .args(way_back())
             .args(functions::args())

@@ -3,7 +3,7 @@
 use clap::{Command, arg, value_parser};
 
 use super::pace::{limits, tuning};
-use super::sets::{MODES_HELP, readiness};
+use super::sets::{MODES_HELP, keep_guards, named_objects, readiness};
 use super::shared::{agent, application_sqlite, db, one, several, temp_dir, threads};
 use super::sql::left;
 use crate::cli::history::tool_arg;
@@ -93,6 +93,8 @@ pub(super) fn fleet() -> Command {
         arg!(--percent <PERCENT>
                 "Refuse old writes for this share of the objects first (read-new-write-new only)")
         .value_parser(value_parser!(u8).range(1..=100)),
+        named_objects(),
+        keep_guards(),
         arg!(--"oldest-client" <VERSION>
                 "The oldest client that is in use anywhere, such as 4.8.0"),
         arg!(--export <FILE>

@@ -16,6 +16,30 @@ pub(super) fn readiness() -> [Arg; 5] {
     ]
 }
 
+pub(super) fn named_objects() -> Arg {
+    arg!(--object <KEY> ...
+        "Refuse old writes for this object first (read-new-write-new only); can be repeated")
+    .allow_negative_numbers(true)
+}
+
+pub(super) fn keep_guards() -> Arg {
+    arg!(--"keep-guards" "End a set's partial rollout; objects whose forms differ stay guarded")
+}
+
+fn object() -> Command {
+    Command::new("object")
+        .about("Show an object's epoch, minimum client, both forms and quarantined writes")
+        .args(one())
+        .args([
+            arg!(key: [KEY]
+                "Its key: a value, or a JSON array. Without it, list the objects of a partial rollout")
+            .allow_negative_numbers(true),
+            arg!(--limit <N> "Maximum number of objects or quarantined writes to show")
+                .value_parser(value_parser!(u32))
+                .default_value("100"),
+        ])
+}
+
 pub(super) fn sets() -> Vec<Command> {
     let fleet = || {
         arg!(--fleet <DIR>
@@ -33,6 +57,7 @@ pub(super) fn sets() -> Vec<Command> {
                     "Refuse old writes for this share of the objects first (read-new-write-new \
                      only)")
                 .value_parser(value_parser!(u8).range(1..=100)),
+                named_objects(),
                 arg!(--export <FILE>
                     "First append the removed data to this file, one JSON object per line")
                 .conflicts_with("no-export"),
@@ -50,6 +75,7 @@ pub(super) fn sets() -> Vec<Command> {
                 arg!(--"oldest-client" <VERSION> "The oldest client seen here, such as 4.8.0"),
             ])
             .args(readiness()),
+        object(),
         quarantine(),
         Command::new("admit")
             .about("Decide replicated operations: apply, translate, buffer or reject")
@@ -58,6 +84,7 @@ pub(super) fn sets() -> Vec<Command> {
                 arg!(--ops <"FILE|-"> "The operations, one JSON object per line; - for standard \
                  input")
                 .required(true),
+                arg!(--"by-object" "Treat the objects of a --percent share as being in the new epoch"),
                 linked(),
             ])
             .after_help(ADMIT_HELP),

@@ -21,7 +21,7 @@ use crate::job::monitor::Progress;
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Numbers, each with what it is of.
-type Values = Vec<(Vec<(&'static str, String)>, f64)>;
+pub(super) type Values = Vec<(Vec<(&'static str, String)>, f64)>;
 
 /// The numbers of one migration, or of all that a database knows; `jobs` are those at work here.
 pub fn read(
@@ -104,7 +104,8 @@ pub fn read(
         ),
     ];
     let mut registry = Registry::with_prefix("dotfill");
-    for (name, help, values) in gauges.into_iter().chain(of_cut_overs(&stories)) {
+    let more = of_cut_overs(&stories).into_iter().chain(super::rollout::gauges(&stories));
+    for (name, help, values) in gauges.into_iter().chain(more) {
         let family = Family::<_, Gauge<f64, AtomicU64>>::default();
         for (labels, value) in values {
             family.get_or_create(&labels).set(value);

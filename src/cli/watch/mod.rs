@@ -4,6 +4,7 @@ mod chart;
 mod events;
 mod metrics;
 mod page;
+mod rollout;
 mod server;
 
 use std::collections::BTreeMap;

@@ -7,9 +7,9 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::chart;
+use super::{chart, rollout};
 use crate::api::fleet;
-use crate::api::inspect::status::{MigrationStatus, StatusReader};
+use crate::api::inspect::status::{MigrationStatus, Rollout, StatusReader};
 use crate::cli::fleet::heard;
 use crate::cli::units;
 use crate::db::cluster::Report;
@@ -56,11 +56,13 @@ pub struct Story {
     estimate: Option<Estimate>,
     change_records: u64,
     pub way: Option<WayStatus>,
+    pub(super) rollout: Option<Rollout>,
 }
 
 /// Reads one migration, or all that the database knows.
 pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
-    let all = StatusReader::open(db)?.read(id)?;
+    let reader = StatusReader::open(db)?;
+    let all = reader.read(id)?;
     let conn = db::open(db, Access::Read)?;
     let story = |status: MigrationStatus| {
         let estimate = state::last_event(&conn, &status.id, ESTIMATE)?;
@@ -68,6 +70,7 @@ pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
         Ok(Story {
             fleet: fleet::look(db, &status.id).ok(),
             text: MigrationRow::read(&conn, &status.id)?.map(|row| row.text).unwrap_or_default(),
+            rollout: reader.rollout(&status)?,
             samples: Sample::all(&conn, &status.id)?,
             way: WayStatus::read(&conn, &status.id)?,
             estimate: estimate.and_then(|(_, text)| serde_json::from_str(&text).ok()),
@@ -187,6 +190,7 @@ impl Story {
             }
             @if let Some(why) = self.why() { p.why { (why) } }
             @for line in self.way.iter().flat_map(crate::cli::way::lines) { p { (line) } }
+            @if let Some(rollout) = &self.rollout { (rollout::draw(rollout)) }
             h2 { "Migration" }
             pre { (self.text.trim_start_matches(script::MARKER).trim_start_matches('\u{feff}').trim()) }
             (chart::draw(&self.samples, status.pause_reason.as_ref().map(|_| now())))
@@ -292,8 +296,6 @@ impl Story {
         let counts = [
             ("rows changed since, waiting to be derived again", status.rows_dirty),
             ("old writes undecided", status.old_writes_undecided),
-            ("in quarantine", status.quarantined),
-            ("objects whose old and new form differ", status.disagreements),
         ];
         let counts = counts.into_iter().map(|(what, count)| (what.to_owned(), count));
         let counts: Vec<_> = refused.chain(counts).filter(|(_, count)| *count > 0).collect();

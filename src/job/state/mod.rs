@@ -37,7 +37,7 @@
 //!   has ended, the triggers `_dotfill_kept_<id>_<position>_*` stay, also when the migration is
 //!   forgotten, and with them `_dotfill_merging`, if they look at it (there too).
 //! - `_dotfill_modes`: where a migration of sets stands ([`ModeRow`]); one without a row is in
-//!   `read-old-write-old`.
+//!   `read-old-write-old`. Its named objects are in `_dotfill_meta` (`cohort.rs`).
 //! - `_dotfill_fleet(migration, place, replica)`: where its replica reports that, and as whom: a folder, or the
 //!   cluster (`cluster`).
 //! - `_dotfill_quarantine(id, at, migration, change_n, source, identity, object, reason, detail,
@@ -83,6 +83,7 @@
 //! No side table has a constraint that an application's write could violate through a trigger.
 
 mod change;
+mod cohort;
 mod fleet;
 
 pub(crate) mod lease;
@@ -102,6 +103,8 @@ use crate::db::{DbError, Sql};
 pub use change::{
     ChangeKind, ChangeRow, Counters, Dependency, MigrationRow, Phase, Strategy, percent,
 };
+pub(crate) use cohort::CohortRule;
+pub use cohort::ObjectKey;
 pub use fleet::FleetRow;
 
 pub use mode::{ClosedObjects, Mode, ModeRow};

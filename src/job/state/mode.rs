@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use super::knows_quarantine;
+use super::{CohortRule, knows_quarantine};
 use crate::db::{DbError, Sql};
 use crate::job::earlier::state::source;
 
@@ -99,6 +99,9 @@ impl ModeRow {
         let sql = "INSERT OR REPLACE INTO _dotfill_modes \
                    (migration, mode, cohort_percent, round, closing, late) \
                    VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
+        if mode != Mode::ReadNewWriteBoth {
+            CohortRule::default().save(conn, migration)?;
+        }
         let row = (migration, mode, cohort_percent, round, is_closing, is_late);
         conn.run("write the mode", sql, row).map(drop)
     }

@@ -5,7 +5,7 @@ use rusqlite::{Connection, Row};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::knows_quarantine;
+use super::{CohortRule, knows_quarantine};
 use crate::db::{DbError, Sql, json_column};
 
 words! {
@@ -187,7 +187,7 @@ pub fn forget_refusals(conn: &Connection, migration: &str) -> Result<(), DbError
         let sql = format!("DELETE FROM {table} WHERE migration = ?1");
         conn.run("forget what was refused", &sql, [migration])?;
     }
-    Ok(())
+    CohortRule::default().save(conn, migration)
 }
 
 #[cfg(test)]

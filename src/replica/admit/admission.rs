@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, params_from_iter};
 use serde_json::{Value, json};
 
-use super::decide::decide;
+use super::decide::{Circumstances, decide};
+use super::object_epoch::is_ahead;
 use super::{Decision, Missing, Object, Operation, Reason, Registry, Rejection};
 use crate::db::quote::ident;
 use crate::db::{self, Access, DbError, Doing, Sql, Table, json_column};
@@ -24,6 +25,9 @@ use crate::job::panics::caught_or;
 use crate::job::state::{self, QuarantineRow, QuarantineSource, QuarantineStatus, Refusal};
 
 type Result<T, E = DbError> = std::result::Result<T, E>;
+
+/// The message of an operation in quarantine that was held, not rejected.
+pub(crate) const HELD: &str = "a write of the old form is held until an operator decides";
 
 /// How much may wait, and how long others do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +132,8 @@ pub struct Admission<'m> {
     registry: Registry,
     /// Whether the registry is the caller's, or is read again when others have written.
     is_given: bool,
+    /// Whether the objects of a share count as being in the new epoch.
+    counts_share: bool,
     /// `None` until the first transaction.
     data_version: Option<i64>,
     /// Whether something may have arrived that buffered operations wait for.
@@ -196,6 +202,7 @@ impl<'m> Admission<'m> {
             limits,
             is_given: given.is_some(),
             registry: given.map_or_else(|| Registry::of_database(&conn), Ok)?,
+            counts_share: false,
             data_version: None,
             due: true,
             forgotten: 0,
@@ -211,6 +218,12 @@ impl<'m> Admission<'m> {
     /// returned, or is [`DbError::Interrupted`] while somebody else holds the write lock.
     pub fn set_cancel(&mut self, cancel: &Arc<AtomicBool>) {
         self.cancel = Arc::clone(cancel);
+    }
+
+    /// Lets `old_writes` decide the old operations of objects that have entered the new epoch with
+    /// a share. It always does so once objects are named or guarded.
+    pub fn decide_by_object(&mut self) {
+        self.counts_share = true;
     }
 
     /// Decides some operations in their order; one that was decided before is decided as before. If
@@ -508,7 +521,9 @@ impl<'m> Admission<'m> {
 
     /// What the registry says; if that is to admit it, what it needs has to be here too.
     fn decide(&self, operation: &Operation, replayed: bool) -> Result<Decision> {
-        let decision = decide(&self.registry, operation, replayed);
+        let is_ahead = is_ahead(&self.conn, &self.registry, operation, self.counts_share)?;
+        let known = Circumstances { is_replayed: replayed, is_ahead };
+        let decision = decide(&self.registry, operation, known);
         if !decision.admits() {
             return Ok(decision);
         }
@@ -613,7 +628,7 @@ impl<'m> Admission<'m> {
             }
             _ => (
                 Reason::OldWrite,
-                "a write of the old form is held until an operator decides",
+                HELD,
                 "`dotfill quarantine replay` translates it, `dotfill quarantine drop` discards it",
             ),
         };

@@ -25,19 +25,27 @@ use crate::migration::{OldWrites, SetFormat};
 /// the same decision, and nothing is remembered. What the operation `needs` is not looked at: that
 /// takes a replica's data.
 pub fn admit(registry: &Registry, operation: &Operation) -> Decision {
-    decide(registry, operation, false)
+    decide(registry, operation, Circumstances::default())
 }
 
-/// As [`admit`]. A write of the old form that an operator has `replayed` is translated, whatever
-/// `old_writes` says.
-pub(super) fn decide(registry: &Registry, operation: &Operation, replayed: bool) -> Decision {
-    judge(registry, operation, replayed).unwrap_or_else(|early| early)
+/// What only a database knows about an operation.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Circumstances {
+    /// An operator has replayed it: an old write is translated, whatever `old_writes` says.
+    pub is_replayed: bool,
+    /// Its object has entered the new epoch before the others.
+    pub is_ahead: bool,
+}
+
+/// As [`admit`], in these circumstances.
+pub(super) fn decide(registry: &Registry, operation: &Operation, known: Circumstances) -> Decision {
+    judge(registry, operation, known).unwrap_or_else(|early| early)
 }
 
 /// A decision that ends the judging is an error.
 type Judged<T> = Result<T, Decision>;
 
-fn judge(registry: &Registry, operation: &Operation, replayed: bool) -> Judged<Decision> {
+fn judge(registry: &Registry, operation: &Operation, known: Circumstances) -> Judged<Decision> {
     let Operation { object, kind, schema_version: version, .. } = operation;
     let schema = || Missing::Schema {
         table: object.table.clone(),
@@ -72,8 +80,13 @@ fn judge(registry: &Registry, operation: &Operation, replayed: bool) -> Judged<D
     let is_new = matches!(set.mode.mode, Mode::ReadNewWriteNew | Mode::CompactOld);
     let own = operation.epoch.as_ref().filter(|epoch| Some(*epoch) == set.epoch.as_ref());
     Ok(match (adds, own) {
-        (Some(elements), _) if is_new && !set.mode.is_closing => {
-            let fresh = fresh_dots(set, replayed)?;
+        // The old form of such an object is still followed, which translates the write. An add
+        // with a migration dot that the old form lacks would be deleted again.
+        (Some(_), _) if known.is_ahead && set.old_writes == OldWrites::Translate => {
+            Decision::Apply { form: FormOfData::Old, dropped }
+        }
+        (Some(elements), _) if known.is_ahead || (is_new && !set.mode.is_closing) => {
+            let fresh = fresh_dots(set, known.is_replayed)?;
             let operations = translate(set, &operation.op_id, &key, &elements, fresh);
             Decision::Translate { operations, dropped }
         }

@@ -22,11 +22,13 @@
 mod admission;
 mod decide;
 mod decision;
+mod object_epoch;
 mod operation;
 mod registry;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use admission::HELD;
 pub use admission::{Admission, AdmitLimits, Admitted, Settled};
 pub use decide::admit;
 pub use decision::{Decision, FormOfData, Missing, Reason, Rejection};

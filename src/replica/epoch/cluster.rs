@@ -117,7 +117,7 @@ pub(crate) fn blocks_going_back(
     let sets = sets_in(&conn, migration)?;
     let facts = Facts { pending: 0, ..Facts::read(&conn, db, migration, &sets, true, cancel)? };
     let row = ModeRow::read(&conn, migration.id.as_str())?;
-    Ok(first_failed(back(row, &facts, &Vec::new())))
+    Ok(first_failed(back(row.closed_in(&conn, migration.id.as_str())?, &facts, &Vec::new())))
 }
 
 fn first_failed(gate: Gate) -> Option<Condition> {

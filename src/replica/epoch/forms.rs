@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::cohort::Cohort;
 use super::parameters;
 use crate::db::keys::same;
 use crate::db::quote::{ident, list};
@@ -27,7 +28,7 @@ use crate::derived::kind::set::mode::{EpochSet, visible_adds};
 use crate::derived::kind::set::sql::SetStore;
 use crate::exchange::digest::dot::DotDeriver;
 use crate::job::error::{Result, RunError, Stop};
-use crate::job::state::{ClosedObjects, side_table};
+use crate::job::state::{ClosedObjects, CohortRule, side_table};
 
 /// Objects that are compared in one snapshot.
 const RANGE_OBJECTS: u64 = 4096;
@@ -109,8 +110,8 @@ pub(super) struct Forms<'s> {
     store: SetStore<'s>,
     /// What the new form shows of the object `?1..`.
     visible: String,
-    /// One row if the object `?1..` is left out.
-    left_out: Option<String>,
+    /// The cohort, if its objects are left out.
+    left_out: Option<Cohort>,
     /// Whether dirty objects are in flight.
     dirty_is_in_flight: bool,
 }
@@ -121,13 +122,32 @@ impl<'s> Forms<'s> {
         let target = &set.target;
         let key = parameters(target.table.key.len());
         let is_cohort = target.closed == ClosedObjects::Cohort && !all;
-        let left_out = is_cohort.then(|| {
-            let is_key = same(&target.side_keys(), &key);
-            format!("SELECT 1 FROM {} WHERE {is_key}", target.cohort_table())
-        });
+        let left_out = is_cohort.then(|| Cohort::of(target));
         let visible =
             format!("SELECT DISTINCT element {} ORDER BY element", visible_adds(target, &key));
         Self { set, store: SetStore::new(target), visible, left_out, dirty_is_in_flight: false }
+    }
+
+    /// The elements that the new form of an object shows, in order.
+    pub fn new_form(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<Datum>, DbError> {
+        conn.all("read the new form", &self.visible, params_from_iter(key), |row| row.get(0))
+    }
+
+    /// The elements of an object's old form, in order; `None` if there is no such object.
+    pub fn old_form(&self, conn: &Connection, key: &[Datum]) -> Result<Option<Vec<Datum>>> {
+        self.store
+            .one_object(conn, key, |old| Ok(old.sound.iter().map(Element::to_datum).collect()))
+    }
+
+    /// Keeps an object in the cohort if and only if its forms differ.
+    fn update_guard(&self, conn: &Connection, cohort: &Cohort, key: &[Datum]) -> Result<()> {
+        let new = self.new_form(conn, key)?;
+        if self.old_form(conn, key)?.is_some_and(|old| old != new) {
+            cohort.insert(conn, key)?;
+        } else {
+            cohort.remove(conn, key)?;
+        }
+        Ok(())
     }
 
     fn object(
@@ -139,12 +159,12 @@ impl<'s> Forms<'s> {
     ) -> Result<()> {
         let key_is = || params_from_iter(key);
         if let Some(left_out) = &self.left_out
-            && conn.has("look for an object of the cohort", left_out, key_is())?
+            && left_out.contains(conn, key)?
         {
             return Ok(());
         }
         let old: Vec<Datum> = elements.sound.iter().map(Element::to_datum).collect();
-        let mut new = conn.all("read the new form", &self.visible, key_is(), |row| row.get(0))?;
+        let mut new = self.new_form(conn, key)?;
         if old != new {
             if !self.set.target.is_followed() {
                 found.unaccounted += self.count_unaccounted(conn, key, &old, &new)?;
@@ -210,12 +230,16 @@ impl<'s> Forms<'s> {
         let values = list(values);
         let relist = format!("INSERT INTO {listed} VALUES ({values}, ?{})", sides.len() + 1);
         let note = format!("INSERT INTO {touched} ({side}) VALUES ({values})");
+        let keeps_guards = CohortRule::read(conn, &self.set.migration)?.keeps_guards;
         let mut dirty = 0;
         for key in objects.iter().filter(|key| !key.contains(&Datum::Null)) {
             let key_is = || params_from_iter(key);
             if target.is_followed() && conn.has(what, &self.store.is_noted, key_is())? {
                 dirty += conn.run(what, &note, key_is())?;
                 continue;
+            }
+            if let Some(cohort) = self.left_out.as_ref().filter(|_| keeps_guards) {
+                self.update_guard(conn, cohort, key)?;
             }
             let mut found = Agreement::default();
             self.store

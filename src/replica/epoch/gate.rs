@@ -447,17 +447,23 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
     }
 }
 
-/// What the way back depends on, for a replica that stands at `from`.
-pub(super) fn back(from: ModeRow, facts: &Facts, others: &Reports) -> Gate {
+/// What the way back depends on, for a replica on which these objects refuse old writes.
+pub(super) fn back(closed: ClosedObjects, facts: &Facts, others: &Reports) -> Gate {
     let Agreement { removed, added, examples, .. } = &facts.agreement;
     let (examples, mut gate) = (such_as(examples), Gate::default());
     // If old writes are refused, what differs can be corrected in the new form only.
-    let [removes, adds] = match from.closed() {
+    let [removes, adds] = match closed {
         ClosedObjects::None => [
             "take the elements out of the old form too, or add them again to the new one",
             "write the elements to the old form too, or remove them from the new one",
         ],
-        ClosedObjects::Cohort | ClosedObjects::All => [
+        ClosedObjects::Cohort => [
+            "add the elements again to the new form, or return the other objects to \
+             read-new-write-both with --keep-guards",
+            "remove the elements from the new form, or return the other objects to \
+             read-new-write-both with --keep-guards",
+        ],
+        ClosedObjects::All => [
             "add the elements again to the new form; writes of the old one are refused",
             "remove the elements from the new form; writes of the old one are refused",
         ],
@@ -467,7 +473,7 @@ pub(super) fn back(from: ModeRow, facts: &Facts, others: &Reports) -> Gate {
     gate.check("removes-expressed", *removed == 0, evidence, removes);
     let evidence = format!("{added} objects show elements that the old form lacks{examples}");
     gate.check("adds-expressed", *added == 0, evidence, adds);
-    if from.closed() == ClosedObjects::All {
+    if closed == ClosedObjects::All {
         gate.nothing_undecided(facts);
     }
     if !others.is_empty() {

@@ -6,12 +6,14 @@ mod brief_ack;
 mod catch_up;
 pub(crate) mod chain;
 mod cluster;
+mod cohort;
 mod compact;
 mod end;
 mod fleet;
 mod forms;
 mod gate;
 mod held;
+mod objects;
 mod old_writes;
 mod settle;
 mod steps;
@@ -32,6 +34,7 @@ use crate::migration::Migration;
 
 pub(crate) use brief_ack::expand_ack;
 pub(crate) use cluster::{blocks_going_back, waits_for_others};
+pub(crate) use cohort::{Cohort, add_names};
 pub use compact::Compaction;
 pub(crate) use compact::is_left;
 pub(crate) use end::{Ending, check_may_end, end_epochs, refuse_again, refuse_undecided};
@@ -40,10 +43,13 @@ pub(crate) use forms::disagreements;
 pub use gate::Condition;
 pub(crate) use gate::{site, undecided, version, waiting};
 pub use held::{HeldSettled, HeldVerdict, settle_held};
+pub(crate) use objects::{Cause, ObjectState, Objects, find_objects};
 pub use old_writes::OutcomeCount;
 pub(crate) use old_writes::{old_write_count, old_writes_of, outcomes};
 pub(crate) use settle::Follower;
 pub use steps::{AdvanceOptions, AdvanceReport, BackReport, advance, roll_back_to};
+pub use steps::{advance_objects, roll_back_keeping_guards};
+pub(crate) use steps::{check_may_keep_guards, check_may_name};
 
 /// How often something begins again because others wrote while it was read.
 const TRIES: u32 = 20;

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, Row, params_from_iter};
 
 use super::cluster::AcceptedWrites;
+use super::cohort::{grow, join_named, touch_cohort};
 use super::fleet::Meeting;
 use super::forms::{Forms, touch_listed};
 use super::gate::Facts;
@@ -33,20 +34,19 @@ use super::old_writes::{Settled, Take};
 use super::{Ack, TRIES, disagreements, old_writes_of, parameters, sets_in};
 use crate::db::cluster::{Cluster, agent_of};
 use crate::db::quote::list;
-use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells, has_table, rows_of};
+use crate::db::{DbError, Sql, cells, has_table, rows_of};
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::epoch::{GONE, deleted_with_set};
 use crate::derived::kind::set::mode::EpochSet;
-use crate::exchange::digest::cohort::bucket;
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::job::state::{self, ClosedObjects, FleetRow, Mode, ModeRow};
+use crate::job::state::{self, ClosedObjects, CohortRule, FleetRow, Mode, ModeRow};
 use crate::migration::OldWrites;
 
 /// Notes of touched objects that one transaction takes.
 const COMPARED_MAX: u64 = 500;
 /// Objects that may join a cohort, or are noted, in one transaction.
-const OBJECTS_MAX: usize = 2000;
+pub(super) const OBJECTS_MAX: usize = 2000;
 /// How often new objects are looked for that belong to the cohort, and how often an agent is told
 /// what it has to write.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -79,15 +79,17 @@ pub(super) fn enter(
             EpochSet { is_in_fleet, ..set.clone() }.enter(conn, row, is_compared)?;
         }
         row.save(conn, id)?;
+        let named = CohortRule::read(conn, id)?.named;
+        sets.iter().try_for_each(|set| join_named(conn, set, &named))?;
         if !why.is_empty() {
             state::event(conn, id, "mode", why)?;
         }
-        Ok(Some(is_in_fleet))
+        Ok(Some((is_in_fleet, row.closed_in(conn, id)?)))
     })?;
     job.session.accept_schema()?;
-    let Some(is_in_fleet) = entered.value else { return Ok(false) };
+    let Some((is_in_fleet, closed)) = entered.value else { return Ok(false) };
     for set in sets {
-        (set.mode, set.target.closed, set.is_in_fleet) = (row, row.closed(), is_in_fleet);
+        (set.mode, set.target.closed, set.is_in_fleet) = (row, closed, is_in_fleet);
     }
     Ok(true)
 }
@@ -128,6 +130,9 @@ pub(super) fn settle(
         let before = disagreements(job.conn(), set.target.n)?;
         if again && before > 0 {
             job.session.transact_again(|conn| Ok(touch_listed(conn, set)?))?;
+        }
+        if again && CohortRule::read(job.conn(), job.id())?.keeps_guards {
+            touch_cohort(job, set)?;
         }
         let forms = Forms::new(set, false);
         let left = rows_of(job.conn(), &set.side("touched"))?;
@@ -215,37 +220,6 @@ fn note_deleted(job: &mut Job<'_>, set: &EpochSet) -> Result<()> {
         })?;
     }
     Ok(())
-}
-
-/// Lets the objects of a share join the cohort; returns how many joined.
-pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<u64> {
-    let (what, mut joined) = ("close the epoch of objects", 0);
-    for EpochSet { target, migration, .. } in sets {
-        let insert = format!(
-            "INSERT OR IGNORE INTO {} ({}) VALUES ({})",
-            target.cohort_table(),
-            list(target.side_keys()),
-            list(parameters(target.table.key.len()))
-        );
-        let mut splitter = Splitter::new(&target.table, OBJECTS_MAX as u64, None);
-        while let Some(range) = splitter.next_range(job.conn())? {
-            let select = target.table.select(&list(target.keys()), Pick::Range(&range));
-            job.turn()?;
-            let done = job.session.transact_again(|conn| {
-                let mut joined = 0;
-                for key in conn.all(what, &select, params_from_iter(range.parameters()), cells)? {
-                    let refs: Vec<_> = key.iter().map(Datum::as_ref).collect();
-                    if bucket(migration, &refs) < percent {
-                        joined += conn.run(what, &insert, params_from_iter(&key))?;
-                    }
-                }
-                Ok(joined)
-            })?;
-            let written = done.value;
-            joined += job.pace.after_scan(done, range.rows, written);
-        }
-    }
-    Ok(joined)
 }
 
 /// Checks whether the epoch that this replica is closing is closed everywhere, or was reopened. A replica that has
@@ -411,7 +385,10 @@ impl Follower {
         if self.rests.is_some_and(|until| Instant::now() < until) {
             return Ok(Settled::default());
         }
-        if row.mode == Mode::ReadNewWriteNew && !row.is_closing && self.polled.elapsed() >= self.asks {
+        if row.mode == Mode::ReadNewWriteNew
+            && !row.is_closing
+            && self.polled.elapsed() >= self.asks
+        {
             // A replica that went back and forward again waits until this one has joined its round.
             agree(job, &mut self.sets, true)?;
             self.polled = Instant::now();

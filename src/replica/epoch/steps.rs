@@ -3,6 +3,8 @@
 //! What belongs to a mode is in [`EpochSet::schema`]: a step makes that stand, and writes the mode
 //! down, in one transaction.
 
+mod by_object;
+
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,11 +12,12 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::catch_up::{CatchUp, Caught};
+use super::cohort::grow;
 use super::compact::{Keeper, check_export, compact};
 use super::fleet::{Meeting, Reports, absolute};
 use super::gate::{Facts, Gate, Others, back, called, forward};
 use super::old_writes::old_values_of;
-use super::settle::{enter, event, grow, settle, tell};
+use super::settle::{enter, event, settle, tell};
 use super::{Ack, Compaction, Condition, TRIES, check_has_sets, sets_in};
 use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
 use crate::db::crdt::environment;
@@ -31,9 +34,14 @@ use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::report::Outcome;
-use crate::job::state::{ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase};
+use crate::job::state::{
+    ClosedObjects, CohortRule, FleetRow, MigrationRow, Mode, ModeRow, ObjectKey, Phase,
+};
 use crate::job::track;
 use crate::migration::Migration;
+
+pub use by_object::roll_back_keeping_guards;
+pub(crate) use by_object::{check_may_keep_guards, check_may_name};
 
 /// The time that other writers get between two transactions that catch up with them.
 const BETWEEN_BATCHES: Duration = Duration::from_millis(20);
@@ -127,13 +135,30 @@ pub fn advance(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<AdvanceReport> {
+    advance_objects(db, migration, advance, &[], options, monitor)
+}
+
+/// As [`advance`]. If `objects` are named, only they and the share `percent` enter
+/// `read-new-write-new`. An object need not have reached this replica yet.
+///
+/// # Errors
+/// As [`advance`].
+pub fn advance_objects(
+    db: &Path,
+    migration: &Migration,
+    advance: &AdvanceOptions,
+    objects: &[ObjectKey],
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<AdvanceReport> {
     caught("advancing a set", || {
         check_options(migration, advance)?;
+        check_may_name(migration.id.as_str(), objects, advance.to, advance.percent)?;
         let (report, _) = walk(db, migration, advance.to, options, monitor, |walk| {
             if advance.to.is_after(Mode::ReadNewWriteBoth) {
                 walk.check_may_close()?;
             }
-            walk.forward(advance)
+            walk.forward(advance, objects)
         })?;
         Ok(report)
     })
@@ -150,9 +175,19 @@ pub fn roll_back_to(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<BackReport> {
+    walk_back(db, migration, to, options, monitor, |walk| walk.back(to))
+}
+
+fn walk_back(
+    db: &Path,
+    migration: &Migration,
+    to: Mode,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+    go: impl FnOnce(&mut Walk<'_, '_>) -> Result<()>,
+) -> Result<BackReport> {
     caught("returning a set to a mode", || {
-        let (report, triggers_kept) =
-            walk(db, migration, to, options, monitor, |walk| walk.back(to))?;
+        let (report, triggers_kept) = walk(db, migration, to, options, monitor, go)?;
         let AdvanceReport { migration, from, mode, gate, outcome, reason, conditions, .. } = report;
         let safe = gate;
         Ok(BackReport {
@@ -250,6 +285,8 @@ struct Walk<'r, 'a> {
     job: &'r mut DerivedJob<'a>,
     sets: Vec<EpochSet>,
     row: ModeRow,
+    /// The rule of the cohort once the step is taken.
+    rule_after: CohortRule,
     /// Whether the migration was closed here: its old form is no longer followed.
     is_over: bool,
     /// The conditions that were evaluated last.
@@ -273,6 +310,7 @@ impl<'r, 'a> Walk<'r, 'a> {
             job,
             sets,
             row,
+            rule_after: CohortRule::default(),
             is_over,
             gate,
             advanced: false,
@@ -322,7 +360,7 @@ impl<'r, 'a> Walk<'r, 'a> {
         )
     }
 
-    fn forward(&mut self, asked: &AdvanceOptions) -> Result<()> {
+    fn forward(&mut self, asked: &AdvanceOptions, objects: &[ObjectKey]) -> Result<()> {
         let (id, mode, to) = (self.job.id().to_owned(), self.row.mode, asked.to);
         if to == mode {
             if to == Mode::CompactOld {
@@ -344,14 +382,16 @@ impl<'r, 'a> Walk<'r, 'a> {
             );
         };
         // A replica that is late goes at once to where the others are.
-        if next != to && !(to == Mode::ReadNewWriteNew && known.is_ahead()) {
+        if next != to && !(to == Mode::ReadNewWriteNew && known.is_ahead() && objects.is_empty()) {
             return self.refused(
                 format!("it is in mode {mode}, and the next one is {next}"),
                 format!("`dotfill advance {id} --to {next} --db FILE` first"),
             );
         }
         self.check_not_over()?;
-        let after = self.row_after(asked, &known)?;
+        let names_only = !objects.is_empty() && asked.percent.is_none();
+        let after = if names_only { self.row } else { self.row_after(asked, &known)? };
+        let newly_named = self.name_objects(objects)?;
         // The fleet as the database is to remember it; nothing if nobody has said how this replica is called.
         let fleet = match &asked.fleet {
             Some(folder) => {
@@ -376,7 +416,11 @@ impl<'r, 'a> Walk<'r, 'a> {
         })?;
         let Some(facts) = taken else { return Ok(()) };
         if after.mode == mode {
-            self.joined = grow(self.job, &self.sets, after.cohort_percent)?;
+            self.joined = newly_named;
+            if names_only {
+                return event(self.job, "cohort", &format!("{newly_named} named objects joined"));
+            }
+            self.joined += grow(self.job, &self.sets, after.cohort_percent)?;
             let detail = format!("{} objects joined {} %", self.joined, after.cohort_percent);
             return event(self.job, "cohort", &detail);
         }
@@ -428,8 +472,9 @@ impl<'r, 'a> Walk<'r, 'a> {
 
     fn back(&mut self, to: Mode) -> Result<()> {
         let (id, row) = (self.job.id(), self.row);
+        let closed = row.closed_in(self.job.conn(), id)?;
         // Within one mode, the way back is to open the epoch of the cohort again.
-        if row.mode == to && row.closed() != ClosedObjects::Cohort {
+        if row.mode == to && closed != ClosedObjects::Cohort {
             return Ok(());
         }
         if to.is_after(row.mode) {
@@ -461,7 +506,8 @@ impl<'r, 'a> Walk<'r, 'a> {
             after.round = rounds.fold(row.round, u32::max) + 1;
         }
         let known = fleet.as_ref().filter(|_| closes);
-        let taken = self.step(after, true, known, |job, facts| Ok(back(row, facts, &others(job)?)));
+        let taken =
+            self.step(after, true, known, |job, facts| Ok(back(closed, facts, &others(job)?)));
         if matches!(taken, Ok(None) | Err(RunError::Stopped(_))) {
             self.note_touched(false)?;
         }
@@ -542,6 +588,9 @@ impl<'r, 'a> Walk<'r, 'a> {
                 caught.set(catch_up.take_batch(conn)?);
                 let may = matches!(caught.get(), Caught::Nothing | Caught::All);
                 fleet.filter(|_| may).map_or(Ok(()), |fleet| fleet.save(conn, id))?;
+                if may {
+                    self.rule_after.save(conn, id)?;
+                }
                 Ok(may)
             })?;
             self.caught_up |= caught.get() != Caught::Nothing;

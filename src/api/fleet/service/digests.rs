@@ -205,7 +205,8 @@ fn at_rest(
     }
 
     let written = mark.written.clone();
-    if (written.is_short() && received.is_short()) || peers.iter().any(Report::needs_whole_reports) {
+    if (written.is_short() && received.is_short()) || peers.iter().any(Report::needs_whole_reports)
+    {
         return Ok(Some(AtRest { written, received }));
     }
     // Two nodes with the same last writes, and no gap before them, have each other's writes.

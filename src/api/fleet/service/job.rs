@@ -12,7 +12,7 @@ use crate::api::fleet::view::DIGEST_DIGITS;
 use crate::db::cluster::{Refusing, Report, RowDigests};
 use crate::db::crdt::positions::Position;
 use crate::db::{DbError, hex};
-use crate::job::state::{MigrationRow, ModeRow, Phase};
+use crate::job::state::{CohortRule, MigrationRow, ModeRow, Phase};
 use crate::migration::Migration;
 
 /// One migration on this node.
@@ -78,6 +78,8 @@ pub(super) struct Attempt {
     /// Whether a gate has failed since the last acknowledgement.
     pub wants_ack: bool,
     pub has_compacted: bool,
+    /// Whether the objects whose forms agree have returned to the old epoch.
+    pub has_released: bool,
     /// The position at which this node agreed to close, or closed; and which of the two.
     pub closing: Option<(Phase, Position)>,
     /// Whether the worker has yet to decide if late rows are to be derived.
@@ -134,6 +136,7 @@ impl Trouble {
 pub(super) struct Local {
     pub row: MigrationRow,
     pub mode: ModeRow,
+    pub cohort: CohortRule,
 }
 
 /// The start of a migration file's digest.
@@ -146,7 +149,10 @@ impl State {
     pub fn local(&self, conn: &Connection, id: &str) -> Result<Option<Local>, DbError> {
         let row =
             MigrationRow::read(conn, id)?.filter(|row| file_id(&row.digest) == self.held.file);
-        row.map(|row| Ok(Local { row, mode: ModeRow::read(conn, id)? })).transpose()
+        row.map(|row| {
+            Ok(Local { row, mode: ModeRow::read(conn, id)?, cohort: CohortRule::read(conn, id)? })
+        })
+        .transpose()
     }
 
     /// The run and the file that the order is about.

@@ -33,7 +33,8 @@ pub(super) fn is_due(state: &State, last: &Report, now: &Report) -> bool {
         return true;
     }
     if told.phase != answer.phase {
-        let is_working = matches!(Phase::named(&now.phase), Some(Phase::Filling | Phase::Following));
+        let is_working =
+            matches!(Phase::named(&now.phase), Some(Phase::Filling | Phase::Following));
         return wanted.end.is_some() || !is_working || silence >= cadence.grace();
     }
 

@@ -13,7 +13,7 @@ use crate::api::fleet::orders::End;
 use crate::db::cluster::{Refusing, Report};
 use crate::db::crdt::positions::Position;
 use crate::job::error::Result;
-use crate::job::state::{ClosedObjects, FleetRow, Mode, ModeRow, Phase};
+use crate::job::state::{ClosedObjects, CohortRule, FleetRow, Mode, ModeRow, Phase};
 use crate::replica::epoch::{Ack, waits_for_others};
 
 /// A change of mode.
@@ -21,12 +21,19 @@ use crate::replica::epoch::{Ack, waits_for_others};
 pub(super) enum Step {
     Forward(Mode),
     Back(Mode),
+    /// Returns the objects whose forms agree to the old epoch.
+    KeepGuards,
 }
 
 /// The next step towards the wanted mode, if one is left.
-pub(super) fn next_step(state: &State, now: ModeRow) -> Option<Step> {
-    let (wanted, has_cohort) = (&state.order.wanted, now.closed() == ClosedObjects::Cohort);
+pub(super) fn next_step(state: &State, local: &Local) -> Option<Step> {
+    let (wanted, now, named) = (&state.order.wanted, local.mode, &local.cohort.named);
+    let has_cohort = now.closed() == ClosedObjects::Cohort || local.cohort != CohortRule::default();
     let to = wanted.mode?;
+    if wanted.keep_guards && now.mode == to {
+        // A kill may have interrupted the step.
+        return (!state.attempt.has_released).then_some(Step::KeepGuards);
+    }
     if now.mode.is_after(to) || (now.mode == to && has_cohort) {
         return Some(Step::Back(to));
     }
@@ -35,8 +42,18 @@ pub(super) fn next_step(state: &State, now: ModeRow) -> Option<Step> {
         return (to == Mode::CompactOld && !state.attempt.has_compacted)
             .then_some(Step::Forward(to));
     }
-    let has_share = has_cohort && wanted.share() == Some(now.cohort_percent);
-    now.mode.next().filter(|_| !has_share).map(Step::Forward)
+    if has_cohort && wanted.is_partial() {
+        let share = wanted.share().unwrap_or(0);
+        let has_missed_rollback = !wanted.objects.starts_with(named)
+            || (!wanted.objects.is_empty() && now.cohort_percent > share);
+        if has_missed_rollback {
+            return Some(Step::KeepGuards);
+        }
+        if share == now.cohort_percent && *named == wanted.objects {
+            return None;
+        }
+    }
+    now.mode.next().map(Step::Forward)
 }
 
 /// What a node does next.
@@ -116,7 +133,7 @@ impl Node<'_> {
 
     fn next(&self, job: &Job, conn: &Connection, state: &State, local: &Local) -> Result<Next> {
         let Some(migration) = &state.migration else { return Ok(Next::Nothing) };
-        let Some(step) = next_step(state, local.mode) else {
+        let Some(step) = next_step(state, local) else {
             if local.mode.is_closing {
                 let what = "waiting until every node refuses old writes and the accepted ones have arrived";
                 return Ok(Next::WaitFor(what.to_owned()));
@@ -137,7 +154,7 @@ impl Node<'_> {
                     None => Next::Act,
                 }
             }
-            Step::Forward(_) | Step::Back(_) => Next::Act,
+            Step::Forward(_) | Step::Back(_) | Step::KeepGuards => Next::Act,
         })
     }
 

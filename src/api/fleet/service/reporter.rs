@@ -41,7 +41,8 @@ impl Node<'_> {
         if !is_due(&state, &audience.last, &now) {
             return Ok(());
         }
-        let sent = self.cluster.report(&job.id, self.name, &now.cells(state.order.wanted.cadence()));
+        let sent =
+            self.cluster.report(&job.id, self.name, &now.cells(state.order.wanted.cadence()));
         let mut state = job.state.lock();
         if sent.is_ok() {
             state.reported_at = Some(Instant::now());
@@ -68,7 +69,8 @@ impl Node<'_> {
         let refusing = local.as_ref().map(|local| audience.refusing(&job.id, local.mode));
 
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 100")]
-        let percent = status.as_ref().map_or(if is_closed { 100 } else { 0 }, |it| it.percent as u8);
+        let percent =
+            status.as_ref().map_or(if is_closed { 100 } else { 0 }, |it| it.percent as u8);
         let says = failure
             .clone()
             .unwrap_or_else(|| shorten(says(state, local.as_ref(), status.as_ref(), done)));
@@ -122,7 +124,7 @@ impl Node<'_> {
                 // Waiting for the digest saves a report, and the first `fleet status` can compare the nodes.
                 (state.rows.is_some() || attempt.was_done)
                     && !local.mode.is_closing
-                    && next_step(state, local.mode).is_none()
+                    && next_step(state, local).is_none()
                     && (!has_sets || self.current_ack(conn, &job.id, state, local.mode)?.is_some())
             }
             _ => false,

@@ -181,7 +181,7 @@ impl Node<'_> {
         if local.row.phase == Phase::Closed {
             return self.reopen(job, state, &migration).map(|()| None);
         }
-        if let Some(step) = next_step(state, local.mode) {
+        if let Some(step) = next_step(state, &local) {
             return self.step(job, state, &migration, step);
         }
         if state.order.wanted.end == Some(End::Close) && state.attempt.closing.is_some() {
@@ -195,6 +195,7 @@ impl Node<'_> {
         let to = match step {
             Step::Forward(to) => to,
             Step::Back(to) => return self.go_back(job, migration, to),
+            Step::KeepGuards => return self.keep_guards(job, state, migration).map(|()| None),
         };
         let (wanted, compacts) = (&state.order.wanted, to == Mode::CompactOld);
         let asked = AdvanceOptions {
@@ -206,12 +207,21 @@ impl Node<'_> {
             no_export: compacts && wanted.export.is_none(),
         };
         let _stepping = job.stepping.lock();
+        let objects = if to == Mode::ReadNewWriteNew { &wanted.objects[..] } else { &[] };
+        let options = self.run_options(job);
         let report =
-            engine::advance(self.db, migration, &asked, &self.run_options(job), self.monitor)?;
+            engine::advance_objects(self.db, migration, &asked, objects, &options, self.monitor)?;
         if report.compaction.is_some_and(|compaction| compaction.done) {
             job.update(state, |attempt| attempt.has_compacted = true);
         }
         Ok(self.blocked(&format!("{to} waits"), report.conditions, GATE_PATIENCE))
+    }
+
+    fn keep_guards(&self, job: &Job, state: &State, migration: &Migration) -> Result<()> {
+        let (_stepping, options) = (job.stepping.lock(), self.run_options(job));
+        let report = engine::roll_back_keeping_guards(self.db, migration, &options, self.monitor)?;
+        job.update(state, |attempt| attempt.has_released = report.outcome == Outcome::Complete);
+        Ok(())
     }
 
     fn go_back(&self, job: &Job, migration: &Migration, to: Mode) -> Result<Blocked> {

@@ -2,6 +2,7 @@
 //! snapshot, whatever else continues; takes no lease.
 
 mod members;
+mod rollout;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +25,7 @@ use crate::migration::Migration;
 use crate::replica::epoch::{OutcomeCount, disagreements, old_write_count, outcomes};
 use crate::script::history::members::StoredGroup;
 
+pub(crate) use self::rollout::{Chosen, Refusals, Rollout};
 pub use crate::script::WayStatus;
 pub use crate::script::undo::reversible::WayBackStatus;
 

@@ -172,7 +172,7 @@ impl EpochSet {
     /// The caller holds a write transaction.
     pub fn enter(&self, conn: &Connection, to: ModeRow, is_compared: bool) -> Result<()> {
         let mut after = self.clone();
-        (after.mode, after.target.closed) = (to, to.closed());
+        (after.mode, after.target.closed) = (to, to.closed_in(conn, &self.migration)?);
         replace(conn, self.target.n, &after.schema(is_compared))?;
         match (self.target.is_followed(), after.target.is_followed()) {
             (true, false) => after.target.update_view(conn, ViewStage::Alone),

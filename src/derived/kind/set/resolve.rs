@@ -61,7 +61,7 @@ pub fn resolve_set(
         removes: change.removes.clone(),
         view: change.view.clone(),
         skip_malformed: change.malformed == Malformed::Skip,
-        closed: ModeRow::read(conn, id)?.closed(),
+        closed: ModeRow::read(conn, id)?.closed_in(conn, id)?,
         layout,
         dots: DotDeriver::new(id, &change.table, change.source.name()),
         compares: true,

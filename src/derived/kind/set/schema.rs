@@ -89,7 +89,7 @@ impl Schema for SetTarget {
     fn refresh(&mut self, conn: &Connection, migration: &str) -> Result<String> {
         self.table = Table::read(conn, &self.table.name)?;
         self.table.walk_by_key();
-        self.closed = ModeRow::read(conn, migration)?.closed();
+        self.closed = ModeRow::read(conn, migration)?.closed_in(conn, migration)?;
         Ok(String::new())
     }
 
