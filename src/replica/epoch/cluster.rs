@@ -11,7 +11,7 @@ use super::gate::{Facts, Gate, Others, back, forward};
 use super::{Ack, Condition, sets_in};
 use crate::db::DbError;
 use crate::db::cluster::{Cluster, Report};
-use crate::db::crdt::positions::{Position, Present};
+use crate::db::crdt::positions::Present;
 use crate::db::crdt::reader;
 use crate::job::error::Result;
 use crate::job::state::{Mode, ModeRow};
@@ -64,14 +64,14 @@ impl Meeting {
         for round in closed.values().copied().collect::<BTreeSet<_>>() {
             let members = reports.iter().filter(|report| report.refusing_in(round).is_some());
             let present = Present::read(&conn, members.map(|it| it.site.clone()).collect())?;
-            // An abridged position relies on those of all other members.
-            let needs_all =
-                reports.iter().filter_map(|it| it.refusing_in(round)).any(Position::is_abridged);
-            let mut needed = reports.iter().filter(|report| {
-                closed.get(&report.node) == Some(&round)
-                    || (needs_all && report.refusing_in(round).is_some())
-            });
-            if !needed.all(|report| has_reached(&present, report, round)) {
+            let is_reached = |report: &Report| {
+                if closed.get(&report.node) == Some(&round) {
+                    return has_reached(&present, report, round);
+                }
+                // An abridged position omits the writes of the other members.
+                report.refusing_in(round).is_none_or(|it| present.has_own_writes(it, &report.site))
+            };
+            if !reports.iter().all(is_reached) {
                 return Ok(false);
             }
         }

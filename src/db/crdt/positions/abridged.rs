@@ -128,6 +128,12 @@ impl Present {
         format!("{HASHED}{:016x}", self.members_hash.wrapping_add(unlisted))
     }
 
+    /// Whether this replica has the writes of `reporter` itself that are within its position.
+    pub fn has_own_writes(&self, theirs: &Position, reporter: &str) -> bool {
+        let mut own = theirs.0.iter().filter(|(key, _)| is_marker(key) || *key == reporter);
+        own.all(|(_, version)| self.received.of(reporter) >= *version)
+    }
+
     /// Describes what this replica lacks of a position, whole or abridged, that `reporter` took.
     pub fn lacks(&self, theirs: &Position, reporter: &str) -> Option<String> {
         theirs.0.iter().find_map(|(key, version)| {
