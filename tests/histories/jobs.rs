@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 
 use dotfill::engine::{self, Ack, AckOptions, HeldSettled, HeldVerdict, Outcome, Readiness};
 use dotfill::monitor::{Monitor, Quiet};
+use dotfill::sets::{ObjectKey, advance_objects, roll_back_keeping_guards};
 use dotfill::state::Mode;
 use rusqlite::Connection;
 
@@ -121,21 +122,16 @@ impl<W: World> Story<'_, W> {
             let dirty = keys.map(|key| object(&key.unwrap())).collect();
             let adds = read_adds(conn);
             let clocked = if W::CLOCKS { read_clocked(conn) } else { BTreeSet::new() };
-            let cohort = if there("_dotfill_cohort_1") {
-                let mut statement = conn.prepare("SELECT k1 FROM _dotfill_cohort_1").unwrap();
-                let keys = statement.query_map([], |row| row.get::<_, String>(0)).unwrap();
-                keys.map(|key| object(&key.unwrap())).collect()
-            } else {
-                BTreeSet::new()
-            };
+            let cohort = if there("_dotfill_cohort_1") { cohort(conn) } else { BTreeSet::new() };
             model.interrupted(adds, &clocked, dirty, cohort);
         }
     }
 
-    pub fn advance(&mut self, at: usize, percent: Option<u8>, after_sync: bool) -> Told {
+    pub fn advance(&mut self, at: usize, percent: Option<u8>, named: Option<usize>, after_sync: bool) -> Told {
         let Some(to) = next_mode(self.models[at].mode).filter(|_| self.models[at].filled) else {
             return Ok(());
         };
+        let named = named.filter(|_| to == Mode::ReadNewWriteNew);
         if after_sync {
             for (from, to) in [(0, 1), (1, 2), (2, 0), (0, 1), (1, 2)] {
                 self.send(from, to)?;
@@ -155,7 +151,8 @@ impl<W: World> Story<'_, W> {
         let joined = asked.fleet.is_some() && to == Mode::ReadNewWriteNew;
         self.report(at);
         let path = self.world.path(at);
-        let report = engine::advance(path, self.migration, &asked, &options(), &Quiet)
+        let object = named.map(|it| ObjectKey::new("projects", &[text(&key(it)).into()]));
+        let report = advance_objects(path, self.migration, &asked, object.as_slice(), &options(), &Quiet)
             .map_err(|error| command(format!("advance {at} to {to}: {error}")))?;
         let model = &mut self.models[at];
         self.ledger.decided += model.notes() as u64;
@@ -176,7 +173,10 @@ impl<W: World> Story<'_, W> {
         hold(!ready || report.gate || may_refuse, COMMANDS, || {
             format!("{at} did not go to {to}: {:#?}", report.conditions)
         })?;
-        if report.gate {
+        if let Some(object) = named.filter(|_| report.gate) {
+            model.name(object);
+            self.ledger.named += 1;
+        } else if report.gate {
             model.advance(&self.rules, to, percent);
             self.ledger.closed += u64::from(to == Mode::ReadNewWriteNew);
         }
@@ -248,6 +248,20 @@ impl<W: World> Story<'_, W> {
         self.check_new_form(at)
     }
 
+    pub fn keep_guards(&mut self, at: usize) -> Told {
+        if !self.models[at].filled || self.models[at].mode != Mode::ReadNewWriteBoth {
+            return Ok(());
+        }
+        roll_back_keeping_guards(self.world.path(at), self.migration, &options(), &Quiet)
+            .map_err(|error| command(format!("rollback {at} with guards: {error}")))?;
+
+        let (want, got) = (self.models[at].keep_guards(&self.rules), cohort(self.world.app(at)));
+        hold(got == want, ROLLBACK, || format!("{at} guards {got:?}, but {want:?} differ"))?;
+        self.ledger.guarded += got.len() as u64;
+        self.check_mode(at)?;
+        self.check_new_form(at)
+    }
+
     pub fn check_mode(&self, at: usize) -> Told {
         let sql = "SELECT mode, cohort_percent FROM _dotfill_modes";
         let row: Option<(String, u8)> = self
@@ -306,4 +320,11 @@ fn waiting(conn: &Connection) -> Vec<(i64, usize, String)> {
     let row =
         |row: &rusqlite::Row<'_>| Ok((row.get(0)?, object(&row.get::<_, String>(1)?), row.get(2)?));
     statement.query_map([], row).unwrap().map(Result::unwrap).collect()
+}
+
+/// The objects that refuse old writes before the others.
+fn cohort(conn: &Connection) -> BTreeSet<usize> {
+    let mut statement = conn.prepare("SELECT k1 FROM _dotfill_cohort_1").unwrap();
+    let keys = statement.query_map([], |row| row.get::<_, String>(0)).unwrap();
+    keys.map(|key| object(&key.unwrap())).collect()
 }

@@ -129,6 +129,8 @@ pub struct Replica {
     /// It reports to others where it stands.
     pub in_fleet: bool,
     cohort: BTreeSet<usize>,
+    /// The cohort consists of the objects whose forms differ.
+    keeps_guards: bool,
     dirty: BTreeSet<usize>,
     /// Each with whether it was reported to the others, and counts if they agree.
     notes: Vec<(Note, bool)>,
@@ -150,6 +152,7 @@ impl Replica {
             late: false,
             in_fleet: false,
             cohort: BTreeSet::new(),
+            keeps_guards: false,
             dirty: BTreeSet::new(),
             notes: Vec::new(),
         }
@@ -331,6 +334,10 @@ impl Replica {
 
     /// Decides what was noted of closed objects, unless it waits for others.
     pub fn settle(&mut self, rules: &Rules) {
+        if self.keeps_guards {
+            let differs = |it: &usize| self.old_set(rules, *it) != Some(self.new_set(*it));
+            self.cohort = self.old.texts.keys().copied().filter(differs).collect();
+        }
         if self.closing {
             return;
         }
@@ -487,6 +494,7 @@ impl Replica {
 
     /// A step forward, for a share or for all.
     pub fn advance(&mut self, rules: &Rules, to: Mode, percent: Option<u8>) {
+        self.keeps_guards = false;
         match percent.filter(|percent| to == Mode::ReadNewWriteNew && *percent < 100) {
             Some(percent) => {
                 self.percent = percent;
@@ -501,8 +509,23 @@ impl Replica {
         }
     }
 
+    /// A step forward for one object.
+    pub fn name(&mut self, object: usize) {
+        self.keeps_guards = false;
+        self.cohort.insert(object);
+    }
+
+    /// The rollback that keeps guards. Returns the guarded objects.
+    pub fn keep_guards(&mut self, rules: &Rules) -> BTreeSet<usize> {
+        (self.percent, self.keeps_guards) = (0, true);
+        self.drain(rules);
+        self.settle(rules);
+        self.cohort.clone()
+    }
+
     /// The way back.
     pub fn back(&mut self, to: Mode) {
+        self.keeps_guards = false;
         (self.mode, self.percent, self.closing, self.late) = (to, 0, false, false);
         self.cohort.clear();
         self.notes.clear();

@@ -47,6 +47,10 @@ pub enum Step {
     Advance { at: usize, percent: Option<u8>, after_sync: bool },
     /// The way back, by so many modes.
     Back { at: usize, modes: usize },
+    /// An operator names an object for the new epoch.
+    Name { at: usize, object: usize },
+    /// The rollback that keeps the guards of objects whose forms differ.
+    KeepGuards { at: usize },
     /// An operator decides a write that waits in quarantine.
     Decide { at: usize, nth: usize, replay: bool },
 }
@@ -134,8 +138,11 @@ impl History {
         let mut draw = Draw { dice, form, shape, kept: 0, offline: None };
         let times = if draw.dice.one_in(shape.long) { 3 } else { 1 };
         let count = (shape.steps / 2 + draw.dice.below(shape.steps)) * times;
-        let steps = (0..count).map(|_| draw.step()).collect();
+        let mut steps: Vec<_> = (0..count).map(|_| draw.step()).collect();
         let (compact, whim) = (draw.dice.one_in(12), draw.dice.below(84));
+        if matches!(stage, Stage::Both | Stage::Share) && !draw.dice.one_in(3) {
+            draw.insert_canary(&mut steps);
+        }
         Self { form, policy, stages, steps, compact, whim }
     }
 }
@@ -160,6 +167,30 @@ impl Draw {
             _ => None,
         };
         if self.dice.below(100) < self.shape.jobs { self.job() } else { self.write() }
+    }
+
+    /// Spreads a canary over a history: an object is named and edited, and replicas roll back.
+    fn insert_canary(&mut self, steps: &mut Vec<Step>) {
+        let (at, other) = (self.dice.below(OLD_CLIENT), self.dice.below(OLD_CLIENT));
+        let (object, element) = (self.dice.below(KEYS - 1), self.dice.below(ELEMENTS.len()));
+        let canary = [
+            Step::Name { at, object },
+            Step::Name { at: other, object },
+            self.dice.pick(&[
+                Step::Add { at, object, element, careless: false },
+                Step::Remove { at, object, element, careless: false },
+            ]),
+            Step::KeepGuards { at: other },
+            Step::KeepGuards { at },
+            Step::Write { at, object, text: self.text(), way: self.way() },
+        ];
+
+        let mut place = 0;
+        for step in canary {
+            place += self.dice.below((steps.len() - place) / 3 + 1);
+            steps.insert(place, step);
+            place += 1;
+        }
     }
 
     /// Who is online, or anybody where that is nobody.

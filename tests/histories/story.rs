@@ -52,6 +52,9 @@ pub struct Ledger {
     /// Steps that closed an epoch, and writes that were decided in one: for premises.
     pub closed: u64,
     pub decided: u64,
+    /// Objects that were named, and objects that a rollback left guarded.
+    pub named: u64,
+    pub guarded: u64,
 }
 
 pub struct Story<'w, W: World> {
@@ -142,7 +145,9 @@ impl<'w, W: World> Story<'w, W> {
                 }
             }
             Step::Run { at, commits } => self.run(at, commits)?,
-            Step::Advance { at, percent, after_sync } => self.advance(at, percent, after_sync)?,
+            Step::Advance { at, percent, after_sync } => self.advance(at, percent, None, after_sync)?,
+            Step::Name { at, object } => self.advance(at, None, Some(object), false)?,
+            Step::KeepGuards { at } => self.keep_guards(at)?,
             Step::Back { at, modes } => self.back(at, modes)?,
             Step::Decide { at, nth, replay } => drop(self.decide(at, nth, replay)?),
         }
@@ -158,6 +163,8 @@ impl<'w, W: World> Story<'w, W> {
         | Step::Arrive { to: at, .. }
         | Step::Run { at, .. }
         | Step::Advance { at, .. }
+        | Step::Name { at, .. }
+        | Step::KeepGuards { at }
         | Step::Back { at, .. }
         | Step::Decide { at, .. }) = *step;
         self.check_view(at)

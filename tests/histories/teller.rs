@@ -23,6 +23,9 @@ pub struct Premises {
     pub held: u64,
     /// Facts of new clients.
     pub user_facts: u64,
+    /// Objects that were named, and objects that a rollback left guarded.
+    pub named: u64,
+    pub guarded: u64,
 }
 
 /// Something that can tell histories.
@@ -46,6 +49,8 @@ pub fn told<W: World>(
     let result = result.and_then(|()| story.end(whim.is_multiple_of(4), whim, history.compact));
     premises.closed += story.ledger.closed;
     premises.decided += story.ledger.decided;
+    premises.named += story.ledger.named;
+    premises.guarded += story.ledger.guarded;
     premises.held += story.models.iter().map(|model| model.held.len() as u64).sum::<u64>();
     premises.user_facts += (story.ledger.user_adds.len() + story.ledger.user_removes.len()) as u64;
     result
@@ -99,6 +104,8 @@ pub fn tell_all<T: Teller>(kind: &str, count: u64, shape: Shape) {
                 let mut all = all.lock().unwrap();
                 all.closed += premises.closed;
                 all.decided += premises.decided;
+                all.named += premises.named;
+                all.guarded += premises.guarded;
                 all.held += premises.held;
                 all.user_facts += premises.user_facts;
             });
@@ -115,6 +122,7 @@ pub fn tell_all<T: Teller>(kind: &str, count: u64, shape: Shape) {
     assert!(told.is_empty(), "{}", told.join("\n"));
     let premises = all.into_inner().unwrap();
     println!("{kind}: {count} histories in {:?}: {premises:?}", began.elapsed());
+    assert!(count < 50 || premises.named.min(premises.guarded) > 0, "premise: {premises:?}");
     let enough = [premises.closed * 4, premises.decided, premises.held, premises.user_facts];
     assert!(count < 50 || enough.iter().all(|n| *n > count / 8), "premise: {premises:?}");
 }

@@ -101,3 +101,34 @@ fn a_node_that_is_gone_for_good_is_waited_for_no_more_and_counts_again_when_it_r
     let refused = scene.nodes[1].try_run("UPDATE projects SET tags = '[]'", []);
     assert!(refused.unwrap_err().to_string().contains("upgrade to 2.0"));
 }
+
+#[test]
+fn named_objects_and_their_guards_are_alike_on_every_node() {
+    let scene = Scene::new();
+    let a = &scene.nodes[0];
+    a.run("INSERT INTO projects VALUES ('P2', '[1]'), ('P3', '[1]')", []);
+    scene.replicate();
+    let [_a, b] = scene.start(SET);
+    let name = |key| ["mode", "tags", "read-new-write-new", "--oldest-client=2", "--object", key];
+    let cohorts = || scene.on_both("SELECT group_concat(k1) FROM _dotfill_cohort_1");
+
+    scene.command(0, &name("P9")).expect_code(2).expect_words(&["no object"]);
+    scene.command(0, &name("P1")).expect_code(0);
+    scene.command(1, &name("P2")).expect_code(0);
+    assert_eq!(cohorts(), ["P1,P2"; 2]);
+
+    // One node misses the rollback, and finds the next canary when it returns.
+    drop(b);
+    a.run("INSERT INTO removes SELECT dot FROM adds WHERE element = 'a'", []);
+    let back = ["mode", "tags", "read-new-write-both", "--keep-guards"];
+    scene.order(0, &back);
+    scene.until("the rollback", || scene.status(0, "tags").json["nodes"][0]["done"] == true);
+    assert_eq!(cohorts(), ["P1", "P1,P2"]);
+    scene.order(0, &name("P3"));
+    let _returned = Service::of("b", &scene.nodes[1]);
+    scene.until_done("tags");
+    assert_eq!(cohorts(), ["P1,P3"; 2]);
+
+    scene.command(1, &back).expect_code(0);
+    assert_eq!(cohorts(), ["P1"; 2]);
+}

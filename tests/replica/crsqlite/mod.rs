@@ -6,6 +6,7 @@ mod a_corrosion_backup_of_a_filled_node_is_filled;
 mod a_filled_row_goes_on_existing_for_others;
 mod a_fleet_ends_equal;
 mod a_fleet_steers_itself;
+mod a_large_fleet_sends_brief_reports;
 mod a_late_joiner_is_fed_by_deltas;
 mod a_ramp_grows_over_corrosion_nodes;
 mod a_row_noted_twice_harms_no_write;

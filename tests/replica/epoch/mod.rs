@@ -16,6 +16,7 @@ mod deltas_of_a_closed_epoch;
 mod doctor_and_verify_know_epochs;
 mod guards_come_back_with_a_table_that_is_built_anew;
 pub mod plain;
+mod objects_enter_and_leave_an_epoch_one_by_one;
 mod quarantined_writes_are_replayed_or_dropped;
 mod rollback_says_what_blocks_it;
 pub mod scenario;
