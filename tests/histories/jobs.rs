@@ -127,7 +127,13 @@ impl<W: World> Story<'_, W> {
         }
     }
 
-    pub fn advance(&mut self, at: usize, percent: Option<u8>, named: Option<usize>, after_sync: bool) -> Told {
+    pub fn advance(
+        &mut self,
+        at: usize,
+        percent: Option<u8>,
+        named: Option<usize>,
+        after_sync: bool,
+    ) -> Told {
         let Some(to) = next_mode(self.models[at].mode).filter(|_| self.models[at].filled) else {
             return Ok(());
         };
@@ -152,8 +158,9 @@ impl<W: World> Story<'_, W> {
         self.report(at);
         let path = self.world.path(at);
         let object = named.map(|it| ObjectKey::new("projects", &[text(&key(it)).into()]));
-        let report = advance_objects(path, self.migration, &asked, object.as_slice(), &options(), &Quiet)
-            .map_err(|error| command(format!("advance {at} to {to}: {error}")))?;
+        let report =
+            advance_objects(path, self.migration, &asked, object.as_slice(), &options(), &Quiet)
+                .map_err(|error| command(format!("advance {at} to {to}: {error}")))?;
         let model = &mut self.models[at];
         self.ledger.decided += model.notes() as u64;
         model.drain(&self.rules);

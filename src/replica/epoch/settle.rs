@@ -369,8 +369,12 @@ impl Follower {
     /// For the sets of a job, all of which have begun.
     pub fn new(job: &Job<'_>) -> Result<Self> {
         let sets = sets_in(job.conn(), job.migration)?;
-        let asks = ASKS + Cluster::cadence(job.conn(), job.id())?.reading_delay();
+        let asks = Self::asking_interval(job)?;
         Ok(Self { sets, asks, grown: None, looked: false, rests: None, polled: Instant::now() })
+    }
+
+    fn asking_interval(job: &Job<'_>) -> Result<Duration> {
+        Ok(ASKS + Cluster::cadence(job.conn(), job.id())?.reading_delay())
     }
 
     /// Settles what is noted, and lets new objects join the cohort, at most so often.
@@ -392,6 +396,7 @@ impl Follower {
             // A replica that went back and forward again waits until this one has joined its round.
             agree(job, &mut self.sets, true)?;
             self.polled = Instant::now();
+            self.asks = Self::asking_interval(job)?;
         }
         let settled = settle(job, &mut self.sets, !self.looked, false)?;
         self.looked = true;

@@ -53,7 +53,8 @@ impl Rollout {
     fn refusing(&self) -> Vec<u32> {
         let _rolled_back = self.db.unchecked_transaction().unwrap();
         let refuses = |i: &u32| {
-            let write = self.db.execute("UPDATE projects SET tags = '[]' WHERE id = 'P' || ?1", [i]);
+            let write =
+                self.db.execute("UPDATE projects SET tags = '[]' WHERE id = 'P' || ?1", [i]);
             write.is_err_and(|error| error.to_string().contains(REFUSAL))
         };
         (1..=20).filter(refuses).collect()
@@ -148,7 +149,10 @@ fn an_old_operation_is_decided_by_the_epoch_of_its_object() {
         rollout.done(BACK, "");
         rollout.done(ADVANCE, "--percent 50");
         let id = format!("P{}", rollout.refusing().last().unwrap());
-        assert_eq!([rollout.admit(&id, &[]), rollout.admit(&id, &["--by-object"])], ["apply", want]);
+        assert_eq!(
+            [rollout.admit(&id, &[]), rollout.admit(&id, &["--by-object"])],
+            ["apply", want]
+        );
     }
 }
 
@@ -161,7 +165,10 @@ fn a_rollback_guards_exactly_the_objects_whose_forms_differ() {
     rollout.call("rollback --to read-new-write-old", "--keep-guards").expect_code(2);
 
     let report = rollout.done(BACK, "--keep-guards");
-    assert_eq!((&report["guarded_total"], &report["guarded"][0]["key"]), (&json!(1), &json!(["P7"])));
+    assert_eq!(
+        (&report["guarded_total"], &report["guarded"][0]["key"]),
+        (&json!(1), &json!(["P7"]))
+    );
     assert_eq!(rollout.refusing(), [7]);
 
     // One write was still in flight, and another one makes the forms agree.
@@ -211,7 +218,8 @@ fn the_page_and_the_metrics_show_the_rollout() {
     rollout.call("report", "").expect_words(&["10.0 % (2 of 20)", "<td>old-write</td>"]);
 
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let job = start(&["run", "tags-or-set", "--follow", "--db", rollout.db.db(), "--listen", &address]);
+    let job =
+        start(&["run", "tags-or-set", "--follow", "--db", rollout.db.db(), "--listen", &address]);
     eventually("the server", || TcpStream::connect(&address).is_ok());
     let (mut server, mut metrics) = (TcpStream::connect(&address).unwrap(), String::new());
     server.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
