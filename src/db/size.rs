@@ -52,6 +52,12 @@ pub(crate) fn estimated(conn: &Connection, trees: &[String]) -> Result<Vec<u64>,
     Ok(wanted.iter().map(|one| (one.seen + one.unseen * correction) as u64).collect())
 }
 
+/// A rougher estimate for one b-tree, which reads no other.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "an estimate")]
+pub(crate) fn guessed(conn: &Connection, tree: &str) -> Result<u64, DbError> {
+    Guess::read(conn, tree).map(|guess| (guess.seen + guess.unseen) as u64)
+}
+
 /// The bytes of a b-tree that were read, and those that probably follow.
 #[derive(Clone, Copy)]
 struct Guess {

@@ -312,6 +312,11 @@ impl<'a> Splitter<'a> {
         Ok(Self { may_stride: span.and_then(|span| span.checked_add(1)) == Some(rows), ..self })
     }
 
+    /// The same if nearly every rowid is taken, for a caller that needs no exact [`Range::rows`].
+    pub(crate) fn estimating_rows(self) -> Self {
+        Self { may_stride: self.table.key_kind != KeyKind::WithoutRowid, ..self }
+    }
+
     /// Cuts ranges that fit into memory, whatever their rows weigh. That reads each row, so after a light range the
     /// next `every - 1` are taken on trust. With 0 none is weighed.
     pub fn weighing(self, every: u32) -> Self {

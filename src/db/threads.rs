@@ -1,6 +1,8 @@
 //! Starting threads. Where the system allows no more of them, that is an error with its remedy and not
 //! a panic.
 
+use std::path::Path;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
@@ -11,6 +13,36 @@ use crate::db::written::inheriting;
 /// A thread without a name would have that of the thread which has started it.
 const WORKER: &str = "dotfill-worker";
 
+/// The memory that each further thread of a job may take.
+const THREAD_BYTES: u64 = 16 << 20;
+
+/// The threads of a job unless the user sets them: one for each core that the process may use, by
+/// its affinity and its container's quota. Together they take at most a quarter of its memory limit.
+pub(crate) fn default_count() -> usize {
+    static BY_MEMORY: LazyLock<Option<usize>> = LazyLock::new(|| {
+        let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+        count_by_memory(Path::new("/sys/fs/cgroup"), &groups)
+    });
+    let cores = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
+    cores.min(BY_MEMORY.unwrap_or(cores))
+}
+
+/// `groups` lists the control groups of a process below `root`. Their ancestors' limits apply too.
+fn count_by_memory(root: &Path, groups: &str) -> Option<usize> {
+    let limit = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let file = match controllers {
+            "" => "memory.max",
+            "memory" => "memory.limit_in_bytes",
+            _ => return None,
+        };
+        let read = |group| std::fs::read_to_string(root.join(controllers).join(group).join(file));
+        Path::new(group).ancestors().filter_map(|group| read(group).ok()?.trim().parse().ok()).min()
+    };
+    let bytes: u64 = groups.lines().filter_map(limit).min()?;
+    usize::try_from((bytes / 4 / THREAD_BYTES).max(1)).ok()
+}
+
 /// Starts a thread of `scope`.
 ///
 /// # Errors
@@ -19,26 +51,10 @@ pub(crate) fn spawn<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> Result<ScopedJoinHandle<'scope, T>, DbError> {
-    spawn_named(WORKER, scope, work)
-}
-
-/// As [`spawn`], for work that the writer waits for. `tools/compare` counts its time as serial, by its name.
-pub(crate) fn spawn_awaited<'scope, T: Send + 'scope>(
-    scope: &'scope Scope<'scope, '_>,
-    work: impl FnOnce() -> T + Send + 'scope,
-) -> Result<ScopedJoinHandle<'scope, T>, DbError> {
-    spawn_named("dotfill-serial", scope, work)
-}
-
-fn spawn_named<'scope, T: Send + 'scope>(
-    name: &str,
-    scope: &'scope Scope<'scope, '_>,
-    work: impl FnOnce() -> T + Send + 'scope,
-) -> Result<ScopedJoinHandle<'scope, T>, DbError> {
     // Boxed, so that starting a thread is not compiled anew for each caller.
     let work: Box<dyn FnOnce() -> T + Send + 'scope> = Box::new(inheriting(work));
     Builder::new()
-        .name(name.to_owned())
+        .name(WORKER.to_owned())
         .spawn_scoped(scope, work)
         .map_err(|source| DbError::Thread { source })
 }
@@ -59,5 +75,28 @@ pub(crate) fn rest(time: Duration, flag: &AtomicBool) {
     let began = Instant::now();
     while began.elapsed() < time && !flag.load(Ordering::Relaxed) {
         std::thread::sleep(time.saturating_sub(began.elapsed()).min(Duration::from_millis(50)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_memory_limit_bounds_the_threads() {
+        let folder = tempfile::tempdir().expect("a folder");
+        for (file, limit) in [
+            ("pod/memory.max", "268435456\n"),
+            ("pod/job/memory.max", "max\n"),
+            ("memory/memory.limit_in_bytes", "1000\n"),
+        ] {
+            let path = folder.path().join(file);
+            std::fs::create_dir_all(path.parent().expect("a group")).expect("a folder");
+            std::fs::write(path, limit).expect("a file");
+        }
+
+        assert_eq!(count_by_memory(folder.path(), "0::/pod/job\n"), Some(4));
+        assert_eq!(count_by_memory(folder.path(), "3:cpu:/pod\n2:memory:/docker/1\n"), Some(1));
+        assert_eq!(count_by_memory(folder.path(), "0::/\n"), None);
     }
 }

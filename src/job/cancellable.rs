@@ -35,7 +35,7 @@ pub(crate) fn run_cancellable<'a, E: AsMut<Job<'a>>, T: Send>(
     let (end, ended) = bounded::<()>(0);
     std::thread::scope(|scope| {
         let read_progress = &read_progress;
-        let verifying = threads::spawn_awaited(scope, move || {
+        let verifying = threads::spawn(scope, move || {
             let _end = end;
             work(read_progress)
         })?;

@@ -40,6 +40,7 @@ pub(crate) mod track;
 pub(crate) mod triggers;
 mod unclaimed;
 pub(crate) mod upkeep;
+pub(crate) mod unordered;
 pub(crate) mod verifiers;
 pub(crate) mod wal;
 
@@ -232,7 +233,7 @@ pub(crate) fn readers(db: &Path, asked: usize) -> usize {
 /// `asked` threads, or one per core for 0.
 pub(crate) fn threads(asked: usize) -> usize {
     match asked {
-        0 => std::thread::available_parallelism().map_or(2, std::num::NonZero::get),
+        0 => crate::db::threads::default_count(),
         n => n,
     }
 }

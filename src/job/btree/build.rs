@@ -34,8 +34,8 @@ const NULL_INDEX_PAGES: u64 = 256;
 const NULL_INDEX_LOCK: Duration = Duration::from_millis(100);
 /// What `CREATE INDEX` takes for each row on a fast machine.
 const ENTRY_TIME_MIN: Duration = Duration::from_micros(1);
-/// Threads that sort, at most.
-const THREADS_MAX: usize = 8;
+/// Threads that sort or compare, at most. Each opens files of its own.
+pub(super) const THREADS_MAX: usize = 32;
 /// Chunks that wait for the writer.
 const CHUNKS_AHEAD: usize = 64;
 /// How often an index is built that turns out to differ from its table.

@@ -3,26 +3,27 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::batch;
+use super::build::THREADS_MAX;
 use super::definition::Definition;
 use super::entry::Checksum;
 use super::holder::Holder;
 use super::schema::Object;
 use super::write_log::WriteLog;
 use crate::db::crdt::reader;
-use crate::db::{self, Range, threads};
+use crate::db::{self, Range};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::progress::{ReadProgress, listen};
 use crate::job::thresholds::thresholds;
+use crate::job::unordered::share;
 
 const WHAT: &str = "compare an index with its table";
 
@@ -31,9 +32,8 @@ const REPORT_EVERY: u64 = 1 << 14;
 
 /// The most indexes that share a snapshot. The WAL grows while that lasts.
 const INDEXES_MAX: usize = 6;
-const THREADS_MAX: usize = 8;
 /// The most threads that read one holder. Each must step over the entries of those before it.
-const HOLDER_PARTS_MAX: u64 = 4;
+const HOLDER_PARTS_MAX: u64 = 8;
 /// The most ranges of a table.
 const TABLE_PARTS_MAX: u64 = 32;
 
@@ -111,24 +111,21 @@ fn sum(
     let (leave, first) = (Arc::<AtomicBool>::default(), indexes[0].0);
     let mut sums = vec![Sums::default(); indexes.len()];
     let mut threads = job.threads_beside_writers().min(THREADS_MAX);
-    let (parts, log): (Vec<Part>, _) = match expected {
+    let (mut parts, log): (Vec<Part>, _) = match expected {
         Expected::Scanned(scanned) => {
             sums[0].expected = scanned;
-            (holder_parts(scanned.entries, threads).collect(), None)
+            (entry_parts(0, scanned.entries, threads).collect(), None)
         }
         Expected::Table(log) => {
             // A second thread shortens the snapshot.
             threads = threads.max(2);
-            let whole = (0..indexes.len()).map(|at| Part::Entries { at, offset: 0, limit: None });
             let rows = thresholds().snapshot_rows;
             let ranges = Range::by_rowids(job.conn(), &first.table, rows, TABLE_PARTS_MAX)?;
-            let mut parts: Vec<Part> = ranges.into_iter().map(Part::Rows).collect();
-            // The long parts begin first. The first range may be the whole table.
-            parts.splice(1..1, whole);
-            (parts, log)
+            (ranges.into_iter().map(Part::Rows).collect(), log)
         }
     };
-    let readers = (0..threads.min(parts.len())).map(|_| open(job, first, &leave));
+    let unlisted = if matches!(expected, Expected::Table(_)) { indexes.len() } else { 0 };
+    let readers = (0..threads.min(parts.len() + unlisted)).map(|_| open(job, first, &leave));
     let readers = readers.collect::<Result<Vec<_>>>()?;
     // Under the write lock, all get the same snapshot.
     batch::transact(job, |_, _| Ok(readers.iter().try_for_each(db::begin_snapshot)?))?;
@@ -136,18 +133,29 @@ fn sum(
     run_cancellable(job, &leave, &mut |_| Ok(()), move |progress| {
         let pending = log.map(|log| read_log(&readers[0], log)).transpose()?.unwrap_or_default();
         let reading = Reading { indexes, pending, progress, sums: Mutex::new(sums) };
-        reading.read_all(readers, &parts)?;
+        if unlisted > 0 {
+            // The table takes about half of the threads.
+            let threads = readers.len() / 2 / unlisted;
+            let rows = if threads > 1 { first.table.count_rows(&readers[0])? } else { 0 };
+            // The long parts begin first. The first range may be the whole table.
+            parts.splice(1..1, (0..unlisted).flat_map(|at| entry_parts(at, rows, threads)));
+        }
+        share(readers, &parts, &|conn, part| match part {
+            Part::Entries { at, offset, limit } => reading.read_entries(conn, *at, *offset, *limit),
+            Part::Rows(range) => reading.read_rows(conn, range),
+        })?;
         Ok(reading.sums.into_inner())
     })
 }
 
-/// Divides a holder that should have so many `entries`. The last part also reads any that it should not have.
-fn holder_parts(entries: u64, threads: usize) -> impl Iterator<Item = Part> {
+/// Splits index number `at`, which has about so many `entries`, for the threads. The last part
+/// reads to its end.
+fn entry_parts(at: usize, entries: u64, threads: usize) -> impl Iterator<Item = Part> {
     let parts =
         (entries / thresholds().snapshot_rows).min(threads as u64).clamp(1, HOLDER_PARTS_MAX);
     let size = entries / parts;
     (0..parts).map(move |part| Part::Entries {
-        at: 0,
+        at,
         offset: part * size,
         limit: (part + 1 < parts).then_some(size),
     })
@@ -179,31 +187,6 @@ struct Reading<'r> {
 }
 
 impl Reading<'_> {
-    fn read_all(&self, readers: Vec<Connection>, parts: &[Part]) -> Result<()> {
-        let next = AtomicUsize::new(0);
-        let work = &|conn: Connection| {
-            let mut own = std::iter::from_fn(|| parts.get(next.fetch_add(1, Relaxed)));
-            own.try_for_each(|part| match part {
-                Part::Entries { at, offset, limit } => {
-                    self.read_entries(&conn, *at, *offset, *limit)
-                }
-                Part::Rows(range) => self.read_rows(&conn, range),
-            })
-        };
-        if readers.len() == 1 {
-            return readers.into_iter().try_for_each(work);
-        }
-        std::thread::scope(|scope| {
-            // Where the system allows no more threads, fewer do the work.
-            let mut started = readers.into_iter().map(|conn| threads::spawn(scope, || work(conn)));
-            let first = started.next().transpose()?;
-            let running: Vec<_> = first.into_iter().chain(started.flatten()).collect();
-            running.into_iter().try_for_each(|thread| {
-                thread.join().map_err(|_| RunError::Panicked { doing: "verifying" })?
-            })
-        })
-    }
-
     fn add(&self, checksum: &mut Checksum, entry: &[u8]) {
         let one = Checksum::of(entry);
         if self.pending.is_empty() || !self.pending.contains(&one.hash()) {

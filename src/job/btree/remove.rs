@@ -140,6 +140,16 @@ fn fit_one_drop<'n>(
     job: &Job<'_>,
     names: impl IntoIterator<Item = &'n str>,
 ) -> Result<Option<u64>, DbError> {
+    let Some(limit) = drop_pages_max(job)? else { return Ok(None) };
+    let mut left = limit;
+    for name in names {
+        left -= count_pages(job.conn(), name, left)?;
+    }
+    Ok((left == 0).then_some(limit))
+}
+
+/// The pages that one transaction may drop now; `None` for any number.
+fn drop_pages_max(job: &Job<'_>) -> Result<Option<u64>, DbError> {
     let conn = job.conn();
     let writes_pages =
         conn.setting::<i64>("secure_delete")? == 1 || conn.setting::<i64>("auto_vacuum")? == 1;
@@ -149,12 +159,7 @@ fn fit_one_drop<'n>(
     }
     let lock_ms = job.options.sql.effective_max_lock().as_millis().clamp(DROP_MS.0, DROP_MS.1);
     let bytes = DROP_BYTES_PER_MS * u64::try_from(lock_ms).unwrap_or(1);
-    let limit = if writes_pages { WRITING_DROP_BYTES } else { bytes } / job.pace.wal.bytes(1);
-    let mut left = limit;
-    for name in names {
-        left -= count_pages(job.conn(), name, left)?;
-    }
-    Ok((left == 0).then_some(limit))
+    Ok(Some(if writes_pages { WRITING_DROP_BYTES } else { bytes } / job.pace.wal.bytes(1)))
 }
 
 fn has_nulls(job: &mut Job<'_>, index: &str, layout: &Layout) -> Result<bool> {
@@ -228,9 +233,11 @@ fn shrink(
 ) -> Result<()> {
     let (page_bytes, mut step) = (job.pace.wal.bytes(1), 1_u64);
     while let Some(limit) = fit_one_drop(job, [owner])? {
-        // The pages are counted again once half as many are freed as were counted.
-        let mut freed = 0;
-        while freed < limit.div_ceil(2) {
+        // Counting pages costs about as much as emptying them. So they are counted again only when
+        // half of those beyond the limit may be gone.
+        let pages = db::size::guessed(job.conn(), owner)? / page_bytes;
+        let (due, mut freed) = (pages.saturating_sub(limit).max(limit).div_ceil(2), 0);
+        while freed < due && (freed < limit || drop_pages_max(job)?.is_some()) {
             let has_more = batch::transact(job, |conn, budget| {
                 let table = open(conn)?;
                 loop {

@@ -17,6 +17,8 @@ use crate::job::thresholds::thresholds;
 
 /// The memory of the runs that all threads are filling.
 const SORT_BYTES: usize = 24 << 20;
+/// With many threads each gets this much, because smaller runs would slow the merge down.
+const RUN_BYTES_MIN: usize = 3 << 20;
 /// The limits of a [`Chunk`].
 pub(super) const CHUNK_ENTRIES: usize = 512;
 const CHUNK_BYTES: usize = 64 << 10;
@@ -114,7 +116,7 @@ impl Sorter<'_> {
         push_key: PushKey<'_>,
     ) -> Result<(Vec<SortedRuns>, Checksum)> {
         let ranges =
-            Mutex::new(Some(Splitter::new(&index.table, thresholds().snapshot_rows, None)));
+            Mutex::new(Some(Splitter::new(&index.table, thresholds().snapshot_rows, None).estimating_rows()));
         let scan = || self.scan(index, &ranges, push_key).inspect_err(|_| *ranges.lock() = None);
         std::thread::scope(|scope| {
             // Where the system allows no more threads, fewer do the work.
@@ -139,7 +141,7 @@ impl Sorter<'_> {
         push_key: PushKey<'_>,
     ) -> Result<(SortedRuns, Checksum)> {
         let failed = DbError::io(self.folder, "write the sorted entries of an index");
-        let run_bytes = (SORT_BYTES / self.threads).min(thresholds().run_bytes);
+        let run_bytes = (SORT_BYTES / self.threads).max(RUN_BYTES_MIN).min(thresholds().run_bytes);
         let (mut runs, mut checksum) = (Runs::new(self.folder, push_key), Checksum::default());
         let mut has_more = true;
         while has_more {

@@ -1,12 +1,16 @@
 //! Copies range by range: threads compute the slices, and the job stores them in key order, each with its checkpoint.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+
+use crossbeam::channel::Sender;
 
 use super::sizing;
 use crate::db::{Position, Range, Splitter};
 use crate::job::budget::rows_within;
 use crate::job::error::Result;
 use crate::job::ordered::{HandOut, Ordered, ordered};
+use crate::job::verifiers::Verifiers;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
@@ -25,6 +29,9 @@ struct Computed {
     fingerprints: rows::RowBuffer,
 }
 
+/// A range of a copy that is committed, and the rows that it must have.
+type Stored = (Range, rows::RowBuffer);
+
 pub(super) fn copy_ranges(
     runner: &mut Runner<'_, '_>,
     slices: &SliceRunner<'_>,
@@ -35,8 +42,10 @@ pub(super) fn copy_ranges(
     let (copy, after) = (copy_table.copy, checkpoint(runner, at));
     let (slices, limit) = (slices.for_first_copy(copy)?, SliceLimit::default());
     let rows = sizing::root_rows(runner.job, &slices, copy)?;
+    let rows_total = state::of(runner).copies[at].rows_total;
     let cut = |hand_out: HandOut<'_, Range>| {
         let splitter = Splitter::new(plan.root_table(copy), rows, after.clone()).weighing(8);
+        let splitter = slices.readers.read(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
         slices.readers.split(splitter, hand_out).map(drop)
     };
     let work = |range: Range| {
@@ -44,12 +53,22 @@ pub(super) fn copy_ranges(
         Ok(Computed { fingerprints: copy_table.fingerprints_of(result.rows.iter()), result })
     };
     let threads = runner.job.threads_while_writing();
-    let failure = std::thread::scope(|scope| {
-        let mut results = ordered(scope, (threads, threads + 2), &cut, &work)?;
-        let stored = store_ranges(runner, slices.file(), writer, at, &mut results);
-        limit.leave.store(true, Relaxed);
-        stored
+    let id = runner.job.id();
+    let verify = |(range, rows): Stored, (): &mut ()| {
+        slices.readers.read(|conn| read_back(conn, id, copy_table, &range, &rows))
+    };
+    let verifiers =
+        Verifiers { threads: threads / 4, queue: Some(threads), leave: &AtomicBool::new(false) };
+    // Batches that are committed are also read back if the writer stops.
+    let (stored, _) = verifiers.run(&verify, |to_verify| {
+        std::thread::scope(|scope| {
+            let mut results = ordered(scope, (threads, threads + 2), &cut, &work)?;
+            let stored = store_ranges(runner, slices.file(), writer, at, &mut results, &to_verify);
+            limit.leave.store(true, Relaxed);
+            Ok(stored)
+        })
     })?;
+    let failure = stored?;
     match failure {
         None => writer.counters.update_progress(runner, at, |progress| {
             (progress.is_copied, progress.rows_total) = (true, progress.rows_done);
@@ -72,12 +91,13 @@ fn store_ranges(
     writer: &mut CopyWriter<'_>,
     at: CopyId,
     results: &mut Ordered<Computed>,
+    to_verify: &Sender<Stored>,
 ) -> Result<Option<RowFailure>> {
     loop {
         pace::await_next(runner.job, results)?;
         let Some(computed) = results.next().transpose()? else { return Ok(None) };
         check_may_skip(file, &computed.result.skipped)?;
-        store_range(runner, file, writer, at, &computed)?;
+        store_range(runner, file, writer, at, &computed, to_verify)?;
         if computed.result.failure.is_some() {
             return Ok(computed.result.failure);
         }
@@ -91,6 +111,7 @@ fn store_range(
     writer: &mut CopyWriter<'_>,
     at: CopyId,
     Computed { result, fingerprints }: &Computed,
+    to_verify: &Sender<Stored>,
 ) -> Result<()> {
     let (copy_table, total, mut first, mut credited) =
         (&writer.tables.copies[at], result.rows.len(), 0, 0);
@@ -126,7 +147,8 @@ fn store_range(
         super::count_passed(runner, passed);
         if !file.is_repeatable(copy_table.copy) {
             let range = Range { after, through: checkpoint, rows: 0 };
-            read_back(runner.job, copy_table, &range, &rows.collect())?;
+            // The verifiers listen until the sender is dropped.
+            let _ = to_verify.send((range, rows.collect()));
         }
         (first, credited) = (end, credited + passed);
         if is_last {

@@ -48,7 +48,7 @@ fn synchronise(
         let changes = rows::difference(&old, &new, copy_table.key);
         writer.store(runner, at, &changes, purpose)?;
         if !changes.is_empty() {
-            read_back(runner.job, copy_table, &range, &new)?;
+            read_back(runner.job.conn(), runner.job.id(), copy_table, &range, &new)?;
         }
         if is_first || next.is_none() {
             let done = writer.counters.transact(runner, at, |conn, _, tally| {

@@ -189,13 +189,14 @@ impl<'c> CopyWriter<'c> {
 
 /// Fails unless a range of a copy has exactly `rows`.
 pub(crate) fn read_back(
-    job: &Job<'_>,
+    conn: &Connection,
+    id: &str,
     copy_table: &CopyTable<'_>,
     range: &Range,
     rows: &RowBuffer,
 ) -> Result<()> {
-    let stored = copy_table.read_range(job.conn(), &copy_table.name, range)?;
-    check_same(job.id(), copy_table, &rows::difference(&stored, rows, copy_table.key))
+    let stored = copy_table.read_range(conn, &copy_table.name, range)?;
+    check_same(id, copy_table, &rows::difference(&stored, rows, copy_table.key))
 }
 
 /// Fails if a copy needs any of `changes` although it has just been written.
