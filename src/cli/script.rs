@@ -83,8 +83,14 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         lines.push(("way", format!("{way}, because {}", shown(reason))));
     }
     let cost = script.proof.seconds.zip(script.proof.scratch_bytes);
-    let cost = cost
-        .map(|(time, disk)| format!(" ({}, {} of disk)", units::seconds(time), units::bytes(disk)));
+    let method = match (script.proof.method, &script.proof.why_whole) {
+        (Some("parts"), _) => "; computed in parts".to_owned(),
+        (_, Some(why)) => format!("; not in parts, because {}", shown(why)),
+        _ => String::new(),
+    };
+    let cost = cost.map(|(time, disk)| {
+        format!(" ({}, {} of disk{method})", units::seconds(time), units::bytes(disk))
+    });
     lines.extend(
         super::way::proof(&script.proof).map(|line| ("proof", line + &cost.unwrap_or_default())),
     );

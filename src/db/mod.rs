@@ -86,4 +86,4 @@ pub(crate) use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition,
     has_table, relation, rows_of,
 };
-pub(crate) use vfs::{Overlay, ShiftedClock, Snapshot, keep_checkpoint_lock};
+pub(crate) use vfs::{Overlay, Piece, ShiftedClock, Snapshot, keep_checkpoint_lock};

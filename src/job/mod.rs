@@ -39,8 +39,8 @@ pub mod throttle;
 pub(crate) mod track;
 pub(crate) mod triggers;
 mod unclaimed;
-pub(crate) mod upkeep;
 pub(crate) mod unordered;
+pub(crate) mod upkeep;
 pub(crate) mod verifiers;
 pub(crate) mod wal;
 

@@ -12,6 +12,8 @@ pub(crate) struct Thresholds {
     pub copied_rows: u64,
     /// Whether the proof may read its snapshot without copying it.
     pub shares_snapshot: bool,
+    /// The size of the rows of one part of a proof, about.
+    pub part_bytes: u64,
     /// The most rows that every slice may load in addition to its own.
     pub shared_rows: u64,
     /// The most rows of a slice of the first copy. The splitter also bounds their bytes.
@@ -39,6 +41,7 @@ impl Thresholds {
         small_rows: 100,
         shares_snapshot: true,
         copied_rows: 4096,
+        part_bytes: 2 << 20,
         shared_rows: 2000,
         slice_rows: 8192,
         slice_values: 512,
@@ -56,6 +59,7 @@ impl Thresholds {
         small_rows: 5,
         shares_snapshot: false,
         copied_rows: 4096,
+        part_bytes: 16 << 10,
         shared_rows: 20,
         slice_rows: 64,
         slice_values: 16,

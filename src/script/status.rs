@@ -109,10 +109,13 @@ pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof
         ),
         rows => rows,
     };
-    let has_run = record.scratch_bytes > 0;
+    let has_run = record.scratch_bytes > 0 || record.is_in_parts;
+    let method = if record.is_in_parts { "parts" } else { "whole" };
     Ok(CopyProof {
         outcome: Some(record.outcome.as_str()),
         reason: Some(record.reason),
+        method: (has_run && record.outcome != Outcome::Skipped).then_some(method),
+        why_whole: record.why_whole,
         left_out: record.left_out,
         seconds: has_run.then_some(record.seconds),
         scratch_bytes: has_run.then_some(record.scratch_bytes),

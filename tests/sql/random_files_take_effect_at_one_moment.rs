@@ -227,6 +227,9 @@ pub fn check_file_by(
     let in_one_go = connect(&plain).execute_batch(sql);
     match ran {
         Ok(report) => {
+            // The copies are right, so parts that differ from them do not add up to the whole file.
+            let why = report.script.as_ref().and_then(|script| script.proof.why_whole.as_deref());
+            assert_ne!(why, Some("the parts differed from the copies"), "{about}");
             // A large result that is computed whole cannot catch up. Emulated code may be too slow for the last round.
             let may_lock = sql.contains("random")
                 || crate::scene::has_low_thresholds()

@@ -74,6 +74,56 @@ fn every_command_shows_the_proof() {
 }
 
 #[test]
+fn the_result_says_whether_the_proof_ran_in_parts() {
+    let result = passes(&with_file(CENTS), "--threads 3");
+    assert_eq!(
+        (&result["copy_proof_method"], &result["copy_proof_method_reason"]),
+        (&json!("parts"), &Value::Null)
+    );
+    assert!(result["copy_proof_bytes"] == 0 || crate::scene::has_low_thresholds(), "{result}");
+    with_file(CENTS).ends(0, "run m.sql").says(&["computed in parts"]);
+
+    for (sql, flags, reason) in [(CENTS, "--prove", "--prove"), (LOOKUP, "", "line 2")] {
+        let program = with_file(sql);
+        program
+            .ends(0, &format!("run m.sql {flags}"))
+            .says(&[&format!("not in parts, because {reason}")]);
+        assert_eq!(program.ends(0, "verify m.sql --json").json()["copy_proof_method"], "whole");
+    }
+}
+
+#[test]
+fn the_whole_proof_decides_after_the_parts_differ_or_fail() {
+    let with_unseen_value = |value: &str| {
+        let program = with_file("UPDATE t SET n = abs(n); ALTER TABLE t DROP COLUMN city");
+        program.ends(4, "run m.sql --prepare --no-proof");
+        write_unseen(&program, &format!("UPDATE t SET n = {value} WHERE id = 25000"));
+        program
+    };
+
+    let program = with_unseen_value("-7");
+    assert_eq!(
+        passes(&program, "")["copy_proof_method_reason"],
+        "the parts differed from the copies"
+    );
+    assert_eq!(program.ask("SELECT n FROM t WHERE id = 25000"), "7");
+
+    let program = with_unseen_value("-9223372036854775807 - 1");
+    program.ends(1, "run m.sql").says(&["row (25000)", "integer overflow"]);
+}
+
+#[test]
+fn a_duplicate_in_two_parts_fails_the_file() {
+    for columns in ["(n UNIQUE)", "(n INTEGER PRIMARY KEY)", "(n PRIMARY KEY) WITHOUT ROWID"] {
+        let program = with_file(&format!(
+            "CREATE TABLE r {columns}; INSERT INTO r SELECT n % 2499 FROM t; DROP TABLE t"
+        ));
+        program.ends(1, "run m.sql --batch-rows-max 500").says(&["UNIQUE constraint failed"]);
+        assert_eq!(program.ask("SELECT count(*) FROM t"), "2500");
+    }
+}
+
+#[test]
 fn what_is_not_proven_says_so() {
     let program = with_file(CENTS);
     assert_eq!(program.ends(0, "run m.sql --no-proof --json").json()["copy_proof"], "skipped");

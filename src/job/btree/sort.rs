@@ -115,8 +115,9 @@ impl Sorter<'_> {
         index: &Definition,
         push_key: PushKey<'_>,
     ) -> Result<(Vec<SortedRuns>, Checksum)> {
-        let ranges =
-            Mutex::new(Some(Splitter::new(&index.table, thresholds().snapshot_rows, None).estimating_rows()));
+        let ranges = Mutex::new(Some(
+            Splitter::new(&index.table, thresholds().snapshot_rows, None).estimating_rows(),
+        ));
         let scan = || self.scan(index, &ranges, push_key).inspect_err(|_| *ranges.lock() = None);
         std::thread::scope(|scope| {
             // Where the system allows no more threads, fewer do the work.

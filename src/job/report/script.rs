@@ -68,6 +68,12 @@ pub struct CopyProof {
     /// Why: a clause that follows "because".
     #[serde(rename = "copy_proof_reason")]
     pub reason: Option<String>,
+    /// How `SQLite` has run the file: in `parts` on all threads, or `whole`; `None` if it has not.
+    #[serde(rename = "copy_proof_method")]
+    pub method: Option<&'static str>,
+    /// Why not in parts: a clause that follows "because".
+    #[serde(rename = "copy_proof_method_reason")]
+    pub why_whole: Option<String>,
     /// The columns that `SQLite` leaves open and that were not compared, as `table.column`.
     #[serde(rename = "copy_proof_left_out")]
     pub left_out: Vec<String>,

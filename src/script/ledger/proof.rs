@@ -29,6 +29,11 @@ pub(crate) struct Record {
     pub seconds: f64,
     /// The size of its scratch database, about.
     pub scratch_bytes: u64,
+    /// Whether it has passed in parts; or why it ran whole, which earlier releases did not record.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_parts: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why_whole: Option<String>,
     /// Whether it is the result of `--prepare`, on which the run that switches may rely.
     pub is_prepared: bool,
     /// The value of `--bytes-written-max` that it has exceeded, if it has.

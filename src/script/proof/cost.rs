@@ -37,11 +37,16 @@ impl Cost {
 
 impl Proof<'_> {
     pub(super) fn estimate(
-        &self,
+        &mut self,
         live: &Connection,
         copied: &BTreeSet<TableId>,
     ) -> Result<Cost, DbError> {
-        let snapshot_bytes: u64 = db::size::estimated(live, &self.trees)?.iter().sum();
+        let sizes = db::size::estimated(live, &self.trees)?;
+        let snapshot_bytes: u64 = sizes.iter().sum();
+        for source in self.sources.values_mut() {
+            let own = self.trees.iter().position(|tree| *tree == source.name);
+            source.bytes = own.map_or(0, |at| sizes[at]);
+        }
         // New tables take about as much as their sources, and so does a journal.
         let grows = self.usage.steps.iter().any(|step| !step.numbers.is_empty())
             || copied.iter().any(|id| self.usage.table(*id).before.is_none());

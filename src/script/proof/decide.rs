@@ -1,5 +1,6 @@
-//! The long part of a proof: runs the file on the snapshot, and compares. One thread works on the scratch database,
-//! a second one reads the copies meanwhile, and a third one ends the snapshot early if it must.
+//! The long part of a proof: runs the file on the snapshot, and compares. In parts, all threads do
+//! both. Otherwise one thread runs the file, and the others read the copies meanwhile. One more
+//! thread ends the snapshot early if it must.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,10 +8,12 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
 
+use super::copies::{CopyReader, Digests};
 use super::coverage::{Contents, Coverage};
 use super::differences::Differences;
 use super::digest::Digest;
 use super::judge::{Finding, Judge};
+use super::parts::{Division, PartRunner};
 use super::plain::{Run, Runner};
 use super::subject::{PlainRows, References, Source, Subject, SwitchedRows};
 use super::usage::TableId;
@@ -23,41 +26,99 @@ use crate::job::readers::Readers;
 /// The instructions for each row that is read, besides one for each column.
 const READ_INSTRUCTIONS: u64 = 2;
 
+/// What a proof may use.
+#[derive(Clone, Copy)]
+pub(crate) struct Resources<'r> {
+    pub readers: &'r Readers,
+    pub threads: usize,
+    /// The temporary disk.
+    pub room_bytes: u64,
+}
+
+/// How a proof runs the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Method {
+    Parts,
+    /// With the reason, as a clause that follows "because".
+    Whole(String),
+}
+
 impl Proof<'_> {
-    /// Runs the file on the snapshot, and compares. The scratch database may take `room_bytes`.
-    pub fn decide(mut self, readers: &Readers, ids: Ids, room_bytes: u64) -> Result<Verdict, Halt> {
+    /// Runs the file on the snapshot, and compares. Changes `method` if the file cannot be divided.
+    pub fn decide(
+        mut self,
+        resources: Resources<'_>,
+        ids: Ids,
+        method: &mut Method,
+    ) -> Result<Verdict, Halt> {
+        let [of_pages, of_reader] = self.attach(resources.room_bytes)?;
+        if *method == Method::Parts {
+            match self.divide() {
+                Ok(division) => {
+                    self.reader.execute_batch("COMMIT").doing(WHAT)?;
+                    drop(of_reader);
+                    let verdict = self.compare_parts(&division, resources, of_pages);
+                    return verdict.map_err(|halt| Halt::NotInParts(why_not_in_parts(halt)));
+                }
+                Err(halt) => *method = Method::Whole(why_not_in_parts(halt)),
+            }
+        }
+
+        if self.cost.scratch_bytes > resources.room_bytes {
+            return Err(Halt::DiskFull);
+        }
+        let journal = if self.needs_journal(ids) { "DELETE" } else { "OFF" };
+        self.scratch.execute_batch(&format!("PRAGMA main.journal_mode = {journal}")).doing(WHAT)?;
         let (overlay, watch) = (self.overlay.clone(), Arc::clone(&self.watch));
+        with_snapshot(&overlay, &watch, of_pages, || self.compare(resources, ids, of_reader))
+    }
+
+    /// Gives the snapshot to the overlay. Returns the guards of its pages and of the reader.
+    fn attach(&mut self, room_bytes: u64) -> Result<[SnapshotGuard; 2], Halt> {
         let Some(SnapshotState::Begun { pages, of_pages, of_reader }) = self.snapshot.take() else {
             return Err(Halt::Undecided("its snapshot has not begun".to_owned()));
         };
-        overlay.limit(room_bytes);
-        overlay.attach(&self.scratch, pages, std::mem::take(&mut self.trees))?;
-        let journal = if self.needs_journal(ids) { "DELETE" } else { "OFF" };
-        self.scratch.execute_batch(&format!("PRAGMA main.journal_mode = {journal}")).doing(WHAT)?;
-        let (end, ended) = bounded::<()>(0);
-        // If the copy fails, so does the file. The first failure is the one to report.
-        let ((), verdict) = beside(
-            || release_when_asked(&overlay, &watch, &ended).inspect(|()| drop(of_pages)),
-            || {
-                let _end = end;
-                Ok(self.compare(readers, ids, of_reader))
-            },
-        )?;
-        verdict
+        self.overlay.attach(&self.scratch, pages, std::mem::take(&mut self.trees))?;
+        // A copy of the snapshot that cannot fit must fail before it has filled the disk.
+        self.overlay.limit(if self.cost.snapshot_bytes > room_bytes { 0 } else { room_bytes });
+        Ok([of_pages, of_reader])
+    }
+
+    fn take_subjects(&mut self, readers: &Readers) -> Result<Vec<Subject>> {
+        let mut subjects = readers.read(|live| {
+            Ok(Coverage::of_copies(live, &self.usage, &self.results, self.candidate)?)
+        })?;
+        subjects.append(&mut self.coverage.subjects);
+        Ok(subjects)
+    }
+
+    fn compare_parts(
+        &mut self,
+        division: &Division<'_>,
+        Resources { readers, threads, .. }: Resources<'_>,
+        of_pages: SnapshotGuard,
+    ) -> Result<Verdict, Halt> {
+        let subjects = &self.take_subjects(readers)?;
+        let (file, candidate, watch) = (self.file, self.candidate, &self.watch);
+        let runner = PartRunner { division, file, usage: &self.usage, candidate, subjects, watch };
+        let run = || runner.run_all(threads, self.cost.rows).inspect(|_| self.overlay.abandon());
+        let plain = with_snapshot(&self.overlay, watch, of_pages, run)?;
+
+        let copies = CopyReader { file, candidate, readers, watch }.digest(subjects, threads)?;
+        if plain != copies {
+            return Err(Halt::NotInParts("the parts differed from the copies".to_owned()));
+        }
+        Ok(Verdict::Equal { left_out: Vec::new(), has_other_ids: false, keeps_columns: true })
     }
 
     fn compare(
         &mut self,
-        readers: &Readers,
+        Resources { readers, threads, .. }: Resources<'_>,
         ids: Ids,
         of_reader: SnapshotGuard,
     ) -> Result<Verdict, Halt> {
-        let Coverage { subjects: others, untouched, gap } = std::mem::take(&mut self.coverage);
-        let of_copies = |live: &mut _| {
-            Ok(Coverage::of_copies(live, &self.usage, &self.results, self.candidate)?)
-        };
-        let mut subjects = readers.read(of_copies)?;
-        subjects.extend(others);
+        let subjects = self.take_subjects(readers)?;
+        let Coverage { untouched, gap, .. } = std::mem::take(&mut self.coverage);
         let before =
             untouched.iter().map(|id| self.contents(*id, self.usage.table(*id).before.as_deref()));
         let before = before.collect::<Result<Vec<_>>>()?;
@@ -71,13 +132,14 @@ impl Proof<'_> {
             narrowed: &self.narrowed,
         };
         let (candidate, reader, all) = (self.candidate, &mut self.reader, &subjects);
+        let copies = CopyReader { file: self.file, candidate, readers, watch };
         let (of_copies, of_plain) = beside(
             move || {
-                let in_sources = kept::of_sources(reader, candidate)?;
+                let in_sources = kept::of_sources(reader, "live", candidate, &|_| true)?;
+                reader.execute_batch("COMMIT").doing(WHAT)?;
                 drop(of_reader);
-                let copies = SwitchedRows { conn: reader, readers, watch };
-                let (digests, in_copies) = kept::with_copies(&copies, all, candidate)?;
-                Ok((digests, in_sources == in_copies))
+                let Digests { subjects, kept } = copies.digest(all, (threads - 1).max(1))?;
+                Ok((subjects, in_sources == kept))
             },
             || first_run(&runner, &subjects),
         )?;
@@ -151,6 +213,36 @@ impl Proof<'_> {
         }
         finding
     }
+}
+
+/// The whole proof meets a real error again, and reports it.
+fn why_not_in_parts(halt: Halt) -> String {
+    match halt {
+        Halt::NotInParts(why) => why,
+        Halt::DiskFull => "a part outgrew its memory, or the snapshot its disk".to_owned(),
+        Halt::Undecided(why) => format!("a part failed: {why}"),
+        Halt::Error(error) => format!("a part failed: {error}"),
+        Halt::Fails { .. } | Halt::OtherRows => "a part failed".to_owned(),
+    }
+}
+
+/// Does `work` on the snapshot of `overlay`, which is copied meanwhile if the job asks for that.
+fn with_snapshot<T>(
+    overlay: &Overlay,
+    watch: &Watch,
+    guard: SnapshotGuard,
+    work: impl FnOnce() -> Result<T, Halt>,
+) -> Result<T, Halt> {
+    let (end, ended) = bounded::<()>(0);
+    // If the copy fails, so does the file. The first failure is the one to report.
+    let ((), done) = beside(
+        || release_when_asked(overlay, watch, &ended).inspect(|()| drop(guard)),
+        || {
+            let _end = end;
+            Ok(work())
+        },
+    )?;
+    done
 }
 
 /// Copies the snapshot once the job asks for that, unless the proof has `ended` before.

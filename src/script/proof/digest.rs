@@ -29,6 +29,14 @@ impl Digest {
         (*sum, self.rows) = (sum.wrapping_add(hash), self.rows + 1);
     }
 
+    /// Adds the rows of `other`.
+    pub fn merge(&mut self, other: &Self) {
+        self.rows += other.rows;
+        for (sum, more) in self.buckets.iter_mut().zip(&other.buckets) {
+            *sum = sum.wrapping_add(*more);
+        }
+    }
+
     /// The hash of `row`, if it may be one of those in which the two digests differ.
     pub fn suspects(&self, other: &Self, row: &[u8]) -> Option<u128> {
         Some(xxh3_128(row))

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use rusqlite::Connection;
 
 use super::coverage::each_result;
-use super::digest::{Digest, Summing};
-use super::subject::{References, Source, Stored, Subject, SwitchedRows};
-use super::{Candidate, KeptColumns, WHAT};
+use super::digest::Digest;
+use super::subject::{Stored, Subject};
+use super::{Candidate, KeptColumns};
+use crate::db::DbError;
 use crate::db::quote::{ident, list};
-use crate::db::{DbError, Doing};
-use crate::job::error::Result;
 
 /// The digests of the kept columns, by the name of their table after the file.
 pub(super) type KeptDigests = BTreeMap<String, Digest>;
@@ -21,13 +20,18 @@ fn claims(candidate: &Candidate) -> impl Iterator<Item = (&str, &KeptColumns)> {
     candidate.copies.iter().filter_map(|copy| Some((copy.table.as_str(), copy.kept.as_ref()?)))
 }
 
-/// The digests of those columns in the sources. Ends the snapshot that `conn` has of `live`.
-pub(super) fn of_sources(conn: &Connection, candidate: &Candidate) -> Result<KeptDigests, DbError> {
+/// The digests of those columns in the sources in `schema` that are `wanted`, by their names.
+pub(super) fn of_sources(
+    conn: &Connection,
+    schema: &str,
+    candidate: &Candidate,
+    wanted: &dyn Fn(&str) -> bool,
+) -> Result<KeptDigests, DbError> {
     let mut digests = KeptDigests::new();
-    for (table, kept) in claims(candidate) {
+    for (table, kept) in claims(candidate).filter(|(_, kept)| wanted(&kept.source)) {
         let columns = list(kept.columns.iter().map(|(source, _)| ident(source)));
         let (sql, mut digest) = (
-            format!("SELECT {columns} FROM live.{} NOT INDEXED", ident(&kept.source)),
+            format!("SELECT {columns} FROM {schema}.{} NOT INDEXED", ident(&kept.source)),
             Digest::default(),
         );
         each_result(conn, &sql, &mut |row| {
@@ -36,35 +40,18 @@ pub(super) fn of_sources(conn: &Connection, candidate: &Candidate) -> Result<Kep
         })?;
         digests.insert(table.to_owned(), digest);
     }
-    conn.execute_batch("COMMIT").doing(WHAT).map(|()| digests)
+    Ok(digests)
 }
 
-/// The digests of all `subjects`, and from the same pass those of their kept columns.
-pub(super) fn with_copies(
-    copies: &SwitchedRows<'_>,
-    subjects: &[Subject],
-    candidate: &Candidate,
-) -> Result<(Vec<Digest>, KeptDigests)> {
-    let (mut whole, mut of_kept, none) = (Vec::new(), KeptDigests::new(), References::new());
-    for subject in subjects {
-        let claim = claims(candidate).find(|(table, _)| subject.name.eq_ignore_ascii_case(table));
-        let (Some((table, kept)), Stored::Copy { .. }) = (claim, &subject.stored) else {
-            whole.push(copies.digest(subject, &none)?);
-            continue;
-        };
-        let columns = &subject.layout.columns;
-        let is_kept = |at: &usize| {
-            kept.columns.iter().any(|(_, own)| own.eq_ignore_ascii_case(&columns[*at]))
-        };
-        let mut all = Summing::new(&subject.compared(&none));
-        let mut some = Summing::new(&(0..columns.len()).filter(is_kept).collect::<Vec<_>>());
-        copies.read(subject, &none, &mut |row| {
-            all.add(row);
-            some.add(row);
-            Ok(())
-        })?;
-        whole.push(all.digest);
-        of_kept.insert(table.to_owned(), some.digest);
-    }
-    Ok((whole, of_kept))
+/// The key of `subject` in [`KeptDigests`] and the places of its kept columns, if it has any.
+pub(super) fn places<'c>(
+    subject: &Subject,
+    candidate: &'c Candidate,
+) -> Option<(&'c str, Vec<usize>)> {
+    let claim = claims(candidate).find(|(table, _)| subject.name.eq_ignore_ascii_case(table));
+    let (table, kept) = claim.filter(|_| matches!(subject.stored, Stored::Copy { .. }))?;
+    let columns = &subject.layout.columns;
+    let is_kept =
+        |at: &usize| kept.columns.iter().any(|(_, own)| own.eq_ignore_ascii_case(&columns[*at]));
+    Some((table, (0..columns.len()).filter(is_kept).collect()))
 }

@@ -9,8 +9,9 @@
 //! | [`Proof::prepare`] | [`usage`], [`scratch`], [`cost`] | asks `SQLite` what the file uses, and makes an empty scratch database |
 //! | [`Proof::begin`] | [`coverage`] | under the write lock, begins the snapshot and reads the small tables that the switch writes |
 //! | [`Proof::decide`] | [`decide`], [`plain`], [`unindexed`] | runs the file on the snapshot, which it copies only if the [`Watch`] asks it to end early |
+//! | | [`parts`] | runs it in parts instead, on all threads, if it treats each row by itself |
 //! | | [`narrowed`] | compares the rows that a statement writes with those that the switch would write, where no table is copied |
-//! | | [`subject`], [`layout`], [`digest`] | compares sums of the hashes of rows |
+//! | | [`subject`], [`layout`], [`digest`], [`copies`] | compares sums of the hashes of rows |
 //! | | [`judge`], [`chance`], [`ids`] | leaves out random columns and assigned ids, if those differ |
 //! | | [`fixed_cells`] | compares the cells of random columns that are the same in every run |
 //! | | [`kept`] | compares the columns of the indexes that a copy takes over with its source |
@@ -19,6 +20,7 @@
 //! The caller must not change the copies between `begin` and the end of `decide`.
 
 mod chance;
+mod copies;
 mod cost;
 mod coverage;
 mod decide;
@@ -30,6 +32,7 @@ mod judge;
 mod kept;
 mod layout;
 mod narrowed;
+mod parts;
 mod plain;
 mod scratch;
 mod subject;
@@ -45,6 +48,7 @@ use rusqlite::{Connection, ErrorCode};
 
 pub(crate) use self::cost::Cost;
 use self::coverage::{Coverage, Results};
+pub(crate) use self::decide::{Method, Resources};
 pub(crate) use self::differences::{Difference, Differences};
 pub(crate) use self::narrowed::{NarrowedStep, with_sorted_sets};
 use self::scratch::Source;
@@ -132,6 +136,8 @@ pub(crate) enum Halt {
     },
     /// A [`NarrowedStep`] writes other rows than its statement.
     OtherRows,
+    /// The parts have not passed, for this reason. A whole proof must decide.
+    NotInParts(String),
     DiskFull,
     Error(RunError),
 }

@@ -182,7 +182,7 @@ impl Runner<'_> {
 }
 
 /// Does `work`, and adds to `assigned` those of the `watched` tables into which it has inserted a row without an id.
-fn noting_ids(
+pub(super) fn noting_ids(
     conn: &Connection,
     used: &StepUsage,
     watched: &BTreeSet<TableId>,

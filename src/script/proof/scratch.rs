@@ -15,8 +15,10 @@ use crate::script::analyse::rehearse::copy_schema_to;
 
 /// A table whose rows the file needs.
 pub(super) struct Source {
-    name: String,
+    pub name: String,
     pub rows: u64,
+    /// Its size without its indexes, about; set with the cost.
+    pub bytes: u64,
 }
 
 /// An empty database with the schema of `live`.
@@ -54,7 +56,7 @@ pub(super) fn choose_sources(
         if table.module.is_none() {
             let rows =
                 live.value(WHAT, &format!("SELECT count(*) FROM main.{}", ident(name)), [])?;
-            sources.insert(id, Source { name: name.clone(), rows });
+            sources.insert(id, Source { name: name.clone(), rows, bytes: 0 });
             continue;
         }
         if db::definition(conn, "table", name)? != db::definition(live, "table", name)? {

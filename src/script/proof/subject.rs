@@ -176,11 +176,12 @@ impl SwitchedRows<'_> {
     /// Reads the rows of `query`, which gets the position after which it continues. The values at `places` are a position.
     fn read_in_parts(
         &self,
+        all: &Range,
         query: &dyn Fn(&Range) -> String,
         places: &[usize],
         see: See<'_>,
     ) -> Result<()> {
-        let mut rest = Some(Range::beyond(None));
+        let mut rest = Some(all.clone());
         while let Some(range) = rest.take() {
             if self.watch.wait() {
                 return Err(RunError::Stopped(Stop::Interrupted));
@@ -191,7 +192,7 @@ impl SwitchedRows<'_> {
                 if let Some(last) =
                     last.as_ref().filter(|last| **last != cells.pick(places, &mut buffer))
                 {
-                    rest = Some(Range::beyond(Position::decode(last)));
+                    rest = Some(Range { after: Position::decode(last), ..all.clone() });
                     return Ok(false);
                 }
                 (rows, bytes) = (rows + 1, bytes + cells.bytes().len());
@@ -205,10 +206,15 @@ impl SwitchedRows<'_> {
         }
         Ok(())
     }
-}
 
-impl Source for SwitchedRows<'_> {
-    fn read(&self, subject: &Subject, references: &References, see: See<'_>) -> Result<()> {
+    /// As [`Source::read`]. Of a [`Stored::Copy`] it reads only `range`.
+    pub fn read_range(
+        &self,
+        subject: &Subject,
+        references: &References,
+        range: &Range,
+        see: See<'_>,
+    ) -> Result<()> {
         let (layout, select) = (&subject.layout, subject.select(Side::Switched, references));
         match &subject.stored {
             Stored::Rows(rows) => {
@@ -220,7 +226,7 @@ impl Source for SwitchedRows<'_> {
                     let (rest, order) = (order.within(range), order.order());
                     format!("{select} FROM live.{table} AS t WHERE {rest} ORDER BY {order}")
                 };
-                self.read_in_parts(&query, &places, see)
+                self.read_in_parts(range, &query, &places, see)
             }
             Stored::Search(table) => {
                 let entries = list_entries(self.conn, "fts5", "live", table)?;
@@ -230,9 +236,15 @@ impl Source for SwitchedRows<'_> {
                         if range.after.is_some() { "term >= ?1 AND term <> ?1" } else { "1" };
                     format!("{select} FROM {entries} AS t WHERE {rest}")
                 };
-                self.read_in_parts(&query, &[1], see)
+                self.read_in_parts(&Range::beyond(None), &query, &[1], see)
             }
         }
+    }
+}
+
+impl Source for SwitchedRows<'_> {
+    fn read(&self, subject: &Subject, references: &References, see: See<'_>) -> Result<()> {
+        self.read_range(subject, references, &Range::beyond(None), see)
     }
 }
 

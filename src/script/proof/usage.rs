@@ -9,6 +9,7 @@ use std::sync::mpsc;
 use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
+use super::parts::Outline;
 use super::plain::{Parts, execute};
 use super::unindexed::BulkWrite;
 use super::{File, WHAT};
@@ -48,6 +49,7 @@ pub(super) struct StepUsage {
     pub sorts: bool,
     pub bulk_write: Option<BulkWrite>,
     pub instructions: u64,
+    pub outline: Outline,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +72,7 @@ struct Entry {
     table: String,
     root_page: i64,
     sql: Option<String>,
+    is_unique: bool,
 }
 
 /// The schema at one statement.
@@ -86,6 +89,16 @@ impl Catalog {
     fn named(&self, database: Option<i64>, name: &str) -> Option<&Entry> {
         let find = |database| self.by_name.get(&(database, name.to_ascii_lowercase()));
         database.map_or_else(|| find(1).or_else(|| find(0)), find).map(|at| &self.entries[*at])
+    }
+
+    /// Describes the index that only this catalog has, if there is one.
+    fn note_index_missing_from(&self, other: &Self, outline: &mut Outline) {
+        if let Some((_, at)) =
+            self.by_name.iter().find(|(name, _)| !other.by_name.contains_key(name))
+        {
+            let index = &self.entries[*at];
+            (outline.redefined, outline.is_unique_index) = (self.table_of(index), index.is_unique);
+        }
     }
 
     /// The table that `entry` is, or that it indexes.
@@ -110,8 +123,17 @@ impl Usage {
             let (parts, mut used) = (Parts::of(step), StepUsage::default());
             if let Some(sql) = &parts.schema {
                 settings::with(conn, &step.statement, || execute(conn, sql))?;
+                let altered = step.ddl().and_then(Ddl::changed_table);
+                let altered = altered.and_then(|name| catalog.named(None, name));
+                used.outline.redefined = altered.and_then(|entry| catalog.table_of(entry));
                 if changes_catalog(step) {
-                    catalog = usage.read_catalog(conn, &catalog)?;
+                    let after = usage.read_catalog(conn, &catalog)?;
+                    if matches!(step.ddl(), Some(Ddl::Create { kind, .. } | Ddl::Drop { kind, .. }) if kind == "index")
+                    {
+                        catalog.note_index_missing_from(&after, &mut used.outline);
+                        after.note_index_missing_from(&catalog, &mut used.outline);
+                    }
+                    catalog = after;
                 }
             }
             if let Some(sql) = &parts.rows {
@@ -174,8 +196,9 @@ impl Usage {
         let mut catalog = Catalog::default();
         db::each_row(conn, (WHAT, &sql), [], &mut |row| {
             let (database, rowid, name, table, root_page, sql, kind, is_unique) = row.try_into()?;
-            let entry = Entry { place: (database, rowid), name, table, root_page, sql };
             let (kind, is_unique): (String, Option<bool>) = (kind, is_unique);
+            let is_unique = is_unique == Some(true);
+            let entry = Entry { place: (database, rowid), name, table, root_page, sql, is_unique };
             if kind == "table" {
                 let id = earlier.ids.get(&entry.place).copied().unwrap_or_else(|| {
                     let module = entry.sql.as_deref().and_then(module_of);
@@ -184,7 +207,7 @@ impl Usage {
                 });
                 catalog.ids.insert(entry.place, id);
             }
-            self.indexes.extend((is_unique == Some(true)).then(|| entry.name.to_ascii_lowercase()));
+            self.indexes.extend(is_unique.then(|| entry.name.to_ascii_lowercase()));
             let at = catalog.entries.len();
             catalog.by_root.insert((database, root_page), at);
             catalog.by_name.insert((database, entry.name.to_ascii_lowercase()), at);
@@ -204,7 +227,12 @@ impl Usage {
     ) -> Result<BTreeSet<String>, DbError> {
         let (program, accesses) = explain(conn, sql)?;
         let functions = self.read_program(catalog, &program, used);
+        used.outline.read_program(&program, &|database, root| {
+            let entry = &catalog.entries[*catalog.by_root.get(&(database, root))?];
+            Some((catalog.table_of(entry)?, entry.table.to_ascii_lowercase()))
+        });
         for Access { database, table, column } in accesses {
+            used.outline.names_internal_table |= table.to_ascii_lowercase().starts_with("sqlite_");
             let Some(entry) = catalog.named(database, &table) else {
                 let name = table.to_ascii_lowercase();
                 used.reads_schema |= name.starts_with("pragma_") || name == "dbstat";
@@ -341,7 +369,7 @@ pub(super) struct Instruction {
     address: i64,
     pub opcode: String,
     pub operands: [i64; 3],
-    text: String,
+    pub text: String,
 }
 
 /// The instructions that copy a whole record without decoding it.

@@ -57,7 +57,7 @@ impl Watch {
         self.must_release.store(true, Relaxed);
     }
 
-    pub(super) fn must_release(&self) -> bool {
+    pub fn must_release(&self) -> bool {
         self.must_release.load(Relaxed)
     }
 
@@ -78,6 +78,11 @@ impl Watch {
         let mut task = self.task.lock();
         *task = Task { rows_before: task.rows_before + task.rows, rows, instructions_per_row };
         self.instructions.store(0, Relaxed);
+    }
+
+    /// Counts `rows` as done.
+    pub(super) fn pass(&self, rows: u64) {
+        self.task.lock().rows_before += rows;
     }
 
     /// Waits while the job pauses. Returns whether the proof must end.

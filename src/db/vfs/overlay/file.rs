@@ -8,7 +8,7 @@ use rusqlite::{Connection, ffi};
 
 use super::snapshot::Snapshot;
 use super::store::PageStore;
-use super::{WHAT, error};
+use super::{Overlay, WHAT, error};
 use crate::db::vfs::nameless::Content;
 use crate::db::{self, DbError, Doing, Sql, reserved};
 
@@ -21,13 +21,17 @@ const ENCODING: Range<usize> = 56..60;
 /// Fields of the b-tree page that follows it.
 const PAGE_TYPE: usize = 100;
 const CONTENT_START: Range<usize> = 105..107;
-const TABLE_LEAF: u8 = 13;
+pub(super) const TABLE_LEAF: u8 = 13;
 
 /// The database may grow by half and by so many pages before the snapshot begins. Unused numbers cost nothing.
 const GROWTH_PAGES: u64 = 1 << 22;
 
 pub(super) struct OverlayFile {
-    page_bytes: usize,
+    pub page_bytes: usize,
+    /// Without the reserved bytes.
+    pub usable_bytes: usize,
+    /// A fork reads the pages that it has not written from this overlay.
+    parent: Option<Overlay>,
     /// The last page that the snapshot may have, and the last page of all.
     shared_pages: u64,
     pages: u64,
@@ -63,12 +67,24 @@ impl OverlayFile {
         let pages = live.setting::<u64>("page_count")? * 3 / 2 + GROWTH_PAGES;
         Ok(Self {
             page_bytes,
+            usable_bytes: page_bytes - usize::from(reserved),
+            parent: None,
             shared_pages: pages,
             pages,
             store,
             base: None,
             ignores_writes: false,
         })
+    }
+
+    /// The file of a fork of `parent`, whose file this is.
+    pub fn fork(&self, parent: Overlay, store: PageStore) -> Self {
+        Self { parent: Some(parent), store, base: None, ..*self }
+    }
+
+    pub fn page(&mut self, page: u64) -> Result<Vec<u8>, c_int> {
+        let mut bytes = vec![0; self.page_bytes];
+        self.read_page(page, &mut bytes).map(|()| bytes)
     }
 
     /// Begins to read from `snapshot`. Returns false if its pages do not fit. No transaction may be open.
@@ -116,6 +132,9 @@ impl OverlayFile {
         if self.store.read(page, to)? {
             return Ok(());
         }
+        if let Some(parent) = &self.parent {
+            return parent.0.lock().read_page(page, to);
+        }
         if page > self.shared_pages {
             to.fill(0);
             return Ok(());
@@ -136,8 +155,7 @@ impl Content for OverlayFile {
         if (at, to.len()) == (0, self.page_bytes) {
             return self.read_page(page, to);
         }
-        let mut whole = vec![0; self.page_bytes];
-        self.read_page(page, &mut whole)?;
+        let whole = self.page(page)?;
         to.copy_from_slice(whole.get(at..at + to.len()).ok_or(ffi::SQLITE_IOERR_READ)?);
         Ok(())
     }

@@ -5,6 +5,7 @@
 //! starting again; [`Overlay::detach`] ends it early, at any moment. Nothing is ever written to the other database.
 
 mod file;
+mod pieces;
 mod snapshot;
 mod store;
 #[cfg(test)]
@@ -19,7 +20,9 @@ use rusqlite::ffi::{self, sqlite3_file, sqlite3_vfs};
 use rusqlite::{Connection, OpenFlags};
 
 use self::file::OverlayFile;
+pub(crate) use self::pieces::Piece;
 pub(crate) use self::snapshot::Snapshot;
+use self::store::PageStore;
 use super::nameless;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Sql};
@@ -41,14 +44,36 @@ pub(crate) struct Overlay(Arc<Mutex<OverlayFile>>);
 impl Overlay {
     /// An empty database for the b-trees of `live`, and its only connection.
     pub fn open(live: &Connection) -> Result<(Self, Connection), DbError> {
+        let overlay = Self(Arc::new(Mutex::new(OverlayFile::like(live)?)));
+        overlay.connect().map(|conn| (overlay, conn))
+    }
+
+    /// A database that begins with the committed pages of this one, which must not change while it
+    /// is used. It keeps up to `bytes_max` of its own pages, all in memory.
+    pub fn fork(&self, bytes_max: u64) -> Self {
+        let file = self.0.lock().fork(self.clone(), PageStore::in_memory(bytes_max));
+        Self(Arc::new(Mutex::new(file)))
+    }
+
+    /// Divides the rowid table at `root` into about `wanted` pieces.
+    pub fn divide(&self, root: u64, wanted: usize) -> Result<Vec<Piece>, DbError> {
+        self.0.lock().divide(root, wanted).map_err(error).doing(WHAT)
+    }
+
+    /// Leaves only `piece` in the table at `root`, in a fork that has no connection yet.
+    pub fn restrict(&self, root: u64, piece: &Piece) -> Result<(), DbError> {
+        self.0.lock().restrict(root, piece).map_err(error).doing(WHAT)
+    }
+
+    /// Opens its only connection.
+    pub fn connect(&self) -> Result<Connection, DbError> {
         register();
-        let file = Arc::new(Mutex::new(OverlayFile::like(live)?));
-        OPENING.set(Some(file.clone()));
+        OPENING.set(Some(self.0.clone()));
         let conn = Connection::open_with_flags_and_vfs(PATH, OpenFlags::default(), NAME);
         OPENING.take();
         let conn = conn.map(crate::db::without_raw_pages).doing(WHAT)?;
         conn.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = MEMORY").doing(WHAT)?;
-        Ok((Self(file), conn))
+        Ok(conn)
     }
 
     /// Gives the tables and indexes of `conn` that `trees` names the b-trees and definitions that they have in `snapshot`.
@@ -85,6 +110,11 @@ impl Overlay {
         self.0.lock().detach()
     }
 
+    /// Ends the snapshot without copying it. Its pages can no longer be read.
+    pub fn abandon(&self) {
+        self.0.lock().abandon();
+    }
+
     /// Reports a full disk once its own pages take more than `bytes`.
     pub fn limit(&self, bytes: u64) {
         self.0.lock().store.bytes_max = Some(bytes);
@@ -96,7 +126,7 @@ impl Overlay {
         conn.execute_batch("SAVEPOINT flush; RELEASE flush; PRAGMA cache_spill = 1000000")?;
         self.0.lock().ignores_writes = true;
         let committed = conn.execute_batch("COMMIT");
-        self.0.lock().abandon();
+        self.abandon();
         committed
     }
 }

@@ -28,9 +28,16 @@ pub(super) struct PageStore {
     bytes: u64,
     /// Beyond this it reports a full disk.
     pub bytes_max: Option<u64>,
+    /// What it keeps in memory, if not [`MEMORY_BYTES`].
+    memory_bytes: Option<u64>,
 }
 
 impl PageStore {
+    /// A store that never uses a file.
+    pub fn in_memory(bytes_max: u64) -> Self {
+        Self { bytes_max: Some(bytes_max), memory_bytes: Some(bytes_max), ..Self::default() }
+    }
+
     fn place(&self, page: u64) -> Option<u64> {
         let (group, at) = (self.groups.get(&(page / GROUP_PAGES))?, page % GROUP_PAGES);
         (group.stored >> at & 1 == 1).then_some(group.first + at)
@@ -50,7 +57,9 @@ impl PageStore {
 
     pub fn write(&mut self, page: u64, data: &[u8]) -> Result<(), c_int> {
         self.bytes += if self.has(page) { 0 } else { data.len() as u64 };
-        if self.bytes <= MEMORY_BYTES || self.in_memory.contains_key(&page) {
+        if self.bytes <= self.memory_bytes.unwrap_or(MEMORY_BYTES)
+            || self.in_memory.contains_key(&page)
+        {
             self.in_memory.insert(page, data.to_vec());
             return Ok(());
         }

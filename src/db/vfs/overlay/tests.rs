@@ -108,3 +108,31 @@ fn reading_writes_nothing_and_a_failed_copy_gives_no_rows() {
     assert!(checkpoint(live));
     assert!(conn.all("", "SELECT * FROM t", [], db::cells).is_err());
 }
+
+#[test]
+fn the_pieces_of_a_table_are_valid_and_have_each_row_once() {
+    let read = |conn: &Connection| {
+        let sql = "SELECT rowid, k, length(body) FROM t NOT INDEXED";
+        conn.all("", sql, [], db::cells).expect("rows")
+    };
+    for settings in ["PRAGMA page_size = 512", "PRAGMA page_size = 65536"] {
+        let Fixture { overlay, conn, .. } = &fixture(settings, Wal::PartlyCopied);
+        let sql = "SELECT rootpage FROM sqlite_schema WHERE name = 't'";
+        let root = conn.value("", sql, []).expect("a root");
+        let rows_of = |piece: &Piece| {
+            let fork = overlay.fork(1 << 20);
+            fork.restrict(root, piece).expect("a piece");
+            let conn = fork.connect().expect("a connection");
+            let problems = "SELECT 1 FROM pragma_quick_check('t') WHERE quick_check LIKE '%page%'";
+            assert!(!conn.has("", problems, []).expect("a check"), "{settings}: {piece:?}");
+            read(&conn)
+        };
+
+        assert!(rows_of(&Piece::Empty).is_empty());
+        for wanted in [2, 7, 150] {
+            let pieces = overlay.divide(root, wanted).expect("pieces");
+            let rows: Vec<_> = pieces.iter().flat_map(rows_of).collect();
+            assert!(pieces.len() > 1 && rows == read(conn), "{settings}: {wanted}");
+        }
+    }
+}

@@ -24,7 +24,9 @@ use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::activity::ProgressOf;
 use crate::script::cutover::{pace, switch};
 use crate::script::ledger::proof::{NO_PROOF, Outcome, Record};
-use crate::script::proof::{Candidate, CopiedTable, File, Halt, Ids, Proof, Verdict, Watch};
+use crate::script::proof::{
+    Candidate, CopiedTable, File, Halt, Ids, Method, Proof, Resources, Verdict, Watch,
+};
 use crate::script::runner::Runner;
 
 /// How often a snapshot is taken again because the WAL has outgrown its limit meanwhile.
@@ -186,6 +188,11 @@ fn prove_and_repair(
     record: &mut Record,
 ) -> Result<bool> {
     let (mut is_repaired, mut snapshots) = (false, 0);
+    if runner.job.options.sql.prove {
+        record.why_whole = Some("--prove asks for that".to_owned());
+    } else if state::of(runner).proof.as_ref().is_some_and(|last| last.outcome == Outcome::Failed) {
+        record.why_whole = Some("an earlier proof has failed".to_owned());
+    }
     loop {
         // Ids that still differ after their copy was computed whole follow an order that the SQL leaves open.
         let ids = if is_repaired { Ids::MayDiffer } else { Ids::Exact };
@@ -215,6 +222,10 @@ fn prove_and_repair(
                     "the application keeps writing what the file reads".to_owned(),
                 );
                 return Ok(false);
+            }
+            Attempt::Ended(Err(Halt::NotInParts(why))) => {
+                record.why_whole = Some(why);
+                continue;
             }
             Attempt::Skipped(why) => (Outcome::Skipped, why),
             Attempt::Ended(Ok(Verdict::Equal { keeps_columns: false, .. })) => {
@@ -326,11 +337,14 @@ fn attempt(
     // The application's database and its WAL may be on the same disk.
     let free = db::scratch::free_bytes(&db::scratch::folder()).unwrap_or(u64::MAX);
     let room = free - (free / 8).min(1 << 30);
-    if cost.scratch_bytes > room {
-        return Ok(Attempt::Skipped(format!(
-            "the proof needs about {} bytes of disk, and {free} are free",
-            cost.scratch_bytes
-        )));
+    let mut method = record.why_whole.clone().map_or(Method::Parts, Method::Whole);
+    let lacks_disk = |method: &Method| {
+        let bytes = cost.scratch_bytes;
+        (*method != Method::Parts && bytes > room)
+            .then(|| format!("the proof needs about {bytes} bytes of disk, and {free} are free"))
+    };
+    if let Some(why) = lacks_disk(&method) {
+        return Ok(Attempt::Skipped(why));
     }
     if !begin(runner, catch_up, &mut proof, record)? {
         return Ok(Attempt::Overtaken);
@@ -342,12 +356,20 @@ fn attempt(
     };
     runner.job.pace.stage(monitor::Stage::Comparing, 0, cost.rows);
     let mut supervisor = Supervisor::new(runner.job, watch, cost);
+    let threads = runner.job.threads_beside_writers();
+    let resources = Resources { readers: &slices.readers, threads, room_bytes: room };
     let decide =
-        |_: &crate::job::progress::ReadProgress<'_>| Ok(proof.decide(&slices.readers, ids, room));
+        |_: &crate::job::progress::ReadProgress<'_>| Ok(proof.decide(resources, ids, &mut method));
     let verdict =
         run_cancellable(runner.job, &watch.leave, &mut |job| supervisor.look(job), decide)?;
     runner.job.pace.stage(monitor::Stage::Deriving, 0, 0);
-    Ok(Attempt::Ended(verdict))
+    if let Method::Whole(why) = &method {
+        record.why_whole = Some(why.clone());
+    } else if verdict.is_ok() {
+        record.is_in_parts = true;
+        record.scratch_bytes = if watch.must_release() { cost.snapshot_bytes } else { 0 };
+    }
+    Ok(lacks_disk(&method).map_or(Attempt::Ended(verdict), Attempt::Skipped))
 }
 
 /// The error of a file that fails on the snapshot, with its row if slices can find that.

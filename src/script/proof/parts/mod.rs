@@ -1,0 +1,116 @@
+//! The proof in parts: if the file treats each row by itself, its result on all rows is the union
+//! of its results on any division of them. Parts run on all threads, and each fits into memory.
+//!
+//! Some tables are *split*: each of their rows is in one part. A new table that gets rows from a
+//! split one is split too. Every part sees all other tables whole.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`outline`] | notes what each statement does with the application's own schema |
+//! | [`template`] | makes the database of a part, from pages of the snapshot |
+//! | [`rehearsal`] | checks the file, statement by statement |
+//! | [`row_wise`], [`program`], [`opcodes`] | check the bytecode of one statement |
+//! | [`run`] | runs the parts, and adds their digests |
+//!
+//! Parts can only pass. After a refusal, an error or a difference, the whole proof decides.
+
+mod opcodes;
+mod outline;
+mod program;
+mod rehearsal;
+mod row_wise;
+mod run;
+mod template;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+pub(super) use self::outline::Outline;
+use self::rehearsal::{PartStep, Rehearsal};
+pub(super) use self::run::PartRunner;
+use self::template::{Part, Template};
+use super::usage::{StepUsage, TableId};
+use super::{Halt, Proof};
+use crate::job::thresholds::thresholds;
+use crate::script::analyse::rehearse::Step;
+
+/// Each `ALTER TABLE` parses the schema several times. Beyond this product of statements and bytes
+/// of schema, that takes a part longer than its rows, which matters unless the parts are few.
+const PARSED_BYTES_MAX: usize = 200_000;
+const FEW_PARTS: usize = 4;
+
+/// The error says why a statement cannot run in parts, as a clause that follows "line 3".
+type Checked<T> = Result<T, String>;
+
+fn require(holds: bool, otherwise: &str) -> Checked<()> {
+    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+}
+
+/// How a file runs in parts.
+pub(super) struct Division<'d> {
+    template: Template<'d>,
+    parts: Vec<Part>,
+    steps: Vec<PartStep>,
+    /// The tables that are split when the file ends.
+    split: BTreeSet<TableId>,
+}
+
+impl<'p> Proof<'p> {
+    /// Divides the snapshot, which the overlay must have by now.
+    pub(super) fn divide(&self) -> Result<Division<'p>, Halt> {
+        let steps = self.file.steps.iter().zip(&self.usage.steps);
+        for (step, used) in steps.clone() {
+            self.check_outline(step, used)
+                .map_err(|why| Halt::NotInParts(format!("line {} {why}", step.statement.line)))?;
+        }
+        let split = self.choose_split_tables().map_err(Halt::NotInParts)?;
+        let template = Template::create(self, &split)?;
+        let parts = template.divide()?;
+
+        let alters = self.file.steps.iter().filter(|step| step.begins_with("alter")).count();
+        let is_cheap =
+            parts.len() <= FEW_PARTS || alters * template.schema_bytes <= PARSED_BYTES_MAX;
+        require(is_cheap, "each part would repeat too many changes of the schema")
+            .map_err(Halt::NotInParts)?;
+
+        let mut conn = template.open(&Part::default())?;
+        self.watch.end_with(&mut conn)?;
+        let mut rehearsal = Rehearsal::new(self, conn, split)?;
+        let steps = steps.map(|(step, used)| rehearsal.check_step(step, used));
+        let steps = steps.collect::<Result<_, _>>()?;
+        Ok(Division { template, parts, steps, split: rehearsal.split })
+    }
+
+    fn check_outline(&self, step: &Step, used: &StepUsage) -> Checked<()> {
+        let is_ordinary = |id: &TableId| self.usage.table(*id).module.is_none();
+        require(!step.calls_functions, "calls your functions")?;
+        require(!used.outline.has_subprogram, "has a trigger or a foreign key action")?;
+        require(used.reads.union(&used.writes).all(is_ordinary), "uses a virtual table")?;
+        require(!used.reads_schema && !used.outline.names_internal_table, "uses an internal table")
+    }
+
+    /// The existing tables that have copies, or from which copies are computed. Any choice would be
+    /// sound, because the rehearsal checks each statement against it.
+    fn choose_split_tables(&self) -> Checked<BTreeSet<TableId>> {
+        let copies = &self.candidate.copies;
+        require(self.narrowed.is_empty() && !copies.is_empty(), "no table is copied")?;
+        let is_covered = self.coverage.gap.is_none() && self.coverage.untouched.is_empty();
+        require(is_covered, "the file may write a large table that has no copy")?;
+
+        let computed = self.candidate.left_out_steps.iter().map(|at| &self.usage.steps[*at]);
+        let drivers = computed.filter_map(|used| used.outline.driver);
+        let copied = copies.iter().filter_map(|copy| self.usage.find(&copy.table));
+        let mut split: BTreeSet<TableId> =
+            drivers.chain(copied).filter(|id| self.sources.contains_key(id)).collect();
+
+        // Beside a larger table, a small one stays whole, so that statements may search it.
+        for rows_max in [thresholds().small_rows, thresholds().shared_rows] {
+            let is_larger = |id: &TableId| self.sources[id].rows > rows_max;
+            if split.iter().any(is_larger) {
+                split.retain(is_larger);
+            }
+        }
+        require(!split.is_empty(), "no existing table can be split").map(|()| split)
+    }
+}

@@ -1,0 +1,263 @@
+//! Goes through the file in an empty part, checks each statement as the parts will compile it, and
+//! follows which tables are split.
+//!
+//! A part cannot see that another one has the same key. Two such rows would both be in the copy,
+//! whose b-tree and unique indexes have their own check. That holds only if the rows and the key
+//! last to the end of the file, so the rehearsal refuses whatever could remove either.
+
+use std::collections::{BTreeSet, HashMap};
+
+use rusqlite::Connection;
+
+use super::outline::KeyChecks;
+use super::program::{Program, Tree};
+use super::row_wise::{self, Change, NewRowids};
+use super::{Checked, require};
+use crate::db::{DbError, Doing, Sql};
+use crate::job::thresholds::thresholds;
+use crate::migration::script::Ddl;
+use crate::script::analyse::rehearse::Step;
+use crate::script::analyse::settings;
+use crate::script::proof::plain::{Parts, execute};
+use crate::script::proof::usage::{Instruction, StepUsage, TableId, explain};
+use crate::script::proof::{Halt, Proof, WHAT};
+
+/// Following the registers of a longer statement would take too much time and memory.
+const INSTRUCTIONS_MAX: usize = 5000;
+const MAY_HIDE_DUPLICATE: &str = "could remove a duplicate key that spans two parts";
+
+/// What a part does for one step of the file.
+pub(super) struct PartStep {
+    pub statements: Parts,
+    /// The table in which it must not leave an id to `SQLite`, if its bytecode allows that.
+    pub watched: BTreeSet<TableId>,
+    /// Whether a commit must follow, to check deferred foreign keys.
+    pub commits: bool,
+}
+
+pub(super) struct Rehearsal<'r> {
+    proof: &'r Proof<'r>,
+    conn: Connection,
+    /// The tables of which each part has other rows.
+    pub split: BTreeSet<TableId>,
+    written: BTreeSet<TableId>,
+    /// The split tables in which two parts may have the same key.
+    unchecked_keys: BTreeSet<TableId>,
+    /// The functions whose result does not follow from their arguments.
+    impure: Vec<String>,
+    defers_foreign_keys: bool,
+}
+
+impl<'r> Rehearsal<'r> {
+    pub fn new(
+        proof: &'r Proof<'r>,
+        conn: Connection,
+        split: BTreeSet<TableId>,
+    ) -> Result<Self, DbError> {
+        // The connection has replaced these three by constants.
+        let sql = "SELECT name FROM pragma_function_list WHERE type = 's' AND NOT flags & 0x800 \
+                   AND name NOT IN ('current_date', 'current_time', 'current_timestamp')";
+        let impure = conn.all(WHAT, sql, [], |row| row.get(0))?;
+        let (written, unchecked_keys, defers_foreign_keys) = Default::default();
+        Ok(Self { proof, conn, split, written, unchecked_keys, impure, defers_foreign_keys })
+    }
+
+    pub fn check_step(&mut self, step: &Step, used: &StepUsage) -> Result<PartStep, Halt> {
+        let refuse = |why: String| Halt::NotInParts(format!("line {} {why}", step.statement.line));
+        let mut part = PartStep {
+            statements: Parts::of(step),
+            watched: BTreeSet::new(),
+            commits: step.statement.settings.ends_member,
+        };
+        self.defers_foreign_keys |= step.statement.settings.defers_foreign_keys;
+        settings::set_up(&self.conn, &step.statement)?;
+
+        if let Some(sql) = part.statements.schema.take() {
+            self.check_definition(step, used).map_err(refuse)?;
+            if self.runs_definition(step, used)? {
+                let is_slow = used.outline.redefined.is_some_and(|id| self.is_large_and_shared(id))
+                    && visits_rows(step, &explain(&mut self.conn, &sql)?.0);
+                require(!is_slow, "scans a large table that is not split").map_err(refuse)?;
+                execute(&self.conn, &sql)?;
+                part.statements.schema = Some(sql);
+            }
+        }
+
+        if let Some(sql) = &part.statements.rows {
+            let (program, trees) = (explain(&mut self.conn, sql)?.0, self.read_trees()?);
+            part.watched.extend(self.check_rows(used, &program, &trees).map_err(refuse)?);
+            part.commits |= program.iter().any(|instruction| {
+                instruction.opcode == "FkCounter"
+                    && (self.defers_foreign_keys || instruction.operands[0] != 0)
+            });
+        }
+
+        settings::restore(&self.conn, &step.statement)?;
+        part.end(&self.conn)?;
+        Ok(part)
+    }
+
+    fn is_large_and_shared(&self, id: TableId) -> bool {
+        let rows = self.proof.sources.get(&id).map_or(0, |source| source.rows);
+        rows > thresholds().shared_rows && !self.split.contains(&id)
+    }
+
+    /// Every change of the schema treats each row by itself, except a unique index.
+    fn check_definition(&mut self, step: &Step, used: &StepUsage) -> Checked<()> {
+        let table = used.outline.redefined.filter(|id| self.split.contains(id));
+        match (table.filter(|_| used.outline.is_unique_index), step.ddl()) {
+            (Some(id), Some(Ddl::Create { .. })) => self.leave_keys_to_copy(id),
+            (Some(id), _) => require(!self.unchecked_keys.contains(&id), MAY_HIDE_DUPLICATE),
+            (None, _) => Ok(()),
+        }
+    }
+
+    /// A part has no triggers, and builds no index on a split table.
+    fn runs_definition(&self, step: &Step, used: &StepUsage) -> Result<bool, DbError> {
+        Ok(match step.ddl() {
+            Some(Ddl::Create { kind, .. } | Ddl::Drop { kind, .. }) if kind == "trigger" => false,
+            Some(Ddl::Create { kind, name }) if kind == "index" => {
+                used.outline.redefined.is_some_and(|id| !self.split.contains(&id))
+                    && self.proof.usage.indexes.contains(&name.to_ascii_lowercase())
+            }
+            Some(Ddl::Drop { kind, name }) if kind == "index" => {
+                self.conn.has(WHAT, "SELECT 1 FROM pragma_index_xinfo(?1)", [name])?
+            }
+            _ => true,
+        })
+    }
+
+    fn leave_keys_to_copy(&mut self, id: TableId) -> Checked<()> {
+        let name = self.proof.usage.table(id).after.as_ref();
+        let has_copy = name.is_some_and(|name| self.proof.candidate.copy_of(name).is_some());
+        self.unchecked_keys.insert(id);
+        require(has_copy, "checks the keys of a table that has no copy")
+    }
+
+    fn read_trees(&self) -> Result<Trees, DbError> {
+        let of = |number: u8, schema: &str| {
+            format!(
+                "SELECT {number}, rootpage, lower(tbl_name), \
+                 EXISTS (SELECT 1 FROM pragma_table_info(tbl_name, '{schema}') WHERE pk) AND NOT \
+                 EXISTS (SELECT 1 FROM pragma_index_list(tbl_name, '{schema}') WHERE origin = 'pk') \
+                 FROM {schema}.sqlite_schema WHERE rootpage"
+            )
+        };
+        let sql = format!("{} UNION ALL {}", of(0, "main"), of(1, "temp"));
+        let trees = self.conn.all(WHAT, &sql, [], |row| {
+            let (database, root, name, declares_rowid) = row.try_into()?;
+            Ok(((database, root), TreeOwner { name: (database, name), declares_rowid }))
+        })?;
+        Ok(trees.into_iter().collect())
+    }
+
+    /// Returns the table whose ids the parts must watch.
+    fn check_rows(
+        &mut self,
+        used: &StepUsage,
+        instructions: &[Instruction],
+        trees: &Trees,
+    ) -> Checked<Option<TableId>> {
+        require(instructions.len() <= INSTRUCTIONS_MAX, "is too long")?;
+        let calls = instructions.iter().filter(|call| call.is_any(&["Function", "PureFunc"]));
+        let mut names = calls.filter_map(|call| call.text.split('(').next());
+        if let Some(name) = names.find(|name| self.impure.iter().any(|impure| impure == name)) {
+            return Err(format!("calls {name}()"));
+        }
+
+        let uses_split = used.reads.union(&used.writes).any(|id| self.split.contains(id));
+        let target = used.writes.first().copied().filter(|_| uses_split);
+        let is_empty = target.is_some_and(|id| {
+            self.proof.usage.table(id).before.is_none() && !self.written.contains(&id)
+        });
+        self.split.extend(target.filter(|_| is_empty));
+        self.written.extend(&used.writes);
+
+        let id_of = |owner: &TreeOwner| used.outline.tables.get(&owner.name).copied();
+        let program = Program::read(instructions, &|database, root| {
+            let owner = trees.get(&(database, root))?;
+            Some(match id_of(owner)? {
+                _ if owner.name.1 == "sqlite_sequence" => Tree::Counters,
+                id if self.split.contains(&id) => Tree::Split(id),
+                id => Tree::Shared { is_large: self.is_large_and_shared(id) },
+            })
+        })?;
+        if !uses_split {
+            return row_wise::check_cost(&program, usize::MAX).map(|()| None);
+        }
+
+        let target = target.filter(|id| used.writes.len() == 1 && self.split.contains(id));
+        let target = target.ok_or("writes a table that is not split")?;
+        require(
+            used.outline.key_checks != KeyChecks::Other,
+            "changes a key or resolves a conflict",
+        )?;
+        match row_wise::check(&program, target)? {
+            Change::Update => require(used.outline.key_checks == KeyChecks::None, "changes a key")?,
+            Change::Delete => require(!self.unchecked_keys.contains(&target), MAY_HIDE_DUPLICATE)?,
+            Change::Insert(rowids) => {
+                let is_declared = trees
+                    .values()
+                    .any(|owner| owner.declares_rowid && id_of(owner) == Some(target));
+                self.check_insert(used, &Insert { target, rowids, is_declared, is_empty })?;
+                return Ok((rowids == NewRowids::Computed).then_some(target));
+            }
+        }
+        Ok(None)
+    }
+
+    fn check_insert(&mut self, used: &StepUsage, insert: &Insert) -> Checked<()> {
+        let (usage, target) = (&self.proof.usage, insert.target);
+        let has_unique_index = used.outline.key_checks != KeyChecks::None;
+        // In a part, a table that existed has no key, which in a STRICT table also refuses NULL.
+        let is_new = usage.table(target).before.is_none();
+        require(is_new || !has_unique_index, "adds keys to an existing table")?;
+
+        // Distinct rowids stay distinct. The source's may not be, but then they have their check.
+        let may_repeat_rowid = match insert.rowids {
+            NewRowids::None => false,
+            NewRowids::Kept => !insert.is_empty,
+            NewRowids::Computed => true,
+            NewRowids::Assigned => {
+                let is_read = usage.steps.iter().any(|step| step.reads_ids.contains(&target));
+                require(!insert.is_declared && !is_read, "leaves ids to SQLite")?;
+                false
+            }
+        };
+        require(insert.is_declared || !may_repeat_rowid, "sets hidden rowids")?;
+        if has_unique_index || may_repeat_rowid { self.leave_keys_to_copy(target) } else { Ok(()) }
+    }
+}
+
+impl PartStep {
+    /// Does what follows its statements.
+    pub fn end(&self, conn: &Connection) -> Result<(), DbError> {
+        if self.commits {
+            conn.execute_batch("COMMIT; BEGIN").doing(WHAT)?;
+        }
+        Ok(())
+    }
+}
+
+/// By the number of their database and their root page.
+type Trees = HashMap<(i64, i64), TreeOwner>;
+
+struct TreeOwner {
+    /// The number of the table's database, and its name in lower case.
+    name: (i64, String),
+    declares_rowid: bool,
+}
+
+struct Insert {
+    target: TableId,
+    rowids: NewRowids,
+    /// Whether the rowid is a column of the table, and whether the table has no rows yet.
+    is_declared: bool,
+    is_empty: bool,
+}
+
+/// Whether a change of the schema reads or frees all pages of a b-tree.
+fn visits_rows(step: &Step, program: &[Instruction]) -> bool {
+    matches!(step.ddl(), Some(Ddl::DropColumn { .. } | Ddl::Alter { .. }))
+        || program.iter().any(|instruction| instruction.is_any(&["VOpen", "Destroy", "SorterOpen"]))
+}

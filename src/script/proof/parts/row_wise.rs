@@ -1,0 +1,260 @@
+//! Decides from its bytecode whether a statement treats each row of a split table by itself.
+//!
+//! It does if all of this holds:
+//! - One loop scans the table from its first row to its last, and runs once. An `UPDATE` or a
+//!   `DELETE` may list rowids there, and change those rows in a second loop.
+//! - No register carries a value from one row to the next, or out of a loop.
+//! - It writes only inside a loop: the current row, or new rows of one other table.
+//! - It sees no other row of a split table, except to fail on a duplicate key.
+//! - Its subqueries read only the current row and tables that every part has whole.
+//!
+//! `SQLite`'s count of violated foreign keys also outlasts a row. But a part fails unless that is
+//! zero at its end, which is how the next part begins.
+
+use std::collections::BTreeSet;
+
+use super::program::{Loop, OPENS_TREE, Op, Program, Tree};
+use super::{Checked, require};
+use crate::script::proof::usage::TableId;
+
+const WRITES: &[&str] = &["Insert", "Delete", "IdxInsert", "IdxDelete", "NewRowid", "Clear"];
+const SEES_OTHER_ROWS: &str = "reads other rows of a table that is split";
+
+/// What such a statement does to a split table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Update,
+    Delete,
+    Insert(NewRowids),
+}
+
+/// Where the rowids of inserted rows come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NewRowids {
+    /// The table has none.
+    None,
+    Assigned,
+    /// Each is the rowid of its source row.
+    Kept,
+    /// From an expression. `SQLite` assigns one if that is NULL.
+    Computed,
+}
+
+/// Checks a statement that writes the split table `target`.
+pub(super) fn check(program: &Program<'_>, target: TableId) -> Checked<Change> {
+    if let Some((_, op)) = program.outer().find(|(_, op)| op.effect.combines_rows) {
+        return Err(format!("combines rows (instruction {})", op.name));
+    }
+    let only_clears = |op: &Op<'_>| op.effect.cursor.is_none() && op.effect.reads.is_empty();
+    if program.ops.iter().all(only_clears) {
+        return Ok(Change::Delete);
+    }
+
+    let statement = Statement::find_loops(program, target)?;
+    for (at, op) in program.ops.iter().enumerate() {
+        let inside = statement.loops.iter().find(|one| one.body.contains_key(&at));
+        match (op.subquery_end, inside) {
+            (Some(end), _) => statement.check_in_subquery(at, end)?,
+            (None, Some(inside)) => statement.check_in_loop(at, inside)?,
+            (None, None) => statement.check_outside(at)?,
+        }
+    }
+    check_cost(program, statement.loops[0].first)?;
+    statement.change()
+}
+
+/// Refuses work on a large table that each part would repeat. After the address `scan`, a search
+/// belongs to one row. A scan that runs only while a foreign key is violated costs nothing.
+pub(super) fn check_cost(program: &Program<'_>, scan: usize) -> Checked<()> {
+    for (at, op) in program.ops.iter().enumerate() {
+        if op.tree != Some(Tree::Shared { is_large: true }) {
+            continue;
+        }
+        let rewinds = |other: &Op<'_>| {
+            other.is_any(&["Rewind", "Last"]) && other.effect.cursor == op.effect.cursor
+        };
+        let is_repeated = op.is_any(&["Count", "Clear"])
+            || op.is_any(&["Next", "Prev"])
+                && !program.is_guarded_by("FkIfZero", at)
+                && (at < scan
+                    || program.is_guarded_by("Once", at)
+                    || program.ops.iter().any(rewinds));
+        require(!is_repeated, "scans a large table that is not split")?;
+    }
+    Ok(())
+}
+
+struct Statement<'s> {
+    program: &'s Program<'s>,
+    /// The instruction that begins the scan.
+    scan: &'s Op<'s>,
+    target: TableId,
+    /// The scan, and the loop over the rowids that it has listed, if there is one.
+    loops: Vec<Loop>,
+    /// The registers that change in a loop.
+    changing: BTreeSet<i64>,
+}
+
+impl<'s> Statement<'s> {
+    fn find_loops(program: &'s Program<'s>, target: TableId) -> Checked<Self> {
+        let is_scan = |op: &Op<'_>| op.name == "Rewind" && op.split_table().is_some();
+        let (first, scan) = program
+            .outer()
+            .find(|(_, op)| is_scan(op) && !op.has_key)
+            .ok_or("does not scan a table that is split")?;
+        let mut loops = vec![program.follow_loop(first)?];
+
+        let reads_list = |op: &Op<'_>| {
+            op.name == "RowSetRead" || op.name == "Rewind" && op.tree == Some(Tree::Private)
+        };
+        let second = program.outer().find(|(at, op)| *at > loops[0].next && reads_list(op));
+        if let Some((first, _)) = second.filter(|_| scan.split_table() == Some(target)) {
+            loops.push(program.follow_loop(first)?);
+        }
+
+        let effects =
+            loops.iter().flat_map(|one| one.body.keys()).map(|at| &program.ops[*at].effect);
+        let changing = effects.flat_map(|it| it.writes.clone().chain(it.accumulates)).collect();
+        Ok(Self { program, scan, target, loops, changing })
+    }
+
+    fn inserts(&self) -> bool {
+        self.scan.split_table() != Some(self.target)
+    }
+
+    fn is_on_current_row(&self, op: &Op<'_>) -> bool {
+        (op.effect.cursor, op.tree) == (self.scan.effect.cursor, self.scan.tree)
+    }
+
+    /// Whether `op` uses the list of rowids, which is a cursor or a register.
+    fn is_on_list(&self, op: &Op<'_>) -> bool {
+        let list = self.loops.get(1).map(|second| &self.program.ops[second.first]);
+        list.is_some_and(|list| (op.operands[0], op.tree) == (list.operands[0], list.tree))
+    }
+
+    fn check_in_subquery(&self, at: usize, end: usize) -> Checked<()> {
+        let (ops, op) = (&self.program.ops, &self.program.ops[at]);
+        let stays = |to: &usize| {
+            *to == end + 1 || ops.get(*to).is_some_and(|op| op.subquery_end == Some(end))
+        };
+        require(op.effect.jumps.iter().all(stays), "may leave its scan early")?;
+
+        let reads_row = self.is_on_current_row(op)
+            && op.is_any(&["Column", "Rowid"])
+            && !self.program.is_guarded_by("Once", at);
+        // A DELETE opens the indexes of its table at its first row.
+        require(
+            op.split_table().is_none() || reads_row || op.name == "OpenWrite",
+            SEES_OTHER_ROWS,
+        )?;
+        self.check_call(op)
+    }
+
+    /// A subquery that occurs twice is compiled once, and called from the other place.
+    fn check_call(&self, op: &Op<'_>) -> Checked<()> {
+        let called = usize::try_from(op.operands[1]).ok().and_then(|to| self.program.ops.get(to));
+        let is_subquery = called.is_some_and(|called| called.subquery_end.is_some());
+        require(op.name != "Gosub" || is_subquery, "combines rows")
+    }
+
+    fn check_in_loop(&self, at: usize, inside: &Loop) -> Checked<()> {
+        let op = &self.program.ops[at];
+        let is_stale =
+            |read: &i64| self.changing.contains(read) && !inside.body[&at].contains(read);
+        require(!op.effect.reads.iter().any(is_stale), "carries a value from row to row")?;
+        self.check_call(op)?;
+
+        let is_own_rowid = |operand: usize| self.holds_rowid(inside, op.operands[operand]);
+        let is_allowed = match (op.name, op.split_table()) {
+            ("RowSetAdd", _) => self.is_on_list(op) && is_own_rowid(1),
+            ("Insert", None) => self.is_on_list(op) && is_own_rowid(2),
+            ("RowSetRead", _) => false,
+            (name, None) if op.tree.is_some() && self.is_on_list(op) => name == "Rowid",
+            (_, None) => !op.is_any(WRITES),
+            ("Column" | "Rowid" | "FinishSeek", _) => self.is_on_current_row(op),
+            (_, Some(table)) if table != self.target => false,
+            ("Insert" | "IdxInsert" | "NewRowid", _) if self.inserts() => true,
+            ("NotExists" | "NoConflict", _) if self.inserts() => self.program.ops[at + 1].fails(),
+            ("IdxInsert" | "IdxDelete", _) => !self.inserts(),
+            ("Delete", _) => self.is_on_current_row(op),
+            ("Insert" | "NotExists", _) => self.is_on_current_row(op) && is_own_rowid(2),
+            _ => false,
+        };
+        require(
+            is_allowed,
+            if op.split_table().is_some() { SEES_OTHER_ROWS } else { "combines rows" },
+        )
+    }
+
+    fn check_outside(&self, at: usize) -> Checked<()> {
+        let (ops, op) = (&self.program.ops, &self.program.ops[at]);
+        // The first instruction jumps to the constants at the end, and those jump back.
+        let constants = ops[0].effect.jumps.first().copied().unwrap_or(ops.len());
+        let is_last = at + 1 == ops.len() && op.effect.jumps == [1];
+        if is_last || self.loops.iter().any(|one| at == one.first || at == one.next) {
+            return Ok(());
+        }
+
+        let enters = |to: &usize| {
+            let is_inside =
+                |one: &Loop| (one.first + 1..=one.next).contains(to) || one.body.contains_key(to);
+            self.loops.iter().any(is_inside) && ops[*to].name != "Yield"
+        };
+        // Between a loop's bounds, this is code that no path reaches, such as a second jump.
+        if self.loops.iter().any(|one| (one.first..one.next).contains(&at)) && op.name == "Goto" {
+            return Ok(());
+        }
+        let repeats = op.effect.jumps.iter().any(|to| *to <= at || enters(to));
+        require(!repeats && op.name != "Gosub", "scans its table inside another loop")?;
+
+        let follows_scan = (self.loops[0].first..constants).contains(&at);
+        let uses_result = follows_scan && !op.effect.reads.is_empty();
+        require(!uses_result && !op.is_any(WRITES) && op.name != "Yield", "combines rows")?;
+        require(op.split_table().is_none() || op.is_any(OPENS_TREE), SEES_OTHER_ROWS)
+    }
+
+    /// The instructions of a loop that give `register` a value.
+    fn writers(&self, inside: &Loop, register: i64) -> Vec<&Op<'s>> {
+        let ops = inside.body.keys().chain([&inside.first]).map(|at| &self.program.ops[*at]);
+        // An INSERT clears the column of the rowid after copying it, and assigns one only for NULL.
+        let ops = ops.filter(|op| !op.is_any(&["SoftNull", "NewRowid"]));
+        let writes = |op: &&Op<'_>| {
+            op.effect.writes.contains(&register) || op.effect.accumulates == Some(register)
+        };
+        ops.filter(writes).collect()
+    }
+
+    /// Whether `register` holds the rowid of the current row, directly or as a copy.
+    fn holds_rowid(&self, inside: &Loop, register: i64) -> bool {
+        let writers = match self.writers(inside, register)[..] {
+            [copy] if copy.is_any(&["Copy", "SCopy"]) && copy.effect.reads.len() == 1 => {
+                self.writers(inside, copy.operands[0])
+            }
+            ref others => others.to_vec(),
+        };
+        matches!(writers[..], [op] if op.is_any(&["Rowid", "RowSetRead"])
+            && (self.is_on_current_row(op) || self.is_on_list(op)))
+    }
+
+    fn change(&self) -> Checked<Change> {
+        let find = |name: &str| {
+            let is_it = |op: &Op<'_>| op.name == name && op.split_table() == Some(self.target);
+            self.program.ops.iter().find(|op| is_it(op))
+        };
+        if !self.inserts() {
+            return Ok(if find("Insert").is_some() { Change::Update } else { Change::Delete });
+        }
+
+        let Some(new) = find("NewRowid").map(|op| op.operands[1]) else {
+            // REPLACE into a table without rowids overwrites a row without looking for it.
+            require(find("NoConflict").is_some(), SEES_OTHER_ROWS)?;
+            return Ok(Change::Insert(NewRowids::None));
+        };
+        if self.writers(&self.loops[0], new).is_empty() {
+            return Ok(Change::Insert(NewRowids::Assigned));
+        }
+        require(find("NotExists").is_some(), SEES_OTHER_ROWS)?;
+        let is_kept = self.holds_rowid(&self.loops[0], new);
+        Ok(Change::Insert(if is_kept { NewRowids::Kept } else { NewRowids::Computed }))
+    }
+}

@@ -1,0 +1,148 @@
+//! The private database from which every part starts, and the rows that each part gets.
+//!
+//! Each part runs the file's changes of the schema, whose time grows with the schema. So the
+//! template has only the objects that the file can reach.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rusqlite::Connection;
+
+use crate::db::crdt::crsqlite;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, KeyKind, Overlay, Piece, Sql};
+use crate::job::btree::schema::{self, Object};
+use crate::job::thresholds::thresholds;
+use crate::script::analyse::keyless::without_keys;
+use crate::script::connection::Equipment;
+use crate::script::proof::layout::Layout;
+use crate::script::proof::usage::TableId;
+use crate::script::proof::{Halt, Proof, WHAT};
+
+/// The page cache of a part, and the memory for the pages that leave it. A part that needs more
+/// fails as if its disk were full.
+const CACHE_KIB: u32 = 6 << 10;
+const STORE_BYTES: u64 = 6 << 20;
+
+/// The rows of one part, by the root pages of their tables. Other split tables are empty there.
+#[derive(Default)]
+pub(super) struct Part {
+    pieces: BTreeMap<u64, Piece>,
+    bytes: u64,
+}
+
+pub(super) struct Template<'t> {
+    overlay: Overlay,
+    equipment: &'t Equipment,
+    /// The root page and the size of each split table.
+    tables: Vec<(u64, u64)>,
+    /// The length of its definitions.
+    pub schema_bytes: usize,
+}
+
+impl<'t> Template<'t> {
+    pub fn create(proof: &Proof<'t>, split: &BTreeSet<TableId>) -> Result<Self, Halt> {
+        let (overlay, equipment) = (proof.overlay.fork(STORE_BYTES), proof.file.equipment);
+        let (conn, mut tables) = (connect(&overlay, equipment)?, Vec::new());
+        let (mut old, mut new) = (Vec::new(), Vec::new());
+        for source in split.iter().map(|id| &proof.sources[id]) {
+            let objects = Object::of_table(&conn, &source.name)?;
+            let key = Layout::of_table(&conn, &source.name)?.key_kind;
+            let bare = without_indexes(&objects, key).ok_or_else(|| {
+                let table = ident(&source.name);
+                Halt::NotInParts(format!("table {table} has no rowids, or has a conflict clause"))
+            })?;
+            tables.push((bare.root_page.cast_unsigned(), source.bytes));
+            new.push(bare);
+            old.extend(objects);
+        }
+
+        remove_unreachable(&conn, proof)?;
+        schema::replace(&conn, &old, &new)?;
+        conn.execute_batch("COMMIT").doing(WHAT)?;
+        let schema_bytes = conn.value(WHAT, "SELECT sum(length(sql)) FROM sqlite_schema", [])?;
+        Ok(Self { overlay, equipment, tables, schema_bytes })
+    }
+
+    /// Gives each row of the split tables to one part. A part has at most one piece of a table.
+    pub fn divide(&self) -> Result<Vec<Part>, DbError> {
+        let (mut parts, part_bytes) = (Vec::<Part>::new(), thresholds().part_bytes);
+        for (root, table_bytes) in self.tables.iter().copied() {
+            let wanted = usize::try_from(table_bytes.div_ceil(part_bytes)).unwrap_or(usize::MAX);
+            let pieces = self.overlay.divide(root, wanted.max(2))?;
+            let (bytes, mut next) = (table_bytes / pieces.len() as u64, 0);
+            for piece in pieces {
+                let is_full = |part: &&Part| part.bytes + bytes > part_bytes;
+                next += parts[next..].iter().take_while(is_full).count();
+                if next == parts.len() {
+                    parts.push(Part::default());
+                }
+                parts[next].pieces.insert(root, piece);
+                parts[next].bytes += bytes;
+                next += 1;
+            }
+        }
+        Ok(parts)
+    }
+
+    /// A database with the rows of `part`, inside a transaction.
+    pub fn open(&self, part: &Part) -> Result<Connection, DbError> {
+        let overlay = self.overlay.fork(STORE_BYTES);
+        for (root, _) in &self.tables {
+            overlay.restrict(*root, part.pieces.get(root).unwrap_or(&Piece::Empty))?;
+        }
+        let conn = connect(&overlay, self.equipment)?;
+        // This keeps SQLite from copying whole records, for which it would skip their checks.
+        conn.execute_batch("PRAGMA count_changes = ON").doing(WHAT)?;
+        Ok(conn)
+    }
+}
+
+fn connect(overlay: &Overlay, equipment: &Equipment) -> Result<Connection, DbError> {
+    let conn = overlay.connect()?;
+    crsqlite::register(&conn)?;
+    db::absent::refuse_collations(&conn).doing(WHAT)?;
+    equipment.equip(&conn)?;
+    db::fire_triggers(&conn, true)?;
+    let begin = format!("PRAGMA journal_mode = OFF; PRAGMA cache_size = -{CACHE_KIB}; BEGIN");
+    conn.execute_batch(&begin).doing(WHAT).map(|()| conn)
+}
+
+/// The first of `objects` as a table without indexes, since those have the entries of all parts.
+fn without_indexes(objects: &[Object], key: KeyKind) -> Option<Object> {
+    let (table, indexes) = objects.split_first().filter(|_| key != KeyKind::WithoutRowid)?;
+    if indexes.iter().all(|index| index.sql.is_some()) {
+        return Some(table.clone());
+    }
+    Some(Object { sql: Some(without_keys(table.sql.as_ref()?, key)?), ..table.clone() })
+}
+
+/// Removes the triggers, and each table or view that the file neither uses nor names, directly or
+/// through a definition. If this removed too much, a statement would fail to compile.
+fn remove_unreachable(conn: &Connection, proof: &Proof<'_>) -> Result<(), DbError> {
+    let sql = "SELECT lower(name), lower(sql) FROM main.sqlite_schema \
+               WHERE type IN ('table', 'view') AND name NOT GLOB 'sqlite_*'";
+    let mut unreached: Vec<(String, String)> = conn.all(WHAT, sql, [], |row| row.try_into())?;
+
+    let is_letter = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    let steps = proof.file.steps.iter().map(|step| step.sql.to_ascii_lowercase());
+    let sources = proof.sources.values().map(|source| source.name.to_ascii_lowercase());
+    let mut texts: Vec<String> = steps.chain(sources).collect();
+    while !texts.is_empty() {
+        let words = texts.iter().flat_map(|text| text.split(|letter| !is_letter(letter)));
+        let words: BTreeSet<&str> = words.collect();
+        let is_reached = |(name, sql): &mut (String, String)| {
+            // A virtual table creates its inner tables with their names in single quotes.
+            let owner = name.rsplit_once('_').filter(|_| sql.starts_with("create table '"));
+            !name.chars().all(is_letter)
+                || words.contains(name.as_str())
+                || owner.is_some_and(|(owner, _)| words.contains(owner))
+        };
+        let reached = unreached.extract_if(.., is_reached).map(|(_, sql)| sql).collect();
+        texts = reached;
+    }
+
+    let names = serde_json::Value::from_iter(unreached.into_iter().map(|(name, _)| name));
+    let delete = "DELETE FROM main.sqlite_schema \
+                  WHERE type = 'trigger' OR lower(tbl_name) IN (SELECT value FROM json_each(?1))";
+    schema::edit(conn, || conn.execute(delete, [names.to_string()]).map(drop))
+}
