@@ -5,6 +5,11 @@ use std::ops::Range;
 
 use crate::script::proof::usage::Instruction;
 
+/// An imaginary register for the rows of a private table, which opening it again overwrites.
+pub(super) const fn contents_of(cursor: i64) -> i64 {
+    -1 - cursor
+}
+
 /// What one instruction does.
 #[derive(Debug, Default)]
 pub(super) struct Effect {
@@ -72,8 +77,9 @@ impl Effect {
     fn of_cursor(opcode: &str, [p1, p2, p3]: [i64; 3]) -> Option<Self> {
         let own = Self { cursor: Some(p1), ..Self::default() };
         Some(match opcode {
-            "OpenRead" | "OpenWrite" | "ReopenIdx" | "OpenEphemeral" | "VOpen" | "NullRow"
-            | "DeferredSeek" | "FinishSeek" | "Delete" => own,
+            "OpenRead" | "OpenWrite" | "ReopenIdx" | "VOpen" | "NullRow" | "DeferredSeek"
+            | "FinishSeek" | "Delete" => own,
+            "OpenEphemeral" => own.write(contents_of(p1), 1),
             "Column" | "VColumn" => own.write(p3, 1),
             "Rowid" | "IdxRowid" | "NewRowid" => own.write(p2, 1),
             "Rewind" | "Last" | "Next" | "Prev" | "VNext" | "IfEmpty" => own.jump(p2),

@@ -124,6 +124,15 @@ impl<'p> Program<'p> {
         self.ops[..at].iter().any(|op| op.name == guard && skips(op))
     }
 
+    /// Whether the instruction at `at` follows a jump, and nothing leads to it.
+    pub fn is_unreachable(&self, at: usize) -> bool {
+        let leads_there = |op: &Op<'_>| {
+            op.effect.jumps.contains(&at)
+                || op.name == "Yield" && usize::try_from(op.operands[1]) == Ok(at)
+        };
+        at > 0 && self.ops[at - 1].name == "Goto" && !self.ops.iter().any(leads_there)
+    }
+
     /// Follows every path through the loop that begins at `first`. Each must end in an error or
     /// at the next row.
     pub fn follow_loop(&self, first: usize) -> Checked<Loop> {

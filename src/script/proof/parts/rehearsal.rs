@@ -84,7 +84,12 @@ impl<'r> Rehearsal<'r> {
         }
 
         if let Some(sql) = &part.statements.rows {
-            let (program, trees) = (explain(&mut self.conn, sql)?.0, self.read_trees()?);
+            let (program, trees) = match explain(&mut self.conn, sql) {
+                Err(error) if error.is_row_error() => {
+                    return Err(refuse("needs an index of a table that is split".to_owned()));
+                }
+                compiled => (compiled?.0, self.read_trees()?),
+            };
             part.watched.extend(self.check_rows(used, &program, &trees).map_err(refuse)?);
             part.commits |= program.iter().any(|instruction| {
                 instruction.opcode == "FkCounter"

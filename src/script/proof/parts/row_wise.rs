@@ -13,6 +13,7 @@
 
 use std::collections::BTreeSet;
 
+use super::opcodes::contents_of;
 use super::program::{Loop, OPENS_TREE, Op, Program, Tree};
 use super::{Checked, require};
 use crate::script::proof::usage::TableId;
@@ -56,6 +57,7 @@ pub(super) fn check(program: &Program<'_>, target: TableId) -> Checked<Change> {
         match (op.subquery_end, inside) {
             (Some(end), _) => statement.check_in_subquery(at, end)?,
             (None, Some(inside)) => statement.check_in_loop(at, inside)?,
+            (None, None) if program.is_unreachable(at) => {}
             (None, None) => statement.check_outside(at)?,
         }
     }
@@ -161,7 +163,11 @@ impl<'s> Statement<'s> {
         let op = &self.program.ops[at];
         let is_stale =
             |read: &i64| self.changing.contains(read) && !inside.body[&at].contains(read);
-        require(!op.effect.reads.iter().any(is_stale), "carries a value from row to row")?;
+        let contents = op.effect.cursor.filter(|_| op.name != "OpenEphemeral").map(contents_of);
+        require(
+            !op.effect.reads.iter().chain(&contents).any(is_stale),
+            "carries a value from row to row",
+        )?;
         self.check_call(op)?;
 
         let is_own_rowid = |operand: usize| self.holds_rowid(inside, op.operands[operand]);
@@ -170,6 +176,8 @@ impl<'s> Statement<'s> {
             ("Insert", None) => self.is_on_list(op) && is_own_rowid(2),
             ("RowSetRead", _) => false,
             (name, None) if op.tree.is_some() && self.is_on_list(op) => name == "Rowid",
+            // A CHECK builds the list of its IN anew for each row.
+            ("IdxInsert", None) => contents.is_some_and(|own| self.changing.contains(&own)),
             (_, None) => !op.is_any(WRITES),
             ("Column" | "Rowid" | "FinishSeek", _) => self.is_on_current_row(op),
             (_, Some(table)) if table != self.target => false,
@@ -200,10 +208,6 @@ impl<'s> Statement<'s> {
                 |one: &Loop| (one.first + 1..=one.next).contains(to) || one.body.contains_key(to);
             self.loops.iter().any(is_inside) && ops[*to].name != "Yield"
         };
-        // Between a loop's bounds, this is code that no path reaches, such as a second jump.
-        if self.loops.iter().any(|one| (one.first..one.next).contains(&at)) && op.name == "Goto" {
-            return Ok(());
-        }
         let repeats = op.effect.jumps.iter().any(|to| *to <= at || enters(to));
         require(!repeats && op.name != "Gosub", "scans its table inside another loop")?;
 
