@@ -69,7 +69,7 @@ mod shrink;
 #[doc(inline)]
 pub use api::engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
 pub use api::facade::{
-    Options, close, forget, plan, rollback, run, run_all, shrink, status, verify,
+    Options, close, derive, forget, plan, rollback, run, run_all, shrink, status, verify,
 };
 pub use api::inspect::status::MigrationStatus;
 #[doc(inline)]

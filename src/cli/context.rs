@@ -24,7 +24,7 @@ use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
 use crate::job::state::MigrationRow;
 use crate::job::throttle::{Limits, Tuning, Window};
-use crate::migration::{Migration, MigrationId};
+use crate::migration::{Migration, MigrationId, translated};
 use crate::replica::epoch::Readiness;
 
 /// What every command may use.
@@ -99,7 +99,7 @@ impl Context {
         let migration = self.load_migration()?;
         let verb = self.cli.verb.split(' ').next().unwrap_or_default();
         let is_for_replicas =
-            ["digest", "schema", "export", "advance", "ack", "fleet"].contains(&verb);
+            ["digest", "export", "advance", "ack", "fleet"].contains(&verb);
         if is_for_replicas {
             check_has_changes(&migration)?;
         }
@@ -114,7 +114,9 @@ impl Context {
     }
 
     /// `options` for one migration. Among several files, the flags for SQL files apply to those alone.
-    pub(super) fn narrowed(&self, migration: &Migration, options: RunOptions) -> RunOptions {
+    pub(super) fn narrowed(&self, migration: &Migration, mut options: RunOptions) -> RunOptions {
+        // The translation of a SQL file has this flag in its changes.
+        options.sql.skip_errors &= translated::source_digest(&migration.text).is_none();
         if self.part.name.is_none() { options } else { front_of(migration).narrow(options) }
     }
 
@@ -133,7 +135,7 @@ impl Context {
         }
         let (name, path) = (self.name(), Path::new(self.name()));
         if !is_id(name) {
-            return Ok(Migration::load(path)?);
+            return super::derive::translate_if_asked(self, Migration::load(path)?);
         }
         let conn = db::open(&self.db, Access::Read)?;
         let row = MigrationRow::read(&conn, name)?;

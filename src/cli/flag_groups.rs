@@ -24,7 +24,7 @@ const TASKS: [(&str, &str); 13] = [
     ("Monitoring", "listen on-event"),
     ("Several processes", "no-wait lease-seconds"),
     ("Several databases", "first max-failures recheck"),
-    ("Replicas", "node deltas crsqlite agent records-per-transaction nodes-percent"),
+    ("Replicas", "derive node deltas crsqlite agent records-per-transaction nodes-percent"),
 ];
 
 /// Flags that remain for old scripts: `plan` previews a run, and a large index is built online without being asked.

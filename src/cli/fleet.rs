@@ -94,7 +94,7 @@ fn request(verb: &str, id: &str, context: &Context) -> Result<Option<Request>, F
 fn file_to_start(id: &str, context: &Context) -> Result<Migration, Failure> {
     let path = Path::new(context.name());
     if context.name() != id || path.is_file() {
-        let migration = Migration::load(path)?;
+        let migration = super::derive::translate_if_asked(context, Migration::load(path)?)?;
         fleet::check_is_derived(&migration)?;
         return Ok(migration);
     }

@@ -7,6 +7,7 @@ mod compare;
 mod context;
 mod deltas;
 mod demo;
+mod derive;
 mod earlier;
 mod end;
 pub mod ensure;
@@ -106,6 +107,7 @@ pub fn run(cli: &Cli) -> u8 {
         let files = many::files(&context)?;
         context.part.sequence = sequence::Sequence::named_by(&context, files.as_ref())?;
         context.check_flags_apply()?;
+        derive::check_is_one_file(&context)?;
         if let Some(files) = files {
             return many::run(&files, &context);
         }

@@ -110,9 +110,10 @@ pub(super) fn run_options(context: &Context, id: &str) -> Result<RunOptions, Fai
         options.check()?;
         return Ok(options);
     }
-    let crsqlite = Some(std::path::PathBuf::new());
+    let crsqlite = Some(context.get("crsqlite").unwrap_or_default());
     Ok(RunOptions {
         crsqlite,
+        agent: context.get("agent"),
         user_triggers_allowed: true,
         user_triggers_skipped,
         sql: super::script::options(context),

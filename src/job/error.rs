@@ -86,7 +86,7 @@ pub enum RunError {
     /// The expression or a constraint failed for one row.
     #[error(
         "table {table}, row ({}): {message}; correct the row or the expression, or set \
-         on_error = \"skip\", then repeat the command (`run` with --retry)",
+         on_error = \"skip\" (for a SQL file, --skip-errors), then repeat the command (`run` with --retry)",
         shown(key)
     )]
     Row {

@@ -23,6 +23,7 @@ mod term;
 mod tests;
 mod text;
 pub(crate) mod tools;
+pub(crate) mod translated;
 
 pub use change::{
     Change, ColumnChange, IndexChange, IndexTerms, Malformed, OldWrites, OnError, OnFailure,

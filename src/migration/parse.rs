@@ -114,10 +114,26 @@ fn column(s: &mut Section<'_>) -> ColumnChange {
         fill_default: s.flag("fill_default", true),
         overwrite: s.flag("overwrite", false),
     };
+    column_constraints(s, &change);
     if let Some((key, problem)) = conflict(&change) {
         s.refuse(key, problem);
     }
     change
+}
+
+/// Reads what [`Migration::column_constraints`] returns.
+fn column_constraints(s: &mut Section<'_>, change: &ColumnChange) {
+    let want = "a literal DEFAULT, NOT NULL with that default, or one of SQLite's collations";
+    let sql = s.read("constraints", want, |value| {
+        value.as_str().map(str::trim).filter(|sql| super::translated::are_safe_constraints(sql))
+    });
+    s.say_text("constraints", sql.unwrap_or_default());
+
+    // The other strategies write the column's definition themselves.
+    let only_adds = change.strategy == Strategy::Default && change.value.is_none();
+    if sql.is_some() && change.strategy != Strategy::Derive && !only_adds {
+        s.refuse("constraints", "needs strategy = \"derive\"; add that");
+    }
 }
 
 fn type_name(s: &mut Section<'_>) -> String {

@@ -38,7 +38,8 @@ const NAME: &str = "a name of 1 to 255 bytes that does not begin with sqlite_, _
                     and Corrosion";
 
 /// The keys that are younger than recorded digests, and their defaults.
-const YOUNG: [(&str, &str); 6] = [
+const YOUNG: [(&str, &str); 7] = [
+    ("constraints", ""),
     ("on_failure", "revert"),
     ("fill_default", "true"),
     ("overwrite", "false"),
@@ -88,7 +89,7 @@ pub(super) struct Said {
     pub key: &'static str,
     /// The line of the key; of the section's header if it is absent.
     pub line: usize,
-    value: Option<String>,
+    pub value: Option<String>,
     /// What it adds to the digest.
     pub bytes: Vec<u8>,
 }

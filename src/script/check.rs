@@ -103,6 +103,7 @@ pub(super) fn judge(
     options: &RunOptions,
 ) -> Result<(Ledger, Vec<Step>, super::way::Choice)> {
     crate::db::marker::check_triggers(conn)?;
+    let migration = &*super::replicated::local_share(conn, migration, options)?;
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;
@@ -120,10 +121,8 @@ pub(super) fn judge(
     super::undo::reversible::check_is_free(conn, migration, &steps, &closable)?;
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
-    for step in &steps {
-        super::replicated::check(conn, step, options)
-            .map_err(|refusal| refused(migration, &step.statement, refusal))?;
-    }
+    super::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
+    super::in_place::crsql::check_locks(conn, migration, &mut steps, options)?;
     if options.follows_rows() || ledger.follows {
         follow::check(migration)?;
     }

@@ -1,20 +1,37 @@
-//! SQL files on tables that cr-sqlite or Corrosion replicates. A statement cannot be derived on each replica: it runs on one
-//! node, and writes as the application would, so that its changes travel as change records.
+//! SQL files on tables that cr-sqlite or Corrosion replicates.
+//!
+//! | statements | where they run |
+//! |---|---|
+//! | changes of the schema ([`alter`]) | on each replica |
+//! | fills from the own row, with `--derive` ([`mod@derive`]) | on each replica, without change records |
+//! | other writes ([`Route`]) | on one replica ([`once`]), as the application would make them |
 
+mod alter;
+mod check;
+mod derive;
+mod once;
 mod relay;
+mod share;
+mod tables;
+mod trial;
 
 use std::path::Path;
 
 use rusqlite::Connection;
 
+pub(crate) use self::alter::{Unit, begins_unit, undo_schema};
+pub(crate) use self::check::check;
+pub(crate) use self::derive::derive;
+pub(crate) use self::once::{claim, release};
 use self::relay::Relay;
+pub(crate) use self::share::local_share;
+pub(crate) use self::tables::ReplicatedTables;
 use super::analyse::rehearse::Step;
 use super::analyse::{Batched, Refusal, Verb};
 use super::ledger::Ledger;
 use crate::db::cluster::agent_of;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::environment;
-use crate::db::quote::ident;
 use crate::db::{DbError, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
@@ -25,41 +42,21 @@ use crate::script::planned::FleetCost;
 /// The fields of a change record besides its table, key, column and value: versions, site, sequence and time.
 const RECORD_BYTES: u64 = 56;
 
+/// The tables that a statement writes, itself or through triggers.
+fn written_tables(step: &Step) -> impl Iterator<Item = &str> {
+    let all = step.effects().into_iter();
+    let writes = all.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()));
+    writes.map(|(table, _)| table.as_str())
+}
+
 /// The first replicated table that a statement writes.
 pub(crate) fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'s str>, DbError> {
-    let effects = step.effects().into_iter();
-    for table in effects.flat_map(|effects| {
-        effects.direct.keys().chain(effects.triggers.values().flat_map(|writes| writes.keys()))
-    }) {
+    for table in written_tables(step) {
         if CrTable::exists(conn, table)? {
             return Ok(Some(table));
         }
     }
     Ok(None)
-}
-
-/// Refuses a statement that this process cannot have replicated.
-pub(crate) fn check(conn: &Connection, step: &Step, options: &RunOptions) -> Result<(), Refusal> {
-    if let Some(table) = step.ddl().and_then(|ddl| ddl.changed_table())
-        && CrTable::exists(conn, table)?
-    {
-        return Err(Refusal(format!(
-            "table {} is replicated, and changes of the schema are not; make this one on every replica first (in Corrosion's schema \
-             files, or between crsql_begin_alter and crsql_commit_alter), and remove it from the file",
-            ident(table)
-        )));
-    }
-    match written(conn, step)? {
-        Some(table) if options.user_triggers_skipped => Err(Refusal(format!(
-            "table {} is replicated, and its change records come from triggers; leave out \
-             --user-triggers skip",
-            ident(table)
-        ))),
-        Some(table) => way(conn, options).map(drop).map_err(|Refusal(problem)| {
-            Refusal(format!("table {} is replicated: {problem}", ident(table)))
-        }),
-        None => Ok(()),
-    }
 }
 
 /// The relay through the Corrosion agent; `None` if cr-sqlite's extension records our writes.
@@ -71,7 +68,7 @@ fn way(conn: &Connection, options: &RunOptions) -> Result<Option<Relay>, Refusal
         return Ok(Some(Relay::new(agent.ok_or_else(|| refused(missing))?)));
     }
     let missing = "its rows are written through cr-sqlite's extension; name that with --crsqlite PATH, and run the file on one replica only";
-    options.crsqlite.as_ref().map(|_| None).ok_or_else(|| refused(missing))
+    trial::has_extension(options)?.then_some(None).ok_or_else(|| refused(missing))
 }
 
 /// How rows are written.
@@ -117,13 +114,15 @@ pub(crate) fn prepare(job: &Job<'_>) -> Result<Route> {
         RunError::refused(job.id(), "it writes a replicated table", problem)
     })?;
     if relay.is_none() {
-        job.conn().value::<i64>(
-            "have cr-sqlite record our writes",
-            "SELECT crsql_internal_sync_bit(0)",
-            [],
-        )?;
+        record_own_writes(job.conn())?;
     }
     Ok(relay.map_or(Route::Extension, Route::Agent))
+}
+
+/// Turns on cr-sqlite's triggers on a connection that has the extension.
+pub(crate) fn record_own_writes(conn: &Connection) -> Result<(), DbError> {
+    let sql = "SELECT crsql_internal_sync_bit(0)";
+    conn.value::<i64>("have cr-sqlite record our writes", sql, []).map(drop)
 }
 
 /// The change records of one row that a statement writes, at most.
@@ -154,15 +153,10 @@ pub(crate) fn cost(
 ) -> FleetCost {
     let records = records_per_row(batched);
     let names = batched.clauses.table.len() + batched.query.sets.first().map_or(8, String::len);
-    let reads_itself = batched.query.sets.iter().any(|name| batched.own_reads.contains(name));
     FleetCost {
         change_records: rows * records,
         wire_bytes_per_replica: rows
             * (value_bytes + records * (RECORD_BYTES + key_bytes + names as u64)),
-        could_be_derived: batched.verb == Verb::Update
-            && batched.is_repeatable
-            && batched.query.calls.is_empty()
-            && batched.other_reads.is_empty()
-            && !reads_itself,
+        could_be_derived: derive::has_derivable_values(batched),
     }
 }

@@ -76,12 +76,14 @@ impl Runner<'_, '_> {
     }
 
     fn run_in_place(&mut self, steps: &[Step]) -> Result<()> {
+        replicated::claim(self.job, steps)?;
         self.track_and_count(steps)?;
         let mut rest = steps;
         while let Some(step) = rest.first() {
             self.record_members()?;
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
             let taken = match &step.how {
+_ if replicated::begins_unit(self.job.conn(), step)? => super::in_place::crsql::run(self, rest),
                 _ if let Some(part) = &step.rebuild => rebuild::run(self, rest, part),
                 How::Batched { batched, create } => {
                     batches::run(self, rest, batched, create.as_deref(), warning_if_wasteful)

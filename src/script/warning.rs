@@ -50,6 +50,10 @@ words! {
         ApplicationSqlite = "application-sqlite",
         /// A block comment lasts to the end of the file.
         UnclosedComment = "unclosed-comment",
+        /// A write to a replicated table can overwrite or miss those of other replicas.
+        ReplicatedWrite = "replicated-write",
+        /// A unique index can stop the merges of a replicated table.
+        ReplicatedUnique = "replicated-unique",
     }
 }
 

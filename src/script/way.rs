@@ -123,6 +123,9 @@ fn forced_in_place<'s>(
         if replicated::written(conn, step)?.is_some() {
             return Ok(Some((Some(step), "writes a replicated table")));
         }
+        if replicated::begins_unit(conn, step)? {
+            return Ok(Some((Some(step), "needs cr-sqlite")));
+        }
     }
     let has_begun = ledger.current.is_some()
         || !ledger.write_logs.is_empty()

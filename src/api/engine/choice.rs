@@ -1,5 +1,6 @@
 //! Chooses the engine of a migration. The rest of the library calls it through [`Engine`].
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use rusqlite::Connection;
@@ -47,6 +48,11 @@ pub(super) trait Engine {
     /// Before a run: corrects the record of a migration that the application's own tool knows too.
     fn reconcile(&self, _: Call<'_>) -> Result<()> {
         Ok(())
+    }
+
+    /// The part of a migration that is left to this replica.
+    fn local_share<'a>(&self, call: Call<'a>) -> Result<Cow<'a, Migration>> {
+        Ok(Cow::Borrowed(call.migration))
     }
 
     /// The first step of a run: refuses it, or completes it where that needs no lease. `None` leads to [`Self::run`],

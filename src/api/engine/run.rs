@@ -64,6 +64,7 @@ fn run_or_wait(
     engine.check_options(migration, options)?;
     engine.reconcile(Call { db, migration, options, monitor })?;
     let options = &begin_again_after_rollback(db, migration, options)?;
+    let migration = &*engine.local_share(Call { db, migration, options, monitor })?;
     let mut findings = Findings::default();
     if let Some(report) =
         engine.run_without_lease(Call { db, migration, options, monitor }, &mut findings)?

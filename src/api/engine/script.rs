@@ -1,5 +1,6 @@
 //! The engine for SQL files, put together from [`crate::script`].
 
+use std::borrow::Cow;
 use std::path::Path;
 use std::time::Instant;
 
@@ -39,6 +40,10 @@ impl Engine for ScriptEngine {
         super::history::reconcile(call.db, call.migration, call.options)?;
         super::group::make_room(&call)?;
         way_back::close_earlier(&call)
+    }
+
+    fn local_share<'a>(&self, call: Call<'a>) -> Result<Cow<'a, Migration>> {
+        Ok(script::local_share(&db::crdt::reader(call.db)?, call.migration, call.options)?)
     }
 
     fn run_without_lease(

@@ -65,6 +65,20 @@ pub fn verify(
     })
 }
 
+/// Translates a SQL file as `--derive` does; see the guide's page on [replicas](crate::guide::replicas).
+/// Pass the result to [`run`], and to every later call. Writes nothing.
+///
+/// # Errors
+/// Fails with its line if a statement cannot be derived on each replica.
+pub fn derive(db: impl AsRef<Path>, file: &Migration) -> Result<Migration> {
+    if file.script().is_none() {
+        return Ok(file.clone());
+    }
+    caught("translating a file, which writes nothing", || {
+        crate::script::derive(&crate::db::crdt::reader(db.as_ref())?, file, false)
+    })
+}
+
 /// Returns the state of every migration that the database knows, ordered by id. Writes nothing.
 ///
 /// # Errors

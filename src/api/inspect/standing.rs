@@ -11,6 +11,7 @@ use crate::job::settings::Settings;
 use crate::job::state::lease::Holder;
 use crate::job::state::proof::{is_unchanged, recorded};
 use crate::job::state::{MigrationRow, Phase};
+use crate::migration::translated;
 use crate::replica::epoch::rows_waiting;
 use crate::script;
 use crate::script::history::members::StoredGroup;
@@ -71,7 +72,7 @@ fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
     };
     Ok(Some(Standing {
         phase: row.phase,
-        digest: row.digest.clone(),
+        digest: translated::source_digest(&row.text).map_or_else(|| row.digest.clone(), Vec::from),
         is_current,
         is_running: Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()),
         is_paused: Settings::read(conn, id)?.asked.0.contains_key("paused"),

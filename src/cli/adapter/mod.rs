@@ -35,8 +35,8 @@ use crate::cli::earlier::adapters::{self as earlier, FirstPart};
 use crate::db::schema::Objects;
 
 /// Flags of `run` that make no sense for a framework's migration.
-const FOREIGN_FLAGS: [&str; 8] =
-    ["migration", "dry-run", "follow", "baseline", "record", "deltas", "tool", "shrink"];
+const FOREIGN_FLAGS: [&str; 9] =
+    ["migration", "dry-run", "follow", "baseline", "record", "deltas", "derive", "tool", "shrink"];
 
 /// The command, which takes the flags of `run`.
 pub(super) fn command(run: Command) -> Command {

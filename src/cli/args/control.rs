@@ -9,7 +9,7 @@ use super::shared::{
     application_sqlite, db, disk_reserve, linked, one, several, temp_dir, user_triggers,
 };
 use super::shrink::shrink_flag;
-use super::sql::{deny, left, online_indexes, sql_files, way_back, ways};
+use super::sql::{deny, derive, left, online_indexes, sql_files, way_back, ways};
 use crate::cli::functions;
 use crate::cli::history::tool_arg;
 
@@ -33,6 +33,9 @@ pub(super) fn begin() -> Vec<Command> {
                 arg!(--replicas <N> "Estimate the cost for this many replicas")
                     .value_parser(value_parser!(u64).range(1..))
                     .default_value("1"),
+                derive(),
+                arg!(--crsqlite <PATH> "The cr-sqlite extension, which then judges the file's tables"),
+                super::shared::agent(),
                 online_indexes(),
                 arg!(--exact "Count all rows instead of sampling them"),
                 temp_dir(),
@@ -96,6 +99,7 @@ pub(super) fn run() -> Command {
             arg!(--close "Close the migration once it is verified"),
             arg!(--deltas <"DIR|-">
                 "Also export the values to a folder for `apply`; - for standard output"),
+            derive(),
             online_indexes(),
             shrink_flag().conflicts_with_all(["follow", "prepare"]),
             arg!(--retry "Retry a migration that has failed permanently"),

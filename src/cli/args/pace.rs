@@ -33,7 +33,7 @@ pub(super) fn tuning() -> impl Iterator<Item = Arg> {
             .value_parser(value_parser!(u64).range(1..=3600))
             .default_value("10"),
         arg!(--"no-wait" "Exit with 5 instead of waiting for another process"),
-        arg!(--crsqlite <PATH> "The cr-sqlite extension; sets of replicated tables need it"),
+        arg!(--crsqlite <PATH> "The cr-sqlite extension; SQL files and sets on replicated tables need it"),
         agent(),
         user_triggers(),
         linked(),

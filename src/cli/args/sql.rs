@@ -7,6 +7,10 @@ pub(super) fn online_indexes() -> Arg {
     arg!(--"online-indexes" "Build each index in batches, even if its lock would be within --max-lock")
 }
 
+pub(super) fn derive() -> Arg {
+    arg!(--derive "Fill a SQL file's columns on each replica, without change records, until `close`")
+}
+
 pub(super) fn left() -> Arg {
     arg!(--left <FILE> "List the rows that a SQL file has left alone, or that fail its proof, in this file as JSON lines")
 }

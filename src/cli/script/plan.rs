@@ -288,7 +288,7 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
             String::new()
         };
         lines.push(("fleet", format!("up to {records} change records, about {each} to each other replica{all}; run it on one node only")));
-        lines.extend(fleet.could_be_derived.then(|| ("", "a `column` change would derive these values on each replica, without any change record".to_owned())));
+        lines.extend(fleet.could_be_derived.then(|| ("", "--derive fills a new or empty column with these values on each replica, without any change record".to_owned())));
     }
     format!("\nline {}: {}\n{}", plan.line, plan.sql, output::aligned(&lines))
 }

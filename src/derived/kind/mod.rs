@@ -119,6 +119,7 @@ pub trait Schema {
     fn create(
         &mut self,
         conn: &Connection,
+        migration: &Migration,
         change: &mut ChangeRow,
         derives: bool,
     ) -> Result<String>;

@@ -168,6 +168,8 @@ pub fn is_drained(drained: &DrainedKeys, key: &[u8], epoch: u64) -> bool {
 pub struct Drained {
     /// Notes taken.
     pub notes: u64,
+    /// Rows that were noted again, because only a part of them has arrived.
+    pub postponed: u64,
     /// What it did to rows.
     pub counters: Counters,
     /// The scan keys of the rows that it decided, encoded.
@@ -179,6 +181,7 @@ pub struct Drained {
 impl Drained {
     pub fn join(&mut self, more: Self) {
         self.notes += more.notes;
+        self.postponed += more.postponed;
         self.counters += more.counters;
         self.keys.extend(more.keys);
         self.null_clocks |= more.null_clocks;

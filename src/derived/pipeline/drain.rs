@@ -100,7 +100,9 @@ fn transact(
             let more = drainer.drain(conn, notes)?;
             let taken = more.notes;
             all.join(more);
-            Ok(taken)
+            // Postponed rows would come up again and again in this transaction.
+            let is_through = all.postponed > 0 && all.postponed >= rows_dirty(conn, change.n)?;
+            Ok(if is_through { 0 } else { taken })
         };
         if change.strategy == Strategy::Replicate {
             // Each call publishes a version of its own.

@@ -22,9 +22,10 @@ pub struct Prepared {
 /// Makes change number `position` ready, or finds it as an earlier job left it.
 pub fn prepare(job: &mut DerivedJob<'_>, position: usize, derives: bool) -> Result<Prepared> {
     let (id, resolved) = (job.id(), At(job.migration, position).values(&job.resolved[position])?);
+    let migration = job.migration;
     let change = known_or(job, position, &|conn| {
         let mut subject = resolved.clone();
-        let (change, done) = create(conn, &mut subject, (id, position), derives)?;
+        let (change, done) = create(conn, &mut subject, At(migration, position), derives)?;
         let detail = format!("{}.{} {done}", ident(&change.table), ident(&change.column));
         state::event(conn, id, "change-prepared", &detail)?;
         Ok(change)
@@ -54,16 +55,16 @@ pub fn known_or(
 pub fn create(
     conn: &Connection,
     subject: &mut Subject,
-    (id, position): (&str, usize),
+    At(migration, position): At<'_>,
     derives: bool,
 ) -> Result<(ChangeRow, String)> {
-    let n = state::next_change_number(conn)?;
+    let (id, n) = (migration.id.as_str(), state::next_change_number(conn)?);
     let mut change = ChangeRow::new(n, id, position, &subject.table().name, subject.name());
     (change.kind, change.was_plain) = (subject.kind(), !subject.is_replicated());
     if derives {
         change.reads = subject.reads();
     }
-    let done = subject.create(conn, &mut change, derives)?;
+    let done = subject.create(conn, migration, &mut change, derives)?;
     change.insert(conn)?;
     Ok((change, done))
 }

@@ -10,6 +10,7 @@ mod estimate;
 mod index;
 mod preview;
 mod schema;
+mod schema_of_sql;
 mod scratch;
 mod set;
 

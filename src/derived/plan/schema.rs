@@ -16,8 +16,9 @@ use crate::db::{DbError, Table, has_table, with_column};
 use crate::derived::kind::index::resolve::{Found, one_line, resolve_index};
 use crate::derived::kind::resolve::At;
 use crate::derived::kind::set::tables::{adds_schema, removes_schema};
-use crate::job::error::Result;
-use crate::migration::{Change, ColumnChange, Migration, OrSetChange};
+use crate::job::error::{Result, RunError};
+use crate::migration::script::ParsedSql;
+use crate::migration::{Change, Migration, OrSetChange};
 
 /// One statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,21 +32,33 @@ pub struct SchemaStatement {
     pub exists: bool,
 }
 
+impl SchemaStatement {
+    /// Whether it is the `CREATE TABLE` of `table`.
+    pub(super) fn creates(&self, table: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table) && ParsedSql::new(&self.sql).has_phrase("create table")
+    }
+}
+
 /// The statements for `migration`, with keys as the database at `path` has them.
 pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>> {
     let conn = reader(path)?;
     let corrosion = environment(&conn)?.corrosion;
-    let mut statements = Vec::new();
+    let mut statements = match migration.script() {
+        None => Vec::new(),
+        Some(script) if environment(&conn)?.crsqlite => {
+            super::schema_of_sql::statements(&conn, (migration, script), corrosion)?
+        }
+        Some(_) => return Err(RunError::not_for_sql(migration.id.as_str())),
+    };
     for (index, change) in migration.changes.iter().enumerate() {
         let read = |name: &str| At(migration, index).table("table", Table::read(&conn, name));
         match change {
             Change::Column(change) => {
                 let table = read(&change.table)?;
-                let known =
-                    statements.iter().position(|one: &SchemaStatement| one.table == table.name);
-                // A schema file has each table once, with all of its columns.
-                let before = known.filter(|_| corrosion).map(|at| statements.remove(at));
-                statements.push(column(&conn, &table, change, corrosion, before)?);
+                let (name, constraints) = (ident(&change.column), migration.column_constraints(index));
+                let definition = format!("{name} {}{constraints}", change.type_name);
+                let column = (&change.column, definition.trim_end());
+                add_column(&conn, &mut statements, &table, column, corrosion)?;
             }
             Change::OrSet(change) => {
                 statements.extend(set(&conn, &read(&change.table)?, change, corrosion)?);
@@ -70,29 +83,33 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
     Ok(statements)
 }
 
-fn column(
+/// Adds the statement for a column to `statements`.
+pub(super) fn add_column(
     conn: &Connection,
+    statements: &mut Vec<SchemaStatement>,
     table: &Table,
-    change: &ColumnChange,
+    (column, definition): (&String, &str),
     corrosion: bool,
-    before: Option<SchemaStatement>,
-) -> Result<SchemaStatement, DbError> {
-    let definition = format!("{} {}", ident(&change.column), change.type_name);
-    let definition = definition.trim_end();
-    let exists = table.column(&change.column).is_some();
+) -> Result<(), DbError> {
+    // A schema file has each table once, with all of its columns.
+    let known = statements.iter().position(|one| corrosion && one.creates(&table.name));
+    let before = known.map(|at| statements.remove(at));
+    let exists = table.column(column).is_some();
     let sql = if corrosion {
         let create = if let Some(before) = &before {
             before.sql.trim_end_matches(";\n").to_owned()
         } else {
             Objects::tables(conn).named(&table.name).one()?.definition().to_owned()
         };
-        let definition = bare(conn, definition, [&change.column]);
+        let definition = bare(conn, definition, [column]);
         format!("{};\n", if exists { create } else { with_column(&create, &definition) })
     } else {
         format!("ALTER TABLE {} ADD COLUMN {definition};\n", table.sql())
     };
     let exists = exists && before.is_none_or(|before| before.exists);
-    Ok(SchemaStatement { table: table.name.clone(), sql, exists })
+    let statement = SchemaStatement { table: table.name.clone(), sql, exists };
+    statements.insert(known.unwrap_or(statements.len()), statement);
+    Ok(())
 }
 
 /// `sql` with these names without quotes, if they need none: an agent takes a quoted key for another column.

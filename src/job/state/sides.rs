@@ -52,13 +52,14 @@ pub fn side_drop(what: &str, n: i64) -> String {
 }
 
 /// The names of the triggers that change `n` may have: those of a column, and those of a set.
-fn trigger_names(n: i64) -> [String; 14] {
+fn trigger_names(n: i64) -> [String; 15] {
     [
         "insert",
         "source",
         "target",
         "key",
         "move",
+        "reset",
         "delete",
         "rows_insert",
         "rows_update",

@@ -5,6 +5,7 @@
 mod action;
 mod attach;
 pub(crate) mod clauses;
+pub(crate) mod crsql;
 pub(crate) mod group;
 mod parsed;
 mod pragma;

@@ -165,7 +165,8 @@ pub(crate) fn rehearse(
                 let step =
                     Step::new(position, statement.clone(), statement.text.clone(), How::default());
                 let has_begun = has_begun && position == first;
-                rehearse_one(scratch, functions, Step { reads_attached, ..step }, has_begun)
+                super::crsql::with_stand_ins(scratch, statement, |scratch| {
+rehearse_one(scratch, functions, Step { reads_attached, ..step }, has_begun)})
             });
             step.and_then(|step| check_has_modules(step, &missing)).map_err(|refusal| {
                 let line = faulty_line(scratch, functions, statement, &refusal);
@@ -348,7 +349,7 @@ fn rehearse_rows(
             without_calls(scratch, &table)?
         });
     }
-    if !is_temporary && !step.reads_attached {
+    if !is_temporary && !step.reads_attached && !step.statement.needs_crsqlite() {
         match analyse(scratch, functions, &step.sql) {
             Ok(Some(batched)) => {
                 step.how = How::Batched { batched: Box::new(batched), create };

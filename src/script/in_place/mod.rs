@@ -2,6 +2,7 @@
 
 pub(crate) mod batches;
 pub(crate) mod calls;
+pub(crate) mod crsql;
 pub(crate) mod fan_out;
 pub(crate) mod feed;
 pub(crate) mod follow;

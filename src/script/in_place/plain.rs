@@ -45,9 +45,10 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     }
     let is_local = |step: &&Step| {
         step.rebuild.is_none()
+ && replicated::begins_unit(runner.job.conn(), step).is_ok_and(|begins| !begins)
             && replicated::written(runner.job.conn(), step).is_ok_and(|table| table.is_none())
     };
-    let local = 1 + steps[1..].iter().take_while(is_local).count();
+    let local = 1 + steps[1..neighbours(steps).max(1)].iter().take_while(is_local).count();
     // A slow subquery is evaluated once the statements before it are committed.
     let is_slow = |at: &usize| subqueries::may_be_slow(runner.job.conn(), steps, *at);
     let count = neighbours(&steps[..local]);

@@ -208,7 +208,7 @@ pub(crate) fn note_unrecorded(
     record(conn, ledger, step, &Inverse::Impossible(what))
 }
 
-fn record(
+pub(crate) fn record(
     conn: &Connection,
     ledger: &Ledger,
     step: &Step,

@@ -47,8 +47,9 @@ pub(super) fn try_plain(
         Action::Attach(attachment) => return attached::attach(&sample.conn, attachment),
         Action::Detach(_) | Action::RolledBack(_) => return Ok(()),
         _ if queries::is_only_output(step) => return Ok(()),
+        _ if !step.statement.control_calls().is_empty() => return Ok(()),
         // An attached database has no sample, and may not fit into memory.
-        _ if step.reads_attached && !sample.is_whole => {
+        _ if step.reads_attached && !sample.is_whole || step.statement.needs_crsqlite() => {
             sample.is_faithful = false;
             let creation = Creation::of(&step.sql);
             let created = creation.map(|creation| run_to_end(&sample.conn, &creation.create));

@@ -155,7 +155,7 @@ fn fill(
         if count > rows_max {
             return Ok(None);
         }
-        let (subject, mut change) = fit.begin(conn, id, index)?;
+        let (subject, mut change) = fit.begin(conn, migration, index)?;
         let rows = Range::all_of(conn, subject.table(), count)?;
         if let Some(rows) = &rows {
             if let Some(seeder) = subject

@@ -142,6 +142,15 @@ fn drain_last(conn: &Connection, prepared: &mut [Ready]) -> Result<bool> {
             };
             let done = drainer.drain(conn, ready.notes(conn)?)?;
             drop(drainer);
+            if done.postponed > 0 {
+                let problem = format!(
+                    "{} rows of table {} cannot be derived, and their sources have not arrived",
+                    done.postponed,
+                    ready.change().table
+                );
+                let remedy = "repeat the command once replication has caught up, or write those sources";
+                return Err(RunError::refused(id, problem, remedy));
+            }
             notes += done.notes;
             ready.change_mut().counters += done.counters;
         }

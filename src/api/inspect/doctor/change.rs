@@ -357,6 +357,7 @@ impl Case<'_, '_> {
 /// What of a schema of ours does not stand.
 fn lost_names(doctor: &Doctor<'_>, schema: &str) -> Result<Option<String>, DbError> {
     let lost = standing::lost(&doctor.conn, schema)?;
-    let names: Vec<&str> = lost.iter().map(|(name, _)| *name).collect();
+    let mut names: Vec<&str> = lost.iter().map(|(name, _)| *name).collect();
+    names.retain(|name| !crate::derived::pipeline::tracking::is_newer_trigger(name));
     Ok((!names.is_empty()).then(|| names.join(", ")))
 }

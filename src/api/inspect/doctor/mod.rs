@@ -7,6 +7,7 @@ mod corrosion;
 mod file;
 mod leftover;
 mod migration;
+mod replication;
 pub(crate) mod shell;
 mod stamp;
 #[cfg(test)]
@@ -91,6 +92,7 @@ fn examine_once(db: &Path) -> Result<Vec<Finding>, DbError> {
     let changes: Vec<Vec<ChangeRow>> = changes.collect::<Result<_, _>>()?;
     doctor.file(&locks)?;
     doctor.findings.push(cr_sqlite(&doctor.environment, misfit));
+    doctor.replication()?;
     doctor.corrosion()?;
     doctor.leftovers(changes.iter().flatten())?;
     doctor.kept_triggers()?;

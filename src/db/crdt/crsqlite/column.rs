@@ -4,7 +4,10 @@
 use rusqlite::Connection;
 
 use crate::db::quote::{ident, text};
-use crate::db::{DbError, Doing, Table, definition};
+use crate::db::{Affinity, Column, DbError, Doing, Table, default_value, definition};
+
+/// How the names of a table's triggers end.
+pub(super) const TRIGGERS: [&str; 3] = ["itrig", "utrig", "dtrig"];
 
 /// The names and texts of cr-sqlite's triggers for a table, as 0.16 and 0.17 write them.
 fn triggers(table: &Table) -> [(String, String); 3] {
@@ -14,7 +17,7 @@ fn triggers(table: &Table) -> [(String, String); 3] {
     keys.sort_by_key(|c| c.key_position);
     let rest: Vec<_> =
         table.columns.iter().filter(|c| c.key_position == 0 && !c.generated).collect();
-    let of = |row: &str, columns: &[&crate::db::Column]| {
+    let of = |row: &str, columns: &[&Column]| {
         columns.iter().map(|c| format!("{row}.{}", ident(&c.name))).collect::<Vec<_>>().join(",")
     };
     let mut changed = vec![of("NEW", &keys), of("OLD", &keys)];
@@ -73,10 +76,40 @@ pub fn add_column(conn: &Connection, table: &Table, definition: &str) -> Result<
     let what = format!("add a column to {}", table.sql());
     conn.execute_batch(&format!("ALTER TABLE {} ADD COLUMN {definition}", table.sql()))
         .doing(&what)?;
-    let table = Table::read(conn, &table.name)?;
-    for (name, sql) in triggers(&table) {
-        let sql = format!("DROP TRIGGER {}; {sql}", ident(&name));
-        conn.execute_batch(&sql).doing(&what)?;
+    drop_triggers(conn, &table.name)?;
+    create_triggers(conn, &table.name)
+}
+
+/// Drops cr-sqlite's triggers. The caller creates them again in the same transaction.
+pub(crate) fn drop_triggers(conn: &Connection, table: &str) -> Result<(), DbError> {
+    TRIGGERS.iter().try_for_each(|suffix| {
+        let sql = format!("DROP TRIGGER IF EXISTS {}", ident(&format!("{table}__crsql_{suffix}")));
+        conn.execute_batch(&sql).doing("drop cr-sqlite's triggers")
+    })
+}
+
+/// Creates cr-sqlite's triggers for the columns that the table has now.
+pub(crate) fn create_triggers(conn: &Connection, table: &str) -> Result<(), DbError> {
+    let all = triggers(&Table::read(conn, table)?);
+    all.iter().try_for_each(|(_, sql)| conn.execute_batch(sql).doing("create cr-sqlite's triggers"))
+}
+
+/// The column that `ADD COLUMN definition` adds; `None` if it cannot stand by itself.
+pub(crate) fn declared_column(definition: &str) -> Option<Column> {
+    let scratch = crate::db::open_in_memory().ok()?;
+    scratch.execute("CREATE TABLE t (_dotfill_key INTEGER PRIMARY KEY)", []).ok()?;
+    scratch.execute(&format!("ALTER TABLE t ADD COLUMN {definition}"), []).ok()?;
+    Table::read(&scratch, "t").ok()?.columns.pop()
+}
+
+impl Table {
+    /// Whether it has a column with the name, the affinity, the default and the `NOT NULL` of `wanted`.
+    pub(crate) fn has_column_like(&self, wanted: &Column) -> bool {
+        let facts = |column: &Column| {
+            let affinity = Affinity::of(&column.type_name, self.strict);
+            let default = default_value(affinity, column.default.as_deref());
+            (affinity, default, column.not_null, column.key_position, column.generated)
+        };
+        self.column(&wanted.name).is_some_and(|column| facts(column) == facts(wanted))
     }
-    Ok(())
 }

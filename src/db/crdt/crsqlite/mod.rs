@@ -17,6 +17,7 @@
 //!   is 2 there, and the functions that they would call fail loudly.
 
 pub(crate) mod column;
+pub(crate) mod damage;
 pub(crate) mod functions;
 pub(crate) mod publisher;
 pub(crate) mod record;
@@ -26,7 +27,7 @@ use rusqlite::Connection;
 use super::{Environment, environment};
 use crate::db::keys::{given, row_keys, same};
 use crate::db::quote::{ident, list};
-use crate::db::{DbError, KeyKind, Range, Sql, Table, has_table};
+use crate::db::{DbError, KeyKind, Range, Sql, Table, definition};
 
 pub use column::{add_column, check_triggers};
 pub use functions::{finalize, load_extension, register};
@@ -65,7 +66,7 @@ pub fn misfit(conn: &Connection, environment: &Environment) -> Result<Option<Str
             (None, None) => continue,
         }));
     }
-    Ok(None)
+    damage::unknown_layout(conn)
 }
 
 /// The tables of cr-sqlite that belong to one table.
@@ -93,8 +94,8 @@ impl CrTable {
 
     /// Whether cr-sqlite replicates the table of that name.
     pub fn exists(conn: &Connection, table: &str) -> Result<bool, DbError> {
-        Ok(has_table(conn, &format!("{table}__crsql_clock"))?
-            && has_table(conn, &format!("{table}__crsql_pks"))?)
+        let has = |suffix| definition(conn, "table", &format!("{table}__crsql_{suffix}"));
+        Ok(has("clock")?.is_some() && has("pks")?.is_some())
     }
 
     /// The tables that cr-sqlite makes for a table of that name.

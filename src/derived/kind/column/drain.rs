@@ -10,6 +10,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use self::sql::DrainSql;
 use super::Target;
+use super::arrival::Found;
 use super::clock::ClockSql;
 use super::owner::{Cell, Claim};
 use super::write::row_failed;
@@ -102,7 +103,10 @@ impl<'a> Cells<'a> {
             let row = NotedRow { key, position: &position, cell: &cell };
             match (owner, batch.then) {
                 (Cell::User, _) => {}
-                (owner, Then::Derive) => self.derive(batch, &row, owner, &mut drained.counters)?,
+                (owner, Then::Derive) => match self.derive(batch, &row, owner, &mut drained.counters) {
+                    Err(RunError::Row { .. }) if self.postpone(batch, &row)? => drained.postponed += 1,
+                    derived => derived?,
+                },
                 (_, Then::Clear) => {
                     self.set(conn, &position, &self.emptied(conn, &position)?)?;
                     if let (Some(clock), Strategy::Derive) = (&self.clock, self.target.strategy) {
@@ -132,6 +136,10 @@ impl<'a> Cells<'a> {
         let last = Datum::Integer(batch.last);
         let note = params_from_iter(key.iter().chain([&last]));
         batch.conn.has("look for dirty rows", &self.sql.waiting, note)
+    }
+
+    fn postpone(&self, batch: &Batch<'_>, row: &NotedRow<'_>) -> Result<bool, DbError> {
+        self.target.postpone_if_incomplete(batch.conn, row.position, Found::Dirty)
     }
 
     fn derive(

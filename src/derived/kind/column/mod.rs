@@ -2,6 +2,7 @@
 
 pub(crate) mod added;
 pub(crate) mod apply;
+mod arrival;
 pub(crate) mod clock;
 pub(crate) mod cost;
 pub(crate) mod deltas;
@@ -100,7 +101,7 @@ impl Target {
         let not_null = self.table.column(&self.column).is_some_and(|column| column.not_null);
         match &self.default {
             _ if self.overwrite && self.layout.is_plain() => None,
-            Some(default) if self.fill_default || not_null => Some(default.to_string()),
+            Some(default) if self.fill_default || not_null || !self.fill_null => Some(default.to_string()),
             _ if not_null => None,
             _ => Some("NULL".to_owned()),
         }

@@ -13,7 +13,8 @@
 //! save a whole row, with UPDATE or with REPLACE.
 //!
 //! One more, in a table of cr-sqlite, deletes the clock row of a managed cell before its row gets
-//! another key: cr-sqlite would move it along at version 1, and so make the cell a user's.
+//! another key: cr-sqlite would move it along at version 1, and so make the cell a user's. Another one
+//! raises the version of a cell that a user empties: see [`reset_trigger`].
 
 use super::Target;
 use crate::db::crdt::Layout;
@@ -122,6 +123,7 @@ pub fn note_schema(target: &Target) -> String {
     triggers.append(source_trigger(target));
     if let (Layout::CrSqlite(cr), Strategy::Derive) = (&target.layout, target.strategy) {
         move_trigger(&mut triggers, target, cr);
+        reset_trigger(&mut triggers, target, cr);
     }
     sql + &triggers.sql()
 }
@@ -273,4 +275,28 @@ fn move_trigger(triggers: &mut Triggers, target: &Target, CrTable { clock, pks, 
     );
     let event = format!("BEFORE {}", table.update_of_key());
     triggers.add("move", &event, &table.sql(), &[&format!("NOT ({stays})")], &delete);
+}
+
+/// Adds the trigger that gives version 2 or more to a user's update which empties the cell. At
+/// version 1, no replica could tell it from an insert that omits the column.
+///
+/// cr-sqlite's own trigger adds 1 too, and stamps the record. Either may fire first. Merges and
+/// dotfill's writes set the sync bit, which that trigger calls as well.
+fn reset_trigger(triggers: &mut Triggers, target: &Target, CrTable { clock, pks, .. }: &CrTable) {
+    let (column, name, keys) = (target.column_sql(), text(&target.column), target.table.keys());
+    let row = format!("{pks} WHERE {}", same(&keys, &of("+NEW", &keys)));
+    let is_cell = format!("key = (SELECT __crsql_key FROM {row}) AND col_name = {name}");
+    let body = format!(
+        "  /* reset 1 */ UPDATE {clock} SET col_version = col_version + 1 \
+         WHERE {is_cell} AND col_version < 2;\n  \
+         INSERT INTO {clock} (key, col_name, col_version, db_version, site_id, seq) \
+         SELECT __crsql_key, {name}, 1, 0, 0, 0 FROM {row} \
+         AND NOT EXISTS (SELECT 1 FROM {clock} WHERE {is_cell});\n"
+    );
+
+    let keeps_key = all(keys.iter().map(|key| format!("OLD.{key} COLLATE BINARY IS NEW.{key}")));
+    let is_emptied = target.is_unwritten(&format!("NEW.{column}"));
+    let has_changed = format!("NOT ({})", holds_new_value(&column, "OLD"));
+    let when = ["crsql_internal_sync_bit() = 0", &is_emptied, &has_changed, &keeps_key];
+    triggers.add("reset", &format!("AFTER UPDATE OF {column}"), &target.table.sql(), &when, &body);
 }

@@ -10,9 +10,8 @@
 //! A cell without a clock row, or with one at version 0, is managed. So is one at version 1 that holds what an insert
 //! leaves that does not name the column ([`Target::is_unwritten`]). Every other is a user's.
 //!
-//! A user who empties a cell for the first time writes version 1 too. Other cells of the row would often tell that it
-//! was a user; but cr-sqlite drops such a record where the cell is empty at version 1 already, and that replica
-//! derives a value. All replicas find the same only if none looks.
+//! A user who empties a derived cell would write version 1 too, so a trigger raises that write to version 2
+//! ([`super::notes`]).
 //!
 //! - A managed cell that is filled keeps its clock row, with site, `db_version` and `seq`, at version 0: it may be the
 //!   last record that the row exists, which replicas that were off still ask for.

@@ -61,7 +61,7 @@ pub fn resolve_column(
         filter: None,
         sources: Vec::new(),
         constant: None,
-        default: default_of(&table, &change.column),
+        default: default_of(&with_new_column(&table, change, at), &change.column),
         fill_null: change.fill_null,
         fill_default: change.fill_default,
         skip_errors: change.on_error == OnError::Skip,
@@ -87,6 +87,16 @@ pub fn resolve_column(
         resolved.target.triggers = triggers(conn, &resolved.target.table, change, at)?;
     }
     Ok(resolved)
+}
+
+/// `table` with the column that `change` adds, if that has constraints.
+fn with_new_column(table: &Table, change: &ColumnChange, at: At<'_>) -> Table {
+    let (mut table, constraints) = (table.clone(), at.0.column_constraints(at.1));
+    if !constraints.is_empty() && table.column(&change.column).is_none() {
+        let definition = format!("{} {}{constraints}", ident(&change.column), change.type_name);
+        table.columns.extend(crsqlite::column::declared_column(&definition));
+    }
+    table
 }
 
 impl Resolved {
@@ -202,7 +212,7 @@ fn check_corrosion(
     let reload = format!(
         "add `{}` to table {} in the schema files of every node and reload every agent \
          (`corrosion reload`), then run dotfill on each node",
-        format!("{} {}", change.column, change.type_name).trim_end(),
+        format!("{} {}{}", change.column, change.type_name, at.0.column_constraints(at.1)).trim_end(),
         table.name
     );
     if !existing {

@@ -5,6 +5,7 @@ use rusqlite::Connection;
 use super::Target;
 use super::notes::{correct_notes, forget_deleted, note_indexes, note_schema, refused_schema};
 use crate::db::crdt::crsqlite::add_column;
+use crate::db::crdt::crsqlite::damage::unrecorded_writes;
 use crate::db::effects::SchemaCopy;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
@@ -32,6 +33,13 @@ impl Schema for Target {
     ) -> Result<()> {
         if let Some((problem, remedy)) = self.breaks(conn)? {
             return Err(At(migration, index).refused("column", problem, remedy));
+        }
+        // A migration that has begun can still be ended.
+        if !self.layout.is_plain()
+            && Phase::of(conn, migration.id.as_str())?.is_none()
+            && let Some(found) = unrecorded_writes(conn, &self.table.name)?
+        {
+            return Err(At(migration, index).refused("table", found.problem, found.remedy));
         }
         let trigger = self.triggers.iter().find(|trigger| !trigger.replicated.is_empty());
         let Some(trigger) = trigger.filter(|_| !may.fire_replicating_triggers) else {
@@ -64,6 +72,7 @@ impl Schema for Target {
     fn create(
         &mut self,
         conn: &Connection,
+        migration: &Migration,
         change: &mut ChangeRow,
         derives: bool,
     ) -> Result<String> {
@@ -77,11 +86,12 @@ impl Schema for Target {
             if let Some((problem, remedy)) = self.breaks(conn)? {
                 return Err(RunError::refused(&change.migration, problem, remedy));
             }
+            let constraints = migration.column_constraints(change.position);
             // cr-sqlite does not know generated columns: its triggers stay as they are.
             if self.layout.is_plain() || self.strategy == Strategy::Generated {
-                conn.execute_batch(&self.add_sql()).doing(format!("add a column to {table}"))?;
+                conn.execute_batch(&(self.add_sql() + &constraints)).doing(format!("add a column to {table}"))?;
             } else {
-                add_column(conn, &self.table, &definition(self))?;
+                add_column(conn, &self.table, &(definition(self) + &constraints))?;
             }
             self.set_table(Table::read(conn, &self.table.name)?);
         }
@@ -247,7 +257,7 @@ fn column_stays(
     let exists = |sql: String| {
         conn.query_row(&sql, [], |row| row.get::<_, bool>(0)).doing("look at the column")
     };
-    let default = match &target.constant {
+    let default = match target.default.as_ref().or(target.constant.as_ref()) {
         Some(value) => format!("{column} IS NOT {value}"),
         None => format!("{column} IS NOT NULL"),
     };

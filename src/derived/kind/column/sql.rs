@@ -197,10 +197,14 @@ impl<'a> FillSql<'a> {
     pub fn clear(&self) -> String {
         let target = self.target;
         let column = target.column_sql();
+        let is_cleared = match target.default {
+            // A NULL in a managed cell was derived, since no other NULL is filled.
+            Some(_) if !target.fill_null => target.holds_default(&column),
+            _ => target.is_empty(&column),
+        };
         let which = format!(
-            "{} AND NOT ({}){}",
+            "{} AND NOT ({is_cleared}){}",
             self.within(),
-            target.is_empty(&column),
             target.unclaimed(Filter::ALL)
         );
         target.set(&target.emptied().unwrap_or(column), &which)

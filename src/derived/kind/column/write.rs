@@ -4,6 +4,7 @@ use rusqlite::types::ToSql;
 use rusqlite::{Connection, params_from_iter};
 
 use super::Target;
+use super::arrival::Found;
 use super::drain::Cells;
 use super::owner::Filter;
 use super::seed::Seeder;
@@ -254,10 +255,17 @@ impl Batch<'_> {
                         refuse(self.conn, FillSql::new(self.target, range), &one.through)?;
                     }
                 }
-                Err(error) => return Err(row_failed(self.conn, self.target, &one.through, error)),
+                Err(error) => self.fail_unless_incomplete(&one.through, error)?,
             }
         }
         Ok(total)
+    }
+
+    fn fail_unless_incomplete(&self, at: &Position, error: DbError) -> Result<()> {
+        if error.is_row_error() && self.target.postpone_if_incomplete(self.conn, at, Found::InFill)? {
+            return Ok(());
+        }
+        Err(row_failed(self.conn, self.target, at, error))
     }
 
     /// Stores what readers have derived, with one statement; row by row if the table refuses a value.
@@ -291,7 +299,7 @@ impl Batch<'_> {
                 }
                 Err(source) => {
                     let error = DbError::Sql { doing: "write a derived value".to_owned(), source };
-                    return Err(row_failed(self.conn, self.target, &key, error));
+                    self.fail_unless_incomplete(&key, error)?;
                 }
             }
         }

@@ -58,6 +58,7 @@ impl Schema for SetTarget {
     fn create(
         &mut self,
         conn: &Connection,
+        _: &Migration,
         change: &mut ChangeRow,
         derives: bool,
     ) -> Result<String> {

@@ -187,6 +187,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
         crate::script::cutover::discard(&mut runner)?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }
+    crate::script::replicated::release(job)?;
     let detail = [format!("{} rows restored", cleared.removed)]
         .into_iter()
         .chain(cleared.kept.clone())

@@ -415,7 +415,7 @@ impl Replay<'_> {
             if let Some(name) = inverse.dropped_index() {
                 self.large.take_entries(conn, self.id, name)?;
             }
-            match inverse.apply(conn)? {
+            match crate::script::replicated::undo_schema(conn, &inverse)? {
                 Applied::Done => {
                     ledger.adapt_kept(conn, &inverse)?;
                     inverse

@@ -9,8 +9,7 @@ use rusqlite::Connection;
 use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql};
 use crate::derived::kind::Subject;
-use crate::derived::kind::column::Target;
-use crate::derived::kind::resolve::ResolvedChange;
+use crate::derived::kind::resolve::{At, ResolvedChange};
 use crate::derived::pipeline::check::{Purpose, check};
 use crate::derived::pipeline::order::Order;
 use crate::derived::pipeline::prepare::{Prepared, create};
@@ -89,7 +88,7 @@ impl Fit {
     }
 
     /// Begins change number `index`, as [`create`] does. The changes before it in the order have begun.
-    pub fn begin(&self, conn: &Connection, id: &str, index: usize) -> Result<(Subject, ChangeRow)> {
+    pub fn begin(&self, conn: &Connection, migration: &Migration, index: usize) -> Result<(Subject, ChangeRow)> {
         let what = "add a column and its triggers";
         if let Some((Prepared { subject, change }, statements)) = self.begun[index].get() {
             statements.iter().try_for_each(|sql| conn.execute_batch(sql)).doing(what)?;
@@ -98,9 +97,10 @@ impl Fit {
         }
         let mut subject = self.subjects[index].clone();
         let last = Objects::of(conn).all()?.last().map_or(0, |object| object.rowid);
-        let (change, _) = create(conn, &mut subject, (id, index), true)?;
+        let (change, _) = create(conn, &mut subject, At(migration, index), true)?;
         let added = subject.as_column().filter(|_| change.column_added);
-        let mut statements = Vec::from_iter(added.map(Target::add_sql));
+        let add = added.map(|target| target.add_sql() + &migration.column_constraints(index));
+        let mut statements = Vec::from_iter(add);
         statements.extend(Objects::of(conn).created_after(last).definitions()?);
         let prepared = Prepared { subject: subject.clone(), change: change.clone() };
         self.begun[index].get_or_init(|| (prepared, statements));

@@ -54,7 +54,7 @@ impl Run<'_, '_> {
             }
             for ready in prepared.iter_mut().filter(|ready| ready.is_followed()) {
                 let drained = ready.drain_batch(self.job)?;
-                notes += drained.notes;
+                notes += drained.notes.saturating_sub(drained.postponed);
                 self.report.rows_written += drained.counters.rows_written;
                 self.report.change_records_written += drained.counters.change_records_written;
             }

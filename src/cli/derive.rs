@@ -1,0 +1,48 @@
+//! Decides whether a command works on a SQL file as it is written, or on its translation.
+
+use super::{Context, Failure};
+use crate::db::crdt::reader;
+use crate::job::state::{MigrationRow, Phase};
+use crate::migration::{Migration, translated};
+
+/// The translation of `file`, if `--derive` asks for it or the database has run the file that way.
+pub(super) fn translate_if_asked(context: &Context, file: Migration) -> Result<Migration, Failure> {
+    let verb = context.cli.verb.as_str();
+    // The databases of a pattern each get their own translation.
+    if file.script().is_none() || verb == "schema" || !context.db.is_file() {
+        return Ok(file);
+    }
+
+    if !context.flag("derive") && verb != "fleet start" {
+        let row = reader(&context.db).and_then(|conn| MigrationRow::read(&conn, file.id.as_str()));
+        let row = match row {
+            Ok(Some(row)) if translated::source_digest(&row.text).is_some() => row,
+            Err(error) if error.is_busy() => return Err(error.into()),
+            // The command itself reports a database that it cannot read.
+            _ => return Ok(file),
+        };
+        if row.phase == Phase::RolledBack {
+            // A forgotten flag must not flood the fleet, but the file may have been rewritten.
+            return Ok(match verb {
+                "run" | "plan" => translate(context, &file).unwrap_or(file),
+                _ => translated::parse(&row.text, &file.path)?,
+            });
+        }
+    }
+    translate(context, &file)
+}
+
+fn translate(context: &Context, file: &Migration) -> Result<Migration, Failure> {
+    Ok(crate::script::derive(&reader(&context.db)?, file, context.flag("skip-errors"))?)
+}
+
+/// Refuses `--derive` for several files.
+pub(super) fn check_is_one_file(context: &Context) -> Result<(), Failure> {
+    if context.flag("derive") && context.part.sequence.is_some() {
+        return Err(Failure::refused(
+            "--derive takes one SQL file; run that file by itself, and later commands on its \
+             folder remember the flag",
+        ));
+    }
+    Ok(())
+}

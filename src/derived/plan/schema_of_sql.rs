@@ -1,0 +1,63 @@
+//! What the schema files of a Corrosion cluster need before a SQL file runs.
+
+use rusqlite::Connection;
+
+use super::schema::{SchemaStatement, add_column};
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::{self, Table, with_column};
+use crate::job::error::{Result, RunError};
+use crate::migration::script::crsql::Control;
+use crate::migration::script::{Action, Ddl};
+use crate::migration::{Migration, Script};
+
+/// The replicated tables and indexes that `script` creates, and the columns that it adds.
+pub(super) fn statements(
+    conn: &Connection,
+    (migration, script): (&Migration, &Script),
+    corrosion: bool,
+) -> Result<Vec<SchemaStatement>> {
+    let calls = script.statements.iter().flat_map(|statement| statement.control_calls());
+    let made: Vec<String> =
+        calls.filter(|call| call.control == Control::AsCrr).map(|call| call.table).collect();
+
+    let mut all: Vec<SchemaStatement> = Vec::new();
+    for statement in &script.statements {
+        let Action::Schema(ddl) = &statement.action else { continue };
+        let table = match ddl {
+            Ddl::Create { kind, name } if kind == "table" => Some(name.clone()),
+            Ddl::Create { kind, .. } if kind == "index" => statement.text.owning_table(),
+            other => other.changed_table().map(str::to_owned),
+        };
+        let Some(table) = table else { continue };
+        let is_it = |name: &String| name.eq_ignore_ascii_case(&table);
+        if !made.iter().any(is_it) && !CrTable::exists(conn, &table)? {
+            continue;
+        }
+
+        match (ddl, statement.added_column()) {
+            (Ddl::Create { kind, name }, _) => {
+                let exists = db::definition(conn, kind, name)?.is_some();
+                all.push(SchemaStatement { table, sql: format!("{};\n", statement.text), exists });
+            }
+            (Ddl::AddColumn { column, .. }, Some(definition)) => {
+                match all.iter_mut().find(|one| made.iter().any(is_it) && one.creates(&table)) {
+                    Some(new) => {
+                        new.sql = with_column(new.sql.trim_end_matches(";\n"), definition) + ";\n";
+                    }
+                    None => {
+                        let table = Table::read(conn, &table)?;
+                        add_column(conn, &mut all, &table, (column, definition), corrosion)?;
+                    }
+                }
+            }
+            _ => {
+                return Err(RunError::unfit(
+                    format!("{}:{}", migration.path.display(), statement.line),
+                    "schema files can only add tables, columns and indexes",
+                    "add a new column instead; without Corrosion, `dotfill run` makes the change",
+                ));
+            }
+        }
+    }
+    Ok(all)
+}

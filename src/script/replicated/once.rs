@@ -1,0 +1,99 @@
+//! Keeps a second replica from repeating the writes of a file.
+//!
+//! # Format 1
+//! Where the fleet's tables exist, a replica claims a file before its first replicated write, with
+//! a row of `dotfill_replicas`: `migration` is `sql 1 ID`, `node` its site id in hexadecimal, and
+//! `digest` that of the file. Its rollback empties the digest. A claim is no lock: two replicas
+//! that begin before they hear of each other both write.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::{ReplicatedTables, written_tables};
+use crate::db::cluster::{Cluster, TABLES};
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::environment;
+use crate::db::{self, Datum, DbError, Sql};
+use crate::job::Job;
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::script::analyse::rehearse::Step;
+
+const WHAT: &str = "read which replica has run the file";
+const OWN_SITE: &str = "SELECT lower(hex(site_id)) FROM crsql_site_id WHERE ordinal = 0";
+
+/// The record of a replica that makes the replicated writes of a file.
+pub(super) struct Claim {
+    pub site: String,
+    /// Whether its file had the same statements.
+    pub is_same_file: bool,
+    is_own: bool,
+}
+
+impl Claim {
+    /// The claim of this replica, or else that of another one.
+    fn read(conn: &Connection, migration: &Migration) -> Result<Option<Self>, DbError> {
+        if !has_fleet_tables(conn)? {
+            return Ok(None);
+        }
+
+        let sql = format!(
+            "SELECT node, digest = ?2, node IS ({OWN_SITE}) FROM dotfill_replicas \
+             WHERE migration = ?1 AND digest <> '' ORDER BY 3 DESC, 1"
+        );
+        conn.first(WHAT, &sql, [key(migration), db::hex(&migration.digest)], |row| {
+            Ok(Self { site: row.get(0)?, is_same_file: row.get(1)?, is_own: row.get(2)? })
+        })
+    }
+
+    /// The claim that keeps this replica from writing.
+    pub fn of_another_replica(
+        conn: &Connection,
+        migration: &Migration,
+        options: &RunOptions,
+    ) -> Result<Option<Self>, DbError> {
+        Ok(Self::read(conn, migration)?.filter(|claim| !claim.is_own && !options.sql.run_again))
+    }
+}
+
+/// Claims the job's file if one of `steps` makes change records.
+pub(crate) fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
+    let conn = job.conn();
+    if !has_fleet_tables(conn)? {
+        return Ok(());
+    }
+
+    let mut tables = ReplicatedTables::read(conn)?;
+    let makes_records = steps.iter().any(|step| {
+        tables.follow(&step.statement);
+        written_tables(step).any(|table| tables.is_recording(table))
+    });
+    if makes_records { write(job, db::hex(&job.migration.digest)) } else { Ok(()) }
+}
+
+/// Withdraws this replica's claim, after a rollback.
+pub(crate) fn release(job: &Job<'_>) -> Result<(), DbError> {
+    match Claim::read(job.conn(), job.migration)? {
+        Some(claim) if claim.is_own => write(job, String::new()),
+        _ => Ok(()),
+    }
+}
+
+fn write(job: &Job<'_>, digest: String) -> Result<(), DbError> {
+    let (conn, options) = (job.conn(), job.options);
+    let has_agent = environment(conn)?.corrosion;
+    let library: Option<&Path> = options.crsqlite.as_deref().filter(|_| !has_agent);
+    let cluster = Cluster::of(&job.db, options.agent.as_deref(), library)?;
+
+    let site: String = conn.value(WHAT, OWN_SITE, [])?;
+    cluster.report(&key(job.migration), &site, &[("digest", Datum::Text(digest.into()))])
+}
+
+fn key(migration: &Migration) -> String {
+    format!("sql 1 {}", migration.id)
+}
+
+fn has_fleet_tables(conn: &Connection) -> Result<bool, DbError> {
+    TABLES.iter().try_fold(true, |all, (name, _)| Ok(all && CrTable::exists(conn, name)?))
+}
