@@ -6,6 +6,7 @@
 //! at version 1, one `db_version` per transaction). The second database is a copy of the first with a
 //! site id of its own.
 
+pub(crate) mod fleet;
 pub(crate) mod shop;
 
 use std::fs::File;
@@ -72,25 +73,11 @@ pub fn make(
     extension: Option<&Path>,
     cancel: &AtomicBool,
 ) -> Result<[Replica; 2]> {
-    let [a, b] = ["a.db", "b.db"]
-        .map(|name| Replica { path: folder.join(name), extension: extension.map(Path::to_owned) });
+    let a = Replica { path: folder.join("a.db"), extension: extension.map(Path::to_owned) };
     refuse_existing(folder, &FILES)?;
     write_new(&folder.join(FILE), MIGRATION)?;
-    a.with(|conn| {
-        let table = "CREATE TABLE machines (id INTEGER NOT NULL PRIMARY KEY, app TEXT, region TEXT, \
-                     note TEXT);";
-        conn.execute_batch(table).doing("create the table of the demo")?;
-        if extension.is_some() { call(conn, "crsql_as_crr('machines')") } else { Ok(()) }
-    })?;
-    a.fill(rows, cancel)?;
-    std::fs::copy(&a.path, &b.path).map_err(DbError::io(&b.path, "write it"))?;
-    if extension.is_some() {
-        b.bulk(
-            "DELETE FROM crsql_db_versions WHERE site_id = \
-             (SELECT site_id FROM crsql_site_id WHERE ordinal = 0); \
-             UPDATE crsql_site_id SET site_id = randomblob(16) WHERE ordinal = 0;",
-        )?;
-    }
+    a.create(rows, cancel)?;
+    let b = a.copy_as("b.db")?;
     Ok([a, b])
 }
 
@@ -114,6 +101,31 @@ fn call(conn: &Connection, function: &str) -> Result<(), DbError> {
 }
 
 impl Replica {
+    /// Creates the table, with so many rows.
+    fn create(&self, rows: u64, cancel: &AtomicBool) -> Result<()> {
+        self.execute(
+            "CREATE TABLE machines (id INTEGER NOT NULL PRIMARY KEY, app TEXT, region TEXT, note TEXT)",
+        )?;
+        if self.extension.is_some() {
+            self.execute("SELECT crsql_as_crr('machines')")?;
+        }
+        self.fill(rows, cancel)
+    }
+
+    /// Makes another replica in the same folder, with a site id of its own.
+    fn copy_as(&self, name: &str) -> Result<Self, DbError> {
+        let copy = Self { path: self.path.with_file_name(name), ..self.clone() };
+        std::fs::copy(&self.path, &copy.path).map_err(DbError::io(&copy.path, "write it"))?;
+        if self.extension.is_some() {
+            copy.bulk(
+                "DELETE FROM crsql_db_versions WHERE site_id = \
+                 (SELECT site_id FROM crsql_site_id WHERE ordinal = 0); \
+                 UPDATE crsql_site_id SET site_id = randomblob(16) WHERE ordinal = 0;",
+            )?;
+        }
+        Ok(copy)
+    }
+
     /// Runs `body` on an application's connection: with the extension, recording.
     fn with<T>(&self, body: impl FnOnce(&Connection) -> Result<T, DbError>) -> Result<T, DbError> {
         let what = "open a replica of the demo";
@@ -179,29 +191,25 @@ impl Replica {
     /// Writes as a user, here and on `other`: the change records are merged there; plain databases
     /// replicate nothing, so there the application writes twice.
     pub(crate) fn write(&self, other: &Self, sql: &str) -> Result<(), DbError> {
-        let what = "write as a user of the demo";
-        if self.extension.is_none() {
-            return [self, other]
-                .into_iter()
-                .try_for_each(|db| db.with(|conn| conn.execute_batch(sql).doing(what)));
-        }
-        let records = self.with(|conn| {
-            let since: i64 = conn.value(what, "SELECT crsql_db_version()", [])?;
-            conn.execute_batch(sql).doing(what)?;
-            let own = format!(
-                "SELECT {FIELDS} FROM crsql_changes WHERE site_id = crsql_site_id() AND db_version > ?1"
-            );
-            conn.all(what, &own, [since], |row| {
-                (0..10).map(|at| row.get(at)).collect::<rusqlite::Result<Vec<Value>>>()
-            })
-        })?;
+        self.execute(sql)?;
+        if self.extension.is_some() { self.send(other) } else { other.execute(sql) }
+    }
+
+    /// Merges the change records that this replica has made into `other`.
+    pub(crate) fn send(&self, other: &Self) -> Result<(), DbError> {
+        let what = "merge change records";
+        let own = format!(
+            "SELECT {FIELDS} FROM crsql_changes WHERE site_id = crsql_site_id() AND db_version > 0"
+        );
+        let records = self.with(|conn| conn.all(what, &own, [], crate::db::cells))?;
+
+        let merge = format!("INSERT INTO crsql_changes ({FIELDS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)");
         other.with(|conn| {
-            let sql = format!(
-                "INSERT INTO crsql_changes ({FIELDS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-            );
-            records.into_iter().try_for_each(|record| {
-                conn.run("merge change records", &sql, params_from_iter(record)).map(drop)
-            })
+            let transaction = conn.unchecked_transaction().doing(what)?;
+            for record in records {
+                conn.run(what, &merge, params_from_iter(record))?;
+            }
+            transaction.commit().doing(what)
         })
     }
 

@@ -1,5 +1,6 @@
 //! `demo`: a SQL migration and a derived column on generated databases, then the commands to try next.
 
+mod fleet;
 mod sql;
 
 use std::ffi::OsString;
@@ -7,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use clap::parser::ValueSource;
 use serde_json::{Value, json};
 
 use super::args::Cli;
@@ -28,6 +30,7 @@ const YOUR_OWN: &str = "
   dotfill run changes.sql --db FILE      runs it beside your application, and verifies the result
   dotfill run FOLDER --db FILE           runs the pending files of your migration tool
   dotfill init TABLE.COLUMN --db FILE    writes a migration for a derived column
+  dotfill demo fleet --crsqlite PATH     shows migrations on three cr-sqlite replicas
 ";
 
 const INTERRUPTED: &str = "the demo was interrupted; run it again to start over";
@@ -48,7 +51,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let rows: u64 = context.get("rows").unwrap_or_default();
     let (files, folder) = (context.get("files"), context.get::<PathBuf>("folder"));
     // Many small databases are shown as plain ones.
-    let extension = if files.is_none() { find_extension() } else { None };
+    let extension = context.get("crsqlite").or_else(find_extension).filter(|_| files.is_none());
     let mut demo = Demo { context, began: Instant::now(), checks: Vec::new(), broken: None };
     let temporary = std::env::temp_dir().join(format!("dotfill-demo-{}", std::process::id()));
     let place = folder.as_ref().unwrap_or(&temporary);
@@ -60,6 +63,10 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     made.map_err(io)?;
     let result = match files {
         Some(files) => demo.run_many(files, place),
+        None if context.get::<String>("scene").is_some() => {
+            let is_given = context.cli.args.value_source("rows") == Some(ValueSource::CommandLine);
+            demo.run_fleet(if is_given { rows } else { fleet::ROWS }, place, extension.as_deref())
+        }
         None => demo.run(rows, place, extension.as_deref()),
     };
     if folder.is_none() {
@@ -118,7 +125,13 @@ impl Demo<'_> {
         self.check("every row of both databases was filled and verified", filled)?;
         self.check("both databases have the same digest", alike(&runs))?;
         let none = a.change_records()? + b.change_records()? == records;
-        self.check("no change record was written: there is nothing to replicate", none)?;
+        let what = "no change record was written: there is nothing to replicate";
+        if library.is_some() {
+            self.check(what, none)?;
+        } else {
+            // Plain databases cannot fail this. Only the JSON keeps it, for programs that read it.
+            self.checks.push((what, none));
+        }
         self.users_write(&replicas, &migration, rows)?;
         sql["rollback"] = self.go_back(&shop)?;
         self.end(&sql, &json!(plan), &json!(runs))

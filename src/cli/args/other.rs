@@ -24,7 +24,12 @@ pub(super) fn help() -> Vec<Command> {
         Command::new("demo")
             .about("Compare a plain migration with dotfill, on generated databases")
             .args([
-                arg!(--rows <N> "Rows in each generated table")
+                arg!(scene: [SCENE] "fleet: migrate three cr-sqlite replicas instead")
+                    .value_parser(["fleet"])
+                    .hide_possible_values(true)
+                    .conflicts_with("files"),
+                arg!(--crsqlite <PATH> "The cr-sqlite extension"),
+                arg!(--rows <N> "Rows in each generated table; the fleet has 100000")
                     .value_parser(value_parser!(u64).range(1..))
                     .default_value("1000000"),
                 arg!(--files <N>
