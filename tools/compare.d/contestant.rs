@@ -45,6 +45,8 @@ pub enum Job {
     Convert,
     /// `dotfill run` with this strategy, in a process of its own.
     Dotfill(&'static str),
+    /// `dotfill run --derive`, with a SQL file that adds and fills the column.
+    DerivedFile,
     /// `dotfill run --stage 1`, then the run that continues it.
     Resumed,
     /// The plain SQL of a race, in this process.
@@ -116,13 +118,14 @@ pub const PLAIN: [Contestant; 7] = [
 ];
 
 /// On cr-sqlite tables; the first is what the others are measured by.
-pub const REPLICATED: [Contestant; 7] = [
+pub const REPLICATED: [Contestant; 8] = [
     replicated(
         "crsqlite_update",
         "cr-sqlite UPDATE, 10k-row tx (alter not timed)",
         Job::Update(Transactions::TenThousandRows, Column::AlteredBefore),
     ),
     replicated("crsqlite_derive", "dotfill derive, adds the column", dotfill("derive")),
+    replicated("crsqlite_derive_sql", "dotfill run FILE.sql --derive", Job::DerivedFile),
     replicated(
         "crsqlite_alter_update",
         "begin_alter + commit_alter + UPDATE, 10k-row tx",
@@ -154,6 +157,6 @@ pub const COSTLY: [Contestant; 4] = [
 impl Contestant {
     /// Whether this is one of ours.
     pub fn is_dotfill(&self) -> bool {
-        matches!(self.job, Job::Dotfill(_) | Job::Resumed | Job::File(_))
+        matches!(self.job, Job::Dotfill(_) | Job::DerivedFile | Job::Resumed | Job::File(_))
     }
 }

@@ -60,6 +60,8 @@ pub fn targets(results: &Results) -> Vec<Target> {
             1.7,
         ),
         faster("derive, cr-sqlite", "crsqlite_derive", ["crsqlite_shell", "crsqlite_update"], 3.0),
+        faster("--derive, against UPDATE", "crsqlite_derive_sql", ["crsqlite_update"; 2], 2.5),
+        faster("--derive, against TOML", "crsqlite_derive_sql", ["crsqlite_derive"; 2], 0.91),
         faster(
             "replicate, cr-sqlite",
             "crsqlite_replicate",

@@ -56,6 +56,10 @@ pub fn work(
         Job::Dotfill(strategy) => {
             dotfill((COLUMN_FILE, &migration(contestant.value, strategy)), &[], db, options, mark)
         }
+        Job::DerivedFile => {
+            let sql = format!("{ADD_COLUMN}; UPDATE machines SET owner = {};", contestant.value);
+            dotfill(("compare-owner.sql", &sql), &["--derive"], db, options, mark)
+        }
         Job::Resumed => resumed(&migration(contestant.value, "derive"), db, options, mark),
         Job::Script(race) => {
             set_up(race, db)?;

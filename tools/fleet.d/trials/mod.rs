@@ -4,6 +4,7 @@
 mod application;
 mod backlog;
 mod cost;
+mod derived_file;
 mod fault;
 mod gate;
 mod joiner;
@@ -44,6 +45,7 @@ const TRIALS: &[Trial] = &[
     ("a set is steered from one node, and waits for one that is cut off", steered::set),
     ("a fleet ends equal under steady writes and random faults", random::column_and_set),
     ("a SQL file on one node reaches all, once, and is rolled back", statement::file),
+    ("a SQL file is derived on every node, without change records", derived_file::file),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];
 
