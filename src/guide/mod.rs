@@ -107,7 +107,7 @@ pages! {
     measurements: "benchmark results for SQL files, with commands and hardware",
     glossary: "the terms used in the output and in this guide",
 
-    replicas: "where this part begins; SQL files on replicated tables",
+    replicas: "add and fill a column on replicas; SQL files on replicated tables",
     columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
     indexes: "build and verify an index, online if it is large",
     fleets: "replicated tables on cr-sqlite and Corrosion",

@@ -140,7 +140,9 @@ impl Migration {
 
     /// Validates `text`. It is SQL if `path` ends in `.sql`, and then gets its id from that name; else it is TOML.
     pub fn parse(text: &str, path: &Path) -> Result<Self, MigrationError> {
-        if script::is_sql(text, path) {
+        if translated::source_digest(text).is_some() {
+            translated::parse(text, path)
+        } else if script::is_sql(text, path) {
             script::migration(text, path)
         } else if script::saved::looks_like_sql(text) {
             parse::migration(text, path).map_err(|_| MigrationError {

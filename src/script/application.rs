@@ -127,7 +127,12 @@ fn quoted_json<'d>(
 pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<String> {
     let placed = |step: &Step| {
         let place = place(migration, &step.statement);
-        step.warnings.iter().map(|warning| format!("{place}: {warning}")).collect::<Vec<_>>()
+        let shown = |warning: &super::planned::Warning| match &warning.name {
+            // Every run on a replica prints these, so it gives the name by which a file allows them.
+            name if name.starts_with("replicated-") => format!("{place}: warning {name}: {warning}"),
+            _ => format!("{place}: {warning}"),
+        };
+        step.warnings.iter().map(shown).collect::<Vec<_>>()
     };
     steps.iter().flat_map(placed).collect()
 }

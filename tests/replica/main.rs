@@ -8,5 +8,6 @@ mod common;
 mod admit;
 mod crsqlite;
 mod epoch;
+mod files;
 
 use common::steal;

@@ -5,7 +5,7 @@ use clap::{Command, arg, value_parser};
 use super::pace::{limits, tuning};
 use super::sets::{MODES_HELP, keep_guards, named_objects, readiness};
 use super::shared::{agent, application_sqlite, db, one, several, temp_dir, threads};
-use super::sql::{derive, left};
+use super::sql::left;
 use crate::cli::history::tool_arg;
 
 pub(super) fn replicas() -> Vec<Command> {
@@ -77,7 +77,7 @@ pub(super) fn fleet() -> Command {
             arg!(--"no-wait" "Return without waiting for the nodes"),
         ])
     };
-    let start = order("start", "Start a migration on these nodes, or add nodes to it").arg(derive().help("Implied for a SQL file")).arg(
+    let start = order("start", "Start a migration on these nodes, or add nodes to it").arg(arg!(--derive "Implied for a SQL file")).arg(
         arg!(--nodes <NAMES> ...
             "The nodes, by the names that `run --node` gives them: edge-1,edge-2")
         .value_delimiter(',')

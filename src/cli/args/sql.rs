@@ -9,6 +9,7 @@ pub(super) fn online_indexes() -> Arg {
 
 pub(super) fn derive() -> Arg {
     arg!(--derive "Fill a SQL file's columns on each replica, without change records, until `close`")
+        .conflicts_with_all(["atomic", "prepare", "reversible", "in-place", "no-undo"])
 }
 
 pub(super) fn left() -> Arg {

@@ -6,7 +6,7 @@ pub(crate) mod calls;
 pub(crate) mod constants;
 pub(crate) mod counts;
 pub(crate) mod creation;
-mod crsql;
+pub(crate) mod crsql;
 pub(crate) mod explain;
 pub(crate) mod fallible;
 mod hidden;

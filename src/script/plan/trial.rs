@@ -16,6 +16,7 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, Temporary};
 use crate::script::analyse::creation::Creation;
+use crate::script::analyse::crsql::with_stand_ins;
 use crate::script::analyse::query::Rows;
 use crate::script::analyse::rehearse::{Step, run_to_end};
 use crate::script::analyse::{Batched, Verb, attached, queries};
@@ -52,8 +53,10 @@ pub(super) fn try_plain(
         _ if step.reads_attached && !sample.is_whole || step.statement.needs_crsqlite() => {
             sample.is_faithful = false;
             let creation = Creation::of(&step.sql);
-            let created = creation.map(|creation| run_to_end(&sample.conn, &creation.create));
-            return created.unwrap_or(Ok(())).doing("try a statement");
+            return with_stand_ins(&mut sample.conn, &step.statement, |conn| {
+                let created = creation.map(|creation| run_to_end(conn, &creation.create));
+                created.unwrap_or(Ok(())).doing("try a statement")
+            });
         }
         _ => {}
     }

@@ -22,6 +22,8 @@ use crate::script::warning::{self, Concern};
 /// What a key and a value are taken to need where no sample has measured them.
 const ASSUMED_BYTES: u64 = 8;
 
+const SCHEMA_FIRST: &str = "; they need the schema changes of this file before they can merge it";
+
 const OFFER: &str = "with --derive, each replica computes the values itself, without change \
                      records, and users' writes win";
 
@@ -47,6 +49,7 @@ pub(crate) fn check(
         repaired: Vec::new(),
         claim: Claim::of_another_replica(conn, migration, options)?,
         is_derivable: derive::is_derivable(conn, migration),
+        has_altered: false,
     };
     let (allowed, mut unit_start) = (warning::allowed(migration), 0);
     for (at, step) in steps.iter_mut().enumerate() {
@@ -81,6 +84,8 @@ struct Checker<'c> {
     repaired: Vec<String>,
     claim: Option<Claim>,
     is_derivable: bool,
+    /// Whether an earlier statement has changed the replicated schema.
+    has_altered: bool,
 }
 
 impl Checker<'_> {
@@ -99,6 +104,7 @@ impl Checker<'_> {
         if altered.is_some() || step.statement.needs_crsqlite() {
             self.check_has_extension(altered)?;
             self.check_calls(step)?;
+            self.has_altered |= altered.is_some() || !self.repaired.is_empty();
         }
         if let (Some(table), Some(Ddl::Drop { .. } | Ddl::RenameTable { .. })) =
             (altered, step.ddl())
@@ -233,8 +239,9 @@ impl Checker<'_> {
         } else {
             format!(
                 "this write belongs on one replica only; it sends {} to each other replica, and \
-                 can overwrite writes that are still on their way from there",
-                self.describe_records(step)?
+                 can overwrite writes that are still on their way from there{}",
+                self.describe_records(step)?,
+                if self.has_altered { SCHEMA_FIRST } else { "" }
             )
         };
         let remedy = if self.is_derivable { OFFER } else { "see `dotfill guide replicas`" };

@@ -82,13 +82,13 @@ pub(super) fn has_derivable_values(batched: &Batched) -> bool {
 
 fn not_derivable(file: &Migration, statement: &Statement, Refusal(why): Refusal) -> RunError {
     let way = if statement.action == Action::Rows {
-        "on one replica, and reaches the others in throttled change records"
+        "run it on one node, which sends throttled change records to the other replicas"
     } else {
-        "on each replica; give it a file of its own"
+        "give it a file of its own, and run that on each replica"
     };
     let problem = format!(
-        "this cannot be derived on each replica: {why}; with `dotfill run` and without --derive, \
-         it runs {way}"
+        "this cannot be derived on each replica: {why}; instead, {way}: \
+         `dotfill run MIGRATION --db FILE`, without --derive"
     );
     refused(file, statement, Refusal(problem))
 }

@@ -1,6 +1,7 @@
 //! A NULL that a user wrote over a value is a value.
 
-use crate::crsqlite::scenario::{DERIVE, Pair};
+use crate::common::dotfill;
+use crate::crsqlite::scenario::{DERIVE, Pair, command};
 
 #[test]
 fn at_version_2_before_the_run() {
@@ -16,12 +17,12 @@ fn at_version_2_after_the_run() {
     let pair = Pair::filled(DERIVE);
     pair.b.run("UPDATE machines SET owner = 'theirs' WHERE id = 1", []);
     pair.b.run("UPDATE machines SET owner = NULL WHERE id = 1", []);
-    assert_eq!(pair.b.owner_version(1), Some(2), "premise");
+    assert!(pair.b.owner_version(1) >= Some(2), "premise");
     pair.assert_settles(&[(1, None)]);
 }
 
 #[test]
-fn but_at_version_1_over_a_migrated_value_only_without_fill_null() {
+fn at_version_1_over_a_migrated_value_without_fill_null() {
     let toml = format!("{DERIVE}fill_null = false\n");
     let pair = Pair::filled(&toml);
     pair.a.run("UPDATE machines SET owner = NULL WHERE id = 1", []);
@@ -30,9 +31,21 @@ fn but_at_version_1_over_a_migrated_value_only_without_fill_null() {
 }
 
 #[test]
-fn and_with_fill_null_both_replicas_agree_on_that_one() {
+fn over_a_migrated_value_it_gets_version_2() {
     let pair = Pair::filled(DERIVE);
     pair.a.run("UPDATE machines SET owner = NULL WHERE id = 1", []);
-    assert_eq!(pair.a.owner_version(1), Some(1), "premise: no different from an INSERT's NULL");
-    pair.assert_settles(&[]);
+    assert_eq!(pair.a.owner_version(1), Some(2), "an INSERT's NULL has version 1");
+    pair.assert_settles(&[(1, None)]);
+}
+
+#[test]
+fn a_migration_of_an_earlier_release_gets_that_trigger_without_a_warning() {
+    let pair = Pair::filled(DERIVE);
+    pair.a.run("DROP TRIGGER _dotfill_1_reset", []);
+    dotfill(&["doctor", "--db", pair.a.db()]).expect_code(0);
+
+    let run = command("run", &pair.migration, &pair.a).expect_complete();
+    assert!(!run.stderr.contains("triggers"), "{}", run.stderr);
+    pair.a.run("UPDATE machines SET owner = NULL WHERE id = 1", []);
+    pair.assert_settles(&[(1, None)]);
 }

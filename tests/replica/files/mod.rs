@@ -1,0 +1,9 @@
+//! SQL files on real cr-sqlite replicas.
+
+mod a_file_is_derived;
+mod half_a_row_waits;
+mod other_writes_run_once;
+mod random_derived_files_end_equal;
+mod scene;
+mod schema_changes_keep_replication;
+mod the_fleet_demo_passes;

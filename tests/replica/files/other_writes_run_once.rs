@@ -1,0 +1,44 @@
+//! A write that travels in change records says so, and a second replica does not repeat it.
+
+use super::scene::Scene;
+use crate::crsqlite::fleet::Service;
+
+#[test]
+fn plan_and_run_name_the_cost_and_offer_to_derive() {
+    for (value, is_derivable) in [("n", true), ("random()", false)] {
+        let scene = Scene::new(1, 30, &format!("ALTER TABLE t ADD c; UPDATE t SET c = {value}"));
+        let plan = scene.with_extension("plan", 0, &[]).expect_code(0);
+        assert_eq!(plan.json["statements"][1]["fleet"]["could_be_derived"], is_derivable);
+
+        let run = scene.with_extension("run", 0, &[]).expect_complete();
+        assert_eq!(run.stderr.contains("--derive"), is_derivable, "{}", run.stderr);
+        for output in [plan, run] {
+            output.expect_words(&["one replica only", "30 change records", "can overwrite"]);
+        }
+    }
+}
+
+#[test]
+fn a_second_replica_makes_only_the_schema_change() {
+    let scene = Scene::new(2, 3, "ALTER TABLE t ADD c; UPDATE t SET n = n * 10");
+    (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
+    let values = "SELECT group_concat(n) || count(c) FROM t";
+
+    for first in [0, 1] {
+        for on in [first, 1 - first] {
+            let run = scene.with_extension("run", on, &[]).expect_complete();
+            assert_eq!(run.counter("rows_written"), if on == first { 3 } else { 0 });
+            scene.replicate();
+        }
+        scene.assert_everywhere(values, "10,20,300");
+
+        (0..2).for_each(|on| drop(scene.with_extension("rollback", on, &[]).expect_complete()));
+        scene.replicate();
+        scene.assert_everywhere("SELECT group_concat(n) FROM t", "1,2,3");
+    }
+
+    scene.with_extension("run", 0, &[]).expect_complete();
+    scene.replicate();
+    scene.write_file("UPDATE t SET n = n * 100");
+    scene.with_extension("run", 1, &[]).expect_code(2).expect_words(&["--run-again"]);
+}

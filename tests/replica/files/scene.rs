@@ -1,0 +1,113 @@
+//! Replicas of one table `t`, and one SQL file. Each access opens a new connection, as an application
+//! does after a deploy.
+
+use std::path::PathBuf;
+
+use rusqlite::types::Value;
+use tempfile::TempDir;
+
+use crate::common::{Output, Replica, Running, dotfill, extension, merge, start};
+
+pub struct Scene {
+    pub folder: TempDir,
+    replicas: usize,
+}
+
+impl Scene {
+    pub fn new(replicas: usize, rows: u32, file: &str) -> Self {
+        let scene = Self { folder: tempfile::tempdir().unwrap(), replicas };
+        scene.write_file(file);
+        scene.on_all(
+            "CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, config TEXT NOT NULL DEFAULT '', n INT);
+             SELECT crsql_as_crr('t')",
+        );
+        scene.replica(0).run(
+            "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < ?1)
+             INSERT INTO t SELECT i, json_object('app', 'Web' || i), nullif(i, 5) FROM c",
+            [rows],
+        );
+        scene.replicate();
+        scene
+    }
+
+    pub fn path(&self, name: &str) -> String {
+        self.folder.path().join(name).display().to_string()
+    }
+
+    pub fn db(&self, on: usize) -> String {
+        self.path(&format!("{on}.db"))
+    }
+
+    pub fn write_file(&self, sql: &str) {
+        std::fs::write(self.path("m.sql"), sql).unwrap();
+    }
+
+    pub fn replica(&self, on: usize) -> Replica {
+        Replica::at(&PathBuf::from(self.db(on)))
+    }
+
+    /// Runs statements with the extension alone.
+    pub fn on(&self, on: usize, sql: &str) {
+        let replica = self.replica(on);
+        for statement in sql.split(';').filter(|one| !one.trim().is_empty()) {
+            replica.run(statement, []);
+        }
+    }
+
+    pub fn on_all(&self, sql: &str) {
+        (0..self.replicas).for_each(|on| self.on(on, sql));
+    }
+
+    pub fn start(&self, verb: &str, on: usize, flags: &[&str]) -> Running {
+        start(&[&[verb, &self.path("m.sql"), "--db", &self.db(on), "--json"], flags].concat())
+    }
+
+    pub fn command(&self, verb: &str, on: usize, flags: &[&str]) -> Output {
+        self.start(verb, on, flags).end()
+    }
+
+    pub fn with_extension(&self, verb: &str, on: usize, flags: &[&str]) -> Output {
+        self.command(verb, on, &[&["--crsqlite", extension().to_str().unwrap()], flags].concat())
+    }
+
+    pub fn doctor(&self, on: usize) -> Output {
+        dotfill(&["doctor", "--db", &self.db(on), "--json"])
+    }
+
+    #[track_caller]
+    pub fn derive_everywhere(&self) {
+        for on in 0..self.replicas {
+            self.command("run", on, &["--derive"]).expect_complete();
+        }
+    }
+
+    /// Merges each replica into each other one; returns how many records were sent.
+    pub fn replicate(&self) -> u64 {
+        let all: Vec<Replica> = (0..self.replicas).map(|on| self.replica(on)).collect();
+        let pairs = all.iter().flat_map(|from| all.iter().map(move |to| (from, to)));
+        pairs.filter(|(from, to)| from.path() != to.path()).map(|(from, to)| merge(from, to)).sum()
+    }
+
+    pub fn rows(&self, on: usize) -> Vec<Vec<Value>> {
+        self.replica(on).rows("SELECT * FROM t ORDER BY 1", [])
+    }
+
+    /// The schema, without dotfill's own objects.
+    pub fn schema(&self, on: usize) -> Vec<Vec<Value>> {
+        let sql = "SELECT name, replace(sql, '\"', '') FROM sqlite_schema \
+                   WHERE name NOT LIKE '%dotfill%' AND name NOT LIKE 'sqlite%' ORDER BY 1";
+        self.replica(on).rows(sql, [])
+    }
+
+    #[track_caller]
+    pub fn assert_everywhere(&self, sql: &str, wanted: &str) {
+        for on in 0..self.replicas {
+            assert_eq!(self.replica(on).value::<String>(sql, []), wanted, "replica {on}: {sql}");
+        }
+    }
+}
+
+/// `sql` between cr-sqlite's two calls.
+pub fn alter(sql: &str) -> String {
+    format!("SELECT crsql_begin_alter('t'); {sql}; SELECT crsql_commit_alter('t');")
+}
