@@ -17,7 +17,8 @@ fn by_threads(c: &mut Criterion) {
     group.sample_size(10).throughput(Throughput::Elements(common::ROWS));
 
     for (name, value) in [("cheap", common::VALUE), ("costly", &costly)] {
-        let sql = format!("ALTER TABLE machines ADD owner TEXT; UPDATE machines SET owner = {value}");
+        let sql =
+            format!("ALTER TABLE machines ADD owner TEXT; UPDATE machines SET owner = {value}");
         let file = Migration::parse(&sql, "owner.sql".as_ref()).expect("a file");
 
         for threads in [1, 2, 4, 8, 16].into_iter().filter(|threads| *threads <= cores.max(2)) {

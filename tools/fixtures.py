@@ -122,6 +122,9 @@ SHORTCUT_DATABASES = {
     "shortcut-rebuild-prepared": [f"run require.sql {PREPARE}", ROW_WRITES],
 }
 
+# It stores the translation of a SQL file.
+DERIVED_DATABASES = {"derived-file": ["SELECT crsql_as_crr('people');", "run loud.sql --derive", WRITES]}
+
 # They store which table drives a join, if that is not the largest. With low thresholds, 30 rows are many.
 VISITS = "CREATE TABLE visits(person INTEGER); INSERT INTO visits SELECT value FROM generate_series(1, 60, 2);"
 JOIN_DATABASES = {"join-prepared": [VISITS, f"run visitors.sql {PREPARE}", ROW_WRITES]}
@@ -191,6 +194,8 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         databases |= CUT_OVER_DATABASES
         # These releases build an index without a copy of its table, and --stage does not stop that.
         del databases["index-half"]
+    if b"--derive" in usage:
+        databases |= DERIVED_DATABASES
     if b"--reversible" in usage:
         databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES | JOIN_DATABASES | REUSED_DATABASES
     for name, steps in databases.items():

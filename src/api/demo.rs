@@ -203,7 +203,8 @@ impl Replica {
         );
         let records = self.with(|conn| conn.all(what, &own, [], crate::db::cells))?;
 
-        let merge = format!("INSERT INTO crsql_changes ({FIELDS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)");
+        let merge =
+            format!("INSERT INTO crsql_changes ({FIELDS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)");
         other.with(|conn| {
             let transaction = conn.unchecked_transaction().doing(what)?;
             for record in records {

@@ -98,8 +98,7 @@ impl Context {
     pub fn migration(&self) -> Result<Migration, Failure> {
         let migration = self.load_migration()?;
         let verb = self.cli.verb.split(' ').next().unwrap_or_default();
-        let is_for_replicas =
-            ["digest", "export", "advance", "ack", "fleet"].contains(&verb);
+        let is_for_replicas = ["digest", "export", "advance", "ack", "fleet"].contains(&verb);
         if is_for_replicas {
             check_has_changes(&migration)?;
         }

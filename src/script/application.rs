@@ -129,7 +129,9 @@ pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<String> {
         let place = place(migration, &step.statement);
         let shown = |warning: &super::planned::Warning| match &warning.name {
             // Every run on a replica prints these, so it gives the name by which a file allows them.
-            name if name.starts_with("replicated-") => format!("{place}: warning {name}: {warning}"),
+            name if name.starts_with("replicated-") => {
+                format!("{place}: warning {name}: {warning}")
+            }
             _ => format!("{place}: {warning}"),
         };
         step.warnings.iter().map(shown).collect::<Vec<_>>()

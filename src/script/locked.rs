@@ -41,7 +41,10 @@ pub(crate) enum Locked {
 /// replicated table.
 pub(crate) fn can_run(conn: &Connection, ledger: &Ledger, steps: &[Step]) -> Result<bool, DbError> {
     for step in steps {
-        if step.calls_functions || replicated::begins_unit(conn, step)? || replicated::written(conn, step)?.is_some() {
+        if step.calls_functions
+            || replicated::begins_unit(conn, step)?
+            || replicated::written(conn, step)?.is_some()
+        {
             return Ok(false);
         }
     }

@@ -83,7 +83,9 @@ impl Runner<'_, '_> {
             self.record_members()?;
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
             let taken = match &step.how {
-_ if replicated::begins_unit(self.job.conn(), step)? => super::in_place::crsql::run(self, rest),
+                _ if replicated::begins_unit(self.job.conn(), step)? => {
+                    super::in_place::crsql::run(self, rest)
+                }
                 _ if let Some(part) = &step.rebuild => rebuild::run(self, rest, part),
                 How::Batched { batched, create } => {
                     batches::run(self, rest, batched, create.as_deref(), warning_if_wasteful)

@@ -55,6 +55,16 @@ fn a_column_continues_and_keeps_what_users_wrote() {
 }
 
 #[test]
+fn a_derived_sql_file_continues() {
+    let scene = Scene::stored("2026-12.5", "derived-file");
+    scene.write("loud.sql", crate::scene::text("files/loud.sql"));
+    for command in ["run loud.sql", "verify loud", "close loud.sql", "forget loud"] {
+        scene.done(command);
+    }
+    assert_eq!((scene.rows(LOUD).as_str(), scene.rows(OURS).as_str()), (DERIVED, ""));
+}
+
+#[test]
 fn triggers_are_replaced_even_if_no_row_has_changed() {
     each(&["following"], |scene| {
         scene.sql("DELETE FROM people WHERE id IN (1, 2, 7); DELETE FROM _dotfill_dirty_1");

@@ -32,7 +32,15 @@ const PROJECTS: &str = "CREATE TABLE projects (id INTEGER NOT NULL PRIMARY KEY, 
     SELECT crsql_as_crr('projects');";
 
 const FILES: [&str; 9] = [
-    "a.db", "b.db", "c.db", "plain-a.db", "plain-b.db", "owner.sql", "tags.toml", "deltas", "acks",
+    "a.db",
+    "b.db",
+    "c.db",
+    "plain-a.db",
+    "plain-b.db",
+    "owner.sql",
+    "tags.toml",
+    "deltas",
+    "acks",
 ];
 
 /// What the migration costs without dotfill.

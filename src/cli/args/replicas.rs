@@ -77,12 +77,14 @@ pub(super) fn fleet() -> Command {
             arg!(--"no-wait" "Return without waiting for the nodes"),
         ])
     };
-    let start = order("start", "Start a migration on these nodes, or add nodes to it").arg(arg!(--derive "Implied for a SQL file")).arg(
-        arg!(--nodes <NAMES> ...
+    let start = order("start", "Start a migration on these nodes, or add nodes to it")
+        .arg(arg!(--derive "Implied for a SQL file"))
+        .arg(
+            arg!(--nodes <NAMES> ...
             "The nodes, by the names that `run --node` gives them: edge-1,edge-2")
-        .value_delimiter(',')
-        .required(true),
-    );
+            .value_delimiter(',')
+            .required(true),
+        );
     let mode = order(
         "mode",
         "Advance a set to a mode, one step at a time as its preconditions \

@@ -64,7 +64,10 @@ impl Demo<'_> {
         };
         let library = &library.canonicalize().map_err(DbError::io(library, "find it"))?;
 
-        self.say(&format!("Creating three cr-sqlite replicas of {} rows ..\n", units::count(rows)))?;
+        self.say(&format!(
+            "Creating three cr-sqlite replicas of {} rows ..\n",
+            units::count(rows)
+        ))?;
         let replicas = fleet::make(folder, rows, library, &self.context.cancel)?;
         let scene = Scene { folder, library, replicas, rows };
 
@@ -105,7 +108,10 @@ impl Demo<'_> {
             line("--derive", records, seconds),
         ))?;
 
-        self.check("plain SQL made a change record for each row", plain.records.count == scene.rows)?;
+        self.check(
+            "plain SQL made a change record for each row",
+            plain.records.count == scene.rows,
+        )?;
         let is_silent = records.count == 0 && run["rows_written"] == scene.rows;
         self.check("--derive filled and verified every row, and made none", is_silent)?;
         Ok(json!({"plain": plain, "derive": {"records": records, "seconds": seconds}}))
@@ -140,7 +146,7 @@ impl Demo<'_> {
             let verify = format!("verify owner --db a.db --against {other}");
             are_equal &= self.command(scene, &verify)?["verdict"] == "equal";
         }
-        if let Some(bytes) = exported["bytes"].as_u64() {
+        if let Some(bytes) = exported["delta_bytes"].as_u64() {
             self.say(&format!("  the deltas have {}\n", units::bytes(bytes)))?;
         }
         self.check("all three replicas hold the same values", are_equal)?;
@@ -148,7 +154,9 @@ impl Demo<'_> {
     }
 
     fn convert_tags(&self, scene: &Scene<'_>) -> Result<(), Failure> {
-        self.say("\n== The list [\"urgent\",\"vip\"] becomes a set, while c keeps an old client\n")?;
+        self.say(
+            "\n== The list [\"urgent\",\"vip\"] becomes a set, while c keeps an old client\n",
+        )?;
         let [a, b, c] = &scene.replicas;
         a.write(b, r#"INSERT INTO projects VALUES (7, '["urgent","vip"]')"#)?;
         a.send(c)?;
@@ -166,7 +174,9 @@ impl Demo<'_> {
     }
 
     fn remove_tag(&mut self, scene: &Scene<'_>) -> Result<(), Failure> {
-        self.say("\n== A user removes \"urgent\" on a; the old client on c saves its list again\n")?;
+        self.say(
+            "\n== A user removes \"urgent\" on a; the old client on c saves its list again\n",
+        )?;
         let [a, b, c] = &scene.replicas;
         a.write(b, "INSERT INTO tag_removes SELECT dot FROM tag_adds WHERE element = 'urgent'")?;
         let old_list = r#"["vip","urgent"]"#;

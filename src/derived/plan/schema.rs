@@ -35,7 +35,8 @@ pub struct SchemaStatement {
 impl SchemaStatement {
     /// Whether it is the `CREATE TABLE` of `table`.
     pub(super) fn creates(&self, table: &str) -> bool {
-        self.table.eq_ignore_ascii_case(table) && ParsedSql::new(&self.sql).has_phrase("create table")
+        self.table.eq_ignore_ascii_case(table)
+            && ParsedSql::new(&self.sql).has_phrase("create table")
     }
 }
 
@@ -55,7 +56,8 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
         match change {
             Change::Column(change) => {
                 let table = read(&change.table)?;
-                let (name, constraints) = (ident(&change.column), migration.column_constraints(index));
+                let (name, constraints) =
+                    (ident(&change.column), migration.column_constraints(index));
                 let definition = format!("{name} {}{constraints}", change.type_name);
                 let column = (&change.column, definition.trim_end());
                 add_column(&conn, &mut statements, &table, column, corrosion)?;

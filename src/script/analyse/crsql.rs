@@ -21,9 +21,11 @@ pub(crate) fn with_stand_ins<T, E: From<DbError>>(
     for name in statement.crsql_functions() {
         let exists = "SELECT 1 FROM pragma_function_list WHERE name = ?1";
         if !scratch.has(WHAT, exists, [name])? {
-            scratch.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, |_| {
-                Err::<i64, _>(rusqlite::Error::InvalidQuery)
-            }).doing(WHAT)?;
+            scratch
+                .create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, |_| {
+                    Err::<i64, _>(rusqlite::Error::InvalidQuery)
+                })
+                .doing(WHAT)?;
             imitated.push(name);
         }
     }

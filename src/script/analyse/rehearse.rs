@@ -166,7 +166,8 @@ pub(crate) fn rehearse(
                     Step::new(position, statement.clone(), statement.text.clone(), How::default());
                 let has_begun = has_begun && position == first;
                 super::crsql::with_stand_ins(scratch, statement, |scratch| {
-rehearse_one(scratch, functions, Step { reads_attached, ..step }, has_begun)})
+                    rehearse_one(scratch, functions, Step { reads_attached, ..step }, has_begun)
+                })
             });
             step.and_then(|step| check_has_modules(step, &missing)).map_err(|refusal| {
                 let line = faulty_line(scratch, functions, statement, &refusal);

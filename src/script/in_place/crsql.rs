@@ -126,7 +126,8 @@ fn apply<'s>(
             implied.map_or(Ok(()), |table| call_implied(conn, unit, Control::BeginAlter, table))?;
             let alone = std::slice::from_ref(step);
             written.extend(locked::apply(conn, ledger, alone, &mut |_, _| Ok(()))?);
-            implied.map_or(Ok(()), |table| call_implied(conn, unit, Control::CommitAlter, table))?;
+            implied
+                .map_or(Ok(()), |table| call_implied(conn, unit, Control::CommitAlter, table))?;
         } else {
             for one in &calls {
                 note_permanent(conn, ledger, step, one)?;

@@ -45,7 +45,7 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     }
     let is_local = |step: &&Step| {
         step.rebuild.is_none()
- && replicated::begins_unit(runner.job.conn(), step).is_ok_and(|begins| !begins)
+            && replicated::begins_unit(runner.job.conn(), step).is_ok_and(|begins| !begins)
             && replicated::written(runner.job.conn(), step).is_ok_and(|table| table.is_none())
     };
     let local = 1 + steps[1..neighbours(steps).max(1)].iter().take_while(is_local).count();

@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use super::once::Claim;
+use super::once::{Claim, ForeignClaims};
 use super::{ReplicatedTables, cost, derive, records_per_row, trial, way, written_tables};
 use crate::db::crdt::crsqlite::damage::{self, Damage, UNIQUE_STOPS_MERGES};
 use crate::db::crdt::crsqlite::{CrTable, misfit};
@@ -47,7 +47,7 @@ pub(crate) fn check(
         environment,
         tables: ReplicatedTables::read(conn)?,
         repaired: Vec::new(),
-        claim: Claim::of_another_replica(conn, migration, options)?,
+        claims: ForeignClaims::read(conn, migration, options)?,
         is_derivable: derive::is_derivable(conn, migration),
         has_altered: false,
     };
@@ -82,7 +82,7 @@ struct Checker<'c> {
     tables: ReplicatedTables,
     /// The tables that have got new triggers from earlier statements, in lower case.
     repaired: Vec<String>,
-    claim: Option<Claim>,
+    claims: ForeignClaims,
     is_derivable: bool,
     /// Whether an earlier statement has changed the replicated schema.
     has_altered: bool,
@@ -128,7 +128,7 @@ impl Checker<'_> {
         let Some(table) = written_tables(step).find(|one| self.tables.is_recording(one)) else {
             return Ok(());
         };
-        self.check_write().map_err(|Refusal(problem)| {
+        self.check_write(step).map_err(|Refusal(problem)| {
             Refusal(format!("table {} is replicated: {problem}", ident(table)))
         })
     }
@@ -201,12 +201,12 @@ impl Checker<'_> {
     }
 
     /// Refuses a write that this process cannot have replicated, or that another replica has made.
-    fn check_write(&self) -> Result<(), Refusal> {
+    fn check_write(&self, step: &Step) -> Result<(), Refusal> {
         if self.options.user_triggers_skipped {
             let problem = "its change records come from triggers; leave out --user-triggers skip";
             return Err(Refusal(problem.to_owned()));
         }
-        if let Some(Claim { site, .. }) = &self.claim {
+        if let Some(Claim { site, .. }) = self.claims.at(step.position) {
             return Err(Refusal(format!(
                 "replica {site} has run a file of this name, so this statement may change its rows \
                  a second time; run the file there, or pass --run-again"

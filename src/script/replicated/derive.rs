@@ -24,8 +24,8 @@ use crate::migration::script::clauses::Body;
 use crate::migration::script::crsql::Control;
 use crate::migration::script::{Action, Ddl, Statement, is_stored_sql};
 use crate::migration::translated::{self, TranslatedChange};
-use crate::script::analyse::{Batched, Refusal};
 use crate::script::analyse::rehearse::{refused, statements};
+use crate::script::analyse::{Batched, Refusal};
 
 /// Translates the SQL `file`; returns the stored translation if the database has begun with one.
 pub(crate) fn derive(conn: &Connection, file: &Migration, skips_errors: bool) -> Result<Migration> {

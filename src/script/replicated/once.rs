@@ -4,8 +4,10 @@
 //! Where the fleet's tables exist, a replica claims a file before its first replicated write, with
 //! a row of `dotfill_replicas`: `migration` is `sql 1 ID`, `node` its site id in hexadecimal, and
 //! `digest` that of the file. Its rollback empties the digest. A claim is no lock: two replicas
-//! that begin before they hear of each other both write.
+//! that begin before they hear of each other both write. Each member of a group has its own claim,
+//! because replicas that deploy at different times form different groups.
 
+use std::ops::Range;
 use std::path::Path;
 
 use rusqlite::Connection;
@@ -46,14 +48,37 @@ impl Claim {
             Ok(Self { site: row.get(0)?, is_same_file: row.get(1)?, is_own: row.get(2)? })
         })
     }
+}
 
-    /// The claim that keeps this replica from writing.
-    pub fn of_another_replica(
+/// The claims that keep this replica from writing, each with the positions of its statements.
+pub(super) struct ForeignClaims(Vec<(Range<usize>, Claim)>);
+
+impl ForeignClaims {
+    pub fn read(
         conn: &Connection,
         migration: &Migration,
         options: &RunOptions,
-    ) -> Result<Option<Self>, DbError> {
-        Ok(Self::read(conn, migration)?.filter(|claim| !claim.is_own && !options.sql.run_again))
+    ) -> Result<Self, DbError> {
+        let mut claims = Vec::new();
+        for (file, positions) in files(migration) {
+            let claim =
+                Claim::read(conn, file)?.filter(|one| !one.is_own && !options.sql.run_again);
+            claims.extend(claim.map(|claim| (positions, claim)));
+        }
+        Ok(Self(claims))
+    }
+
+    /// The claim on the statement at `position`.
+    pub fn at(&self, position: usize) -> Option<&Claim> {
+        self.0.iter().find(|(positions, _)| positions.contains(&position)).map(|(_, claim)| claim)
+    }
+}
+
+/// The file, or the members of a group, with the positions of their statements.
+fn files(migration: &Migration) -> Vec<(&Migration, Range<usize>)> {
+    match migration.members() {
+        [] => vec![(migration, 0..usize::MAX)],
+        members => members.iter().map(|one| (&one.file, one.positions.clone())).collect(),
     }
 }
 
@@ -65,29 +90,37 @@ pub(crate) fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
     }
 
     let mut tables = ReplicatedTables::read(conn)?;
-    let makes_records = steps.iter().any(|step| {
-        tables.follow(&step.statement);
-        written_tables(step).any(|table| tables.is_recording(table))
-    });
-    if makes_records { write(job, db::hex(&job.migration.digest)) } else { Ok(()) }
-}
-
-/// Withdraws this replica's claim, after a rollback.
-pub(crate) fn release(job: &Job<'_>) -> Result<(), DbError> {
-    match Claim::read(job.conn(), job.migration)? {
-        Some(claim) if claim.is_own => write(job, String::new()),
-        _ => Ok(()),
+    for (file, positions) in files(job.migration) {
+        let mut makes_records = false;
+        for step in steps.iter().filter(|step| positions.contains(&step.position)) {
+            tables.follow(&step.statement);
+            makes_records |= written_tables(step).any(|table| tables.is_recording(table));
+        }
+        if makes_records {
+            write(job, file, db::hex(&file.digest))?;
+        }
     }
+    Ok(())
 }
 
-fn write(job: &Job<'_>, digest: String) -> Result<(), DbError> {
+/// Withdraws this replica's claims, after a rollback.
+pub(crate) fn release(job: &Job<'_>) -> Result<(), DbError> {
+    for (file, _) in files(job.migration) {
+        if Claim::read(job.conn(), file)?.is_some_and(|claim| claim.is_own) {
+            write(job, file, String::new())?;
+        }
+    }
+    Ok(())
+}
+
+fn write(job: &Job<'_>, file: &Migration, digest: String) -> Result<(), DbError> {
     let (conn, options) = (job.conn(), job.options);
     let has_agent = environment(conn)?.corrosion;
     let library: Option<&Path> = options.crsqlite.as_deref().filter(|_| !has_agent);
     let cluster = Cluster::of(&job.db, options.agent.as_deref(), library)?;
 
     let site: String = conn.value(WHAT, OWN_SITE, [])?;
-    cluster.report(&key(job.migration), &site, &[("digest", Datum::Text(digest.into()))])
+    cluster.report(&key(file), &site, &[("digest", Datum::Text(digest.into()))])
 }
 
 fn key(migration: &Migration) -> String {

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use rusqlite::Connection;
 
 use super::ReplicatedTables;
-use super::once::Claim;
+use super::once::{Claim, ForeignClaims};
 use crate::db::crdt::crsqlite::column::declared_column;
 use crate::db::crdt::environment;
 use crate::db::quote::text;
@@ -29,23 +29,23 @@ pub(crate) fn local_share<'m>(
         return Ok(Cow::Borrowed(migration));
     }
 
-    let claim = Claim::of_another_replica(conn, migration, options)?;
-    let claim = claim.filter(|claim| claim.is_same_file);
+    let claims = ForeignClaims::read(conn, migration, options)?;
     let ledger = Ledger::read(conn, migration.id.as_str())?;
-    let begun = ledger.and_then(|ledger| ledger.current).map(|current| current.digest);
-    let mut tables = ReplicatedTables::read(conn)?;
+    let begun = ledger.filter(|ledger| ledger.current.is_some()).map(|ledger| ledger.done.len());
+    let (mut tables, mut position) = (ReplicatedTables::read(conn)?, 0);
 
     Ok(Cow::Owned(migration.retaining(|statement| {
         if environment.corrosion && is_made_by_agent(conn, &tables, statement) {
             skip(statement, "the Corrosion agent has made this change");
-        } else if let Some(Claim { site, .. }) = &claim
+        } else if let Some(Claim { site, is_same_file: true, .. }) = claims.at(position)
             && statement.action == Action::Rows
             && tables.is_recording(&statement.text.clauses().table)
-            && begun.as_ref() != Some(&statement.digest)
+            && begun != Some(position)
         {
             skip(statement, &format!("replica {site} sends these"));
         }
         tables.follow(statement);
+        position += 1;
         true
     })))
 }

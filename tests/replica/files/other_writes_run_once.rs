@@ -1,6 +1,7 @@
 //! A write that travels in change records says so, and a second replica does not repeat it.
 
 use super::scene::Scene;
+use crate::common::{dotfill, extension};
 use crate::crsqlite::fleet::Service;
 
 #[test]
@@ -41,4 +42,20 @@ fn a_second_replica_makes_only_the_schema_change() {
     scene.replicate();
     scene.write_file("UPDATE t SET n = n * 100");
     scene.with_extension("run", 1, &[]).expect_code(2).expect_words(&["--run-again"]);
+}
+
+#[test]
+fn also_if_it_runs_the_file_in_a_group() {
+    let scene = Scene::new(2, 3, "UPDATE t SET n = n * 10");
+    (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
+    scene.with_extension("run", 0, &[]).expect_complete();
+    scene.replicate();
+
+    std::fs::write(scene.path("n.sql"), "UPDATE t SET n = n + 1").unwrap();
+    let (folder, library) = (scene.path(""), extension().to_str().unwrap());
+    for on in [1, 0] {
+        dotfill(&["run", &folder, "--db", &scene.db(on), "--crsqlite", library]).expect_code(0);
+        scene.replicate();
+    }
+    scene.assert_everywhere("SELECT group_concat(n) FROM t", "11,21,31");
 }

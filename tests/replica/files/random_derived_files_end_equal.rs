@@ -71,7 +71,9 @@ impl History {
 
         match self.dice.below(10) {
             0 | 1 => write(format!("UPDATE t SET n = {n} WHERE id % 7 = {id} % 7")),
-            2 => write(format!("INSERT INTO t (id, config, n) VALUES (100 + {number}, '{{}}', {n})")),
+            2 => {
+                write(format!("INSERT INTO t (id, config, n) VALUES (100 + {number}, '{{}}', {n})"))
+            }
             3 => write(format!("DELETE FROM t WHERE id = {id}")),
             4..=6 => self.claim(on, number),
             7 => self.run_and_kill(on),
@@ -108,7 +110,8 @@ impl History {
     /// What plain SQL makes of the final sources of the first rows, with the users' writes.
     fn model(&self) -> Vec<Vec<Value>> {
         let replica = self.scene.replica(0);
-        let copy = format!("CREATE TEMP TABLE t AS SELECT id, config, n FROM main.t WHERE id <= {ROWS}");
+        let copy =
+            format!("CREATE TEMP TABLE t AS SELECT id, config, n FROM main.t WHERE id <= {ROWS}");
         replica.run(&copy, []);
         for (at, (statements, _)) in self.columns.iter().enumerate() {
             replica.execute_batch(statements).unwrap();
@@ -126,7 +129,8 @@ fn with_writes_in_flight_and_kills() {
         let mut dice = Dice(seed);
         let columns = random_columns(&mut dice);
         let file: String = columns.iter().map(|(sql, _)| format!("{sql}\n")).collect();
-        let mut history = History { scene: Scene::new(3, ROWS, &file), dice, columns, claims: Vec::new() };
+        let mut history =
+            History { scene: Scene::new(3, ROWS, &file), dice, columns, claims: Vec::new() };
         (1..=40).for_each(|number| history.step(number));
 
         let (scene, case) = (&history.scene, format!("seed {seed}:\n{file}"));
@@ -143,7 +147,10 @@ fn with_writes_in_flight_and_kills() {
         );
         for on in 0..3 {
             assert_eq!(scene.rows(on), scene.rows(0), "{case}");
-            assert!(scene.replica(on).value::<usize>(&records, []) <= history.claims.len(), "{case}");
+            assert!(
+                scene.replica(on).value::<usize>(&records, []) <= history.claims.len(),
+                "{case}"
+            );
         }
     }
 }

@@ -19,7 +19,8 @@ fn assert_replicates(scene: &Scene) {
 fn an_alter_is_written_or_implied() {
     let rebuild = "CREATE TABLE x (id INTEGER NOT NULL PRIMARY KEY, config TEXT, n REAL);
                    INSERT INTO x SELECT * FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t";
-    let bare = ["ALTER TABLE T ADD c DEFAULT 4", "ALTER TABLE t RENAME n TO m", "ALTER TABLE t DROP n"];
+    let bare =
+        ["ALTER TABLE T ADD c DEFAULT 4", "ALTER TABLE t RENAME n TO m", "ALTER TABLE t DROP n"];
     let inside = [rebuild, "CREATE INDEX i ON t (n)", "ALTER TABLE t ADD c; UPDATE t SET c = n"];
     let files = bare.into_iter().chain(inside).map(|sql| (alter(sql), sql));
 

@@ -30,7 +30,9 @@ pub fn file(options: &Options) -> Outcome<String> {
 
     let emptied = schema::key(3);
     touch(&fleet.nodes[0].api, 2, "app", "moved")?;
-    fleet.nodes[1].api.execute(&format!("UPDATE machines SET owner = NULL WHERE id = '{emptied}'"))?;
+    fleet.nodes[1]
+        .api
+        .execute(&format!("UPDATE machines SET owner = NULL WHERE id = '{emptied}'"))?;
     rest(&mut fleet)?;
     drain(&fleet)?;
 
@@ -47,7 +49,10 @@ pub fn file(options: &Options) -> Outcome<String> {
 /// A file that cannot be derived is run on each node in turn, and only the first one writes.
 fn convert_once(fleet: &mut Fleet) -> Outcome<()> {
     fleet.migration = fleet.migration.with_file_name("marks.sql");
-    std::fs::write(&fleet.migration, "UPDATE machines SET note = note || '!' WHERE id < 'm0000010'")?;
+    std::fs::write(
+        &fleet.migration,
+        "UPDATE machines SET note = note || '!' WHERE id < 'm0000010'",
+    )?;
 
     let mut written = 0;
     for number in 0..fleet.nodes.len() {

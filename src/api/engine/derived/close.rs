@@ -148,7 +148,8 @@ fn drain_last(conn: &Connection, prepared: &mut [Ready]) -> Result<bool> {
                     done.postponed,
                     ready.change().table
                 );
-                let remedy = "repeat the command once replication has caught up, or write those sources";
+                let remedy =
+                    "repeat the command once replication has caught up, or write those sources";
                 return Err(RunError::refused(id, problem, remedy));
             }
             notes += done.notes;

@@ -41,7 +41,8 @@ pub(crate) fn has_triggers(conn: &Connection, table: &str) -> Result<bool, DbErr
 
 /// Describes a table that has cr-sqlite's triggers but no clock table of a known name.
 pub(super) fn unknown_layout(conn: &Connection) -> Result<Option<String>, DbError> {
-    let (known, triggers) = (clocked_tables(conn)?, Objects::triggers(conn).matching("*__crsql_*trig"));
+    let (known, triggers) =
+        (clocked_tables(conn)?, Objects::triggers(conn).matching("*__crsql_*trig"));
     let mut tables = triggers.all()?.into_iter().map(|trigger| trigger.table);
     let table = tables.find(|table| !known.iter().any(|one| one.eq_ignore_ascii_case(table)));
     Ok(table.map(|table| {

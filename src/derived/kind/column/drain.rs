@@ -103,10 +103,14 @@ impl<'a> Cells<'a> {
             let row = NotedRow { key, position: &position, cell: &cell };
             match (owner, batch.then) {
                 (Cell::User, _) => {}
-                (owner, Then::Derive) => match self.derive(batch, &row, owner, &mut drained.counters) {
-                    Err(RunError::Row { .. }) if self.postpone(batch, &row)? => drained.postponed += 1,
-                    derived => derived?,
-                },
+                (owner, Then::Derive) => {
+                    match self.derive(batch, &row, owner, &mut drained.counters) {
+                        Err(RunError::Row { .. }) if self.postpone(batch, &row)? => {
+                            drained.postponed += 1
+                        }
+                        derived => derived?,
+                    }
+                }
                 (_, Then::Clear) => {
                     self.set(conn, &position, &self.emptied(conn, &position)?)?;
                     if let (Some(clock), Strategy::Derive) = (&self.clock, self.target.strategy) {

@@ -101,7 +101,9 @@ impl Target {
         let not_null = self.table.column(&self.column).is_some_and(|column| column.not_null);
         match &self.default {
             _ if self.overwrite && self.layout.is_plain() => None,
-            Some(default) if self.fill_default || not_null || !self.fill_null => Some(default.to_string()),
+            Some(default) if self.fill_default || not_null || !self.fill_null => {
+                Some(default.to_string())
+            }
             _ if not_null => None,
             _ => Some("NULL".to_owned()),
         }

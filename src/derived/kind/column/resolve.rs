@@ -212,7 +212,8 @@ fn check_corrosion(
     let reload = format!(
         "add `{}` to table {} in the schema files of every node and reload every agent \
          (`corrosion reload`), then run dotfill on each node",
-        format!("{} {}{}", change.column, change.type_name, at.0.column_constraints(at.1)).trim_end(),
+        format!("{} {}{}", change.column, change.type_name, at.0.column_constraints(at.1))
+            .trim_end(),
         table.name
     );
     if !existing {

@@ -89,7 +89,8 @@ impl Schema for Target {
             let constraints = migration.column_constraints(change.position);
             // cr-sqlite does not know generated columns: its triggers stay as they are.
             if self.layout.is_plain() || self.strategy == Strategy::Generated {
-                conn.execute_batch(&(self.add_sql() + &constraints)).doing(format!("add a column to {table}"))?;
+                conn.execute_batch(&(self.add_sql() + &constraints))
+                    .doing(format!("add a column to {table}"))?;
             } else {
                 add_column(conn, &self.table, &(definition(self) + &constraints))?;
             }

@@ -202,11 +202,8 @@ impl<'a> FillSql<'a> {
             Some(_) if !target.fill_null => target.holds_default(&column),
             _ => target.is_empty(&column),
         };
-        let which = format!(
-            "{} AND NOT ({is_cleared}){}",
-            self.within(),
-            target.unclaimed(Filter::ALL)
-        );
+        let which =
+            format!("{} AND NOT ({is_cleared}){}", self.within(), target.unclaimed(Filter::ALL));
         target.set(&target.emptied().unwrap_or(column), &which)
     }
 

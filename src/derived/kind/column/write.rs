@@ -262,7 +262,9 @@ impl Batch<'_> {
     }
 
     fn fail_unless_incomplete(&self, at: &Position, error: DbError) -> Result<()> {
-        if error.is_row_error() && self.target.postpone_if_incomplete(self.conn, at, Found::InFill)? {
+        if error.is_row_error()
+            && self.target.postpone_if_incomplete(self.conn, at, Found::InFill)?
+        {
             return Ok(());
         }
         Err(row_failed(self.conn, self.target, at, error))

@@ -52,7 +52,9 @@ impl Cell<'_> {
         let mut found = Emptiness::default();
         for test in operands(tokens, unwrapped(tokens, term), "or") {
             let Span { start, end } = unwrapped(tokens, test);
-            tokens.column_name(&(start..start + 1)).filter(|one| one.eq_ignore_ascii_case(self.name))?;
+            tokens
+                .column_name(&(start..start + 1))
+                .filter(|one| one.eq_ignore_ascii_case(self.name))?;
 
             let is = |words| end > start + 1 && tokens.skip(start + 1, words) == end;
             if is("is null") || is("isnull") {

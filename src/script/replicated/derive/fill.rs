@@ -128,7 +128,9 @@ impl<'f> Fill<'f> {
                 "it overwrites the values that {name} has; to fill only its empty cells, add \
                  WHERE {is_empty}"
             )),
-            Some(asked) if self.has_value() && (asked.default || !is_new && self.default.is_some()) => {
+            Some(asked)
+                if self.has_value() && (asked.default || !is_new && self.default.is_some()) =>
+            {
                 refuse(format!("it reads what the file has written to {name}; use one CASE"))
             }
             Some(asked) if !self.has_value() && self.default.is_some() && !asked.default => {

@@ -88,7 +88,12 @@ impl Fit {
     }
 
     /// Begins change number `index`, as [`create`] does. The changes before it in the order have begun.
-    pub fn begin(&self, conn: &Connection, migration: &Migration, index: usize) -> Result<(Subject, ChangeRow)> {
+    pub fn begin(
+        &self,
+        conn: &Connection,
+        migration: &Migration,
+        index: usize,
+    ) -> Result<(Subject, ChangeRow)> {
         let what = "add a column and its triggers";
         if let Some((Prepared { subject, change }, statements)) = self.begun[index].get() {
             statements.iter().try_for_each(|sql| conn.execute_batch(sql)).doing(what)?;
