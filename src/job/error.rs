@@ -272,6 +272,10 @@ pub enum RunError {
     #[doc(hidden)]
     #[error("an index does not fit the copy of its table")]
     IndexNotInherited,
+    /// Internal: the step with this number would treat a later write differently at the present time.
+    #[doc(hidden)]
+    #[error("the application has written rows that are newer than the file's 'now'")]
+    InstantOutdated(usize),
 }
 
 /// Separates a requested stop (the inner error) from a failure (the outer one).

@@ -81,6 +81,17 @@ impl Equipment {
     }
 }
 
+/// The time `ahead_ms` from now, in the form of [`Equipment::now`].
+pub(crate) fn read_clock(ahead_ms: u64) -> String {
+    let time = jiff::Timestamp::now() + std::time::Duration::from_millis(ahead_ms);
+    time.strftime("%Y-%m-%d %H:%M:%S%.3f").to_string()
+}
+
+/// Makes `now` the instant of the next statements on an equipped connection.
+pub(crate) fn set_instant(conn: &Connection, now: &str) -> Result<(), DbError> {
+    Equipment { now: now.to_owned(), ..Equipment::default() }.register(conn).doing("set the time")
+}
+
 /// Some arguments of a call, encoded one after another.
 pub(crate) fn packed(call: &Context<'_>, arguments: std::ops::Range<usize>) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -27,6 +27,7 @@ use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::state::{self, ChangeRow, Counters, Phase};
+use crate::script::connection;
 
 /// How the locked way has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,6 +128,11 @@ pub(crate) fn apply<'s>(
     steps: &'s [Step],
     before: &mut dyn FnMut(&'s Step, &Ledger) -> Result<()>,
 ) -> Result<Vec<u64>> {
+    if steps.iter().any(|step| step.compares_now) && ledger.done.is_empty() {
+        ledger.now = connection::read_clock(0);
+        connection::set_instant(conn, &ledger.now)?;
+    }
+
     let (mut counts, mut edits) = (Counts::new(steps), SchemaEdits::default());
     let keeps_undo = can_roll_back_after(ledger, steps);
     if steps.iter().any(|step| step.as_run().ddl().is_some()) {

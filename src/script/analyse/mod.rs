@@ -15,6 +15,7 @@ pub(crate) mod keyless;
 pub(crate) mod lookups;
 pub(crate) mod nested_json;
 pub(crate) mod order;
+mod present;
 pub(crate) mod queries;
 pub(crate) mod query;
 mod quotes;

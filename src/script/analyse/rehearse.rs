@@ -201,6 +201,7 @@ pub(crate) fn rehearse(
     settings::drop_temporary_objects(scratch)?;
     attached::detach_all(scratch)?;
     references::mark_dangling(scratch, &mut steps)?;
+    super::present::mark_comparisons(&mut steps);
     for (step, children) in steps.iter_mut().zip(cascades) {
         references::warn_of_cascade(scratch, step, &children)?;
     }

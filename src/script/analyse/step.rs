@@ -34,6 +34,8 @@ pub(crate) struct Step {
     pub prefers_one_transaction: bool,
     /// Whether it calls the user's functions.
     pub calls_functions: bool,
+    /// Whether it compares values with the present time: see [`super::present`].
+    pub compares_now: bool,
     /// Whether it reads an attached database. [`Self::reads`] has only the names of those tables.
     pub reads_attached: bool,
     /// If the file rolls it back, what it does until then.
@@ -76,6 +78,7 @@ impl Step {
             not_in_place: None,
             prefers_one_transaction: false,
             calls_functions: false,
+            compares_now: false,
             reads_attached: false,
             trial: None,
             dangling: Vec::new(),

@@ -6,6 +6,7 @@
 //! A statement leaves a row alone if the application
 //! - has inserted it, or has changed a cell that the statement sets;
 //! - has changed a cell after an earlier statement read that cell; for a `DELETE`, any cell of a row that was read;
+//! - has changed a cell that the statement reads, if the statement compares with `'now'`;
 //! - has made an earlier statement leave it alone.
 
 mod drain;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::write_log::{WriteLog, label};
 use crate::db::keys::parameters;
 use crate::db::{self, Datum, DbError, Position, Range, ScanKey, Sql, Table};
+use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::key::Key;
 use crate::script::ledger::Ledger;
@@ -70,12 +72,13 @@ pub(crate) struct Pass {
     driver: String,
     reads: BTreeSet<String>,
     sets: BTreeSet<String>,
+    compares_now: bool,
     pub frontier: Frontier,
 }
 
 impl Pass {
     /// `None` for a statement without a driver.
-    pub fn new(position: usize, batched: &Batched, frontier: Frontier) -> Option<Self> {
+    pub fn new(step: &Step, batched: &Batched, frontier: Frontier) -> Option<Self> {
         let driver = batched.driver()?.name.clone();
         let reads = batched
             .reads()
@@ -85,7 +88,8 @@ impl Pass {
             .map(|name| label(name))
             .collect();
         let sets = batched.query.sets.iter().map(|name| label(name)).collect();
-        Some(Self { position, verb: batched.verb, driver, reads, sets, frontier })
+        let Step { position, compares_now, .. } = *step;
+        Some(Self { position, verb: batched.verb, driver, reads, sets, compares_now, frontier })
     }
 
     /// Why the statement leaves a row alone, if it does.
@@ -96,6 +100,8 @@ impl Pass {
             Some("inserted by the application")
         } else if !mark.changed.is_disjoint(&self.sets) {
             Some("the application changed a cell that the statement sets")
+        } else if self.compares_now && !mark.changed.is_disjoint(&self.reads) {
+            Some("the application changed it after the instant that 'now' is")
         } else if mark.is_held || self.verb == Verb::Delete && mark.is_behind {
             Some("changed after an earlier statement read it, or left alone by one")
         } else {

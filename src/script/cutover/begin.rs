@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use super::analyse::file::PlannedFile;
 use super::analyse::survey::Survey;
 use super::special::counters::Counters;
-use super::special::{assigned_ids, inherited_indexes, utf16};
+use super::special::{assigned_ids, inherited_indexes, instant, utf16};
 use super::state::{self, CopyProgress, Rollback, Scope, State, UnchangedIndexes, VERSION};
 use super::tables::CutoverTables;
 use super::tables::activity::Activity;
@@ -16,7 +16,7 @@ use super::{clean_up, copy, pace};
 use crate::db::Sql;
 use crate::job::error::Result;
 use crate::script::analyse::rehearse::Step;
-use crate::script::connection::Equipment;
+use crate::script::connection::{Equipment, read_clock, set_instant};
 use crate::script::runner::Runner;
 
 /// A run catches up with fewer images than these, however small the tables are.
@@ -168,8 +168,15 @@ fn begin_new<'c>(
         counters.create(conn, ledger)?;
         state.filled.version = conn.setting("schema_version")?;
         ledger.cutover = Some(state);
+        if instant::is_compared(file.steps) {
+            ledger.now = read_clock(0);
+        }
         Ok(())
     })?;
     runner.job.pace.after_transaction(done, 0);
+    if instant::is_compared(file.steps) {
+        set_instant(runner.job.conn(), &runner.ledger.now)?;
+        runner.job.pace.readers.close_idle();
+    }
     Ok(counters)
 }

@@ -6,17 +6,20 @@ use super::analyse::survey::Survey;
 use super::begin::{self, Begun};
 use super::catch_up::checking::Checker;
 use super::catch_up::{CatchUp, duplicates, repeat};
+use super::index_types::StepId;
 use super::shortcut::Shortcuts;
 use super::slice::SliceRunner;
 use super::slice::failure::advise_on_random_values;
-use super::special::{assigned_ids, dangling, inherited_indexes, kept_records, search_index};
+use super::special::{
+    assigned_ids, dangling, inherited_indexes, instant, kept_records, search_index,
+};
 use super::state::{self, Scope, Stage, Verification};
 use super::switch::{self, Around};
 use super::tables::CutoverTables;
 use super::tables::activity::ProgressOf;
 use super::tables::writer::CopyWriter;
 use super::verify::answers::Answers;
-use super::verify::{self, drift, prove};
+use super::verify::{self, confirm, drift, prove};
 use super::{clean_up, copy};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
@@ -24,23 +27,30 @@ use crate::script::analyse::rehearse::{Step, place};
 use crate::script::ledger::proof::{self, Record};
 use crate::script::runner::Runner;
 
+/// How often the stages run for a later instant, and how often after a failure that has vanished.
+const ATTEMPTS_MAX: usize = 3;
+
 /// How a cut-over has ended.
 #[must_use]
 pub(crate) enum Outcome {
     Switched,
     /// The application kept writing what the copies depend on. They are discarded.
     Overtaken,
-    /// A shortcut did not apply and is discarded, and the tables cannot be copied.
+    /// The rows have shown that the file has no online way. The copies are discarded.
     Impossible(Obstacle),
 }
 
-/// How one pass through the stages has ended. Each reason for another pass occurs at most once.
+/// How one pass through the stages has ended.
 enum Attempt {
     Ended(Outcome),
     /// The shortcut does not apply. The reason follows "because".
     NeedsCopies(&'static str),
     /// The copies cannot inherit their indexes.
     NeedsIndexes,
+    /// This step needs a later `'now'` than the copies have.
+    NeedsInstant(StepId),
+    /// Slices have failed, but the file succeeds on a snapshot.
+    Unconfirmed(RunError),
 }
 
 /// Runs `steps`, which are the ledger's next statements, as one cut-over.
@@ -54,17 +64,25 @@ pub(crate) fn run(
     around: Option<Around<'_>>,
 ) -> Result<Outcome> {
     runner.job.pace.wal.checkpointer().beside(|| {
-        let mut with_copies = None;
+        let (mut with_copies, mut instants, mut failures) = (None, 1, Vec::new());
         loop {
             let survey = with_copies.as_ref().unwrap_or(survey);
             match attempt(runner, steps, survey, around)? {
-                Attempt::Ended(outcome) => {
-                    match outcome {
-                        Outcome::Switched => clean_up::tidy(runner)?,
-                        Outcome::Overtaken | Outcome::Impossible(_) => clean_up::discard(runner)?,
-                    }
-                    return Ok(outcome);
+                Attempt::Ended(outcome) => return end(runner, outcome),
+                Attempt::NeedsInstant(step) if instants == ATTEMPTS_MAX => {
+                    return end(runner, Outcome::Impossible((step, instant::OUTDATED.to_owned())));
                 }
+                Attempt::NeedsInstant(step) => {
+                    instants += 1;
+                    discard_outdated(runner, &steps[step])?;
+                }
+                // The application may have corrected the row. If not, the same slice fails again.
+                Attempt::Unconfirmed(error) if failures.contains(&error.to_string()) => {
+                    let obstacle = confirm::describe_obstacle(runner.job.migration, steps, &error);
+                    return end(runner, Outcome::Impossible(obstacle));
+                }
+                Attempt::Unconfirmed(error) if failures.len() == ATTEMPTS_MAX => return Err(error),
+                Attempt::Unconfirmed(error) => failures.push(error.to_string()),
                 Attempt::NeedsCopies(why) => {
                     let survey = plan_copies(runner, steps, why)?;
                     if let Some(obstacle) = survey.plan.obstacle {
@@ -80,6 +98,23 @@ pub(crate) fn run(
             }
         }
     })
+}
+
+fn end(runner: &mut Runner<'_, '_>, outcome: Outcome) -> Result<Outcome> {
+    match outcome {
+        Outcome::Switched => clean_up::tidy(runner)?,
+        Outcome::Overtaken | Outcome::Impossible(_) => clean_up::discard(runner)?,
+    }
+    Ok(outcome)
+}
+
+fn discard_outdated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+    runner.job.monitor.warn(&format!(
+        "{}: this statement compares with 'now', and the application has written rows since the \
+         copy began: the copy begins again; compare with a fixed time to avoid that",
+        place(runner.job.migration, &step.statement)
+    ));
+    clean_up::discard(runner)
 }
 
 /// Discards a shortcut that does not apply, and plans `steps` without one.
@@ -113,9 +148,14 @@ fn attempt(
     let scope = if around.is_some() { Scope::Rebuild } else { Scope::File };
     let initial = begin::initial_state(runner, survey, steps, &equipment, scope);
     let tables = CutoverTables::new(file.plan, &runner.ledger, &initial);
-    let slices = SliceRunner::new(runner.job, file, &equipment, &survey.functions, &tables)?;
-    let outcome = begin::begin_or_continue(runner, file, survey, &tables, initial)
-        .and_then(|begun| run_stages(runner, &slices, &tables, begun, around));
+    let outcome =
+        begin::begin_or_continue(runner, file, survey, &tables, initial).and_then(|begun| {
+            // New copies may have a new instant.
+            let equipment = runner.ledger.equipment(runner.job.options);
+            let slices =
+                SliceRunner::new(runner.job, file, &equipment, &survey.functions, &tables)?;
+            run_stages(runner, &slices, &tables, begun, around)
+        });
     runner.job.pace.store_progress_by(None);
     match outcome {
         Ok(outcome) => Ok(Attempt::Ended(outcome)),
@@ -126,6 +166,10 @@ fn attempt(
         Err(RunError::IndexNotInherited) => Ok(Attempt::NeedsIndexes),
         Err(RunError::Statement { .. }) if !file.plan.shortened_steps().is_empty() => {
             Ok(Attempt::NeedsCopies("a statement fails, and only slices can name the row"))
+        }
+        Err(RunError::InstantOutdated(step)) => Ok(Attempt::NeedsInstant(step.into())),
+        Err(error) if around.is_none() && confirm::is_refuted(runner, file, survey, &error)? => {
+            Ok(Attempt::Unconfirmed(error))
         }
         Err(error) => {
             Err(advise_on_random_values(file, copy::name_failed_index(file, &tables, error)))

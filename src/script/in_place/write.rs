@@ -130,7 +130,7 @@ impl<'w> Writer<'w> {
     ) -> Option<Pass> {
         let checkpoint = change.checkpoint_position();
         Pass::new(
-            step.position,
+            step,
             batched,
             staged.map_or(Frontier::Through(checkpoint), |(last, _)| Frontier::Snapshot(last)),
         )

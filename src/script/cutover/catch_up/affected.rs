@@ -10,7 +10,7 @@ use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::input::SliceLimit;
 use crate::script::cutover::special::assigned_ids::{IdTracker, SpentRange};
-use crate::script::cutover::special::utf16;
+use crate::script::cutover::special::{instant, utf16};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::write_log::{self, Dirty, Images};
 
@@ -23,6 +23,19 @@ pub(super) struct Affected<'t> {
 }
 
 impl<'t> Affected<'t> {
+    /// Fails if the file's `'now'` is too old for these writes.
+    pub fn check_instant(
+        &self,
+        slices: &SliceRunner<'_>,
+        tables: &CutoverTables<'_>,
+        limit: &SliceLimit,
+    ) -> Result<()> {
+        instant::check_switch(slices.file(), &self.images)?;
+        self.dirty.iter_enumerated().try_for_each(|(at, dirty)| {
+            instant::check_copy(slices, &tables.copies[at], dirty, limit)
+        })
+    }
+
     /// Reads at most `images_max` images of each log, in one snapshot.
     pub fn read(
         slices: &SliceRunner<'_>,

@@ -61,8 +61,9 @@ struct LastRound<'l> {
 impl LastRound<'_> {
     fn take_writes(&self, ids: &IdTracker<'_>, limit: &SliceLimit) -> Result<bool> {
         let plan = self.slices.plan;
-        let Affected { images, dirty, .. } =
-            Affected::read(self.slices, self.tables, ids, LAST_IMAGES, limit)?;
+        let affected = Affected::read(self.slices, self.tables, ids, LAST_IMAGES, limit)?;
+        affected.check_instant(self.slices, self.tables, limit)?;
+        let Affected { images, dirty, .. } = affected;
         let is_small = |at: CopyId| {
             let mut nodes = plan.copies[at].flow.nodes.iter();
             nodes.all(|node| !plan.sources[node.source].is_large())

@@ -86,6 +86,7 @@ impl<'c> CatchUp<'c> {
         });
         let images = if takes_all { backlog } else { thresholds().round_images };
         let affected = Affected::read(slices, tables, &self.ids, images, &SliceLimit::default())?;
+        affected.check_instant(slices, tables, &SliceLimit::default())?;
         let mut whole = Vec::new();
         for (at, dirty) in affected.dirty.iter_enumerated() {
             self.ids.prepare_for(runner, at, dirty)?;

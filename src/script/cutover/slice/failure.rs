@@ -41,6 +41,12 @@ impl From<RowFailure> for RunError {
     }
 }
 
+/// The row and the cause in an `error` that was made from a [`RowFailure`].
+pub(crate) fn cause_of(error: &RunError) -> Option<&str> {
+    let RunError::Statement { problem, .. } = error else { return None };
+    problem.strip_suffix(REMEDY)?.rsplit_once("; ").map(|(cause, _)| cause)
+}
+
 /// Adds the remedy for a [`RowFailure`] that a random value may have caused. The next run would meet the same value: the seed
 /// gives it again, or a copy holds the duplicate.
 pub(crate) fn advise_on_random_values(file: PlannedFile<'_>, mut error: RunError) -> RunError {

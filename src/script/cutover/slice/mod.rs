@@ -153,6 +153,11 @@ impl<'w> SliceRunner<'w> {
         Self { loads_all: true, ..self.clone() }
     }
 
+    /// A runner whose slices have another instant.
+    pub fn with_equipment(&self, equipment: &'w Equipment) -> Self {
+        Self { equipment, ..self.clone() }
+    }
+
     /// A runner that executes `sql` in the snapshot of each slice, to add partitions to it.
     pub fn adding_partitions(&self, sql: &'w str) -> Self {
         Self { adds_values: sql, ..self.clone() }

@@ -23,7 +23,7 @@ const CLOSURE_VALUES: usize = 16_384;
 /// The rows of a copy for some values of its partition key.
 #[derive(Default)]
 pub(crate) struct Computed {
-    rows: RowBuffer,
+    pub rows: RowBuffer,
     pub skipped: Vec<Skipped>,
 }
 

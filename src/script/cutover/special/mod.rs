@@ -9,6 +9,7 @@
 //! | [`few_changes`] | a statement changes so few rows of a large table that it runs in the switch |
 //! | [`indexed_writes`] | a file cannot catch up, but indexes make it quick enough for the switch |
 //! | [`inherited_indexes`] | a copy takes over an index instead of building it |
+//! | [`instant`] | a statement compares values with `'now'` |
 //! | [`kept_records`] | a rebuild changes no stored value, so its table is only checked |
 //! | [`row_counts`] | a statement stores the number of rows of a large table |
 //! | [`search_index`] | the copy is an FTS5 table |
@@ -23,6 +24,7 @@ pub(super) mod dangling;
 pub(super) mod few_changes;
 pub(super) mod indexed_writes;
 pub(super) mod inherited_indexes;
+pub(super) mod instant;
 pub(super) mod kept_records;
 pub(super) mod row_counts;
 pub(super) mod search_index;

@@ -14,8 +14,10 @@ use super::analyse::file::PlannedFile;
 use super::catch_up::{CatchUp, repeat};
 use super::index_types::StepId;
 use super::pace;
+use super::special::instant;
 use crate::db::{self, Doing, Sql};
 use crate::job::error::Result;
+use crate::script::connection::read_clock;
 use crate::script::ledger::Ledger;
 use crate::script::locked::statement;
 use crate::script::runner::Runner;
@@ -75,6 +77,7 @@ fn try_switch(
         }
         let mut switch = |ledger: &mut Ledger| {
             let mut switch = Switch::new(conn, tables, file, &mut running);
+            switch.now = instant::is_compared(file.steps).then(|| read_clock(0));
             switch.run(ledger)?.map_or(Ok(()), |back| back.finish(conn))?;
             switch.record(ledger, options)?;
             counters.complete(conn, &switch.written)?;

@@ -27,6 +27,7 @@ use crate::script::cutover::analyse::layout::stored_index;
 use crate::script::cutover::analyse::lineage::{Kind, Operation, Role, Seed};
 use crate::script::cutover::analyse::plan::CopyLayout;
 use crate::script::cutover::index_types::{ObjectId, StepId};
+use crate::script::cutover::special::instant;
 use crate::script::cutover::special::{autoincrement, dangling, kept_records, search_index};
 use crate::script::cutover::state::{Rollback, Stage, Undo};
 use crate::script::cutover::tables::CutoverTables;
@@ -46,6 +47,9 @@ pub(super) struct Switch<'s> {
     hiding: Hiding,
     /// For each step, the rows that it has written here by a shortcut.
     pub written: Vec<u64>,
+    /// The time of the switch, if a statement compares with it. A rehearsal has none, so that it
+    /// agrees with the proof.
+    pub now: Option<String>,
 }
 
 impl<'s> Switch<'s> {
@@ -56,7 +60,15 @@ impl<'s> Switch<'s> {
         running: &'s mut StepId,
     ) -> Self {
         let (hiding, written) = (Hiding::new(file), vec![0; file.steps.len()]);
-        Self { conn, tables, file, running, heirs: Vec::new(), hiding, written }
+        Self { conn, tables, file, running, heirs: Vec::new(), hiding, written, now: None }
+    }
+
+    fn begin_step(&mut self, at: StepId, ledger: &Ledger) -> Result<()> {
+        *self.running = at;
+        if let Some(now) = &self.now {
+            instant::set_for_step(self.conn, self.file, at, (&ledger.now, now))?;
+        }
+        Ok(())
     }
 
     /// Returns what is left to do if the file is the way back from another.
@@ -83,7 +95,7 @@ impl<'s> Switch<'s> {
         let mut budget = plan.indexed.budget;
         let first_record = ledger.last_record(conn)?;
         for (at, step) in StepId::enumerate(steps) {
-            *self.running = at;
+            self.begin_step(at, ledger)?;
             self.hiding.prepare_step(conn, self.tables, at)?;
             let operations: Vec<_> =
                 plan.operations.iter().enumerate().filter(|(_, one)| one.step == at).collect();
@@ -108,7 +120,7 @@ impl<'s> Switch<'s> {
         kept_records::hand_over(conn, self.tables)?;
         self.exchange()?;
         for at in late {
-            *self.running = at;
+            self.begin_step(at, ledger)?;
             statement::run_whole(conn, ledger, &steps[at], (&mut counts, is_undoable))?;
         }
         settings::drop_temporary_objects(conn)?;

@@ -10,6 +10,7 @@
 
 pub(super) mod answers;
 mod compare;
+pub(super) mod confirm;
 pub(super) mod drift;
 pub(super) mod prove;
 mod repair;

@@ -1,0 +1,84 @@
+//! Has `SQLite` confirm the failure of a slice, by running the file in one go on a snapshot. A slice
+//! may lack a row that would have prevented the failure.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::supervisor::Supervisor;
+use crate::db::{self, Sql};
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::{Job, monitor};
+use crate::migration::Migration;
+use crate::script::analyse::rehearse::{Step, place};
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::analyse::plan::Obstacle;
+use crate::script::cutover::analyse::survey::Survey;
+use crate::script::cutover::slice::failure::cause_of;
+use crate::script::proof::{Candidate, File, Ids, Proof, Watch};
+use crate::script::runner::Runner;
+
+/// Whether `error` is the failure of a slice, and the file is known to succeed on all rows.
+pub(crate) fn is_refuted(
+    runner: &mut Runner<'_, '_>,
+    file: PlannedFile<'_>,
+    survey: &Survey,
+    error: &RunError,
+) -> Result<bool> {
+    let options = runner.job.options;
+    // Other random values would refute nothing, and calls of the user's functions may cost money.
+    let is_repeatable = file.plan.volatile.is_empty()
+        && !file.steps.iter().any(|step| step.calls_functions || step.sql.is_random());
+    // In another encoding, dotfill itself refuses some texts.
+    if cause_of(error).is_none()
+        || options.sql.no_proof
+        || !is_repeatable
+        || runner.job.conn().setting::<String>("encoding")? != "UTF-8"
+    {
+        return Ok(false);
+    }
+
+    let equipment = &runner.ledger.equipment(options);
+    match succeeds(runner.job, &File { steps: file.steps, equipment, functions: &survey.functions })
+    {
+        // The next run would meet the same limit, and never report the failure.
+        Err(RunError::Stopped(Stop::Budget(_) | Stop::Window(_) | Stop::Stage(_))) => Ok(false),
+        verdict => verdict,
+    }
+}
+
+/// Why a file has no online way if its slices keep failing with the refuted `error`.
+pub(crate) fn describe_obstacle(
+    migration: &Migration,
+    steps: &[Step],
+    error: &RunError,
+) -> Obstacle {
+    let has_failed = |step: &Step| matches!(error, RunError::Statement { at, .. } if *at == place(migration, &step.statement));
+    let cause = cause_of(error).unwrap_or_default();
+    (
+        steps.iter().position(has_failed).unwrap_or(0).into(),
+        format!("it succeeds on all rows, but not on slices of them ({cause})"),
+    )
+}
+
+/// Returns false also if the file cannot be tried.
+fn succeeds(job: &mut Job<'_>, file: &File<'_>) -> Result<bool> {
+    let candidate = Candidate { copies: Vec::new(), left_out_steps: BTreeSet::new() };
+    let (watch, readers) = (Arc::<Watch>::default(), Arc::clone(&job.pace.readers));
+    let prepared = run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| {
+        readers.read_long(|live| Ok(Proof::prepare(live, file, &candidate, &watch)))
+    })?;
+    let Ok(mut proof) = prepared else { return Ok(false) };
+
+    let room = db::scratch::free_bytes(&db::scratch::folder()).unwrap_or(u64::MAX) / 2;
+    if proof.cost.scratch_bytes > room {
+        return Ok(false);
+    }
+
+    job.session.transact(|_| Ok(proof.begin_snapshot()?))?;
+    job.pace.stage(monitor::Stage::Comparing, 0, proof.cost.rows);
+    let mut supervisor = Supervisor::new(job, &watch, proof.cost);
+    run_cancellable(job, &watch.leave, &mut |job| supervisor.look(job), |_| {
+        Ok(proof.decide(&readers, Ids::Exact, room).is_ok())
+    })
+}
