@@ -20,11 +20,17 @@ impl WriteTracer<'_, '_> {
         event: &Event,
         rows: &mut [Part],
     ) -> Result<(), TraceError> {
-        for parent in
-            find_references(self.catalog, self.statement, object, shape, Direction::ToParents)?
-        {
-            let is_checked = matches!(event, Event::Insert) && parent.object != object
-                || event.sets_any(&parent.own);
+        let mut find =
+            |direction| find_references(self.catalog, self.statement, object, shape, direction);
+        let (parents, children) = (find(Direction::ToParents)?, find(Direction::ToChildren)?);
+        // If an UPDATE needs any check, SQLite also checks every reference to the own table.
+        let sets_any_key = parents.iter().chain(&children).any(|key| event.sets_any(&key.own));
+        for parent in parents {
+            let is_checked = if parent.object == object {
+                sets_any_key
+            } else {
+                matches!(event, Event::Insert) || event.sets_any(&parent.own)
+            };
             if is_checked && self.statement.firing.last() != Some(&Reaction::KeyAction) {
                 self.parents().link_parents(&parent, rows, shape.columns.len())?;
             }
