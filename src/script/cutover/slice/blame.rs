@@ -29,7 +29,7 @@ impl RowFailure {
         self.message.to_ascii_lowercase().starts_with("cannot add a ")
     }
 
-    fn is_repeated_by(&self, slice: Result<Slice>) -> Result<bool> {
+    pub(super) fn is_repeated_by(&self, slice: Result<Slice>) -> Result<bool> {
         match slice {
             Err(RunError::Statement { at, problem }) => {
                 Ok(at == self.at && problem == self.message)
@@ -151,7 +151,16 @@ fn bisect(
 ) -> Result<Option<Range>> {
     let all =
         slices.readers.read(|conn| Ok(Range::all_of(conn, table, table.count_rows(conn)?)?))?;
-    let Some(mut range) = all else { return Ok(None) };
+    all.map_or(Ok(None), |all| bisect_range(slices, table, all, fails))
+}
+
+/// The first row of `range` up to which it `fails`.
+pub(super) fn bisect_range(
+    slices: &SliceRunner<'_>,
+    table: &crate::db::Table,
+    mut range: Range,
+    fails: &dyn Fn(&Range) -> Result<bool>,
+) -> Result<Option<Range>> {
     if !fails(&range)? {
         return Ok(None);
     }

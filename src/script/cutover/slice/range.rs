@@ -1,6 +1,6 @@
 //! Computes the result for a range of source keys. If a statement fails, it halves the range until it has the row.
 
-use super::blame::is_caused_by_a_root;
+use super::blame::{bisect_range, is_caused_by_a_root};
 use super::failure::{OnFailure, RowFailure, describe_key};
 use super::input::{SliceInput, SliceLimit};
 use super::{SliceRunner, Statements};
@@ -13,6 +13,10 @@ use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::cutover::tables::skipped::Skipped;
 
 type Halves = (Range, Range);
+
+/// How often a range is halved because of duplicates before one of them is reported. Halving
+/// separates duplicates, so it would continue until each has a slice of its own.
+const DUPLICATE_SPLITS_MAX: u32 = 16;
 
 /// The result of a range of the source.
 #[derive(Default)]
@@ -36,10 +40,18 @@ pub(crate) fn compute_range(
 ) -> Result<RangeResult> {
     let (mut result, table) = (RangeResult::default(), slices.plan.root_table(copy_table.copy));
     let (mut waiting, none) = (vec![range.clone()], RowBuffer::default());
+    let mut splits = 0;
     while let Some(range) = waiting.pop() {
         let input = SliceInput::Part(copy_table.copy, Selection::Range(0, &range), &none);
         let slice = match slices.compute(input, limit) {
             Err(RunError::Statement { at, problem }) => {
+                splits += u32::from(problem.starts_with("UNIQUE"));
+                if splits > DUPLICATE_SPLITS_MAX && slices.on_failure == OnFailure::Stop {
+                    let failure = RowFailure::without_row(at, problem);
+                    result.failure =
+                        Some(name_duplicate(slices, copy_table, range, failure, limit)?);
+                    break;
+                }
                 let (rows, halves) = halves(slices, table, &range)?;
                 if let Some((first, second)) = halves {
                     waiting.extend([second, first]);
@@ -78,6 +90,25 @@ pub(crate) fn compute_range(
         (result.passed, result.through) = (result.passed + range.rows, Some(range.through));
     }
     Ok(result)
+}
+
+/// Gives `failure` the first row of `range` that collides with an earlier one.
+fn name_duplicate(
+    slices: &SliceRunner<'_>,
+    copy_table: &CopyTable<'_>,
+    range: Range,
+    failure: RowFailure,
+    limit: &SliceLimit,
+) -> Result<RowFailure> {
+    let (table, none) = (slices.plan.root_table(copy_table.copy), RowBuffer::default());
+    let fails = |range: &Range| {
+        let input = SliceInput::Part(copy_table.copy, Selection::Range(0, range), &none);
+        failure.is_repeated_by(slices.compute(input, limit))
+    };
+
+    let row = bisect_range(slices, table, range, &fails)?;
+    let key = row.map(|row| describe_key(&slices.readers, table, &row.through)).transpose()?;
+    Ok(RowFailure { table: table.name.clone(), key, ..failure })
 }
 
 /// The two halves of a range; or its row, if it has no two.
