@@ -10,7 +10,6 @@ use super::special::counters::Counters;
 use super::special::{assigned_ids, inherited_indexes, instant, utf16};
 use super::state::{self, CopyProgress, Rollback, Scope, State, UnchangedIndexes, VERSION};
 use super::tables::CutoverTables;
-use super::tables::activity::Activity;
 use super::verify::drift;
 use super::{clean_up, copy, pace};
 use crate::db::Sql;
@@ -84,7 +83,7 @@ pub(super) fn begin_or_continue<'c>(
             let counters = Counters::read(conn, file, stored)?;
             // A run that repeats its stages has the same survey, which remembers the answers of the user's functions.
             let origin = if survey.has_begun.get() { Origin::ThisRun } else { Origin::EarlierRun };
-            continue_stored(runner, &tables.activity, &initial)?;
+            continue_stored(runner, tables, &initial)?;
             return Ok(Begun { counters, origin });
         }
         if is_usable {
@@ -122,24 +121,29 @@ fn is_new_copy_cheaper(
 /// Gives the stored state the options of this run, and upgrades what an earlier release has stored.
 fn continue_stored(
     runner: &mut Runner<'_, '_>,
-    activity: &Activity,
+    tables: &CutoverTables<'_>,
     initial: &State,
 ) -> Result<()> {
     let version = runner.job.session.schema_version();
     state::update(runner, |stored| {
         drift::distrust_after_change(stored, version);
-        stored.version = VERSION;
         (stored.rollback, stored.preparing_token) = (initial.rollback, initial.preparing_token);
         if initial.indexes == UnchangedIndexes::Built {
             stored.disinherit();
         }
     })?;
-    if activity.exists(runner.job.conn())? {
+    let has_activity = tables.activity.exists(runner.job.conn())?;
+    if has_activity && state::of(runner).version == VERSION {
         return Ok(());
     }
-    pace::transact(runner.job, |conn| Ok(activity.create(conn)?))?;
+    pace::transact(runner.job, |conn| {
+        if !has_activity {
+            tables.activity.create(conn)?;
+        }
+        Ok(tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?)
+    })?;
     // This stores the schema's new version, so that the next run does not blame that change on the application.
-    state::update(runner, |_| {})
+    state::update(runner, |stored| stored.version = VERSION)
 }
 
 fn begin_new<'c>(
@@ -165,6 +169,7 @@ fn begin_new<'c>(
     let done = runner.transact(|conn, ledger| {
         crate::script::conflicts::checks::check_is_free(conn, file.migration, file.steps)?;
         tables.create(conn)?;
+        tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?;
         counters.create(conn, ledger)?;
         state.filled.version = conn.setting("schema_version")?;
         ledger.cutover = Some(state);

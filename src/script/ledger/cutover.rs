@@ -1,6 +1,6 @@
 //! What a database keeps of a cut-over.
 //!
-//! # Format (version 3)
+//! # Format (version 4)
 //! [`State`] is the member `cutover` of the file's ledger. Everything else has a name that begins with
 //! `_dotfill_cut_<n>_`, where `n` is the ledger's number:
 //!
@@ -32,6 +32,7 @@
 //!
 //! Version 1 has no `proof`, `open_ids` or `activity`. A run that continues such a cut-over adds the table, takes all ids
 //! for open, and proves the copies. Versions 1 and 2 have no `takes_shortcut`, and continue with their copies.
+//! Versions 1 to 3 have no trigger `log<s>_replace_rowid`; a run that continues adds it.
 
 mod flags;
 
@@ -42,7 +43,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::flags::{Rollback, Scope, UnchangedIndexes, Verification, Work};
 use super::forms::{Inverse, Shape};
 
-pub(crate) const VERSION: u32 = 3;
+pub(crate) const VERSION: u32 = 4;
 
 /// How far a cut-over is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

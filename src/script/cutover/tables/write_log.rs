@@ -104,6 +104,31 @@ impl<'p> SourceLog<'p> {
         Ok(triggers)
     }
 
+    /// Creates the trigger for a row that `UPDATE OR REPLACE` removes through its hidden rowid,
+    /// unless it exists. Copies of version 3 lack it, and are usable all the same.
+    pub fn create_rowid_trigger(&self, conn: &Connection) -> Result<(), DbError> {
+        let table = &self.source.table;
+        if table.key_kind != db::KeyKind::Rowid {
+            return Ok(());
+        }
+
+        let (on, rowid, image) = (table.sql(), &table.scan.terms[0].sql, list(self.names("")));
+        let event = format!("BEFORE UPDATE OF {}", db::ROWID.join(", "));
+        let body = format!(
+            "INSERT INTO {} SELECT {image}, 0 FROM {on} WHERE {rowid} = NEW.{rowid};\n",
+            self.name
+        );
+        let mut triggers = Triggers::new(format!("{}_", self.name));
+        triggers.add(
+            "replace_rowid",
+            &event,
+            &on,
+            &[&format!("OLD.{rowid} <> NEW.{rowid}")],
+            &body,
+        );
+        triggers.create(conn)
+    }
+
     /// How many images it has, nearly without reading them.
     pub fn backlog(&self, conn: &Connection) -> Result<u64, DbError> {
         let (name, id) = (&self.name, self.id);
