@@ -39,8 +39,12 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     if report.as_ref().is_err_and(|failure| failure.outcome == Outcome::Diverged) {
         super::script::list_left(context, migration.id.as_str())?;
     }
-    let report = report?;
-    super::script::list_left(context, &report.migration)?;
+    let explain = |failure| match migration.script() {
+        Some(_) => super::script::verdict::with_switch(failure, db, migration.id.as_str()),
+        None => failure,
+    };
+    let report = report.map_err(explain)?;
+    super::script::list_left(context, &report.migration).map_err(explain)?;
     tell(&report, &meter, context)
 }
 

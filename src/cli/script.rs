@@ -1,6 +1,7 @@
 //! What `run`, `verify`, `rollback` and `close` print of a SQL file, and the list of `--left`.
 
 mod plan;
+pub(super) mod verdict;
 
 use std::io::{BufWriter, Write};
 use std::path::PathBuf;
@@ -199,17 +200,21 @@ fn undo(script: &ScriptReport, context: &Context) -> Option<String> {
 /// How the run has ended.
 fn headline(report: &RunReport, script: &ScriptReport) -> String {
     let closed = if report.phase == "closed" { ", closed" } else { "" };
+    let done = verdict::done(&script.proof);
+    let has_switched = script.way.as_deref() != Some("in place")
+        && script.statements.iter().any(|statement| statement.is_done);
     match &report.reason {
         Some(_) if script.prepared => "prepared; the application's tables are unchanged".to_owned(),
+        Some(reason) if has_switched => format!("stopped: {reason}; {}", verdict::SWITCHED),
         Some(reason) => format!("stopped: {reason}"),
         None if script.statements.is_empty() => {
             format!("nothing was run: the file has no statements{closed}")
         }
         None if script.ran_earlier => format!(
-            "done and verified earlier{closed}; this run changed nothing, and the counts are of the earlier run"
+            "{done} earlier{closed}; this run changed nothing, and the counts are of the earlier run"
         ),
-        None if report.attached => format!("done and verified by another process{closed}"),
-        None => format!("done and verified{closed}"),
+        None if report.attached => format!("{done} by another process{closed}"),
+        None => format!("{done}{closed}"),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::outcome::{Ending, Outcome};
+use super::script::verdict;
 use super::{Context, Failure, output, units};
 use crate::api::engine;
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
@@ -46,7 +47,8 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
             _ => None,
         };
         if let Some(reason) = failed {
-            return Err(Failure::failed(format!("migration {id} has failed: {reason}")));
+            let failure = Failure::failed(format!("migration {id} has failed: {reason}"));
+            return Err(verdict::with_switch(failure, &context.db, &id));
         }
         if context.is_cancelled() {
             return Err(over(&seen, "interrupted by a signal"));
@@ -67,10 +69,12 @@ fn done(seen: &MigrationStatus, context: &Context) -> Result<Outcome, Failure> {
     let (migration, options) = (context.migration()?, context.look());
     let proof =
         context.with_progress(|show| engine::attest(&context.db, &migration, &options, show))?;
+    let way = StatusReader::open(&context.db)?.way(&seen.id)?.unwrap_or_default();
     context.tell(&Ending::done(&seen.id), &proof, || {
         if seen.is_sql {
             let closed = if seen.phase == Phase::Closed { ", closed" } else { "" };
-            return format!("{}: done and verified{closed}\n", seen.id);
+            let done = verdict::done(&way.proof);
+            return format!("{}: {done}{closed}\n", seen.id);
         }
         let how = if proof.counted { "counted again now" } else { "as recorded" };
         let rows = output::counted(

@@ -45,7 +45,7 @@ pub(crate) use replicated::{derive, local_share};
 pub(crate) use run::{report, run, take_over};
 pub use status::WayStatus;
 pub(crate) use status::stage_in_words;
-pub(crate) use status::why_unproven;
+pub(crate) use status::{SWITCHED_WITHOUT_PROOF, has_switched, why_unproven};
 pub(crate) use undo::from_log::{NO_ROLLBACK, finish_way_back, rollback};
 pub(crate) use undo::log::kept::has_kept_records;
 pub(crate) use warning::Concern;

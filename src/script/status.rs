@@ -11,6 +11,7 @@ use super::undo::reversible::WayBackStatus;
 use crate::db::DbError;
 use crate::job::monitor::Progress;
 use crate::job::report::CopyProof;
+use crate::job::state::Phase;
 use crate::migration::Migration;
 
 /// How a SQL file runs.
@@ -123,7 +124,7 @@ pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof
     })
 }
 
-const SWITCHED_WITHOUT_PROOF: &str = "an earlier release has switched";
+pub(crate) const SWITCHED_WITHOUT_PROOF: &str = "an earlier release has switched";
 
 /// Why `verify` cannot confirm a file of which it compares no row: its copies were not proven, although they could have been.
 pub(crate) fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
@@ -135,6 +136,15 @@ pub(crate) fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>
             "its proof is {outcome}, because {reason}, and the former rows are not compared again"
         )
     }))
+}
+
+/// Whether a file that takes effect at one moment has done so, and is not being rolled back.
+pub(crate) fn has_switched(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    let Some(ledger) = Ledger::read(conn, id)? else { return Ok(false) };
+    Ok(!ledger.done.is_empty()
+        && !ledger.is_cutting_over()
+        && (ledger.cuts_over() || ledger.way.is_some_and(|recorded| recorded.way == "locked"))
+        && !matches!(Phase::of(conn, id)?, Some(Phase::RollingBack | Phase::RolledBack)))
 }
 
 /// How far a file is, and what the application sees of it: a clause that follows "while".

@@ -6,11 +6,13 @@ use super::{new_run, rows};
 use crate::api::engine::{self, SampleRow, ScriptPlan, StatementPlan};
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::{Context, Failure, output, units};
+use crate::compat::Release;
 use crate::db::quote::shown;
 use crate::db::{self, Datum};
 use crate::job::application::litestream_warning;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
+use crate::script::Concern;
 
 /// The most characters that are shown of a value.
 const VALUE_CHARS: usize = 40;
@@ -64,7 +66,11 @@ pub(in crate::cli) fn tell_plan(context: &Context, plan: &ScriptPlan) -> Result<
 /// Why `--deny` fails the command, if it does.
 fn denied(context: &Context, plan: &ScriptPlan) -> Option<String> {
     let denied: Vec<String> = context.cli.all("deny");
-    let is_denied = |name: &&str| denied.iter().any(|one| one == name || one == "all");
+    // For a script of an earlier release, `all` means the warnings of that release.
+    let is_new =
+        |name: &str| name == Concern::MixedValues.as_str() && Release::Fourth.is_selected();
+    let is_denied =
+        |name: &&str| denied.iter().any(|one| one == name || one == "all" && !is_new(name));
     let names = plan.warnings.iter().map(|warning| warning.name.as_str()).filter(is_denied);
     let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(", ");
     (!names.is_empty()).then(|| {

@@ -108,7 +108,13 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> R
     };
     match cutover::run(runner, group, &survey, Some(&around))? {
         Outcome::Switched => Ok(group.len()),
-        Outcome::Overtaken | Outcome::Impossible(_) => Err(RunError::Blocked {
+        Outcome::Impossible((step, why)) => Err(RunError::Blocked {
+            at: place(migration, &group[step].statement),
+            problem: format!(
+                "the table cannot be rebuilt online: {why}; repeat the command while the application writes less"
+            ),
+        }),
+        Outcome::Overtaken => Err(RunError::Blocked {
             at: place(migration, &copy.statement),
             problem: format!(
                 "the copy cannot catch up with the application's writes: {}; repeat the command while the application writes less",

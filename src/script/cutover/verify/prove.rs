@@ -106,6 +106,9 @@ pub(crate) fn prove(
             return Err(unproven(runner.job, earlier.reason));
         }
         search_index::refuse_unproven_refills(runner.job, catch_up.slices.plan, &record.reason)?;
+        if options.prove && !options.prepare && record.outcome != Outcome::NotNeeded {
+            return Err(refuse_unproven(catch_up.slices, &record));
+        }
     }
     record.seconds = began.elapsed().as_secs_f64();
     if record.outcome == Outcome::Passed {
@@ -384,6 +387,15 @@ fn name_row(
         RowFailure::without_row(slices.file().place(step), message),
     );
     Ok(pace::read_long(job, |limit| find_failing_row(slices, &copies, failure, limit))?.into())
+}
+
+/// The error of a run with `--prove` whose proof has no verdict.
+fn refuse_unproven(slices: &SliceRunner<'_>, Record { outcome, reason, .. }: &Record) -> RunError {
+    let problem = format!(
+        "--prove asks for a proof, which is {outcome} because {reason}; the application's tables \
+         are unchanged, and the copies are kept: remove that cause, or leave out --prove"
+    );
+    RunError::Blocked { at: slices.file().place(StepId::FIRST), problem }
 }
 
 fn unproven(job: &Job<'_>, problem: String) -> RunError {

@@ -1,0 +1,47 @@
+//! What every result of a SQL file says: whether it has switched, and whether it was proven.
+
+use std::path::Path;
+
+use crate::cli::Failure;
+use crate::cli::outcome::Outcome;
+use crate::compat::Release;
+use crate::db::{self, Access, DbError};
+use crate::job::report::CopyProof;
+use crate::script::{self, WayStatus};
+
+pub(super) const SWITCHED: &str = "the file has switched, so the application's tables have changed";
+
+/// The headline of a finished file. It says "verified" only if `verify` can.
+pub(in crate::cli) fn done(proof: &CopyProof) -> &'static str {
+    let is_unproven = matches!(proof.outcome, Some("skipped" | "undecided"))
+        && proof.reason.as_deref() != Some(script::SWITCHED_WITHOUT_PROOF);
+    if is_unproven && !Release::Fourth.is_selected() {
+        "done without a proof"
+    } else {
+        "done and verified"
+    }
+}
+
+/// Adds to the `failure` of the SQL file `id` that the file has switched, if it has.
+pub(in crate::cli) fn with_switch(mut failure: Failure, db: &Path, id: &str) -> Failure {
+    if failure.outcome == Outcome::Refused {
+        return failure;
+    }
+
+    match read_switch(db, id) {
+        Ok(None) => failure,
+        Ok(Some(status)) => {
+            failure.message = format!("{}; {SWITCHED}", failure.message);
+            failure.with("has_switched", true).with("switched_at", status.switched_at)
+        }
+        Err(_) => {
+            failure.message += "; `dotfill status` shows whether the file has switched";
+            failure
+        }
+    }
+}
+
+fn read_switch(db: &Path, id: &str) -> Result<Option<WayStatus>, DbError> {
+    let conn = db::open(db, Access::Read)?;
+    if script::has_switched(&conn, id)? { WayStatus::read(&conn, id) } else { Ok(None) }
+}
