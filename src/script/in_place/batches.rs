@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::calls::Supply;
+use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::Piece;
 use super::propose::{Evaluation, PIECE_BYTES};
@@ -69,6 +70,7 @@ pub(crate) fn run(
         if is_whole { Source::Staged } else { Source::Ranges },
     )?;
     writer.pins = pins;
+    writer.parents = Parents::of(runner.job.conn(), &batched)?;
     let reading = Reading::new(runner);
     let write = |runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>| {
         if is_whole {
@@ -272,6 +274,8 @@ fn accept_correction(
 struct Walk<'w> {
     batched: &'w Batched,
     pass: Pass,
+    /// The parents that the statement looks up, and that no foreign key will check.
+    parents: Option<Parents>,
     marks: Vec<RowStates>,
     feed: Option<super::feed::Feed>,
     skips_errors: bool,
@@ -302,7 +306,10 @@ impl Walk<'_> {
             let skipped = skipped.transpose()?.unwrap_or_default();
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
             let evaluation = Evaluation { query, skipped: &skipped };
-            let piece = evaluation.range(conn, range.clone(), self.skips_errors)?;
+            let mut piece = evaluation.range(conn, range.clone(), self.skips_errors)?;
+            if let Some(parents) = &self.parents {
+                piece.proposals.had_parents = parents.exist_for_all(conn, &piece.proposals)?;
+            }
             took = began.elapsed();
             Ok(Piece { last_write_id, others_seen, ..piece })
         };
@@ -369,6 +376,10 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
     let walk = &Walk {
         batched,
         pass,
+        parents: (!writer.step.statement.foreign_keys
+            && !has_calls
+            && writer.parents.are_looked_up_by(batched))
+        .then(|| writer.parents.clone()),
         marks: runner.marks.clone(),
         feed: writer.feed.clone(),
         skips_errors: runner.job.options.sql.skip_errors,

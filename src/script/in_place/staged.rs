@@ -14,7 +14,6 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::calls;
-use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use super::propose::{Evaluation, PIECE_BYTES};
@@ -249,12 +248,16 @@ fn evaluate(
         .zip(writer.pass.as_ref())
         .map(|(marks, pass)| marks.skipped(conn, pass, &Range::beyond(None)));
     let (mut skipped, mut failures) = (skipped.transpose()?.unwrap_or_default(), Vec::new());
-    let parents =
-        writer.step.statement.foreign_keys.then(|| Parents::of(conn, batched)).transpose()?;
+    let parents = &writer.parents;
     let push = |spill: &mut Spill, proposals: &mut Proposals| {
-        proposals.had_parents =
-            parents.as_ref().map_or(Ok(false), |all| all.exist_for_all(conn, proposals))?;
-        spill.push(proposals)
+        proposals.had_parents = parents.exist_for_all(conn, proposals)?;
+        if proposals.had_parents || parents.is_empty() || writer.step.statement.foreign_keys {
+            return spill.push(proposals);
+        }
+        parents
+            .split(conn, &std::mem::take(proposals))?
+            .iter_mut()
+            .try_for_each(|run| spill.push(run))
     };
     loop {
         let (mut spill, mut proposals) = (Spill::beside(db)?, Proposals::default());

@@ -55,6 +55,7 @@ pub(crate) struct Batch<'b> {
     pub step: &'b Step,
     pub batched: &'b Batched,
     pub pins: &'b Pins,
+    pub parents: &'b Parents,
     pub source: Source,
     pub pass: Option<&'b Pass>,
     pub ledger: &'b Ledger,
@@ -152,7 +153,7 @@ impl Batch<'_> {
                 .map(|checked| end = checked)?;
         }
         self.pins.leave_uncopied(conn, self.marks, piece, end)?;
-        self.leave_orphaned(conn, piece)?;
+        self.leave_orphaned(conn, piece, end)?;
         let has_failed = |at: &usize| {
             matches!(piece.verdicts.get(&piece.proposals.rows[*at].key), Some(Verdict::Failed(_)))
         };
@@ -162,16 +163,24 @@ impl Batch<'_> {
         Ok(failed.unwrap_or(end))
     }
 
-    /// Leaves the proposals that have failed because the application has deleted their parent.
-    fn leave_orphaned(&self, conn: &Connection, piece: &mut Piece) -> Result<(), DbError> {
+    /// Leaves the proposals whose parent the application has deleted. With foreign keys on, they
+    /// have failed; otherwise each one before `end` must be looked up.
+    fn leave_orphaned(
+        &self,
+        conn: &Connection,
+        piece: &mut Piece,
+        end: usize,
+    ) -> Result<(), DbError> {
         let lacks_parent = |verdict: &Verdict| matches!(verdict, Verdict::Failed(message) if message.starts_with("FOREIGN KEY"));
-        if !piece.proposals.had_parents || !piece.verdicts.values().any(lacks_parent) {
+        let is_enforced = self.step.statement.foreign_keys;
+        if !piece.proposals.had_parents || is_enforced && !piece.verdicts.values().any(lacks_parent)
+        {
             return Ok(());
         }
-        let parents = Parents::of(conn, self.batched)?;
-        for row in &piece.proposals.rows[piece.next..] {
-            if piece.verdicts.get(&row.key).is_some_and(lacks_parent)
-                && parents.lacks_one(conn, &piece.proposals, row)?
+        let end = if is_enforced { piece.proposals.rows.len() } else { end };
+        for row in &piece.proposals.rows[piece.next..end] {
+            if piece.verdicts.get(&row.key).map_or(!is_enforced, lacks_parent)
+                && self.parents.lacks_one(conn, &piece.proposals, row)?
             {
                 piece.verdicts.insert(row.key.clone(), Verdict::Left(PARENT_GONE));
             }

@@ -9,6 +9,7 @@ use crossbeam::channel::Sender;
 use super::calls::Balance;
 use super::fan_out;
 use super::feed::Feed;
+use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::{Piece, Verdict};
 use super::rewrites;
@@ -65,6 +66,7 @@ pub(crate) struct Writer<'w> {
     pub feed: Option<Feed>,
     /// How the statement is tied to an earlier copy or a later `DELETE`.
     pub pins: Pins,
+    pub parents: Parents,
     /// Takes the number of each block that is committed.
     pub to_verify: Option<Sender<i64>>,
     /// The committed blocks that it has not taken yet.
@@ -114,6 +116,7 @@ impl<'w> Writer<'w> {
             rewrite_warning: rewrites::Pending::new(runner, step),
             pins: Pins::default(),
             fan_out: fan_out::Watch::default(),
+            parents: Parents::default(),
             step,
             batched,
             source,
@@ -300,6 +303,7 @@ impl<'w> Writer<'w> {
             step: self.step,
             batched: self.batched,
             pins: &self.pins,
+            parents: &self.parents,
             source: self.source,
             pass: self.pass.as_ref(),
             ledger: &runner.ledger,
