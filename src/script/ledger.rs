@@ -1,6 +1,6 @@
 //! What a database keeps of a SQL file.
 //!
-//! # Tables (version 3)
+//! # Tables (version 4)
 //! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
 //!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
 //! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
@@ -28,6 +28,8 @@ pub(super) mod phase;
 pub(crate) mod proof;
 pub(crate) mod way_back;
 
+use std::collections::BTreeMap;
+
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +44,7 @@ use crate::job::options::RunOptions;
 use crate::job::triggers;
 use crate::migration::script::Ddl;
 
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -70,6 +72,9 @@ pub(super) struct Ledger {
     pub moved_parent: Option<String>,
     #[serde(rename = "watches")]
     pub write_logs: Vec<WriteLog>,
+    /// Since version 4: see [`super::conflicts::virtual_tables`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub virtual_digests: BTreeMap<String, String>,
     /// How it runs, and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub way: Option<Recorded>,

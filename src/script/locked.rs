@@ -17,6 +17,7 @@ use super::analyse::counts::Counts;
 use super::analyse::rehearse::{Step, place, statements};
 use super::analyse::schema_edits::SchemaEdits;
 use super::analyse::{attached, settings};
+use super::conflicts::virtual_tables;
 use super::history;
 use super::ledger::Ledger;
 use super::replicated;
@@ -144,6 +145,7 @@ pub(crate) fn apply<'s>(
         edits.before(conn, step)?;
         written.push(statement::run_whole(conn, ledger, step, (&mut counts, keeps_undo))?);
         settings::end_member(conn, &step.statement)?;
+        virtual_tables::forget_removed(ledger, step);
         ledger.done.push(step.statement.digest.clone());
     }
     edits.finish(conn)?;

@@ -10,6 +10,7 @@ use super::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
 use super::check::{Checked, continued};
 use super::conflicts::checks::check_intact;
 use super::conflicts::rules::RowStates;
+use super::conflicts::virtual_tables;
 use super::conflicts::write_log;
 use super::history::members;
 use super::in_place::plain;
@@ -82,6 +83,7 @@ impl Runner<'_, '_> {
         while let Some(step) = rest.first() {
             self.record_members()?;
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
+            self.guard_virtual_tables(rest)?;
             let taken = match &step.how {
                 _ if replicated::begins_unit(self.job.conn(), step)? => {
                     super::in_place::crsql::run(self, rest)
@@ -104,6 +106,23 @@ impl Runner<'_, '_> {
         let (group, done) = (self.job.migration, self.ledger.done.len());
         if done > 0 && !group.recorded_members().is_empty() {
             self.transact(|conn, _| Ok(members::record_done(conn, group, done)?))?;
+        }
+        Ok(())
+    }
+
+    /// Stores the digests of the virtual tables that the next of `steps` copy.
+    fn guard_virtual_tables(&mut self, steps: &[Step]) -> Result<()> {
+        let next = &steps[..plain::neighbours(steps).max(1)];
+        let digests = virtual_tables::missing_digests(
+            self.job.conn(),
+            &self.ledger,
+            (next, &steps[next.len()..]),
+        )?;
+        if !digests.is_empty() {
+            self.transact(|_, ledger| {
+                ledger.virtual_digests.extend(digests);
+                Ok(())
+            })?;
         }
         Ok(())
     }

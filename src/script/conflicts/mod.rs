@@ -3,4 +3,5 @@
 pub(crate) mod checks;
 pub(crate) mod left;
 pub(crate) mod rules;
+pub(crate) mod virtual_tables;
 pub(crate) mod write_log;

@@ -15,6 +15,7 @@ use crate::script::analyse::references::check_dangling;
 use crate::script::analyse::rehearse::{Step, place, run_to_end, with_foreign_key_hint};
 use crate::script::analyse::{Refusal, attached, queries, rolled_back, settings, strict};
 use crate::script::conflicts::rules::{RowState, RowStates};
+use crate::script::conflicts::virtual_tables;
 use crate::script::conflicts::write_log::label;
 use crate::script::ledger::Ledger;
 use crate::script::undo::log::capture::{self, Capture};
@@ -29,6 +30,9 @@ pub(crate) fn check_drop(
 ) -> Result<()> {
     if let Some(Refusal(problem)) = check_dangling(conn, step, |_| true)? {
         return Err(RunError::Blocked { at: place(migration, &step.statement), problem });
+    }
+    if !options.sql.drop_anyway {
+        virtual_tables::check_unwritten(conn, migration, ledger, step)?;
     }
     let dropped = match step.ddl() {
         Some(Ddl::DropColumn { table, column }) => Some((table.as_str(), Some(column))),
