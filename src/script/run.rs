@@ -14,7 +14,7 @@ use super::conflicts::virtual_tables;
 use super::conflicts::write_log;
 use super::history::members;
 use super::in_place::plain;
-use super::in_place::{batches, follow, rebuild};
+use super::in_place::{batches, follow, overtaken, rebuild};
 use super::ledger::Ledger;
 use super::plan::warning_if_wasteful;
 use super::replicated;
@@ -84,6 +84,10 @@ impl Runner<'_, '_> {
             self.record_members()?;
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
             self.guard_virtual_tables(rest)?;
+            let mut next = rest[..plain::neighbours(rest)].iter().filter_map(Step::ddl);
+            if next.any(|ddl| ddl.removes_from().is_some()) {
+                overtaken::list(self)?;
+            }
             let taken = match &step.how {
                 _ if replicated::begins_unit(self.job.conn(), step)? => {
                     super::in_place::crsql::run(self, rest)
@@ -98,7 +102,7 @@ impl Runner<'_, '_> {
             }?;
             rest = &rest[taken..];
         }
-        Ok(())
+        overtaken::list(self)
     }
 
     /// In a group that runs in place, records the members whose statements are done.

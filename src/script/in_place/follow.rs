@@ -17,6 +17,7 @@ use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::{Action, Statement};
 use crate::migration::{Migration, MigrationError};
 use crate::script::analyse::constants::with_one_instant;
+use crate::script::analyse::creation::Creation;
 use crate::script::analyse::rehearse::{
     How, Step, copy_schema, place, prepared, refused, statements,
 };
@@ -144,19 +145,31 @@ pub(crate) fn check_settled(
 
 /// The `UPDATE`s, analysed for the schema as it is now.
 fn steps(runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
-    let migration = runner.job.migration;
     let mut scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     let mut steps = Vec::new();
-    for (position, ..) in updates(migration) {
-        let all = (statements(migration), position);
-        let statement = &prepared(&scratch, all, &runner.ledger, runner.job.options)?;
-        let sql = with_one_instant(&with_strict_names(&scratch, &statement.text));
-        let batched = analyse(&mut scratch, &runner.job.options.functions, &sql)
-            .map_err(|refusal| refused(migration, statement, refusal))?;
-        let how = batched.map(|batched| How::Batched { batched: Box::new(batched), create: None });
-        steps.extend(how.map(|how| Step::new(position, statement.clone(), sql, how)));
+    for (position, ..) in updates(runner.job.migration) {
+        steps.extend(analyse_again(runner, &mut scratch, position)?);
     }
     Ok(steps)
+}
+
+/// A finished statement that writes rows, analysed for the schema in `scratch`. `None` unless it
+/// runs in batches.
+pub(super) fn analyse_again(
+    runner: &Runner<'_, '_>,
+    scratch: &mut Connection,
+    position: usize,
+) -> Result<Option<Step>> {
+    let (migration, options) = (runner.job.migration, runner.job.options);
+    let statement = prepared(scratch, (statements(migration), position), &runner.ledger, options)?;
+    let text = Creation::of(&statement.text)
+        .map_or_else(|| statement.text.clone(), |creation| creation.fill);
+    let sql = with_one_instant(&with_strict_names(scratch, &text));
+
+    let batched = analyse(scratch, &options.functions, &sql)
+        .map_err(|refusal| refused(migration, &statement, refusal))?;
+    let how = batched.map(|batched| How::Batched { batched: Box::new(batched), create: None });
+    Ok(how.map(|how| Step::new(position, statement, sql, how)))
 }
 
 /// Whether the application has written rows that a followed file has yet to see. False for any
@@ -168,7 +181,7 @@ pub(crate) fn has_pending_rows(conn: &Connection, id: &str) -> Result<bool, DbEr
     is_any_pending(conn, &RowStates::all(conn, &ledger)?)
 }
 
-fn is_any_pending(conn: &Connection, all: &[RowStates]) -> Result<bool, DbError> {
+pub(super) fn is_any_pending(conn: &Connection, all: &[RowStates]) -> Result<bool, DbError> {
     for marks in all {
         let (last, read) = marks.write_log.last_notes(conn)?;
         if last > read || marks.any(conn, "1")? {

@@ -7,6 +7,7 @@ pub(crate) mod fan_out;
 pub(crate) mod feed;
 pub(crate) mod follow;
 pub(crate) mod index;
+pub(super) mod overtaken;
 mod parents;
 pub(crate) mod pins;
 pub(crate) mod plain;

@@ -1,0 +1,191 @@
+//! Lists the rows that the application has written after a statement had passed them, so that what
+//! the statement has derived from them is out of date.
+
+use std::collections::BTreeSet;
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::follow::analyse_again;
+use super::recheck::matching;
+use crate::db::quote::{chain, ident};
+use crate::db::{DbError, Pick, Range, Sql};
+use crate::job::error::{Result, RunError};
+use crate::migration::script::Action;
+use crate::migration::script::clauses::{Assignment, Body};
+use crate::script::analyse::rehearse::{Step, copy_schema, statements};
+use crate::script::analyse::{Batched, Verb};
+use crate::script::conflicts::left::{LeftRow, shown};
+use crate::script::conflicts::rules::{RowState, RowStates};
+use crate::script::conflicts::write_log::label;
+use crate::script::key::Key;
+use crate::script::ledger::Ledger;
+use crate::script::runner::Runner;
+use crate::script::runner::reading::Reading;
+
+const WHAT: &str = "look for stale rows";
+const CHANGED: &str = "stale: the application changed it after the statement had read it";
+const DELETED: &str = "stale: the application deleted it, and its copy may remain";
+const INSERTED: &str = "inserted by the application after the statement had ended";
+
+/// The marks that one snapshot judges, and one transaction lists.
+const KEYS: usize = 128;
+
+/// Lists such rows for all finished statements. Call it at the end of the file, and before a name
+/// that they use disappears.
+pub(crate) fn list(runner: &mut Runner<'_, '_>) -> Result<()> {
+    if runner.ledger.done.is_empty()
+        || !super::follow::is_any_pending(runner.job.conn(), &runner.marks)?
+    {
+        return Ok(());
+    }
+    runner.transact_drained(None, |_, _| Ok(()))?;
+
+    let mut scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
+    let done = statements(runner.job.migration).iter().take(runner.ledger.done.len());
+    for (position, _) in done.enumerate().filter(|(_, statement)| statement.action == Action::Rows)
+    {
+        match analyse_again(runner, &mut scratch, position) {
+            Ok(Some(step)) => list_for(runner, &step)?,
+            // A statement that no longer compiles had its rows listed before the schema changed.
+            Ok(None) | Err(RunError::Migration(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+fn list_for(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+    // A follower applies an UPDATE again, and a DELETE derives nothing.
+    let derives = |batched: &&Batched| {
+        batched.verb == Verb::Insert || batched.verb == Verb::Update && !runner.ledger.follows
+    };
+    let Some(batched) = step.batched().filter(derives) else { return Ok(()) };
+    let Some(marks) = &RowStates::of_driver(&runner.marks, batched).cloned() else { return Ok(()) };
+    let Some(last) = marks.last_key(runner.job.conn())? else { return Ok(()) };
+    let can_evaluate = batched.is_repeatable
+        && batched.query.calls.is_empty()
+        && batched.why_whole(runner.job.conn())?.is_none();
+    let (judge, reading) = (Judge { step, batched, marks, can_evaluate }, Reading::new(runner));
+
+    let mut rest = Range { after: None, through: last.position(), rows: 0 };
+    loop {
+        let found = marks.within(runner.job.conn(), &rest, KEYS)?;
+        let Some((through, _)) = found.last() else { return Ok(()) };
+        rest.after = Some(through.position());
+
+        let rows: Vec<LeftRow> = reading.snapshot(|conn| {
+            let rows = found.iter().map(|(key, mark)| judge.row(conn, &runner.ledger, key, mark));
+            Ok(rows.filter_map(Result::transpose).collect::<Result<_, _>>()?)
+        })?;
+        if !rows.is_empty() {
+            runner.job.turn()?;
+            let done = runner.transact(|conn, ledger| {
+                Ok(rows.iter().try_for_each(|row| ledger.leave(conn, step.position, row))?)
+            })?;
+            runner.job.pace.after_transaction(done, 0);
+        }
+    }
+}
+
+/// Judges rows for one statement. What cannot be decided is listed.
+struct Judge<'j> {
+    step: &'j Step,
+    batched: &'j Batched,
+    marks: &'j RowStates,
+    /// Whether evaluating the statement for one row is cheap and harmless.
+    can_evaluate: bool,
+}
+
+impl Judge<'_> {
+    /// The entry for a row that is out of date, and that is not listed yet.
+    fn row(
+        &self,
+        conn: &Connection,
+        ledger: &Ledger,
+        key: &Key,
+        mark: &RowState,
+    ) -> Result<Option<LeftRow>, DbError> {
+        let Some((reason, matches)) = self.why_outdated(conn, key, mark)? else { return Ok(None) };
+        let (table, key) =
+            (self.marks.table.name.clone(), shown(conn, Some(&self.marks.table), key)?);
+
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE position = ?1 AND table_name = ?2 AND key = ?3 AND (matches OR ?4)",
+            ledger.table("left")
+        );
+        for position in self.step.position..ledger.done.len() {
+            if conn.has(WHAT, &sql, (position, &table, &key, position == self.step.position))? {
+                return Ok(None);
+            }
+        }
+        let (line, reason) = (self.step.statement.line, reason.to_owned());
+        Ok(Some(LeftRow { line, table, key, reason, matches: Some(matches) }))
+    }
+
+    /// The reason, and whether the statement would write the row now.
+    fn why_outdated(
+        &self,
+        conn: &Connection,
+        key: &Key,
+        mark: &RowState,
+    ) -> Result<Option<(&'static str, bool)>, DbError> {
+        let Batched { verb, query, own_reads, value_reads, .. } = self.batched;
+        if mark.is_gone {
+            let was_copied = *verb == Verb::Insert && mark.is_behind && !mark.has_moved;
+            return Ok(was_copied.then_some((DELETED, false)));
+        }
+        let is_unread = |columns: &BTreeSet<String>| {
+            columns.iter().any(|name| mark.unread.contains(&label(name)))
+        };
+        let is_overwritten = *verb == Verb::Update
+            && query.sets.iter().all(|name| mark.changed.contains(&label(name)));
+        if is_overwritten || !(mark.is_inserted || is_unread(own_reads) || is_unread(value_reads)) {
+            return Ok(None);
+        }
+
+        let matches = !self.can_evaluate
+            || matching(conn, &query.keys_only(), Pick::One(&key.position().0))?
+                .is_none_or(|found| !found.is_empty());
+        let reason = if mark.is_inserted { INSERTED } else { CHANGED };
+        if *verb == Verb::Insert {
+            return Ok((matches || !mark.is_inserted).then_some((reason, matches)));
+        }
+
+        // A converted row often no longer matches, as with `WHERE total IS NULL`.
+        let has_value =
+            chain(query.sets.iter().map(|name| format!("{} NOT NULL", ident(name))), " OR ");
+        let is_concerned = matches
+            || !mark.is_inserted && is_unread(value_reads) && self.holds(conn, key, &has_value)?;
+        let is_outdated =
+            is_concerned && self.holds(conn, key, self.differs_sql().as_deref().unwrap_or("1"))?;
+        Ok(is_outdated.then_some((reason, true)))
+    }
+
+    /// The condition that the `UPDATE` would now give a row other values than it has.
+    fn differs_sql(&self) -> Option<String> {
+        let Body::Update { sets, from: None, .. } = &self.batched.clauses.body else { return None };
+        let differs = |set: &Assignment| match &set.columns[..] {
+            [name] if self.can_evaluate => {
+                Some(format!("{} COLLATE BINARY IS NOT ({}\n)", ident(name), set.value))
+            }
+            _ => None,
+        };
+        Some(chain(sets.iter().map(differs).collect::<Option<Vec<_>>>()?, " OR "))
+    }
+
+    /// Whether `condition` is true for the row at `key`, or fails for it.
+    fn holds(&self, conn: &Connection, key: &Key, condition: &str) -> Result<bool, DbError> {
+        let (table, clauses) = (&self.marks.table, &self.batched.clauses);
+        let with = if self.can_evaluate { clauses.with.as_str() } else { "" };
+        let alias = ident(clauses.alias.as_ref().unwrap_or(&table.name));
+        let sql = format!(
+            "{with} SELECT 1 FROM main.{} AS {alias} WHERE {} AND ({condition})",
+            table.sql(),
+            table.scan.is_at()
+        );
+        match conn.has(WHAT, &sql, params_from_iter(key.position().0)) {
+            Err(error @ DbError::Sql { .. }) if !error.is_of_file() => Ok(true),
+            found => found,
+        }
+    }
+}
