@@ -44,6 +44,7 @@ mod former_rows_return_without_a_copy;
 mod in_place_is_honest;
 mod invalid_utf16_is_never_changed;
 mod json_from_a_subquery_is_nested;
+mod later_writes_are_kept_or_reported;
 mod locks_keep_their_promise;
 mod long_files_and_folders;
 mod many_tables_switch_at_once;
@@ -65,6 +66,7 @@ mod random_rollbacks_lose_no_value;
 mod random_writes_reach_a_rebuilt_table;
 mod random_writes_survive_the_way_back;
 mod real_files_catch_up;
+mod results_say_what_happened;
 mod rows_that_share_values_catch_up;
 mod scene;
 #[path = "../faults/shim.rs"]

@@ -1,0 +1,87 @@
+//! A result claims no more than was shown, and reports only failures that the plain file has too.
+
+use crate::program::Program;
+use crate::scene::Scene;
+
+const CONVERT: &str = "UPDATE t SET n = n * 100; ALTER TABLE t DROP note;";
+
+fn program(sql: &str) -> Program {
+    let program = Program::new(
+        "PRAGMA journal_mode = WAL; CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, note TEXT);
+         INSERT INTO t SELECT value, value, 'a' FROM generate_series(1, 1000)",
+    );
+    program.write("m.sql", sql);
+    program
+}
+
+#[test]
+fn a_file_without_a_proof_is_not_called_verified() {
+    let program = program(CONVERT);
+    for command in ["run m.sql --no-proof", "run m.sql", "wait m.sql"] {
+        let text = program.ends(0, command).text;
+        assert!(text.starts_with("m: done without a proof"), "{command}: {text}");
+    }
+}
+
+#[test]
+fn a_failure_says_whether_the_file_has_switched() {
+    let program = program(&format!("{CONVERT} PRAGMA foreign_key_check;"));
+    program.ask("CREATE TABLE c (t REFERENCES t); INSERT INTO c VALUES (-1); CREATE UNIQUE INDEX i ON t (n % 100000)");
+    program.ask("UPDATE t SET n = 1001 WHERE id = 2");
+    assert!(!program.ends(1, "run m.sql --json").text.contains("switched"));
+
+    program.ask("DROP INDEX i");
+    let ended = program.call("run m.sql --json");
+    assert_ne!(ended.code, 0);
+    assert!(ended.json()["switched_at"].is_string(), "{}", ended.text);
+    ended.says(&["the file has switched", "\"has_switched\":true"]);
+}
+
+#[test]
+fn prove_switches_nothing_without_a_verdict() {
+    let program = program("UPDATE t SET n = iif(id = 5, json('{'), 0)");
+    program
+        .ends(6, "run m.sql --atomic --skip-errors --prove")
+        .says(&["undecided", "leave out --prove"]);
+    assert_eq!(program.ask("SELECT sum(n) FROM t"), "500500");
+    program.ends(0, "run m.sql --skip-errors");
+    assert_eq!(program.ask("SELECT sum(n) FROM t"), "5");
+}
+
+#[test]
+fn deny_all_means_the_warnings_of_the_selected_release() {
+    let program = program("UPDATE t SET note = lower(note)");
+    for (release, denied, code) in
+        [("2026-12.3", "all", 0), ("2026-12.3", "mixed-values", 6), ("", "all", 6)]
+    {
+        let mut plan = program.command(&format!("plan m.sql --deny {denied}"));
+        assert_eq!(plan.env("DOTFILL_COMPAT", release).output().unwrap().status.code(), Some(code));
+    }
+}
+
+#[test]
+fn many_duplicates_end_the_copy_early() {
+    let program = program(
+        "CREATE TABLE u (id INTEGER PRIMARY KEY, n UNIQUE); INSERT INTO u SELECT id, n / 10 FROM t; DROP TABLE t",
+    );
+    program.ends(1, "run m.sql").says(&["table \"t\", row (", "UNIQUE constraint failed: u.n"]);
+    assert_eq!(program.ask("SELECT count(*) < 100 FROM _dotfill_cut_1_copy0"), "1");
+
+    program.ask("UPDATE t SET n = id * 10");
+    program.ends(0, "run m.sql");
+    assert_eq!(program.ask("SELECT sum(n) FROM u"), "500500");
+}
+
+#[test]
+fn a_table_that_refers_to_itself_sets_another_key_online() {
+    let schema = "CREATE TABLE teams (id INTEGER PRIMARY KEY); INSERT INTO teams VALUES (0), (1);
+        CREATE TABLE staff (id INTEGER PRIMARY KEY, boss REFERENCES staff, team REFERENCES teams, code UNIQUE);
+        CREATE INDEX by_boss ON staff (boss); CREATE TABLE badges (code REFERENCES staff (code));
+        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 200)
+        INSERT INTO staff (id, boss) SELECT x, nullif(x / 2, 0) FROM c";
+    for set in ["team = id % 2", "code = id"] {
+        let mut scene = Scene::new(schema, &format!("UPDATE staff SET {set}"));
+        scene.options.sql.max_lock = Some(std::time::Duration::ZERO);
+        scene.switches_after("INSERT INTO staff (id, boss) VALUES (999, 150)");
+    }
+}
