@@ -5,7 +5,7 @@ use dotfill::monitor::{Monitor, Progress};
 use parking_lot::Mutex;
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{AfterCommit, Scene, connect, contents};
+use crate::scene::{AfterCommit, Scene, assert_same, connect, contents};
 
 /// Only the first 100 rows of `t` have a child in `u`.
 const SCHEMA: &str = "
@@ -90,7 +90,7 @@ fn for_a_row_that_is_written_after_prepare() {
         assert_eq!(scene.read("SELECT count(*) FROM t"), "2100", "{sql}");
         scene.write(correction);
         scene.run();
-        assert!(Some(contents(&scene.db)) == plain, "{sql}");
+        assert_same(&contents(&scene.db), &plain.expect("the plain file succeeds"), &sql);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use dotfill::engine;
 
-use crate::scene::{AfterCommit, Contents, Scene, contents};
+use crate::scene::{AfterCommit, Contents, Scene, assert_same, contents};
 
 /// The numbers from 1 to 120, as `i` of `n`. A table of so many rows is copied.
 const N: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 120)";
@@ -20,7 +20,7 @@ fn switched(schema: &str, sql: &str) -> (Scene, Contents) {
 #[track_caller]
 fn assert_restored(scene: &Scene, before: &Contents) {
     assert_eq!(scene.rollback().kept, [""; 0], "{}", scene.migration().text);
-    assert!(contents(&scene.db) == *before, "{}", scene.migration().text);
+    assert_same(&contents(&scene.db), before, &scene.migration().text);
 }
 
 const GAP: &str = "CREATE TABLE u (id TEXT PRIMARY KEY, email TEXT);
@@ -255,7 +255,7 @@ fn assert_refused(scene: &Scene) {
     let before = contents(&scene.db);
     let error = scene.try_rollback().expect_err("a refusal").to_string();
     assert!(error.contains("keys that other rows had before"), "{error}");
-    assert!(contents(&scene.db) == before, "{error}");
+    assert_same(&contents(&scene.db), &before, &error);
 }
 
 #[test]
@@ -370,7 +370,7 @@ fn a_written_row_whose_former_key_is_unknown_stops_the_rollback() {
             let written = contents(&scene.db);
             let error = scene.try_rollback().expect_err(sql);
             assert!(matches!(error, engine::RunError::Blocked { .. }), "{error}");
-            assert!(contents(&scene.db) == written, "{sql}");
+            assert_same(&contents(&scene.db), &written, &sql);
         }
         let (scene, before) = switched(&schema, sql);
         assert_restored(&scene, &before);
@@ -436,6 +436,6 @@ fn renumbered_rows_block_the_rollback_with_and_without_a_copy() {
         scene.write("DELETE FROM v WHERE id = 1; VACUUM");
         let before = contents(&scene.db);
         assert!(matches!(scene.try_rollback(), Err(engine::RunError::Blocked { .. })), "{rows}");
-        assert!(contents(&scene.db) == before, "{rows}");
+        assert_same(&contents(&scene.db), &before, &rows);
     }
 }

@@ -1,7 +1,7 @@
 //! Whether a join catches up does not depend on which of its tables is the largest.
 
 use crate::program::Program;
-use crate::scene::{connect, contents};
+use crate::scene::{assert_same, connect, contents};
 
 const JOIN: &str = "FROM tokens t JOIN users u ON u.id = t.user";
 const WRITES: &str = "DELETE FROM users WHERE id = 2; INSERT INTO users VALUES (6, 'r1', 'back');
@@ -42,7 +42,7 @@ fn finish(program: &Program, writes: &str) -> u64 {
     program.ask(writes);
     let report = program.ends(0, "run m.sql --max-lock 0s --prove --json").json();
     assert_eq!(report["copy_proof"], "passed", "{file}");
-    assert!(contents(&db) == contents(&plain), "{file}");
+    assert_same(&contents(&db), &contents(&plain), &file);
     report["rows_written"].as_u64().unwrap()
 }
 

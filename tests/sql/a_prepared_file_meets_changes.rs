@@ -2,7 +2,7 @@
 
 use crate::a_file_cuts_over::prepare;
 use crate::program::Program;
-use crate::scene::{HUNDRED, Scene, connect, contents};
+use crate::scene::{HUNDRED, Scene, assert_same, connect, contents};
 
 #[test]
 fn other_settings_give_other_copies() {
@@ -22,7 +22,7 @@ fn other_settings_give_other_copies() {
             prepare(&mut scene);
             scene.edit(second);
             scene.run();
-            assert!(Some(contents(&scene.db)) == expected, "{second}");
+            assert_same(&contents(&scene.db), &expected.expect("the plain file succeeds"), &second);
         }
     }
     let mut scene = Scene::new(&format!("{HUNDRED} {child}"), "DELETE FROM k WHERE id % 20 = 0");

@@ -3,7 +3,7 @@
 use crate::a_file_cuts_over::prepare;
 use crate::older::Older;
 use crate::program::Program;
-use crate::scene::{Scene, connect, contents};
+use crate::scene::{Scene, assert_same, connect, contents};
 
 const OLD: &str = "(id INTEGER PRIMARY KEY, n INT, note TEXT DEFAULT 'a')";
 const ROWS: &str = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 5000)
@@ -43,7 +43,7 @@ fn not_null() -> String {
 pub fn is_kept(scene: &Scene) -> bool {
     let (root, expected) = (scene.read(ROOT), scene.in_one_go().expect("a result"));
     scene.run();
-    assert!(contents(&scene.db) == expected, "{}", scene.migration().text);
+    assert_same(&contents(&scene.db), &expected, &scene.migration().text);
     Older::open(&scene.db).assert_sound();
     scene.read(ROOT) == root
 }
@@ -206,7 +206,7 @@ fn commands_name_it_stop_it_and_take_it_back() {
     assert_eq!(program.ends(0, "plan m.sql --json").json()["kept_tables"][0], "t");
     program.ends(4, "run m.sql --prepare").says(&["5,000 rows checked"]);
     program.ends(0, "rollback m.sql");
-    assert!(contents(&program.path("a.db")) == before);
+    assert_same(&contents(&program.path("a.db")), &before, &"");
     assert_eq!(program.ends(4, "run m.sql --stage 20 --json").json()["rows_written"], 1000);
     let report = program.ends(0, "run m.sql --json").json();
     assert_eq!(
@@ -221,7 +221,7 @@ fn commands_name_it_stop_it_and_take_it_back() {
     program.ends(4, "run n.sql --prepare");
     assert_eq!(program.ends(0, "run n.sql --reversible --json").json()["copy_proof"], "passed");
     program.ends(0, "rollback n.sql");
-    assert!(contents(&program.path("a.db")) == before);
+    assert_same(&contents(&program.path("a.db")), &before, &"");
 }
 
 /// `SQLite` does not read a partial index for `IS NOT NULL` if the column is `NOT NULL`.

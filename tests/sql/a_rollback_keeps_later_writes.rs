@@ -1,6 +1,6 @@
 //! A rollback restores what the file has changed, and lists what the application's later writes keep from that.
 
-use crate::scene::{HUNDRED, Scene, contents};
+use crate::scene::{HUNDRED, Scene, assert_same, contents};
 
 const CHILD: &str = "CREATE TABLE child (t REFERENCES t ON DELETE CASCADE, what); INSERT INTO child VALUES (10, 'x'), (20, 'y');";
 
@@ -111,7 +111,7 @@ fn an_inserted_row_goes_if_only_the_file_has_referred_to_it() {
         crate::a_file_cuts_over::prepare(&mut scene);
         scene.run();
         assert_eq!(scene.rollback().kept, [""; 0], "{sql}");
-        assert!(contents(&scene.db) == before, "{sql}");
+        assert_same(&contents(&scene.db), &before, &sql);
     }
 }
 
@@ -128,7 +128,7 @@ fn renumbered_parents_with_a_unique_value_return_after_a_cut_over() {
     crate::a_file_cuts_over::prepare(&mut scene);
     scene.run();
     assert_eq!(scene.rollback().kept, [""; 0]);
-    assert!(contents(&scene.db) == before);
+    assert_same(&contents(&scene.db), &before, &"");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! same, on both sides of each condition.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{Scene, contents};
+use crate::scene::{Scene, assert_same, contents};
 
 const NUMBERS: &str = "CREATE TEMP TABLE numbers AS WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 2100) SELECT i FROM c";
 const TABLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, note TEXT, gone INT);
@@ -19,7 +19,11 @@ fn scene(schema: &str, sql: &str) -> Scene {
 fn way(scene: &Scene) -> String {
     let plain = scene.in_one_go();
     let way = scene.run().script.and_then(|script| script.way).unwrap();
-    assert!(Some(contents(&scene.db)) == plain, "{}", scene.migration().text);
+    assert_same(
+        &contents(&scene.db),
+        &plain.expect("the plain file succeeds"),
+        &scene.migration().text,
+    );
     way
 }
 

@@ -10,7 +10,7 @@ use dotfill::monitor::{Monitor, Quiet};
 use crate::common::kill;
 use crate::older::Older;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Scene, connect, contents};
+use crate::scene::{AfterCommit, Scene, connect, contents, seed_count};
 
 const COLUMNS: &str = "u UNIQUE, a TEXT COLLATE NOCASE, b, r REAL, g AS (a || b)";
 const KEYS: [(&str, &str); 4] = [
@@ -156,7 +156,7 @@ fn random_definitions_survive_random_writes_and_kills() {
     if let Some((_, point, folder)) = kill::orders() {
         return run_beside_a_writer(&folder, point / 100, point % 100);
     }
-    let seeds = std::env::var("DOTFILL_TEST_FILES").map_or(20, |seeds| seeds.parse().unwrap());
+    let seeds = seed_count(20);
     let mut kills = 0;
     for seed in 0..seeds {
         let (mut dice, at) = (Dice(seed), usize::try_from(seed).unwrap());

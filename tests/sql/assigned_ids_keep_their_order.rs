@@ -7,7 +7,7 @@ use dotfill::engine;
 
 use crate::a_file_cuts_over::prepare;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Scene, connect, contents};
+use crate::scene::{AfterCommit, Scene, assert_same, connect, contents};
 
 /// `t` has too many rows to be computed whole in the switch. Its ids have gaps, and many rows agree in `kind`.
 fn scene(schema: &str, sql: &str) -> Scene {
@@ -72,7 +72,7 @@ fn an_idle_database_gets_the_ids_of_the_query_plan() {
         let scene = scene("CREATE INDEX covers ON t (n)", sql);
         let expected = scene.in_one_go();
         scene.run();
-        assert!(Some(contents(&scene.db)) == expected, "{sql}");
+        assert_same(&contents(&scene.db), &expected.expect("the plain file succeeds"), &sql);
     }
 }
 
@@ -167,7 +167,7 @@ fn ordinary_files_catch_up_beside_steady_updates() {
         }));
         engine::run(&scene.db, &scene.migration(), &scene.options, &application).expect(sql);
         connect(&plain).execute_batch(sql).unwrap();
-        assert!(contents(&scene.db) == contents(&plain), "{sql}");
+        assert_same(&contents(&scene.db), &contents(&plain), &sql);
     }
 }
 

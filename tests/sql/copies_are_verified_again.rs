@@ -1,7 +1,7 @@
 //! Writes that bypass the triggers while the schema changes, and what a copy may take over from its table.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{HUNDRED, Scene, connect, contents};
+use crate::scene::{HUNDRED, Scene, assert_same, connect, contents};
 
 /// Makes `writes` while the triggers of `t` are set aside.
 fn import(scene: &Scene, writes: &str) {
@@ -31,7 +31,11 @@ fn writes_without_triggers_reach_every_kind_of_copy() {
         import(&scene, WRITES);
         model.write(WRITES);
         scene.run();
-        assert!(Some(contents(&scene.db)) == model.in_one_go(), "{sql}");
+        assert_same(
+            &contents(&scene.db),
+            &model.in_one_go().expect("the plain file succeeds"),
+            &sql,
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use crate::scene::{Scene, contents};
+use crate::scene::{Scene, assert_same, contents};
 
 const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, day TEXT, doc TEXT, x0, x1, x2, x3, x4, x5, x6, x7);
     WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 24)
@@ -85,7 +85,7 @@ fn check(sql: &str, way: &str) {
     scene.options.sql.max_lock = Some(std::time::Duration::from_secs(50));
     let plain = scene.in_one_go();
     assert_eq!(scene.run().script.and_then(|script| script.way).as_deref(), Some(way), "{sql}");
-    assert!(Some(contents(&scene.db)) == plain, "{sql}");
+    assert_same(&contents(&scene.db), &plain.expect("the plain file succeeds"), &sql);
 }
 
 fn online(calls: &[(String, bool)]) -> Vec<&str> {

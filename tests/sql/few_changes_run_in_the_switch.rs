@@ -7,7 +7,7 @@ use rusqlite::config::DbConfig;
 
 use crate::a_rebuild_keeps_its_records::{ROOT, is_kept};
 use crate::program::Program;
-use crate::scene::{AfterCommit, Scene, connect, contents};
+use crate::scene::{AfterCommit, Scene, assert_same, connect, contents};
 
 const SCHEMA: &str =
     "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT CHECK (n < 9000), note TEXT COLLATE NOCASE);
@@ -49,7 +49,7 @@ fn the_listed_statements_need_no_copy_and_roll_back() {
         assert!(is_kept(&scene), "{more}; {sql}");
         assert_eq!(scene.read(PROOF), "passed", "{more}; {sql}");
         scene.rollback();
-        assert!(contents(&scene.db) == before, "{more}; {sql}");
+        assert_same(&contents(&scene.db), &before, &format!("{more}; {sql}"));
     }
 }
 
@@ -86,7 +86,7 @@ fn a_failure_names_its_row() {
         let before = contents(&scene.db);
         scene.fails(&["row (4000)"]);
         scene.rollback();
-        assert!(contents(&scene.db) == before, "{sql}");
+        assert_same(&contents(&scene.db), &before, &sql);
     }
 }
 
@@ -174,7 +174,7 @@ fn a_locked_run_removes_what_an_interrupted_one_has_left() {
     scene.options.sql.skip_errors = true;
     scene.run();
     assert_eq!(scene.read(ours), "");
-    assert!(Some(contents(&scene.db)) == expected);
+    assert_same(&contents(&scene.db), &expected.expect("the plain file succeeds"), &"");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn commands_name_it_and_some_flags_copy() {
         assert_eq!(program.ask(ROOT) == root, flag.is_empty(), "{flag}");
         program.ends(0, "verify m.sql");
         program.ends(0, "rollback m.sql");
-        assert!(contents(&program.path("a.db")) == before, "{flag}");
+        assert_same(&contents(&program.path("a.db")), &before, &flag);
     }
     program.ends(0, "run m.sql").says(&["passed: SQLite gives the same rows"]);
 }

@@ -6,7 +6,7 @@ use dotfill::engine::{self, RunError};
 use dotfill::monitor::Recorder;
 
 use crate::common::panic::PanicAt;
-use crate::scene::{HUNDRED, Scene, contents};
+use crate::scene::{HUNDRED, Scene, assert_same, contents};
 
 fn notes(scene: &Scene) -> String {
     let recorder = Recorder::default();
@@ -122,12 +122,12 @@ fn a_panic_is_an_error_that_keeps_the_work_and_frees_the_lease() {
             };
             assert!(matches!(error, RunError::Panicked { .. }), "{error}");
             if error.to_string().contains("tables are unchanged") {
-                assert!(contents(&scene.db)["'t'"] == before["'t'"], "{sql}");
+                assert_eq!(contents(&scene.db)["'t'"], before["'t'"], "{sql}");
             }
             stages.push(error.to_string());
         }
         stages.dedup();
         assert!(stages.len() > 1, "{stages:?}");
-        assert!(contents(&scene.db) == expected, "{sql}");
+        assert_same(&contents(&scene.db), &expected, &sql);
     }
 }

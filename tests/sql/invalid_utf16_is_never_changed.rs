@@ -1,7 +1,7 @@
 //! A text with half of a surrogate pair does not survive a conversion to UTF-8.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{HUNDRED, Scene, connect, contents};
+use crate::scene::{HUNDRED, Scene, assert_same, connect, contents};
 
 /// Half of a pair at the end of a text, and before another character.
 const TEXTS: [&str; 2] = ["CAST(x'41003DD8' AS TEXT)", "CAST(x'3DD84100' AS TEXT)"];
@@ -32,7 +32,7 @@ fn a_copy_refuses_such_a_text_until_it_is_corrected() {
             scene.fails(&["not valid UTF-16", "row (40)"]);
             scene.write("UPDATE t SET note = 'a' WHERE id = 40");
             scene.run();
-            assert!(Some(contents(&scene.db)) == expected, "{sql}");
+            assert_same(&contents(&scene.db), &expected.expect("the plain file succeeds"), &sql);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A switch that renames many tables hides its own from the statements. No row and no page is lost by that.
 
 use crate::program::Program;
-use crate::scene::{connect, contents};
+use crate::scene::{assert_same, connect, contents};
 
 const WRITES: &str = "UPDATE t1 SET n = -1 WHERE id = 7; DELETE FROM t4 WHERE id = 9";
 
@@ -46,7 +46,7 @@ fn the_result_is_that_of_one_go() {
         program.ends(4, "run m.sql --prepare");
         program.ask(WRITES);
         program.ends(0, "run m.sql");
-        assert!(contents(&db) == contents(&plain), "{auto_vacuum} {rows}");
+        assert_same(&contents(&db), &contents(&plain), &format!("{auto_vacuum} {rows}"));
         let left = "PRAGMA integrity_check; SELECT name FROM sqlite_schema WHERE type = 'view'";
         assert_eq!(program.ask(left), "ok");
     }
@@ -59,7 +59,7 @@ fn the_former_tables_come_back() {
     program.write("m.sql", &rebuilds(0..5));
     program.ends(0, "run m.sql --reversible");
     program.ends(0, "rollback m.sql");
-    assert!(contents(&program.path("a.db")) == before);
+    assert_same(&contents(&program.path("a.db")), &before, &"");
     assert_eq!(program.ask("PRAGMA integrity_check"), "ok");
 }
 
@@ -73,7 +73,7 @@ fn a_failure_between_the_renames_keeps_the_copies() {
     program.ask("INSERT INTO few VALUES (1)");
     let before = contents(&program.path("a.db"));
     program.call("run m.sql").says(&["UNIQUE constraint failed"]);
-    assert!(contents(&program.path("a.db")) == before);
+    assert_same(&contents(&program.path("a.db")), &before, &"");
     assert_eq!(program.ask("DELETE FROM few; PRAGMA integrity_check"), "ok");
     program.ends(0, "run m.sql");
     assert_eq!(program.ask("SELECT count(*) FROM t0; PRAGMA integrity_check"), "150\nok");

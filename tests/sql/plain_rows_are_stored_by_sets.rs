@@ -117,5 +117,5 @@ fn blocks_that_are_made_between_transactions_roll_back() {
     program.ends(0, "run m.sql --in-place");
     assert_eq!(program.ask("SELECT count(*) FROM u WHERE n = -id"), "20000");
     program.ends(0, "rollback m.sql");
-    assert!(contents(&program.path("a.db")) == before);
+    crate::scene::assert_same(&contents(&program.path("a.db")), &before, &"");
 }

@@ -3,7 +3,7 @@
 
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::{check_file, seeds};
-use crate::scene::{Scene, contents};
+use crate::scene::{Scene, assert_same, contents};
 
 const COLLATIONS: [&str; 4] = ["BINARY", "NOCASE", "NOCASE", "RTRIM"];
 /// `@` is a column, and `#` a collation.
@@ -96,7 +96,7 @@ fn assert_counts(cases: &[(&str, &str)]) {
         let plain = scene.in_one_go();
         scene.run();
         assert_eq!(scene.read("SELECT count(*) FROM r"), *count, "{query}");
-        assert!(Some(contents(&scene.db)) == plain, "{query}");
+        assert_same(&contents(&scene.db), &plain.expect("the plain file succeeds"), &query);
     }
 }
 

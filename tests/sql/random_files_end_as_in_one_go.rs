@@ -8,7 +8,7 @@ use dotfill::migration::Migration;
 use dotfill::monitor::{Monitor, Progress};
 
 use crate::common::kill;
-use crate::scene::{Scene, contents};
+use crate::scene::{Scene, contents, seed_count};
 
 /// A seeded source of choices.
 pub struct Dice(pub u64);
@@ -128,8 +128,7 @@ fn random_files_end_as_in_one_go() {
             .expect("a run");
         return;
     }
-    let seeds =
-        std::env::var("DOTFILL_TEST_FILES").map_or(60, |seeds| seeds.parse().expect("a number"));
+    let seeds = seed_count(60);
     let (mut compared, mut kills) = (0, 0);
     for seed in 0..seeds {
         let dice = &mut Dice(seed);

@@ -9,7 +9,7 @@ use rusqlite::Connection;
 
 use crate::older::Older;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Contents, Scene, connect, contents};
+use crate::scene::{AfterCommit, Contents, Scene, assert_same, connect, contents, seed_count};
 
 const KEYS: [&str; 4] = [
     "(k INTEGER PRIMARY KEY, g INT, v INT, s TEXT)",
@@ -170,11 +170,11 @@ fn visible(db: &Path) -> Contents {
     contents(db).into_iter().filter(|(name, _)| !name.contains("_dotfill")).collect()
 }
 
-fn check(seed: u64) {
+fn check(seed: u64) -> Option<String> {
     let mut dice = Dice(seed);
     let schema = schema(&mut dice);
     let sql = file(&mut dice, &schema);
-    check_file(seed, (&schema, &sql), dice, (random_write, 120));
+    checked_way(seed, (&schema, &sql), dice, (random_write, 120), (40, contents))
 }
 
 /// Runs `sql` beside at most `left` random writes. Some of those come from one connection of an older `SQLite`, which stays
@@ -191,11 +191,22 @@ pub fn check_file(
 /// The same with batches of `batch_rows`, where only what `result` shows of the switched database must be as in the model.
 pub fn check_file_by(
     seed: u64,
+    file: (&str, &str),
+    dice: Dice,
+    writes: (fn(&mut Dice) -> String, u32),
+    comparison: (u64, fn(&Path) -> Contents),
+) -> bool {
+    checked_way(seed, file, dice, writes, comparison).is_some()
+}
+
+/// Returns the way that the file has taken beside the writes, or `None` if it fails.
+fn checked_way(
+    seed: u64,
     (schema, sql): (&str, &str),
     mut dice: Dice,
     (random_write, mut left): (fn(&mut Dice) -> String, u32),
     (batch_rows, result): (u64, fn(&Path) -> Contents),
-) -> bool {
+) -> Option<String> {
     let about = format!("seed {seed}:\n{schema}\n{sql}");
     let mut scene = Scene::new(schema, sql);
     scene.options.sql.max_lock = crate::scene::max_lock();
@@ -225,7 +236,7 @@ pub fn check_file_by(
     drop(writes);
     let before = visible(&plain);
     let in_one_go = connect(&plain).execute_batch(sql);
-    match ran {
+    let way = match ran {
         Ok(report) => {
             // The copies are right, so parts that differ from them do not add up to the whole file.
             let why = report.script.as_ref().and_then(|script| script.proof.why_whole.as_deref());
@@ -234,8 +245,13 @@ pub fn check_file_by(
             let may_lock = sql.contains("random")
                 || crate::scene::has_low_thresholds()
                 || crate::scene::is_emulated();
-            let way = report.script.and_then(|script| script.way).unwrap_or_default();
+            let script = report.script.unwrap_or_default();
+            let (way, reason) =
+                (script.way.unwrap_or_default(), script.way_reason.unwrap_or_default());
+            let is_defect = reason.contains("failed to plan") || reason.contains("not on slices");
+            assert!(!is_defect, "{reason}: {about}");
             assert!(way == "cut-over" || may_lock && way == "locked", "{way}: {about}");
+            way
         }
         // The application has written a row that the file refuses, and may have corrected it since.
         Err(error) => {
@@ -248,10 +264,11 @@ pub fn check_file_by(
             );
             if in_one_go.is_err() {
                 assert_eq!(visible(&scene.db), before, "{about}");
-                return false;
+                return None;
             }
+            "repeated".to_owned()
         }
-    }
+    };
     in_one_go.unwrap_or_else(|error| panic!("{error}: {about}"));
     assert_same(&result(&scene.db), &result(&plain), &about);
     let seen = older.ask("SELECT *, (SELECT count(*) FROM switched) FROM pragma_integrity_check");
@@ -261,33 +278,21 @@ pub fn check_file_by(
         scene.rollback();
         assert_same(&contents(&scene.db), &before, &format!("rolled back: {about}"));
     }
-    true
-}
-
-fn assert_same(got: &Contents, wanted: &Contents, about: &str) {
-    for name in got.keys().chain(wanted.keys()) {
-        let [got, wanted] = [got, wanted].map(|all| all.get(name).cloned().unwrap_or_default());
-        let only = |one: &[String], other: &[String]| {
-            one.iter().filter(|row| !other.contains(row)).take(3).cloned().collect::<Vec<_>>()
-        };
-        assert!(
-            got == wanted,
-            "{name} has {:?}, and lacks {:?}: {about}",
-            only(&got, &wanted),
-            only(&wanted, &got)
-        );
-    }
+    Some(way)
 }
 
 /// The first `count` seeds, unless the environment asks for others.
 pub fn seeds(count: u64) -> std::ops::Range<u64> {
-    let number =
-        |name, default| std::env::var(name).map_or(default, |n| n.parse().expect("a number"));
-    let first = number("DOTFILL_TEST_SEED", 0);
-    first..first + number("DOTFILL_TEST_FILES", count)
+    let first = std::env::var("DOTFILL_TEST_SEED").map_or(0, |n| n.parse().expect("a number"));
+    first..first + seed_count(count)
 }
 
 #[test]
 fn beside_a_random_application() {
-    seeds(40).for_each(check);
+    let ways: Vec<String> = seeds(40).filter_map(check).collect();
+    let cut_overs = ways.iter().filter(|way| *way == "cut-over").count();
+    println!("{cut_overs} of {} files have cut over", ways.len());
+    // A few chosen seeds need not have that share.
+    let is_sample = seeds(40).count() >= 40 && !crate::scene::is_emulated();
+    assert!(!is_sample || cut_overs * 2 >= seeds(40).count(), "{ways:?}");
 }

@@ -8,7 +8,7 @@ use dotfill::engine::{self, Outcome, RunError};
 
 use crate::older::Older;
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
-use crate::scene::{AfterCommit, Scene, connect, contents};
+use crate::scene::{AfterCommit, Scene, assert_same, connect, contents, seed_count};
 
 const CHECK: &str = "PRAGMA integrity_check(1)";
 const INDEXES: [&str; 5] = [
@@ -94,22 +94,25 @@ fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -
         }
         other => panic!("seed {seed}: {schema}\n{sql}\n{other:?}"),
     };
-    assert!(contents(&scene.db) == contents(&plain), "seed {seed}: {schema}\n{sql}");
+    assert_same(&contents(&scene.db), &contents(&plain), &format!("seed {seed}: {schema}\n{sql}"));
     // SQLite 3.40 reports NULLs that are not there in some `WITHOUT ROWID` tables, also after the file in one go.
     assert_eq!(Older::open(db).ask(CHECK), Older::open(&plain).ask(CHECK), "seed {seed}");
     if outcome == "shortcut" && !sql.contains("DROP TABLE") {
         let proof = scene.read("SELECT state ->> '$.cutover.proof.outcome' FROM _dotfill_scripts");
         assert_eq!(proof, "passed", "seed {seed}: {schema}\n{sql}");
         scene.rollback();
-        assert!(contents(&scene.db) == before, "rollback of seed {seed}: {schema}\n{sql}");
+        assert_same(
+            &contents(&scene.db),
+            &before,
+            &format!("rollback of seed {seed}: {schema}\n{sql}"),
+        );
     }
     outcome
 }
 
 /// Checks some seeds, which must reach every outcome of [`compare`].
 fn check_seeds(check: fn(u64) -> String) {
-    let seeds =
-        std::env::var("DOTFILL_TEST_FILES").map_or(24, |seeds| seeds.parse().expect("a number"));
+    let seeds = seed_count(24);
     let outcomes: Vec<String> = (0..seeds).map(check).collect();
     for outcome in ["shortcut", "copy", "failure"] {
         let count = outcomes.iter().filter(|one| *one == outcome).count();

@@ -7,7 +7,7 @@ use dotfill::engine::{self, RunError};
 use rusqlite::Connection;
 
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
-use crate::scene::{AfterCommit, Scene, connect};
+use crate::scene::{AfterCommit, Scene, connect, seed_count};
 
 /// Every value is a word such as `<0042>`, so that it can be found anywhere. Counts each one in `bytes`.
 fn count_values(bytes: &[u8], counts: &mut BTreeMap<String, u32>) {
@@ -154,8 +154,7 @@ const OBSTACLE: &str = "CREATE TRIGGER obstacle BEFORE INSERT ON t WHEN NEW.k % 
 
 #[test]
 fn no_value_is_lost() {
-    let seeds =
-        std::env::var("DOTFILL_TEST_FILES").map_or(12, |seeds| seeds.parse().expect("a number"));
+    let seeds = seed_count(12);
     let (mut with_kept, mut blocked) = (0, 0);
     for seed in 0..seeds {
         let dice = &mut Dice(seed);

@@ -6,7 +6,7 @@ use dotfill::engine;
 
 use crate::older::Older;
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
-use crate::scene::{AfterCommit, Scene, connect, contents};
+use crate::scene::{AfterCommit, Scene, connect, contents, seed_count};
 
 /// The copy, and the columns of the unique indexes that the new table has besides that on `a`.
 const COPIES: [(&str, &[&str]); 4] = [
@@ -87,7 +87,6 @@ fn check(seed: u64) {
 
 #[test]
 fn whatever_its_key_and_its_copy() {
-    let seeds =
-        std::env::var("DOTFILL_TEST_FILES").map_or(40, |seeds| seeds.parse().expect("a number"));
+    let seeds = seed_count(40);
     (0..seeds).for_each(check);
 }

@@ -1,7 +1,7 @@
 //! Shapes that real migrations have, on both sides of the rule that lets each catch up.
 
 use crate::program::Program;
-use crate::scene::{connect, contents};
+use crate::scene::{assert_same, connect, contents};
 
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;
     CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, k INT, gear TEXT);
@@ -49,7 +49,7 @@ fn assert_way(sql: &str, wanted: Way, writes: &str) {
     program.ends(if wanted == Way::Locked { 2 } else { 4 }, "run m.sql --prepare");
     program.ask(writes);
     program.ends(0, "run m.sql --atomic --max-lock 1m");
-    assert!(contents(&db) == contents(&plain), "{sql}");
+    assert_same(&contents(&db), &contents(&plain), &sql);
 }
 
 fn out_and_back(out: &str, back: &str) -> String {

@@ -80,7 +80,11 @@ fn run_beside_writes(sql: &str, way: Way) -> (Program, Value) {
 
 #[track_caller]
 fn assert_same(program: &Program, sql: &str) {
-    assert!(contents(&program.path("a.db")) == contents(&program.path("plain.db")), "{sql}");
+    crate::scene::assert_same(
+        &contents(&program.path("a.db")),
+        &contents(&program.path("plain.db")),
+        &sql,
+    );
 }
 
 fn assert_way(sql: &str, way: Way) {
@@ -257,7 +261,11 @@ fn rows_that_indexes_find_are_written_in_the_switch() {
     assert_eq!(program.ask("SELECT name FROM sqlite_schema WHERE name GLOB '*helper*'"), "");
     program.ends(0, "rollback m.sql");
     let before = Program::new(&format!("{SCHEMA}; {}", WRITES.join(";")));
-    assert!(contents(&program.path("a.db")) == contents(&before.path("a.db")));
+    crate::scene::assert_same(
+        &contents(&program.path("a.db")),
+        &contents(&before.path("a.db")),
+        &"",
+    );
     for condition in ["label LIKE 'l7'", "links = 1", "label = 'l8' OR label = 'l7'"] {
         assert_way(&MOVE.replacen("label = 'l7'", condition, 1), Way::Whole);
     }

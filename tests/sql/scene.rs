@@ -71,6 +71,43 @@ pub fn contents(db: &Path) -> Contents {
     found
 }
 
+/// Fails with the first differences of each object, unless the contents are equal.
+#[track_caller]
+pub fn assert_same(got: &Contents, wanted: &Contents, about: &dyn std::fmt::Display) {
+    let describe = |name: &String| {
+        let (Some(got), Some(wanted)) = (got.get(name), wanted.get(name)) else {
+            return format!(
+                "{name} is {}",
+                if got.contains_key(name) { "unexpected" } else { "missing" }
+            );
+        };
+        format!("{name} has {:?}, and lacks {:?}", surplus(got, wanted), surplus(wanted, got))
+    };
+
+    let names = got.keys().chain(wanted.keys().filter(|name| !got.contains_key(*name)));
+    let differences: Vec<String> =
+        names.filter(|name| got.get(*name) != wanted.get(*name)).map(describe).collect();
+    assert!(differences.is_empty(), "{}\n{about}", differences.join("\n"));
+}
+
+/// The first few lines that occur more often in `lines` than in `others`.
+fn surplus<'l>(lines: &'l [String], others: &'l [String]) -> Vec<&'l String> {
+    let mut counts = BTreeMap::new();
+    for (side, step) in [(lines, 1), (others, -1)] {
+        for line in side {
+            *counts.entry(line).or_insert(0) += step;
+        }
+    }
+    counts.into_iter().filter(|(_, count)| *count > 0).map(|(line, _)| line).take(3).collect()
+}
+
+/// The number of seeds of a random test: `usual`, ten times that in a long run, or what
+/// `DOTFILL_TEST_FILES` says.
+pub fn seed_count(usual: u64) -> u64 {
+    let count = if crate::common::is_long_run() { 10 * usual } else { usual };
+    std::env::var("DOTFILL_TEST_FILES").map_or(count, |count| count.parse().expect("a number"))
+}
+
 /// Calls a function after each commit.
 pub struct AfterCommit<F>(pub parking_lot::Mutex<F>);
 
@@ -174,7 +211,7 @@ impl Scene {
         crate::a_file_cuts_over::prepare(self);
         self.write(writes);
         self.run();
-        assert!(contents(&self.db) == contents(&copy), "{sql}");
+        assert_same(&contents(&self.db), &contents(&copy), &sql);
     }
 
     /// What `SQLite` makes of a copy with the file in one go; `None` if it fails.

@@ -7,7 +7,7 @@ use dotfill::engine::{self, Outcome};
 use rusqlite::Connection;
 
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
-use crate::scene::{AfterCommit, HUNDRED, Scene, connect};
+use crate::scene::{AfterCommit, HUNDRED, Scene, connect, seed_count};
 
 /// The cells `a` and `b` by `who`, a name that never changes.
 type Rows = BTreeMap<i64, (i64, i64)>;
@@ -81,8 +81,7 @@ impl Model {
 
 #[test]
 fn random_writes_end_as_the_model_says() {
-    let seeds =
-        std::env::var("DOTFILL_TEST_FILES").map_or(15, |seeds| seeds.parse().expect("a number"));
+    let seeds = seed_count(15);
     for seed in 0..seeds {
         let mut dice = Dice(seed);
         let table = TABLES[usize::try_from(seed % 5).expect("small")].replace('@', "INTEGER");

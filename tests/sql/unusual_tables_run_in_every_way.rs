@@ -1,6 +1,6 @@
 //! Tables with as many columns as `SQLite` allows, columns with the names of constants, and statistics.
 
-use crate::scene::{HUNDRED, Scene, contents};
+use crate::scene::{HUNDRED, Scene, assert_same, contents};
 
 /// `w` has 2,000 columns and 120 rows.
 fn widest(key: &str, sql: &str) -> Scene {
@@ -26,9 +26,9 @@ fn the_widest_table_runs_and_rolls_back() {
         scene.options.sql.atomic = atomic;
         let (before, expected) = (contents(&scene.db), scene.in_one_go().unwrap());
         assert_eq!(scene.run().script.unwrap().way.unwrap(), way);
-        assert!(contents(&scene.db) == expected, "{sql}");
+        assert_same(&contents(&scene.db), &expected, &sql);
         scene.rollback();
-        assert!(contents(&scene.db) == before, "{sql}");
+        assert_same(&contents(&scene.db), &before, &sql);
     }
 }
 
