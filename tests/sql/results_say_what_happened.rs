@@ -1,7 +1,9 @@
 //! A result claims no more than was shown, and reports only failures that the plain file has too.
 
+use dotfill::engine;
+
 use crate::program::Program;
-use crate::scene::Scene;
+use crate::scene::{AfterCommit, HUNDRED, Scene, connect};
 
 const CONVERT: &str = "UPDATE t SET n = n * 100; ALTER TABLE t DROP note;";
 
@@ -25,14 +27,13 @@ fn a_file_without_a_proof_is_not_called_verified() {
 
 #[test]
 fn a_failure_says_whether_the_file_has_switched() {
-    let program = program(&format!("{CONVERT} PRAGMA foreign_key_check;"));
-    program.ask("CREATE TABLE c (t REFERENCES t); INSERT INTO c VALUES (-1); CREATE UNIQUE INDEX i ON t (n % 100000)");
+    let program = program(CONVERT);
+    program.ask("CREATE UNIQUE INDEX i ON t (n % 100000)");
     program.ask("UPDATE t SET n = 1001 WHERE id = 2");
     assert!(!program.ends(1, "run m.sql --json").text.contains("switched"));
 
     program.ask("DROP INDEX i");
-    let ended = program.call("run m.sql --json");
-    assert_ne!(ended.code, 0);
+    let ended = program.ends(1, "run m.sql --json --left missing/list");
     assert!(ended.json()["switched_at"].is_string(), "{}", ended.text);
     ended.says(&["the file has switched", "\"has_switched\":true"]);
 }
@@ -70,6 +71,22 @@ fn many_duplicates_end_the_copy_early() {
     program.ask("UPDATE t SET n = id * 10");
     program.ends(0, "run m.sql");
     assert_eq!(program.ask("SELECT sum(n) FROM u"), "500500");
+}
+
+#[test]
+fn a_slice_that_fails_ends_no_run_if_the_file_succeeds_on_a_snapshot() {
+    let schema = format!("{HUNDRED} UPDATE t SET note = '{{}}' WHERE n <> 53");
+    let mut scene = Scene::new(&schema, "UPDATE t SET n = length(json(note))");
+    (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 40);
+
+    // The rows before the failing one are stored after its slice has failed.
+    let correct = "UPDATE t SET note = '{}' WHERE note = 'a' AND (SELECT count(*) FROM _dotfill_cut_1_copy0) = 52";
+    let application = AfterCommit(parking_lot::Mutex::new(|| {
+        let _ = connect(&scene.db).execute(correct, []);
+    }));
+    let report = engine::run(&scene.db, &scene.migration(), &scene.options, &application).unwrap();
+    assert_eq!(report.script.unwrap().way.unwrap(), "cut-over");
+    assert_eq!(scene.read("SELECT sum(n) FROM t"), "200");
 }
 
 #[test]

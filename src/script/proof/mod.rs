@@ -220,10 +220,42 @@ impl<'p> Proof<'p> {
         candidate: &'p Candidate,
         watch: &Arc<Watch>,
     ) -> Result<Self, Halt> {
+        Self::prepare_with(live, file, candidate, watch, &|_| {})
+    }
+
+    /// As [`Self::prepare`], for a run that must fail wherever the file does. It includes the tables
+    /// and indexes that cannot affect any row of the result.
+    pub fn prepare_for_failures(
+        live: &Connection,
+        file: &'p File<'p>,
+        candidate: &'p Candidate,
+        watch: &Arc<Watch>,
+    ) -> Result<Self, Halt> {
+        let sql = "SELECT name FROM main.sqlite_schema WHERE type = 'index'";
+        let mut indexes: Vec<String> = live.all(WHAT, sql, [], |row| row.get(0))?;
+        indexes.extend(file.steps.iter().filter_map(Step::given_name));
+
+        Self::prepare_with(live, file, candidate, watch, &|usage| {
+            usage.indexes.extend(indexes.iter().map(|name| name.to_ascii_lowercase()));
+            for step in &mut usage.steps {
+                step.reads.extend(step.outline.redefined);
+                step.bulk_write = None;
+            }
+        })
+    }
+
+    fn prepare_with(
+        live: &Connection,
+        file: &'p File<'p>,
+        candidate: &'p Candidate,
+        watch: &Arc<Watch>,
+        widen: &dyn Fn(&mut Usage),
+    ) -> Result<Self, Halt> {
         let (overlay, mut scratch) = scratch::create(live, file)?;
         watch.follow(&mut scratch)?;
         scratch.execute_batch("BEGIN").doing(WHAT)?;
-        let usage = Usage::rehearse(&mut scratch, file)?;
+        let mut usage = Usage::rehearse(&mut scratch, file)?;
+        widen(&mut usage);
         let results = Results::read(&scratch, &usage, candidate)?;
         scratch.execute_batch("ROLLBACK").doing(WHAT)?;
         let mut copied = BTreeSet::new();

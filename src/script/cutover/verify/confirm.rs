@@ -15,7 +15,7 @@ use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::Obstacle;
 use crate::script::cutover::analyse::survey::Survey;
 use crate::script::cutover::slice::failure::cause_of;
-use crate::script::proof::{Candidate, File, Ids, Proof, Watch};
+use crate::script::proof::{Candidate, File, Ids, Method, Proof, Resources, Watch};
 use crate::script::runner::Runner;
 
 /// Whether `error` is the failure of a slice, and the file is known to succeed on all rows.
@@ -66,7 +66,7 @@ fn succeeds(job: &mut Job<'_>, file: &File<'_>) -> Result<bool> {
     let candidate = Candidate { copies: Vec::new(), left_out_steps: BTreeSet::new() };
     let (watch, readers) = (Arc::<Watch>::default(), Arc::clone(&job.pace.readers));
     let prepared = run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| {
-        readers.read_long(|live| Ok(Proof::prepare(live, file, &candidate, &watch)))
+        readers.read_long(|live| Ok(Proof::prepare_for_failures(live, file, &candidate, &watch)))
     })?;
     let Ok(mut proof) = prepared else { return Ok(false) };
 
@@ -77,8 +77,10 @@ fn succeeds(job: &mut Job<'_>, file: &File<'_>) -> Result<bool> {
 
     job.session.transact(|_| Ok(proof.begin_snapshot()?))?;
     job.pace.stage(monitor::Stage::Comparing, 0, proof.cost.rows);
+    let resources = Resources { readers: &readers, threads: 1, room_bytes: room };
+    let mut method = Method::Whole("a slice has failed".to_owned());
     let mut supervisor = Supervisor::new(job, &watch, proof.cost);
     run_cancellable(job, &watch.leave, &mut |job| supervisor.look(job), |_| {
-        Ok(proof.decide(&readers, Ids::Exact, room).is_ok())
+        Ok(proof.decide(resources, Ids::Exact, &mut method).is_ok())
     })
 }
