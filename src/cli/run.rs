@@ -43,7 +43,11 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         Some(_) => super::script::verdict::with_switch(failure, db, migration.id.as_str()),
         None => failure,
     };
-    let report = report.map_err(explain)?;
+    let report = report.map_err(|failure| match failure.outcome {
+        // The refused file may not be the one that has switched.
+        Outcome::Refused => failure,
+        _ => explain(failure),
+    })?;
     super::script::list_left(context, &report.migration).map_err(explain)?;
     tell(&report, &meter, context)
 }

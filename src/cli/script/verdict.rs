@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use crate::cli::Failure;
-use crate::cli::outcome::Outcome;
 use crate::compat::Release;
 use crate::db::{self, Access, DbError};
 use crate::job::report::CopyProof;
@@ -24,10 +23,6 @@ pub(in crate::cli) fn done(proof: &CopyProof) -> &'static str {
 
 /// Adds to the `failure` of the SQL file `id` that the file has switched, if it has.
 pub(in crate::cli) fn with_switch(mut failure: Failure, db: &Path, id: &str) -> Failure {
-    if failure.outcome == Outcome::Refused {
-        return failure;
-    }
-
     match read_switch(db, id) {
         Ok(None) => failure,
         Ok(Some(status)) => {
