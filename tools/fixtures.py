@@ -125,6 +125,10 @@ SHORTCUT_DATABASES = {
 # It stores the translation of a SQL file.
 DERIVED_DATABASES = {"derived-file": ["SELECT crsql_as_crr('people');", "run loud.sql --derive", WRITES]}
 
+# It stores the digest of a virtual table.
+SPANS = "CREATE VIRTUAL TABLE spans USING rtree(id, low, high); INSERT INTO spans SELECT id, id, id FROM people;"
+DIGEST_DATABASES = {"virtual-half": [SPANS, f"run spans.sql --in-place {HALF}"]}
+
 # They store which table drives a join, if that is not the largest. With low thresholds, 30 rows are many.
 VISITS = "CREATE TABLE visits(person INTEGER); INSERT INTO visits SELECT value FROM generate_series(1, 60, 2);"
 JOIN_DATABASES = {"join-prepared": [VISITS, f"run visitors.sql {PREPARE}", ROW_WRITES]}
@@ -195,7 +199,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         # These releases build an index without a copy of its table, and --stage does not stop that.
         del databases["index-half"]
     if b"--derive" in usage:
-        databases |= DERIVED_DATABASES
+        databases |= DERIVED_DATABASES | DIGEST_DATABASES
     if b"--reversible" in usage:
         databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES | JOIN_DATABASES | REUSED_DATABASES
     for name, steps in databases.items():

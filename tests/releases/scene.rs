@@ -43,6 +43,7 @@ impl Scene {
             "index.sql",
             "shout.sql",
             "shout.down.sql",
+            "spans.sql",
             "tokens.sql",
             "visitors.sql",
         ] {

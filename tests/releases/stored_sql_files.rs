@@ -15,6 +15,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
+        "virtual-half" => &all[5..],
         _ if ["back-", "shortcut-", "reused-", "join-"]
             .iter()
             .any(|kind| name.starts_with(kind)) =>
@@ -35,6 +36,20 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
         assert_eq!(scene.rows(OURS), "", "{release}/{name}");
         assert_eq!(scene.rows("PRAGMA integrity_check"), "ok", "{release}/{name}");
     }
+}
+
+#[test]
+fn the_digest_of_a_virtual_table_still_tells_whether_it_was_written() {
+    each("virtual-half", "spans", |scene| {
+        scene.sql("INSERT INTO spans VALUES (99, 1, 2)");
+        scene.ends(6, "run spans.sql --in-place");
+        scene.sql("DELETE FROM spans WHERE id = 99");
+        scene.done("run spans.sql --in-place --close");
+        assert_eq!(
+            scene.rows("SELECT id FROM aside ORDER BY 1"),
+            scene.rows("SELECT id FROM people ORDER BY 1")
+        );
+    });
 }
 
 #[test]
