@@ -47,7 +47,7 @@ fn a_column_is_converted_although_no_row_has_changed() {
 fn a_down_file_excuses_only_the_columns_that_it_sets() {
     Trip::new("", "UPDATE users SET note = 'new' WHERE id < 50")
         .down("UPDATE users SET name = name")
-        .write("UPDATE users SET note = 'x' WHERE id = 7", "")
+        .write("UPDATE users SET note = 'new' WHERE id = 70", "")
         .stops("has converted");
 }
 
@@ -405,6 +405,51 @@ fn a_down_file_without_an_online_way_runs_under_the_lock() {
     let mut trip = trip.stops("cannot be prepared");
     trip.scene.options.sql.prepare = false;
     trip.goes_back();
+}
+
+#[test]
+fn a_rebuild_that_stores_the_default_sets_nothing() {
+    let inserted = |value: &str| {
+        let up = format!(
+            "CREATE TABLE n (code TEXT PRIMARY KEY, label, more DEFAULT 0);
+             INSERT INTO n SELECT *, {value} FROM kinds; DROP TABLE kinds; ALTER TABLE n RENAME TO kinds"
+        );
+        Trip::new("", &up).both("INSERT INTO kinds (code, label) VALUES ('z', 'Z')")
+    };
+    inserted("0").goes_back();
+    inserted("1").stops("is new");
+}
+
+#[test]
+fn a_reference_that_a_cascade_has_converted_needs_the_down_file() {
+    Trip::new("", "UPDATE users SET id = id + 1000")
+        .write("INSERT INTO posts VALUES (500, 1007, '')", "INSERT INTO posts VALUES (500, 7, '')")
+        .down("UPDATE users SET id = id - 1000")
+        .stops("has converted")
+        .down("UPDATE users SET id = id - 1000; UPDATE posts SET user = user - 1000")
+        .goes_back();
+}
+
+#[test]
+fn a_write_through_a_changed_trigger_of_a_view_stops() {
+    let trigger = |post: u32| {
+        format!(
+            "CREATE TRIGGER g INSTEAD OF INSERT ON titles BEGIN INSERT INTO tags VALUES ({post}, NEW.title); END"
+        )
+    };
+    let written = |post: u32| {
+        Trip::new(&trigger(1), &format!("DROP TRIGGER g; {}", trigger(post)))
+            .both("INSERT INTO titles VALUES ('x')")
+    };
+    written(1).goes_back();
+    written(2).stops("may have written it");
+}
+
+#[test]
+fn a_row_keeps_its_former_key_when_its_wider_key_changes() {
+    let up = "CREATE TABLE n (code TEXT, label TEXT, PRIMARY KEY (code, label));
+              INSERT INTO n SELECT * FROM kinds; DROP TABLE kinds; ALTER TABLE n RENAME TO kinds";
+    Trip::new("", up).both("UPDATE kinds SET label = 'x' WHERE code = 'a'").goes_back();
 }
 
 /// Prepares the rollback, and runs `damage` on its table whose name matches `pattern`, as `$table`.

@@ -27,19 +27,43 @@ pub(super) fn stop_for_triggers(down: &Down<'_>, new: usize, stops: &Stops<'_>) 
 
     for old in &before {
         if !after.iter().any(|now| is_same_trigger(down, old, now)) {
-            let why = format!("the file has dropped or changed {} for this write", old.title());
+            let why = format!(
+                "the file has dropped or changed {}, which this write would have fired",
+                old.title()
+            );
             let fires = firing_condition(log, old, &|name| pairing.in_heir(name));
             body += &stops.add(Stop::Row, &why, &fires);
         }
     }
     for now in after.iter().filter(|now| writes_former_cells(down, new, now)) {
         if !before.iter().any(|old| is_same_trigger(down, old, now)) {
-            let why = format!("the file has added or changed {} for this write", now.title());
+            let why = format!(
+                "the file has added or changed {}, which this write has fired",
+                now.title()
+            );
             let fires = firing_condition(log, now, &|name| log.position(name));
             body += &stops.add(Stop::Row, &why, &fires);
         }
     }
-    body
+    body + &stop_for_views(down, log, stops)
+}
+
+/// Any write to a table may come from a trigger on a former view that names the table.
+fn stop_for_views(down: &Down<'_>, log: &Log, stops: &Stops<'_>) -> String {
+    let is_changed = |now: &&Definition| {
+        let sql = ParsedSql::new(now.sql.as_str());
+        let before = triggers_of(&down.kept.before, &now.table);
+        sql.has_phrase("instead of")
+            && sql.mentions(&[&log.table.name])
+            && down.target.iter().any(|view| view.is("view", &now.table))
+            && !before.iter().any(|old| is_same_trigger(down, old, now))
+    };
+
+    down.kept.after.iter().find(is_changed).map_or_else(String::new, |trigger| {
+        let why =
+            format!("the file has added or changed {}, which may have written it", trigger.title());
+        stops.add(Stop::Row, &why, "1")
+    })
 }
 
 fn triggers_of<'d>(schema: &'d [Definition], table: &str) -> Vec<&'d Definition> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::flow::Flow;
+use super::flow::{Direction, Flow};
 use super::log::Log;
 use super::loss::Loss;
 use super::references::Enforcement;
@@ -116,8 +116,11 @@ impl<'d> Down<'d> {
         let steps =
             file.map(|file| rehearse_plainly(&mut scratch, file, ledger, options)).transpose()?;
         let target = schema::target(&present, kept);
-        let down_flow =
-            Flow::of(logs.iter().map(|log| &log.table), file.map(statements).unwrap_or_default());
+        let down_flow = Flow::of(
+            logs.iter().map(|log| &log.table),
+            file.map(statements).unwrap_or_default(),
+            Direction::Down,
+        );
         let new = logs.into_iter().map(|log| NewTable {
             successor: Some(Successor::of(&log.table)),
             log,
@@ -151,7 +154,8 @@ impl<'d> Down<'d> {
         let left = definitions(&down.left_schema)?;
         down.old =
             kept.tables.iter().map(|old| down.pair(conn, &left, old)).collect::<Result<_, _>>()?;
-        down.up_flow = Flow::of(down.old.iter().map(|old| &old.table), statements(&down.up));
+        down.up_flow =
+            Flow::of(down.old.iter().map(|old| &old.table), statements(&down.up), Direction::Up);
         Ok(down)
     }
 

@@ -178,12 +178,13 @@ fn add_neighbours(
     Ok(())
 }
 
-/// Whether the file creates or drops a trigger on `table`, or declares a foreign key to it that may
-/// have an action.
+/// Whether the file creates or drops a trigger on `table`, creates one on a view that may write it,
+/// or declares a foreign key to it that may have an action.
 fn changes_behaviour(schema: &[Definition], steps: &[Step], table: &str) -> bool {
     steps.iter().any(|step| match step.ddl() {
         Some(Ddl::Create { kind, .. }) if kind == "trigger" => {
             step.sql.owning_table().is_some_and(|owner| is_same(&owner, table))
+                || step.sql.has_phrase("instead of") && step.sql.mentions(&[table])
         }
         Some(Ddl::Drop { kind, name }) if kind == "trigger" => {
             schema.iter().any(|trigger| trigger.is(kind, name) && is_same(&trigger.table, table))

@@ -2,6 +2,10 @@
 
 use super::down::{Down, NewTable, Pairing};
 use super::flow::{Origin, Value, origin};
+use super::is_same;
+use super::log::Log;
+use crate::db::DbError;
+use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::script::analyse::rehearse::statements;
 
 /// A stored column of a table after the file.
@@ -40,11 +44,13 @@ impl Meaning<'_> {
     pub fn new_form_condition(&self, cell: &str) -> Option<String> {
         let (source, result) = match &self.value {
             Value::Filled(source, literal) => (source, literal.clone()),
-            Value::Normalised(source, function) => (source, format!("{function}({cell})")),
+            Value::Normalised(source, function) => {
+                (source, format!("{function}(coalesce({cell}, ''))"))
+            }
             _ => return None,
         };
         (self.former_name().as_ref() == Some(source))
-            .then(|| format!("({cell} = {result} OR {cell} || '' = {result} || '')"))
+            .then(|| format!("({cell} IS {result} OR {cell} || '' = {result} || '')"))
     }
 }
 
@@ -66,7 +72,28 @@ impl Pairing<'_> {
     }
 }
 
+fn is_default(log: &Log, at: usize, literal: &str) -> bool {
+    let default = log.table.column(&log.columns[at]).and_then(|column| column.default.as_deref());
+    default.map_or(is_same(literal, "null"), |default| default == literal)
+}
+
 impl Down<'_> {
+    /// Whether the file sets a parent's key, and leaves its children to `ON UPDATE CASCADE`.
+    pub fn relies_on_cascade(&self) -> Result<bool, DbError> {
+        let is_copied = |table: &str, column: &str| {
+            let pairing = self.old.iter().find(|old| is_same(&old.table.name, table))?;
+            Some(self.meaning(pairing.heir?, pairing.in_heir(column)?).is_copied_up())
+        };
+
+        let keys = ForeignKey::all(&self.former_schema)?;
+        Ok(keys.iter().filter(|key| key.on_update == Action::Cascade).any(|key| {
+            key.columns.iter().any(|(own, theirs)| {
+                is_copied(&key.child, own).zip(is_copied(&key.parent, theirs))
+                    == Some((true, false))
+            })
+        }))
+    }
+
     /// The meaning of column number `at` of new table number `new`.
     pub fn meaning(&self, new: usize, at: usize) -> Meaning<'_> {
         let log = &self.new[new].log;
@@ -74,9 +101,17 @@ impl Down<'_> {
             Some((pairing, pairing.heir_columns.iter().position(|now| *now == Some(at))?))
         });
 
+        // A rebuild that gives a new column its default does what `ADD COLUMN` does.
+        let value = match self.up_flow.value(&log.table.name, &log.columns[at]) {
+            Value::Constant(literal) if former.is_none() && is_default(log, at, &literal) => {
+                Value::Unset
+            }
+            value => value,
+        };
+
         Meaning {
             name: origin(&log.table.name, &log.columns[at]),
-            value: self.up_flow.value(&log.table.name, &log.columns[at]),
+            value,
             returned: former.map_or(Value::Unset, |(pairing, at)| pairing.returned(self, at)),
             former,
         }

@@ -1,5 +1,5 @@
-//! The way back from a reversible file: after it, the database is what it would be had the file never run, and had the old
-//! version made the same writes.
+//! The way back from a reversible file: it restores the former tables, with each later write in its
+//! old form, and stops where that form is unknown.
 //!
 //! Call the database just before the switch A, just after it B, and now C. The result is **A + (down(C) - down(B))**, cell
 //! by cell, in the schema of A. Without a down file, `down` only carries cells by their names.
@@ -18,7 +18,7 @@
 //! | [`patch`] | applies the writes to the former rows of such a table, so that no loss is stored and nothing is copied |
 //! | [`scratch`], [`rewind`] | compute down(B) in a private database; B is C without the recorded writes |
 //! | [`loss`], [`probe`] | compare that with A, and find out which writes concern the lost values |
-//! | [`follow`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
+//! | [`follow`], [`unexplained`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
 //! | [`behaviour`] | notes the writes that have met a changed trigger or foreign key |
 //! | [`script`], [`redefine`] | the SQL of the migration that goes back, and the tables that it need not copy |
 //! | [`mod@confirm`] | has `SQLite` check the result of that migration before it switches |
@@ -52,6 +52,7 @@ mod script;
 mod statistics;
 mod switch;
 mod taken;
+mod unexplained;
 
 use rusqlite::Connection;
 

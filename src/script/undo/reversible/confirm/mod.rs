@@ -72,7 +72,7 @@ fn check(runner: &mut Runner<'_, '_>, rollback: &Rollback) -> Result<()> {
         return Ok(());
     }
 
-    let mut trial = Trial::open(runner.job, &down, &ledger, rollback, checks.extent(&down))?;
+    let mut trial = Trial::open(runner.job, &down, &ledger, rollback, checks.extent(&down)?)?;
     if let Err(error) = checks.run(&mut trial) {
         checks.note_undecided(&trial, &cause_of(error)?)?;
     }
@@ -102,15 +102,17 @@ struct Checks<'c> {
 }
 
 impl Checks<'_> {
-    fn extent(&self, down: &Down<'_>) -> Extent {
+    fn extent(&self, down: &Down<'_>) -> Result<Extent> {
         let runs_file = self.rows.iter().any(RoundTrip::may_need_file);
-        if down.down_flow.combines_rows || down.up_flow.combines_rows && runs_file {
+        let combines_rows = down.up_flow.combines_rows || down.relies_on_cascade()?;
+
+        Ok(if down.down_flow.combines_rows || combines_rows && runs_file {
             Extent::IndexedTables
         } else if self.keys.is_empty() && self.indexes.is_empty() {
             Extent::WrittenRows
         } else {
             Extent::Tables
-        }
+        })
     }
 
     fn run(&self, trial: &mut Trial<'_>) -> Result<()> {

@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use super::WHAT;
 use super::written::Written;
 use crate::db::quote::{all, ident, list};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
@@ -86,10 +87,11 @@ impl<'t> Trial<'t> {
 
     /// Ends the snapshot, and returns the database, whose table of stops has the noted rows.
     pub fn end(self) -> Result<Connection, DbError> {
-        if !self.scratch.conn.is_autocommit() {
-            self.scratch.execute("COMMIT")?;
+        match self.scratch.execute("COMMIT") {
+            Err(error) if !error.is_row_error() => Err(error),
+            // A statement of the file may have ended the transaction, or left a deferred violation.
+            _ => Ok(self.scratch.conn),
         }
-        Ok(self.scratch.conn)
     }
 
     pub fn has(&self, sql: &str) -> Result<bool, DbError> {
@@ -198,8 +200,12 @@ impl<'t> Trial<'t> {
     /// Runs the file on the restored rows.
     pub fn go_up(&mut self) -> Result<()> {
         if self.up.is_none() {
-            let file = &self.down.up;
-            self.up = Some(rehearse_plainly(&mut self.rehearsal, file, self.ledger, self.options)?);
+            let (file, cascades) = (&self.down.up, self.down.relies_on_cascade()?);
+            let mut steps = rehearse_plainly(&mut self.rehearsal, file, self.ledger, self.options)?;
+            for step in steps.iter_mut().filter(|step| step.begins_with("update")) {
+                step.statement.foreign_keys = cascades;
+            }
+            self.up = Some(steps);
         }
         self.run(self.up.as_deref().unwrap_or_default())
     }
@@ -256,9 +262,10 @@ impl<'t> Trial<'t> {
 
     /// Whether `step` builds an index that nothing needs, or drops what only `live` has.
     fn is_needless(&self, step: &Step) -> Result<bool, DbError> {
-        let exists = "SELECT 1 FROM main.sqlite_schema WHERE name = ?1 COLLATE NOCASE";
         Ok(match step.ddl() {
-            Some(Ddl::Drop { name, .. }) => !self.scratch.conn.has(WHAT, exists, [name])?,
+            Some(Ddl::Drop { name, .. }) => {
+                !Objects::of(&self.scratch.conn).named(name).exists()?
+            }
             _ => self.extent != Extent::IndexedTables && step.sql.has_phrase("create index"),
         })
     }

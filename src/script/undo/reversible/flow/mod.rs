@@ -8,8 +8,6 @@ mod select;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rusqlite::Connection;
-
 use crate::db::{self, KeyKind, Table};
 use crate::migration::script::clauses::{Assignment, Body};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
@@ -27,7 +25,9 @@ pub(super) enum Value {
     /// The column is new, and no statement sets it.
     Unset,
     Copy(Origin),
-    /// A copy, with this literal in place of NULL.
+    /// This literal, in all rows.
+    Constant(String),
+    /// A copy, with this literal in some rows.
     Filled(Origin, String),
     /// The result of this function on a copy. Applying it twice changes nothing more.
     Normalised(Origin, String),
@@ -39,7 +39,7 @@ pub(super) enum Value {
 impl Value {
     pub fn sources(&self) -> BTreeSet<Origin> {
         match self {
-            Self::Unset => BTreeSet::new(),
+            Self::Unset | Self::Constant(_) => BTreeSet::new(),
             Self::Copy(source) | Self::Filled(source, _) | Self::Normalised(source, _) => {
                 BTreeSet::from([source.clone()])
             }
@@ -151,19 +151,34 @@ impl Relation {
     }
 }
 
+/// Which of the two files is followed.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Direction {
+    #[default]
+    Up,
+    /// Every assignment counts as a conversion: `SET n = n` says that `n` needs no other.
+    Down,
+}
+
 /// The tables after a file.
 #[derive(Clone, Default)]
 pub(super) struct Flow {
     tables: BTreeMap<String, Relation>,
+    direction: Direction,
     /// Whether a row of the result may depend on more than one earlier row.
     pub combines_rows: bool,
 }
 
 impl Flow {
-    pub fn of<'t>(tables: impl Iterator<Item = &'t Table>, statements: &[Statement]) -> Self {
+    pub fn of<'t>(
+        tables: impl Iterator<Item = &'t Table>,
+        statements: &[Statement],
+        direction: Direction,
+    ) -> Self {
         let describe =
             |table: &Table| (table.name.to_ascii_lowercase(), Relation::of(table, Rows::Same));
-        let mut flow = Self { tables: tables.map(describe).collect(), combines_rows: false };
+        let mut flow =
+            Self { tables: tables.map(describe).collect(), direction, combines_rows: false };
 
         for statement in statements {
             match &statement.action {
@@ -268,8 +283,7 @@ impl Flow {
                 let computed = self.computed(sql, &text);
                 let plain = select::assigned_value(before, name, &set.value, condition);
                 column.value = match plain.filter(|_| !sql.has_clause("from limit")) {
-                    // `SET n = n` is how a down file says that a column needs no conversion.
-                    Some(value) if value != column.value => value,
+                    Some(value) if self.direction == Direction::Up => value,
                     _ if condition.is_some() => column.value.combine(&computed),
                     _ => computed,
                 };
@@ -326,7 +340,7 @@ fn declared_table(sql: &ParsedSql) -> Option<Table> {
     let open = tokens.find(tokens.all(), "(")?;
     let create = format!("CREATE TABLE {}", tokens.text(open - 1..tokens.all().end));
 
-    let conn = Connection::open_in_memory().ok()?;
+    let conn = db::open_in_memory().ok()?;
     db::absent::imitate(&conn, &create).ok()?;
     Table::read_to_index(&conn, &tokens.name(open - 1)).ok()
 }

@@ -46,16 +46,13 @@ pub(super) fn assigned_value(
     condition: Option<&str>,
 ) -> Option<Value> {
     let value = Tokens::new(value).ok()?;
-    let Some(condition) = condition else { return plain_value(table, &value, &value.all()) };
-
-    let condition = Tokens::new(condition).ok()?;
-    let (tested, next) = condition.qualified_name(0);
-    let is_null = condition.skip(next, "is null") == next + 2 && condition.all().end == next + 2;
-    let own = table.value(column).filter(|_| is_null && tested.eq_ignore_ascii_case(column))?;
-    filled(own, &value, &value.all())
+    match condition {
+        None => plain_value(table, &value, &value.all()),
+        Some(_) => filled(table.value(column)?, &value, &value.all()),
+    }
 }
 
-/// The value of `column`, of `lower(column)` and the like, or of `coalesce(column, literal)`.
+/// The value of a literal, of `column`, of `lower(column)` and the like, or of `coalesce(column, literal)`.
 fn plain_value(table: &Relation, tokens: &Tokens<'_>, span: &Span) -> Option<Value> {
     let column = |span: &Span| table.value(&tokens.column_name(span)?);
     let open = span.start + 1;
@@ -72,16 +69,20 @@ fn plain_value(table: &Relation, tokens: &Tokens<'_>, span: &Span) -> Option<Val
     {
         return Some(Value::Normalised(source.clone(), tokens.name(span.start)));
     }
-    column(span).cloned()
+    column(span).cloned().or_else(|| literal(tokens, span).map(Value::Constant))
 }
 
-fn filled(value: &Value, tokens: &Tokens<'_>, literal: &Span) -> Option<Value> {
-    let (Value::Copy(source) | Value::Filled(source, _)) = value else { return None };
-    let is_literal = tokens.is_literal(literal.start) || tokens.is_any(literal.start, "true false");
-    (literal.len() == 1 && is_literal).then(|| match value {
-        Value::Filled(..) => value.clone(),
-        _ => Value::Filled(source.clone(), tokens.word(literal.start).to_owned()),
-    })
+fn literal(tokens: &Tokens<'_>, span: &Span) -> Option<String> {
+    let is_literal = tokens.is_literal(span.start) || tokens.is_any(span.start, "true false null");
+    (span.len() == 1 && is_literal).then(|| tokens.word(span.start).to_owned())
+}
+
+fn filled(value: &Value, tokens: &Tokens<'_>, span: &Span) -> Option<Value> {
+    match (value, literal(tokens, span)?) {
+        (Value::Copy(source), literal) => Some(Value::Filled(source.clone(), literal)),
+        (Value::Filled(_, earlier), literal) if *earlier == literal => Some(value.clone()),
+        _ => None,
+    }
 }
 
 /// The first table or subquery of a `FROM` clause.

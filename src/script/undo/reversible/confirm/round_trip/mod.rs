@@ -202,7 +202,7 @@ impl<'r> RoundTrip<'r> {
         format!("column {} was written since, and {problem}", ident(&self.written.log.columns[at]))
     }
 
-    /// Leaves out the freed keys under which a row that the file has deleted returns, and the rows
+    /// Leaves out the deleted rows whose former key another row has, or gets back, and the rows
     /// that a former cascade removes.
     fn forget_restored_fates(&self, trial: &Trial<'_>, keyed: &Keyed<'_>) -> Result<(), DbError> {
         let key = list(keyed.key.iter().map(|at| format!("v{at}")));
@@ -210,6 +210,10 @@ impl<'r> RoundTrip<'r> {
         let of_cells = list((0..keyed.key.len()).map(|n| format!("k{n}")));
         let is_orphaned = format!("fate = {ORPHANED}");
 
+        trial.scratch.execute(&format!(
+            "DELETE FROM {0} WHERE is_deleted AND ({key}) IN (SELECT {key} FROM {0} WHERE NOT is_deleted)",
+            self.written.name
+        ))?;
         for (what, columns, is_deleted, condition) in
             [("rows", of_rows, 1, "1"), ("cells", of_cells, 0, is_orphaned.as_str())]
         {
@@ -292,7 +296,9 @@ impl<'r> RoundTrip<'r> {
     fn compare_result(&self, trial: &Trial<'_>) -> Result<bool, DbError> {
         if self.keyed.is_some() {
             self.capture(trial, "t")?;
-            let returned = self.rows(&["r", "t"], "w.is_deleted AND r.id AND t.id");
+            let own_key = self.written.log.key.iter();
+            let has_key = all(own_key.map(|at| is_equal(&format!("w.v{at}"), &format!("t.c{at}"))));
+            let returned = self.rows(&["r", "t"], &format!("w.is_deleted AND r.id AND {has_key}"));
             let why = "it was deleted since, and the rollback restores it";
             self.note(trial, Stop::Row, why, &returned)?;
 
