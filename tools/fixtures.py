@@ -147,6 +147,9 @@ REUSED_DATABASES = {
     "reused-switched": [MEMBERS, "run demote.sql --atomic", REUSE],
 }
 
+TOGETHER = "run mark.sql require.sql --together"
+GROUP_DATABASES = {"group-prepared": [f"{TOGETHER} {PREPARE}", ROW_WRITES], "group-done": [ROW_WRITES, TOGETHER]}
+
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
 
@@ -202,6 +205,8 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         databases |= DERIVED_DATABASES | DIGEST_DATABASES
     if b"--reversible" in usage:
         databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES | JOIN_DATABASES | REUSED_DATABASES
+    if b"--together" in usage:
+        databases |= GROUP_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

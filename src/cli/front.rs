@@ -83,8 +83,12 @@ impl Front for ScriptFront {
         script::verified(report)
     }
 
-    fn closed(&self, _: &CloseReport, _: &Migration) -> (Line, &'static str) {
-        let forget = "optional: removes its record, so that `run` would apply the file again";
+    fn closed(&self, _: &CloseReport, migration: &Migration) -> (Line, &'static str) {
+        let forget = if migration.members().is_empty() {
+            "optional: removes its record, so that `run` would apply the file again"
+        } else {
+            "optional: removes that record; `run` applies a file again once its own is removed"
+        };
         (("undo log", "deleted".to_owned()), forget)
     }
 

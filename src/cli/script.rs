@@ -16,6 +16,7 @@ use crate::api::inspect::doctor::shell;
 use crate::db::DbError;
 use crate::db::output::{NewFile, check_output};
 use crate::db::quote::shown;
+use crate::migration::script::group::Joining;
 
 /// The choices for SQL files that the flags make.
 pub(super) fn options(context: &Context) -> SqlOptions {
@@ -368,7 +369,10 @@ fn new_run(context: &Context) -> String {
         let db = shell::word(&context.db.to_string_lossy());
         words = vec![format!("dotfill run {} --db {db}", files.join(" "))];
     }
-    for name in ["together", "reversible", "atomic", "in-place", "double-quoted-text"] {
+    let was_together =
+        context.part.group.as_ref().is_some_and(|group| group.is_joined(Joining::Requested));
+    words.extend((was_together || context.flag("together")).then(|| "--together".to_owned()));
+    for name in ["reversible", "atomic", "in-place", "double-quoted-text"] {
         words.extend((context.get(name) == Some(true)).then(|| format!("--{name}")));
     }
     for name in ["tool", "foreign-keys", "max-lock"] {

@@ -81,7 +81,7 @@ pages! {
     reversible = rollback: "another name of that page",
 
     review: "preview a file with `plan`, and check it in CI",
-    deploy: "prepare a migration ahead, and switch during the deploy",
+    deploy: "prepare one or several migrations, and switch during the deploy",
     rolling: "rename a column while two versions of the application run",
     rebuilds: "change a type, key or constraint without locking writers out",
     search: "add full-text search to a live table",

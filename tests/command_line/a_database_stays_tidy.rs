@@ -18,7 +18,8 @@ fn finished_files_have_no_tables_and_can_still_be_rolled_back() {
     }
     project.call("run m").expect(0);
     project.sql("VACUUM");
-    project.call("rollback m").expect(2).says(&["VACUUM"]);
+    // The second file overwrites what the first has written, so they are one cut-over.
+    project.call("rollback m").expect(6).says(&["VACUUM"]);
     project.call("close m").expect(0);
     assert_eq!(project.read(OWN_TABLES), "");
     project.call("forget m").expect(0);

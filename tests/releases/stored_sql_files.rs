@@ -64,6 +64,20 @@ fn an_update_continues_and_changes_no_row_twice() {
 }
 
 #[test]
+fn the_members_of_a_group_are_applied_once() {
+    for release in RELEASES.into_iter().chain([NEXT]).skip(5) {
+        for name in ["group-prepared", "group-done"] {
+            let scene = Scene::stored(release, name);
+            scene.done("run mark.sql require.sql --close");
+            scene.done("run mark.sql");
+            assert_eq!(scene.rows(PEOPLE), "1:Al! 2:Bob! 3:Cy! 4:Di! 6:Flo! 7:Gus!", "{name}");
+            scene.done("forget mark.sql require.sql");
+            assert_eq!(scene.rows(OURS), "", "{release}/{name}");
+        }
+    }
+}
+
+#[test]
 fn an_undo_log_is_rolled_back() {
     for (name, id) in [("sql-half", "mark"), ("sql-done", "mark"), ("sql-archived", "archive")] {
         each(name, id, |scene| {

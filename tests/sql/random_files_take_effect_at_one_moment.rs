@@ -100,7 +100,7 @@ const STATEMENTS: [&str; 59] = [
     "INSERT INTO pairs (id, v) SELECT k, g FROM a",
 ];
 
-fn schema(dice: &mut Dice) -> String {
+pub fn schema(dice: &mut Dice) -> String {
     let extras: Vec<&str> = EXTRAS.into_iter().filter(|_| dice.below(3) == 0).collect();
     format!(
         "CREATE TABLE a {}; CREATE TABLE b (id INTEGER PRIMARY KEY, a INT {}, w INT);
@@ -118,7 +118,7 @@ fn schema(dice: &mut Dice) -> String {
 }
 
 /// Two to six entries of [`STATEMENTS`] that run on `schema`, and a last statement that shows the switch.
-fn file(dice: &mut Dice, schema: &str) -> String {
+pub fn file(dice: &mut Dice, schema: &str) -> String {
     let conn = Connection::open_in_memory().expect("memory");
     conn.execute_batch(schema).expect(schema);
     let mut statements: Vec<String> = (0..2 + dice.below(5))
@@ -140,7 +140,7 @@ fn file(dice: &mut Dice, schema: &str) -> String {
     )
 }
 
-fn random_write(dice: &mut Dice) -> String {
+pub fn random_write(dice: &mut Dice) -> String {
     let (k, id, n) = (dice.below(115) * 2, dice.below(115) * 3, dice.below(45));
     let value = if dice.below(12) == 0 { "NULL".to_owned() } else { n.to_string() };
     match dice.below(12) {
@@ -166,7 +166,7 @@ fn has_switched(conn: &Connection) -> bool {
 }
 
 /// The application's tables, without dotfill's triggers.
-fn visible(db: &Path) -> Contents {
+pub fn visible(db: &Path) -> Contents {
     contents(db).into_iter().filter(|(name, _)| !name.contains("_dotfill")).collect()
 }
 

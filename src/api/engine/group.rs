@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::ForgetReport;
 use super::choice::Call;
-use crate::db::{self, Access};
+use crate::db::{self, Access, Doing};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
@@ -55,7 +55,8 @@ pub(super) fn make_room(call: &Call<'_>) -> Result<()> {
             remove(&conn, member, call)?;
         }
     }
-    members::check_runs_once(&conn, call.migration)
+    let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+    members::check_runs_once(&snapshot, call.migration)
 }
 
 /// Closes the migration `id` if it is finished, or else rolls it back. Then forgets it, unless it
@@ -74,6 +75,9 @@ fn remove(conn: &Connection, id: &str, call: &Call<'_>) -> Result<()> {
         Phase::RolledBack => Outcome::Complete,
         _ => {
             script::take_over(call.db, &stored, &options)?;
+            super::history::write(call.db, &options, |conn| {
+                Ok(members::allow_rollback(conn, id)?)
+            })?;
             super::rollback(call.db, &stored, &options, call.monitor)?.outcome
         }
     };

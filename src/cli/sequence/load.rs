@@ -59,7 +59,7 @@ impl Sequence {
         {
             return check_single(context).map(|()| None);
         }
-        check_flags(context)?;
+        check_flags(context, files.is_some())?;
         let (paths, folder) = find(&names)?;
         let sequence = match (context.get::<String>("tool"), folder) {
             (Some(name), Some(folder)) => match TOOLS.into_iter().find(|tool| tool.name == name) {
@@ -260,9 +260,13 @@ fn check_single(context: &Context) -> Result<(), Failure> {
     }
 }
 
-fn check_flags(context: &Context) -> Result<(), Failure> {
+fn check_flags(context: &Context, has_many_databases: bool) -> Result<(), Failure> {
+    let may_follow = context.flag("together") && context.flag("prepare") && !has_many_databases;
     let flags = ["follow", "deltas", "against", "to", "url", "record"];
-    match flags.into_iter().find(|flag| is_given(context, flag)) {
+    match flags
+        .into_iter()
+        .find(|flag| is_given(context, flag) && !(*flag == "follow" && may_follow))
+    {
         Some(flag) => Err(Failure::refused(format!(
             "--{flag} takes one migration, not a folder or several files; name its file"
         ))),

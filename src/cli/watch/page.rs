@@ -72,7 +72,7 @@ pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
             text: MigrationRow::read(&conn, &status.id)?.map(|row| row.text).unwrap_or_default(),
             rollout: reader.rollout(&status)?,
             samples: Sample::all(&conn, &status.id)?,
-            way: WayStatus::read(&conn, &status.id)?,
+            way: reader.way(&status.id)?,
             estimate: estimate.and_then(|(_, text)| serde_json::from_str(&text).ok()),
             change_records: changes.iter().map(|c| c.counters.change_records_written).sum(),
             status,

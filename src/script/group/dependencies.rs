@@ -3,7 +3,7 @@
 //! A migration depends on an earlier one if it
 //! - drops, renames, deletes from, overwrites or constrains what that one has read or written in
 //!   rows, or adds a trigger there;
-//! - overwrites or deletes the application's values by what that one has computed; or
+//! - inserts, overwrites or deletes rows by what that one has computed; or
 //! - puts back rows, a trigger or a unique index that the earlier one has removed.
 //!
 //! Tables that the deploy creates count only once they get rows from the application's tables.
@@ -16,7 +16,8 @@ use rusqlite::Connection;
 use super::touches::{Part, Touches};
 use crate::db::effects::TableWrites;
 use crate::db::quote::ident;
-use crate::db::{DbError, Sql};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, ParsedSql};
@@ -65,9 +66,8 @@ fn live_names(
     if options.tuning.stage_percent.is_some_and(|percent| percent < 100.0) {
         return Ok(None);
     }
-    let sql = "SELECT lower(name) FROM sqlite_schema \
-               WHERE name NOT GLOB '_dotfill*' AND name NOT GLOB 'sqlite_*'";
-    Ok(Some(conn.all("list the tables", sql, [], |row| row.get(0))?.into_iter().collect()))
+    let objects = Objects::of(conn).not_prefixed("_dotfill").not_prefixed("sqlite_");
+    Ok(Some(objects.lowercase_names()?.into_iter().collect()))
 }
 
 /// Every token as a name in lower case.
@@ -104,16 +104,16 @@ impl Dependencies {
         ledger: &Ledger,
         options: &RunOptions,
     ) -> Result<Option<usize>> {
-        let sql = "SELECT lower(name), tbl_name FROM sqlite_schema WHERE type = 'trigger'";
-        let triggers = self.scratch.all("list the triggers", sql, [], |row| row.try_into())?;
-        let triggers: BTreeMap<String, String> = triggers.into_iter().collect();
+        let triggers = Objects::triggers(&self.scratch).all()?.into_iter();
+        let triggers = triggers.map(|one| (one.name.to_ascii_lowercase(), one.table)).collect();
         let steps = rehearse(&mut self.scratch, migration, ledger, options)?;
         self.add_derived_columns(migration);
 
         let own = self.earliest.len();
         self.earliest.push(own);
         let done = statements(migration).iter().take(ledger.done.len());
-        done.filter(|one| one.action == Action::Rows).for_each(|one| self.follow_names(&one.text));
+        done.filter(|one| one.action == Action::Rows && !inserts_constants(&one.text))
+            .for_each(|one| self.follow_names(&one.text));
         for step in &steps {
             match step.ddl() {
                 _ if step.is_locked_only() => self.depend(self.used.earliest()),
@@ -123,11 +123,6 @@ impl Dependencies {
             }
         }
         Ok(Some(self.earliest[own]).filter(|earliest| *earliest < own))
-    }
-
-    /// Whether a further migration could depend on those so far.
-    pub fn is_exposed(&self) -> bool {
-        !self.used.is_empty() || !self.removed.is_empty()
     }
 
     /// The migrations that depend on each other, with those between them.
@@ -159,11 +154,19 @@ impl Dependencies {
         }
     }
 
-    /// A statement that has run no longer compiles, so it counts for every table that it names.
+    /// A statement that has run may no longer compile, so it counts for all that it names.
     fn follow_names(&mut self, sql: &ParsedSql) {
-        for name in names(sql) {
-            self.used.add(&name, Part::Whole, self.own());
-            self.written.add(&name, Part::Whole, self.own());
+        let names = names(sql);
+        let tables: Vec<&String> = names
+            .iter()
+            .filter(|name| !matches!(db::relation(&self.scratch, name), Ok(None)))
+            .collect();
+        for table in tables {
+            for name in &names {
+                let part = if name == "*" { Part::Whole } else { Part::column(name) };
+                self.used.add(table, part.clone(), self.own());
+                self.written.add(table, part, self.own());
+            }
         }
     }
 
@@ -179,7 +182,7 @@ impl Dependencies {
         let has_live_rows = source.is_some()
             || tables.any(|table| self.is_live(table))
             || step.sql.is_search_command() && self.live.as_ref().is_none_or(|all| !all.is_empty());
-        if !has_live_rows || inserts_constants(step) {
+        if !has_live_rows || inserts_constants(&step.sql) && effects.triggers.is_empty() {
             return;
         }
 
@@ -189,7 +192,7 @@ impl Dependencies {
             self.follow_writes(table, &writes, since);
         }
         for (table, part) in reads {
-            self.used.add(&table, part, self.own());
+            self.used.add(&table, part, since);
         }
     }
 
@@ -216,6 +219,8 @@ impl Dependencies {
         }
 
         if writes.inserts {
+            // A constraint of the target may refuse the rows that an earlier migration has missed.
+            self.depend(Some(since));
             self.depend(self.removed.since(table, &Part::Whole));
             self.used.add(table, Part::Whole, since);
             self.written.add(table, Part::Whole, since);
@@ -318,10 +323,9 @@ fn parts_read(step: &Step) -> Vec<(String, Part)> {
 }
 
 /// Whether a statement only adds rows that no write of the application can change.
-fn inserts_constants(step: &Step) -> bool {
-    step.begins_with("insert")
-        && step.sql.inserts_values()
-        && !step.sql.has_any("select update replace")
-        && !step.sql.is_search_command()
-        && step.effects().is_some_and(|effects| effects.triggers.is_empty())
+fn inserts_constants(sql: &ParsedSql) -> bool {
+    sql.tokens().is(0, "insert")
+        && sql.inserts_values()
+        && !sql.has_any("select update replace")
+        && !sql.is_search_command()
 }

@@ -12,16 +12,21 @@ use std::path::Path;
 use rusqlite::Connection;
 
 pub(crate) use self::dependencies::Dependencies;
+use super::analyse::rehearse::statements;
 use super::history::members::{StoredGroup, has_taken_effect};
 use super::ledger::Ledger;
 use crate::compat::Release;
-use crate::db::Doing;
 use crate::db::crdt::reader;
+use crate::db::locks::LockWatch;
+use crate::db::schema::Objects;
+use crate::db::{Doing, Sql};
 use crate::job::error::{Result, RunError};
+use crate::job::journal::SMALL_BYTES_MAX;
 use crate::job::options::RunOptions;
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
+use crate::migration::script::{Action, Ddl, Statement};
 
 /// The groups among the first pending files.
 #[derive(Debug, Default)]
@@ -139,9 +144,15 @@ fn check_nothing_depends(
 ) -> Result<()> {
     let id = begun.id.as_str();
     let Some(ledger) = unfinished(conn, id)? else { return Ok(()) };
-    if ledger.cuts_over() || is_judged(&ledger, options) || !guards_writes(options) {
+    let is_in_place = ledger.way.as_ref().is_none_or(|recorded| recorded.way == "in place");
+    if !is_in_place || is_judged(&ledger, options) || !guards_writes(options) {
         return Ok(());
     }
+
+    if is_undisturbed(conn, begun, &ledger)? {
+        return Ok(());
+    }
+    let is_replicated = names_replicated_table(conn, &[begun])?;
 
     // A file that does not compile ends the deploy, and its own run says why.
     let mut dependencies = Dependencies::new(conn, options)?;
@@ -150,7 +161,11 @@ fn check_nothing_depends(
     }
     let mut judged =
         later.iter().map_while(|file| Some((file, dependencies.add(file, options).ok()?)));
-    let Some((file, _)) = judged.find(|(_, earliest)| *earliest == Some(0)) else { return Ok(()) };
+    let Some((file, _)) = judged
+        .find(|(file, earliest)| *earliest == Some(0) && (!is_replicated || drops_values(file)))
+    else {
+        return Ok(());
+    };
 
     let problem = format!(
         "this would lose what the application has written since {id} began in place; nothing has \
@@ -158,6 +173,32 @@ fn check_nothing_depends(
          or add --drop-anyway if the application has written nothing"
     );
     Err(RunError::Blocked { at: file.path.display().to_string(), problem })
+}
+
+/// Whether the database is small and idle, and the write logs of a file in place show that nobody
+/// has written any of its tables since it began.
+fn is_undisturbed(conn: &Connection, begun: &Migration, ledger: &Ledger) -> Result<bool> {
+    let db = Path::new(conn.path().unwrap_or_default());
+    let is_small = std::fs::metadata(db).is_ok_and(|file| file.len() <= SMALL_BYTES_MAX);
+    if !is_small || LockWatch::new(db).is_in_use() {
+        return Ok(false);
+    }
+
+    for table in Objects::of(conn).kinds(&["table", "view"]).names()? {
+        let uses =
+            |one: &Statement| one.action == Action::Rows && one.text.mentions(&[table.as_str()]);
+        if statements(begun).iter().any(uses) {
+            let Some(log) = ledger.write_log(&table).filter(|log| log.is_written) else {
+                return Ok(false);
+            };
+            let sql =
+                format!("SELECT 1 FROM {} UNION ALL SELECT 1 FROM {}", log.notes(), log.marks());
+            if conn.has("read the application's writes", &sql, [])? {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 /// Divides files of which none has taken effect. The members of a `begun` group stay together.
@@ -174,7 +215,13 @@ fn divide_new(
     } else if guards_writes(options) && dependencies::are_possible(conn, files, options)? {
         let mut dependencies = Dependencies::new(conn, options)?;
         judged = files.iter().take_while(|file| dependencies.add(file, options).is_ok()).count();
-        spans.extend(dependencies.groups());
+        for range in dependencies.groups() {
+            if names_replicated_table(conn, &files[range.clone()])? {
+                check_drops_nothing(&files[range])?;
+            } else {
+                spans.push(range);
+            }
+        }
     }
 
     let mut division = Division { groups: Vec::new(), judged: judged.max(1) };
@@ -183,6 +230,34 @@ fn divide_new(
         division.groups.push(join(conn, files, range, begun, options)?);
     }
     Ok(division)
+}
+
+/// Such files have no cut-over, and replicas agree on each by its own id, so they are never a group.
+fn names_replicated_table(conn: &Connection, files: &[&Migration]) -> Result<bool> {
+    let all = Objects::tables(conn).names()?;
+    let mut names: Vec<_> =
+        all.iter().filter_map(|name| name.strip_suffix("__crsql_clock")).collect();
+    names.push("crsql_as_crr");
+    Ok(files.iter().flat_map(|file| statements(file)).any(|one| one.text.mentions(&names)))
+}
+
+fn drops_values(file: &Migration) -> bool {
+    statements(file).iter().any(|statement| match &statement.action {
+        Action::Schema(Ddl::Drop { kind, .. }) => kind == "table",
+        action => matches!(action, Action::Schema(Ddl::DropColumn { .. })),
+    })
+}
+
+/// Stops dependent files that run one by one on replicas, if a later one drops a table or a column.
+fn check_drops_nothing(files: &[&Migration]) -> Result<()> {
+    let Some(file) = files[1..].iter().find(|file| drops_values(file)) else { return Ok(()) };
+    let problem = format!(
+        "this would lose what the application writes after {}, and files on replicated tables \
+         cannot take effect together; nothing has changed: leave it for a later deploy, or stop \
+         the application and add --drop-anyway",
+        files[0].path.display()
+    );
+    Err(RunError::Blocked { at: file.path.display().to_string(), problem })
 }
 
 /// Makes a group of a `range` of `files`. It keeps the choices with which they have begun.

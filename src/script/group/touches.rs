@@ -26,10 +26,6 @@ impl Part {
 pub(super) struct Touches(BTreeMap<String, BTreeMap<Part, usize>>);
 
 impl Touches {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub fn add(&mut self, table: &str, part: Part, since: usize) {
         let parts = self.0.entry(table.to_ascii_lowercase()).or_default();
         parts.entry(part).and_modify(|known| *known = since.min(*known)).or_insert(since);

@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use crate::db::{self, DbError, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::state::proof::Proof;
-use crate::job::state::{self, MigrationRow, Phase};
+use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::group::{ID_PREFIX, Roster};
 use crate::script::ledger::{Ledger, packed};
@@ -84,9 +84,23 @@ impl StoredGroup {
 
 /// Whether a statement of the SQL file or the group `id` has begun to change the application's tables.
 pub(crate) fn has_taken_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    let has_begun = |ledger: Ledger| !ledger.done.is_empty() || ledger.current.is_some();
-    Ok(Phase::of(conn, id)? != Some(Phase::RolledBack)
-        && Ledger::read(conn, id)?.is_some_and(has_begun))
+    // A file that runs with `--derive` has changes, but no ledger.
+    let Some(ledger) = Ledger::read(conn, id)? else {
+        return Ok(!ChangeRow::of(conn, id)?.is_empty());
+    };
+    let has_written = ledger.current.is_some()
+        && ChangeRow::of(conn, id)?.iter().any(|change| change.counters.rows_written > 0);
+    Ok(Phase::of(conn, id)? != Some(Phase::RolledBack) && (has_written || !ledger.done.is_empty()))
+}
+
+/// Lets a file that has not taken effect be rolled back despite `--no-undo`: it has no old values
+/// to restore. The caller holds a write transaction.
+pub(crate) fn allow_rollback(conn: &Connection, id: &str) -> Result<(), DbError> {
+    if let Some(mut ledger) = Ledger::read(conn, id)?.filter(|ledger| !ledger.keeps_undo) {
+        ledger.keeps_undo = !has_taken_effect(conn, id)?;
+        ledger.save(conn)?;
+    }
+    Ok(())
 }
 
 /// Refuses to begin a file or a group if some of its statements also run under another id.

@@ -1,0 +1,278 @@
+//! Migrations that depend on each other take effect together, and each still has its own record.
+
+use serde_json::{Value, json};
+
+use crate::program::{Ended, Program};
+
+const SCHEMA: &str = "PRAGMA journal_mode = WAL;
+    CREATE TABLE schema_migrations (version varchar(128) PRIMARY KEY);
+    CREATE TABLE goods (id INTEGER PRIMARY KEY, name TEXT, euros INT, cents INT);
+    CREATE TABLE sales (id INTEGER PRIMARY KEY, good INT REFERENCES goods DEFERRABLE INITIALLY DEFERRED);
+    CREATE TRIGGER sold AFTER DELETE ON sales BEGIN SELECT 1; END;
+    INSERT INTO goods SELECT value, 'a', 1, NULL FROM generate_series(1, 2500);
+    INSERT INTO sales SELECT id, id FROM goods";
+const FILL: &str =
+    "UPDATE goods SET cents = euros * 100;\n-- migrate:down\nUPDATE goods SET euros = cents / 100";
+const DROP: &str =
+    "ALTER TABLE goods DROP euros;\n-- migrate:down\nALTER TABLE goods ADD euros INT";
+const DOUBLE: &str = "UPDATE goods SET cents = cents * 2";
+const WRITES: &str =
+    "UPDATE goods SET euros = 7 WHERE id = 1; INSERT INTO goods (id, euros) VALUES (9000, 7)";
+const WRITTEN: &str = "SELECT group_concat(cents) FROM goods WHERE id IN (1, 9000)";
+const HISTORY: &str = "SELECT group_concat(version) FROM schema_migrations";
+const OURS: &str = "SELECT name FROM sqlite_schema WHERE name GLOB '*_dotfill*'";
+
+/// A limit keeps a small database from taking the short way.
+const RUN: &str = "run f --batch-rows-max 500";
+
+/// A folder of dbmate with the files `1_m.sql`, `2_m.sql` and so on. Their SQL begins in line 2.
+fn folder(files: &[&str]) -> Program {
+    let program = Program::new(SCHEMA);
+    files.iter().zip(1..).for_each(|(sql, number)| write(&program, number, sql));
+    program
+}
+
+fn write(program: &Program, number: usize, sql: &str) {
+    let down = if sql.contains("migrate:down") { "" } else { "-- migrate:down\n" };
+    program.write(&format!("f/{number}_m.sql"), &format!("-- migrate:up\n{sql};\n{down}"));
+}
+
+/// The value of `key` for each migration of a result.
+fn each(ended: &Ended, key: &str) -> Value {
+    ended.json()["migrations"].as_array().unwrap().iter().map(|one| one[key].clone()).collect()
+}
+
+#[test]
+fn only_dependent_files_and_those_between_them_are_a_group() {
+    let copy = "CREATE TABLE new AS SELECT id, euros FROM goods";
+    let trigger = "CREATE TRIGGER sold AFTER DELETE ON sales BEGIN SELECT 2; END";
+    let cases: [(&str, &[&str]); 15] = [
+        ("-ggg-", &["CREATE TABLE x (a)", FILL, "CREATE TABLE y (a)", DROP, "CREATE TABLE z (a)"]),
+        ("gg", &[FILL, "UPDATE goods SET euros = NULL"]),
+        ("gg", &[FILL, "UPDATE goods SET name = cents"]),
+        ("gg", &[FILL, "DELETE FROM goods WHERE cents IS NULL"]),
+        ("gg", &["UPDATE goods SET name = id", "CREATE UNIQUE INDEX u ON goods (name)"]),
+        ("gg", &[copy, "CREATE TRIGGER t AFTER INSERT ON goods BEGIN DELETE FROM new; END"]),
+        ("ggg", &[copy, "ALTER TABLE goods RENAME euros TO old", "ALTER TABLE goods DROP old"]),
+        (
+            "ggg",
+            &[
+                FILL,
+                "ALTER TABLE goods ADD x; UPDATE goods SET x = name || cents",
+                "ALTER TABLE goods DROP name",
+            ],
+        ),
+        ("ggg", &["DROP TRIGGER sold", FILL, trigger]),
+        (
+            "gg",
+            &[
+                "ALTER TABLE sales RENAME TO old; CREATE TABLE sales (id)",
+                "INSERT INTO sales SELECT id FROM old",
+            ],
+        ),
+        ("--", &[FILL, "ALTER TABLE goods DROP name"]),
+        ("--", &[FILL, "CREATE INDEX i ON goods (cents)"]),
+        ("--", &[FILL, "ALTER TABLE goods ADD x; UPDATE goods SET x = cents"]),
+        ("--", &["INSERT INTO goods (euros) VALUES (1)", DROP]),
+        ("---", &[FILL, "CREATE TABLE x (a, b); UPDATE x SET b = a", "ALTER TABLE x DROP a"]),
+    ];
+    for (wanted, files) in cases {
+        let groups = each(&folder(files).ends(0, "plan f --json"), "group");
+        let letter = |group: &Value| if group.is_null() { '-' } else { 'g' };
+        let got: String = groups.as_array().unwrap().iter().map(letter).collect();
+        assert_eq!(got, wanted, "{files:?}");
+    }
+}
+
+#[test]
+fn every_command_names_each_member() {
+    let program = folder(&[FILL, DROP]);
+    program.ends(4, &format!("{RUN} --stage 50"));
+    program.ask(WRITES);
+    assert_eq!(program.ask(HISTORY), "");
+    assert_eq!(each(&program.ends(4, "status --json"), "id"), json!(["1-m", "2-m"]));
+    program.ends(2, "run f/1_m.sql").says(&["unfinished group", "1-m, 2-m"]);
+    for command in ["plan f", "pause 2-m", "resume f", "report 1-m"] {
+        program.ends(0, command);
+    }
+
+    let ran = program.ends(0, "run f --json");
+    assert_eq!(each(&ran, "copy_proof"), json!(["passed", "passed"]));
+    assert_eq!(each(&ran, "dropped_at_line"), json!([null, 2]));
+    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["700,700", "1,2"]);
+
+    program.ends(0, "run f/1_m.sql").says(&["earlier"]);
+    for command in ["run", "status", "wait", "verify", "close"] {
+        let ids = each(&program.ends(0, &format!("{command} f --json")), "id");
+        assert_eq!(ids, json!(["1-m", "2-m"]), "{command}");
+    }
+    program.ends(0, "forget f");
+    assert_eq!(program.ask(OURS), "");
+}
+
+#[test]
+fn a_failing_member_leaves_those_before_it_applied_unless_all_were_asked_for() {
+    for (flag, history) in [("", "1"), ("--no-undo", "1"), ("--together", "")] {
+        let program = folder(&[FILL, "UPDATE goods SET name = json(name) WHERE id = 900", DROP]);
+        let failed = program.ends(1, &format!("{RUN} {flag} --json"));
+        failed.says(&["f/2_m.sql:2: ", "malformed JSON"]);
+        assert_eq!(failed.json()["id"], "2-m");
+        assert_eq!(program.ask(HISTORY), history);
+        program.ends(1, "status f").says(&["f/2_m.sql:2: "]);
+
+        write(&program, 2, DOUBLE);
+        program.ends(0, RUN);
+        assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["200", "1,2,3"]);
+    }
+}
+
+#[test]
+fn pragmas_and_temporary_objects_end_with_their_member() {
+    let program = folder(&[
+        "PRAGMA case_sensitive_like = ON; CREATE TEMP TABLE sales AS SELECT 5 AS id;
+         UPDATE goods SET cents = (name LIKE 'A') + (SELECT id FROM sales);
+         CREATE TEMP TRIGGER t AFTER UPDATE OF cents ON goods BEGIN SELECT raise(ABORT, 'left'); END",
+        "UPDATE goods SET cents = cents * 100 + (name LIKE 'A') * 10 + (SELECT id FROM sales WHERE id = 1)",
+    ]);
+    program.ends(0, RUN).says(&["(1-m, 2-m)"]);
+    assert_eq!(program.ask(WRITTEN), "511");
+}
+
+#[test]
+fn a_later_member_cannot_repair_a_deferred_key() {
+    for command in ["run f", RUN, "run f --together"] {
+        let program =
+            folder(&["UPDATE sales SET good = -good", "UPDATE sales SET good = abs(good)"]);
+        program
+            .ends(1, &format!("{command} --foreign-keys on"))
+            .says(&["f/1_m.sql:2", "FOREIGN KEY"]);
+        assert_eq!(program.ask(HISTORY), "", "{command}");
+    }
+}
+
+#[test]
+fn in_place_a_drop_stops_only_if_it_would_lose_a_write() {
+    folder(&[FILL, DROP]).ends(0, &format!("{RUN} --in-place"));
+
+    let program = folder(&[FILL, DROP]);
+    program.ends(4, &format!("{RUN} --in-place --stage 50"));
+    program.ask(WRITES);
+    for command in ["run f --in-place", "run f"] {
+        program.ends(6, command).says(&["f/2_m.sql:2", "is not dropped"]);
+        assert_eq!(program.ask(HISTORY), "1");
+    }
+    program.ends(0, "rollback f");
+    program.ends(0, "run f");
+    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["700,700", "1,2"]);
+}
+
+#[test]
+fn a_file_that_has_begun_alone_joins_its_group_or_stops_the_deploy() {
+    for flag in ["--stage 50", "--prepare"] {
+        let program = folder(&[FILL]);
+        program.ends(4, &format!("{RUN} {flag}"));
+        program.ask(WRITES);
+        write(&program, 2, DROP);
+        if flag != "--prepare" {
+            program.ends(6, "run f").says(&["f/2_m.sql", "dotfill rollback 1-m --db a.db"]);
+            program.ends(0, "rollback 1-m");
+        }
+        program.ends(0, "run f");
+        assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["700,700", "1,2"]);
+    }
+}
+
+#[test]
+fn a_file_that_has_begun_alone_continues_only_if_nobody_has_written() {
+    for (write_meanwhile, code) in [("SELECT 1", 0), ("UPDATE goods SET euros = 7 WHERE id = 1", 6)]
+    {
+        let program = folder(&[FILL]);
+        program.ends(4, &format!("{RUN} --stage 30"));
+        program.ask(write_meanwhile);
+        program.ends(4, &format!("{RUN} --stage 70"));
+        write(&program, 2, DROP);
+        program.ends(code, "run f");
+    }
+}
+
+#[test]
+fn a_toml_file_inside_a_group_stops_the_deploy() {
+    let program = folder(&[FILL, DROP]);
+    let change = "kind = 'column'\ntable = 'sales'\ncolumn = 'x'\ntype = 'INT'\nvalue = 'good'";
+    program.write("f/1_n.toml", &format!("id = 'n'\n[[change]]\n{change}"));
+    program.ends(6, "run f").says(&["f/1_n.toml", "--drop-anyway"]);
+    program.ends(2, "run f --together").says(&["only SQL files"]);
+    assert_eq!(program.ask(OURS), "");
+    program.ends(0, "run f --drop-anyway");
+}
+
+#[test]
+fn a_prepared_deploy_takes_in_a_new_file_and_goes_back_as_one() {
+    let add = "ALTER TABLE goods ADD cents INT;\n-- migrate:down\nALTER TABLE goods DROP cents";
+    let program = folder(&[add, FILL]);
+    program.ask("ALTER TABLE goods DROP cents");
+    program.ends(4, "run f --together --reversible --prepare");
+    write(&program, 3, DROP);
+    program.ask(WRITES);
+    program.ends(0, "run f");
+    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["700,700", "1,2,3"]);
+
+    program.ask("UPDATE goods SET cents = 800 WHERE id = 2");
+    assert_eq!(each(&program.ends(0, "rollback f --json"), "id"), json!(["3-m", "2-m", "1-m"]));
+    assert_eq!(program.ask("SELECT group_concat(euros) FROM goods WHERE id < 4"), "7,8,1");
+    assert_eq!(program.ask(HISTORY), "");
+    program.ends(0, "forget f");
+    assert_eq!(program.ask(OURS), "");
+}
+
+#[test]
+fn ways_down_undo_the_newest_file_or_all_that_were_asked_for() {
+    for (flag, history) in [("", "1"), ("--together", "")] {
+        let program = folder(&[FILL, DROP]);
+        program.ends(0, &format!("{RUN} {flag}"));
+        program.ends(0, "rollback f --down");
+        assert_eq!(program.ask(HISTORY), history);
+        program.ends(0, RUN);
+        assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["100", "1,2"]);
+    }
+}
+
+#[test]
+fn only_the_members_that_the_tool_has_reverted_run_again() {
+    let program = folder(&[FILL, DOUBLE]);
+    program.ends(0, RUN);
+    program.ends(2, "rollback f/2_m.sql").says(&["cannot be rolled back alone"]);
+
+    for (kept, wanted) in [(0, "200"), (1, "6")] {
+        program.ask(&format!(
+            "UPDATE goods SET cents = 3; DELETE FROM schema_migrations WHERE version > '{kept}'"
+        ));
+        program.ends(0, RUN);
+        assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], [wanted, "1,2"]);
+    }
+}
+
+#[test]
+fn each_database_forms_its_own_groups_of_a_list_of_files() {
+    let program = folder(&[FILL, DOUBLE, DROP, "SELECT 1"]);
+    std::fs::copy(program.path("a.db"), program.path("b.db")).unwrap();
+    program.ends(0, "run f/1_m.sql");
+
+    let run = "run f/1_m.sql f/2_m.sql f/3_m.sql --together --db b.db";
+    program.ends(4, &format!("{run} --prepare"));
+    let attach = format!("ATTACH '{}' AS b", program.path("b.db").display());
+    program.ask(&format!("{attach}; UPDATE b.goods SET euros = 7 WHERE id = 1"));
+    program.ends(0, run).says(&["2 files verified"]);
+    assert_eq!(program.ask(WRITTEN), "200");
+    assert_eq!(program.ask(&format!("{attach}; SELECT cents FROM b.goods WHERE id = 1")), "1400");
+}
+
+#[test]
+fn several_processes_apply_a_group_once() {
+    let program = folder(&["UPDATE goods SET euros = euros + 1", FILL, DOUBLE]);
+    let children = [(); 3].map(|()| program.command(RUN).spawn().unwrap());
+    for ended in children.map(|child| child.wait_with_output().unwrap()) {
+        assert!(ended.status.success(), "{ended:?}");
+    }
+    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["400", "1,2,3"]);
+}

@@ -1,0 +1,115 @@
+//! Random files, cut into several migrations. The deploy is killed at random commits, the application
+//! writes in between, and some deploys end with a migration that fails. The model gets the same
+//! writes, and then each migration in one transaction.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use dotfill::{Migration, Options};
+
+use crate::common::{is_long_run, kill};
+use crate::random_files_end_as_in_one_go::Dice;
+use crate::random_files_take_effect_at_one_moment::{file, random_write, schema, seeds, visible};
+use crate::scene::{AfterCommit, connect};
+
+/// The migrations that drop these tables depend on the first, so all between them are one group.
+const FIRST: &str = "CREATE TABLE early AS SELECT k FROM a; CREATE TABLE late AS SELECT k FROM a;";
+const FAILING: &str = "INSERT INTO switched SELECT json('x' || k) FROM late; DROP TABLE late;";
+
+struct Deploy {
+    schema: String,
+    pragma: String,
+    files: Vec<String>,
+    is_together: bool,
+}
+
+impl Deploy {
+    fn new(seed: u64) -> Self {
+        let mut dice = Dice(seed);
+        let schema = schema(&mut dice);
+        let whole = file(&mut dice, &schema);
+        let (pragma, statements) = whole.split_once('\n').unwrap();
+
+        let mut files = vec![FIRST.to_owned(), String::new()];
+        for line in statements.lines() {
+            files.last_mut().unwrap().push_str(line);
+            files.extend((dice.below(3) > 0).then(String::new));
+        }
+        files.last_mut().unwrap().push_str("DROP TABLE early;");
+        files.extend(seed.is_multiple_of(3).then(|| FAILING.to_owned()));
+        Self { schema, pragma: pragma.to_owned(), files, is_together: seed % 2 == 1 }
+    }
+
+    fn run(&self, folder: &Path, options: Options) -> Result<(), dotfill::Error> {
+        let parse = |(at, sql): (usize, &String)| {
+            Migration::parse(&format!("{}{sql}", self.pragma), format!("{at}.sql").as_ref())
+                .unwrap()
+        };
+        let files: Vec<Migration> = self.files.iter().enumerate().map(parse).collect();
+        let options = options.together(self.is_together).batch_rows_max(40);
+        dotfill::run_all(folder.join("live.db"), &files, &options).map(drop)
+    }
+
+    /// Runs the files without dotfill. Returns the index of the one that fails.
+    fn run_plain(&self, db: &Path) -> Option<usize> {
+        let fails = |sql: &String| {
+            connect(db).execute_batch(&format!("{} BEGIN; {sql}; COMMIT", self.pragma)).is_err()
+        };
+        self.files.iter().position(fails)
+    }
+}
+
+/// Returns how often the deploy was killed before it took effect.
+fn check(seed: u64) -> u64 {
+    let (deploy, mut dice) = (Deploy::new(seed), Dice(!seed));
+    let about = format!("seed {seed}:\n{}\n{:#?}", deploy.schema, deploy.files);
+    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let [live, model] = ["live.db", "model.db"].map(|name| folder.path().join(name));
+    connect(&live).execute_batch(&deploy.schema).unwrap();
+    std::fs::copy(&live, &model).unwrap();
+    std::fs::write(folder.path().join("seed"), seed.to_string()).unwrap();
+
+    let mut kills = 0;
+    while kills < 4
+        && kill::killed(1 + dice.below(14), folder.path())
+        && connect(&live).prepare("SELECT * FROM late").is_err()
+    {
+        kills += 1;
+        for write in (0..15).map(|_| random_write(&mut dice)) {
+            let [got, wanted] = [&live, &model].map(|db| connect(db).execute(&write, []).ok());
+            assert_eq!(got, wanted, "{write}: {about}");
+        }
+    }
+
+    let (ran, before) = (deploy.run(folder.path(), Options::new()), visible(&model));
+    let failed = deploy.run_plain(&model);
+    let blamed =
+        ran.as_ref().err().map(|error| error.to_string().split('.').next().unwrap().to_owned());
+    assert_eq!(blamed, failed.map(|at| at.to_string()), "{ran:?}: {about}");
+
+    let is_undone = deploy.is_together && failed.is_some();
+    assert_eq!(visible(&live), if is_undone { before } else { visible(&model) }, "{about}");
+    let applied = dotfill::status(&live).unwrap().iter().filter(|one| one.is_verified()).count();
+    let wanted = if is_undone { 0 } else { failed.unwrap_or(deploy.files.len()) };
+    assert_eq!(applied, wanted, "{about}");
+    kills
+}
+
+#[test]
+fn with_kills_and_a_failing_member() {
+    if let Some((_, mut commits, folder)) = kill::orders() {
+        let seed = std::fs::read_to_string(folder.join("seed")).unwrap().parse().unwrap();
+        let killer = AfterCommit(parking_lot::Mutex::new(move || {
+            commits -= 1;
+            if commits == 0 {
+                std::process::abort();
+            }
+        }));
+        // The parent repeats the deploy, and judges its result.
+        let _ = Deploy::new(seed).run(&folder, Options::new().monitor(Arc::new(killer)));
+        return;
+    }
+
+    let kills: u64 = seeds(if is_long_run() { 300 } else { 18 }).map(check).sum();
+    assert!(kills > 0, "premise: some deploys are killed before their switch");
+}
