@@ -66,7 +66,7 @@ fn one_large_value_moves_in_many_transactions() {
 
 #[test]
 fn a_replica_gets_no_change_record_and_continues_to_merge() {
-    let (replica, other) = (Replica::machines(), Replica::machines());
+    let (replica, other) = (Replica::machines_with_owner(), Replica::machines_with_owner());
     replica.run(BALLAST, []);
     replica.insert_machines(2000);
     replica.run("DROP TABLE ballast", []);
@@ -88,8 +88,8 @@ fn a_prepared_cut_over_still_switches() {
     folder.shell("dotfill run m.sql --db t.db --prepare").expect(4);
     folder.conn().execute_batch("DROP TABLE ballast").unwrap();
 
-    folder.shell("dotfill doctor --db t.db").says(&["dotfill shrink --db t.db"]);
-    folder.shell("dotfill shrink --db t.db").expect(0).says(&["shrunk from"]);
+    folder.shell("dotfill doctor --db t.db").prints("dotfill shrink --db t.db");
+    folder.shell("dotfill shrink --db t.db").expect(0).prints("shrunk from");
     folder.conn().execute_batch("UPDATE t SET a = 'later' WHERE id % 100 = 0").unwrap();
     let lengths = folder.number("SELECT sum(id * length(a)) FROM t");
 
@@ -108,13 +108,13 @@ fn many_databases_shrink_only_when_asked() {
     let folder = Folder::with_rows(10);
     folder.conn().execute_batch(BALLAST).unwrap();
     folder.write("m.sql", "DROP TABLE ballast");
-    folder.shell("dotfill run m.sql --db t.db").expect(0).says(&["dotfill shrink --db t.db"]);
+    folder.shell("dotfill run m.sql --db t.db").expect(0).prints("dotfill shrink --db t.db");
 
     for command in ["shrink", "close m.sql --shrink", "run m.sql --shrink"] {
         folder
             .shell(&format!("cp t.db a1.db; cp t.db a2.db; dotfill {command} --db 'a*.db'"))
             .expect(0)
-            .says(&["2 files"]);
+            .prints("2 files");
         let free =
             ["a1.db", "a2.db"].map(|name| pragma(&connect(&folder.path(name)), "freelist_count"));
         assert_eq!(free, [0, 0], "{command}");

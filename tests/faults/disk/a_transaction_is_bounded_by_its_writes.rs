@@ -32,11 +32,8 @@ fn with_children() -> Folder {
 fn a_large_cascade_is_planned_and_keeps_to_an_explicit_limit() {
     let folder = with_children();
     folder.write("m.sql", "DELETE FROM t WHERE id = 7");
-    let plan = folder
-        .shell("dotfill plan m.sql --db t.db --json")
-        .expect(0)
-        .says(&["22500 others"])
-        .json();
+    let plan =
+        folder.shell("dotfill plan m.sql --db t.db --json").expect(0).prints("22500 others").json();
     assert!(plan["lock_seconds"].as_f64() > Some(0.05), "{plan}");
     folder.shell("dotfill run m.sql --db t.db --max-lock 25ms").expect(6).says(&["cascades"]);
     assert_eq!(folder.number("SELECT count(*) FROM child"), 22500);
