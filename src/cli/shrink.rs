@@ -115,6 +115,9 @@ struct InPages<'s>(&'s Show);
 impl Monitor for InPages<'_> {
     fn progress(&self, progress: &Progress) {
         let (done, total) = (progress.rows_done, progress.rows_total);
+        if total == 0 && progress.paused.is_none() {
+            return;
+        }
         let verb = if progress.phase == shrink::CHECKING { "checking" } else { "moving" };
         let outlook = match (&progress.paused, progress.eta()) {
             (Some(reason), _) => format!(", paused: {reason}"),

@@ -25,7 +25,7 @@ pub(super) fn of_cut_over(
     options: &RunOptions,
 ) -> Result<u64, DbError> {
     let (conn, plan) = (&sample.conn, &survey.plan);
-    let (inherited, mut stored, mut temporary) = (plan.inherited_indexes(), 0, 0);
+    let (inherited, mut stored, mut temporary) = (survey.inherited_indexes(), 0, 0);
     for copy in &plan.copies {
         let (scale, trees) = if let Ok(table) = Table::read_to_index(conn, &copy.name) {
             let mut trees = built_indexes(conn, &table, &inherited)?;

@@ -1,4 +1,4 @@
-//! Refuses a cut-over whose copies certainly do not fit on the disk. One that may fit begins, and
+//! Refuses a cut-over whose copies clearly do not fit on the disk. One that may fit begins, and
 //! stops by the job's disk rule if it does not.
 
 use std::collections::BTreeMap;

@@ -235,6 +235,15 @@ impl Survey {
             .map(|copy| (copy.name.as_str(), plan.last_step(copy).index(), plan.roots_of(copy)))
     }
 
+    /// The indexes that the copies take over with these options, by their names after the file.
+    pub fn inherited_indexes(&self) -> Vec<&str> {
+        if self.indexes == UnchangedIndexes::Inherited {
+            self.plan.inherited_indexes()
+        } else {
+            Vec::new()
+        }
+    }
+
     /// The disk that the copies and their indexes need, about. Reads a few pages of each table, once.
     pub fn disk_bytes(&self, conn: &Connection) -> Result<u64, DbError> {
         self.disk_bytes.get().map_or_else(|| self.weigh(conn), Ok)

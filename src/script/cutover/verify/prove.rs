@@ -343,8 +343,10 @@ fn attempt(
     let mut method = record.why_whole.clone().map_or(Method::Parts, Method::Whole);
     let lacks_disk = |method: &Method| {
         let bytes = cost.scratch_bytes;
-        (*method != Method::Parts && bytes > room)
-            .then(|| format!("the proof needs about {bytes} bytes of disk, and {free} are free"))
+        (*method != Method::Parts && bytes > room).then(|| {
+            let [bytes, free] = [bytes, free].map(db::free_space::in_mib);
+            format!("the proof needs about {bytes} of disk, and {free} are free")
+        })
     };
     if let Some(why) = lacks_disk(&method) {
         return Ok(Attempt::Skipped(why));
