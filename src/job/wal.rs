@@ -235,7 +235,11 @@ impl Wal {
 
     /// Fails if a reader of another process makes the WAL grow into the application's reserve.
     fn check_may_grow(&self, locks: &LockWatch) -> Result<(), DbError> {
-        let is_at_end = || self.path.metadata().is_ok_and(|meta| meta.len() <= self.used_bytes());
+        let is_at_end = || {
+            self.path
+                .metadata()
+                .is_ok_and(|meta| meta.len() <= self.used_bytes() + NEGLIGIBLE_BYTES)
+        };
         let is_short = |space: &FreeSpace| {
             space.room() < NEGLIGIBLE_BYTES && self.used_bytes() > space.free / 4
         };

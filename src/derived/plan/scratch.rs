@@ -13,6 +13,7 @@ use rusqlite::{Connection, ToSql, params_from_iter};
 use tempfile::TempDir;
 
 use crate::db::crdt::crsqlite::{self, CrTable};
+use crate::db::free_space::FreeSpace;
 use crate::db::keys::same;
 use crate::db::quote::{ident, list, text};
 use crate::db::schema::Objects;
@@ -26,6 +27,9 @@ use crate::job::error::Result;
 const STRETCHES: u64 = 8;
 /// Bytes of values that one stretch may have; rows wider than that are sampled one by one.
 const STRETCH_BYTES_MAX: u64 = 2 << 20;
+const STRETCH_BYTES_MIN: u64 = 4 << 10;
+/// The multiple of its size that a sample may take, with its copies and their WALs.
+const DISK_FACTOR: u64 = 16;
 
 /// A database in a temporary folder, which goes with the last copy.
 pub(super) struct Scratch {
@@ -111,6 +115,12 @@ impl Scratch {
         Ok(())
     }
 
+    /// What one stretch may have, so that the sample fits on a disk that is nearly full.
+    fn stretch_bytes(&self) -> u64 {
+        let room = FreeSpace::at(self.folder.path()).map_or(u64::MAX, FreeSpace::room);
+        (room / (STRETCHES * DISK_FACTOR)).clamp(STRETCH_BYTES_MIN, STRETCH_BYTES_MAX)
+    }
+
     /// Copies about `most` of the `rows` of a table of `original`, with what cr-sqlite keeps of them;
     /// how many were copied.
     pub fn sample(
@@ -133,7 +143,7 @@ impl Scratch {
             let parameters: Vec<_> = stretch.parameters().collect();
             let select = table.select(&columns, Pick::Range(&stretch));
             let into = format!("{name} ({columns})");
-            copied += copy(&select, &parameters, &into, STRETCH_BYTES_MAX)?;
+            copied += copy(&select, &parameters, &into, self.stretch_bytes())?;
             let Some(CrTable { clock, pks, .. }) = cr else { continue };
             let (keys, rows) = (list(table.keys()), table.rows(&stretch));
             // The plus keeps the row's affinity from the pks table's columns, which have none, so that

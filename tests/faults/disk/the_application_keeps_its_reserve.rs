@@ -18,7 +18,7 @@ fn folder(sql: &str) -> Folder {
 fn on_volume(folder: &Folder, free_kib: u32, commands: &str) -> Output {
     let script = format!(
         "unset TMPDIR SQLITE_TMPDIR
-        mkdir -p volume; mount -t tmpfs -o size=128m none volume; cp t.db m.sql volume; cd volume
+        mkdir -p volume; mount -t tmpfs -o size=128m none volume; cp t.db m.* volume; cd volume
         free() {{ df -k --output=avail . | tail -1; }}
         fallocate -l $(($(free) - {free_kib}))KiB filler
         {commands}
@@ -45,6 +45,19 @@ fn a_run_stops_and_continues() {
         on_volume(&folder, 5500, &commands).says(&["need", "keeps 3.0 MiB"]);
         assert_eq!(folder.number(&format!("SELECT count(*) FROM {result}")), 4000, "{sql}");
     }
+}
+
+#[test]
+fn a_long_read_does_not_let_the_wal_take_the_reserve() {
+    let run = "dotfill run m.sql --db t.db --no-undo --disk-reserve 3MiB";
+    let commands = format!("sqlite3 t.db 'BEGIN; SELECT count(*) FROM t' '.system {run}'");
+    on_volume(&folder("UPDATE t SET a = lower(a)"), 5500, &commands).says(&["a long read"]);
+}
+
+#[test]
+fn the_sample_of_a_derived_column_fits_the_disk() {
+    on_volume(&folder(""), 5500, "dotfill plan m.toml --db t.db || test $? = 2")
+        .says(&["will need about"]);
 }
 
 #[test]
