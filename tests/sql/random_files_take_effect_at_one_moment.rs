@@ -294,5 +294,5 @@ fn beside_a_random_application() {
     println!("{cut_overs} of {} files have cut over", ways.len());
     // A few chosen seeds need not have that share.
     let is_sample = seeds(40).count() >= 40 && !crate::scene::is_emulated();
-    assert!(!is_sample || cut_overs * 2 >= seeds(40).count(), "{ways:?}");
+    assert!(!is_sample || cut_overs * 4 >= seeds(40).count() * 3, "{ways:?}");
 }
