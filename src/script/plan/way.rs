@@ -88,7 +88,7 @@ impl Tried<'_> {
         let batch = Duration::from_millis(self.options.tuning.hold_ms);
         self.at_one_moment(plan, (self.on_empty_tables + batch).as_secs_f64(), true);
         let cost = (!self.options.sql.no_proof)
-            .then(|| survey.proof_cost(self.conn, self.steps, self.equipment));
+            .then(|| survey.proof_cost(self.conn, self.steps, self.equipment, self.options));
         if let Some(cost) = cost.flatten() {
             (plan.proof_seconds, plan.proof_bytes) =
                 (Some(cost.seconds()), Some(cost.scratch_bytes));

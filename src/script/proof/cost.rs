@@ -36,6 +36,12 @@ impl Cost {
 }
 
 impl Proof<'_> {
+    /// Its cost if it may run in parts, which write nothing. The disk remains that of the whole
+    /// proof, which has to decide if they do not pass.
+    pub fn cost_with_parts(&self) -> Cost {
+        if self.divide().is_ok() { Cost { changed_bytes: 0, ..self.cost } } else { self.cost }
+    }
+
     pub(super) fn estimate(
         &mut self,
         live: &Connection,

@@ -117,6 +117,7 @@ impl Survey {
         live: &Connection,
         steps: &[Step],
         equipment: &Equipment,
+        options: &RunOptions,
     ) -> Option<Cost> {
         let file = File { steps, equipment, functions: &self.functions };
         let candidate = Some(prove::candidate(&self.plan, None)).filter(|one| {
@@ -124,7 +125,8 @@ impl Survey {
                 || !self.plan.narrowed.is_empty()
                 || !self.plan.counted.is_empty()
         })?;
-        Proof::prepare(live, &file, &candidate, &Arc::default()).ok().map(|proof| proof.cost)
+        let proof = Proof::prepare(live, &file, &candidate, &Arc::default()).ok()?;
+        Some(if options.sql.prove { proof.cost } else { proof.cost_with_parts() })
     }
 
     /// Plans `steps` so that every statement runs in slices, where a failing row can be named or skipped.

@@ -38,7 +38,7 @@ use crate::script::analyse::rehearse::Step;
 /// Each `ALTER TABLE` parses the schema several times. Beyond this product of statements and bytes
 /// of schema, that takes a part longer than its rows, which matters unless the parts are few.
 const PARSED_BYTES_MAX: usize = 200_000;
-const FEW_PARTS: usize = 4;
+const FEW_PARTS: u64 = 4;
 
 /// The error says why a statement cannot run in parts, as a clause that follows "line 3".
 type Checked<T> = Result<T, String>;
@@ -57,7 +57,7 @@ pub(super) struct Division<'d> {
 }
 
 impl<'p> Proof<'p> {
-    /// Divides the snapshot, which the overlay must have by now.
+    /// Divides the snapshot. Before the overlay has that, the result only serves an estimate.
     pub(super) fn divide(&self) -> Result<Division<'p>, Halt> {
         let steps = self.file.steps.iter().zip(&self.usage.steps);
         for (step, used) in steps.clone() {
@@ -69,8 +69,9 @@ impl<'p> Proof<'p> {
         let parts = template.divide()?;
 
         let alters = self.file.steps.iter().filter(|step| step.begins_with("alter")).count();
+        let bytes: u64 = split.iter().map(|id| self.sources[id].bytes).sum();
         let is_cheap =
-            parts.len() <= FEW_PARTS || alters * template.schema_bytes <= PARSED_BYTES_MAX;
+            bytes <= FEW_PARTS * thresholds().part_bytes || alters * template.schema_bytes <= PARSED_BYTES_MAX;
         require(is_cheap, "each part would repeat too many changes of the schema")
             .map_err(Halt::NotInParts)?;
 
