@@ -6,8 +6,7 @@ mod common;
 mod jobs;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use dotfill::engine::{RunOptions, run};
-use dotfill::monitor::Quiet;
+use dotfill::engine::RunOptions;
 
 fn end_to_end(c: &mut Criterion) {
     let fixture = common::plain();
@@ -21,16 +20,16 @@ fn end_to_end(c: &mut Criterion) {
         group.bench_function(format!("dear expression, {threads} threads"), |b| {
             b.iter_batched(
                 || common::copy(&fixture),
-                |db| run(&db, &common::migration("derive", &value), &options, &Quiet),
+                |db| common::complete(&db, &common::migration("derive", &value), &options),
                 BatchSize::PerIteration,
             );
         });
     }
     let db = common::copy(&fixture);
     let migration = common::migration("derive", common::VALUE);
-    run(&db, &migration, &RunOptions::default(), &Quiet).expect("the first run");
+    common::complete(&db, &migration, &RunOptions::default());
     group.bench_function("a run that only proves", |b| {
-        b.iter(|| run(&db, &migration, &RunOptions::default(), &Quiet).expect("a run"));
+        b.iter(|| common::complete(&db, &migration, &RunOptions::default()));
     });
     group.finish();
     let small = common::small();
@@ -42,7 +41,7 @@ fn end_to_end(c: &mut Criterion) {
         group.bench_function(name, |b| {
             b.iter_batched(
                 || common::copy(&small),
-                |db| run(&db, &migration, &options, &Quiet).expect("a run"),
+                |db| common::complete(&db, &migration, &options),
                 BatchSize::PerIteration,
             );
         });
@@ -80,7 +79,7 @@ fn sql_files(c: &mut Criterion) {
         });
         group.bench_function("dotfill", |b| {
             let online =
-                |db: std::path::PathBuf| run(&db, &migration, &options, &Quiet).expect("a run");
+                |db: std::path::PathBuf| common::complete(&db, &migration, &options);
             b.iter_batched(|| common::copy(&fixture), online, BatchSize::PerIteration);
         });
         group.finish();
@@ -109,7 +108,7 @@ fn indexed_table(c: &mut Criterion) {
         });
         group.bench_function("dotfill", |b| {
             let online =
-                |db: std::path::PathBuf| run(&db, &migration, &options, &Quiet).expect(job.id);
+                |db: std::path::PathBuf| common::complete(&db, &migration, &options);
             b.iter_batched(|| common::copy(&fixture), online, BatchSize::PerIteration);
         });
         group.finish();

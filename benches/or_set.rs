@@ -3,11 +3,10 @@
 mod common;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use dotfill::engine::{RunOptions, run};
+use dotfill::engine::RunOptions;
 
 use dotfill::db::{Range, Splitter};
 use dotfill::migration::Migration;
-use dotfill::monitor::Quiet;
 use dotfill::stages::{At, Origin};
 use rusqlite::Connection;
 
@@ -80,7 +79,7 @@ fn or_set(c: &mut Criterion) {
         group.bench_function(format!("a run, {threads} threads"), |b| {
             b.iter_batched(
                 || common::copy(&fixture),
-                |db| run(&db, &migration, &options, &Quiet).expect("a run"),
+                |db| common::complete(&db, &migration, &options),
                 BatchSize::PerIteration,
             );
         });

@@ -5,6 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use dotfill::db::{self, Access, Table};
+use dotfill::engine::{Outcome, RunOptions, run};
+use dotfill::monitor::Quiet;
 use dotfill::migration::Migration;
 use dotfill::stages::{Layout, Strategy, Target};
 use rusqlite::Connection;
@@ -12,6 +14,9 @@ use tempfile::TempDir;
 
 /// Rows of the tables.
 pub const ROWS: u64 = 100_000;
+
+/// The numbers of threads that benches compare.
+pub const THREADS: [usize; 4] = [1, 2, 4, 8];
 
 /// The cheap expression that the benches derive.
 pub const VALUE: &str = "'u' || (12345678 + id % 1000) || '-' || (id % 97)";
@@ -110,6 +115,12 @@ pub fn copy(fixture: &Fixture) -> PathBuf {
     }
     std::fs::copy(&fixture.db, &to).expect("a copy");
     to
+}
+
+/// Runs a migration. Panics if it fails or stops early, which would look fast.
+pub fn complete(db: &Path, migration: &Migration, options: &RunOptions) {
+    let report = run(db, migration, options, &Quiet).expect("a run");
+    assert_eq!(report.outcome, Outcome::Complete, "{:?}", report.reason);
 }
 
 /// A connection for reading.
