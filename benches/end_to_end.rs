@@ -78,8 +78,7 @@ fn sql_files(c: &mut Criterion) {
             );
         });
         group.bench_function("dotfill", |b| {
-            let online =
-                |db: std::path::PathBuf| common::complete(&db, &migration, &options);
+            let online = |db: std::path::PathBuf| common::complete(&db, &migration, &options);
             b.iter_batched(|| common::copy(&fixture), online, BatchSize::PerIteration);
         });
         group.finish();
@@ -107,8 +106,7 @@ fn indexed_table(c: &mut Criterion) {
             b.iter_batched(|| common::copy(&fixture), in_one_go, BatchSize::PerIteration);
         });
         group.bench_function("dotfill", |b| {
-            let online =
-                |db: std::path::PathBuf| common::complete(&db, &migration, &options);
+            let online = |db: std::path::PathBuf| common::complete(&db, &migration, &options);
             b.iter_batched(|| common::copy(&fixture), online, BatchSize::PerIteration);
         });
         group.finish();

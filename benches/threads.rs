@@ -40,7 +40,10 @@ fn prepare(db: &Path, mut options: RunOptions, method: Option<&str>) {
 
     assert!(report.reason.as_ref().is_some_and(|why| why.contains("prepared")), "{report:?}");
     let proof = report.script.expect("a SQL file").proof;
-    assert_eq!((proof.outcome, proof.method), (Some(method.map_or("skipped", |_| "passed")), method));
+    assert_eq!(
+        (proof.outcome, proof.method),
+        (Some(method.map_or("skipped", |_| "passed")), method)
+    );
 }
 
 fn copy(db: &Path, options: RunOptions) {
@@ -90,8 +93,12 @@ fn catching_up(c: &mut Criterion) {
 }
 
 fn proof(c: &mut Criterion) {
-    measure(c, "proof in parts", common::ROWS, copy, |db, options| prepare(db, options, Some("parts")));
-    measure(c, "whole proof", common::ROWS, copy, |db, options| prepare(db, options, Some("whole")));
+    measure(c, "proof in parts", common::ROWS, copy, |db, options| {
+        prepare(db, options, Some("parts"))
+    });
+    measure(c, "whole proof", common::ROWS, copy, |db, options| {
+        prepare(db, options, Some("whole"))
+    });
 }
 
 fn way_back(c: &mut Criterion) {

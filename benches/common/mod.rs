@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use dotfill::db::{self, Access, Table};
 use dotfill::engine::{Outcome, RunOptions, run};
-use dotfill::monitor::Quiet;
 use dotfill::migration::Migration;
+use dotfill::monitor::Quiet;
 use dotfill::stages::{Layout, Strategy, Target};
 use rusqlite::Connection;
 use tempfile::TempDir;

@@ -83,7 +83,9 @@ fn the_result_says_whether_the_proof_ran_in_parts() {
     assert!(result["copy_proof_bytes"] == 0 || crate::scene::has_low_thresholds(), "{result}");
 
     let program = with_file(CENTS);
-    let planned = |flags| program.ends(0, &format!("plan m.sql --json {flags}")).json()["proof_seconds"].as_f64();
+    let planned = |flags| {
+        program.ends(0, &format!("plan m.sql --json {flags}")).json()["proof_seconds"].as_f64()
+    };
     assert!(planned("") < planned("--prove"));
     program.ends(0, "run m.sql").says(&["computed in parts"]);
 

@@ -21,6 +21,7 @@ use crate::failed::{Failed, Outcome};
 use crate::interference::Other;
 use crate::load::Moment;
 use crate::options::{Options, Plain};
+use crate::processor::Projection;
 use crate::rounds::Fate;
 use crate::writer::now_us;
 use crate::{fixture, sqlite};
@@ -49,12 +50,14 @@ struct Standing {
     fate: Fate,
 }
 
-/// The four runs of one job.
+/// The five runs of one job.
 #[derive(Debug, Serialize)]
 struct Round {
     plain: Cost,
     alone: Cost,
     unproven: Cost,
+    /// With a thread for each core of the projection.
+    threaded: Cost,
     live: Cost,
     /// From the start of the run after `--prepare --follow` until the application sees the new schema.
     switch_seconds: Option<f64>,
@@ -136,6 +139,8 @@ impl Trial<'_> {
 
         let unproven =
             self.on_copy(&self.ours, || self.measure(self.dotfill(&["--no-proof"]), 0))?;
+        let threads = ["--threads", &Projection::CORES.to_string()];
+        let threaded = self.on_copy(&self.ours, || self.measure(self.dotfill(&threads), 0))?;
         let alone = self.on_copy(&self.ours, || self.measure(self.dotfill(&[]), 0))?;
         if let Some(what) = application::difference(&self.ours, &self.plain)? {
             return Ok(Fate::Wrong(what));
@@ -170,6 +175,7 @@ impl Trial<'_> {
             plain,
             alone,
             unproven,
+            threaded,
             live,
             switch_seconds,
             longest_wait_after_seconds,

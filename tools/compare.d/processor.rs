@@ -42,29 +42,48 @@ impl Processor {
     }
 }
 
-/// The threads for which dotfill's writer waits, such as the one that runs the file for the proof. A thread's time
-/// disappears with it, so it is sampled.
+/// Estimates the time of a process on more cores, from samples of its threads' processor times.
+///
+/// In each short stretch of the work, the cores need at least the time of the busiest thread, and
+/// at least their share of the sum. So a thread counts as serial whenever no other keeps up with it.
 #[derive(Default)]
-pub struct AwaitedThreads {
-    nanoseconds: BTreeMap<PathBuf, u64>,
+pub struct Projection {
+    /// The seconds of each thread: at the last sample, and at the end of the last stretch.
+    threads: BTreeMap<PathBuf, (f64, f64)>,
+    seconds_used: f64,
+    seconds_needed: f64,
 }
 
-impl AwaitedThreads {
+impl Projection {
+    /// The process must run with that many threads.
+    pub const CORES: u32 = 8;
+    const STRETCH_SECONDS: f64 = 0.05;
+
     pub fn sample(&mut self, process: u32) {
         for thread in
             std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten()
         {
-            let read = |name| std::fs::read_to_string(thread.path().join(name)).unwrap_or_default();
-            if read("comm").trim() == "dotfill-serial"
-                && let Some(Ok(time)) = read("schedstat").split(' ').next().map(str::parse)
-            {
-                self.nanoseconds.insert(thread.path(), time);
+            let times =
+                std::fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
+            if let Some(Ok(nanoseconds)) = times.split(' ').next().map(str::parse::<f64>) {
+                self.threads.entry(thread.path()).or_default().0 = nanoseconds / 1e9;
+            }
+        }
+
+        let used = self.threads.values().map(|(now, counted)| now - counted);
+        let sum: f64 = used.clone().sum();
+        if sum >= Self::STRETCH_SECONDS {
+            self.seconds_needed += used.fold(sum / f64::from(Self::CORES), f64::max);
+            self.seconds_used += sum;
+            for (now, counted) in self.threads.values_mut() {
+                *counted = *now;
             }
         }
     }
 
-    pub fn seconds(&self) -> f64 {
-        self.nanoseconds.values().sum::<u64>() as f64 / 1e9
+    /// How many of the cores the process could keep busy on average, at most.
+    pub fn busy_cores(&self) -> f64 {
+        if self.seconds_needed > 0.0 { self.seconds_used / self.seconds_needed } else { 1.0 }
     }
 }
 

@@ -120,7 +120,7 @@ pub const JOBS: [Job; 16] = [
         Some("--online-indexes"),
         [0.5, 0.2, 1.0],
     ),
-    cost(("drop-column", "drop a column"), &["ALTER TABLE events DROP COLUMN cents;"], None, [0.5, 0.15, 4.0]),
+    cost(("drop-column", "drop a column"), &["ALTER TABLE events DROP COLUMN cents;"], None, [0.7, 0.35, 4.0]),
     cost(
         ("few-rows", "change 0.1 % and rename a column"),
         &["UPDATE events SET status = 'held' WHERE cents < 100;", "ALTER TABLE events RENAME COLUMN status TO state;"],

@@ -7,12 +7,11 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use serde::Serialize;
 
 use crate::failed::{Failed, Outcome, fail};
-use crate::processor::{AwaitedThreads, Processor};
+use crate::processor::{Processor, Projection};
 use crate::watch::Watch;
 use crate::work::complaint;
 
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-const SAMPLE_SECONDS: f64 = 0.02;
 
 /// What one or several processes have cost.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -20,30 +19,24 @@ pub struct Cost {
     pub seconds: f64,
     pub processor_seconds: f64,
     pub writer_processor_seconds: f64,
-    /// Of the writer, and of the threads that it waits for.
-    pub serial_seconds: f64,
+    /// The least time on [`Projection::CORES`] cores, if the process was given that many threads.
+    pub projected_seconds: Option<f64>,
     /// All that was passed to the kernel to be written.
     pub bytes_written: u64,
     pub resident_bytes_max: u64,
 }
 
 impl Cost {
-    pub fn serial_share(self) -> f64 {
-        self.serial_seconds / self.processor_seconds.max(0.01)
-    }
-
-    /// The time on so many cores by Amdahl's law, without waits for the disk.
-    pub fn seconds_on(self, cores: f64) -> f64 {
-        self.serial_seconds + (self.processor_seconds - self.serial_seconds) / cores
-    }
-
     /// With that of a process that ran afterwards.
     pub fn then(self, next: Self) -> Self {
         Self {
             seconds: self.seconds + next.seconds,
             processor_seconds: self.processor_seconds + next.processor_seconds,
             writer_processor_seconds: self.writer_processor_seconds + next.writer_processor_seconds,
-            serial_seconds: self.serial_seconds + next.serial_seconds,
+            projected_seconds: self
+                .projected_seconds
+                .zip(next.projected_seconds)
+                .map(|(own, more)| own + more),
             bytes_written: self.bytes_written + next.bytes_written,
             resident_bytes_max: self.resident_bytes_max.max(next.resident_bytes_max),
         }
@@ -77,15 +70,16 @@ pub fn measure(
     (code, limit): (i32, Duration),
     meanwhile: &mut dyn FnMut(f64) -> Outcome<()>,
 ) -> Outcome<Cost> {
+    // Sampling takes processor time, so only the run that is made for it is sampled.
+    let mut projection =
+        command.get_args().any(|word| word == "--threads").then(Projection::default);
     let began = Instant::now();
     let mut running = Running::start(command)?;
     let child = running.0.as_ref().ok_or_else(|| Failed("no process".into()))?;
     let memory = Watch::memory(child.id());
-    let (mut awaited, mut sampled) = (AwaitedThreads::default(), 0.0);
     let seconds = wait(child, began, limit, &mut |seconds| {
-        if seconds >= sampled + SAMPLE_SECONDS {
-            awaited.sample(child.id());
-            sampled = seconds;
+        if let Some(projection) = &mut projection {
+            projection.sample(child.id());
         }
         meanwhile(seconds)
     });
@@ -99,7 +93,7 @@ pub fn measure(
         seconds,
         processor_seconds: processor.seconds,
         writer_processor_seconds: processor.writer_seconds,
-        serial_seconds: processor.writer_seconds + awaited.seconds(),
+        projected_seconds: projection.map(|it| processor.seconds / it.busy_cores()),
         bytes_written,
         resident_bytes_max,
     })

@@ -21,8 +21,8 @@ const HEADING: &str = "\
 ";
 
 const CORES_HEADING: &str = "\
-| job | processor time | writer thread | serial | serial with `--no-proof` | projected on 8 cores | on 32 |
-|---|--:|--:|--:|--:|--:|--:|
+| job | processor time | writer thread | busy cores of 8, at most | estimated speed on 8 cores, at most |
+|---|--:|--:|--:|--:|
 ";
 
 /// Medians of the rounds; waits and memory are of all rounds together.
@@ -41,11 +41,9 @@ struct Figures {
     memory_mib: f64,
     processor_seconds: f64,
     writer_share: f64,
-    serial_share: f64,
-    unproven_serial_share: f64,
+    busy_cores: f64,
     /// The processor time of the plain SQL over dotfill's projected time.
     speed_on_8_cores: f64,
-    speed_on_32_cores: f64,
     switch_seconds: Option<f64>,
     undisturbed_p99_ms: Option<f64>,
 }
@@ -55,6 +53,10 @@ impl Standing {
         let rounds = matches!(self.fate, Fate::Right).then_some(&self.rounds)?;
         let middle = |value: fn(&Round) -> f64| median(rounds.iter().map(value).collect());
         let multiple = |bytes| middle(bytes).map(|bytes| bytes / database_bytes as f64);
+        let over_projection = |seconds: fn(&Round) -> f64| {
+            let ratio = |it: &Round| Some(seconds(it) / it.threaded.projected_seconds?.max(0.001));
+            median(rounds.iter().filter_map(ratio).collect())
+        };
         let sorted = |of: fn(&Round) -> &Vec<u64>| {
             let mut all: Vec<u64> = rounds.iter().flat_map(of).copied().collect();
             all.sort_unstable();
@@ -77,10 +79,8 @@ impl Standing {
                 it.alone.writer_processor_seconds / it.alone.processor_seconds.max(0.01)
             })?,
             processor_seconds: middle(|it| it.alone.processor_seconds)?,
-            serial_share: middle(|it| it.alone.serial_share())?,
-            unproven_serial_share: middle(|it| it.unproven.serial_share())?,
-            speed_on_8_cores: middle(|it| it.plain.processor_seconds / it.alone.seconds_on(8.0))?,
-            speed_on_32_cores: middle(|it| it.plain.processor_seconds / it.alone.seconds_on(32.0))?,
+            busy_cores: over_projection(|it| it.threaded.processor_seconds)?,
+            speed_on_8_cores: over_projection(|it| it.plain.processor_seconds)?,
             switch_seconds: median(rounds.iter().filter_map(|it| it.switch_seconds).collect()),
             undisturbed_p99_ms: percentile_ms(&sorted(|it| &it.undisturbed_us), 0.99),
         })
@@ -108,8 +108,8 @@ impl Indexed {
         format!(
             "{HEADING}{lines}\n{CORES_HEADING}{cores}\n\
              Speed is the time of the plain SQL, alone and in one transaction, over dotfill's. Written is all that the\n\
-             process writes alone, as a multiple of the database's {:.0} MiB. Serial is the share of dotfill's processor\n\
-             time that its writer has, with the threads that it waits for. The last run is the one after `--prepare --follow`.\n\
+             process writes alone, as a multiple of the database's {:.0} MiB. The estimates come from the processor time of\n\
+             each thread in a run with eight. The last run is the one after `--prepare --follow`.\n\
              The databases were {}locked in memory.\n",
             self.database_bytes as f64 / MIB,
             if self.is_cached { "" } else { "not " }
@@ -148,7 +148,7 @@ fn line(standing: &Standing, figures: Option<&Figures>) -> String {
     let name = job.flag.map_or(job.name.to_owned(), |flag| format!("{} (`{flag}`)", job.name));
     let Some(it) = figures else { return format!("| {name} | {} |\n", standing.problem()) };
     format!(
-        "| {name} | {:.2} s | {:.2}x | {:.2}x | {:.2}x | {} | {:.1} ms | {:.0} ms | {:.1}x | {:.1}x | {:.0} MiB | {} | {} |\n",
+        "| {name} | {:.2} s | {:.1}x | {:.1}x | {:.2}x | {} | {:.1} ms | {:.0} ms | {:.1}x | {:.1}x | {:.0} MiB | {} | {} |\n",
         it.plain_seconds,
         it.speed,
         it.unproven_speed,
@@ -166,14 +166,12 @@ fn line(standing: &Standing, figures: Option<&Figures>) -> String {
 
 fn cores_line(standing: &Standing, it: &Figures) -> String {
     format!(
-        "| {} | {:.1} s | {:.0} % | {:.0} % | {:.0} % | {:.2}x | {:.2}x |\n",
+        "| {} | {:.1} s | {:.0} % | {:.1} | {:.1}x |\n",
         standing.job.name,
         it.processor_seconds,
         100.0 * it.writer_share,
-        100.0 * it.serial_share,
-        100.0 * it.unproven_serial_share,
+        it.busy_cores,
         it.speed_on_8_cores,
-        it.speed_on_32_cores,
     )
 }
 

@@ -70,8 +70,8 @@ impl<'p> Proof<'p> {
 
         let alters = self.file.steps.iter().filter(|step| step.begins_with("alter")).count();
         let bytes: u64 = split.iter().map(|id| self.sources[id].bytes).sum();
-        let is_cheap =
-            bytes <= FEW_PARTS * thresholds().part_bytes || alters * template.schema_bytes <= PARSED_BYTES_MAX;
+        let is_cheap = bytes <= FEW_PARTS * thresholds().part_bytes
+            || alters * template.schema_bytes <= PARSED_BYTES_MAX;
         require(is_cheap, "each part would repeat too many changes of the schema")
             .map_err(Halt::NotInParts)?;
 
