@@ -7,7 +7,7 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::{self, Table, with_column};
 use crate::job::error::{Result, RunError};
 use crate::migration::script::crsql::Control;
-use crate::migration::script::{Action, Ddl};
+use crate::migration::script::{Action, Ddl, Statement};
 use crate::migration::{Migration, Script};
 
 /// The replicated tables and indexes that `script` creates, and the columns that it adds.
@@ -16,7 +16,7 @@ pub(super) fn statements(
     (migration, script): (&Migration, &Script),
     corrosion: bool,
 ) -> Result<Vec<SchemaStatement>> {
-    let calls = script.statements.iter().flat_map(|statement| statement.control_calls());
+    let calls = script.statements.iter().flat_map(Statement::control_calls);
     let made: Vec<String> =
         calls.filter(|call| call.control == Control::AsCrr).map(|call| call.table).collect();
 
@@ -40,14 +40,12 @@ pub(super) fn statements(
                 all.push(SchemaStatement { table, sql: format!("{};\n", statement.text), exists });
             }
             (Ddl::AddColumn { column, .. }, Some(definition)) => {
-                match all.iter_mut().find(|one| made.iter().any(is_it) && one.creates(&table)) {
-                    Some(new) => {
-                        new.sql = with_column(new.sql.trim_end_matches(";\n"), definition) + ";\n";
-                    }
-                    None => {
-                        let table = Table::read(conn, &table)?;
-                        add_column(conn, &mut all, &table, (column, definition), corrosion)?;
-                    }
+                let created = all.iter_mut().find(|one| one.creates(&table));
+                if let Some(new) = created.filter(|_| made.iter().any(is_it)) {
+                    new.sql = with_column(new.sql.trim_end_matches(";\n"), definition) + ";\n";
+                } else {
+                    let table = Table::read(conn, &table)?;
+                    add_column(conn, &mut all, &table, (column, definition), corrosion)?;
                 }
             }
             _ => {

@@ -14,7 +14,7 @@ use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::Control;
-use crate::script::analyse::Refusal;
+use crate::script::analyse::{Batched, Refusal};
 use crate::script::analyse::rehearse::{Step, refused};
 use crate::script::planned::Warning;
 use crate::script::warning::{self, Concern};
@@ -249,7 +249,7 @@ impl Checker<'_> {
     }
 
     fn describe_records(&self, step: &Step) -> Result<String, DbError> {
-        let driver = step.batched().and_then(|batched| batched.driver());
+        let driver = step.batched().and_then(Batched::driver);
         let live = driver.and_then(|table| Table::read_to_index(self.conn, &table.name).ok());
         let Some((batched, table)) = step.batched().zip(live) else {
             return Ok("change records".to_owned());

@@ -20,7 +20,7 @@ use crate::db::{DbError, Table, expr};
 use crate::job::error::{Result, RunError};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
-use crate::migration::script::clauses::Body;
+use crate::migration::script::clauses::{Assignment, Body};
 use crate::migration::script::crsql::Control;
 use crate::migration::script::{Action, Ddl, Statement, is_stored_sql};
 use crate::migration::translated::{self, TranslatedChange};
@@ -180,10 +180,17 @@ impl<'f> Translator<'f> {
         }
 
         let table = self.table(&clauses.table)?.clone();
-        for set in sets {
+        let condition_for = |set: &Assignment| {
+            let is_set = |fill: &Fill<'_>| set.columns.iter().any(|one| fill.is_of(&table.name, one));
+            let mut others = self.fills.iter().filter(|fill| !is_set(fill));
+            others.try_fold(filter.condition.clone()?, |sql, fill| fill.without_true_test(&table, sql))
+        };
+        let conditions: Vec<_> = sets.iter().map(condition_for).collect();
+
+        for (set, condition) in sets.iter().zip(conditions) {
             let [name] = &set.columns[..] else { return refuse("it has a subquery") };
             let fill = self.fill_of(&table, name, statement)?;
-            fill.assign(&table, (&set.value, filter.condition.as_deref()), statement)?;
+            fill.assign(&table, (&set.value, condition.as_deref()), statement)?;
         }
 
         // A derived value sees the final value of its source, and a statement the earlier one.

@@ -15,7 +15,8 @@ fn rows_and_columns_are_those_of_the_plain_file() {
         "ALTER TABLE t ADD c INT DEFAULT -1; UPDATE t SET c = n WHERE id < 9",
         "ALTER TABLE t ADD c BOOLEAN NOT NULL DEFAULT FALSE; UPDATE t SET c = TRUE",
         "ALTER TABLE t ADD c TEXT; ALTER TABLE t ADD d REAL; ALTER TABLE t ADD e DEFAULT 'e';
-         UPDATE t SET (c, d) = (n, n); CREATE INDEX by_c ON t (c DESC, d) WHERE d > 1",
+         UPDATE t SET (c, d) = (n, n) WHERE c IS NULL AND id > 1;
+         CREATE INDEX by_c ON t (c DESC, d) WHERE d > 1",
         "ALTER TABLE t ADD c TEXT; UPDATE t SET c = 'a' WHERE n > 3; UPDATE t SET c = n WHERE n > 8;
          UPDATE t SET c = 'it''s \"\"\"\n\\' WHERE c IS NULL",
         "ALTER TABLE t ADD c TEXT COLLATE NOCASE; ALTER TABLE t ADD d;
@@ -51,6 +52,7 @@ fn what_would_diverge_is_refused_with_its_line() {
         ("UPDATE t SET c = (SELECT max(n) FROM t)", "own row"),
         ("UPDATE t SET c = n; UPDATE t SET n = 0 WHERE n IS NULL", "old value"),
         ("UPDATE t SET c = n; UPDATE t SET c = 1 WHERE c = 2", "the column that it fills"),
+        ("UPDATE t SET c = 1, n = 2 WHERE n IS NULL", "old value"),
         ("ALTER TABLE t ADD d CHECK (d > 0)", "DEFAULT"),
         ("ALTER TABLE t ADD d NOT NULL", "DEFAULT"),
         ("ALTER TABLE t ADD n TEXT", "another type"),

@@ -81,6 +81,20 @@ impl<'f> Fill<'f> {
         self.value.is_some()
     }
 
+    fn cell(&self) -> Cell<'_> {
+        Cell { name: &self.column.name, affinity: self.affinity, default: self.default.as_ref() }
+    }
+
+    /// `condition` without its test that this column is empty, if the file has added the column
+    /// and not yet written it. `None` if nothing is left.
+    pub fn without_true_test(&self, table: &Table, condition: String) -> Option<String> {
+        let is_empty = self.table == table.name && self.constraints.is_some() && !self.has_value();
+        match self.cell().split(&condition) {
+            (Some(test), rest) if is_empty && (test.default || self.default.is_none()) => rest,
+            _ => Some(condition),
+        }
+    }
+
     /// Adds `SET column = value WHERE condition`.
     pub fn assign(
         &mut self,
@@ -88,9 +102,8 @@ impl<'f> Fill<'f> {
         (value, condition): (&str, Option<&str>),
         statement: &'f Statement,
     ) -> Result<(), Refusal> {
-        let (name, default) = (self.column.name.as_str(), self.default.as_ref());
-        let cell = Cell { name, affinity: self.affinity, default };
-        let (emptiness, filter) = condition.map_or((None, None), |sql| cell.split(sql));
+        let name = self.column.name.as_str();
+        let (emptiness, filter) = condition.map_or((None, None), |sql| self.cell().split(sql));
 
         for sql in std::iter::once(value).chain(filter.as_deref()) {
             let sources = expr::judge(table, name, sql).map_err(Refusal)?.sources;
