@@ -98,7 +98,7 @@ const TABLE: &[Row] = &[
 const ELSEWHERE: &str = "--db --json --quiet --verbose --help --node --listen --on-event --first \
     --max-failures --recheck --crsqlite --agent --linked --temp-dir --functions --function \
     --load-extension --workers --function-timeout --function-batch --unrecord --recorded-if \
-    --tool --baseline --create --together";
+    --tool --baseline --create --together --derive";
 
 /// A process that is killed when it is dropped.
 struct Running(Child);

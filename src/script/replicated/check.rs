@@ -14,8 +14,8 @@ use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::Control;
-use crate::script::analyse::{Batched, Refusal};
 use crate::script::analyse::rehearse::{Step, refused};
+use crate::script::analyse::{Batched, Refusal};
 use crate::script::planned::Warning;
 use crate::script::warning::{self, Concern};
 

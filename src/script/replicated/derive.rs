@@ -181,9 +181,12 @@ impl<'f> Translator<'f> {
 
         let table = self.table(&clauses.table)?.clone();
         let condition_for = |set: &Assignment| {
-            let is_set = |fill: &Fill<'_>| set.columns.iter().any(|one| fill.is_of(&table.name, one));
+            let is_set =
+                |fill: &Fill<'_>| set.columns.iter().any(|one| fill.is_of(&table.name, one));
             let mut others = self.fills.iter().filter(|fill| !is_set(fill));
-            others.try_fold(filter.condition.clone()?, |sql, fill| fill.without_true_test(&table, sql))
+            others.try_fold(filter.condition.clone()?, |sql, fill| {
+                fill.without_true_test(&table, sql)
+            })
         };
         let conditions: Vec<_> = sets.iter().map(condition_for).collect();
 
