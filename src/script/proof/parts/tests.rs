@@ -114,7 +114,7 @@ fn files_that_treat_each_row_by_itself_pass_in_parts() {
         &fill("(id INTEGER PRIMARY KEY AUTOINCREMENT, n)", "SELECT * FROM v ORDER BY id"),
         &fill("(n CHECK (n IN (0, 1, 2, 3, 4)))", "SELECT n FROM t; UPDATE r SET n = 4 - n"),
         &fill("(k PRIMARY KEY, n) WITHOUT ROWID", "SELECT k, n FROM t"),
-        &fill("(k TEXT PRIMARY KEY, n INT, m INT AS (n * 2) STORED) STRICT", "SELECT k, n FROM t"),
+        &fill("(k TEXT PRIMARY KEY, n INT, m INT AS (n * 2)) STRICT", "SELECT k, n FROM t"),
         &fill("(k, g REFERENCES p DEFERRABLE INITIALLY DEFERRED)", "SELECT k, g FROM t"),
         &fill("(k, word)", "SELECT k, word FROM t LEFT JOIN p ON p.id = t.g"),
         &fill("(k, tag)", "SELECT k, value FROM t, json_each(json_array(n, g))"),
