@@ -98,6 +98,12 @@ impl Context {
     pub fn migration(&self) -> Result<Migration, Failure> {
         let migration = self.load_migration()?;
         let verb = self.cli.verb.split(' ').next().unwrap_or_default();
+        if self.is_named_by_id()
+            && ["run", "plan", "rollback", "close"].contains(&verb)
+            && let Some(state) = super::adapter::describe_loop(&self.db, self.name())
+        {
+            return Err(Failure::refused(state));
+        }
         let is_for_replicas = ["digest", "export", "advance", "ack", "fleet"].contains(&verb);
         if is_for_replicas {
             check_has_changes(&migration)?;

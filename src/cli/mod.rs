@@ -92,7 +92,7 @@ pub fn run(cli: &Cli) -> u8 {
     let bars = MultiProgress::new();
     log::start(cli, &bars);
     let result = failure::caught(|| {
-        let (cancel, terminate) = signals::flags()?;
+        let (cancel, terminate) = signals::flags(cli.verb == "adapter")?;
         earlier::begin(&cli.verb)?;
         db::end_waits_with(&cancel);
         db::free_space::set_disk_reserve(cli.get("disk-reserve").copied());

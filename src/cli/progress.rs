@@ -26,6 +26,8 @@ pub struct Show {
     bar: ProgressBar,
     /// Where there is no terminal.
     lines: Option<Mutex<Lines>>,
+    /// Begins each line. A framework does not show which migrations dotfill is running.
+    prefix: String,
 }
 
 struct Lines {
@@ -53,21 +55,23 @@ pub(super) struct Told {
 impl Show {
     /// The form that fits standard error and the flags.
     pub fn new(context: &Context) -> Self {
+        let name = context.part.name.as_ref().filter(|_| context.cli.verb == "adapter");
+        let prefix = name.map(|name| format!("{name}: ")).unwrap_or_default();
         let is_quiet = context.is_quiet();
         if is_quiet || !std::io::stderr().is_terminal() {
             let lines = Lines { began: Instant::now(), paused: None, last: None };
             let lines = (!is_quiet).then(|| Mutex::new(lines));
-            return Self { bar: ProgressBar::hidden(), lines };
+            return Self { bar: ProgressBar::hidden(), lines, prefix };
         }
         let bar = context.bars.add(ProgressBar::new(STEPS));
         if let Ok(style) = ProgressStyle::with_template("{bar:24} {wide_msg}") {
             bar.set_style(style.progress_chars("=> "));
         }
-        Self { bar, lines: None }
+        Self { bar, lines: None, prefix }
     }
 
     pub(super) fn show(&self, told: Told) {
-        let line = shown(&told.line);
+        let line = shown(&format!("{}{}", self.prefix, told.line));
         let Some(lines) = &self.lines else {
             self.bar.set_position(told.steps);
             self.bar.set_message(line);

@@ -11,17 +11,22 @@ use super::outcome::Outcome;
 
 /// Two flags: the first signal sets `cancel`, and SIGTERM `terminate` as well. Every transaction is
 /// atomic, so that the second signal, which ends the process, leaves a resumable state too.
-pub fn flags() -> Result<(Arc<AtomicBool>, Arc<AtomicBool>), Failure> {
+///
+/// With `is_relayed`, only a repeated signal counts as the second, because the parent process gets
+/// the same Ctrl-C and passes it on as SIGTERM.
+pub fn flags(is_relayed: bool) -> Result<(Arc<AtomicBool>, Arc<AtomicBool>), Failure> {
     let (cancel, terminate) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     // Before the other one: whoever sees that one set sees this one, too.
     let mut registered = flag::register(SIGTERM, terminate.clone());
     for signal in [SIGINT, SIGTERM] {
+        let has_come = if is_relayed { Arc::default() } else { cancel.clone() };
         // In this order, the first signal finds the flag unset.
         registered = registered
             .and_then(|_| {
                 let code = i32::from(Outcome::Stopped.code());
-                flag::register_conditional_shutdown(signal, code, cancel.clone())
+                flag::register_conditional_shutdown(signal, code, has_come.clone())
             })
+            .and_then(|_| flag::register(signal, has_come))
             .and_then(|_| flag::register(signal, cancel.clone()));
     }
     registered

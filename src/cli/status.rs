@@ -233,6 +233,9 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
                 "continues; repeat its --down, if it had one",
             ));
     }
+    if let Some(state) = super::adapter::describe_loop(&context.db, id) {
+        return format!("{text}  {}\n", crate::db::quote::shown(&state));
+    }
     let command = dotfill(verb, id, &context.db) + flag;
     text + &output::aligned(&output::next(
         command,

@@ -12,6 +12,7 @@
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::{Flock, FlockOffsetType, FlockType, fcntl_getlk};
 
@@ -30,6 +31,8 @@ pub struct LockWatch {
     shm: Option<Arc<File>>,
     /// Whether there is no `-shm`, or its locks can be seen.
     is_sure: bool,
+    /// A process that works for the job, and whether any other is known to have the database open.
+    partner: Option<(u32, Arc<AtomicBool>)>,
 }
 
 impl LockWatch {
@@ -39,13 +42,25 @@ impl LockWatch {
         let shm = file::open(&beside(db, "-shm"));
         let is_absent = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
         let is_sure = shm.as_ref().err().is_none_or(is_absent);
-        Self { file: file::open(db).ok(), shm: shm.ok(), is_sure }
+        Self { file: file::open(db).ok(), shm: shm.ok(), is_sure, partner: None }
     }
 
     /// The process id of somebody else who has the database open, if there is one; 0 for a process
     /// that this one cannot see.
     pub fn neighbour(&self) -> Option<i32> {
-        self.holder(OPEN_BYTE)
+        let found = self.holder(OPEN_BYTE)?;
+        match &self.partner {
+            Some((partner, has_others)) if found.unsigned_abs() == *partner => {
+                has_others.load(Ordering::Relaxed).then_some(0)
+            }
+            _ => Some(found),
+        }
+    }
+
+    /// Stops counting process `pid` as a neighbour. A lock names only one of its holders, so the
+    /// caller has to find out whether the database `has_others`.
+    pub(crate) fn set_partner(&mut self, pid: u32, has_others: Arc<AtomicBool>) {
+        self.partner = Some((pid, has_others));
     }
 
     /// The process that is in a write transaction right now, other than ours.

@@ -224,7 +224,7 @@ impl Table {
     }
 
     /// Compares a key column as the key does, whose collation may be another one than the column's.
-    pub(super) fn collate(&self, key: &KeyColumn) -> String {
+    pub(crate) fn collate(&self, key: &KeyColumn) -> String {
         match self.key_kind {
             KeyKind::Integer => String::new(),
             KeyKind::Rowid | KeyKind::WithoutRowid => format!(" COLLATE {}", key.collation),

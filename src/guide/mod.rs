@@ -68,6 +68,7 @@ pages! {
     tools: "keep dbmate, Drizzle, goose, Prisma or another migration tool, and run its folder online",
     django: "one app makes `manage.py migrate` run online",
     alembic: "one call makes `alembic upgrade` run online",
+    loops: "`each` runs a framework's loop over objects in batches",
     rails: "one gem makes `db:migrate` run online",
     node: "run migrations from Node.js at startup, and make Knex run online",
     recipes: "call dotfill from a deploy script",

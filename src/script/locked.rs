@@ -87,6 +87,13 @@ fn transact(
     let (mut running, mut began) = (&steps[0], Instant::now());
     let done = runner.transact_drained(None, |conn, ledger| {
         began = Instant::now();
+        if ledger.done.is_empty() {
+            crate::job::precondition::check(
+                conn,
+                migration.id.as_str(),
+                &options.sql.preconditions,
+            )?;
+        }
         let back = SwitchBack::begin(conn, migration)?;
         let applied = timer.run(conn, &options.cancel, || {
             apply(conn, ledger, steps, &mut |step, ledger| {

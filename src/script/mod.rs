@@ -30,6 +30,7 @@ pub(crate) mod undo;
 mod warning;
 mod way;
 
+pub(crate) use analyse::references::children_with_actions;
 pub(crate) use check::{Checked, check, ways_back_in_the_way};
 pub use conflicts::left::{LeftRow, rows_left};
 pub(crate) use end::{close, forget, why_only_forget};

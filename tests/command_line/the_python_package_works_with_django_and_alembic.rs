@@ -47,3 +47,8 @@ fn knex() {
 fn rails() {
     unittest("test_rails");
 }
+
+#[test]
+fn protocol() {
+    unittest("test_protocol");
+}

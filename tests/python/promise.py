@@ -82,7 +82,7 @@ class Promise:
         self.assertEqual(self.dump("online.db", without="_dotfill*"), self.dump("alone.db"))
 
     def migrate_online_and_alone(self, *words):
-        self.assertNotIn(WARNING, self.beside_a_writer(*words))
+        self.assertNotRegex(self.beside_a_writer(*words), f"{WARNING}|rolling back the")
         self.python(*words, DB="alone.db")
         self.assert_same_as_alone()
 

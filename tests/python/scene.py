@@ -70,14 +70,17 @@ class Scene(unittest.TestCase):
 
     def kill_when(self, query, process):
         """Kills the tool and its dotfill as soon as the query has a row."""
+        self.wait_until(query, process)
+        os.killpg(process.pid, signal.SIGKILL)
+        process.join()
+
+    def wait_until(self, query, process):
         deadline = time.monotonic() + 100
         while not self.rows(query):
             self.assertLess(time.monotonic(), deadline)
             if not process.is_alive():
                 self.fail((self.folder / "log").read_text())
             time.sleep(0.01)
-        os.killpg(process.pid, signal.SIGKILL)
-        process.join()
 
     def rows(self, sql, db="online.db"):
         with contextlib.closing(sqlite3.connect(self.folder / db, isolation_level=None, timeout=30)) as connection:

@@ -5,6 +5,7 @@ import textwrap
 
 import alembic.config  # noqa: F401 (for the forks)
 import sqlalchemy.dialects.sqlite  # noqa: F401
+from deploys import Deploys
 from promise import ROWS, WARNING, Promise
 from scene import Scene
 
@@ -31,9 +32,15 @@ op.create_table("item", sa.Column("id", sa.Integer, primary_key=True), sa.Column
 """
 ALEMBIC = ("-m", "alembic")
 BATCH = 'with op.batch_alter_table("item") as batch: batch.'
+CONVERT = """
+from dotfill.alembic import each
+item = sa.table("item", *map(sa.column, ["id", "name", "price", "old"]))
+def convert(row, step=1):
+    op.get_bind().execute(item.update().where(item.c.id == row.id).values(name=row.old.upper(), price=row.price + step))
+"""
 
 
-class Alembic(Promise, Scene):
+class Alembic(Deploys, Promise, Scene):
     UP, DOWN = (*ALEMBIC, "upgrade", "head"), (*ALEMBIC, "downgrade", "r1")
     FILE, NAME = "versions/r2.py", "r2 upgrade"
     CHANGE = tuple(f'{BATCH}alter_column("name", nullable={value})' for value in (False, True))
@@ -42,6 +49,18 @@ class Alembic(Promise, Scene):
     DOUBLE = tuple(f'op.execute("UPDATE item SET price = price {sign} 2")' for sign in "*/")
     COUNTED = f'assert op.get_bind().execute(sa.text("UPDATE item SET price = price * 2")).rowcount == {ROWS}', ""
     RAISE = 'assert "FAIL" not in os.environ, "on " + "purpose"', ""
+    LOOP = CONVERT + "for row in op.get_bind().execute(sa.select(item)).all(): convert(row)", ""
+    EACH = CONVERT + "each(sa.select(item), convert)", ""
+    REPEATABLE = CONVERT + "each(sa.select(item.alias('i')), lambda row: convert(row, 0), repeatable=True)", ""
+    CLEAN = """
+        last = op.get_bind().scalar(sa.text("SELECT max(id) FROM item"))
+        op.execute(f"DELETE FROM item WHERE id = 1 OR id > {last}")""", ""
+
+    def sql(self, text):
+        return f"op.execute({text!r})", ""
+
+    def numbered(self, number, *operations):
+        self.revision(number, "\n".join(one[0] for one in operations))
 
     def setUp(self):
         super().setUp()
@@ -144,3 +163,7 @@ class Alembic(Promise, Scene):
         proposed = self.python(*ALEMBIC, "check", code=255)
         self.assertIn("remove_table", proposed)
         self.assertNotIn("_dotfill", proposed)
+
+    def test_the_lock_is_passed_on_if_the_driver_begins_transactions(self):
+        self.write("driver-begins", "")
+        self.test_the_drop_after_a_plain_loop_keeps_the_lock()

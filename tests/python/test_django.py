@@ -1,6 +1,10 @@
 """`manage.py migrate` with dotfill ends as it does without."""
 
+import os
+import signal
+
 import django.core.management.commands.migrate  # noqa: F401 (for the forks)
+from deploys import Deploys, options
 from promise import ROWS, WARNING, Promise
 from scene import Scene
 
@@ -25,7 +29,7 @@ import os
 from django.db.migrations import *
 from django.db.models import *
 from django.db.models.functions import *
-from dotfill.django import Backfill
+from dotfill.django import Backfill, each
 
 def shout(name): return name and [name.upper()]
 
@@ -36,6 +40,16 @@ def bulk(*both):
 
 def counted(*both):
     assert items(*both).update(price=F("price") * 2) == {ROWS}
+
+def convert(item, step=1):
+    item.name, item.price = item.old.upper(), item.price + step
+    item.save()
+
+def loop(*both):
+    for item in items(*both).all(): convert(item)
+
+def clean(apps, editor):
+    editor.execute("DELETE FROM item WHERE id = 1 OR id > %s", [items(apps, editor).aggregate(n=Max("id"))["n"]])
 
 def fail(*_):
     assert "FAIL" not in os.environ, "on " + "purpose"
@@ -54,7 +68,7 @@ MIGRATE = ("-m", "django", "migrate", "--settings=settings", "--database=live")
 PROGRESS = "CREATE TABLE dotfill_progress (migration TEXT, is_done INTEGER, file TEXT, state TEXT)"
 
 
-class Django(Promise, Scene):
+class Django(Deploys, Promise, Scene):
     UP, DOWN = MIGRATE, (*MIGRATE, "shop", "m1")
     FILE, NAME = "shop/migrations/m2.py", "shop.m2"
     CHANGE = 'AlterField("item", "name", TextField())'
@@ -62,6 +76,16 @@ class Django(Promise, Scene):
     REMOVE = 'RemoveField("item", "old")'
     DOUBLE = 'RunSQL("UPDATE item SET price = price * 2", "UPDATE item SET price = price / 2")'
     COUNTED, RAISE = "RunPython(counted)", "RunPython(fail)"
+    LOOP, CLEAN = "RunPython(loop)", "RunPython(clean)"
+    EACH = "RunPython(lambda *both: each(items(*both), convert))"
+    REPEATABLE = "RunPython(lambda *both: each(items(*both), lambda item: convert(item, 0), repeatable=True))"
+    STOPPED, BLOCKED = 4, 6
+
+    def sql(self, text):
+        return f"RunSQL({text!r})"
+
+    def numbered(self, number, *operations):
+        self.migration(number, ", ".join(operations))
 
     def setUp(self):
         super().setUp()
@@ -129,3 +153,38 @@ class Django(Promise, Scene):
         self.assertIn("shop.m2... OK", output)
         self.assertEqual(output.count("dotfill.W001"), 1)
         self.assertIn("shop.m2... FAKED", self.both(*self.UP, "--fake"))
+
+    def test_each_works_anywhere_in_a_migration(self):
+        self.shrink()
+        self.migration(2, f"{self.EACH}, {self.EACH}", "atomic = False")
+        self.numbered(3, self.EACH, self.CHANGE)
+        self.numbered(4, self.CLEAN, self.EACH)
+        self.assertEqual(self.both(*self.UP).count(WARNING), 2)
+
+    def test_the_statements_before_each_run_once(self):
+        self.shrink()
+        self.change(self.DOUBLE, self.CHANGE, self.EACH, self.RAISE)
+        self.assertIn("on purpose", self.python(*self.UP, code=1, FAIL="1"))
+        for edited in ([self.DOUBLE, self.EACH], [self.DOUBLE, self.CHANGE]):
+            self.change(*edited)
+            self.assertIn("is unfinished", self.python(*self.UP, code=6))
+        self.change(self.DOUBLE, self.CHANGE, self.EACH)
+        self.assertNotIn(WARNING, self.both(*self.UP))
+
+    def test_backfills_of_one_command_may_share_a_name(self):
+        self.shrink()
+        backfill = """Backfill("UPDATE item SET name = f(name) || 'f('", functions=dict(f={}))""".format
+        self.deploy(backfill("shout"), backfill("os.path.normpath"))
+        self.assertNotIn(WARNING, self.both(*self.UP))
+
+    def test_a_rollback_on_the_driver_takes_effect(self):
+        self.change(self.DOUBLE, "RunPython(lambda _, editor: editor.connection.connection.rollback())")
+        self.both(*self.UP)
+
+    def test_ctrl_c_says_how_to_continue(self):
+        self.change(self.EACH)
+        process = self.start(*self.UP, **options(rows_per_second=20))
+        self.wait_until("SELECT 1 FROM item WHERE name = old", process)
+        os.killpg(process.pid, signal.SIGINT)
+        self.assertIn("repeat the same command to continue", self.finish(process, 1))
+        self.assertIn("with its framework", self.python("-m", "dotfill", "status", "--db=online.db", code=4))

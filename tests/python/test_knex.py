@@ -5,6 +5,7 @@ import os
 import subprocess
 from pathlib import Path
 
+from deploys import Deploys
 from promise import ROWS, WARNING, Promise
 from scene import Scene
 
@@ -38,6 +39,19 @@ START = """
     const knex = require("knex")({ ...require("./knexfile.js"), postProcessResponse });
     knex.migrate.rollback().finally(() => knex.destroy());
 """
+READ_THEN_WRITE = """
+    const other = new (require("better-sqlite3"))(process.env.DB, { timeout: 0 });
+    const config = require("./knexfile.js");
+    const knex = require("knex")(process.env.IMMEDIATE ? require("dotfill/knex").immediate(config) : config);
+    const request = async (trx) => {
+      await trx("item").first();
+      try {
+        other.exec("UPDATE item SET price = price + 1 WHERE id = 1");
+      } catch {}
+      await trx("item").where("id", 2).update({ price: 0 });
+    };
+    knex.migrate.latest({ directory: "steps" }).then(() => knex.transaction(request)).finally(() => knex.destroy());
+"""
 KNEX = ("node", "node_modules/knex/bin/cli.js")
 
 
@@ -45,7 +59,7 @@ def alter(change):
     return f'await knex.schema.alterTable("item", (table) => table.{change});'
 
 
-class Knex(Promise, Scene):
+class Knex(Deploys, Promise, Scene):
     UP, DOWN = (*KNEX, "migrate:latest"), (*KNEX, "migrate:rollback")
     FILE, NAME = "steps/2.js", "2.js up"
     CHANGE = alter('text("name").notNullable().alter()'), alter('text("name").nullable().alter()')
@@ -54,6 +68,19 @@ class Knex(Promise, Scene):
     DOUBLE = tuple(f'await knex("item").update({{ price: knex.raw("price {sign} ?", [2]) }});' for sign in "*/")
     COUNTED = f'if ((await knex("item").update({{ price: knex.raw("price * 2") }})) !== {ROWS}) throw Error();', ""
     RAISE = 'if (process.env.FAIL) throw Error("on purpose");', ""
+    CONVERT = '({ id, old, price }) => knex("item").where({ id }).update({ name: old.toUpperCase(), price: price + 1 })'
+    LOOP = f'for (const row of await knex("item")) await ({CONVERT})(row);', ""
+    EACH = f'await require("dotfill/knex").each(knex("item as i").where("id", 1).orWhere("id", ">", 1), {CONVERT});', ""
+    REPEATABLE = EACH[0].replace(" + 1 })", " }), { repeatable: true }"), ""
+    CLEAN = """
+        const [{ last }] = await knex("item").max({ last: "id" });
+        await knex("item").where("id", 1).orWhere("id", ">", last).del();""", ""
+
+    def sql(self, text):
+        return f'await knex.raw("{text}");', ""
+
+    def numbered(self, number, *operations):
+        self.change(*operations, file=f"steps/{number}.js")
 
     def setUp(self):
         super().setUp()
@@ -106,6 +133,21 @@ class Knex(Promise, Scene):
         self.both(*self.UP)
         self.write("start.js", START)
         self.both("node", "start.js")
+
+    def test_a_directory_in_the_call_runs_online_and_immediate_saves_a_request(self):
+        self.rows("PRAGMA journal_mode = WAL")
+        self.write("start.js", READ_THEN_WRITE)
+        self.change(self.COUNTED)
+        self.assertRegex(self.python("node", "start.js", code=1), f"(?s)plain BEGIN.*{WARNING}.*SQLITE_BUSY")
+        self.numbered(3, self.INDEX)
+        self.assertNotIn("plain BEGIN", self.python("node", "start.js", IMMEDIATE="1"))
+
+    def test_a_migration_without_a_transaction_runs_between_others(self):
+        self.shrink()
+        self.deploy(self.DOUBLE, self.CHANGE, self.EACH, self.INDEX)
+        self.write("steps/3.js", (self.folder / "steps/3.js").read_text() + "exports.config = { transaction: false };")
+        self.assertEqual(self.both(*self.UP).count(WARNING), 1)
+        self.both(*self.DOWN)
 
 
 class Results(Scene):

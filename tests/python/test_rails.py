@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from deploys import Deploys
 from promise import ROWS, WARNING, Promise
 from scene import Scene
 
@@ -35,7 +36,7 @@ FIRST = "create_table(:item) { |t| t.text :name; t.integer :price; t.text :old }
 ITEM = 'Class.new(ActiveRecord::Base) { self.table_name = "item" }'
 
 
-class Rails(Promise, Scene):
+class Rails(Deploys, Promise, Scene):
     UP, DOWN = (*RAKE, "db:migrate"), (*RAKE, "db:rollback")
     FILE, NAME = "db/migrate/2_second.rb", "2 Second up"
     CHANGE = "change_column_null :item, :name, false"
@@ -47,6 +48,17 @@ class Rails(Promise, Scene):
     end"""
     COUNTED = f'raise unless {ITEM}.update_all("price = price * 2") == {ROWS}'
     RAISE = 'raise "on purpose" if ENV["FAIL"]'
+    CONVERT = "{ |item| item.update!(name: item.old.upcase, price: item.price + 1) }"
+    LOOP = f"{ITEM}.find_each {CONVERT}"
+    EACH = f'require "dotfill/each"; Dotfill.each({ITEM}) {CONVERT}'
+    REPEATABLE = f'require "dotfill/each"; Dotfill.each({ITEM}, repeatable: true) {{ _1.update!(name: _1.old.upcase) }}'
+    CLEAN = f'{ITEM}.where("id = 1 OR id > ?", {ITEM}.maximum(:id)).delete_all'
+
+    def sql(self, text):
+        return f'execute "{text}"'
+
+    def numbered(self, number, *operations):
+        self.change(*operations, file=f"db/migrate/{number}_step{number}.rb")
 
     def setUp(self):
         super().setUp()
@@ -83,3 +95,27 @@ class Rails(Promise, Scene):
         (self.folder / self.FILE).unlink()
         self.python(*RAKE, "db:prepare")
         self.assert_same_as_alone()
+
+    def test_transaction_control_has_its_usual_effect(self):
+        self.shrink()
+        self.write_both("CREATE TABLE part (item REFERENCES item ON DELETE CASCADE)", "INSERT INTO part VALUES (1)")
+        control = "connection.{}_db_transaction".format
+        self.numbered(2, f"{ITEM}.delete_all", control("rollback"), control("begin"))
+        self.numbered(3, control("commit"), self.sql("PRAGMA foreign_keys = OFF"), control("begin"), self.REMOVE)
+        nested = "connection.transaction(requires_new: true)"
+        self.numbered(4, f"{nested} {{ {ITEM}.delete_all; raise ActiveRecord::Rollback }}")
+        self.python(*self.UP)
+        self.assertEqual(self.rows("SELECT count(*) FROM item, part"), [(300,)])
+
+    def test_what_newer_versions_do_stays_online(self):
+        self.shrink()
+        self.change("create_table :scratch, temporary: true; drop_table :scratch; connection.raw_connection.changes")
+        self.numbered(
+            3,
+            "ActiveRecord::Result.prepend(Module.new { def initialize(names, ...) = super(names.freeze, ...) })",
+            f"{ITEM}.then {{ |model| 3.times {{ model.select(:id).find(_1 + 1) }} }}",
+            """connection.send(:execute_batch, ["CREATE TABLE a (b text DEFAULT ';')", "CREATE INDEX c ON a (b)"])""",
+            self.CHANGE,
+            self.REMOVE,
+        )
+        self.assertEqual(self.both(*self.UP).count(WARNING), 1)

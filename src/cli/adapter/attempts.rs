@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::file::{self, File};
+use super::file;
 use crate::api::engine::{self, RunError, RunOptions};
 use crate::cli::earlier::adapters;
 use crate::cli::outcome::Outcome;
-use crate::cli::{Context, Failure, watch};
+use crate::cli::{Context, Failure};
 use crate::db::{self, Access, DbError};
-use crate::job::monitor::{Monitor, Progress};
 use crate::job::state::lease::Holder;
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
@@ -23,8 +22,8 @@ use crate::script::history;
 /// A file that an adapter has begun, and that dotfill still knows.
 pub(super) struct Attempt {
     pub id: String,
-    /// The framework's name of the migration.
-    pub migration: String,
+    /// The framework's names of its migrations; at least one.
+    pub migrations: Vec<String>,
     pub has_taken_effect: bool,
     pub is_running: bool,
 }
@@ -41,13 +40,14 @@ impl Attempts<'_> {
         let (earlier, mut attempts) = (adapters::files(&conn)?, Vec::new());
         for row in MigrationRow::all(&conn)? {
             let earlier = earlier.iter().find(|file| file.id == row.id);
-            let name = file::migration_name(&row.text);
-            if let Some(migration) = name.or_else(|| Some(earlier?.migration.clone())) {
+            let mut migrations = file::migration_names(&row.text, &row.id);
+            migrations.extend(earlier.map(|file| file.migration.clone()));
+            if !migrations.is_empty() {
                 let has_taken_effect = matches!(row.phase, Phase::Following | Phase::Closed)
                     || history::is_written(&conn, &row.id)?
                     || earlier.is_some_and(|file| file.is_done);
                 let is_running = Holder::read(&conn, &row.id)?.is_some_and(|one| !one.is_free());
-                attempts.push(Attempt { id: row.id, migration, has_taken_effect, is_running });
+                attempts.push(Attempt { id: row.id, migrations, has_taken_effect, is_running });
             }
         }
         Ok(attempts)
@@ -56,20 +56,19 @@ impl Attempts<'_> {
     /// Waits for attempts that another process is running, and removes those that have taken effect.
     pub fn settle(&self) -> Result<(), Failure> {
         for attempt in self.list()? {
-            self.wait_for(&attempt)?;
+            self.wait_for(&attempt.id)?;
         }
         let finished = self.list()?.into_iter().filter(|attempt| attempt.has_taken_effect);
         finished.into_iter().try_for_each(|attempt| self.finish(&attempt.id))
     }
 
     /// Waits while a live process holds the lease, and still writes or pauses.
-    fn wait_for(&self, attempt: &Attempt) -> Result<(), Failure> {
+    pub fn wait_for(&self, id: &str) -> Result<(), Failure> {
         let (conn, lease) = (self.reader()?, self.0.options()?.lease);
-        let held =
-            || Ok::<_, DbError>(Holder::read(&conn, &attempt.id)?.filter(|one| !one.is_free()));
+        let held = || Ok::<_, DbError>(Holder::read(&conn, id)?.filter(|one| !one.is_free()));
         let (mut seen, mut silent, step) = (held()?, Duration::ZERO, Duration::from_millis(50));
         // One that only prepares the file may keep doing so until the next run takes over.
-        while seen.is_some() && silent < lease && !crate::script::is_prepared(&conn, &attempt.id)? {
+        while seen.is_some() && silent < lease && !crate::script::is_prepared(&conn, id)? {
             if self.0.is_cancelled() {
                 return Err(Failure::new(Outcome::Stopped, "interrupted by a signal"));
             }
@@ -87,23 +86,14 @@ impl Attempts<'_> {
             if attempt.has_taken_effect {
                 self.finish(&attempt.id)?;
             } else {
-                log::warn!("rolling back the unfinished attempt at {}", attempt.migration);
+                log::warn!(
+                    "rolling back the unfinished attempt at {}",
+                    attempt.migrations.join(", ")
+                );
                 self.roll_back(&attempt.id)?;
             }
         }
         Ok(())
-    }
-
-    /// Runs `migration`, which was parsed from `file`. The inner error is the engine's.
-    pub fn run(
-        &self,
-        file: &File,
-        migration: &Migration,
-        options: &RunOptions,
-    ) -> Result<Result<engine::RunReport, RunError>, Failure> {
-        watch::beside(Some(file.id()), self.0, |monitor| {
-            Ok(engine::run(&self.0.db, migration, options, &Translating { file, monitor }))
-        })
     }
 
     /// Runs what is left of a stored file, and removes its record.
@@ -180,25 +170,5 @@ pub(super) fn check_ended(outcome: engine::Outcome, reason: Option<String>) -> R
             let reason = reason.unwrap_or_default();
             Err(Failure::new(outcome, format!("{reason}; repeat the command to continue")))
         }
-    }
-}
-
-/// Shows progress, and messages in the framework's terms.
-struct Translating<'a> {
-    file: &'a File,
-    monitor: &'a dyn Monitor,
-}
-
-impl Monitor for Translating<'_> {
-    fn progress(&self, progress: &Progress) {
-        self.monitor.progress(progress);
-    }
-
-    fn note(&self, message: &str) {
-        self.monitor.note(&self.file.translate(message));
-    }
-
-    fn warn(&self, message: &str) {
-        self.monitor.warn(&self.file.translate(message));
     }
 }

@@ -1,90 +1,150 @@
-//! `commit`: makes the held statements and the history row take effect at one moment, or not at all.
+//! Makes a group of migrations and their history rows take effect at one moment, or not at all.
 
 use rusqlite::Connection;
 
 use super::attempts::{Attempts, check_ended};
-use super::connection::Profile;
-use super::file::{File, ForeignKeys};
-use super::protocol::Commit;
-use super::rehearsal::{Held, Kind, Rehearsal};
+use super::cause::{Cause, Remedy};
+use super::group::Group;
+use super::member::Member;
+use super::sources::Sources;
 use crate::api::engine::{RunError, RunOptions, RunReport};
 use crate::cli::outcome::Outcome;
 use crate::cli::{Context, Failure};
-use crate::db::{DbError, Sql};
+use crate::db::{self, Access, DbError, Doing, Sql};
+use crate::job::precondition::Precondition;
 use crate::migration::HistoryRow;
-use crate::migration::script::tokens::Tokens;
 
-/// How a commit has ended, unless it has failed.
+/// How a commit has ended. Nothing has changed unless it is done.
 pub(super) enum Committed {
     Done,
-    /// Nothing has changed, and the framework has to run the migration: a clause that follows "because".
-    Direct(String),
+    /// The framework has to run the migrations.
+    Direct(Cause),
+    /// `member` is the index of the migration that has failed, or 0 if that is not known.
+    Failed {
+        failure: Failure,
+        member: usize,
+    },
 }
 
+/// With `is_followed`, later migrations need `sources` to include these.
 pub(super) fn commit(
     context: &Context,
-    rehearsal: &Rehearsal,
-    mut request: Commit,
+    members: &[Member],
+    sources: &mut Sources,
+    is_followed: bool,
 ) -> Result<Committed, Failure> {
     let attempts = Attempts(context);
-    let profile = Profile::read(request.connection.take(), &context.functions)?;
-    if let Some(why) = obstacle(&attempts.reader()?, rehearsal, &profile, &request)? {
-        return Ok(Committed::Direct(why));
-    }
-    let is_checked = request.checks_foreign_keys && rehearsal.held.iter().any(may_violate_keys);
-    let file =
-        File::new(rehearsal, if is_checked { ForeignKeys::Checked } else { ForeignKeys::AsSet });
-    let migration = match file.parse() {
-        Ok(migration) => migration,
-        Err(error) => return Ok(Committed::Direct(file.translate_clause(&error.to_string()))),
+    check_not_recorded(&attempts, members)?;
+    let Some(group) = Group::new(members)? else {
+        let sql = format!("BEGIN IMMEDIATE; {}; COMMIT", history_sql(members));
+        db::open(&context.db, Access::Write)?.execute_batch(&sql).doing("write the history row")?;
+        return Ok(Committed::Done);
     };
-    attempts.abandon(|attempt| attempt.id == file.id())?;
-    check_not_recorded(&attempts, rehearsal, &request)?;
-    let options = options(context, &profile, &request)?;
-    let ran = attempts.run(&file, &migration, &options)?;
-    let is_this = |attempt: &super::attempts::Attempt| attempt.id == file.id();
-    if attempts.list()?.iter().any(|attempt| is_this(attempt) && attempt.has_taken_effect) {
-        clean_up(&attempts, &file, rehearsal, ran);
+
+    let mut options = options(context, members)?;
+    if let Some(cause) = add_preconditions(&attempts.reader()?, members, sources, &mut options)? {
+        return Ok(Committed::Direct(cause));
+    }
+    options.sql.preconditions.retain(|condition| condition.is_binding || is_followed);
+    attempts.abandon(|attempt| attempt.id == group.id())?;
+    check_not_recorded(&attempts, members)?;
+
+    let ran = group.run(context, &options, is_followed.then_some(&mut *sources))?;
+    if attempts.list()?.iter().any(|attempt| attempt.id == group.id() && attempt.has_taken_effect) {
+        clean_up(&attempts, &group, ran);
         return Ok(Committed::Done);
     }
-    let error = match ran {
+    match ran {
+        Ok(report)
+            if options.sql.prepare
+                && crate::script::is_prepared(&attempts.reader()?, group.id())? =>
+        {
+            let message = "prepared, and not applied; repeat the command without the option prepare to switch";
+            Err(group.named(Failure::new(report.outcome.into(), message)))
+        }
         Ok(report) => {
             let ended = check_ended(report.outcome, report.reason);
-            return ended
-                .map(|()| Committed::Done)
-                .map_err(|failure| named(failure, &file, rehearsal));
+            ended.map(|()| Committed::Done).map_err(|failure| group.named(failure))
         }
-        Err(error) => error,
+        Err(error) => recover(&attempts, &group, sources, &options, error),
+    }
+}
+
+/// Adds what the switch has to compare, or returns why the framework has to run the migrations.
+fn add_preconditions(
+    conn: &Connection,
+    members: &[Member],
+    sources: &Sources,
+    options: &mut RunOptions,
+) -> Result<Option<Cause>, Failure> {
+    for (at, member) in members.iter().enumerate() {
+        let watched = sources.preconditions(&member.footprint);
+        options.sql.preconditions.extend(watched.into_iter().filter(|digest| digest.holds(conn)));
+        sources.check(&member.name, &member.footprint)?;
+
+        for result in member.relies_on(&members[at + 1..]) {
+            let Some(result) = result.clone().filter(|_| options.sql.is_atomic()) else {
+                let why = format!("no switch can repeat the queries of {}", member.name);
+                return Ok(Some(Remedy::Subquery.because(why)));
+            };
+            options.sql.preconditions.push(result);
+        }
+    }
+    let checks_keys = members.iter().any(|member| member.request.checks_foreign_keys);
+    Ok(if checks_keys { key_obstacle(conn)? } else { None })
+}
+
+/// Enforcing the foreign keys equals checking them at the end only if they hold at the start.
+fn key_obstacle(conn: &Connection) -> Result<Option<Cause>, DbError> {
+    let why = match conn.has("check foreign keys", "PRAGMA foreign_key_check", []) {
+        Ok(false) => return Ok(None),
+        Ok(true) => "rows already violate a foreign key",
+        Err(error) if error.is_row_error() => "the foreign keys cannot be checked elsewhere",
+        Err(error) => return Err(error),
     };
-    let needs_framework = needs_framework(&error, rehearsal, &options);
-    let failure = match error {
+    Ok(Some(Remedy::ForeignKeys.because(why)))
+}
+
+/// Rolls the attempt back after `error`, unless the same command continues it.
+fn recover(
+    attempts: &Attempts<'_>,
+    group: &Group<'_>,
+    sources: &Sources,
+    options: &RunOptions,
+    error: RunError,
+) -> Result<Committed, Failure> {
+    let (members, member) = (group.members, group.failed_member(&error));
+    let remedy = fallback_remedy(&error, members, options);
+    let mut failure = match error {
         RunError::Unproven { problem, .. } => Failure::new(Outcome::Diverged, unproven(&problem)),
         other => Failure::from(other),
     };
     if matches!(failure.outcome, Outcome::Stopped | Outcome::InProgress) {
-        return Err(named(failure, &file, rehearsal));
+        return Err(group.named(failure));
     }
-    let undone = attempts.roll_back(file.id());
-    check_not_recorded(&attempts, rehearsal, &request)?;
-    let mut failure = match (undone, needs_framework) {
-        (Ok(()), true) => {
-            let cause = failure.message.split("; ").next().unwrap_or_default();
-            return Ok(Committed::Direct(file.translate_clause(cause)));
-        }
-        (Ok(()), false) => failure,
-        (Err(other), _) => {
-            log::warn!(
-                "the next command will remove the attempt: {}",
-                file.translate(&other.message)
-            );
-            failure
-        }
-    };
+
+    let undone = attempts.roll_back(group.id());
+    check_not_recorded(attempts, members)?;
+    members.iter().try_for_each(|member| sources.check(&member.name, &member.footprint))?;
+    let is_outdated =
+        |member: &&Member| member.results.iter().flatten().any(Precondition::has_failed);
+    if let Err(other) = undone {
+        log::warn!("the next command will remove the attempt: {}", group.translate(&other.message));
+    } else if let Some(Member { name, .. }) = members.iter().find(is_outdated) {
+        let why = format!("the application has changed rows since the code of {name} read them");
+        return Ok(Committed::Direct(Remedy::OutdatedRead.because(why)));
+    } else if let Some(remedy) = remedy {
+        let why = failure.message.split("; ").next().unwrap_or_default();
+        return Ok(Committed::Direct(
+            remedy.because(group.translate_clause(why).replace(FOREIGN_KEY_HINT, "")),
+        ));
+    }
+
     failure.message = failure
         .message
         .replace(FOREIGN_KEY_HINT, "")
         .replace("and the same command continues", "and repeat the command");
-    Err(named(failure, &file, rehearsal))
+    Ok(Committed::Failed { failure: group.named(failure), member })
 }
 
 /// A remedy of the engine that does not apply: the framework's connection decides about foreign keys.
@@ -99,113 +159,50 @@ fn unproven(problem: &str) -> String {
     )
 }
 
-fn named(failure: Failure, file: &File, rehearsal: &Rehearsal) -> Failure {
-    let message = file.translate(&failure.message);
-    let name = &rehearsal.migration;
-    let message = if message.starts_with(name) { message } else { format!("{name}: {message}") };
-    Failure { message, ..failure }
+fn history_sql(members: &[Member]) -> String {
+    members.iter().map(Member::history_sql).collect::<Vec<_>>().join(";\n")
 }
 
-/// Why the held statements would not give the result that they give on the framework's connection.
-fn obstacle(
-    conn: &Connection,
-    rehearsal: &Rehearsal,
-    profile: &Profile,
-    request: &Commit,
-) -> Result<Option<String>, DbError> {
-    for held in &rehearsal.held {
-        let has_actions = request.checks_foreign_keys && held.has_dormant_actions;
-        let actions =
-            has_actions.then(|| "would trigger foreign key actions that are off there".to_owned());
-        if let Some(why) = profile.conflict(&held.needs).or(actions) {
-            return Ok(Some(format!("{} {why}", held.operation)));
-        }
-    }
-    if let Some(queries) = &rehearsal.queries
-        && let Some(name) = queries.find_removed(&rehearsal.scratch)?
-    {
-        return Ok(Some(format!("its code reads {name}, which it then drops or renames")));
-    }
-    if rehearsal.scratch.has_temporary_objects()? {
-        return Ok(Some("it leaves a temporary object on that connection".to_owned()));
-    }
-    // Enforcing the keys equals checking them at the end only if they hold at the start.
-    let check = || conn.has("check foreign keys", "PRAGMA foreign_key_check", []);
-    let keys = match request.checks_foreign_keys.then(check) {
-        None | Some(Ok(false)) => None,
-        Some(Ok(true)) => Some("rows already violate a foreign key".to_owned()),
-        Some(Err(error)) if error.is_row_error() => {
-            Some("the foreign keys cannot be checked elsewhere".to_owned())
-        }
-        Some(Err(error)) => return Err(error),
-    };
-    Ok(profile.obstacle.clone().or(keys))
-}
-
-/// Whether a statement can violate a foreign key.
-fn may_violate_keys(held: &Held) -> bool {
-    let is_such_definition = |tokens: Tokens<'_>| {
-        let adds_key = tokens.is(0, "alter") && tokens.all().any(|at| tokens.is(at, "default"));
-        adds_key || tokens.skip(0, "drop table") > 0
-    };
-    held.kind == Kind::Write || Tokens::new(&held.sql).is_ok_and(is_such_definition)
-}
-
-fn options(context: &Context, profile: &Profile, request: &Commit) -> Result<RunOptions, RunError> {
+fn options(context: &Context, members: &[Member]) -> Result<RunOptions, RunError> {
     let mut options = context.options()?;
     let is_replicated = options.crsqlite.is_some() || options.agent.is_some();
     let sql = &mut options.sql;
     sql.atomic |= !(sql.in_place || sql.drop_anyway || is_replicated);
     // Only a file that keeps its undo log can be abandoned. A cut-over frees it when it is closed.
     sql.no_undo &= !sql.atomic;
-    sql.sqlite_version = sql.sqlite_version.or(profile.sqlite);
-    // The first statement fails the switch if another process has recorded the migration meanwhile.
-    let guard = format!(
-        "SELECT json(found) FROM (SELECT 'rows ' || count(*) AS found FROM ({})) WHERE found <> 'rows 0'",
-        request.recorded_if
-    );
-    let insert = [&[guard], &request.history[..]].concat().join(";\n");
-    sql.history = Some(HistoryRow { insert, delete: None, exists: None });
+    sql.sqlite_version = sql.sqlite_version.or(members[0].sqlite);
+    sql.history = Some(HistoryRow { insert: history_sql(members), delete: None, exists: None });
     options.close = true;
     Ok(options)
 }
 
-fn check_not_recorded(
-    attempts: &Attempts<'_>,
-    rehearsal: &Rehearsal,
-    request: &Commit,
-) -> Result<(), Failure> {
+fn check_not_recorded(attempts: &Attempts<'_>, members: &[Member]) -> Result<(), Failure> {
+    let Member { name, request, .. } = &members[0];
     if !attempts.reader()?.has("read the framework's history", &request.recorded_if, [])? {
         return Ok(());
     }
     let problem =
         "another process has changed the history of migrations meanwhile; repeat the command";
-    Err(Failure::new(Outcome::InProgress, format!("{}: {problem}", rehearsal.migration)))
+    Err(Failure::new(Outcome::InProgress, format!("{name}: {problem}")))
 }
 
-/// Whether `error` only says that dotfill cannot run the statements, while the framework may.
-fn needs_framework(error: &RunError, rehearsal: &Rehearsal, options: &RunOptions) -> bool {
-    // Turning this setting off makes SQLite forget the violations so far.
-    let forgives = || {
-        rehearsal.held.iter().any(|held| held.kind == Kind::Setting("defer_foreign_keys", false))
-    };
+/// The remedy, if `error` only says that dotfill cannot run the statements, while the framework may.
+fn fallback_remedy(error: &RunError, members: &[Member], options: &RunOptions) -> Option<Remedy> {
+    let forgives = members.iter().any(|member| member.forgives_violations);
     match error {
-        _ if options.sql.prepare => false,
-        RunError::Migration(_) | RunError::Unfit { .. } => true,
-        RunError::Blocked { .. } => options.sql.max_lock.is_none(),
-        RunError::Statement { problem, .. } => problem.contains("FOREIGN KEY") && forgives(),
-        _ => false,
+        _ if options.sql.prepare => None,
+        RunError::Migration(_) | RunError::Unfit { .. } => Some(Remedy::Plan),
+        RunError::Blocked { .. } if options.sql.max_lock.is_none() => Some(Remedy::Plan),
+        RunError::Statement { problem, .. } if forgives && problem.contains("FOREIGN KEY") => {
+            Some(Remedy::ForeignKeys)
+        }
+        _ => None,
     }
 }
 
 /// After the switch, the migration has succeeded whatever follows. The next command removes what is left.
-fn clean_up(
-    attempts: &Attempts<'_>,
-    file: &File,
-    rehearsal: &Rehearsal,
-    ran: Result<RunReport, RunError>,
-) {
-    let name = &rehearsal.migration;
+fn clean_up(attempts: &Attempts<'_>, group: &Group<'_>, ran: Result<RunReport, RunError>) {
+    let name = &group.name;
     let cleaned = ran.map_err(Failure::from).and_then(|report| {
         if report.rows_skipped > 0 {
             log::warn!("{name} failed for {} rows, which were skipped", report.rows_skipped);
@@ -214,12 +211,12 @@ fn clean_up(
             log::warn!("{name} left {left} matching rows alone, because the application wrote them meanwhile");
         }
         check_ended(report.outcome, report.reason)?;
-        attempts.forget(file.id())
+        attempts.forget(group.id())
     });
     if let Err(failure) = cleaned {
         log::warn!(
             "{name} has taken effect, but its copies are not removed yet: {}",
-            file.translate(&failure.message)
+            group.translate(&failure.message)
         );
     }
 }

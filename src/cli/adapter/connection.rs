@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::protocol::Description;
+use super::scratch::DEFINITIONS;
 use crate::db::{DbError, Doing, Sql, SqliteVersion};
 use crate::function::Functions;
 
 /// The query by which an adapter describes its connection. `SQLite` does not tell whether a built-in collation was
 /// replaced, so each is described by how it orders some texts.
-pub(super) const DESCRIBE: &str = "\
+const DESCRIBE: &str = "\
 WITH sample(v) AS (VALUES ('a'), ('B'), ('b'), ('a '), ('_'), ('9'), ('10'), ('ss'), ('z'), \
 (char(196)), (char(223)), (char(228)), (char(233)), (' a'), ('a' || char(9)), (char(1046)), (char(1078))), \
 pair(a, b) AS (SELECT x.v, y.v FROM sample AS x CROSS JOIN sample AS y) \
@@ -24,11 +25,20 @@ UNION ALL SELECT 'other', 'PRAGMA reverse_unordered_selects' FROM pragma_reverse
 WHERE reverse_unordered_selects \
 UNION ALL SELECT 'other', 'PRAGMA query_only' FROM pragma_query_only WHERE query_only \
 UNION ALL SELECT 'other', 'the temporary ' || type || ' ' || name FROM sqlite_temp_master \
+WHERE substr(name, 1, 7) <> 'sqlite_' \
 UNION ALL SELECT 'attached', name FROM pragma_database_list WHERE seq > 1 \
 UNION ALL SELECT DISTINCT 'function', name FROM pragma_function_list WHERE NOT builtin \
 UNION ALL SELECT 'binary', group_concat((a < b COLLATE BINARY) + (a <= b COLLATE BINARY), '') FROM pair \
 UNION ALL SELECT 'nocase', group_concat((a < b COLLATE NOCASE) + (a <= b COLLATE NOCASE), '') FROM pair \
 UNION ALL SELECT 'rtrim', group_concat((a < b COLLATE RTRIM) + (a <= b COLLATE RTRIM), '') FROM pair";
+
+/// Since protocol 2, the description includes the schema, which may be uncommitted.
+pub(super) fn describe(protocol: u64) -> String {
+    if protocol == 1 {
+        return DESCRIBE.to_owned();
+    }
+    format!("{DESCRIBE} UNION ALL SELECT 'definition', sql FROM ({DEFINITIONS} LIMIT -1)")
+}
 
 /// The settings that a migration may change and stay online.
 pub(super) const SETTINGS: [&str; 6] = [
@@ -49,6 +59,7 @@ pub(super) struct Profile {
     /// Those of [`SETTINGS`] that are on.
     pub settings: BTreeSet<String>,
     pub has_attached: bool,
+    pub definitions: Vec<String>,
     /// Why no migration can run elsewhere: a clause that follows "because".
     pub obstacle: Option<String>,
     /// The functions that it has added or replaced, and that dotfill was not given.
@@ -75,6 +86,7 @@ impl Profile {
             match name.as_str() {
                 "sqlite" => profile.sqlite = value.parse().ok(),
                 "setting" => _ = profile.settings.insert(value),
+                "definition" => profile.definitions.push(value),
                 "attached" => profile.has_attached = true,
                 "other" => profile.obstacle = Some(format!("that connection has {value}")),
                 "function" if is_extended && !is_plain => {}

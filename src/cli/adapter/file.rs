@@ -28,8 +28,25 @@ pub(super) struct File {
     statements: usize,
 }
 
-/// The framework's name of the migration for which a file with this stored text was made, if it is such a file.
-pub(super) fn migration_name(text: &str) -> Option<String> {
+/// The framework's names of the migrations for which a file or a group with this stored text was
+/// made; none if it is no adapter's.
+pub(super) fn migration_names(text: &str, id: &str) -> Vec<String> {
+    match text.contains(HEADING).then(|| Migration::parse(text, Path::new(id))) {
+        Some(Ok(group)) if !group.members().is_empty() => {
+            group.members().iter().filter_map(|member| migration_name(&member.file.text)).collect()
+        }
+        _ => migration_name(text).into_iter().collect(),
+    }
+}
+
+/// An id for dotfill's records, which begins with the migration's name and differs for each text.
+pub(super) fn id_for(name: &str, text: &str) -> String {
+    let readable = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let stem: String = name.chars().map(readable).take(48).collect();
+    format!("{}-{}", stem.trim_matches('-'), &blake3::hash(text.as_bytes()).to_hex()[..10])
+}
+
+fn migration_name(text: &str) -> Option<String> {
     serde_json::from_str(text.strip_prefix(MARKER)?.strip_prefix(HEADING)?.lines().next()?).ok()
 }
 
@@ -58,11 +75,7 @@ impl File {
             }
             line += text[start..].matches('\n').count();
         }
-        let readable =
-            |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-        let stem: String = name.chars().map(readable).take(48).collect();
-        let hash = blake3::hash(text.as_bytes()).to_hex();
-        let id = format!("{}-{}", stem.trim_matches('-'), &hash[..10]);
+        let id = id_for(&name, &text);
         Self { id, name, text, statements: operations.len(), operations }
     }
 

@@ -1,20 +1,32 @@
 //! `adapter`: serves one framework's migrations over standard input and output, as JSON lines.
 //!
-//! An adapter offers each statement of a migration. [`rehearsal`] holds it or answers it, and [`commit`] runs all of
-//! them as one cut-over, with the framework's history row. Whenever that cannot give the framework's own result, the
-//! answer is `direct` and the database is unchanged. The page `adapters` of the guide specifies the protocol.
+//! An adapter offers each statement of a migration. [`rehearsal`] holds it or answers it, [`held`]
+//! collects dependent migrations, and [`commit`] runs them as one cut-over with their history rows.
+//! Whenever that cannot give the framework's own result, [`direct`] leaves the migration to the
+//! framework. The page `adapters` of the guide specifies the protocol.
 
 mod attempts;
+mod begin;
+mod cause;
+mod channel;
 mod commit;
 mod connection;
+mod direct;
+mod each;
 mod file;
+mod footprint;
+mod foresight;
+mod group;
+mod held;
+mod member;
 mod parameters;
 mod protocol;
 mod queries;
 mod rehearsal;
 mod scratch;
+mod sources;
 
-use std::io::{BufRead, Read, Write};
+use std::collections::{HashMap, HashSet};
 use std::os::unix::process::parent_id;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,16 +35,18 @@ use std::time::Duration;
 use clap::Command;
 use clap::builder::Resettable;
 
-use self::attempts::Attempts;
-use self::commit::Committed;
-use self::connection::{DESCRIBE, Profile};
-use self::protocol::{Answer, Commit, Description, LINE_BYTES_MAX, Offer, Request, VERSION};
-use self::rehearsal::{Kind, Rehearsal};
-use self::scratch::Scratch;
+use self::attempts::{Attempt, Attempts};
+use self::cause::{Cause, Remedy};
+use self::channel::Line;
+use self::connection::SETTINGS;
+pub(super) use self::each::describe_loop;
+use self::member::Member;
+use self::protocol::{Answer, Envelope, Hello, LINE_BYTES_MAX, LockLimit, Offer, Request};
+use self::rehearsal::{Kind, Rehearsal, Verdict};
+use self::sources::Sources;
 use super::outcome::Outcome;
 use super::{Context, Failure};
 use crate::cli::earlier::adapters::{self as earlier, FirstPart};
-use crate::db::schema::Objects;
 
 /// Flags of `run` that make no sense for a framework's migration.
 const FOREIGN_FLAGS: [&str; 9] =
@@ -64,28 +78,13 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
         )));
     }
     cancel_with_parent(context);
-    let broken = |error| Failure::failed(format!("cannot talk to the adapter: {error}"));
-    let mut session = Session { context, is_greeted: false, current: None };
-    let mut input = std::io::stdin().lock();
-    loop {
-        let mut line = Vec::new();
-        if input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(broken)? == 0 {
-            return Ok(Outcome::Done);
-        }
-        let answer = if line.len() as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") {
-            input.skip_until(b'\n').map_err(broken)?;
-            session.too_long()
-        } else if line.trim_ascii().is_empty() {
-            continue;
-        } else {
-            session.answer(line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&line))
-        };
-        let mut text = serde_json::to_vec(&answer.unwrap_or_else(Answer::from))
-            .map_err(|error| broken(error.into()))?;
-        text.push(b'\n');
-        let mut output = std::io::stdout().lock();
-        output.write_all(&text).and_then(|()| output.flush()).map_err(broken)?;
+
+    let mut session = Session::new(context);
+    let served = session.serve();
+    if context.is_cancelled() {
+        log::warn!("interrupted; the work so far is kept: repeat the same command to continue");
     }
+    served.map(|()| Outcome::Done)
 }
 
 /// Stops the work if the framework is killed, so that no migration takes effect after its command has ended.
@@ -100,205 +99,304 @@ fn cancel_with_parent(context: &Context) {
     });
 }
 
-/// The migration between `begin` and its end.
+/// The migration since the last `begin`.
 struct Current {
     rehearsal: Rehearsal,
+    position: usize,
     /// Statements at its start that an earlier release has applied.
     first_part: Option<FirstPart>,
     /// Removes what that release has stored of it.
     forget_sql: Option<String>,
-    has_read: bool,
+    state: State,
+    reads: Reads,
+    limit: Option<LockLimit>,
+    /// The table of each call of `each` so far.
+    loops: Vec<String>,
+    /// The warning for the first change after the last of them.
+    after_loop: Option<Cause>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Rehearsing,
+    /// The framework runs it.
+    Direct,
+    /// It is held or applied.
+    Ended,
+}
+
+/// Whether a migration's code has queried rows, and still has the transaction of those queries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reads {
+    None,
+    InTransaction,
+    Released,
+}
+
+/// Why a request does not get its usual answer.
+enum Interruption {
+    /// The framework has to repeat the held migrations and the current one.
+    Again,
+    Failed(Failure),
+}
+
+impl<E: Into<Failure>> From<E> for Interruption {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+type Flow<T> = Result<T, Interruption>;
+
+/// One command of a framework.
 struct Session<'c> {
     context: &'c Context,
-    is_greeted: bool,
+    /// Its protocol is 0 before the first request.
+    hello: Hello,
     current: Option<Current>,
+    held: Vec<Member>,
+    /// How many migrations an earlier command has begun as one group, which this one continues.
+    resumed_members: usize,
+    sources: Sources,
+    /// The migrations that the framework has to run itself when it repeats them.
+    forced: HashMap<String, Cause>,
+    /// Those among them whose statements the adapter cannot report.
+    bypassing: HashSet<String>,
+    /// Those among them that have no statement.
+    empty: HashSet<String>,
+    /// The loops of unrecorded migrations that earlier commands have begun.
+    stored_loops: Vec<each::Stored>,
+    /// Whether the database is known to have no unfinished attempt.
+    is_tidy: bool,
 }
 
-impl Session<'_> {
-    fn answer(&mut self, line: &[u8]) -> Result<Answer, Failure> {
-        let request = serde_json::from_slice(line).map_err(|error| {
-            Failure::refused(format!("this is no request: {error}; see `dotfill guide adapters`"))
-        })?;
-        match request {
-            Request::Hello { protocol, history_tables, known_migrations } => {
-                self.hello(protocol, &history_tables, known_migrations.as_deref())
-            }
-            _ if !self.is_greeted => Err(Failure::refused("the first request must be `hello`")),
-            Request::Begin { migration, offline: true, .. } => self.begin(migration, None),
-            Request::Begin { migration, connection, .. } => self.begin(migration, Some(connection)),
-            Request::Offer(offer) => self.offer(offer),
-            Request::Commit(request) => self.commit(request),
-            Request::Leave { reason } => self.direct(Some(&reason)),
-            Request::Abandon => self.abandon(),
+impl<'c> Session<'c> {
+    fn new(context: &'c Context) -> Self {
+        Self {
+            context,
+            hello: Hello::default(),
+            current: None,
+            held: Vec::new(),
+            resumed_members: 0,
+            sources: Sources::default(),
+            forced: HashMap::new(),
+            bypassing: HashSet::new(),
+            empty: HashSet::new(),
+            stored_loops: Vec::new(),
+            is_tidy: false,
         }
     }
 
-    fn attempts(&self) -> Attempts<'_> {
+    fn serve(&mut self) -> Result<(), Failure> {
+        loop {
+            let answer = match channel::receive()? {
+                Line::End => return Ok(()),
+                Line::Invalid(failure) => Ok(failure.into()),
+                Line::TooLong => self.too_long(),
+                Line::Request(request) => self.answer(request),
+            };
+            match answer {
+                Ok(answer) => self.send(answer)?,
+                Err(interruption) => {
+                    self.send(match interruption {
+                        Interruption::Again => self.again(),
+                        Interruption::Failed(failure) => failure.into(),
+                    })?;
+                    self.current = None;
+                    self.held.clear();
+                }
+            }
+        }
+    }
+
+    fn send(&self, answer: Answer) -> Result<(), Failure> {
+        if self.hello.protocol < 2 {
+            return channel::send(&answer);
+        }
+        let first_held = self.held.first().map(|member| member.position);
+        channel::send(&Envelope { answer, first_held, keeps_lock: self.keeps_lock() })
+    }
+
+    fn answer(&mut self, request: Request) -> Flow<Answer> {
+        let refused = |problem: &str| Ok(Failure::refused(problem).into());
+        match request {
+            Request::Hello(hello) => Ok(self.greet(hello)?),
+            _ if self.hello.protocol == 0 => refused("the first request must be `hello`"),
+            Request::Begin(request) => self.begin(request),
+            Request::Offer(offer) => self.offer(offer),
+            Request::Commit(request) => self.end(request, false),
+            Request::Leave(request) => self.leave(request),
+            Request::Abandon => self.abandon(),
+            _ if self.hello.protocol == 1 => refused("this request needs protocol 2"),
+            Request::Hold(request) => self.end(request, true),
+            Request::Apply => {
+                self.settle_held()?;
+                self.apply_earlier()?;
+                self.check_reads_are_current()?;
+                Ok(Answer::Done { settings: Vec::new() })
+            }
+            Request::Watch { sql, in_transaction } => {
+                let answer = self.watch(&sql, in_transaction)?;
+                self.warn_of_changes_after_loop()?;
+                Ok(answer)
+            }
+            Request::Each(request) => self.each(&request),
+            Request::Released | Request::Next(_) => {
+                refused("dotfill has not asked for this request")
+            }
+        }
+    }
+
+    fn attempts(&self) -> Attempts<'c> {
         Attempts(self.context)
     }
 
-    fn hello(
-        &mut self,
-        protocol: u64,
-        history_tables: &[String],
-        known: Option<&[String]>,
-    ) -> Result<Answer, Failure> {
-        if protocol != VERSION {
-            return Err(Failure::refused(format!(
-                "the adapter speaks protocol {protocol}, and this dotfill speaks {VERSION}; install both from one release"
-            )));
-        }
-        // SQLite creates the file with the first table.
-        let mut is_new = std::fs::metadata(&self.context.db).is_ok_and(|file| file.len() == 0);
-        if !is_new {
-            if let Some(known) = known {
-                self.attempts().abandon(|one| one.is_running || known.contains(&one.migration))?;
-            } else {
-                self.attempts().settle()?;
-                earlier::tidy(&self.context.db)?;
-            }
-            let tables =
-                Objects::tables(&self.attempts().reader()?).not_prefixed("sqlite_").names()?;
-            is_new = tables.iter().all(|table| history_tables.contains(table));
-        }
-        self.is_greeted = true;
-        Ok(Answer::Ready { protocol, describe: DESCRIBE, is_new })
+    fn current(&mut self) -> Result<&mut Current, Failure> {
+        self.current.as_mut().ok_or_else(not_begun)
     }
 
-    /// `connection` is `None` for a migration that the framework runs itself in any case.
-    fn begin(
-        &mut self,
-        migration: String,
-        connection: Option<Description>,
-    ) -> Result<Answer, Failure> {
-        self.current = None;
-        let attempts = Attempts(self.context);
-        attempts.abandon(|attempt| attempt.migration == migration)?;
-        let conn = attempts.reader()?;
-        if let Some(id) = earlier::file_to_continue(&conn, &migration)? {
-            match attempts.finish(&id) {
-                Err(failure) if failure.outcome == Outcome::Stopped => return Err(failure),
-                Err(_) => attempts.roll_back(&id)?,
-                Ok(()) => {}
-            }
+    fn rehearsing(&mut self) -> Result<&mut Current, Failure> {
+        self.current
+            .as_mut()
+            .filter(|current| current.state == State::Rehearsing)
+            .ok_or_else(not_begun)
+    }
+
+    /// Has the framework end its transaction, so that dotfill can write. Protocol 1 does so unasked.
+    fn release(&mut self) -> Result<(), Failure> {
+        if let Some(current) = self.current.as_mut().filter(|current| current.reads != Reads::None)
+        {
+            current.reads = Reads::Released;
         }
-        let (stored, first_part) = earlier::progress(&conn, &migration)?.unzip();
-        let first_part = first_part.flatten();
-        let functions = &self.context.functions;
-        let profile = connection.map(|rows| Profile::read(rows, functions)).transpose()?;
-        let obstacle = profile.as_ref().and_then(|profile| profile.obstacle.as_ref());
-        let is_recorded = stored.as_ref().is_some_and(|stored| stored.is_recorded);
-        if first_part.is_none() && (profile.is_none() || obstacle.is_some()) || is_recorded {
-            attempts.abandon(|_| false)?;
-            let warning = obstacle.filter(|_| !is_recorded).map(|why| warning(&migration, why));
-            return Ok(Answer::Begun { online: false, warning, earlier: stored });
+        if self.hello.protocol < 2 {
+            return Ok(());
         }
-        let definitions = match &first_part {
-            Some(part) => part.definitions(),
-            None => scratch::definitions(&conn)?,
+        self.send(Answer::Release)?;
+        match channel::receive()? {
+            Line::Request(Request::Released) => Ok(()),
+            _ => Err(Failure::refused("the request after the answer `release` must be `released`")),
+        }
+    }
+
+    /// Rolls back the unfinished attempts that `is_kept` does not name.
+    fn tidy(&mut self, is_kept: impl Fn(&Attempt) -> bool) -> Result<(), Failure> {
+        let attempts = if self.is_tidy { Vec::new() } else { self.attempts().list()? };
+        if !attempts.iter().all(&is_kept) {
+            self.release()?;
+            self.attempts().abandon(&is_kept)?;
+        }
+        self.is_tidy = !attempts.iter().any(is_kept);
+        Ok(())
+    }
+
+    /// Says where the framework starts again, and undoes the pragmas of the held migrations.
+    fn again(&self) -> Answer {
+        let current = self.current.as_ref().expect("only a migration that has begun is repeated");
+        let Some(first) = self.held.first() else {
+            return Answer::Again { position: current.position, settings: Vec::new() };
         };
-        let scratch = Scratch::new(&definitions, functions)?;
-        let rehearsal = Rehearsal::new(migration, scratch, profile.unwrap_or_default())?;
-        let forget_sql = stored.as_ref().map(|stored| stored.forget_sql.clone());
-        self.current = Some(Current { rehearsal, first_part, forget_sql, has_read: false });
-        Ok(Answer::Begun { online: true, warning: None, earlier: stored })
+        let settings = SETTINGS.into_iter().filter_map(|name| {
+            let was_on = first.first_settings.contains(name);
+            (was_on != current.rehearsal.first_settings.contains(name))
+                .then(|| format!("PRAGMA {name} = {}", u8::from(was_on)))
+        });
+        Answer::Again { position: first.position, settings: settings.collect() }
     }
 
-    fn offer(&mut self, mut offer: Offer) -> Result<Answer, Failure> {
-        let attempts = Attempts(self.context);
-        let current = self.current.as_mut().ok_or_else(not_begun)?;
-        let count_before = current.rehearsal.held.len();
-        offer.needs_result &= current.first_part.is_none();
-        let answer = current.rehearsal.offer(&offer)?;
-        if let Some(part) = &mut current.first_part {
-            let kind =
-                current.rehearsal.held.get(count_before).map(|held| (held.kind, held.sql.as_str()));
-            match (&answer, kind) {
-                (Ok(Answer::Held), Some((Kind::Write, inlined))) => part.add(inlined),
-                (Ok(Answer::Held), _) => part.add(&offer.sql),
-                (Ok(Answer::Run { reads_rows: true }) | Err(_), _) => return Err(edited(current)),
-                _ => return answer.map_err(Failure::failed),
-            }
-            let is_setting = matches!(kind, Some((Kind::Setting(..), _)));
-            match part.is_passed() {
-                Some(true) => {
-                    current.first_part = None;
-                    current.rehearsal.discard_held()?;
-                }
-                Some(false) => return Err(edited(current)),
-                None => {}
-            }
-            return Ok(if is_setting { Answer::Held } else { Answer::Skipped });
+    fn offer(&mut self, mut offer: Offer) -> Flow<Answer> {
+        let current = self.rehearsing()?;
+        if current.first_part.is_some() {
+            offer.needs_result = false;
+            return Ok(skip_applied(current, &offer)?);
         }
-        match answer {
-            Ok(answer) => {
-                // The adapter may take the write lock for this query, so a later `direct` must have nothing to write.
-                if matches!(answer, Answer::Run { reads_rows: true }) && !current.has_read {
-                    current.has_read = true;
-                    attempts.abandon(|_| false)?;
+        let name = current.rehearsal.migration.clone();
+        if let Some(cause) = self.forced.get(&name).cloned() {
+            return self.direct(Some(cause));
+        }
+
+        match self.current()?.rehearsal.offer(&offer)? {
+            Verdict::Answer(answer @ Answer::Run { reads_rows: true }) => {
+                // Protocol 1 cannot be asked for the lock that it now takes.
+                if self.hello.protocol == 1 {
+                    self.tidy(|_| false)?;
                 }
+                self.current()?.reads = Reads::InTransaction;
                 Ok(answer)
             }
-            Err(why) => self.direct(Some(&why)),
-        }
-    }
-
-    fn too_long(&mut self) -> Result<Answer, Failure> {
-        match &self.current {
-            Some(current) if current.first_part.is_none() => {
-                self.direct(Some(&format!("a statement exceeds {LINE_BYTES_MAX} bytes")))
+            Verdict::Answer(answer) => Ok(answer),
+            Verdict::Direct(cause) => {
+                if self.hello.protocol == 1 {
+                    self.current()?.rehearsal.follow(&offer.sql, offer.in_transaction);
+                }
+                self.direct(Some(cause))
             }
-            _ => Err(Failure::refused(format!("a request has at most {LINE_BYTES_MAX} bytes"))),
-        }
-    }
-
-    fn commit(&mut self, mut request: Commit) -> Result<Answer, Failure> {
-        let current = self.current.as_ref().ok_or_else(not_begun)?;
-        if current.first_part.is_some() {
-            return Err(edited(current));
-        }
-        if !current.rehearsal.has_work() {
-            return self.direct(None);
-        }
-        request.history.extend(current.forget_sql.clone());
-        match commit::commit(self.context, &current.rehearsal, request) {
-            Ok(Committed::Direct(why)) => self.direct(Some(&why)),
-            Ok(Committed::Done) => {
-                let lasts =
-                    |kind| matches!(kind, Kind::Setting(name, _) if name != "defer_foreign_keys");
-                let held =
-                    self.current.take().into_iter().flat_map(|current| current.rehearsal.held);
-                let settings = held.filter(|held| lasts(held.kind)).map(|held| held.sql).collect();
-                Ok(Answer::Done { settings })
-            }
-            Err(failure) => {
-                self.current = None;
-                Err(failure)
+            Verdict::NeedsEarlier => {
+                assert!(!self.held.is_empty(), "only held migrations can be missing");
+                self.settle_held()?;
+                self.check_reads_are_current()?;
+                self.offer(offer)
             }
         }
     }
 
-    /// Ends the rehearsal, and leaves the migration to the framework. `why` follows "because".
-    fn direct(&mut self, why: Option<&str>) -> Result<Answer, Failure> {
-        let current = self.current.take().ok_or_else(not_begun)?;
-        if !current.has_read {
-            self.attempts().abandon(|_| false)?;
+    fn too_long(&mut self) -> Flow<Answer> {
+        if self.rehearsing().is_ok_and(|current| current.first_part.is_none()) {
+            let why = format!("a statement exceeds {LINE_BYTES_MAX} bytes");
+            return self.direct(Some(Remedy::Separate.because(why)));
         }
-        Ok(Answer::Direct { warning: why.map(|why| warning(&current.rehearsal.migration, why)) })
+        Ok(Failure::refused(format!("a request has at most {LINE_BYTES_MAX} bytes")).into())
     }
 
-    fn abandon(&mut self) -> Result<Answer, Failure> {
+    /// Ends a command. Migrations are only held here if the code of a later one has failed.
+    fn abandon(&mut self) -> Flow<Answer> {
+        self.end_direct()?;
         self.current = None;
-        self.attempts().abandon(|_| false)?;
+        if !self.held.is_empty() && self.keeps_earlier_after_failure() {
+            self.apply_groups(false)?;
+        }
+        if let Some(first) = self.held.first() {
+            log::warn!("{} and the migrations after it are not applied", first.name);
+        }
+
+        self.is_tidy = false;
+        self.tidy(|_| false)?;
+        self.release()?;
         for migration in earlier::tidy(&self.context.db)? {
             log::warn!(
                 "an earlier release has applied the first part of {migration}; apply that migration to finish it"
             );
         }
+        self.tidy_loops()?;
+        self.warn_of_loops();
         Ok(Answer::Done { settings: Vec::new() })
     }
+}
+
+/// Answers a statement of the part that an earlier release has applied.
+fn skip_applied(current: &mut Current, offer: &Offer) -> Result<Answer, Failure> {
+    let count_before = current.rehearsal.held.len();
+    let verdict = current.rehearsal.offer(offer)?;
+    let part = current.first_part.as_mut().ok_or_else(not_begun)?;
+    let kind = current.rehearsal.held.get(count_before).map(|held| (held.kind, held.sql.as_str()));
+    match (verdict, kind) {
+        (Verdict::Answer(Answer::Held), Some((Kind::Write, inlined))) => part.add(inlined),
+        (Verdict::Answer(Answer::Held), _) => part.add(&offer.sql),
+        (Verdict::Answer(answer), _) if !matches!(answer, Answer::Run { reads_rows: true }) => {
+            return Ok(answer);
+        }
+        _ => return Err(edited(current)),
+    }
+
+    let is_setting = matches!(kind, Some((Kind::Setting(..), _)));
+    match part.is_passed() {
+        Some(true) => {
+            current.first_part = None;
+            current.rehearsal.discard_held()?;
+        }
+        Some(false) => return Err(edited(current)),
+        None => {}
+    }
+    Ok(if is_setting { Answer::Held } else { Answer::Skipped })
 }
 
 fn not_begun() -> Failure {
@@ -307,11 +405,4 @@ fn not_begun() -> Failure {
 
 fn edited(current: &Current) -> Failure {
     Failure::new(Outcome::Blocked, earlier::edited(&current.rehearsal.migration))
-}
-
-fn warning(migration: &str, why: &str) -> String {
-    format!(
-        "{migration} runs on the framework's own connection, under the write lock, because {why}; \
-         to keep its other operations online, move that part into a migration of its own"
-    )
 }

@@ -1,47 +1,154 @@
-//! The messages of the adapter protocol, version 1. The page `adapters` of the guide specifies them.
+//! The messages of the adapter protocol, versions 1 and 2. The page `adapters` of the guide specifies them.
 //!
 //! Unknown members of a request are ignored, so a later release may add optional ones within a version.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::cause::Remedy;
 use crate::cli::Failure;
 use crate::cli::outcome::Outcome;
 use crate::db::Datum;
 
-pub(super) const VERSION: u64 = 1;
+pub(super) const VERSION: u64 = 2;
 
 /// The longest line of a request.
 pub(super) const LINE_BYTES_MAX: u64 = 16 << 20;
 
-/// The rows that the framework's connection returns for [`super::connection::DESCRIBE`]; `None` if that query fails.
+/// The rows that the framework's connection returns for [`super::connection::describe`]; `None` if that query fails.
 pub(super) type Description = Option<Vec<(String, String)>>;
 
 #[derive(Deserialize)]
 #[serde(tag = "request", rename_all = "snake_case")]
 pub(super) enum Request {
-    Hello {
-        protocol: u64,
-        /// The framework's own tables.
-        #[serde(default)]
-        history_tables: Vec<String>,
-        /// All migrations of the project, from an adapter that cannot act at the end of a command.
-        known_migrations: Option<Vec<String>>,
-    },
-    Begin {
-        migration: String,
-        connection: Description,
-        /// Whether the framework runs this migration itself in any case.
-        #[serde(default)]
-        offline: bool,
-    },
+    Hello(Hello),
+    Begin(Begin),
     Offer(Offer),
     Commit(Commit),
-    /// The adapter has a reason of its own to run the migration on the framework's connection.
-    Leave {
-        reason: String,
-    },
+    Leave(Leave),
     Abandon,
+    /// As `Commit`, but the migration may wait for the next. This and the rest need protocol 2.
+    Hold(Commit),
+    /// Code is about to use the database without the framework's connection.
+    Apply,
+    /// The framework is about to run a statement itself.
+    Watch {
+        sql: String,
+        in_transaction: bool,
+    },
+    Released,
+    Each(Each),
+    Next(Visited),
+}
+
+#[derive(Default, Deserialize)]
+pub(super) struct Hello {
+    pub protocol: u64,
+    /// The framework's own tables.
+    #[serde(default)]
+    pub history_tables: Vec<String>,
+    /// All migrations of the project, from an adapter that cannot act at the end of a command.
+    pub known_migrations: Option<Vec<String>>,
+    /// The code of each migration of this command, as far as the adapter knows it.
+    #[serde(default)]
+    pub migrations: Vec<String>,
+    /// Whether a failure would roll back the earlier migrations of the command without dotfill.
+    #[serde(default)]
+    pub one_transaction: bool,
+    /// How the adapter's users call `each`.
+    pub each_example: Option<String>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Begin {
+    pub migration: String,
+    /// Its index in [`Hello::migrations`].
+    #[serde(default)]
+    pub position: usize,
+    pub connection: Description,
+    /// Whether the framework runs this migration itself in any case.
+    #[serde(default)]
+    pub offline: bool,
+    /// Whether the framework has a transaction open, which may have uncommitted changes.
+    #[serde(default)]
+    pub locked: bool,
+}
+
+/// The adapter has a reason of its own to run the migration on the framework's connection.
+#[derive(Deserialize)]
+pub(super) struct Leave {
+    pub reason: String,
+    #[serde(default)]
+    pub remedy: Remedy,
+    /// Whether the code has been stopped because it bypasses the adapter, and has to start again.
+    #[serde(default)]
+    pub bypasses: bool,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Each {
+    pub table: String,
+    /// What the query calls the table, if not by its name.
+    pub alias: Option<String>,
+    #[serde(default)]
+    pub repeatable: bool,
+    /// These three are as in [`Commit`].
+    pub recorded_if: String,
+    pub connection: Description,
+    #[serde(default)]
+    pub checks_foreign_keys: bool,
+}
+
+/// The adapter has finished a batch.
+#[derive(Deserialize)]
+pub(super) struct Visited {
+    /// How often it has called the function.
+    pub rows: u32,
+    /// How long it has held the write lock.
+    pub microseconds: u64,
+    /// The value of [`Batch::report`].
+    pub report: String,
+}
+
+/// One transaction of a loop, which the adapter runs on the framework's connection.
+#[derive(Debug, Serialize)]
+pub(super) struct Batch {
+    pub before: Vec<String>,
+    /// Restricts the user's query to this batch.
+    pub condition: String,
+    /// Its parameter is the number of rows that the query has returned.
+    pub count: String,
+    pub report: String,
+    pub after: Vec<String>,
+    /// The last transaction stays open, and becomes that of the migration.
+    pub is_last: bool,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Fallback {
+    pub warning: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<LockLimit>,
+    /// Whether dotfill may stop the migration halfway, so that it needs a transaction.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_stop: bool,
+}
+
+/// How long the framework may hold the write lock, and the error if it needs longer.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct LockLimit {
+    pub ms: u64,
+    pub reason: String,
+}
+
+/// What every answer has in protocol 2.
+#[derive(Serialize)]
+pub(super) struct Envelope {
+    #[serde(flatten)]
+    pub answer: Answer,
+    /// The position of the first migration that is rehearsed and has not taken effect.
+    pub first_held: Option<usize>,
+    pub keeps_lock: bool,
 }
 
 #[derive(Deserialize)]
@@ -74,7 +181,7 @@ pub(super) struct Commit {
 pub(super) enum Answer {
     Ready {
         protocol: u64,
-        describe: &'static str,
+        describe: String,
         /// Whether the database has only the framework's tables, so that no application can be using it.
         is_new: bool,
     },
@@ -82,7 +189,8 @@ pub(super) enum Answer {
     Begun {
         /// Whether statements are to be offered. If not, the framework runs the migration itself.
         online: bool,
-        warning: Option<String>,
+        #[serde(flatten)]
+        fallback: Fallback,
         earlier: Option<crate::cli::earlier::adapters::Earlier>,
     },
     /// dotfill keeps the statement for `commit`.
@@ -100,8 +208,23 @@ pub(super) enum Answer {
         reads_rows: bool,
     },
     /// The framework is to run the held statements, and the rest of the migration, on its own connection.
-    Direct {
-        warning: Option<String>,
+    Direct(Fallback),
+    /// As `Done`, but the migration takes effect with a later one.
+    Waiting {
+        settings: Vec<String>,
+    },
+    /// The adapter is to commit its transaction, if it has one, and to send `released`.
+    Release,
+    /// The framework is to run `settings`, and to repeat the migrations from `position`.
+    Again {
+        position: usize,
+        settings: Vec<String>,
+    },
+    Batch(Batch),
+    /// The loop has ended, and the rest of its migration runs directly.
+    #[serde(rename = "done")]
+    Looped {
+        limit: Option<LockLimit>,
     },
     /// `SQLite` rejects the statement. The migration may continue.
     Error {

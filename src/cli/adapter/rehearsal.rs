@@ -3,15 +3,22 @@
 //!
 //! Only what is known to give the same result elsewhere and later is held.
 
+mod pragma;
+
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use rusqlite::config::DbConfig;
 
+use self::pragma::SCHEMA_PRAGMAS;
+use super::cause::{Cause, Remedy};
 use super::connection::{Needs, Profile, SETTINGS};
+use super::footprint::Footprint;
 use super::parameters::{inline, is_parameter};
 use super::protocol::{Answer, Offer};
 use super::queries::Queries;
 use super::scratch::{Compiled, Scratch, add_needs};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing};
 use crate::migration::script::tokens::Tokens;
 
@@ -19,13 +26,6 @@ use crate::migration::script::tokens::Tokens;
 const STATEMENTS_MAX: usize = 2000;
 const BYTES_MAX: usize = 900_000;
 
-const SCHEMA_PRAGMAS: &str =
-    "table_info table_xinfo table_list index_list index_info index_xinfo foreign_key_list";
-/// Pragmas whose value no held statement changes.
-const INDEPENDENT_PRAGMAS: &str = "busy_timeout collation_list compile_options database_list encoding function_list \
-    journal_mode page_size read_uncommitted synchronous";
-/// Pragmas that only tune the framework's connection.
-const TUNING_PRAGMAS: &str = "busy_timeout cache_size mmap_size";
 /// Errors that the framework's connection would give too.
 const CERTAIN_ERRORS: [&str; 7] = [
     "no such table",
@@ -68,10 +68,19 @@ pub(super) struct Held {
     pub has_dormant_actions: bool,
 }
 
+pub(super) enum Verdict {
+    Answer(Answer),
+    /// The framework has to run the migration.
+    Direct(Cause),
+    /// The statement reads what a held migration changes. Offer it again once that is applied.
+    NeedsEarlier,
+}
+
 /// Why a statement is not held or answered.
 pub(super) enum Objection {
     /// The framework has to run the migration: a clause that follows the operation.
-    Direct(String),
+    Direct(Cause),
+    NeedsEarlier,
     Sqlite(rusqlite::Error),
     Db(DbError),
 }
@@ -89,7 +98,11 @@ impl From<DbError> for Objection {
 }
 
 fn direct<T>(why: &str) -> Result<T, Objection> {
-    Err(Objection::Direct(why.to_owned()))
+    direct_with(Remedy::Separate, why)
+}
+
+fn direct_with<T>(remedy: Remedy, why: &str) -> Result<T, Objection> {
+    Err(Objection::Direct(remedy.because(why)))
 }
 
 pub(super) struct Rehearsal {
@@ -100,14 +113,26 @@ pub(super) struct Rehearsal {
     pub first_settings: BTreeSet<String>,
     settings: BTreeSet<String>,
     has_attached: bool,
+    pub open_savepoints: i64,
     /// The tables and views whose rows no held statement changes, in lower case.
-    unchanged: BTreeSet<String>,
+    pub unchanged: BTreeSet<String>,
+    /// The same for the held migrations before this one, if there are any.
+    pub unchanged_by_earlier: Option<BTreeSet<String>>,
+    pub footprint: Footprint,
+    /// The schema before its first statement.
+    pub first_definitions: Vec<String>,
+    db: PathBuf,
     pub queries: Option<Queries>,
     bytes: usize,
 }
 
 impl Rehearsal {
-    pub fn new(migration: String, scratch: Scratch, profile: Profile) -> Result<Self, DbError> {
+    pub fn new(
+        migration: String,
+        scratch: Scratch,
+        profile: Profile,
+        db: &Path,
+    ) -> Result<Self, DbError> {
         for name in SETTINGS {
             let is_on = profile.settings.contains(name);
             scratch.conn.pragma_update(None, name, is_on).doing("rehearse the migration")?;
@@ -115,11 +140,16 @@ impl Rehearsal {
         Ok(Self {
             migration,
             unchanged: scratch.ordinary_relations()?,
+            first_definitions: super::scratch::definitions(&scratch.conn)?,
             scratch,
             held: Vec::new(),
             first_settings: profile.settings.clone(),
             settings: profile.settings,
             has_attached: profile.has_attached,
+            unchanged_by_earlier: None,
+            footprint: Footprint::default(),
+            db: db.to_owned(),
+            open_savepoints: 0,
             queries: None,
             bytes: 0,
         })
@@ -130,6 +160,46 @@ impl Rehearsal {
         self.held.iter().any(|held| !matches!(held.kind, Kind::Setting(..)))
     }
 
+    /// Whether the migration has done nothing but read so far.
+    pub fn has_only_read(&self) -> bool {
+        self.held.is_empty() && self.open_savepoints == 0 && self.footprint.changed.is_empty()
+    }
+
+    /// A write that needs its result after a query of rows is most likely an object's `save`.
+    pub fn refine(&self, remedy: Remedy) -> Remedy {
+        if remedy == Remedy::IgnoreResult && self.queries.is_some() { Remedy::Loop } else { remedy }
+    }
+
+    /// The held pragmas that outlast the migration.
+    pub fn lasting_settings(&self) -> Vec<String> {
+        let lasts = |kind| matches!(kind, Kind::Setting(name, _) if name != "defer_foreign_keys");
+        self.held.iter().filter(|held| lasts(held.kind)).map(|held| held.sql.clone()).collect()
+    }
+
+    /// Notes a statement that the framework runs itself.
+    pub fn follow(&mut self, sql: &str, in_transaction: bool) {
+        let Ok(all) = Tokens::new(sql) else { return };
+        let mut start = 0;
+        for end in
+            all.all().filter(|at| all.is(*at, ";") && !is_trigger(&all)).chain([all.all().end])
+        {
+            let span = std::mem::replace(&mut start, end + 1)..end;
+            let text = if span.is_empty() { "" } else { all.text(span) };
+            let Ok(tokens) = Tokens::new(text) else { continue };
+            self.footprint.note(&mut self.scratch, text, &tokens);
+
+            let is_setting = tokens.is(0, "pragma")
+                && (tokens.is(1, "legacy_alter_table")
+                    || tokens.is(1, "foreign_keys") && !in_transaction);
+            // The framework's connection reports the error of a statement.
+            if (is_setting || tokens.is_any(0, "create alter drop"))
+                && self.scratch.conn.execute_batch(text).is_ok()
+            {
+                self.footprint.note_schema(&self.scratch, &tokens);
+            }
+        }
+    }
+
     /// Forgets the held statements, because the database already has their result.
     pub fn discard_held(&mut self) -> Result<(), DbError> {
         self.held.retain(|held| matches!(held.kind, Kind::Setting(..)));
@@ -137,24 +207,26 @@ impl Rehearsal {
         Ok(())
     }
 
-    /// The answer to a statement, or why the framework has to run the migration: a clause that follows "because".
-    pub fn offer(&mut self, offer: &Offer) -> Result<Result<Answer, String>, DbError> {
-        let why = match self.examine(offer) {
-            Ok(answer) => return Ok(Ok(answer)),
+    pub fn offer(&mut self, offer: &Offer) -> Result<Verdict, DbError> {
+        let Cause { why, remedy } = match self.examine(offer) {
+            Ok(answer) => return Ok(Verdict::Answer(answer)),
+            Err(Objection::NeedsEarlier) => return Ok(Verdict::NeedsEarlier),
             Err(Objection::Db(error)) => return Err(error),
-            Err(Objection::Direct(why)) => why,
+            Err(Objection::Direct(cause)) => cause,
             Err(Objection::Sqlite(error)) => {
                 let message = db::expr::plain(&error);
                 let has = |part: &&str| message.to_ascii_lowercase().contains(*part);
                 let is_certain =
                     CERTAIN_ERRORS.iter().any(has) && !UNCERTAIN_ERRORS.iter().any(has);
                 if is_certain && self.sees_everything() {
-                    return Ok(Ok(Answer::Error { message }));
+                    return Ok(Verdict::Answer(Answer::Error { message }));
                 }
-                format!("cannot run elsewhere ({message})")
+                let lacks_function = ["no such function", "no such collation"].iter().any(has);
+                let remedy = if lacks_function { Remedy::Function } else { Remedy::Separate };
+                remedy.because(format!("cannot run elsewhere ({message})"))
             }
         };
-        Ok(Err(format!("{} {why}", operation(offer))))
+        Ok(Verdict::Direct(remedy.because(format!("{} {why}", operation(offer)))))
     }
 
     fn sees_everything(&self) -> bool {
@@ -164,9 +236,8 @@ impl Rehearsal {
     fn examine(&mut self, offer: &Offer) -> Result<Answer, Objection> {
         let Ok(tokens) = Tokens::new(&offer.sql) else { return direct("is not valid SQL") };
         let end = tokens.all().rfind(|at| !tokens.is(*at, ";")).map_or(0, |last| last + 1);
-        let is_trigger = tokens.is(0, "create") && (1..3).any(|at| tokens.is(at, "trigger"));
-        if !is_trigger && (0..end).any(|at| tokens.is(at, ";")) {
-            return direct("is several statements");
+        if !is_trigger(&tokens) && (0..end).any(|at| tokens.is(at, ";")) {
+            return direct_with(Remedy::OneStatement, "is several statements");
         }
         let text = tokens.text(0..end);
         match tokens.word(0).to_ascii_lowercase().as_str() {
@@ -186,65 +257,18 @@ impl Rehearsal {
                 self.read_or_write(offer, &tokens)
             }
             // Without a rollback, a savepoint inside a transaction changes nothing.
-            "savepoint" | "release" if offer.in_transaction => Ok(Answer::Held),
+            "savepoint" | "release" if offer.in_transaction => {
+                self.open_savepoints += if tokens.is(0, "savepoint") { 1 } else { -1 };
+                Ok(Answer::Held)
+            }
             "analyze" => {
                 self.scratch.conn.prepare(text)?;
                 self.hold(offer, Kind::Other, text.to_owned(), Needs::default())
             }
+            "begin" | "commit" | "end" | "rollback" => {
+                direct_with(Remedy::TransactionControl, "controls the transaction")
+            }
             verb => direct(&format!("runs {}", verb.to_ascii_uppercase())),
-        }
-    }
-
-    fn pragma(
-        &mut self,
-        offer: &Offer,
-        tokens: &Tokens<'_>,
-        end: usize,
-    ) -> Result<Answer, Objection> {
-        let (name, next) = tokens.qualified_name(1);
-        let (name, text) = (name.to_ascii_lowercase(), tokens.text(0..end));
-        let (is_set, is_one_of) =
-            (next < end, |names: &str| names.split(' ').any(|one| one == name));
-        if let Some(setting) = SETTINGS.into_iter().find(|setting| *setting == name) {
-            if !is_set {
-                let value = u8::from(self.settings.contains(setting));
-                return Ok(self.scratch.rows(&format!("SELECT {value} AS {setting}"))?);
-            }
-            // SQLite ignores the first inside a transaction, and resets the second outside of one.
-            if setting == if offer.in_transaction { "foreign_keys" } else { "defer_foreign_keys" } {
-                return Ok(Answer::Held);
-            }
-            let value = tokens.name(next + 1).to_ascii_lowercase();
-            let is_on = match value.as_str() {
-                "1" | "on" | "yes" | "true" => true,
-                "0" | "off" | "no" | "false" => false,
-                _ => return direct(&format!("gives PRAGMA {name} an unusual value")),
-            };
-            self.scratch.conn.pragma_update(None, setting, is_on)?;
-            self.settings.remove(setting);
-            self.settings.extend(is_on.then(|| setting.to_owned()));
-            return self.hold(
-                offer,
-                Kind::Setting(setting, is_on),
-                text.to_owned(),
-                Needs::default(),
-            );
-        }
-        let is_header = is_one_of("user_version application_id");
-        match () {
-            () if is_one_of(SCHEMA_PRAGMAS) && self.sees_everything() => {
-                Ok(self.scratch.rows(text)?)
-            }
-            () if is_header && is_set && next == 2 => {
-                self.hold(offer, Kind::Other, text.to_owned(), Needs::default())
-            }
-            () if is_one_of(TUNING_PRAGMAS) || !is_set && is_one_of(INDEPENDENT_PRAGMAS) => {
-                Ok(Answer::Run { reads_rows: false })
-            }
-            () if (is_one_of(SCHEMA_PRAGMAS) || is_header && !is_set) && !self.has_work() => {
-                Ok(Answer::Run { reads_rows: false })
-            }
-            () => direct(&format!("runs PRAGMA {name}")),
         }
     }
 
@@ -259,7 +283,7 @@ impl Rehearsal {
             return direct("has a parameter or a carriage return in a definition");
         }
         if offer.needs_result && tokens.is(1, "unique") {
-            return direct("may catch the error of a unique index");
+            return direct_with(Remedy::IgnoreResult, "may catch the error of a unique index");
         }
         if !self.sees_everything() && has(&|word| word.eq_ignore_ascii_case("exists")) {
             return direct("depends on objects that only that connection can see");
@@ -279,7 +303,10 @@ impl Rehearsal {
         }
         names.extend(compiled.written);
         self.scratch.add_needs_of(&names.union(&compiled.read).cloned().collect(), &mut needs)?;
+        self.check_results()?;
+        self.footprint.note(&mut self.scratch, text, tokens);
         self.scratch.conn.execute(text, [])?;
+        self.footprint.note_schema(&self.scratch, tokens);
         self.unchanged.retain(|name| !names.contains(name));
         self.hold(offer, Kind::Definition, text.to_owned(), needs)
     }
@@ -287,7 +314,10 @@ impl Rehearsal {
     fn read_or_write(&mut self, offer: &Offer, tokens: &Tokens<'_>) -> Result<Answer, Objection> {
         let compiled = match self.scratch.compile(&offer.sql) {
             // It may call the connection's own functions.
-            Err(_) if tokens.is(0, "select") && !self.has_work() => return self.read_rows(None),
+            Err(_) if tokens.is(0, "select") && !self.has_work() => {
+                self.check_earlier(None)?;
+                return self.read_rows(offer, tokens, None);
+            }
             compiled => compiled?,
         };
         let counters = ["last_insert_rowid", "changes", "total_changes"];
@@ -314,24 +344,57 @@ impl Rehearsal {
         let is_stored = |name: &&String| {
             relations.contains(*name) || name.starts_with("sqlite_") || name.starts_with("pragma_")
         };
-        let has_temporary = self.scratch.has_temporary_objects()?;
+        let temporary = Objects::temporary(&self.scratch.conn).names()?;
+        let is_temporary =
+            |name: &str| temporary.iter().any(|known| known.eq_ignore_ascii_case(name));
         let read: Vec<_> =
-            compiled.read.iter().filter(|name| has_temporary || is_stored(name)).collect();
+            compiled.read.iter().filter(|name| is_temporary(name) || is_stored(name)).collect();
         match () {
             () if read.is_empty() => Ok(Answer::Run { reads_rows: false }),
             () if read.iter().all(|name| is_schema(name)) && self.sees_everything() => {
                 Ok(self.scratch.rows(&inlined()?)?)
             }
             () if !self.has_work() || read.iter().all(|name| self.unchanged.contains(*name)) => {
-                self.read_rows(Some(&compiled))
+                self.check_earlier(Some(&read))?;
+                self.read_rows(offer, tokens, Some(&compiled))
             }
-            () => direct("reads rows that the migration has changed"),
+            () if self.queries.is_some() || !self.footprint.writes_rows() => {
+                direct_with(Remedy::Loop, "reads rows that the migration has changed")
+            }
+            () => direct_with(Remedy::Subquery, "reads rows that the migration has changed"),
         }
     }
 
-    fn read_rows(&mut self, query: Option<&Compiled>) -> Result<Answer, Objection> {
-        let queries = self.queries.take().map_or_else(|| Queries::new(&self.scratch), Ok)?;
-        self.queries.insert(queries).add_query(query.map(|query| &query.columns));
+    /// Objects if a held migration changes one of `tables`; `None` stands for any.
+    fn check_earlier(&self, tables: Option<&[&String]>) -> Result<(), Objection> {
+        let Some(unchanged) = &self.unchanged_by_earlier else { return Ok(()) };
+        let is_current = tables.is_some_and(|all| all.iter().all(|name| unchanged.contains(*name)));
+        if is_current { Ok(()) } else { Err(Objection::NeedsEarlier) }
+    }
+
+    fn check_results(&mut self) -> Result<(), Objection> {
+        self.queries
+            .as_mut()
+            .and_then(Queries::add_statement)
+            .map_or(Ok(()), |cause| Err(Objection::Direct(cause)))
+    }
+
+    fn read_rows(
+        &mut self,
+        offer: &Offer,
+        tokens: &Tokens<'_>,
+        query: Option<&Compiled>,
+    ) -> Result<Answer, Objection> {
+        let queries =
+            self.queries.take().map_or_else(|| Queries::new(&self.scratch, &self.db), Ok)?;
+        let queries = self.queries.insert(queries);
+        let sql =
+            query.and_then(|_| inline(&self.scratch.conn, (&offer.sql, tokens), &offer.parameters));
+        queries.add_query(query.map(|query| &query.columns), sql);
+        queries.needs.functions.extend(query.iter().flat_map(|query| query.functions.clone()));
+        add_needs(tokens, &mut queries.needs);
+
+        self.footprint.note(&mut self.scratch, &offer.sql, tokens);
         Ok(Answer::Run { reads_rows: true })
     }
 
@@ -342,12 +405,14 @@ impl Rehearsal {
         compiled: Compiled,
     ) -> Result<Answer, Objection> {
         if offer.needs_result || compiled.returns_rows {
-            return direct("needs the result of a write");
+            return direct_with(self.refine(Remedy::IgnoreResult), "needs the result of a write");
         }
-        if let Some(why) = self.queries.as_mut().and_then(|all| all.add_write(tokens, &compiled)) {
-            return direct(why);
+        let queries = self.queries.as_mut().filter(|_| !self.footprint.is_copy(tokens));
+        if let Some(cause) = queries.and_then(|all| all.add_write(tokens, &compiled)) {
+            return Err(Objection::Direct(cause));
         }
         self.scratch.conn.prepare(&sql)?;
+        self.footprint.note(&mut self.scratch, &offer.sql, tokens);
         let Compiled { mut read, written, functions, .. } = compiled;
         self.unchanged.retain(|name| !written.contains(name));
         let mut needs = Needs { functions, ..Needs::default() };
@@ -364,11 +429,15 @@ impl Rehearsal {
         sql: String,
         needs: Needs,
     ) -> Result<Answer, Objection> {
+        if !matches!(kind, Kind::Setting(..)) {
+            self.check_results()?;
+        }
         self.bytes += sql.len() + 2;
         if self.held.len() >= STATEMENTS_MAX || self.bytes > BYTES_MAX {
-            return direct(&format!(
-                "exceeds {STATEMENTS_MAX} statements or {BYTES_MAX} bytes of SQL"
-            ));
+            return direct_with(
+                Remedy::Loop,
+                &format!("exceeds {STATEMENTS_MAX} statements or {BYTES_MAX} bytes of SQL"),
+            );
         }
         let has_dormant_actions = kind == Kind::Write
             && !self.settings.contains("foreign_keys")
@@ -376,6 +445,10 @@ impl Rehearsal {
         self.held.push(Held { sql, kind, operation: operation(offer), needs, has_dormant_actions });
         Ok(Answer::Held)
     }
+}
+
+fn is_trigger(tokens: &Tokens<'_>) -> bool {
+    tokens.is(0, "create") && (1..3).any(|at| tokens.is(at, "trigger"))
 }
 
 /// What messages call a statement: the framework's name for its operation, or else its beginning.

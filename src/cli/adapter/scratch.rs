@@ -14,7 +14,7 @@ use super::parameters::literal;
 use super::protocol::Answer;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError, Doing, Sql};
 use crate::function::Functions;
 use crate::migration::script::tokens::Tokens;
 
@@ -33,6 +33,7 @@ pub(super) struct Compiled {
     /// A table once for each write.
     pub written: Vec<String>,
     pub deleted: BTreeSet<String>,
+    pub updated: BTreeSet<ColumnName>,
     /// The columns that are read.
     pub columns: BTreeSet<ColumnName>,
     pub functions: BTreeSet<String>,
@@ -45,7 +46,15 @@ pub(super) struct ColumnName {
     pub column: String,
 }
 
+impl std::fmt::Display for ColumnName {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let dot = if self.column.is_empty() { "" } else { "." };
+        write!(out, "{}{dot}{}", self.table, self.column)
+    }
+}
+
 enum Access {
+    Update(ColumnName),
     Column(ColumnName),
     Delete(String),
     Read(String),
@@ -60,12 +69,12 @@ pub(super) struct Scratch {
 }
 
 /// The application's definitions, in an order in which they can be created.
+pub(super) const DEFINITIONS: &str = "SELECT sql FROM sqlite_master WHERE sql IS NOT NULL \
+    AND substr(name, 1, 7) <> 'sqlite_' AND substr(name, 1, 8) <> '_dotfill' \
+    ORDER BY type <> 'table', type = 'table' AND rootpage <> 0, rowid";
+
 pub(super) fn definitions(conn: &Connection) -> Result<Vec<String>, DbError> {
-    let mut objects = Objects::of(conn).of_application().all()?;
-    objects.sort_by_key(|object| {
-        (object.kind != "table", object.kind == "table" && object.root_page != 0)
-    });
-    Ok(objects.into_iter().filter_map(|object| object.sql).collect())
+    conn.all("read the schema", DEFINITIONS, [], |row| row.get(0))
 }
 
 impl Scratch {
@@ -99,9 +108,11 @@ impl Scratch {
                     table: table_name.to_ascii_lowercase(),
                     column: column_name.to_ascii_lowercase(),
                 }),
-                AuthAction::Insert { table_name } | AuthAction::Update { table_name, .. } => {
-                    Access::Write(table_name.to_owned())
-                }
+                AuthAction::Insert { table_name } => Access::Write(table_name.to_owned()),
+                AuthAction::Update { table_name, column_name } => Access::Update(ColumnName {
+                    table: table_name.to_ascii_lowercase(),
+                    column: column_name.to_ascii_lowercase(),
+                }),
                 AuthAction::Delete { table_name } => {
                     Access::Delete(table_name.to_ascii_lowercase())
                 }
@@ -124,6 +135,10 @@ impl Scratch {
                 Access::Column(name) => {
                     compiled.read.insert(name.table.clone());
                     compiled.columns.insert(name);
+                }
+                Access::Update(name) => {
+                    compiled.written.push(name.table.clone());
+                    compiled.updated.insert(name);
                 }
                 Access::Delete(name) => {
                     compiled.written.push(name.clone());
@@ -192,6 +207,31 @@ impl Scratch {
             column: column.to_ascii_lowercase(),
         });
         Ok(all.collect())
+    }
+
+    /// The columns of those `names` that are tables, without an integer primary key.
+    pub fn value_columns<'n>(
+        &self,
+        names: impl IntoIterator<Item = &'n String>,
+    ) -> BTreeSet<ColumnName> {
+        let sql = "SELECT lower(name) FROM pragma_table_xinfo(?1) WHERE ?1 NOT GLOB 'sqlite_*' \
+                   AND (pk = 0 OR EXISTS (SELECT 1 FROM pragma_index_list(?1) WHERE origin = 'pk'))";
+        let of_table = |table: &String| {
+            self.conn.all(WHAT, sql, [table], |row| {
+                Ok(ColumnName { table: table.clone(), column: row.get(0)? })
+            })
+        };
+        // Only a view that does not compile fails, and it stores no values.
+        names.into_iter().flat_map(of_table).flatten().collect()
+    }
+
+    /// The tables whose rows `SQLite` would delete or change if `table` were dropped now.
+    pub fn cascading_children(&self, table: &str) -> Vec<String> {
+        if self.conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) == Ok(false) {
+            return Vec::new();
+        }
+        let children = crate::script::children_with_actions(&self.conn, table).unwrap_or_default();
+        children.iter().map(|name| name.to_ascii_lowercase()).collect()
     }
 
     pub fn has_temporary_objects(&self) -> Result<bool, DbError> {

@@ -7,6 +7,7 @@ export type Flag = string | number | boolean | readonly string[] | undefined;
 export interface Flags {
   atomic?: boolean;
   prepare?: boolean;
+  together?: boolean;
   close?: boolean;
   create?: boolean;
   quiet?: boolean;

@@ -1,111 +1,181 @@
-// The migration source for Knex. knex.d.cts documents it.
+// The hooks in Knex's migrator. knex.d.cts documents them.
+//
+// A migration source alone would not do: Knex drops it if a call names a directory, and never tells it which migrations run.
 "use strict";
 
-const { existsSync } = require("node:fs");
-const { readdir } = require("node:fs/promises");
-const { extname, resolve } = require("node:path");
-const { pathToFileURL } = require("node:url");
+const { createRequire } = require("node:module");
+const { resolve } = require("node:path");
 
 const { Batch } = require("./knex-batch.cjs");
+const { Transaction } = require("./knex-connection.cjs");
+const { each } = require("./knex-each.cjs");
+const { withImmediate } = require("./knex-immediate.cjs");
+const { folders } = require("./knex-source.cjs");
 const { Session } = require("./session.cjs");
 
-/**
- * @typedef {object} Source
- * @property {(extensions: readonly string[]) => Promise<any[]>} getMigrations
- * @property {(migration: any) => string} getMigrationName
- * @property {(migration: any) => any} getMigration
- */
+const MIGRATOR_FILE = /[\\/]lib[\\/]migrations[\\/]migrate[\\/]Migrator\.js$/;
 
-/**
- * The files that Knex would find with these settings.
- * @param {{ directory?: string | string[], sortDirsSeparately?: boolean, loadExtensions?: string[] }} settings
- * @returns {Source}
- */
-function folders({ directory = "./migrations", sortDirsSeparately, loadExtensions }) {
-  return {
-    async getMigrations(extensions) {
-      const found = [];
-      for (const folder of [directory].flat()) {
-        const files = (await readdir(folder)).filter((file) => (loadExtensions ?? extensions).includes(extname(file)));
-        found.push(...files.sort().map((file) => ({ file, directory: folder })));
-      }
-      return sortDirsSeparately ? found : found.sort((a, b) => Number(a.file > b.file) - Number(a.file < b.file));
-    },
-    getMigrationName: (migration) => migration.file,
-    async getMigration(migration) {
-      const path = resolve(migration.directory, migration.file);
-      try {
-        return require(path);
-      } catch (error) {
-        if (!/^ERR_REQUIRE_(ESM|ASYNC_MODULE)$/.test(/** @type {any} */ (error).code)) throw error;
-        return import(pathToFileURL(path).href);
-      }
-    },
-  };
-}
+/** The prototypes that have the hooks. @type {Set<object>} */
+const hooked = new Set();
 
 /** @param {any} value */
 const isConfiguration = (value) => Boolean(value?.client ?? value?.dialect);
 
 /**
- * Accepts each form that a knexfile may export.
+ * Applies `change` to each configuration for SQLite, in any form that a knexfile may export.
+ * @param {string} caller
  * @param {any} config
- * @param {import("./index.cjs").Flags} flags
+ * @param {(config: any) => any} change
  * @returns {any}
  */
-function online(config, flags = {}) {
-  if (typeof config === "function") return (/** @type {unknown[]} */ ...values) => online(config(...values), flags);
-  if (config instanceof Promise) return config.then((resolved) => online(resolved, flags));
-  if (isConfiguration(config)) return withSource(config, flags);
+function mapConfigurations(caller, config, change) {
+  const map = (/** @type {unknown} */ inner) => mapConfigurations(caller, inner, change);
+  if (typeof config === "function") return (/** @type {unknown[]} */ ...values) => map(config(...values));
+  if (config instanceof Promise) return config.then(map);
+  if (isConfiguration(config)) {
+    const client = config.client ?? config.dialect;
+    return String(client.prototype?.dialect ?? client).includes("sqlite") ? change(config) : config;
+  }
   const environments = Object.entries(config ?? {}).filter(([, one]) => isConfiguration(one));
   if (environments.length === 0) {
-    throw new TypeError("dotfill: online() found no `client`; pass Knex's configuration, or one for each environment");
+    throw new TypeError(`dotfill: ${caller}() found no \`client\`; pass Knex's configuration, or one for each environment`);
   }
-  return { ...config, ...Object.fromEntries(environments.map(([name, one]) => [name, withSource(one, flags)])) };
+  return { ...config, ...Object.fromEntries(environments.map(([name, one]) => [name, map(one)])) };
+}
+
+/** @param {any} config */
+const immediate = (config) => mapConfigurations("immediate", config, withImmediate);
+
+/**
+ * @param {any} config
+ * @param {import("./index.cjs").Flags} flags
+ */
+function online(config, flags = {}) {
+  return mapConfigurations("online", config, (environment) => {
+    // `knex migrate:make` needs the setting `directory`, and runs nothing.
+    if (process.argv.includes("migrate:make")) return environment;
+    // Any of these three makes Knex ignore a migration source.
+    const { directory, sortDirsSeparately, loadExtensions, ...settings } = environment.migrations ?? {};
+    const source = settings.migrationSource ?? folders({ directory, sortDirsSeparately, loadExtensions });
+    const migrationSource = {
+      dotfill: flags,
+      folderSettings: Object.entries({ directory, sortDirsSeparately, loadExtensions }).filter(([, value]) => value),
+      getMigrations(/** @type {unknown} */ extensions) {
+        hookAll();
+        return source.getMigrations(extensions);
+      },
+      getMigrationName: (/** @type {unknown} */ migration) => source.getMigrationName(migration),
+      getMigration: (/** @type {unknown} */ migration) => source.getMigration(migration),
+    };
+    const migrations = {
+      ...settings,
+      migrationSource,
+      // Each migrator reads this when it is created, and keeps it if a call replaces the source.
+      get dotfill() {
+        hookAll();
+        return flags;
+      },
+    };
+    return { ...environment, migrations };
+  });
+}
+
+function hookAll() {
+  findMigrators().forEach(hook);
+  if (hooked.size === 0) console.warn("dotfill: migrations cannot run online, because Knex was not found; install it beside dotfill");
+}
+
+/** The migrator's prototype in each copy of Knex that is loaded, or else in one that can be found. */
+function findMigrators() {
+  const files = Object.keys(require.cache ?? {}).filter((file) => MIGRATOR_FILE.test(file));
+  if (files.length > 0) return files.map((file) => require.cache[file]?.exports.Migrator?.prototype);
+
+  // @ts-expect-error Knex is the application's dependency. A bundler follows this call.
+  const loaders = [() => require("knex"), () => createRequire(resolve("package.json"))("knex")];
+  return loaders.map((load) => {
+    try {
+      return Object.getPrototypeOf(load()({ client: "pg" }).migrate);
+    } catch {
+      return undefined;
+    }
+  });
+}
+
+/** @param {any} prototype */
+function hook(prototype) {
+  const { _runBatch: runBatch, _waterfallBatch: runMigrations } = prototype ?? {};
+  if (!runBatch || !runMigrations || hooked.has(prototype)) return;
+  hooked.add(prototype);
+
+  // A call that names one of the settings for folders needs the others, which `online` has taken out.
+  Object.defineProperty(prototype, "config", {
+    configurable: true,
+    set(config) {
+      const value = { ...config, ...Object.fromEntries(config.migrationSource?.folderSettings ?? []) };
+      Object.defineProperty(this, "config", { value, writable: true, enumerable: true, configurable: true });
+    },
+  });
+
+  /** @type {(this: any, migrations: unknown[], way: string, trx: any) => Promise<unknown>} */
+  prototype._runBatch = async function (migrations, way, trx) {
+    this.config.dotfill ??= this.config.migrationSource.dotfill;
+    const result = await runBatch.call(this, migrations, way, trx);
+    const db = migrations.length === 0 && !this.knex.isTransaction && (await databaseOf(this, trx));
+    if (db) await rollBackWithdrawn(this, db, trx);
+    return result;
+  };
+
+  /** @type {(this: any, number: number, migrations: unknown[], way: "up" | "down", trx: any) => Promise<unknown>} */
+  prototype._waterfallBatch = async function (number, migrations, way, trx) {
+    /** @type {(migrator: any, some: unknown[]) => Promise<unknown>} */
+    const runPlainly = (migrator, some) => runMigrations.call(migrator, number, some, way, trx);
+    const db = migrations.length > 0 && (await databaseOf(this, trx));
+    if (db && !this.knex.isTransaction) return new Batch(this, db, { number, way, trx }).run(migrations, runPlainly);
+    if (db) leaveToCaller(this);
+    return runPlainly(this, migrations);
+  };
+}
+
+/** @param {any} migrator */
+function leaveToCaller({ config, knex }) {
+  const cause = "because the caller has begun their transaction; call knex.migrate outside of it";
+  const option = ["maxLock", "max_lock", "prepare"].find((name) => config.dotfill[name]);
+  if (option) throw new Error(`dotfill: the migrations cannot honour the option ${option}, ${cause}`);
+  knex.client.logger.warn(`dotfill: the migrations run on Knex's own connection, under the write lock, ${cause}`);
 }
 
 /**
- * @param {any} config The configuration of one environment.
- * @param {import("./index.cjs").Flags} flags
+ * The path of the database, if the migrator is to run online and another process can open it.
+ * @param {any} migrator
+ * @param {any} trx
+ * @returns {Promise<string>}
  */
-function withSource(config, flags) {
-  const { client, connection, migrations = {} } = config;
-  const isOtherDatabase = typeof client === "string" && !client.includes("sqlite");
-  // `knex migrate:make` needs the setting `directory`, and runs nothing.
-  if (isOtherDatabase || process.argv.includes("migrate:make")) return config;
-  // Any of these three makes Knex ignore a migration source.
-  const { directory, sortDirsSeparately, loadExtensions, ...settings } = migrations;
-  /** @type {Source} */
-  const source = settings.migrationSource ?? folders({ directory, sortDirsSeparately, loadExtensions });
-  const table = settings.tableName ?? "knex_migrations";
-  let batch = new Batch(table, flags);
-  const migrationSource = {
-    /**
-     * Each command of Knex begins with this call.
-     * @param {readonly string[]} extensions
-     */
-    async getMigrations(extensions) {
-      batch = new Batch(table, flags);
-      const all = await source.getMigrations(extensions);
-      const place = typeof connection === "function" ? await connection() : connection;
-      const db = place?.filename ?? place;
-      if (typeof db === "string" && existsSync(db)) {
-        const names = all.flatMap((one) => ["up", "down"].map((way) => `${source.getMigrationName(one)} ${way}`));
-        await Session.with({ ...flags, db }, { known_migrations: names }, async () => {});
-      }
-      return all;
-    },
-    getMigrationName: (/** @type {unknown} */ migration) => source.getMigrationName(migration),
-    /** @param {unknown} migration */
-    async getMigration(migration) {
-      const [name, content] = [source.getMigrationName(migration), await source.getMigration(migration)];
-      /** @param {"up" | "down"} way */
-      const wrap = (way) =>
-        typeof content[way] === "function" ? (/** @type {any} */ knex) => batch.run(knex, name, content, way) : undefined;
-      return { config: content.config, up: wrap("up"), down: wrap("down") };
-    },
-  };
-  return { ...config, migrations: { ...settings, migrationSource } };
+async function databaseOf({ config, knex }, trx) {
+  if (!config.dotfill || knex.client.dialect !== "sqlite3") return "";
+  return (await new Transaction(trx ?? knex, config.tableName).rows("PRAGMA database_list"))[0].file;
 }
 
-module.exports = { online };
+/**
+ * With nothing pending, an unfinished attempt may belong to a migration that has been removed.
+ * @param {any} migrator
+ * @param {string} db
+ * @param {any} trx
+ */
+async function rollBackWithdrawn({ config, knex }, db, trx) {
+  const source = config.migrationSource;
+  /** @type {unknown[]} */
+  const all = await source.getMigrations(config.loadExtensions);
+  const names = all.flatMap((migration) => ["up", "down"].map((way) => `${source.getMigrationName(migration)} ${way}`));
+
+  const transaction = new Transaction(trx ?? knex, config.tableName);
+  await transaction.suspend();
+  const session = new Session({ ...config.dotfill, db }, async () => {});
+  try {
+    await session.greet({ known_migrations: names });
+  } finally {
+    if (trx) await transaction.rows("BEGIN");
+    await session.close();
+  }
+}
+
+module.exports = { each, immediate, online };

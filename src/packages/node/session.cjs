@@ -5,31 +5,49 @@ const { createInterface } = require("node:readline");
 
 const { DotfillError, start } = require("./program.cjs");
 
-const PROTOCOL = 1;
+const PROTOCOL = 2;
+
+/** Knex has to repeat the migrations from `position`. None of them has changed anything. */
+class Again extends Error {
+  /** @param {{ position: number, settings: string[] }} answer */
+  constructor({ position, settings }) {
+    super("dotfill starts this migration again");
+    this.position = position;
+    this.settings = settings;
+  }
+}
 
 /** A running `dotfill adapter`. */
 class Session {
-  /** @param {import("./index.cjs").Options} options */
-  constructor(options) {
+  /**
+   * @param {import("./index.cjs").Options} options
+   * @param {() => Promise<void>} release Commits the connection's transaction, when dotfill needs the write lock.
+   */
+  constructor(options, release) {
+    this.release = release;
+    /** The position of the first migration that is rehearsed and has not taken effect. @type {number | undefined} */
+    this.firstHeld = undefined;
+    /** Whether the next migration has to keep the write lock, as it would without dotfill. */
+    this.keepsLock = false;
+    /** The query by which a connection describes itself. */
+    this.describe = "";
     this.program = start("adapter", [], options);
     this.lines = createInterface({ input: this.program.child.stdout })[Symbol.asyncIterator]();
   }
 
   /**
-   * Does `work` with a new session, which has said hello.
-   * @template T
-   * @param {import("./index.cjs").Options} options
    * @param {object} hello
-   * @param {(session: Session, ready: any) => Promise<T>} work
+   * @returns {Promise<boolean>} Whether the database has no table but the history.
    */
-  static async with(options, hello, work) {
-    const session = new Session(options);
-    try {
-      return await work(session, await session.ask("hello", { protocol: PROTOCOL, ...hello }));
-    } finally {
-      session.program.child.stdin.end();
-      await session.program.exitCode;
-    }
+  async greet(hello) {
+    const ready = await this.ask("hello", { protocol: PROTOCOL, ...hello });
+    this.describe = ready.describe;
+    return ready.is_new;
+  }
+
+  async close() {
+    this.program.child.stdin.end();
+    await this.program.exitCode;
   }
 
   /**
@@ -43,6 +61,10 @@ class Session {
     const next = this.lines.next();
     const line = await (child.pid ? next : exitCode.then(() => next));
     const answer = JSON.parse(line.value ?? "{}");
+    this.firstHeld = answer.first_held ?? undefined;
+    this.keepsLock = Boolean(answer.keeps_lock);
+    if (answer.answer === "again") throw new Again(answer);
+    if (answer.answer === "release") return this.release().then(() => this.ask("released"));
     if (answer.answer && answer.answer !== "failed") return answer;
     const reason = answer.reason ?? "dotfill ended without an answer; repeat the command";
     const result = { id: null, outcome: answer.outcome ?? "failed", reason, each: [] };
@@ -50,4 +72,4 @@ class Session {
   }
 }
 
-module.exports = { Session };
+module.exports = { Again, Session };

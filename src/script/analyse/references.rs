@@ -66,6 +66,14 @@ pub(super) fn cascading_children(
     if kind != "table" || !statement.foreign_keys || statement.temporary == Temporary::Target {
         return Ok(Vec::new());
     }
+    children_with_actions(scratch, name)
+}
+
+/// The other tables that refer to table `name` with an `ON DELETE` action.
+pub(crate) fn children_with_actions(
+    scratch: &Connection,
+    name: &str,
+) -> Result<Vec<String>, DbError> {
     let mut keys = references_to(scratch, name)?;
     keys.retain(|key| {
         key.on_delete != foreign_keys::Action::Check && !key.child.eq_ignore_ascii_case(name)

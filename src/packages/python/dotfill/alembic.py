@@ -11,24 +11,30 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import sqlite3
 import threading
 from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
 from typing import Any
 
 from alembic import context as environment
-from sqlalchemy import event
+from alembic import op
+from sqlalchemy import event, text
 from sqlalchemy.engine import Engine
 
-from ._adapter import Attempt, Bypassed, Session, is_ours, log, path_of, query, quote, session
+from ._adapter import Again, Session, is_ours, log, path_of, query, quote, session, source_of
+from ._attempt import Attempt
 from ._caller import ignores_result, may_catch_error
 from ._commands import Option
+from ._direct import IMPLICIT_BEGIN
+from ._each import WHOLE_ROWS, run_loop
 
-__all__ = ["install"]
+__all__ = ["each", "install"]
 
 WRITERS = ("sqlalchemy.engine.base.execute", "sqlalchemy.engine.base.exec_driver_sql")
-#: The `sqlite3` module begins a transaction before these, unless its `isolation_level` is None.
-IMPLICIT_BEGIN = ("INSERT", "UPDATE", "DELETE", "REPLACE")
+CONTROL = "transaction_control"
+EACH_EXAMPLE = "dotfill.alembic.each(sa.select(table), function)"
+
+current_attempt: ContextVar[Attempt | None] = ContextVar("current_attempt", default=None)
 
 
 def install(**options: Option) -> None:
@@ -40,10 +46,42 @@ def install(**options: Option) -> None:
     def run_migrations(**arguments: Any) -> None:
         context = current.get_context()
         hide_our_tables(context.opts)
-        with online(context, options):
-            type(current).run_migrations(current, **arguments)
+        run_online(context, options, functools.partial(type(current).run_migrations, current, **arguments))
 
     current.run_migrations = run_migrations
+
+
+def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = False) -> None:
+    """Calls `function` with each row of a `select(..)`, or each object of a `session.query(..)`, in batches.
+
+    Every batch is committed; after a failure, the same command continues. With `repeatable`, rows that the
+    application writes behind the loop are visited again. See `dotfill guide loops`.
+    """
+    orm = getattr(query, "session", None)
+    select = query.statement if orm else query
+    if not hasattr(select, "get_final_froms") or not select.get_final_froms():
+        raise TypeError("each takes a query of a table, such as sa.select(table) or session.query(Model)")
+    if select._has_row_limiting_clause or select._group_by_clauses or select._distinct:
+        raise ValueError(WHOLE_ROWS)
+
+    def visit(condition: str | None) -> int:
+        batch = query.where(text(condition.replace(":", r"\:"))) if condition else query
+        rows = (batch if orm else op.get_bind().execute(batch)).all()
+        for row in rows:
+            function(row)
+        if orm:
+            orm.flush()
+            orm.expire_all()
+        return len(rows)
+
+    source = select.get_final_froms()[0]
+    while hasattr(source, "left"):
+        source = source.left
+    if orm:
+        orm.flush()
+        orm.expire_all()
+    table = getattr(source, "element", source).name
+    run_loop(current_attempt.get(), visit, {"table": table, "alias": source.name, "repeatable": repeatable})
 
 
 def hide_our_tables(opts: dict[str, Any]) -> None:
@@ -54,12 +92,10 @@ def hide_our_tables(opts: dict[str, Any]) -> None:
     )
 
 
-@contextlib.contextmanager
-def online(context: Any, options: Mapping[str, Option]) -> Iterator[None]:
+def run_online(context: Any, options: Mapping[str, Option], run: Callable[[], None]) -> None:
     only_reads = context.opts.get("dont_mutate") or "revision_context" in context.opts
     if context.as_sql or context.dialect.name != "sqlite" or only_reads:
-        yield
-        return
+        return run()
     # The usual env.py calls `fileConfig`, which disables every logger that exists by then.
     log.disabled = False
     transaction = Transaction(context.connection)
@@ -71,21 +107,8 @@ def online(context: Any, options: Mapping[str, Option]) -> Iterator[None]:
                 "dotfill: the revisions run under the write lock, because the caller has begun their transaction; "
                 "connect with `engine.connect()`, and let `context.begin_transaction()` begin it"
             )
-        yield
-        return
-    with contextlib.ExitStack() as stack:
-        with transaction.suspended():
-            started = stack.enter_context(session(path, context.version_table, options))
-        if started.is_new:
-            yield
-            return
-        revisions = Revisions(context, started, transaction)
-        with revisions.attached():
-            yield
-        if "destination_rev" in context.opts and not (revisions.has_run and driver.in_transaction):
-            # What is still unfinished belongs to a revision that has been withdrawn.
-            with transaction.suspended():
-                started.abandon()
+        return run()
+    return Revisions(context, transaction, path, options).run_all(run)
 
 
 class Transaction:
@@ -99,8 +122,7 @@ class Transaction:
 
     def suspend(self) -> None:
         self.was_open = self.driver.in_transaction
-        if self.was_open:
-            query(self.dbapi, "COMMIT")
+        self.release()
 
     def resume(self, begin: str = "BEGIN IMMEDIATE") -> None:
         """Opens it again if it was open. `begin` is used unless an event of the caller begins it."""
@@ -110,9 +132,8 @@ class Transaction:
                 query(self.dbapi, begin)
 
     def release(self) -> None:
-        """Ends one that has only read."""
         if self.driver.in_transaction:
-            query(self.dbapi, "ROLLBACK")
+            query(self.dbapi, "COMMIT")
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
@@ -131,10 +152,19 @@ class Transaction:
 class Revisions:
     """Runs the steps of one command, and offers the statements of Alembic's connection."""
 
-    def __init__(self, context: Any, session: Session, transaction: Transaction) -> None:
-        self.context, self.session, self.transaction = context, session, transaction
+    def __init__(self, context: Any, transaction: Transaction, path: str, options: Mapping[str, Option]) -> None:
+        self.context, self.transaction, self.path, self.options = context, transaction, path, options
+        self.stack = contextlib.ExitStack()
+        self.session: Session
+        self.steps: list[Any] | None = None
+        self.position = 0
+        #: The attempt whose transaction Alembic ends next, and whether it has begun that of the next revision.
+        self.ending: Attempt | None = None
+        self.has_inherited_lock = False
+        #: The user's `on_version_apply`, and its arguments for each step that has not taken effect yet.
+        self.callbacks = context.on_version_apply_callbacks
+        self.unreported: dict[int, dict[str, Any]] = {}
         self.thread = threading.current_thread()
-        self.has_run = False
         self.heads: list[str] = []
         self.attempt: Attempt | None = None
         #: Whether a transaction would be open without dotfill.
@@ -146,32 +176,77 @@ class Revisions:
         #: The statements on Alembic's history, once the revision's function has returned.
         self.history: list[Any] | None = None
 
-    @contextlib.contextmanager
-    def attached(self) -> Iterator[None]:
+    def run_all(self, run: Callable[[], None]) -> None:
+        with self.stack:
+            self.attach()
+            while True:
+                try:
+                    run()
+                    break
+                except Again as again:
+                    if again.settings and self.has_inherited_lock:
+                        self.transaction.release()
+                    self.position = again.rewind(self.transaction.dbapi)
+
+            is_uncommitted = self.steps and self.transaction.driver.in_transaction and not self.session.has_looped
+            if "destination_rev" in self.context.opts and not self.session.is_new and not is_uncommitted:
+                # What is still unfinished belongs to a revision that has been withdrawn.
+                with self.transaction.suspended():
+                    self.session.abandon()
+
+    def start_session(self, steps: list[Any]) -> None:
         context = self.context
-        steps, callbacks = context._migrations_fn, context.on_version_apply_callbacks
+        is_shared = context.impl.transactional_ddl and not context._transaction_per_migration
+        hello = {
+            "history_tables": [context.version_table],
+            "migrations": [source_of(step.migration_fn) for step in steps if not step.info.is_stamp],
+            "one_transaction": bool(is_shared or context._in_external_transaction),
+            "each_example": EACH_EXAMPLE,
+        }
+        with self.transaction.suspended():
+            self.session = self.stack.enter_context(session(self.path, hello, self.transaction.release, self.options))
+
+    def attach(self) -> None:
+        context, stack = self.context, self.stack
+        find_steps = context._migrations_fn
         listeners: list[tuple[Any, str, Callable[..., object]]] = [
             (Engine, "do_execute", lambda cursor, sql, row, running: self.intercept(cursor, sql, [row], running)),
             (Engine, "do_execute_no_params", lambda cursor, sql, running: self.intercept(cursor, sql, [()], running)),
             (Engine, "do_executemany", self.intercept),
-            (context.connection, "commit", lambda _: self.leave("it commits the transaction itself")),
-            (context.connection, "rollback", lambda _: self.leave("it rolls the transaction back itself")),
+            (context.connection, "commit", lambda _: self.leave("it commits the transaction itself", CONTROL)),
+            (context.connection, "rollback", lambda _: self.leave("it rolls the transaction back itself", CONTROL)),
         ]
 
-        def wrapped_steps(heads: Any, *arguments: Any) -> Iterator[Any]:
+        def wrapped_steps(heads: Any, *arguments: Any) -> list[Any]:
             self.heads = list(heads)
-            return map(self.wrap, steps(heads, *arguments))
+            if self.steps is None:
+                steps = list(find_steps(heads, *arguments))
+                self.start_session(steps)
+                self.steps = steps if self.session.is_new else [self.wrap(step) for step in steps]
+            return self.steps[self.position :]
 
-        with contextlib.ExitStack() as stack:
-            for listener in listeners:
-                event.listen(*listener)
-                stack.callback(event.remove, *listener)
-            stack.callback(vars(context).update, _migrations_fn=steps, on_version_apply_callbacks=callbacks)
-            stack.callback(delattr, context.impl, "_exec")
-            context._migrations_fn = wrapped_steps
-            context.on_version_apply_callbacks = (self.end, *callbacks)
-            context.impl._exec = functools.partial(self.operate, context.impl._exec)
-            yield
+        for listener in listeners:
+            event.listen(*listener)
+            stack.callback(event.remove, *listener)
+        stack.callback(vars(context).update, _migrations_fn=find_steps, on_version_apply_callbacks=self.callbacks)
+        stack.callback(delattr, context.impl, "_exec")
+        context._migrations_fn = wrapped_steps
+        context.on_version_apply_callbacks = (self.end,)
+        context.impl._exec = functools.partial(self.operate, context.impl._exec)
+
+        # An event of the caller that sends BEGIN would fail inside a transaction.
+        if self.transaction.begins_before("UPDATE") and not context.connection.dispatch.begin:
+            dialect = context.connection.dialect
+            for name, verb in (("do_commit", "COMMIT"), ("do_rollback", "ROLLBACK")):
+                setattr(dialect, name, functools.partial(self.end_transaction, verb, getattr(dialect, name)))
+                stack.callback(delattr, dialect, name)
+
+    def end_transaction(self, verb: str, original: Callable[[Any], None], pooled: Any) -> None:
+        is_ours = getattr(pooled, "dbapi_connection", None) is self.transaction.dbapi
+        if is_ours and self.ending and self.ending.pass_lock_on(verb):
+            self.ending, self.has_inherited_lock = None, True
+        else:
+            original(pooled)
 
     def wrap(self, step: Any) -> Any:
         function, info = step.migration_fn, step.info
@@ -180,48 +255,61 @@ class Revisions:
 
         @functools.wraps(function)
         def run(**arguments: Any) -> None:
-            call = functools.partial(function, **arguments)
-            is_first, self.has_run = not self.has_run, True
-            if is_offline and not is_first:
-                call()
-                return
-            try:
-                self.run(name, call, is_offline)
-            except Bypassed:
-                call()
+            self.run(name, functools.partial(function, **arguments), is_offline)
 
         step.migration_fn = run
         return step
 
     def run(self, name: str, call: Callable[[], None], is_offline: bool) -> None:
         transaction = self.transaction
-        transaction.suspend()
-        self.in_transaction = transaction.was_open
-        self.attempt = attempt = Attempt(self.session, name, transaction.dbapi, self.resume, transaction.release)
+        is_early, self.has_inherited_lock = self.has_inherited_lock, False
+        self.in_transaction = transaction.was_open = transaction.driver.in_transaction and not is_early
+        if not (self.session.keeps_lock or is_offline and self.position > 0):
+            transaction.release()
+
+        # aiosqlite keeps the connection in an attribute.
+        connections = transaction.dbapi, getattr(transaction.driver, "_conn", transaction.driver)
+        self.attempt = attempt = Attempt(self.session, name, self.position, connections, self.resume)
+        attempt.recorded_if, attempt.direct.may_begin_early = self.recorded_if(), transaction.begins_before("UPDATE")
+        self.ending, attempt.direct.has_begun_early = attempt, is_early
+        token = current_attempt.set(attempt)
         try:
             attempt.start(is_offline)
-            # aiosqlite keeps the connection in an attribute.
-            driver = getattr(transaction.driver, "_conn", transaction.driver)
             if not attempt.earlier.get("is_recorded"):
-                with attempt.guarding(driver if is_usable(driver) else None):
+                with attempt.guarding(self.in_transaction):
                     call()
         except BaseException:
             self.attempt = None
+            attempt.stop()
             transaction.resume("BEGIN")
             raise
+        finally:
+            current_attempt.reset(token)
         self.history = []
 
-    def end(self, heads: Any, **_: object) -> None:
-        attempt, history, heads_before = self.attempt, self.history, self.heads
-        self.attempt, self.history, self.heads = None, None, list(heads)
-        if attempt is None or history is None:
-            return
+    def recorded_if(self) -> str:
+        table = self.context.impl.dialect.identifier_preparer.format_table(self.context._version)
+        same = f"total(version_num IN ({', '.join(map(quote, sorted(self.heads)))}))"
+        counts = f"SELECT count(*) AS n, {same} AS same FROM {table}"
+        return f"SELECT 1 FROM ({counts}) WHERE n <> same OR n <> {len(self.heads)}"
+
+    def end(self, **arguments: Any) -> None:
+        attempt, history = self.attempt, self.history
+        self.attempt, self.history, self.heads = None, None, list(arguments["heads"])
+        if attempt and history is not None:
+            self.record(attempt, history)
+
+        self.unreported[self.position] = arguments
+        self.position += 1
+        for position in range(min(self.unreported), self.session.count_applied(self.position)):
+            applied = self.unreported.pop(position)
+            for callback in self.callbacks:
+                callback(**applied)
+
+    def record(self, attempt: Attempt, history: list[Any]) -> None:
         impl = self.context.impl
-        table = impl.dialect.identifier_preparer.format_table(self.context._version)
-        same = f"total(version_num IN ({', '.join(map(quote, heads_before))}))"
-        changed = f"SELECT 1 FROM (SELECT count(*) AS n, {same} AS same FROM {table}) WHERE n <> same OR n <> "
         try:
-            is_done = attempt.commit([literal_sql(one, impl) for one in history], f"{changed}{len(heads_before)}")
+            is_done = attempt.commit([literal_sql(one, impl) for one in history])
             # The caller's transaction outlasts the revision, and the driver would have begun it for the history.
             self.transaction.was_open |= is_done and self.transaction.begins_before("UPDATE")
         finally:
@@ -236,9 +324,9 @@ class Revisions:
         finally:
             self.is_resuming = False
 
-    def leave(self, reason: str) -> None:
-        if self.attempt and self.attempt.is_online:
-            self.attempt.leave(reason)
+    def leave(self, reason: str, remedy: str = "separate") -> None:
+        if self.attempt:
+            self.attempt.leave(reason, remedy)
 
     def operate(self, execute: Callable[..., object], statement: Any, *arguments: object, **options: object) -> object:
         if self.history is not None:
@@ -254,11 +342,14 @@ class Revisions:
     def intercept(self, cursor: Any, sql: str, rows: Any, running: Any) -> bool:
         """Returns True if SQLAlchemy must not execute the statement."""
         attempt = self.attempt
-        if not attempt or not attempt.is_online or self.is_resuming or running is None:
+        if not attempt or self.is_resuming or running is None:
             return False
         if running.root_connection.connection.dbapi_connection is not self.transaction.dbapi:
             if running.dialect.name == "sqlite" and threading.current_thread() is self.thread:
                 self.leave("it uses a second connection")
+            return False
+        if attempt.is_direct:
+            attempt.watch(sql)
             return False
         self.in_transaction |= self.transaction.begins_before(sql)
         is_ignored = self.is_operation or ignores_result(WRITERS)
@@ -269,15 +360,6 @@ class Revisions:
         with attempt.trusted():
             cursor.execute(*([instead] if instead else [sql, rows[0]]))
         return True
-
-
-def is_usable(driver: Any) -> bool:
-    """Whether this thread can call `driver`, which is not so if it belongs to aiosqlite's."""
-    try:
-        driver.cursor().close()
-    except sqlite3.ProgrammingError:
-        return False
-    return True
 
 
 def literal_sql(statement: Any, impl: Any) -> str:

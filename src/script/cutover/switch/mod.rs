@@ -75,6 +75,11 @@ fn try_switch(
         if !catch_up.last_round(conn)? {
             return Ok(false);
         }
+        crate::job::precondition::check(
+            conn,
+            file.migration.id.as_str(),
+            &options.sql.preconditions,
+        )?;
         let mut switch = |ledger: &mut Ledger| {
             let mut switch = Switch::new(conn, tables, file, &mut running);
             switch.now = instant::is_compared(file.steps).then(|| read_clock(0));

@@ -13,44 +13,80 @@ from django.conf import settings
 from django.core.management import CommandError
 from django.db.migrations.executor import MigrationExecutor
 
-from .._adapter import Session, path_of, session
-from .._functions import Functions
+from .._adapter import Again, Session, path_of, session
 from .._results import Error
-from .migration import OnlineMigration, functions_of
+from .migration import OnlineMigration
+from .plan import code_of, functions_of
+
+EACH_EXAMPLE = "dotfill.django.each(Model.objects.all(), function)"
 
 
 def install() -> None:
-    if hasattr(MigrationExecutor, "dotfill_session"):
+    if hasattr(MigrationExecutor, "dotfill_command"):
         return
-    MigrationExecutor.dotfill_session = None
+    MigrationExecutor.dotfill_command = None
     for name, wrapper in (("migrate", migrate), ("apply_migration", apply), ("unapply_migration", unapply)):
         setattr(MigrationExecutor, name, functools.partialmethod(wrapper, getattr(MigrationExecutor, name)))
 
 
-def migrate(executor: Any, original: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+def migrate(
+    executor: Any,
+    original: Callable[..., Any],
+    targets: Any,
+    plan: Any = None,
+    state: Any = None,
+    fake: bool = False,
+    fake_initial: bool = False,
+) -> Any:
+    run = functools.partial(original, executor, targets, plan, state, fake, fake_initial)
     connection = executor.connection
     is_free = connection.vendor == "sqlite" and not connection.in_atomic_block and connection.get_autocommit()
     if not is_free or not path_of(connection.connection):
-        return original(executor, *arguments, **options)
+        return run()
+
+    steps = [] if fake else in_order(executor, executor.migration_plan(targets) if plan is None else plan)
     try:
-        with start(executor) as started:
-            if started.is_new:
-                return original(executor, *arguments, **options)
-            executor.dotfill_session = started
-            state = original(executor, *arguments, **options)
-            # What is still unfinished belongs to a migration that has been withdrawn.
-            started.abandon()
-            return state
+        with functions_of([migration for migration, _ in steps]) as functions:
+            with start(executor, steps, functions) as started:
+                if started.is_new:
+                    return run()
+                executor.dotfill_command = Command(started, executor.progress_callback or (lambda *_: None))
+                state = run()
+                # What is still unfinished belongs to a migration that has been withdrawn.
+                started.abandon()
+                return state
     except Error as error:
         raise CommandError(f"dotfill: {error}", returncode=error.exit_code) from None
     finally:
-        executor.dotfill_session = None
+        executor.dotfill_command = None
+        # The lock may have been passed on to a migration that has not run.
+        if connection.connection and connection.connection.in_transaction and not connection.in_atomic_block:
+            connection.connection.rollback()
+            connection.enable_constraint_checking()
 
 
-def start(executor: Any, functions: Functions = ()) -> contextlib.AbstractContextManager[Session]:
-    executor.connection.ensure_connection()
-    history = executor.recorder.Migration._meta.db_table
-    return session(path_of(executor.connection.connection), history, getattr(settings, "DOTFILL", {}), functions)
+def in_order(executor: Any, plan: Any) -> list[tuple[Any, bool]]:
+    """Django applies migrations in the order of its plan for an empty database."""
+    if len(plan) < 2 or plan[0][1]:
+        return list(plan)
+    planned = {migration for migration, _ in plan}
+    whole = executor.migration_plan(executor.loader.graph.leaf_nodes(), clean_start=True)
+    return [step for step in whole if step[0] in planned]
+
+
+def start(executor: Any, steps: list[tuple[Any, bool]], functions: Any) -> contextlib.AbstractContextManager[Session]:
+    connection = executor.connection
+    hello = {
+        "history_tables": [executor.recorder.Migration._meta.db_table],
+        "migrations": [code_of(*step) for step in steps],
+        "each_example": EACH_EXAMPLE,
+    }
+
+    def release() -> None:
+        if connection.connection:
+            connection.connection.commit()
+
+    return session(path_of(connection.connection), hello, release, getattr(settings, "DOTFILL", {}), functions)
 
 
 def apply(
@@ -61,21 +97,54 @@ def apply(
     fake: bool = False,
     fake_initial: bool = False,
 ) -> Any:
-    if executor.dotfill_session is None:
-        return original(executor, state, migration, fake=fake, fake_initial=fake_initial)
-    return run(OnlineMigration(executor, original, migration, "apply"), state, fake=fake, fake_initial=fake_initial)
+    options = {"fake": fake, "fake_initial": fake_initial}
+    if executor.dotfill_command is None:
+        return original(executor, state, migration, **options)
+    return executor.dotfill_command.run(OnlineMigration(executor, original, migration, "apply", options), state)
 
 
 def unapply(executor: Any, original: Callable[..., Any], state: Any, migration: Any, fake: bool = False) -> Any:
-    if executor.dotfill_session is None:
-        return original(executor, state, migration, fake=fake)
-    return run(OnlineMigration(executor, original, migration, "unapply"), state, fake=fake)
+    options = {"fake": fake}
+    if executor.dotfill_command is None:
+        return original(executor, state, migration, **options)
+    return executor.dotfill_command.run(OnlineMigration(executor, original, migration, "unapply", options), state)
 
 
-def run(online: OnlineMigration, state: Any, **options: bool) -> Any:
-    functions = None if options["fake"] else functions_of(online.migration)
-    if not functions:
-        return online.run(online.executor.dotfill_session, state, options)
-    # dotfill starts its workers once for each process.
-    with start(online.executor, functions) as own:
-        return online.run(own, state, options)
+class Command:
+    """The migrations of one command. Django reports each as applied only when it has taken effect."""
+
+    def __init__(self, session: Session, report: Callable[..., None]) -> None:
+        self.session, self.report = session, report
+        self.migrations: list[OnlineMigration] = []
+        #: The project's state before each migration that may have to be repeated.
+        self.states: dict[int, Any] = {}
+        #: Each migration has two reports: its start, and its success.
+        self.reports = 0
+
+    def run(self, migration: OnlineMigration, state: Any) -> Any:
+        position = len(self.migrations)
+        self.migrations.append(migration)
+        self.states[position] = state.clone()
+
+        try:
+            while position < len(self.migrations):
+                self.report_up_to(position)
+                try:
+                    state = self.migrations[position].run(self.session, position, state)
+                    position += 1
+                except Again as again:
+                    position = again.rewind(migration.connection.connection)
+                if position < len(self.migrations):
+                    state = self.states[position].clone()
+        finally:
+            self.report_up_to(position)
+        return state
+
+    def report_up_to(self, ended: int) -> None:
+        while self.reports < min(2 * self.session.count_applied(ended) + 1, 2 * len(self.migrations)):
+            position, is_success = divmod(self.reports, 2)
+            online = self.migrations[position]
+            self.reports += 1
+            self.report(f"{online.action}_{'success' if is_success else 'start'}", online.migration, online.is_faked)
+            if is_success:
+                del self.states[position]

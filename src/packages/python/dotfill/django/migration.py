@@ -8,38 +8,28 @@ transaction is put off until the migration turns out to need Django's connection
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import functools
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, timezone
 from typing import Any
 
 from django.conf import settings
-from django.db import migrations
+from django.db import migrations, transaction
 
-from .._adapter import NOTHING, Attempt, Bypassed, Session, query, quote
+from .._adapter import NOTHING, Session, query, quote
+from .._attempt import Attempt
 from .._caller import ignores_result, may_catch_error
-from .._functions import Function
 from .._results import Blocked
-from .operations import Backfill
 
 UPDATE = ["django.db.models.query.update"]
 
 
-def leaves(operation: Any) -> list[Any]:
-    """The operations that act on the database for `operation`."""
-    if isinstance(operation, migrations.SeparateDatabaseAndState):
-        return [leaf for inner in operation.database_operations for leaf in leaves(inner)]
-    return [operation]
-
-
-def functions_of(migration: Any) -> dict[str, Function]:
-    """The functions of its backfills. A name with two meanings is left out, so only Django's connection has it."""
-    backfills = [leaf for one in migration.operations for leaf in leaves(one) if isinstance(leaf, Backfill)]
-    named = [pair for backfill in backfills for pair in backfill.functions.items()]
-    last = dict(named)
-    ambiguous = {name for name, function in named if last[name] is not function}
-    return {name: function for name, function in last.items() if name not in ambiguous}
+@functools.lru_cache(maxsize=64)
+def with_question_marks(sql: str) -> str:
+    return re.sub(r"%%|%(\(\w+\))?s", lambda found: "%" if found[0] == "%%" else "?", sql)
 
 
 class Step:
@@ -74,9 +64,11 @@ class Rows:
 
 
 class OnlineMigration:
-    def __init__(self, executor: Any, original: Callable[..., Any], migration: Any, action: str) -> None:
+    def __init__(
+        self, executor: Any, original: Callable[..., Any], migration: Any, action: str, options: Mapping[str, bool]
+    ) -> None:
         self.executor, self.original, self.migration, self.action = executor, original, migration, action
-        self.connection = executor.connection
+        self.connection, self.options, self.is_faked = executor.connection, options, options["fake"]
         self.name = f"{migration.app_label}.{migration.name}{' backwards' if action == 'unapply' else ''}"
         self.attempt: Attempt
         #: The executor that runs the migration. It loses its recorder once the history is written.
@@ -85,35 +77,25 @@ class OnlineMigration:
         self.begin_sql: str | None = None
         self.is_rehearsing = False
         self.is_recorded = False
+        #: Whether Django's final check of the foreign keys is needed.
+        self.checks_keys = True
         self.is_in_editor = False
         self.operation: str | None = None
         #: The operations that an earlier release has finished, and that this run has not passed yet.
         self.finished: list[str] = []
 
-    def run(self, session: Session, state: Any, options: Mapping[str, bool]) -> Any:
-        report = self.executor.progress_callback or (lambda *_: None)
-        report(f"{self.action}_start", self.migration, options["fake"])
-        is_offline = options["fake"] or not getattr(self.migration, "online", True)
-        # Only custom code can bypass Django's connection, and applying a migration changes the state.
-        kinds = [type(leaf) for one in self.migration.operations for leaf in leaves(one)]
-        has_code = any(kind is migrations.RunPython or not kind.__module__.startswith("django.") for kind in kinds)
-        before = state.clone() if has_code and not is_offline else state
-        try:
-            state, is_faked = self.run_once(session, state, options, is_offline)
-        except Bypassed:
-            state, is_faked = self.run_once(session, before, options, is_offline=True)
-        report(f"{self.action}_success", self.migration, is_faked)
-        return state
-
-    def run_once(self, session: Session, state: Any, options: Mapping[str, bool], is_offline: bool) -> tuple[Any, bool]:
-        """Returns the new state, and whether Django has only recorded the migration."""
+    def run(self, session: Session, position: int, state: Any) -> Any:
+        """Returns the new state."""
+        options, is_offline = self.options, not getattr(self.migration, "online", True)
         # A migration may have closed the connection.
         self.connection.ensure_connection()
         # Introspection would otherwise probe this in a transaction, in the middle of an operation.
         _ = self.connection.features.supports_json_field
         driver = self.connection.connection
-        self.attempt = Attempt(session, self.name, driver, self.begin, driver.rollback)
-        self.begin_sql, self.is_rehearsing = None, False
+        if options["fake"] or options.get("fake_initial") or not self.migration.atomic:
+            driver.commit()
+        self.attempt = Attempt(session, self.name, position, (driver, driver), self.begin)
+        self.begin_sql, self.is_rehearsing, self.is_recorded, self.checks_keys = None, False, False, True
         self.runner = copy.copy(self.executor)
         self.runner.progress_callback = None
         steps = copy.copy(self.migration)
@@ -121,37 +103,98 @@ class OnlineMigration:
         setattr(steps, self.action, functools.partial(self.migrate, getattr(steps, self.action), is_offline))
         if options["fake"] or options.get("fake_initial") and self.looks_applied(state):
             # A part that an earlier release has applied makes the tables exist too.
-            probe = Attempt(session, self.name, driver, lambda: None, lambda: None)
+            probe = Attempt(session, self.name, position, (driver, driver), lambda: None)
             probe.start(is_offline=True)
             if options["fake"] or not probe.earlier:
-                probe.commit([], "")
-                return self.original(self.runner, state, self.migration, **options), True
-        with self.connection.execute_wrapper(self.intercept):
-            return self.original(self.runner, state, steps), False
+                probe.commit([])
+                self.is_faked = True
+                return self.original(self.runner, state, self.migration, **options)
+        with self.connection.execute_wrapper(self.intercept), self.passing_lock_on():
+            return self.original(self.runner, state, steps)
+
+    @contextlib.contextmanager
+    def passing_lock_on(self) -> Iterator[None]:
+        """Keeps the application from writing between this migration and one that may remove what it has read."""
+        connection = self.connection
+
+        def end(verb: str, original: Callable[[], None]) -> None:
+            if connection.run_on_commit or not self.attempt.pass_lock_on(verb, ["PRAGMA foreign_keys = OFF"]):
+                original()
+            else:
+                # The driver is in that mode already, and would commit.
+                connection._set_autocommit = lambda _: None
+
+        # Backwards, Django writes its history after the transaction, in one of its own.
+        if self.action == "apply" and self.migration.atomic:
+            connection._commit = functools.partial(end, "COMMIT", connection._commit)
+            connection._rollback = functools.partial(end, "ROLLBACK", connection._rollback)
+        try:
+            yield
+        finally:
+            for name in ("_commit", "_rollback", "_set_autocommit"):
+                vars(connection).pop(name, None)
 
     def looks_applied(self, state: Any) -> bool:
         return bool(self.executor.detect_soft_applied(state.clone(), self.migration)[0])
 
     def migrate(self, act: Callable[..., Any], is_offline: bool, state: Any, editor: Any) -> Any:
         """Takes the place of `Migration.apply` or `unapply`, inside the schema editor."""
-        rows = self.history_rows(state)
         self.is_rehearsing = True
-        self.attempt.start(is_offline)
+        self.connection.dotfill_migration = self
+        try:
+            self.attempt.start(is_offline)
+            return self.rehearse(act, state, editor)
+        except BaseException:
+            # The editor rolls back only if its check of the keys raises nothing.
+            self.checks_keys = self.connection.needs_rollback = False
+            self.attempt.stop()
+            raise
+        finally:
+            self.connection.dotfill_migration = None
+
+    def rehearse(self, act: Callable[..., Any], state: Any, editor: Any) -> Any:
+        rows = self.history_rows(state)
+        self.attempt.recorded_if = self.recorded_if(rows)
         self.finished = self.attempt.earlier.get("operations", [])
         # Another process may have finished it since Django made its plan.
-        self.is_recorded = bool(query(self.connection.connection, self.recorded_if(rows)))
+        self.is_recorded = bool(query(self.connection.connection, self.attempt.recorded_if))
+
         editor.execute = functools.partial(self.execute_in_editor, editor.execute)
-        with self.attempt.guarding(self.connection.connection):
+        with self.attempt.guarding(in_transaction=self.begin_sql is not None):
             state = act(state, editor)
             self.refuse_if_changed()
-            while editor.deferred_sql and self.attempt.is_online:
+            while editor.deferred_sql:
                 editor.execute(editor.deferred_sql.pop(0), None)
+
         with self.connection.wrap_database_errors:
             history = [] if self.is_recorded else [self.history_sql(rows)]
-            self.is_recorded |= self.attempt.commit(history, self.recorded_if(rows), checks_foreign_keys=True)
+            self.is_recorded |= self.attempt.commit(history, checks_foreign_keys=True)
         if self.is_recorded:
+            # dotfill enforces the keys. A violation found now could not undo the migration.
+            self.checks_keys = False
             self.runner.recorder = Rows(self.executor.recorder)
         return state
+
+    @contextlib.contextmanager
+    def looping(self) -> Iterator[None]:
+        """Surrounds `each`, whose function has to find Django inside a transaction."""
+        self.checks_keys = True
+        with contextlib.ExitStack() as stack:
+            if not self.connection.in_atomic_block:
+                stack.callback(setattr, self, "begin_sql", None)
+                self.is_rehearsing = False
+                with self.attempt.trusted():
+                    stack.enter_context(transaction.atomic(self.connection.alias))
+                self.is_rehearsing = True
+            yield
+        self.checks_keys = not query(self.connection.connection, "PRAGMA foreign_keys")[0][0]
+
+    def stop_enforcing_keys(self) -> None:
+        """A loop enforces the foreign keys. What follows it needs them off, as in any migration."""
+        self.checks_keys = True
+        self.connection.connection.commit()
+        query(self.connection.connection, "PRAGMA foreign_keys = OFF")
+        self.begin()
 
     def perform(self, operation: Any, act: Callable[..., None], *arguments: Any) -> None:
         self.operation = operation.describe()
@@ -200,7 +243,8 @@ class OnlineMigration:
 
     def begin(self) -> None:
         if self.begin_sql:
-            query(self.connection.connection, self.begin_sql)
+            # Beside a writer, a deferred transaction that has read cannot wait for the write lock.
+            query(self.connection.connection, self.begin_sql if "EXCLUSIVE" in self.begin_sql else "BEGIN IMMEDIATE")
 
     def execute_in_editor(self, execute: Callable[..., None], *arguments: Any, **options: Any) -> None:
         self.is_in_editor = True
@@ -213,8 +257,12 @@ class OnlineMigration:
         instead = None
         if not self.is_rehearsing and sql.startswith("BEGIN"):
             self.begin_sql, instead = sql, NOTHING
-        elif self.is_recorded and sql == "PRAGMA foreign_key_check":
-            # dotfill has enforced the keys. A violation found now could not undo the migration.
+        elif self.attempt.is_direct:
+            if not self.checks_keys:
+                self.stop_enforcing_keys()
+            self.attempt.watch(sql if parameters is None else with_question_marks(sql))
+            return execute(sql, parameters, many, context)
+        elif not self.checks_keys and sql == "PRAGMA foreign_key_check":
             instead = NOTHING
         elif self.attempt.is_online:
             parameters = list(parameters) if many else parameters

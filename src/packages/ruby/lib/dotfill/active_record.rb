@@ -2,38 +2,80 @@
 
 require "dotfill/attempt"
 require "dotfill/session"
+require "dotfill/step"
 
 # The hooks in Active Record.
 module Dotfill
-  # The attempt that this thread is running.
-  def self.attempt = Thread.current.thread_variable_get(:dotfill_attempt)
-
   def self.ours?(name) = name.start_with?("_dotfill", "__dotfill")
 
   # Hands each migration of ActiveRecord::Migrator to an Attempt, where that is possible and useful.
   module Migrator
-    def migrate = with_dotfill { super }
+    def migrate = with_dotfill(runnable) { super }
 
-    def run = with_dotfill { super }
+    def run = with_dotfill([target].compact) { super }
 
-    def dotfill_abandon = with_dotfill { nil }
+    def dotfill_abandon = with_dotfill([]) { nil }
 
     private
 
-    def with_dotfill
+    def with_dotfill(planned)
       path = dotfill_path
       return yield unless path
 
-      Session.open(path, dotfill_history_tables) do |session|
+      table = dotfill_connection.quote_table_name(@schema_migration.table_name)
+      @dotfill_steps = planned.each_with_index.map do |migration, position|
+        Step.new(migration, @direction, table, position, position == planned.size - 1)
+      end
+      hello = { history_tables: dotfill_history_tables, migrations: @dotfill_steps.map(&:code) }
+      Session.open(path, { **hello, each_example: Loop::EXAMPLE }) do |session|
         next yield if session.new_database?
 
         @dotfill_session = session
         load_migrated
         # What is still unfinished afterwards belongs to a migration that has been withdrawn.
-        yield.tap { session.ask(:abandon) }
+        yield.tap { session.ask(:abandon) { dotfill_release } }
       ensure
+        dotfill_release
         @dotfill_session = nil
       end
+    end
+
+    # Ends a transaction that was begun for a migration that has not run.
+    def dotfill_release
+      @dotfill_driver.commit if @dotfill_driver && !@dotfill_driver.closed? && @dotfill_driver.transaction_active?
+    end
+
+    def dotfill_commit_callbacks?
+      transaction = dotfill_connection.current_transaction
+      transaction.instance_variable_get(:@callbacks).present? ||
+        transaction.try(:records).to_a.any? { |record| !record.try(:_commit_callbacks)&.empty? }
+    end
+
+    # Runs a migration, and earlier ones again if dotfill asks for that.
+    def execute_migration_in_transaction(migration)
+      position = last = dotfill_step(migration)&.position
+      return super unless position
+
+      while position <= last
+        begin
+          result = super(@dotfill_steps[position].migration)
+          position += 1
+        rescue Again => e
+          position = dotfill_rewind(e)
+        ensure
+          @dotfill_steps.take(@dotfill_session.first_held || position).each(&:announce)
+        end
+      end
+      result
+    end
+
+    # Forgets what the rehearsed migrations have told Active Record.
+    def dotfill_rewind(again)
+      again.settings.each { |sql| dotfill_connection.execute(sql) }
+      dotfill_connection.schema_cache.clear!
+      ActiveRecord::Base.descendants.select { |model| model.send(:schema_loaded?) }.each(&:reset_column_information)
+      load_migrated
+      again.position
     end
 
     def dotfill_connection
@@ -52,73 +94,107 @@ module Dotfill
       [@schema_migration.table_name, (@internal_metadata || ActiveRecord::InternalMetadata).table_name]
     end
 
-    def ddl_transaction(migration, &block)
-      return super unless @dotfill_session
+    def ddl_transaction(migration)
+      step = dotfill_step(migration)
+      return super unless step
 
-      attempt = dotfill_attempt_at(migration)
+      dotfill_attempt_at(step) do |attempt|
+        super(migration) do
+          dotfill_connection.materialize_transactions
+          attempt.rehearse(offline: step.offline?) do
+            attempt.leave("it calls disable_ddl_transaction!", :transaction_control) unless use_transaction?(migration)
+            yield
+          end
+        end
+      end
+    end
+
+    # Dotfill.each makes its own transactions, so disable_ddl_transaction! has no purpose beside it.
+    def use_transaction?(migration) = super || dotfill_step(migration)&.loops?
+
+    def dotfill_step(migration) = @dotfill_session && @dotfill_steps.find { |step| step.migration.equal?(migration) }
+
+    def dotfill_attempt_at(step)
+      @dotfill_driver = dotfill_connection.raw_connection
+      attempt = Attempt.new(@dotfill_session, @dotfill_driver, step.tap(&:start))
+      attempt.needs_results = step.needs_results?
+      dotfill_connection.enable_lazy_transactions!
       Thread.current.thread_variable_set(:dotfill_attempt, attempt)
       # Statements that were prepared before or during the attempt must not be used across its limits.
       dotfill_connection.clear_cache!
-      attempt.observe(offline: dotfill_offline?(migration)) { super(migration, &block) }
+      attempt.observe { yield attempt }
     ensure
       Thread.current.thread_variable_set(:dotfill_attempt, nil)
-      dotfill_connection.clear_cache! if attempt
-    end
-
-    def dotfill_attempt_at(migration)
-      driver = dotfill_connection.raw_connection
-      dotfill_connection.enable_lazy_transactions!
-      attempt = Attempt.new(@dotfill_session, driver, "#{migration.version} #{migration.name} #{@direction}")
-      path = migration.try(:filename) || Object.const_source_location(migration.name)&.first
-      attempt.needs_results = !path || File.binread(path).match?(/^[^#\n]*\b(rescue|suppress|affected_rows)\b/)
-      attempt
-    end
-
-    def dotfill_offline?(migration)
-      type = (migration.is_a?(ActiveRecord::MigrationProxy) ? migration.send(:migration) : migration).class
-      return true if type.const_defined?(:ONLINE, false) && !type::ONLINE
-      return false if use_transaction?(migration)
-
-      warn("dotfill: #{migration.name} runs on Active Record's own connection, because of disable_ddl_transaction!")
-      true
+      dotfill_connection.clear_cache!
     end
 
     def record_version_state_after_migrating(version)
-      return super unless Dotfill.attempt&.commit(*dotfill_history(version))
+      Dotfill.attempt&.has_callbacks = dotfill_commit_callbacks?
+      return super unless Dotfill.attempt&.commit
 
       down? ? migrated.delete(version) : migrated << version
-    end
-
-    # The statement that records a migration, and the query that finds it recorded.
-    def dotfill_history(version)
-      table = dotfill_connection.quote_table_name(@schema_migration.table_name)
-      row = "FROM #{table} WHERE version = '#{version.to_i}'"
-      return ["DELETE #{row}", "SELECT 1 WHERE NOT EXISTS (SELECT 1 #{row})"] if down?
-
-      ["INSERT INTO #{table} (version) VALUES ('#{version.to_i}')", "SELECT 1 #{row}"]
     end
   end
 
   # Since Rails 7, `db:prepare`, and `db:migrate` with several databases, skip a database that has nothing pending.
   # An attempt at a withdrawn migration is therefore rolled back while they list the pending ones.
+  #
+  # They also start a migrator for each single version. So that dependent migrations take effect together, the first
+  # one also runs the versions that directly follow for the same SQLite databases.
   module DatabaseTasks
     def db_configs_with_versions(...)
       Thread.current[:dotfill_is_planning] = true
-      super
+      super.tap { |versions| @dotfill_runs = dotfill_runs_of(versions) }
     ensure
       Thread.current[:dotfill_is_planning] = nil
+    end
+
+    ruby2_keywords def migrate(*arguments)
+      Thread.current[:dotfill_versions] = @dotfill_runs&.find { |run| run.first == arguments.first }
+      super
+    ensure
+      Thread.current[:dotfill_versions] = nil
+    end
+
+    private
+
+    def dotfill_runs_of(versions)
+      runs = versions.keys.sort.chunk_while { |version, following| versions[version] == versions[following] }
+      runs.select { |run| versions[run.first].all? { |database| database.adapter.include?("sqlite") } }
     end
   end
 
   # See DatabaseTasks.
   module MigrationContext
+    def migrate(target_version = nil, &filter)
+      return super unless filter && (versions = Thread.current[:dotfill_versions])
+
+      super(target_version) { |migration| filter.call(migration) || versions.include?(migration.version) }
+    end
+
     def pending_migration_versions
       super.tap { |versions| open.dotfill_abandon if versions.empty? && Thread.current[:dotfill_is_planning] }
     end
   end
 
-  # Names the operation that is running.
+  # Names the operation that is running, and says "migrated" only when the migration has taken effect.
   module Migration
+    def announce(message)
+      verb = Dotfill.attempt && message.to_s[/\A(migrated|reverted) \(/, 1]
+      return super unless verb
+
+      @dotfill_skips_line = true
+      Dotfill.attempt.step.on_effect do |seconds|
+        super(format("%<verb>s (%<seconds>.4fs)", verb: verb, seconds: seconds))
+        write
+      end
+    end
+
+    def write(...)
+      super unless @dotfill_skips_line
+      @dotfill_skips_line = false
+    end
+
     def say_with_time(message)
       outer = Dotfill.attempt&.operation
       Dotfill.attempt&.operation = message.to_s

@@ -1,5 +1,6 @@
 # frozen_string_literal: true
 
+require "dotfill/direct"
 require "dotfill/driver"
 
 module Dotfill
@@ -10,6 +11,7 @@ module Dotfill
     NOTHING = "SELECT 1 WHERE 0"
     # Active Record's statements for a transaction. Query log tags add a comment before or after each.
     CONTROL = %r{\A(?>/\*.*?\*/ )?(begin|commit|rollback)(?: \w+)? transaction(?> /\*.*?\*/)?\z}im
+    SAVEPOINT = %r{\A(?>/\*.*?\*/ )?(rollback to|release) savepoint}im
 
     # A statement that has not run yet. `changes` is set if it runs on the connection after all.
     Held = Struct.new(:sql, :parameters, :changes)
@@ -18,27 +20,70 @@ module Dotfill
     attr_accessor :operation
     # Whether the statements' errors or counts may be used in a way that a Count does not show.
     attr_accessor :needs_results
+    # An error that the migration must not rescue. Each later statement raises it again.
+    attr_accessor :failure
+    # Whether the block of Dotfill.each is running.
+    attr_accessor :looping
+    # Whether code runs after the commit, which may need the write lock.
+    attr_accessor :has_callbacks
+    attr_reader :session, :driver, :step
 
-    def initialize(session, driver, name)
+    def initialize(session, driver, step)
       @session = session
       @driver = driver.extend(Driver)
-      @name = name
+      @step = step
       @held = []
+      @direct = Direct.new
     end
 
-    # Runs the block with the connection's statements going to dotfill.
-    def observe(offline:)
-      answer = @session.ask(:begin, migration: @name, connection: description, offline: offline)
-      @is_online = answer["online"]
-      warn("dotfill: #{answer["warning"]}") if answer["warning"]
-      @driver.dotfill_attempt = self if @is_online
+    def online? = @state == :online
+
+    # Runs the block, in which Active Record opens and ends its transaction.
+    def observe
+      @state = :starting
+      @driver.dotfill_attempt = self
+      yield
+    ensure
+      @driver.dotfill_attempt = @state = nil
+    end
+
+    # Runs the migration's code, with the connection's statements going to dotfill.
+    def rehearse(offline:)
+      run("COMMIT") if @driver.transaction_active? && !@is_put_off
+      begin_transaction if @session.keeps_lock
+      facts = { position: step.position, offline: offline, locked: @driver.transaction_active? }
+      answer = ask(:begin, migration: step.name, connection: description, **facts)
+      @state = :online
+      continue_directly(answer) unless answer["online"]
       yield
     rescue StandardError
-      @session.ask(:abandon) if @is_online
+      raise @failure if @failure
+
+      ask(:abandon) if online?
       raise
     ensure
-      @is_online = false
-      @driver.dotfill_attempt = nil
+      @state = :ending
+    end
+
+    def ask(request, **members)
+      raise @failure if @failure
+
+      @session.ask(request, **members) { run("COMMIT") if @driver.transaction_active? }
+    rescue Again, Error => e
+      raise @failure = e
+    end
+
+    # Whether each execution of a statement has to go through #statement.
+    def intercepts?(sql) = @state != :direct || @failure || @direct.limited? || CONTROL.match?(sql.b)
+
+    # Precedes a statement that runs on the connection.
+    def watch(sql)
+      return unless @state == :direct
+      raise @failure if @failure
+
+      check_limit
+      report = @direct.report_of(sql)
+      ask(:watch, sql: report, in_transaction: @driver.transaction_active?) if report
     end
 
     def unobserved
@@ -51,7 +96,8 @@ module Dotfill
 
     # Returns the driver's statement that runs for `sql`.
     def statement(sql, values)
-      instead = control(sql) || (offer(sql, values) if @is_online)
+      instead = control(sql) || (offer(sql, values) if online?)
+      watch(sql) unless instead
       unobserved { instead ? @driver.prepare(instead) : bound(sql, values) }
     end
 
@@ -59,80 +105,52 @@ module Dotfill
     def counting
       before = @held.size
       count = yield
-      return count unless @is_online && @held.size > before
+      return count unless online? && @held.size > before
 
       held = @held.last
       Count.new do
-        leave("it uses the number of rows that a write has changed")
-        held.changes || raise(Error, "dotfill: #{@name} has run online, so that number of rows is not known")
+        leave("it uses the number of rows that a write has changed", :ignore_result)
+        held.changes || raise(Error, "dotfill: #{step.name} has run online, so that number of rows is not known")
       end
     end
 
-    # Returns whether the migration has taken effect. If not, Active Record has to record it itself.
-    def commit(history, recorded_if)
+    # Returns whether dotfill applies the migration. If not, Active Record has to record it itself.
+    def commit
       raise @failure if @failure
-      return false unless @is_online
 
-      @is_online = false
-      run("ROLLBACK") if @driver.transaction_active?
-      answer = @session.ask(:commit, history: [history], recorded_if: recorded_if, connection: description)
-      answer["answer"] == "done" ? answer["settings"].each { |sql| run(sql) } : continue_directly(answer)
-      answer["answer"] == "done"
+      if online?
+        history = { history: [step.history], recorded_if: step.recorded_if }
+        answer = ask(step.is_last ? :commit : :hold, connection: description, **history)
+        answer["answer"] == "direct" ? continue_directly(answer) : answer["settings"].each { |sql| run(sql) }
+      end
+      check_limit
+      online?.tap { @state = :ending }
     end
 
     # Continues on the connection, for a reason that dotfill cannot see.
-    def leave(reason)
-      continue_directly(@session.ask(:leave, reason: [operation, reason].compact.join(": "))) if @is_online
-    end
-
-    private
-
-    # Returns NOTHING for Active Record's control of a transaction that is not open.
-    def control(sql)
-      verb = sql.b[CONTROL, 1]&.downcase
-      if verb == "begin" && @is_online && !@is_put_off
-        @is_put_off = true
-        NOTHING
-      elsif verb && verb != "begin" && @is_put_off
-        @is_put_off = false
-        @driver.transaction_active? ? sql : NOTHING
-      end
-    end
-
-    def offer(sql, values)
-      return leave("a statement is not in UTF-8") unless (text = utf8(sql))
-
-      facts = { operation: operation, in_transaction: true, needs_result: needs_results == true }
-      answer = @session.ask(:offer, sql: text, parameters: encode(values), **facts)
-      case answer["answer"]
-      when "held" then @held << Held.new(sql, values)
-      when "error" then raise SQLite3::SQLException, answer["message"]
-      when "direct" then continue_directly(answer)
-      when "run" then begin_transaction if answer["reads_rows"]
-      end
-      answer["answer"] == "held" ? NOTHING : answer["sql"]
+    def leave(reason, remedy = :separate)
+      continue_directly(ask(:leave, reason: [operation, reason].compact.join(": "), remedy: remedy)) if online?
     end
 
     def continue_directly(answer)
       warn("dotfill: #{answer["warning"]}") if answer["warning"]
-      @is_online = false
       begin_transaction
-      @held.each do |held|
+      waiting = @held
+      stop_offering(answer["limit"]) if online?
+      watch("")
+      waiting.each do |held|
+        check_limit
         run(held.sql, held.parameters)
         held.changes = unobserved { @driver.changes }
       end
     rescue StandardError => e
-      # This is raised at a later statement than the one that has failed, where the migration must not rescue it.
-      @failure = e
-      raise
+      raise @failure = e
     end
 
-    def begin_transaction
-      run("BEGIN IMMEDIATE") if @is_put_off && !@driver.transaction_active?
-    end
-
-    def bound(sql, values)
-      @driver.prepare(sql).tap { |statement| statement.bind_params(*values) }
+    def stop_offering(limit = nil)
+      @state = :direct
+      @held = []
+      @direct = Direct.new(limit)
     end
 
     def run(sql, values = [])
@@ -146,6 +164,67 @@ module Dotfill
       run(@session.describe)
     rescue SQLite3::SQLException
       nil
+    end
+
+    private
+
+    def check_limit
+      reason = @direct.overdue(in_transaction: @driver.transaction_active?)
+      raise @failure = Error.new("dotfill: #{reason}", Direct::BLOCKED) if reason
+    end
+
+    # Returns what runs for Active Record's control of a transaction, which may not be open.
+    def control(sql)
+      return NOTHING if @failure && SAVEPOINT.match?(sql.b)
+      return unless (verb = sql.b[CONTROL, 1]&.downcase)
+
+      @is_put_off ||= @state == :starting
+      return NOTHING if @state == :starting
+      return finish(verb, sql) if @state == :ending || (@failure && verb == "rollback")
+
+      # The migration's own code ends the transaction, so the held statements have to run first.
+      leave("it controls the transaction", :transaction_control)
+      @is_put_off = false
+      nil
+    end
+
+    # Ends the migration's transaction. If the next migration needs the lock, it begins that one's at once.
+    def finish(verb, sql)
+      return verb == "begin" ? sql : NOTHING unless @driver.transaction_active?
+
+      continues = verb == "commit" ? !step.is_last && !has_callbacks : @failure.is_a?(Again)
+      return sql unless @state == :ending && continues && @session.keeps_lock
+
+      # A checkpoint would run in between, without the lock.
+      pages = run("PRAGMA wal_autocheckpoint").first.first
+      run("PRAGMA wal_autocheckpoint = 0")
+      unobserved { @driver.execute_batch2("#{verb}; BEGIN IMMEDIATE; PRAGMA wal_autocheckpoint = #{pages}") }
+      NOTHING
+    end
+
+    def offer(sql, values)
+      unless (text = utf8(sql))
+        leave("a statement is not in UTF-8")
+        return
+      end
+
+      facts = { operation: operation, in_transaction: true, needs_result: needs_results == true }
+      answer = ask(:offer, sql: text, parameters: encode(values), **facts)
+      case answer["answer"]
+      when "held" then @held << Held.new(sql, values)
+      when "error" then raise SQLite3::SQLException, answer["message"]
+      when "direct" then continue_directly(answer)
+      when "run" then begin_transaction if answer["reads_rows"]
+      end
+      answer["answer"] == "held" ? NOTHING : answer["sql"]
+    end
+
+    def begin_transaction
+      run("BEGIN IMMEDIATE") if @is_put_off && !@driver.transaction_active?
+    end
+
+    def bound(sql, values)
+      @driver.prepare(sql).tap { |statement| statement.bind_params(*values) }
     end
 
     def encode(values)

@@ -7,7 +7,10 @@ module Dotfill
     attr_accessor :dotfill_attempt
 
     def prepare(sql, *rest)
-      return super unless dotfill_attempt
+      unless dotfill_attempt&.intercepts?(sql)
+        dotfill_attempt&.watch(sql)
+        return super
+      end
 
       statement = Statement.new(dotfill_attempt, sql)
       return statement unless block_given?
@@ -19,22 +22,45 @@ module Dotfill
       end
     end
 
-    %i[execute_batch execute_batch2 last_insert_row_id].each do |name|
-      define_method(name) do |*arguments, &block|
+    %i[execute_batch execute_batch2].each do |name|
+      define_method(name) do |sql, *rest, &block|
         attempt = dotfill_attempt
-        return super(*arguments, &block) unless attempt
+        return super(sql, *rest, &block) unless attempt
 
-        attempt.leave(name == :last_insert_row_id ? "it needs the id of a new row" : "it runs a batch of statements")
-        attempt.unobserved { super(*arguments, &block) }
+        # Active Record ignores the result of a batch.
+        if caller(1, 1).first.include?("/active_record/")
+          dotfill_split(sql).each { |statement| prepare(statement, &:to_a) }
+          return []
+        end
+        attempt.leave("it runs a batch of statements", :one_statement)
+        attempt.watch(sql)
+        attempt.unobserved { super(sql, *rest, &block) }
       end
+    end
+
+    def last_insert_row_id
+      dotfill_attempt&.leave("it needs the id of a new row", :ignore_result)
+      super
     end
 
     %i[changes total_changes].each do |name|
       define_method(name) do
         # What Active Record makes of the count is a Count.
-        dotfill_attempt&.leave("it counts changed rows") unless caller(1, 1).first.include?("/active_record/")
+        if dotfill_attempt&.online? && !caller(1, 1).first.include?("/active_record/")
+          dotfill_attempt.leave("it counts changed rows", :ignore_result)
+        end
         super()
       end
+    end
+
+    private
+
+    # A semicolon may also be part of a text or of a trigger.
+    def dotfill_split(sql)
+      statements = sql.each_line(";").with_object([+""]) do |piece, found|
+        found << +"" if complete?(found.last << piece)
+      end
+      statements.grep_v(%r{\A(?>[\s;]+|/\*.*?\*/|--[^\n]*)*\z}m)
     end
   end
 
@@ -70,9 +96,9 @@ module Dotfill
       real.execute!(&block)
     end
 
-    # Active Record 6 asks before it binds, and reads the array only after it has the rows.
+    # Before version 8, Active Record asks before it binds, and reads the array only after it has the rows.
     def columns
-      @is_bound ? real.columns : @columns
+      @is_bound && @columns.empty? ? real.columns : @columns
     end
 
     def reset!
@@ -101,7 +127,10 @@ module Dotfill
     private
 
     def real
-      @real ||= @attempt.statement(@sql, @values).tap { |statement| @columns.replace(statement.columns) }
+      @real ||= @attempt.statement(@sql, @values).tap do |statement|
+        # Active Record freezes the array.
+        @columns = @columns.frozen? ? statement.columns.dup : @columns.replace(statement.columns)
+      end
     end
   end
 

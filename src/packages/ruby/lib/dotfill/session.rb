@@ -3,18 +3,33 @@
 require "json"
 
 module Dotfill
+  # Active Record has to repeat the migrations from `position`. None of them has changed anything.
+  class Again < Exception # rubocop:disable Lint/InheritException -- a migration's `rescue` must not see it
+    attr_reader :position, :settings
+
+    def initialize(answer)
+      super("dotfill starts this migration again")
+      @position, @settings = answer.values_at("position", "settings")
+    end
+  end
+
   # A running `dotfill adapter`. See `dotfill guide adapters`.
   class Session
-    PROTOCOL = 1
+    PROTOCOL = 2
 
-    def self.open(path, history_tables)
+    # The position of the first migration that is rehearsed and has not taken effect.
+    attr_reader :first_held
+    # Whether the next migration has to take the write lock as soon as it would without dotfill.
+    attr_reader :keeps_lock
+
+    def self.open(path, hello)
       words = [Dotfill.binary, "adapter", "--json", "--db=#{path}", *Dotfill.flags]
-      IO.popen(words, "r+", external_encoding: "UTF-8") { |pipe| yield new(pipe, history_tables) }
+      IO.popen(words, "r+", external_encoding: "UTF-8") { |pipe| yield new(pipe, hello) }
     end
 
-    def initialize(pipe, history_tables)
+    def initialize(pipe, hello)
       @pipe = pipe
-      @ready = ask(:hello, protocol: PROTOCOL, history_tables: history_tables)
+      @ready = ask(:hello, protocol: PROTOCOL, **hello)
     end
 
     # The query by which a connection describes itself.
@@ -23,8 +38,17 @@ module Dotfill
     # Whether the database has only Active Record's tables, so that no application can be using it.
     def new_database? = @ready["is_new"]
 
-    def ask(request, **members)
+    # The block commits the connection's transaction, when dotfill needs the write lock.
+    def ask(request, **members, &release)
       answer = JSON.parse(exchange(JSON.generate({ request: request, **members })) || "{}")
+      @first_held = answer.fetch("first_held", 0)
+      @keeps_lock = answer["keeps_lock"]
+      raise Again, answer if answer["answer"] == "again"
+
+      if answer["answer"] == "release"
+        release&.call
+        return ask(:released, &release)
+      end
       return answer unless answer.fetch("answer", "failed") == "failed"
 
       reason = answer["reason"] || "the program ended without an answer; repeat the command"

@@ -1,0 +1,146 @@
+//! `hello` and `begin`: what happens before the first statement of a command and of a migration.
+
+use std::collections::BTreeSet;
+
+use super::cause::Remedy;
+use super::connection::{Profile, describe};
+use super::protocol::{Answer, Begin, Fallback, Hello, VERSION};
+use super::rehearsal::Rehearsal;
+use super::scratch::{self, Scratch};
+use super::{Current, Flow, Reads, Session, State};
+use crate::cli::Failure;
+use crate::cli::earlier::adapters::{self as earlier, Earlier, FirstPart};
+use crate::cli::outcome::Outcome;
+use crate::db::schema::Objects;
+
+impl Session<'_> {
+    pub(super) fn greet(&mut self, hello: Hello) -> Result<Answer, Failure> {
+        let protocol = hello.protocol;
+        if !(1..=VERSION).contains(&protocol) {
+            return Err(Failure::refused(format!(
+                "the adapter speaks protocol {protocol}, and this dotfill speaks 1 to {VERSION}; install both from one release"
+            )));
+        }
+        if protocol == 1 && self.context.flag("together") {
+            return Err(Failure::refused(
+                "the option together needs protocol 2; upgrade the adapter",
+            ));
+        }
+
+        // SQLite creates the file with the first table.
+        let mut tables = Vec::<String>::new();
+        if !std::fs::metadata(&self.context.db).is_ok_and(|file| file.len() == 0) {
+            if let Some(known) = &hello.known_migrations {
+                self.attempts().abandon(|attempt| {
+                    attempt.is_running || attempt.migrations.iter().all(|name| known.contains(name))
+                })?;
+                self.tidy_loops()?;
+                self.warn_of_loops();
+            } else {
+                self.attempts().settle()?;
+                earlier::tidy(&self.context.db)?;
+                self.tidy_loops()?;
+            }
+            tables = Objects::tables(&self.attempts().reader()?).not_prefixed("sqlite_").names()?;
+        }
+
+        tables.retain(|table| !hello.history_tables.contains(table));
+        if !self.context.flag("drop-anyway") {
+            self.sources.tables = tables.iter().map(|name| name.to_ascii_lowercase()).collect();
+        }
+        self.hello = hello;
+        Ok(Answer::Ready { protocol, describe: describe(protocol), is_new: tables.is_empty() })
+    }
+
+    pub(super) fn begin(&mut self, request: Begin) -> Flow<Answer> {
+        let Begin { migration, position, connection, offline, locked } = request;
+        self.end_direct()?;
+        let previous = self.current.take().filter(|_| !self.held.is_empty());
+        if previous.is_none() {
+            // `abandon` has given these up.
+            self.held.clear();
+        }
+        self.check_no_other_loop(&migration, position)?;
+
+        let is_locked = locked && self.is_tidy;
+        let is_first = self.held.is_empty() && !is_locked;
+        let (stored, first_part) = if is_first { self.resume(&migration)? } else { (None, None) };
+        let is_recorded = stored.as_ref().is_some_and(|stored| stored.is_recorded);
+
+        let mut profile = Profile::read(connection, &self.context.functions)?;
+        let obstacle = profile.obstacle.take().map(|why| Remedy::Connection.because(why));
+        let (scratch, unchanged) = if let Some(previous) = previous {
+            self.continue_schema(previous)?
+        } else {
+            let definitions = match &first_part {
+                Some(part) => part.definitions(),
+                None if let Some(prefix) = self.stored_prefix(&migration) => {
+                    prefix.definitions.clone()
+                }
+                None if is_locked && !profile.definitions.is_empty() => {
+                    std::mem::take(&mut profile.definitions)
+                }
+                None => scratch::definitions(&self.attempts().reader()?)?,
+            };
+            (Scratch::new(&definitions, &self.context.functions)?, None)
+        };
+        let cause = self.forced.get(&migration).cloned().or(obstacle);
+        let online = !is_recorded && (first_part.is_some() || !offline && cause.is_none());
+        if offline {
+            self.check_may_run_apart(&migration, "because the framework runs it itself")?;
+        }
+
+        let mut rehearsal = Rehearsal::new(migration, scratch, profile, &self.context.db)?;
+        rehearsal.unchanged_by_earlier = unchanged;
+        self.current = Some(Current {
+            rehearsal,
+            position,
+            first_part,
+            forget_sql: stored.as_ref().map(|stored| stored.forget_sql.clone()),
+            state: State::Rehearsing,
+            reads: Reads::None,
+            limit: None,
+            loops: Vec::new(),
+            after_loop: None,
+        });
+        let cause = cause.filter(|_| !offline && !is_recorded);
+        let fallback = if online { Fallback::default() } else { self.fall_back(cause)? };
+        Ok(Answer::Begun { online, fallback, earlier: stored })
+    }
+
+    /// The schema as the held migrations leave it, and the tables that none of them changes.
+    fn continue_schema(&self, previous: Current) -> Flow<(Scratch, Option<BTreeSet<String>>)> {
+        if previous.state != State::Ended {
+            return Err(Failure::refused(
+                "send `hold`, `commit` or `abandon` before the next `begin`",
+            )
+            .into());
+        }
+        let Rehearsal { scratch, mut unchanged, unchanged_by_earlier, .. } = previous.rehearsal;
+        unchanged.retain(|name| {
+            unchanged_by_earlier.as_ref().is_none_or(|names| names.contains(name))
+                && !self.hello.history_tables.iter().any(|table| table.eq_ignore_ascii_case(name))
+        });
+        Ok((scratch, Some(unchanged)))
+    }
+
+    /// Keeps only the unfinished work that begins with `migration`. Returns what release 2026-12.3
+    /// has applied of it.
+    fn resume(&mut self, migration: &str) -> Result<(Option<Earlier>, Option<FirstPart>), Failure> {
+        self.tidy(|attempt| attempt.migrations[0] == migration)?;
+        self.resumed_members =
+            self.attempts().list()?.first().map_or(0, |kept| kept.migrations.len());
+
+        let attempts = self.attempts();
+        let conn = attempts.reader()?;
+        if let Some(id) = earlier::file_to_continue(&conn, migration)? {
+            match attempts.finish(&id) {
+                Err(failure) if failure.outcome == Outcome::Stopped => return Err(failure),
+                Err(_) => attempts.roll_back(&id)?,
+                Ok(()) => {}
+            }
+        }
+        let (stored, first_part) = earlier::progress(&conn, migration)?.unzip();
+        Ok((stored, first_part.flatten()))
+    }
+}

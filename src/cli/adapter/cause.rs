@@ -1,0 +1,80 @@
+//! Why the framework has to run a migration itself, and what the user can do about it.
+
+#[derive(Clone)]
+pub(super) struct Cause {
+    /// A clause that follows "because".
+    pub why: String,
+    pub remedy: Remedy,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Remedy {
+    Loop,
+    IgnoreResult,
+    Subquery,
+    /// As `Subquery`, for a result that has changed before the switch.
+    OutdatedRead,
+    LaterCommand,
+    OneStatement,
+    TransactionControl,
+    Function,
+    Connection,
+    ForeignKeys,
+    Plan,
+    EachFirst,
+    EachLast,
+    #[default]
+    #[serde(other)]
+    Separate,
+}
+
+impl Remedy {
+    pub fn because(self, why: impl Into<String>) -> Cause {
+        Cause { why: why.into(), remedy: self }
+    }
+}
+
+impl Cause {
+    /// "because ..; REMEDY". `each_example` is the adapter's way to write a loop, if it has one.
+    pub fn explain(&self, each_example: Option<&str>) -> String {
+        let why = &self.why;
+        let remedy = match (self.remedy, each_example) {
+            (Remedy::Loop, Some(example)) => {
+                return format!("because {why}; to run a loop in batches, write `{example}`");
+            }
+            (Remedy::Loop, None) => "write the loop as one UPDATE",
+            (Remedy::IgnoreResult, _) => {
+                "write it as a statement whose count, id and error the code does not use, or move it \
+                 into a migration of its own"
+            }
+            (Remedy::Subquery | Remedy::OutdatedRead, _) => {
+                "make the query a subquery of the write, or remove it"
+            }
+            (Remedy::LaterCommand, _) => {
+                "to stay online, remove the old data in a later deploy, when the application no \
+                 longer writes it"
+            }
+            (Remedy::OneStatement, _) => "execute one statement at a time",
+            (Remedy::TransactionControl, _) => {
+                "leave the transaction to the framework, and end the migration where it commits"
+            }
+            (Remedy::Function, _) => {
+                "use a built-in one, or give it to dotfill with the option functions or load_extension"
+            }
+            (Remedy::Connection, _) => "migrate on a connection without that difference",
+            (Remedy::ForeignKeys, _) => {
+                "correct what `PRAGMA foreign_key_check` reports, and write child rows explicitly"
+            }
+            (Remedy::Plan, _) => {
+                "`dotfill plan` on a file with its SQL shows what would run online"
+            }
+            (Remedy::EachFirst, _) => "move the changes before `each` into an earlier migration",
+            (Remedy::EachLast, _) => "move the changes after `each` into a later migration",
+            (Remedy::Separate, _) => {
+                "to keep its other operations online, move that part into a migration of its own"
+            }
+        };
+        format!("because {why}; {remedy}")
+    }
+}

@@ -1,0 +1,242 @@
+//! Leaves a migration to the framework, and follows the statements that it runs there.
+
+use std::time::Duration;
+
+use super::cause::{Cause, Remedy};
+use super::footprint::Footprint;
+use super::foresight::Code;
+use super::protocol::{Answer, Fallback, Leave, LockLimit};
+use super::queries::observe;
+use super::sources::Since;
+use super::{Flow, Interruption, Session, State, not_begun};
+use crate::cli::outcome::Outcome;
+use crate::cli::{Failure, units};
+use crate::db::quote::ident;
+use crate::db::{self, Sql};
+
+/// A statement that rewrites or indexes more rows than this per millisecond of `max_lock` is not
+/// started, because some drivers cannot interrupt it. It is a bound, not an estimate.
+const ROWS_PER_MS_MAX: u64 = 10_000;
+
+impl Session<'_> {
+    pub(super) fn direct(&mut self, cause: Option<Cause>) -> Flow<Answer> {
+        self.fall_back(cause).map(Answer::Direct)
+    }
+
+    pub(super) fn leave(&mut self, request: Leave) -> Flow<Answer> {
+        let rehearsal = &self.rehearsing()?.rehearsal;
+        let cause = rehearsal.refine(request.remedy).because(request.reason);
+        let name = rehearsal.migration.clone();
+        if !request.bypasses || self.hello.protocol == 1 {
+            return self.direct(Some(cause));
+        }
+        self.bypassing.insert(name.clone());
+        self.forced.insert(name, cause);
+        self.settle_held()?;
+        Err(Interruption::Again)
+    }
+
+    /// Ends the rehearsal. Without a `cause`, the user has asked for that, or nothing changes.
+    pub(super) fn fall_back(&mut self, cause: Option<Cause>) -> Flow<Fallback> {
+        self.check_no_prefix()?;
+        let current = self.current.as_ref().ok_or_else(not_begun)?;
+        let (name, footprint) = (current.rehearsal.migration.clone(), &current.rehearsal.footprint);
+        if let Some(cause) = &cause {
+            self.check_fallback(&name, cause, footprint)?;
+            if self.hello.protocol > 1 {
+                self.forced.insert(name.clone(), cause.clone());
+            }
+        }
+        if !self.held.is_empty() {
+            self.settle_held()?;
+            self.check_may_run_apart(&name, "because the framework runs it itself")?;
+        }
+        self.tidy(|_| false)?;
+        self.check_reads_are_current()?;
+
+        self.forced.remove(&name);
+        self.current()?.state = State::Direct;
+        self.note_unreported(cause.is_some())?;
+
+        let limit = cause.as_ref().and_then(|cause| self.lock_limit(&name, cause));
+        self.current()?.limit.clone_from(&limit);
+        // A migration that was held without a statement takes no lock worth a warning.
+        let warning =
+            cause.filter(|_| !self.empty.contains(&name)).map(|cause| self.warning(&name, &cause));
+        let may_stop =
+            (limit.is_some() || !self.sources.is_empty()) && !self.bypassing.contains(&name);
+        Ok(Fallback { warning, limit, may_stop })
+    }
+
+    /// Accounts for the statements of a direct migration that the adapter will not report.
+    fn note_unreported(&mut self, has_work: bool) -> Flow<()> {
+        let rehearsal = &mut self.current.as_mut().ok_or_else(not_begun)?.rehearsal;
+        if self.bypassing.contains(&rehearsal.migration) {
+            rehearsal.footprint.note_unseen(&rehearsal.scratch, &self.sources.tables);
+        } else if self.hello.protocol == 1 && has_work {
+            rehearsal.footprint.assume_writes();
+        }
+        if self.hello.protocol == 1 {
+            self.watch("", true)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn warning(&self, name: &str, cause: &Cause) -> String {
+        let cause = self.explain(cause);
+        format!("{name} runs on the framework's own connection, under the write lock, {cause}")
+    }
+
+    /// Ends the wait of the held migrations, because the current one needs their result. They run
+    /// online, unless that would let the application write a column that is about to be removed.
+    pub(super) fn settle_held(&mut self) -> Flow<()> {
+        if self.held.is_empty() {
+            return Ok(());
+        }
+        let current = self.current.as_ref().ok_or_else(not_begun)?;
+        let name = &current.rehearsal.migration;
+        self.check_may_run_apart(name, "because it needs the result of the migrations before it")?;
+
+        let ahead = self.hello.migrations.iter().skip(current.position);
+        let ahead: Vec<_> = ahead.map(|text| Code::new(text)).collect();
+        let held = self.held.iter().flat_map(|member| self.sources.exposed_by(&member.footprint));
+        let locked = self.sources.locked().map(|(_, column)| column.clone());
+        let endangered = held.chain(locked).find(|column| {
+            current.rehearsal.footprint.removed.contains(column)
+                || ahead.iter().any(|code| code.may_remove(column))
+        });
+        let Some(column) = endangered else { return self.apply_earlier() };
+
+        let why = format!(
+            "this command reads {column} and then seems to remove it, and {name} cannot share a \
+             cut-over with the migrations before it"
+        );
+        Err(self.start_again(self.held.len(), &Remedy::LaterCommand.because(why)))
+    }
+
+    /// Refuses a migration that takes effect by itself and at once, if the options exclude that.
+    pub(super) fn check_may_run_apart(&self, name: &str, because: &str) -> Result<(), Failure> {
+        let (option, what) = match () {
+            () if self.hello.protocol == 1 => return Ok(()),
+            () if self.context.flag("together") && self.hello.migrations.len() > 1 => {
+                ("together", "take effect together with the other migrations")
+            }
+            // Applying the held migrations prepares them, and ends the command.
+            () if self.context.flag("prepare") && self.held.is_empty() => {
+                ("prepare", "be prepared")
+            }
+            () => return Ok(()),
+        };
+        Err(blocked(format!(
+            "{name} cannot {what}, {because}. It is not applied; to apply it as it is, leave out \
+             the option {option}"
+        )))
+    }
+
+    /// Refuses a fallback that the options exclude, or that would itself lose rows.
+    pub(super) fn check_fallback(
+        &self,
+        name: &str,
+        cause: &Cause,
+        footprint: &Footprint,
+    ) -> Result<(), Failure> {
+        self.check_may_run_apart(name, &self.explain(cause))?;
+        if let Some(limit) = self.lock_limit(name, cause).filter(|limit| limit.ms == 0) {
+            return Err(blocked(limit.reason));
+        }
+
+        // These migrations would keep the children if they ran alone, or at a quieter moment.
+        let protects_writes = matches!(cause.remedy, Remedy::LaterCommand | Remedy::OutdatedRead);
+        let mut children = footprint.cascades.intersection(&self.sources.tables);
+        match children.find(|child| protects_writes && self.has_rows(child, 0) != Some(false)) {
+            None => Ok(()),
+            Some(child) => Err(blocked(format!(
+                "{name} is not applied: the framework's DROP TABLE would cascade to the rows of \
+                 {child}, and the framework has to run it {}",
+                self.explain(cause)
+            ))),
+        }
+    }
+
+    pub(super) fn lock_limit(&self, name: &str, cause: &Cause) -> Option<LockLimit> {
+        let sql = crate::cli::script::options(self.context);
+        let given = sql.max_lock.filter(|_| self.hello.protocol > 1)?;
+        let limit = if given.is_zero() { Duration::ZERO } else { sql.statement_lock() };
+        let reason = format!(
+            "{name} is not applied: it needs the write lock for longer than max_lock ({}), {}. A \
+             higher max_lock lets it run as it is",
+            units::duration(given),
+            self.explain(cause)
+        );
+        Some(LockLimit { ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX), reason })
+    }
+
+    /// Whether a table has more than `count` rows. The framework's lock may keep that unknown.
+    fn has_rows(&self, table: &str, count: u64) -> Option<bool> {
+        let sql = format!("SELECT 1 FROM {} LIMIT 1 OFFSET {count}", ident(table));
+        observe(&self.context.db)?.has("count rows", &sql, []).ok()
+    }
+
+    fn explain(&self, cause: &Cause) -> String {
+        cause.explain(self.hello.each_example.as_deref())
+    }
+
+    /// Notes a statement that the framework is about to run, and stops one that would lose writes.
+    /// The first is empty, and precedes the held statements.
+    pub(super) fn watch(&mut self, sql: &str, in_transaction: bool) -> Flow<Answer> {
+        let current = self.current.as_mut().filter(|current| current.state == State::Direct);
+        let current = current.ok_or_else(not_begun)?;
+        current.rehearsal.follow(sql, in_transaction);
+        let (name, footprint) = (&current.rehearsal.migration, &mut current.rehearsal.footprint);
+
+        // Without a WAL, the framework's writes may lock readers out. Protocol 1 reports none.
+        let is_last_chance = self.hello.protocol == 1 || !db::is_in_wal_mode(&self.context.db);
+        self.sources.stop_watching(
+            |table| is_last_chance || footprint.changed.contains(table),
+            |digest| observe(&self.context.db).is_some_and(|conn| digest.holds(&conn)),
+        );
+        self.sources.check(name, footprint)?;
+
+        for child in std::mem::take(&mut footprint.cascades) {
+            log::warn!(
+                "{name} drops a table on the framework's connection with foreign keys on, so SQLite \
+                 deletes or changes the rows of {child} that refer to it, as it does without dotfill"
+            );
+        }
+        let rewritten = std::mem::take(&mut footprint.rewritten);
+        if let Some(LockLimit { ms, reason }) = current.limit.clone()
+            && rewritten
+                .iter()
+                .any(|table| self.has_rows(table, ms.saturating_mul(ROWS_PER_MS_MAX)) == Some(true))
+        {
+            return Err(blocked(reason).into());
+        }
+        Ok(Answer::Run { reads_rows: false })
+    }
+
+    /// Records the sources of the current migration if the framework has run it.
+    pub(super) fn end_direct(&mut self) -> Result<(), Failure> {
+        if let Some(current) = self.current.take_if(|current| current.state == State::Direct) {
+            let rehearsal = current.rehearsal;
+            self.sources.add(&rehearsal.migration, &rehearsal.footprint, |_| Since::Locked);
+        }
+        if self.hello.protocol == 1 {
+            self.sources.watch(&self.attempts().reader()?);
+        }
+        Ok(())
+    }
+
+    /// Whether the next migration begins under the framework's lock, as it would without dotfill.
+    pub(super) fn keeps_lock(&self) -> bool {
+        let direct = self.current.iter().filter(|current| current.state == State::Direct);
+        let mut exposed =
+            direct.flat_map(|current| self.sources.exposed_by(&current.rehearsal.footprint));
+        !self.forced.is_empty()
+            || self.sources.locked().next().is_some()
+            || exposed.next().is_some()
+    }
+}
+
+pub(super) fn blocked(message: String) -> Failure {
+    Failure::new(Outcome::Blocked, message)
+}

@@ -1,0 +1,155 @@
+//! One or more migrations as a single file of the engine, with messages in the framework's terms.
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use super::attempts::Attempts;
+use super::file::id_for;
+use super::member::Member;
+use super::sources::{Since, Sources};
+use crate::api::engine::{self, RunError, RunOptions, RunReport};
+use crate::cli::{Context, Failure, watch};
+use crate::job::monitor::{Monitor, Progress};
+use crate::migration::script::group::Joining;
+use crate::migration::{Migration, MigrationId};
+use crate::script::history;
+
+pub(super) struct Group<'m> {
+    pub members: &'m [Member],
+    pub name: String,
+    migration: Migration,
+}
+
+impl<'m> Group<'m> {
+    /// `None` if no member has a statement.
+    pub fn new(members: &'m [Member]) -> Result<Option<Self>, Failure> {
+        let migration = match members {
+            _ if !members.iter().any(|member| member.has_work) => return Ok(None),
+            [only] => only.migration.clone(),
+            _ => {
+                let ids: String = members.iter().map(|member| member.file.id()).collect();
+                let id =
+                    MigrationId::new(&id_for(&members[0].name, &ids)).map_err(Failure::refused)?;
+                let files: Vec<_> = members.iter().map(|member| &member.migration).collect();
+                Migration::group(id, &files, Joining::Anonymous)?
+            }
+        };
+        let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+        Ok(Some(Self { members, name: names.join(" + "), migration }))
+    }
+
+    pub fn id(&self) -> &str {
+        self.migration.id.as_str()
+    }
+
+    /// Runs the group, and updates `sources` right after its switch. The inner error is the engine's.
+    pub fn run(
+        &self,
+        context: &Context,
+        options: &RunOptions,
+        sources: Option<&mut Sources>,
+    ) -> Result<Result<RunReport, RunError>, Failure> {
+        let sources = sources.filter(|sources| {
+            !options.sql.preconditions.is_empty()
+                || self
+                    .members
+                    .iter()
+                    .any(|member| !sources.exposed_by(&member.footprint).is_empty())
+        });
+        let reader = sources.is_some().then(|| Attempts(context).reader()).transpose()?;
+        let sources = reader.zip(sources);
+
+        watch::beside(Some(self.id()), &named_context(context, &self.name), |monitor| {
+            let observer = Observer {
+                group: self,
+                monitor,
+                sources: Mutex::new(sources),
+                promises: Mutex::default(),
+            };
+            let ran = engine::run(&context.db, &self.migration, options, &observer);
+            observer.commit(true);
+            if ran.is_ok() {
+                observer.promises.lock().iter().for_each(|promise| monitor.warn(promise));
+            }
+            Ok(ran)
+        })
+    }
+
+    pub fn failed_member(&self, error: &RunError) -> usize {
+        crate::script::group::failed_member(&self.migration, error).unwrap_or(0)
+    }
+
+    pub fn translate(&self, message: &str) -> String {
+        let message = self.migration.with_member_lines(message);
+        let message =
+            self.members.iter().fold(message, |text, member| member.file.translate(&text));
+        message.replace(&format!("migration {}", self.id()), &self.name)
+    }
+
+    /// As [`Self::translate`], for a sentence that has named one member already.
+    pub fn translate_clause(&self, message: &str) -> String {
+        match self.members {
+            [only] => only.file.translate_clause(message),
+            _ => format!("its group cannot run online ({})", self.translate(message)),
+        }
+    }
+
+    pub fn named(&self, failure: Failure) -> Failure {
+        let message = self.translate(&failure.message);
+        let is_named = self.members.iter().any(|member| message.starts_with(&member.name));
+        let message = if is_named { message } else { format!("{}: {message}", self.name) };
+        Failure { message, ..failure }
+    }
+}
+
+/// A context whose progress begins with `name`.
+pub(super) fn named_context(context: &Context, name: &str) -> Context {
+    let mut context = context.clone();
+    context.part.name = Some(name.to_owned());
+    context
+}
+
+struct Observer<'a> {
+    group: &'a Group<'a>,
+    monitor: &'a dyn Monitor,
+    /// Until the switch.
+    sources: Mutex<Option<(Connection, &'a mut Sources)>>,
+    /// Warnings that are untrue if the framework runs the migration after all.
+    promises: Mutex<Vec<String>>,
+}
+
+impl Monitor for Observer<'_> {
+    fn progress(&self, progress: &Progress) {
+        self.monitor.progress(progress);
+    }
+
+    fn note(&self, message: &str) {
+        self.monitor.note(&self.group.translate(message));
+    }
+
+    fn warn(&self, message: &str) {
+        let message = self.group.translate(message);
+        if message.contains("dotfill keeps the rows") {
+            self.promises.lock().push(message);
+        } else {
+            self.monitor.warn(&message);
+        }
+    }
+
+    /// Takes the digests at once, because the application writes while the former rows are removed.
+    fn commit(&self, done: bool) {
+        let switched = self.sources.lock().take_if(|(conn, _)| {
+            done && history::is_written(conn, self.group.id()).unwrap_or(false)
+        });
+        let Some((conn, sources)) = switched else { return };
+
+        for Member { name, footprint, .. } in self.group.members {
+            sources.stop_watching(
+                |table| footprint.changed.contains(table),
+                |digest| !digest.has_failed(),
+            );
+            sources.add(name, footprint, |_| Since::Locked);
+        }
+        sources.watch(&conn);
+    }
+}

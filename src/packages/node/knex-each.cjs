@@ -1,0 +1,118 @@
+// Runs the batches of `each`, which dotfill chooses. knex.d.cts documents it.
+"use strict";
+
+const { batches } = require("./knex-connection.cjs");
+
+/** @typedef {(row: any) => unknown} Visit */
+
+/**
+ * @param {any} query
+ * @param {Visit} visit
+ * @param {{ repeatable?: boolean }} options
+ */
+async function each(query, visit, { repeatable = false } = {}) {
+  const names = tableOf(query);
+  const attempt = batches.get(query.client.config)?.attempt;
+  if (!attempt || attempt.loop === "running") return void (await visitAll(query, visit));
+  if (!attempt.transaction.exists) {
+    throw new Error("dotfill: each() needs the migration's connection; export `config = { transaction: true }`");
+  }
+
+  const facts = { connection: await attempt.describe(), checks_foreign_keys: attempt.checksForeignKeys };
+  const request = { ...names, ...facts, repeatable, recorded_if: attempt.step.recordedIf };
+  let answer = await attempt.inTurn(() => attempt.ask("each", request));
+  if (answer.answer === "direct") {
+    await attempt.continueDirectly(answer);
+    return void (await visitAll(query, visit));
+  }
+
+  Object.assign(attempt, { isOnline: false, held: [], limit: undefined, loop: "running", shapes: new Set() });
+  const restricted = restrict(query, answer.condition);
+  const next = async () => attempt.ask("next", await runBatch(attempt, answer, () => visitAll(restricted.clone(), visit)));
+
+  // A power cut loses a batch together with its cursor, so only the last has to wait for the disk.
+  const [{ synchronous }] = await attempt.transaction.rows("PRAGMA synchronous");
+  await attempt.transaction.rows(`PRAGMA synchronous = ${Math.min(Number(synchronous), 1)}`);
+  try {
+    while (!answer.is_last) answer = await next();
+  } finally {
+    await attempt.transaction.rows(`PRAGMA synchronous = ${synchronous}`);
+  }
+  answer = await next();
+
+  Object.assign(attempt, { loop: "done", limit: answer.limit, shapes: new Set() });
+  attempt.transaction.openedAt = performance.now();
+}
+
+/**
+ * @param {any} query
+ * @param {Visit} visit
+ * @returns {Promise<number>}
+ */
+async function visitAll(query, visit) {
+  const rows = await query;
+  for (const row of rows) await visit(row);
+  return rows.length;
+}
+
+/**
+ * @param {import("./knex-attempt.cjs").Attempt} attempt
+ * @param {{ before: string[], count: string, report: string, after: string[], is_last: boolean }} batch
+ * @param {() => Promise<number>} visitRows
+ */
+async function runBatch(attempt, batch, visitRows) {
+  const { transaction } = attempt;
+  try {
+    await (batch.is_last ? attempt.begin() : transaction.rows("BEGIN IMMEDIATE"));
+    const began = performance.now();
+    for (const sql of batch.before) await transaction.rows(sql);
+    const rows = await visitRows();
+    await attempt.last;
+    if (attempt.failure) throw attempt.failure;
+
+    await transaction.rows(batch.count, [rows]);
+    const [{ report }] = await transaction.rows(batch.report);
+    const microseconds = Math.round((performance.now() - began) * 1000);
+    for (const sql of batch.is_last ? batch.after : [...batch.after, "COMMIT"]) await transaction.rows(sql);
+    return { rows, report, microseconds };
+  } catch (error) {
+    attempt.failure ??= error;
+    transaction.isOpen = false;
+    // SQLite may have rolled back already, and the answer to `abandon` only says that the loop is unfinished.
+    await transaction.rows("ROLLBACK").catch(() => {});
+    await attempt.session.ask("abandon").catch(() => {});
+    throw error;
+  }
+}
+
+/**
+ * The table of a query, and what the query calls it.
+ * @param {any} query
+ */
+function tableOf(query) {
+  const { table: from, limit, offset } = query?._single ?? {};
+  const names = typeof from === "string" ? from.trim().split(/\s+as\s+/i) : (Object.entries(from ?? {})[0] ?? []).reverse();
+  if (typeof names[0] !== "string" || !["select", "pluck"].includes(query._method)) {
+    throw new TypeError('dotfill: each() takes a query of one table that is not awaited yet, such as knex("items")');
+  }
+  const combines = (/** @type {any} */ part) => ["group", "union"].includes(part.grouping) || part.distinct || part.type === "aggregate";
+  if (limit !== undefined || offset || query._statements.some(combines)) {
+    throw new TypeError("dotfill: each() runs its query once for every batch, so it cannot limit, group or combine rows; use where()");
+  }
+
+  const [table, alias] = names.map((name) => query.client.wrapIdentifier(name, query.queryContext()).slice(1, -1).replaceAll("``", "`"));
+  return { table, alias };
+}
+
+/**
+ * The query with one more condition. Its own go into parentheses, because they may have an `orWhere`.
+ * @param {any} query
+ * @param {string} condition
+ */
+function restrict(query, condition) {
+  const own = query._statements.filter((/** @type {any} */ part) => part.grouping === "where");
+  const grouped = query.clone().clearWhere().where((/** @type {any} */ inner) => void inner._statements.push(...own));
+  return grouped.whereRaw(condition);
+}
+
+module.exports = { each };

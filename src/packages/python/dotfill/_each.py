@@ -1,0 +1,78 @@
+"""Runs the batches of `each`, which dotfill chooses. See `dotfill guide loops`."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from ._adapter import query, text
+from ._attempt import Attempt
+from ._direct import Direct
+from ._results import Error
+
+WHOLE_ROWS = "each runs its query once for every batch, so the query cannot limit, group or combine rows; use a filter"
+
+
+def run_loop(
+    attempt: Attempt | None,
+    visit: Callable[[str | None], int],
+    request: Mapping[str, object],
+    settings: Sequence[str] = (),
+) -> None:
+    """`visit` calls the function for the rows that meet a condition, and counts them. `settings` precede batches."""
+    if attempt is None or attempt.is_looping:
+        visit(None)
+        return
+    answer = attempt.ask("each", recorded_if=attempt.recorded_if, connection=attempt.describe(), **request)
+    if answer["answer"] == "direct":
+        attempt.continue_directly(answer)
+        visit(None)
+        return
+
+    attempt.stop_offering()
+    attempt.direct.set_limit(None)
+    attempt.direct = Direct(attempt.connection, attempt.driver)
+    attempt.is_looping = attempt.session.has_looped = True
+    for setting in settings:
+        query(attempt.connection, setting)
+
+    # A power cut loses a batch together with its cursor, so only the last has to wait for the disk.
+    [(synchronous,)] = query(attempt.connection, "PRAGMA synchronous")
+    query(attempt.connection, f"PRAGMA synchronous = {min(synchronous, 1)}")
+    try:
+        while not answer["is_last"]:
+            answer = attempt.ask("next", **run_batch(attempt, answer, visit))
+    finally:
+        query(attempt.connection, f"PRAGMA synchronous = {synchronous}")
+    answer = attempt.ask("next", **run_batch(attempt, answer, visit))
+
+    attempt.is_looping, attempt.direct = False, Direct(attempt.connection, attempt.driver)
+    attempt.direct.set_limit(answer["limit"])
+
+
+def run_batch(attempt: Attempt, batch: Mapping[str, Any], visit: Callable[[str | None], int]) -> dict[str, object]:
+    connection = attempt.connection
+    try:
+        query(connection, "BEGIN IMMEDIATE")
+        began = time.monotonic()
+        for sql in batch["before"]:
+            query(connection, sql)
+        rows = visit(batch["condition"])
+        if attempt.failure:
+            raise attempt.failure
+
+        query(connection, batch["count"], [rows])
+        report = text(query(connection, batch["report"])[0][0])
+        microseconds = int((time.monotonic() - began) * 1e6)
+        for sql in batch["after"] + ([] if batch["is_last"] else ["COMMIT"]):
+            query(connection, sql)
+    except BaseException as error:
+        attempt.failure = error
+        if attempt.driver.in_transaction:
+            query(connection, "ROLLBACK")
+        with contextlib.suppress(Error):
+            attempt.session.abandon()
+        raise
+    return {"rows": rows, "report": report, "microseconds": microseconds}

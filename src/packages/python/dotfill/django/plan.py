@@ -1,0 +1,56 @@
+"""What dotfill needs to know of a command's migrations before they run."""
+
+# mypy: disable-error-code="import-not-found, import-untyped"
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+from django.db import migrations
+
+from .._adapter import SOURCE_LENGTH_MAX, source_of
+from .._functions import Function
+from .operations import Backfill
+
+
+def leaves(operations: list[Any]) -> Iterator[Any]:
+    """The operations that act on the database."""
+    for operation in operations:
+        if isinstance(operation, migrations.SeparateDatabaseAndState):
+            yield from leaves(operation.database_operations)
+        else:
+            yield operation
+
+
+def code_of(migration: Any, is_backwards: bool) -> str:
+    """A text that names what the migration removes."""
+    parts = []
+    for operation in leaves(migration.operations):
+        if isinstance(operation, migrations.RunPython):
+            parts.append(source_of(operation.reverse_code if is_backwards else operation.code))
+        elif isinstance(operation, migrations.RunSQL):
+            parts.append(str(operation.reverse_sql if is_backwards else operation.sql))
+        elif not is_backwards:
+            parts.append(operation.describe())
+        elif not operation.describe().startswith(("Remove", "Delete")):
+            parts.append(operation.describe().replace("Add ", "Remove ").replace("Create model", "Delete model"))
+    return "\n".join(parts)[:SOURCE_LENGTH_MAX]
+
+
+@contextlib.contextmanager
+def functions_of(planned: list[Any]) -> Iterator[dict[str, Function]]:
+    """The functions of all backfills. Until the block ends, one whose name is taken has an alias."""
+    backfills = [leaf for migration in planned for leaf in leaves(migration.operations) if isinstance(leaf, Backfill)]
+    functions: dict[str, Function] = {}
+    for number, backfill in enumerate(backfills):
+        for name, function in backfill.functions.items():
+            if functions.setdefault(name.lower(), function) is not function:
+                backfill.aliases[name.lower()] = alias = f"{name.lower()}__{number}"
+                functions[alias] = function
+    try:
+        yield functions
+    finally:
+        for backfill in backfills:
+            backfill.aliases.clear()

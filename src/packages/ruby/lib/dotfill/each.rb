@@ -1,0 +1,106 @@
+# frozen_string_literal: true
+
+# A loop over records that runs in batches. See `dotfill guide loops`.
+module Dotfill
+  # The attempt that this thread is running.
+  def self.attempt = Thread.current.thread_variable_get(:dotfill_attempt)
+
+  # Yields each record of a model or a relation. In a migration on SQLite, that happens in batches.
+  #
+  # Every batch is committed; after a failure, the same command continues. With `repeatable`, rows that the application
+  # writes behind the loop are visited again.
+  def self.each(scope, repeatable: false, &block)
+    relation = scope.all
+    raise ArgumentError, "Dotfill.each needs a block" unless block
+    if relation.limit_value || relation.offset_value || relation.group_values.any?
+      raise ArgumentError, "Dotfill.each runs its query once for every batch, so it cannot limit or group; use `where`"
+    end
+
+    relation.klass.connection_pool.with_connection do |connection|
+      Loop.new(attempt, connection, relation, block).run(repeatable)
+    end
+    nil
+  end
+
+  # Runs the batches of one Dotfill.each, which dotfill chooses.
+  class Loop
+    EXAMPLE = "Dotfill.each(Model.all) { |record| .. }"
+
+    def initialize(attempt, connection, relation, block)
+      @attempt = attempt
+      @connection = connection
+      @relation = relation
+      @block = block
+    end
+
+    def run(repeatable)
+      return run_plainly unless @attempt && !@attempt.looping && @connection.raw_connection.equal?(@attempt.driver)
+
+      @connection.enable_lazy_transactions!
+      # The block has to find Active Record inside a transaction, also after disable_ddl_transaction!.
+      @connection.transaction do
+        @connection.materialize_transactions
+        facts = { repeatable: repeatable, recorded_if: @attempt.step.recorded_if, connection: @attempt.description }
+        answer = @attempt.ask(:each, table: @relation.table_name, **facts)
+        next run_batches(answer) if answer["answer"] == "batch"
+
+        @attempt.continue_directly(answer)
+        run_plainly
+      end
+    end
+
+    private
+
+    def run_plainly = @relation.primary_key ? @relation.find_each(&@block) : @relation.each(&@block)
+
+    def run_batches(answer)
+      report_statements_anew(looping: true)
+      without_syncing { answer = @attempt.ask(:next, **run_batch(answer)) until answer["is_last"] }
+      answer = @attempt.ask(:next, **run_batch(answer))
+      report_statements_anew(looping: false, limit: answer["limit"])
+    end
+
+    # A power cut loses a batch together with its cursor, so only the last has to wait for the disk.
+    def without_syncing
+      synchronous = @attempt.run("PRAGMA synchronous").first.first
+      @attempt.run("PRAGMA synchronous = #{[synchronous, 1].min}")
+      yield
+    ensure
+      @attempt.run("PRAGMA synchronous = #{synchronous}") if synchronous
+    end
+
+    def report_statements_anew(looping:, limit: nil)
+      @attempt.looping = looping
+      @attempt.stop_offering(limit)
+      @connection.clear_cache!
+    end
+
+    def run_batch(batch)
+      @attempt.run("BEGIN IMMEDIATE")
+      began = now
+      batch["before"].each { |sql| @attempt.run(sql) }
+      records = @connection.uncached { @relation.where(batch["condition"]).to_a.each(&@block) }
+      raise @attempt.failure if @attempt.failure
+
+      @attempt.run(batch["count"], [records.size])
+      report = @attempt.run(batch["report"]).first.first
+      microseconds = now - began
+      [*batch["after"], *("COMMIT" unless batch["is_last"])].each { |sql| @attempt.run(sql) }
+      result = { rows: records.size, report: report, microseconds: microseconds }
+    rescue StandardError => e
+      raise @attempt.failure = e
+    ensure
+      give_up unless result
+    end
+
+    def give_up
+      @attempt.failure ||= Error.new("dotfill: the block of Dotfill.each was left early; use `next`, not `break`")
+      @attempt.run("ROLLBACK") if @attempt.driver.transaction_active?
+      @attempt.session.ask(:abandon)
+    rescue Error
+      # That answer only says that the loop is unfinished.
+    end
+
+    def now = Process.clock_gettime(Process::CLOCK_MONOTONIC, :microsecond)
+  end
+end

@@ -1,0 +1,138 @@
+"""What every adapter promises for several migrations, for code that reads rows, and for `each`."""
+
+import contextlib
+import json
+import sqlite3
+import threading
+
+from promise import LONG, ROWS, WARNING
+
+FILL = "UPDATE item SET name = upper(old)"
+OLD_VERSION = ["UPDATE item SET old = 'edited' WHERE id = 2", "INSERT INTO item (price, old) VALUES (1, 'new')"]
+
+
+def options(**flags):
+    return {"OPTIONS": json.dumps(flags)}
+
+
+class Deploys:
+    """Mixed into a scene of `Promise`, which also defines:
+
+    - `numbered(number, *operations)`, which writes a migration, and `sql(text)`, an operation;
+    - `LOOP`, `EACH`, `REPEATABLE`: loops that copy `old` to `name` in upper case. The first two also add 1 to `price`;
+    - `CLEAN`, which reads the highest id, and deletes the rows above it and row 1;
+    - `STOPPED`, `BLOCKED`: the framework's exit codes for these outcomes.
+    """
+
+    STOPPED = BLOCKED = 1
+
+    def __init_subclass__(cls, **more):
+        """What mostly tests dotfill's side of the protocol runs for one framework, except in a long run."""
+        super().__init_subclass__(**more)
+        if not LONG and cls.__name__ != "Django":
+            cls.test_together_applies_nothing_if_one_migration_fails = None
+            cls.test_a_row_behind_the_loop_stops_a_drop_unless_it_is_visited_again = None
+            cls.test_the_framework_runs_a_migration_whose_query_is_outdated = None
+
+    def deploy(self, *migrations):
+        for number, operation in enumerate(migrations, 2):
+            self.numbered(number, operation)
+
+    def write_both(self, *statements):
+        for db in ("online.db", "alone.db"):
+            for sql in statements:
+                self.rows(sql, db)
+
+    def shrink(self):
+        self.write_both("DELETE FROM item WHERE id > 300")
+
+    def test_a_fill_and_the_drop_of_its_source_are_prepared_and_switch_together(self):
+        self.deploy(self.sql(FILL), self.INDEX, self.REMOVE)
+        output = self.python(*self.UP, code=self.STOPPED, **options(prepare=True))
+        self.assertIn("prepared, and not applied", output)
+        self.assertNotRegex(output, r"\bOK\b|migrated \(")
+        self.assertEqual(self.dump("online.db", without="_dotfill*"), self.dump("alone.db"))
+
+        self.write_both(*OLD_VERSION)
+        self.assertNotRegex(self.both(*self.UP), f"{WARNING}|rolling back the")
+
+    def test_together_applies_nothing_if_one_migration_fails(self):
+        self.shrink()
+        self.deploy(self.INDEX, self.sql("UPDATE item SET id = 1"))
+        self.assertIn("UNIQUE", self.python(*self.UP, code=1, **options(together=True)))
+        self.assert_same_as_alone()
+
+    def test_the_drop_after_a_plain_loop_keeps_the_lock(self):
+        self.shrink()
+        self.deploy(self.LOOP, self.INDEX, self.REMOVE)
+        output = self.both(*self.UP)
+        self.assertEqual(output.count(WARNING), 3, output)
+        self.assertRegex(output, r"write `.*each\(")
+
+    def test_the_framework_runs_a_migration_whose_query_is_outdated(self):
+        self.write_both("CREATE TABLE gate AS SELECT 1 AS is_closed")
+        self.deploy(self.CLEAN)
+        process = self.start(*self.UP, **options(pause_when="SELECT is_closed FROM gate"))
+        self.wait_until("SELECT 1 FROM sqlite_master WHERE name = '_dotfill_lease'", process)
+        self.write_both(*OLD_VERSION, "UPDATE gate SET is_closed = 0")
+
+        self.assertIn("has changed rows since", self.finish(process))
+        self.assertEqual(self.rows("SELECT min(id), max(id) FROM item"), [(2, ROWS + 1)])
+
+    def test_max_lock_limits_a_fallback(self):
+        self.rows("INSERT INTO item (price, old) SELECT 0, 'a' FROM item, (SELECT 1 FROM item LIMIT 3)")
+        self.make_twin()
+        self.deploy(self.LOOP)
+        self.assertIn("longer than max_lock", self.python(*self.UP, code=self.BLOCKED, **options(max_lock="25ms")))
+        self.assert_same_as_alone()
+
+    @contextlib.contextmanager
+    def adding_to_prices(self, added):
+        done = threading.Event()
+
+        def write():
+            with contextlib.closing(sqlite3.connect(self.folder / "online.db", isolation_level=None, timeout=60)) as db:
+                while not added or not done.wait(0.005):
+                    added.append(len(added) * 7 % 300 + 1)
+                    db.execute("UPDATE item SET price = price + 1000 WHERE id = ?", added[-1:])
+
+        thread = threading.Thread(target=write)
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
+
+    def test_a_killed_loop_loses_no_write_and_visits_no_row_twice(self):
+        self.shrink()
+        self.rows("PRAGMA journal_mode = WAL")
+        self.numbered(2, self.INDEX, self.EACH)
+        added = []
+        process = self.start(*self.UP, **options(rows_per_second=40))
+        with self.adding_to_prices(added):
+            self.kill_when("SELECT 1 FROM item WHERE id = 9 AND name = old", process)
+        status = json.loads(self.python("-m", "dotfill", "status", "--json", "--db=online.db", code=4))
+        [(visited,)] = self.rows("SELECT count(*) FROM item WHERE name = old")
+        self.assertEqual(status["migrations"][0]["rows_passed"], visited)
+
+        process = self.start(*self.UP, **options(rows_per_second=100_000))
+        with self.adding_to_prices(added):
+            self.assertNotIn(WARNING, self.finish(process))
+        self.python(*self.UP, DB="alone.db")
+        with contextlib.closing(sqlite3.connect(self.folder / "alone.db")) as db, db:
+            db.executemany("UPDATE item SET price = price + 1000 WHERE id = ?", [[key] for key in added])
+        self.assert_same_as_alone()
+
+    def test_a_row_behind_the_loop_stops_a_drop_unless_it_is_visited_again(self):
+        self.shrink()
+        self.deploy(self.REPEATABLE, self.REMOVE)
+        self.python(*self.UP, code=self.STOPPED, **options(stage=10))
+        self.write_both(*OLD_VERSION)
+        self.copy("online.db", "half.db")
+        self.both(*self.UP)
+
+        self.deploy(self.EACH)
+        output = self.python(*self.UP, code=self.BLOCKED, DB="half.db")
+        self.assertRegex(output, r"(?s)keys: 2\).*would lose writes")
+        self.assertEqual(self.rows("SELECT old FROM item WHERE id = 2", "half.db"), [("edited",)])

@@ -1,0 +1,122 @@
+"""Conversations with `dotfill adapter` that no framework of the other tests has."""
+
+import contextlib
+import json
+import sqlite3
+import subprocess
+
+from scene import Scene
+
+FILL, DROP = "UPDATE goods SET cents = euros * 100", "ALTER TABLE goods DROP euros"
+
+
+class Protocol(Scene):
+    def setUp(self):
+        super().setUp()
+        self.db = sqlite3.connect(self.folder / "online.db", isolation_level=None, timeout=60)
+        self.enterContext(contextlib.closing(self.db)).executescript("""
+            PRAGMA journal_mode = WAL; CREATE TABLE history (name); CREATE TABLE goods (name, euros, cents);
+            INSERT INTO goods VALUES ('a', 1, NULL), ('b', 2, NULL)""")
+
+    def hello(self, protocol, **members):
+        words = ["dotfill", "adapter", f"--db={self.folder / 'online.db'}", "--batch-rows-max=2"]
+        self.process = self.enterContext(subprocess.Popen(words, stdin=-1, stdout=-1, text=True))
+        self.describe = self.ask("hello", protocol=protocol, history_tables=["history"], **members)["describe"]
+
+    def ask(self, request, **members):
+        print(json.dumps({"request": request, **members}), file=self.process.stdin, flush=True)
+        answer = json.loads(self.process.stdout.readline())
+        return self.ask("released") if answer["answer"] == "release" else answer
+
+    def begin(self, name, *statements, **members):
+        self.name = name
+        answer = self.ask("begin", migration=name, connection=self.rows(self.describe), **members)
+        for sql in statements:
+            answer = self.ask("offer", sql=sql, in_transaction=True, needs_result=False)
+        return answer
+
+    def end(self, request="commit"):
+        history = [f"INSERT INTO history VALUES ('{self.name}')"]
+        recorded_if = f"SELECT 1 FROM history WHERE name = '{self.name}'"
+        return self.ask(request, history=history, recorded_if=recorded_if, connection=self.rows(self.describe))
+
+    def fill_write_and_drop(self, write):
+        self.hello(1)
+        self.begin("fill", FILL)
+        self.assertEqual(self.end(), {"answer": "done", "settings": []})
+        self.begin("add", "INSERT INTO goods VALUES ('c', 3, 300)")
+        self.end()
+        self.rows(write)
+        self.begin("drop", DROP)
+        return self.end()
+
+    def test_protocol_1_stops_before_it_drops_an_unconverted_value(self):
+        self.assertEqual(self.fill_write_and_drop("UPDATE goods SET euros = 7")["exit_code"], 6)
+        self.assertEqual(self.rows("SELECT DISTINCT euros FROM goods"), [(7,)])
+
+    def test_protocol_1_drops_a_source_that_is_unchanged(self):
+        self.assertEqual(self.fill_write_and_drop("UPDATE goods SET name = 'x'")["answer"], "done")
+
+    def test_protocol_1_stops_a_write_after_an_outdated_read(self):
+        self.hello(1)
+        self.begin("clean", "SELECT max(euros) FROM goods", "DELETE FROM goods WHERE euros <> 2")
+        self.rows("UPDATE goods SET euros = 7")
+        self.assertEqual(self.end()["exit_code"], 6)
+        self.assertEqual(self.rows("SELECT count(*) FROM goods"), [(2,)])
+
+    def test_an_unforeseen_drop_on_the_frameworks_connection_is_stopped(self):
+        self.hello(2)
+        self.begin("fill", FILL)
+        self.assertEqual(self.end("hold")["first_held"], 0)
+        self.assertIsNone(self.begin("drop", position=1, offline=True)["first_held"])
+        self.rows("UPDATE goods SET euros = 7")
+        self.assertEqual(self.ask("watch", sql="ALTER TABLE goods DROP name", in_transaction=True)["answer"], "run")
+        self.assertEqual(self.ask("watch", sql=DROP, in_transaction=True)["exit_code"], 6)
+
+    def test_the_schema_is_answered_through_a_named_subquery_beside_a_temporary_table(self):
+        self.hello(2)
+        query = "WITH everything AS (SELECT name FROM sqlite_temp_master) SELECT name FROM everything"
+        self.assertEqual(self.begin("m", "CREATE TEMP TABLE copy (a)", query)["rows"], [["copy"]])
+        self.assertEqual(self.begin("m", "CREATE TEMP TABLE copy (a)", "SELECT a FROM copy")["answer"], "direct")
+
+    def test_a_fill_takes_the_lock_only_if_later_code_seems_to_remove_its_source(self):
+        removing = ["Remove field euros from good", "remove_column :goods, :euros", 'knex("goods").del()', DROP]
+        keeping = ["Remove field euros from shop", "remove_index :goods, :euros", "REFERENCES goods ON DELETE CASCADE"]
+        for number, code in enumerate(removing + keeping):
+            self.hello(2, migrations=["", "", code])
+            self.begin(f"fill {number}", FILL)
+            self.end("hold")
+            answer = self.begin("loop", position=1, offline=True)["answer"]
+            self.assertEqual(answer, "again" if code in removing else "begun", code)
+
+    def test_the_members_before_a_failing_one_are_applied(self):
+        self.hello(2)
+        for position, statements in enumerate([[FILL], []]):
+            self.begin(f"m{position}", *statements, position=position)
+            self.end("hold")
+        self.begin("bad", DROP, "CREATE UNIQUE INDEX one ON goods (cents > 0)", position=2)
+        self.assertRegex(self.end()["reason"], "^bad, `CREATE UNIQUE")
+        self.assertEqual(self.rows("SELECT * FROM history"), [("m0",), ("m1",)])
+
+    def test_a_loop_visits_each_row_once_although_keys_change(self):
+        self.db.execute("CREATE TABLE t (k1 TEXT, n INT, v, PRIMARY KEY (k1 COLLATE NOCASE DESC, n)) WITHOUT ROWID")
+        self.db.executemany("INSERT INTO t VALUES (?, ?, ?)", [("aBc'"[v % 4], v // 4, v) for v in range(12)])
+        self.hello(2)
+        self.begin("loop")
+        batch, visited = self.ask("each", table="t", recorded_if="SELECT 1 FROM history"), []
+        while batch["answer"] == "batch":
+            self.db.executescript(";".join(["BEGIN IMMEDIATE", *batch["before"]]))
+            values = [v for v, in self.db.execute(f"SELECT v FROM t WHERE {batch['condition']}")]
+            for value in values:
+                self.db.execute("UPDATE t SET k1 = 'z' || k1 WHERE v = ?", [value])
+                self.db.execute("INSERT INTO t VALUES ('y', ?, -1)", [value])
+            self.db.execute(batch["count"], [len(values)])
+            [(report,)] = self.db.execute(batch["report"])
+            for sql in [*batch["after"], "COMMIT"]:
+                self.db.execute(sql)
+            visited += values
+            batch = self.ask("next", rows=len(values), microseconds=1, report=report)
+        self.assertEqual((batch["answer"], sorted(visited)), ("done", list(range(12))))
+
+        self.hello(2)
+        self.assertIn("the loop of loop over t is unfinished", self.begin("other")["reason"])
