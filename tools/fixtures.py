@@ -31,6 +31,16 @@ WRITES = (
 )
 BOTH = [f"advance labels --alone --to read-new-write-{form}" for form in ("old", "both")]
 CLOSE = "advance labels --alone --to read-new-write-new"
+CANARY = [
+    "run labels.toml",
+    *BOTH,
+    f"{CLOSE} --object 1 --object 2",
+    "INSERT INTO label_adds VALUES (1, 'z', x'01');",
+]
+OBJECT_DATABASES = {
+    "set-named": CANARY,
+    "set-guarded": [*CANARY, "rollback labels --to read-new-write-both --keep-guards"],
+}
 READY = "--writers-on-new-form --old-clients-blocked --repair-tools-moved --snapshots-moved --dashboards-moved"
 
 
@@ -207,6 +217,8 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES | JOIN_DATABASES | REUSED_DATABASES
     if b"--together" in usage:
         databases |= GROUP_DATABASES
+    if b"--keep-guards" in subprocess.check_output([program, "rollback", "--help"]):
+        databases |= OBJECT_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

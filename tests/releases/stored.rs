@@ -165,6 +165,25 @@ fn a_closed_migration_is_forgotten() {
 }
 
 #[test]
+fn named_and_guarded_objects_keep_refusing_old_writes() {
+    for (name, want) in [("set-named", [true, true, false]), ("set-guarded", [true, false, false])] {
+        let scene = Scene::stored("2026-12.5", name);
+        scene.done("run labels");
+
+        let write = |id: i64| scene.conn().execute("UPDATE posts SET labels = '[7]' WHERE id = ?1", [id]);
+        assert_eq!([1, 2, 3].map(|id| write(id).is_err()), want, "{name}");
+    }
+}
+
+#[test]
+fn brief_reports_are_read() {
+    let status = Scene::stored("2026-12.5", "brief-reports").done("fleet status assignees");
+    let node = &status["nodes"][9];
+    assert!(node["mode"] == "compact-old" && node["phase"] == "closed", "{node}");
+    assert!(node["percent"] == 100 && node["rows"] == "equal", "{node}");
+}
+
+#[test]
 fn a_set_derives_what_was_noted_and_advances() {
     each(&["set-both", "set-cohort"], |scene| {
         scene.done("run labels");
