@@ -12,8 +12,9 @@ const MEASURED_NODES_MAX: u64 = 20;
 /// An order without its file and its nodes, and one name in its list of nodes.
 const ORDER_BYTES: u64 = 420;
 const NAME_BYTES: u64 = 12;
-/// Bytes of IP packets for each byte of values, relays included.
-const WIRE_FACTOR: u64 = 10;
+/// Bytes of IP packets for each byte of values. Relays raise that with each peer, up to a limit.
+const WIRE_FACTOR_PER_PEER: u64 = 2;
+const WIRE_FACTOR_MAX: u64 = 24;
 
 /// The orders of a migration, and what each member reports in answer to them.
 struct Exchange {
@@ -27,7 +28,7 @@ struct Exchange {
 const COLUMNS: Exchange =
     Exchange { orders: 2, records: 14, records_in_small_fleet: 21, value_bytes: 1900 };
 const SETS: Exchange =
-    Exchange { orders: 5, records: 28, records_in_small_fleet: 45, value_bytes: 5300 };
+    Exchange { orders: 5, records: 28, records_in_small_fleet: 41, value_bytes: 5300 };
 
 /// The estimate for a fleet.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -51,7 +52,8 @@ impl Traffic {
         let orders = exchange.orders * (ORDER_BYTES + migration.text.len() as u64);
         let each_member = exchange.value_bytes + exchange.orders * NAME_BYTES;
         let value_bytes = nodes.saturating_mul(each_member).saturating_add(orders);
-        let wire_bytes = value_bytes.saturating_mul(WIRE_FACTOR);
+        let wire_factor = nodes.saturating_sub(1).saturating_mul(WIRE_FACTOR_PER_PEER);
+        let wire_bytes = value_bytes.saturating_mul(wire_factor.min(WIRE_FACTOR_MAX));
 
         Self {
             change_records_per_node: nodes.saturating_mul(records).saturating_add(exchange.orders),
