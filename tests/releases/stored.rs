@@ -166,11 +166,13 @@ fn a_closed_migration_is_forgotten() {
 
 #[test]
 fn named_and_guarded_objects_keep_refusing_old_writes() {
-    for (name, want) in [("set-named", [true, true, false]), ("set-guarded", [true, false, false])] {
+    for (name, want) in [("set-named", [true, true, false]), ("set-guarded", [true, false, false])]
+    {
         let scene = Scene::stored("2026-12.5", name);
         scene.done("run labels");
 
-        let write = |id: i64| scene.conn().execute("UPDATE posts SET labels = '[7]' WHERE id = ?1", [id]);
+        let write =
+            |id: i64| scene.conn().execute("UPDATE posts SET labels = '[7]' WHERE id = ?1", [id]);
         assert_eq!([1, 2, 3].map(|id| write(id).is_err()), want, "{name}");
     }
 }

@@ -12,9 +12,10 @@ const MEASURED_NODES_MAX: u64 = 20;
 /// An order without its file and its nodes, and one name in its list of nodes.
 const ORDER_BYTES: u64 = 420;
 const NAME_BYTES: u64 = 12;
-/// Bytes of IP packets for each byte of values. Relays raise that with each peer, up to a limit.
+/// Bytes of IP packets for each byte of values. Relays raise that with each peer; the limit is
+/// the factor of the largest measured fleet.
 const WIRE_FACTOR_PER_PEER: u64 = 2;
-const WIRE_FACTOR_MAX: u64 = 24;
+const WIRE_FACTOR_MAX: u64 = 32;
 
 /// The orders of a migration, and what each member reports in answer to them.
 struct Exchange {
