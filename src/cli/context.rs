@@ -99,8 +99,7 @@ impl Context {
         let migration = self.load_migration()?;
         let verb = self.cli.verb.split(' ').next().unwrap_or_default();
         if self.is_named_by_id()
-            && ["run", "plan", "rollback", "close"].contains(&verb)
-            && let Some(state) = super::adapter::describe_loop(&self.db, self.name())
+            && let Some(state) = super::adapter::why_only_framework(&self.db, self.name(), verb)
         {
             return Err(Failure::refused(state));
         }

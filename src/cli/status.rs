@@ -212,6 +212,11 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
         let (writes, outcome, reason) = (count(old.writes), &old.outcome, &old.reason);
         let _ = writeln!(text, "  {id}: {writes} old writes {outcome} ({reason})");
     }
+    if one.phase == Phase::Filling
+        && let Some(names) = super::adapter::group_members(&context.db, id)
+    {
+        let _ = writeln!(text, "  {id}: applies {}", crate::db::quote::shown(&names));
+    }
     let (verb, flag) = match one.phase {
         _ if one.running => return text,
         Phase::Filling => ("run", ""),
@@ -233,7 +238,7 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
                 "continues; repeat its --down, if it had one",
             ));
     }
-    if let Some(state) = super::adapter::describe_loop(&context.db, id) {
+    if let Some(state) = super::adapter::why_only_framework(&context.db, id, verb) {
         return format!("{text}  {}\n", crate::db::quote::shown(&state));
     }
     let command = dotfill(verb, id, &context.db) + flag;

@@ -15,6 +15,8 @@ FILL = (
 )
 WARNING = "under the write lock"
 SLOW = json.dumps({"rows_per_second": 200, "batch_rows_max": 20, "online_indexes": True})
+#: A command that continues a killed one inherits its limits, unless it has its own.
+FAST = json.dumps({"rows_per_second": 10**6, "batch_rows_max": 10_000})
 HAS_TRIGGER = "SELECT 1 FROM sqlite_master WHERE type = 'trigger'"
 
 
@@ -82,7 +84,7 @@ class Promise:
         self.assertEqual(self.dump("online.db", without="_dotfill*"), self.dump("alone.db"))
 
     def migrate_online_and_alone(self, *words):
-        self.assertNotRegex(self.beside_a_writer(*words), f"{WARNING}|rolling back the")
+        self.assertNotRegex(self.beside_a_writer(*words, OPTIONS=FAST), f"{WARNING}|rolling back the")
         self.python(*words, DB="alone.db")
         self.assert_same_as_alone()
 

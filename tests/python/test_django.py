@@ -188,3 +188,12 @@ class Django(Deploys, Promise, Scene):
         os.killpg(process.pid, signal.SIGINT)
         self.assertIn("repeat the same command to continue", self.finish(process, 1))
         self.assertIn("with its framework", self.python("-m", "dotfill", "status", "--db=online.db", code=4))
+
+    def test_status_names_a_prepared_group_that_only_django_may_switch(self):
+        self.deploy(self.CLEAN, self.CHANGE)
+        self.python(*self.UP, code=4, **options(together=True, prepare=True))
+        status = self.python("-m", "dotfill", "status", "--db=online.db", code=4)
+        self.assertRegex(status, "(?s)because shop-m.*applies shop.m2, shop.m3")
+        [(group,)] = self.rows("SELECT id FROM _dotfill_migrations")
+        self.assertIn("has read rows", self.python("-m", "dotfill", "run", group, "--db=online.db", code=2))
+        self.assertNotIn("rolling back the", self.both(*self.UP))

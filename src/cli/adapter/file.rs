@@ -12,6 +12,9 @@ use crate::migration::{Migration, MigrationError};
 /// recognises an unfinished attempt.
 const HEADING: &str = "-- dotfill adapter 1: ";
 
+/// A line of a file whose switch has to repeat queries that only the framework's command knows.
+pub(super) const HAS_QUERIES: &str = "-- its code has queried rows\n";
+
 /// Whether the file follows the connection's setting, or enforces foreign keys in place of the framework's last check.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ForeignKeys {
@@ -54,6 +57,7 @@ impl File {
     pub fn new(rehearsal: &Rehearsal, keys: ForeignKeys) -> Self {
         let name = rehearsal.migration.clone();
         let mut text = format!("{HEADING}{}\n", serde_json::Value::from(name.as_str()));
+        text.extend(rehearsal.queries.as_ref().map(|_| HAS_QUERIES));
         let set = |text: &mut String, setting: &str, is_on: bool| {
             let is_on = is_on || keys == ForeignKeys::Checked && setting.ends_with("foreign_keys");
             let _ = writeln!(text, "PRAGMA {setting} = {};", u8::from(is_on));

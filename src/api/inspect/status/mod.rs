@@ -186,6 +186,13 @@ impl StatusReader {
             way.proof.reason =
                 way.proof.reason.take().map(|why| group.roster.with_member_lines(&why));
             way.group = Some(id);
+        } else if let Some(way) =
+            way.as_mut().filter(|way| way.switched_at.is_none() && way.stage.is_some())
+            && let Some(row) = MigrationRow::read(conn, &id)?
+            && let Ok(file) = Migration::parse(&row.text, Path::new(&id))
+        {
+            // The group of a framework's migrations has no record of its members.
+            way.way_reason = file.with_member_lines(&way.way_reason);
         }
         Ok(way)
     }
