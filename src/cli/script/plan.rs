@@ -66,9 +66,12 @@ pub(in crate::cli) fn tell_plan(context: &Context, plan: &ScriptPlan) -> Result<
 /// Why `--deny` fails the command, if it does.
 fn denied(context: &Context, plan: &ScriptPlan) -> Option<String> {
     let denied: Vec<String> = context.cli.all("deny");
-    // For a script of an earlier release, `all` means the warnings of that release.
-    let is_new =
-        |name: &str| name == Concern::MixedValues.as_str() && Release::Fourth.is_selected();
+    // An upgrade must not fail a check that passed, so `all` leaves out the later warnings.
+    let later = [Concern::ReplicatedWrite, Concern::ReplicatedUnique].map(Concern::as_str);
+    let is_new = |name: &str| {
+        later.contains(&name)
+            || name == Concern::MixedValues.as_str() && Release::Fourth.is_selected()
+    };
     let is_denied =
         |name: &&str| denied.iter().any(|one| one == name || one == "all" && !is_new(name));
     let names = plan.warnings.iter().map(|warning| warning.name.as_str()).filter(is_denied);
