@@ -210,7 +210,7 @@ fn version() -> &'static str {
 }
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 done and verified; 1 failed; 2 invalid usage, or refused; 3 rows differ; 4 interrupted
+Exit codes: 0 done; 1 failed; 2 invalid usage, or refused; 3 rows differ; 4 interrupted
 or stopped; 5 another process is running it; 6 a precondition is not met; 7 a budget was exceeded.
 After 4 and 7, repeat the command to continue.";
 

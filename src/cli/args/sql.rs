@@ -24,7 +24,7 @@ pub(super) fn ways() -> [Arg; 10] {
         arg!(--prepare "Do everything but the switch, and exit with 4; the next `run` switches"),
         arg!(--"no-proof" "Switch without comparing the copies with the file in one go"),
         arg!(--prove "Prove the copies again, although --prepare has proven them").conflicts_with("no-proof"),
-        arg!(--reversible "Keep the former tables and a log of writes until `close`, so that `rollback` loses nothing"),
+        arg!(--reversible "Keep the former tables and a log of writes until `close`, so that `rollback` also undoes drops"),
         arg!(--"in-place" "Run statement by statement; the application sees each batch")
             .conflicts_with_all(["atomic", "prepare"]),
         arg!(--"max-lock" <TIME> "Maximum time that a statement or a file blocks other writers (100ms)"),
