@@ -94,10 +94,10 @@ fn catching_up(c: &mut Criterion) {
 
 fn proof(c: &mut Criterion) {
     measure(c, "proof in parts", common::ROWS, copy, |db, options| {
-        prepare(db, options, Some("parts"))
+        prepare(db, options, Some("parts"));
     });
     measure(c, "whole proof", common::ROWS, copy, |db, options| {
-        prepare(db, options, Some("whole"))
+        prepare(db, options, Some("whole"));
     });
 }
 

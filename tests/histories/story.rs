@@ -146,7 +146,7 @@ impl<'w, W: World> Story<'w, W> {
             }
             Step::Run { at, commits } => self.run(at, commits)?,
             Step::Advance { at, percent, after_sync } => {
-                self.advance(at, percent, None, after_sync)?
+                self.advance(at, percent, None, after_sync)?;
             }
             Step::Name { at, object } => self.advance(at, None, Some(object), false)?,
             Step::KeepGuards { at } => self.keep_guards(at)?,

@@ -72,7 +72,7 @@ fn beside_a_steady_writer_a_comparison_with_now_needs_the_lock() {
         }));
         match engine::run(&scene.db, &scene.migration(), &scene.options, &writer) {
             Err(RunError::Blocked { problem, .. }) if max_lock.is_zero() => {
-                assert!(problem.contains("'now'"), "{problem}")
+                assert!(problem.contains("'now'"), "{problem}");
             }
             ran => assert_eq!(ran.unwrap().script.unwrap().way.unwrap(), "locked"),
         }

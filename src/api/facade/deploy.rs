@@ -48,7 +48,7 @@ fn run_pending(db: &Path, mut files: Vec<&Migration>, options: &Options) -> Resu
         for (at, file) in files.iter().enumerate().take(division.judged) {
             match division.groups.iter().find(|group| group.files.contains(&at)) {
                 Some(group) if group.files.start == at => {
-                    reports.extend(run_group(db, group, options)?)
+                    reports.extend(run_group(db, group, options)?);
                 }
                 Some(_) => {}
                 None => reports.push(run_single(db, file, options)?),

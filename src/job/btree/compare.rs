@@ -133,9 +133,8 @@ fn sum(
     run_cancellable(job, &leave, &mut |_| Ok(()), move |progress| {
         let pending = log.map(|log| read_log(&readers[0], log)).transpose()?.unwrap_or_default();
         let reading = Reading { indexes, pending, progress, sums: Mutex::new(sums) };
-        if unlisted > 0 {
+        if let Some(threads) = (readers.len() / 2).checked_div(unlisted) {
             // The table takes about half of the threads.
-            let threads = readers.len() / 2 / unlisted;
             let rows = if threads > 1 { first.table.count_rows(&readers[0])? } else { 0 };
             // The long parts begin first. The first range may be the whole table.
             parts.splice(1..1, (0..unlisted).flat_map(|at| entry_parts(at, rows, threads)));

@@ -86,7 +86,7 @@ impl Scan {
             self.stored.extend(column.map(name));
             match value {
                 [.., keyword, alias] if tokens.is(*keyword, "as") && !tokens.is(*alias, "(") => {
-                    self.names.extend([name(*alias)])
+                    self.names.extend([name(*alias)]);
                 }
                 // The columns of a common table expression may be listed before its query.
                 _ if let Some(at) = value.iter().position(|at| tokens.is(*at, "as"))

@@ -38,7 +38,7 @@ impl Tried<'_> {
         plan.way_reason.clone_from(&choice.reason);
         match (choice.way, &choice.survey) {
             _ if choice.is_in_turn => self.in_place(plan)?,
-            (Way::CutOver, Some(survey)) => self.cut_over(survey, plan)?,
+            (Way::CutOver, Some(survey)) => self.cut_over(survey, plan),
             _ => self.locked(choice, plan)?,
         }
         Ok(())
@@ -75,14 +75,14 @@ impl Tried<'_> {
         Ok(())
     }
 
-    fn cut_over(&self, survey: &Survey, plan: &mut ScriptPlan) -> Result<()> {
+    fn cut_over(&self, survey: &Survey, plan: &mut ScriptPlan) {
         if survey.plan.is_trivial() {
             let inside =
                 self.steps.iter().zip(&plan.statements).filter(|(step, _)| step.upkeep().is_none());
             let seconds = inside.map(|(_, one)| one.seconds).sum();
             plan.disk_bytes = plan.undo_bytes;
             self.at_one_moment(plan, seconds, false);
-            return Ok(());
+            return;
         }
         // In the switch the statements run on empty tables, after one last batch of catching up.
         let batch = Duration::from_millis(self.options.tuning.hold_ms);
@@ -116,7 +116,6 @@ impl Tried<'_> {
                 remedy,
             ));
         }
-        Ok(())
     }
 
     fn locked(&self, choice: &Choice, plan: &mut ScriptPlan) -> Result<()> {

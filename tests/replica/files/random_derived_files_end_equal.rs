@@ -72,7 +72,9 @@ impl History {
         match self.dice.below(10) {
             0 | 1 => write(format!("UPDATE t SET n = {n} WHERE id % 7 = {id} % 7")),
             2 => {
-                write(format!("INSERT INTO t (id, config, n) VALUES (100 + {number}, '{{}}', {n})"))
+                write(format!(
+                    "INSERT INTO t (id, config, n) VALUES (100 + {number}, '{{}}', {n})"
+                ));
             }
             3 => write(format!("DELETE FROM t WHERE id = {id}")),
             4..=6 => self.claim(on, number),

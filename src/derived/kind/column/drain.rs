@@ -106,7 +106,7 @@ impl<'a> Cells<'a> {
                 (owner, Then::Derive) => {
                     match self.derive(batch, &row, owner, &mut drained.counters) {
                         Err(RunError::Row { .. }) if self.postpone(batch, &row)? => {
-                            drained.postponed += 1
+                            drained.postponed += 1;
                         }
                         derived => derived?,
                     }

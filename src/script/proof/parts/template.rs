@@ -141,7 +141,7 @@ fn remove_unreachable(conn: &Connection, proof: &Proof<'_>) -> Result<(), DbErro
         texts = reached;
     }
 
-    let names = serde_json::Value::from_iter(unreached.into_iter().map(|(name, _)| name));
+    let names: serde_json::Value = unreached.into_iter().map(|(name, _)| name).collect();
     let delete = "DELETE FROM main.sqlite_schema \
                   WHERE type = 'trigger' OR lower(tbl_name) IN (SELECT value FROM json_each(?1))";
     schema::edit(conn, || conn.execute(delete, [names.to_string()]).map(drop))

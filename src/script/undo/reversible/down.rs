@@ -34,7 +34,7 @@ pub(super) struct Down<'d> {
     /// The file itself, as it has run.
     pub up: Migration,
     pub up_flow: Flow,
-    pub down_flow: Flow,
+    pub back_flow: Flow,
     pub enforcement: Enforcement,
     /// The statements of the down file that change tables, rows, indexes or views.
     pub steps: Vec<Step>,
@@ -116,7 +116,7 @@ impl<'d> Down<'d> {
         let steps =
             file.map(|file| rehearse_plainly(&mut scratch, file, ledger, options)).transpose()?;
         let target = schema::target(&present, kept);
-        let down_flow = Flow::of(
+        let back_flow = Flow::of(
             logs.iter().map(|log| &log.table),
             file.map(statements).unwrap_or_default(),
             Direction::Down,
@@ -136,7 +136,7 @@ impl<'d> Down<'d> {
             file,
             up: stored_file(conn, id)?,
             up_flow: Flow::default(),
-            down_flow,
+            back_flow,
             enforcement: Enforcement::of(ledger, options),
             steps: Vec::new(),
             silenced,

@@ -62,7 +62,7 @@ impl Pairing<'_> {
     /// What the down file leaves in column number `at`.
     pub fn returned(&self, down: &Down<'_>, at: usize) -> Value {
         let cell = self.source.as_ref().zip(self.cells[at].as_ref());
-        cell.map_or(Value::Unset, |(source, cell)| down.down_flow.value(&source.name, cell))
+        cell.map_or(Value::Unset, |(source, cell)| down.back_flow.value(&source.name, cell))
     }
 
     /// The number in the heir's log of a former column that neither file sets.

@@ -63,7 +63,7 @@ impl<'p> Candidates<'p> {
         for (statement, found) in &self.statements {
             let sql = self.query(statement, None);
             *found.lock() = pace::read_long(job, |limit| {
-                slices.read_within(limit, |conn| self.read(conn, statement, &sql, None))
+                slices.read_within(limit, |conn| Self::read(conn, statement, &sql, None))
             })?;
         }
         Ok(())
@@ -75,7 +75,7 @@ impl<'p> Candidates<'p> {
             let sql = self.query(statement, Some(&self.table(statement).scan.is_at()));
             let mut found = found.lock();
             for id in keys.iter().filter_map(rows::first_integer) {
-                let rows = self.read(conn, statement, &sql, Some(id))?;
+                let rows = Self::read(conn, statement, &sql, Some(id))?;
                 found.remove(&id);
                 if statement.duplicates.is_none() || rows.len() > 1 {
                     found.extend(rows);
@@ -162,7 +162,6 @@ impl<'p> Candidates<'p> {
 
     /// The rowids that `sql` selects. Abandons the shortcut if they are too many, or if it fails for a row.
     fn read(
-        &self,
         conn: &Connection,
         statement: &Narrowed,
         sql: &str,
@@ -185,7 +184,7 @@ impl<'p> Candidates<'p> {
         for statement in &self.plan.narrowed {
             let table = self.table(statement);
             let rows =
-                |condition: &str| self.read(snapshot, statement, &select(table, condition), None);
+                |condition: &str| Self::read(snapshot, statement, &select(table, condition), None);
             let narrowed = statement.condition_within(table, &self.of_table(statement.source));
             let plain = with_sorted_sets(&ParsedSql::new(statement.condition.clone()));
             if rows(&plain)? != rows(&narrowed)? {

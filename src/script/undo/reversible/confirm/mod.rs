@@ -106,7 +106,7 @@ impl Checks<'_> {
         let runs_file = self.rows.iter().any(RoundTrip::may_need_file);
         let combines_rows = down.up_flow.combines_rows || down.relies_on_cascade()?;
 
-        Ok(if down.down_flow.combines_rows || combines_rows && runs_file {
+        Ok(if down.back_flow.combines_rows || combines_rows && runs_file {
             Extent::IndexedTables
         } else if self.keys.is_empty() && self.indexes.is_empty() {
             Extent::WrittenRows
@@ -156,7 +156,7 @@ fn keeps_columns(
     };
     let pairing = &down.old[number];
     let [cells, rows] = ["cells", "rows"].map(|what| down.names.work(&format!("{what}{number}")));
-    let has_same_rows = |source: &Table| down.down_flow.rows(&source.name) == Rows::Same;
+    let has_same_rows = |source: &Table| down.back_flow.rows(&source.name) == Rows::Same;
     if !pairing.source.as_ref().is_some_and(has_same_rows) || db::has_table(live, &rows)? {
         return Ok(false);
     }
