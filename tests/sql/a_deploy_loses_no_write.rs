@@ -276,3 +276,29 @@ fn several_processes_apply_a_group_once() {
     }
     assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["400", "1,2,3"]);
 }
+
+#[test]
+fn reads_through_views_triggers_and_search_indexes_count() {
+    let view = "CREATE VIEW v AS SELECT euros FROM goods; CREATE TABLE kept AS SELECT * FROM v";
+    let index = "CREATE VIRTUAL TABLE s USING fts5 (name, content = 'goods', content_rowid = id);
+        INSERT INTO s (s) VALUES ('rebuild')";
+    let indexer = "CREATE TRIGGER t AFTER INSERT ON goods
+        BEGIN INSERT INTO s (rowid, name) VALUES (new.id, new.name); END";
+    let archiver = "CREATE TABLE kept (euros); CREATE TRIGGER t AFTER DELETE ON sales
+        BEGIN INSERT INTO kept SELECT euros FROM goods WHERE id = old.good; END";
+    let clear = "UPDATE goods SET euros = NULL, name = NULL";
+
+    for (schema, files, is_group) in [
+        ("SELECT 1", [view, clear], true),
+        ("SELECT 1", [view, DOUBLE], false),
+        ("SELECT 1", [index, indexer], true),
+        (index, ["CREATE TABLE kept AS SELECT name FROM s", clear], true),
+        (archiver, ["DELETE FROM sales", clear], true),
+        ("SELECT 1", ["DELETE FROM sales", clear], false),
+    ] {
+        let program = folder(&files);
+        program.ask(schema);
+        let groups = each(&program.ends(0, "plan f --max-lock 60s --json"), "group");
+        assert_eq!(groups[0].is_string(), is_group, "{files:?}");
+    }
+}

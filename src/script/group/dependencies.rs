@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use rusqlite::Connection;
 
+use super::reads::{Definitions, names};
 use super::touches::{Part, Touches};
 use crate::db::effects::TableWrites;
 use crate::db::quote::ident;
@@ -20,7 +21,7 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
-use crate::migration::script::{Action, Ddl, ParsedSql};
+use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::migration::{Change, Migration};
 use crate::script::analyse::Batched;
 use crate::script::analyse::rehearse::{Step, copy_schema, rehearse, statements};
@@ -53,9 +54,19 @@ pub(super) fn are_possible(
     let mut earlier = files.iter().rev().skip(1).flat_map(|file| statements(file));
     Ok(!live.is_empty()
         && earlier.any(|statement| {
-            !matches!(statement.action, Action::Schema(Ddl::Create { .. } | Ddl::AddColumn { .. }))
-                && !names(&statement.text).is_disjoint(&live)
+            may_reach_rows(statement) && !names(&statement.text).is_disjoint(&live)
         }))
+}
+
+/// Through a view, a trigger or a virtual table, later statements use tables that they do not name.
+fn may_reach_rows(statement: &Statement) -> bool {
+    match &statement.action {
+        Action::Schema(Ddl::Create { kind, .. }) => {
+            kind == "view" || kind == "trigger" || statement.text.tokens().is(1, "virtual")
+        }
+        Action::Schema(Ddl::AddColumn { .. }) => false,
+        _ => true,
+    }
 }
 
 /// A run that stops at a stage lets the application write the new tables too.
@@ -68,12 +79,6 @@ fn live_names(
     }
     let objects = Objects::of(conn).not_prefixed("_dotfill").not_prefixed("sqlite_");
     Ok(Some(objects.lowercase_names()?.into_iter().collect()))
-}
-
-/// Every token as a name in lower case.
-fn names(sql: &ParsedSql) -> BTreeSet<String> {
-    let tokens = sql.tokens();
-    tokens.all().map(|at| tokens.name(at).to_ascii_lowercase()).collect()
 }
 
 impl Dependencies {
@@ -106,6 +111,7 @@ impl Dependencies {
     ) -> Result<Option<usize>> {
         let triggers = Objects::triggers(&self.scratch).all()?.into_iter();
         let triggers = triggers.map(|one| (one.name.to_ascii_lowercase(), one.table)).collect();
+        let mut definitions = Definitions::read(&self.scratch)?;
         let steps = rehearse(&mut self.scratch, migration, ledger, options)?;
         self.add_derived_columns(migration);
 
@@ -115,10 +121,13 @@ impl Dependencies {
         done.filter(|one| one.action == Action::Rows && !inserts_constants(&one.text))
             .for_each(|one| self.follow_names(&one.text));
         for step in &steps {
+            definitions.follow(step);
             match step.ddl() {
                 _ if step.is_locked_only() => self.depend(self.used.earliest()),
                 Some(ddl) if step.is_effective => self.follow_definition(step, ddl, &triggers),
-                None if step.statement.action == Action::Rows => self.follow_rows(step),
+                None if step.statement.action == Action::Rows => {
+                    self.follow_rows(step, &definitions)
+                }
                 _ => {}
             }
         }
@@ -170,11 +179,11 @@ impl Dependencies {
         }
     }
 
-    fn follow_rows(&mut self, step: &Step) {
+    fn follow_rows(&mut self, step: &Step, definitions: &Definitions) {
         let Some(effects) = step.effects() else { return };
         let writes: Vec<_> =
             effects.direct.iter().chain(effects.triggers.values().flatten()).collect();
-        let reads = parts_read(step);
+        let reads = definitions.parts_read(&mut self.scratch, step);
         let source = reads.iter().filter_map(|(table, part)| self.written.since(table, part)).min();
         let since = source.unwrap_or(self.own());
 
@@ -307,19 +316,6 @@ impl Dependencies {
             self.used.add(table, Part::column(column), self.own());
         }
     }
-}
-
-/// What a statement reads. What its triggers read is not known, so that is all of its table.
-fn parts_read(step: &Step) -> Vec<(String, Part)> {
-    let mut parts = Vec::new();
-    for (table, columns) in step.reads() {
-        parts.extend(columns.iter().map(|column| (table.clone(), Part::column(column))));
-        parts.push((table, Part::Presence));
-    }
-    if step.effects().is_some_and(|effects| !effects.triggers.is_empty()) {
-        parts.push((step.sql.clauses().table.clone(), Part::Whole));
-    }
-    parts
 }
 
 /// Whether a statement only adds rows that no write of the application can change.

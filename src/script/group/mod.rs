@@ -4,6 +4,7 @@
 //! destroys what the earlier one has read, those writes are lost. As one cut-over they lose nothing.
 
 mod dependencies;
+mod reads;
 mod touches;
 
 use std::ops::Range;
