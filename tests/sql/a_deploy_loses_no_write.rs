@@ -302,3 +302,22 @@ fn reads_through_views_triggers_and_search_indexes_count() {
         assert_eq!(groups[0].is_string(), is_group, "{files:?}");
     }
 }
+
+#[test]
+fn a_failure_in_a_folder_of_drizzle_does_not_separate_a_fill_from_its_drop() {
+    for (code, failing) in [(1, "UPDATE goods SET name = json(name)"), (2, "DELETE FROM typo")] {
+        let program = Program::new(SCHEMA);
+        let entries = [1, 2, 3].map(|when| json!({ "tag": format!("m{when}"), "when": when }));
+        program.write("f/meta/_journal.json", &json!({ "entries": entries }).to_string());
+        program.write("f/m1.sql", "UPDATE goods SET cents = euros * 100");
+        program.write("f/m2.sql", failing);
+        program.write("f/m3.sql", "ALTER TABLE goods DROP euros");
+        program.ends(code, RUN).says(&["f/m2.sql:1"]);
+        assert_eq!(program.ask("SELECT count(cents) FROM goods"), "0");
+
+        program.ask(WRITES);
+        program.write("f/m2.sql", DOUBLE);
+        program.ends(0, RUN);
+        assert_eq!(program.ask(WRITTEN), "1400,1400");
+    }
+}

@@ -9,6 +9,7 @@ use super::survey::Survey;
 use crate::api::engine::{self, RunOptions};
 use crate::cli::{Context, Failure, filled_in, plan};
 use crate::migration::Migration;
+use crate::migration::tools::Tool;
 use crate::script::group::{self, Division};
 
 /// How often files are divided again because another process has applied some of them meanwhile.
@@ -152,7 +153,15 @@ impl Groups {
         };
         options.sql.foreign_keys = options.sql.foreign_keys.or(sequence.foreign_keys);
 
-        let Division { groups, judged } = group::divide(&context.db, &files, &options)?;
+        let Division { groups, judged, error_before_drop } =
+            group::divide(&context.db, &files, &options)?;
+        if let Some(error) = error_before_drop
+            && context.cli.verb == "run"
+            && sequence.tool.is_some_and(Tool::has_one_transaction)
+        {
+            return Err(error.into());
+        }
+
         self.judged = positions.get(judged).copied().unwrap_or(self.end);
         self.units.extend(groups.into_iter().map(|group| Unit {
             positions: positions[group.files].to_vec(),

@@ -139,6 +139,11 @@ impl Dependencies {
         super::merge(self.earliest.iter().zip(1..).map(|(first, end)| *first..end).collect())
     }
 
+    /// Whether a migration has written the application's rows, or rows computed from them.
+    pub(super) fn has_written(&self) -> bool {
+        self.written.earliest().is_some()
+    }
+
     fn own(&self) -> usize {
         self.earliest.len() - 1
     }

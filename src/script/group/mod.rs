@@ -35,6 +35,9 @@ pub(crate) struct Division {
     pub groups: Vec<Group>,
     /// How many files this covers. The others are divided once these have run.
     pub judged: usize,
+    /// Why the next file does not compile, if these files write rows and the others drop values.
+    /// Until that file is corrected, the application would write between the two.
+    pub error_before_drop: Option<RunError>,
 }
 
 /// Files that take effect together.
@@ -122,7 +125,7 @@ fn continue_first(
 ) -> Result<Division> {
     let Some(group) = group else {
         check_nothing_depends(conn, files[0], &files[1..], options)?;
-        return Ok(Division { groups: Vec::new(), judged: 1 });
+        return Ok(Division { judged: 1, ..Division::default() });
     };
 
     let is_member = |file: &&&Migration| group.roster.member(file.id.as_str()).is_some();
@@ -133,6 +136,7 @@ fn continue_first(
     Ok(Division {
         groups: vec![Group { files: 0..judged, migration, is_reversible: false }],
         judged,
+        error_before_drop: None,
     })
 }
 
@@ -210,12 +214,19 @@ fn divide_new(
     options: &RunOptions,
 ) -> Result<Division> {
     let mut spans: Vec<_> = begun.iter().filter_map(|group| span(files, group)).collect();
-    let mut judged = files.len();
+    let (mut judged, mut error_before_drop) = (files.len(), None);
     if options.sql.together {
         spans.push(0..files.len());
     } else if guards_writes(options) && dependencies::are_possible(conn, files, options)? {
         let mut dependencies = Dependencies::new(conn, options)?;
-        judged = files.iter().take_while(|file| dependencies.add(file, options).is_ok()).count();
+        for (at, file) in files.iter().enumerate() {
+            if let Err(error) = dependencies.add(file, options) {
+                let drops = files[at..].iter().copied().any(drops_values);
+                error_before_drop = (drops && dependencies.has_written()).then_some(error);
+                judged = at;
+                break;
+            }
+        }
         for range in dependencies.groups() {
             if names_replicated_table(conn, &files[range.clone()])? {
                 check_drops_nothing(&files[range])?;
@@ -225,7 +236,7 @@ fn divide_new(
         }
     }
 
-    let mut division = Division { groups: Vec::new(), judged: judged.max(1) };
+    let mut division = Division { groups: Vec::new(), judged: judged.max(1), error_before_drop };
     for range in merge(spans) {
         division.judged = division.judged.max(range.end);
         division.groups.push(join(conn, files, range, begun, options)?);
