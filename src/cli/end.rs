@@ -58,9 +58,15 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
         // The rows that have met an obstacle are on the list. The rollback's own error matters more than the list's.
         let _ = front.list_left(context, migration.id.as_str());
     }
-    let report = report?;
+    let explain = |failure: Failure| {
+        if migration.script().is_none() || failure.outcome == Outcome::Refused {
+            return failure;
+        }
+        super::script::verdict::with_rollback(failure, &context.db, migration.id.as_str())
+    };
+    let report = report.map_err(explain)?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    front.list_left(context, &report.migration)?;
+    front.list_left(context, &report.migration).map_err(explain)?;
     context.tell(&ending, &report, || front.rolled_back(&report, &migration, context))
 }
 

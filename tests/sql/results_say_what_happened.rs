@@ -39,6 +39,17 @@ fn a_failure_says_whether_the_file_has_switched() {
 }
 
 #[test]
+fn a_failed_rollback_says_whether_it_has_taken_effect() {
+    let program = program(CONVERT);
+    program.ends(0, "run m.sql --reversible");
+
+    let rollback = "rollback m.sql --json --left missing/list";
+    assert!(!program.ends(1, &format!("{rollback} --prepare")).text.contains("is_rolled_back"));
+    program.ends(1, rollback).says(&["the rollback has taken effect", "\"is_rolled_back\":true"]);
+    assert_eq!(program.ask("SELECT sum(n) FROM t"), "500500");
+}
+
+#[test]
 fn prove_switches_nothing_without_a_verdict() {
     let program = program("UPDATE t SET n = iif(id = 5, json('{'), 0)");
     program

@@ -6,6 +6,7 @@ use crate::cli::Failure;
 use crate::compat::Release;
 use crate::db::{self, Access, DbError};
 use crate::job::report::CopyProof;
+use crate::job::state::Phase;
 use crate::script::{self, WayStatus};
 
 pub(super) const SWITCHED: &str = "the file has switched, so the application's tables have changed";
@@ -34,6 +35,16 @@ pub(in crate::cli) fn with_switch(mut failure: Failure, db: &Path, id: &str) -> 
             failure
         }
     }
+}
+
+/// Adds to the `failure` of a rollback of the SQL file `id` that it has taken effect, if it has.
+pub(in crate::cli) fn with_rollback(mut failure: Failure, db: &Path, id: &str) -> Failure {
+    let phase = db::open(db, Access::Read).and_then(|conn| Phase::of(&conn, id));
+    if !matches!(phase, Ok(Some(Phase::RolledBack))) {
+        return failure;
+    }
+    failure.message += "; the rollback has taken effect";
+    failure.with("is_rolled_back", true)
 }
 
 fn read_switch(db: &Path, id: &str) -> Result<Option<WayStatus>, DbError> {

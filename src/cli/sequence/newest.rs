@@ -118,7 +118,15 @@ fn roll_back(
     let file = way_down(&sequence.items[at].path, context).map_err(|failure| failure.of(id))?;
     let options = context.options()?;
     let report =
-        context.with_progress(|show| engine::revert(&context.db, id, file, &options, show))?;
+        context.with_progress(|show| engine::revert(&context.db, id, file, &options, show));
+    let report = report.map_err(|failure| {
+        // The record of a file that the tool has applied may be that of an earlier rollback.
+        if survey.is_foreign(at) {
+            failure
+        } else {
+            script::verdict::with_rollback(failure, &context.db, id)
+        }
+    })?;
     let ending = Ending::new(id, report.outcome, report.reason.as_deref());
     context.tell(&ending, &report, || script::rolled_back(&report, context))
 }
