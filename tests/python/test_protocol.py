@@ -4,10 +4,12 @@ import contextlib
 import json
 import sqlite3
 import subprocess
+from pathlib import Path
 
 from scene import Scene
 
 FILL, DROP = "UPDATE goods SET cents = euros * 100", "ALTER TABLE goods DROP euros"
+FIXTURES = Path(__file__).resolve().parents[1] / "releases/fixtures"
 
 
 class Protocol(Scene):
@@ -120,3 +122,28 @@ class Protocol(Scene):
 
         self.hello(2)
         self.assertIn("the loop of loop over t is unfinished", self.begin("other")["reason"])
+
+    def begin_counting(self) -> dict:
+        self.hello(2)
+        self.begin("count", "ALTER TABLE t ADD visits DEFAULT 0")
+        return self.ask("each", table="t", recorded_if="SELECT 1 FROM history", connection=self.rows(self.describe))
+
+    def count_visits(self, batch: dict) -> dict:
+        self.db.executescript(";".join(["BEGIN IMMEDIATE", *batch["before"]]))
+        rows = self.db.execute(f"UPDATE t SET visits = visits + 1 WHERE {batch['condition']}").rowcount
+        self.db.execute(batch["count"], [rows])
+        [(report,)] = self.db.execute(batch["report"])
+        for sql in [*batch["after"], "COMMIT"]:
+            self.db.execute(sql)
+        return self.ask("next", rows=rows, microseconds=1, report=report)
+
+    def test_a_stored_loop_continues_after_its_cursor(self) -> None:
+        """The fixture is a dump after `begin_counting`, one `count_visits`, and the end of the adapter's input."""
+        self.db.executescript("DROP TABLE history; DROP TABLE goods")
+        self.db.executescript((FIXTURES / "2026-12.5/loop-half.sql").read_text())
+        self.assertEqual(self.rows("SELECT min(visits), max(visits) FROM t"), [(0, 1)])
+
+        batch = self.begin_counting()
+        while batch["answer"] == "batch":
+            batch = self.count_visits(batch)
+        self.assertEqual((batch["answer"], self.rows("SELECT visits FROM t")), ("done", [(1,)] * 6))
