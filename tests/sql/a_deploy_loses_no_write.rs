@@ -296,10 +296,31 @@ fn reads_through_views_triggers_and_search_indexes_count() {
         (archiver, ["DELETE FROM sales", clear], true),
         ("SELECT 1", ["DELETE FROM sales", clear], false),
     ] {
-        let program = folder(&files);
-        program.ask(schema);
-        let groups = each(&program.ends(0, "plan f --max-lock 60s --json"), "group");
-        assert_eq!(groups[0].is_string(), is_group, "{files:?}");
+        assert_eq!(form_a_group(schema, &files), is_group, "{files:?}");
+    }
+}
+
+fn form_a_group(schema: &str, files: &[&str]) -> bool {
+    let program = folder(files);
+    program.ask(schema);
+    each(&program.ends(0, "plan f --max-lock 60s --json"), "group")[0].is_string()
+}
+
+#[test]
+fn replaced_rows_and_unique_keys_count() {
+    let replace_index = ["DROP INDEX old", "CREATE UNIQUE INDEX new ON sales (good)"];
+    let constrain = ["UPDATE goods SET cents = id", "CREATE UNIQUE INDEX new ON goods (code)"];
+    let refill = "INSERT INTO sales VALUES (9000, 1)";
+
+    for (schema, files, is_group) in [
+        ("CREATE UNIQUE INDEX old ON sales (good)", replace_index, true),
+        ("CREATE INDEX old ON sales (good)", replace_index, false),
+        ("ALTER TABLE goods ADD code AS (cents + 1)", constrain, true),
+        ("ALTER TABLE goods ADD code", constrain, false),
+        ("SELECT 1", ["DELETE FROM sales", refill], true),
+        ("SELECT 1", [DOUBLE, refill], false),
+    ] {
+        assert_eq!(form_a_group(schema, &files), is_group, "{schema}: {files:?}");
     }
 }
 

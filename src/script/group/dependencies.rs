@@ -8,7 +8,7 @@
 //!
 //! Tables that the deploy creates count only once they get rows from the application's tables.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use rusqlite::Connection;
@@ -17,7 +17,7 @@ use super::reads::{Definitions, names};
 use super::touches::{Part, Touches};
 use crate::db::effects::TableWrites;
 use crate::db::quote::ident;
-use crate::db::schema::Objects;
+use crate::db::schema::{Object, Objects};
 use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
@@ -38,7 +38,7 @@ pub(crate) struct Dependencies {
     /// What was read or written.
     used: Touches,
     written: Touches,
-    /// Tables that have lost rows or their name, and dropped indexes.
+    /// Tables that have lost rows, a unique index or their name, and dropped indexes.
     removed: Touches,
     /// For each migration, the earliest one on which it depends, or its own index.
     earliest: Vec<usize>,
@@ -109,8 +109,7 @@ impl Dependencies {
         ledger: &Ledger,
         options: &RunOptions,
     ) -> Result<Option<usize>> {
-        let triggers = Objects::triggers(&self.scratch).all()?.into_iter();
-        let triggers = triggers.map(|one| (one.name.to_ascii_lowercase(), one.table)).collect();
+        let rules = Objects::of(&self.scratch).kinds(&["trigger", "index"]).all()?;
         let mut definitions = Definitions::read(&self.scratch)?;
         let steps = rehearse(&mut self.scratch, migration, ledger, options)?;
         self.add_derived_columns(migration);
@@ -124,9 +123,9 @@ impl Dependencies {
             definitions.follow(step);
             match step.ddl() {
                 _ if step.is_locked_only() => self.depend(self.used.earliest()),
-                Some(ddl) if step.is_effective => self.follow_definition(step, ddl, &triggers),
+                Some(ddl) if step.is_effective => self.follow_definition(step, ddl, &rules),
                 None if step.statement.action == Action::Rows => {
-                    self.follow_rows(step, &definitions)
+                    self.follow_rows(step, &definitions);
                 }
                 _ => {}
             }
@@ -196,7 +195,11 @@ impl Dependencies {
         let has_live_rows = source.is_some()
             || tables.any(|table| self.is_live(table))
             || step.sql.is_search_command() && self.live.as_ref().is_none_or(|all| !all.is_empty());
-        if !has_live_rows || inserts_constants(&step.sql) && effects.triggers.is_empty() {
+        if !has_live_rows {
+            return;
+        }
+        if inserts_constants(&step.sql) && effects.triggers.is_empty() {
+            self.depend(self.removed.since(&step.sql.clauses().table, &Part::Whole));
             return;
         }
 
@@ -241,8 +244,8 @@ impl Dependencies {
         }
     }
 
-    /// `triggers` has the table of each trigger that existed before this migration.
-    fn follow_definition(&mut self, step: &Step, ddl: &Ddl, triggers: &BTreeMap<String, String>) {
+    /// `rules` are the triggers and indexes that existed before this migration.
+    fn follow_definition(&mut self, step: &Step, ddl: &Ddl, rules: &[Object]) {
         match ddl {
             Ddl::Create { kind, .. } if kind == "trigger" => {
                 let names = names(&step.sql);
@@ -256,13 +259,16 @@ impl Dependencies {
                     self.depend(self.removed.since(name, &Part::Whole));
                 }
             }
-            Ddl::Drop { kind, name } if kind == "trigger" => {
-                let table = triggers.get(&name.to_ascii_lowercase());
-                if let Some(table) = table.filter(|table| self.is_live(table)) {
-                    self.used.add(table, Part::Presence, self.own());
+            Ddl::Drop { kind, name } => {
+                let is_dropped =
+                    |rule: &&Object| rule.kind == *kind && rule.name.eq_ignore_ascii_case(name);
+                if let Some(rule) = rules.iter().find(is_dropped) {
+                    self.remove_rule(rule);
+                }
+                if kind != "trigger" {
+                    self.remove_name(name);
                 }
             }
-            Ddl::Drop { name, .. } => self.remove_name(name),
             Ddl::RenameTable { from, to } => self.rename_table(from, to),
             Ddl::AddColumn { table, column } => self.add_column(table, column, &step.sql),
             Ddl::DropColumn { table, column } => self.remove_column(table, column),
@@ -277,13 +283,29 @@ impl Dependencies {
 
     fn constrain(&mut self, table: &str, sql: &ParsedSql) {
         let names = names(sql);
+        // A generated column may read any other.
+        let names_generated = db::Table::read(&self.scratch, table).is_ok_and(|table| {
+            names.iter().filter_map(|name| table.column(name)).any(|column| column.generated)
+        });
         let is_constrained = |part: &Part| match part {
-            Part::Column(name) => names.contains(name),
+            Part::Column(name) => names_generated || names.contains(name),
             Part::Whole => true,
             Part::Presence => false,
         };
         self.depend(self.used.since_if(table, is_constrained));
         self.depend(self.removed.since(table, &Part::Whole));
+    }
+
+    /// Follows the drop of a trigger or an index, which a later migration may replace under any name.
+    fn remove_rule(&mut self, rule: &Object) {
+        if !self.is_live(&rule.table) {
+            return;
+        }
+        if rule.kind == "trigger" {
+            self.used.add(&rule.table, Part::Presence, self.own());
+        } else if ParsedSql::new(rule.definition()).has_any("unique") {
+            self.removed.add(&rule.table, Part::Presence, self.own());
+        }
     }
 
     fn remove_name(&mut self, name: &str) {
