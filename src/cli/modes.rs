@@ -32,7 +32,7 @@ pub fn advance(context: &Context) -> Result<Outcome, Failure> {
     let ended = (report.gate.then_some(report.outcome), report.reason.as_deref());
     tell(&report.migration, ended, &report.conditions, &report, context, || {
         let named = named.iter().filter(|_| report.advanced);
-        let named = named.map(|object| format!("  clients are refused old writes of {object}\n"));
+        let named = named.map(|object| format!("  old writes to {object} are now refused\n"));
         advanced(&report, asked.percent.is_some(), context) + &named.collect::<String>()
     })
 }

@@ -290,6 +290,10 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
             crate::script::undo::reversible::was_reversible(conn, &report.migration)
                 .unwrap_or(false)
         });
+        if was_reversible && report.rows_cleared == 0 {
+            // Whole tables return, so the count of the undo log's rows would mislead.
+            lines.remove(0);
+        }
         if conn
             .and_then(|conn| crate::script::has_kept_records(&conn, &report.migration))
             .unwrap_or(true)

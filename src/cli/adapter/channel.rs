@@ -44,5 +44,7 @@ pub(super) fn send(answer: &impl Serialize) -> Result<(), Failure> {
 }
 
 fn broken(error: impl std::fmt::Display) -> Failure {
-    Failure::failed(format!("cannot talk to the adapter: {error}"))
+    Failure::failed(format!(
+        "cannot talk to the adapter: {error}; repeat the framework's command to continue"
+    ))
 }

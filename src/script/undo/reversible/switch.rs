@@ -36,7 +36,7 @@ pub(super) fn check_stops(
     let remedy = if rollback.down.is_some() {
         "have the down file carry such writes over"
     } else {
-        "pass --down FILE with SQL that carries such writes over"
+        "pass --down FILE with the reverse migration, including its schema changes"
     };
     Err(blocked(
         id,
