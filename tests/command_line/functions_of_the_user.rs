@@ -279,7 +279,7 @@ fn only_the_command_line_can_load_a_library() {
     output.expect_words(&["not authorized"]);
     dotfill(&["rollback", &loading, "--db", scene.db.db()]);
 
-    scene.run_with(&[]).expect_code(2).expect_words(&["no such function", "--functions"]);
+    scene.run_with(&[]).expect_code(2).expect_words(&["uses cr-sqlite", "--crsqlite"]);
     scene.run_with(&["--load-extension", library]).expect_complete();
     assert_eq!(scene.count("sum(typeof(v) = 'blob')"), 200);
 }
