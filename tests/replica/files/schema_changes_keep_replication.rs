@@ -113,7 +113,8 @@ fn an_empty_alter_repairs_a_table() {
 
 #[test]
 fn a_unique_index_gets_a_warning() {
-    let scene = Scene::new(1, 6, "CREATE UNIQUE INDEX i ON t (n)");
+    let scene =
+        Scene::new(1, 6, "-- dotfill: allow new-constraint\nCREATE UNIQUE INDEX i ON t (n)");
     scene.command("plan", 0, &["--deny", "replicated-unique"]).expect_code(6);
     scene.command("plan", 0, &["--deny", "all"]).expect_code(0);
     scene.command("run", 0, &[]).expect_complete().expect_words(&["merges fail"]);
