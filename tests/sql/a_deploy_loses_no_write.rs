@@ -342,3 +342,30 @@ fn a_failure_in_a_folder_of_drizzle_does_not_separate_a_fill_from_its_drop() {
         assert_eq!(program.ask(WRITTEN), "1400,1400");
     }
 }
+
+#[test]
+fn a_toml_file_between_dependent_files_needs_an_idle_database() {
+    let separated = || {
+        let program = Program::new(SCHEMA);
+        let change = "kind = 'column'\ntable = 'sales'\ncolumn = 'n'\ntype = 'INT'\nvalue = 'good'";
+        program.write("f/1.sql", "UPDATE goods SET cents = euros * 100");
+        program.write("f/2.toml", &format!("id = 'n'\n[[change]]\n{change}"));
+        program.write("f/3.sql", "UPDATE goods SET euros = NULL");
+        program
+    };
+    let run = format!("{RUN} --tool none");
+
+    let program = separated();
+    let application = crate::scene::connect(&program.path("a.db"));
+    application.execute_batch(WRITES).unwrap();
+    program.ends(6, &run).says(&["no SQL file"]);
+    drop(application);
+    program.ends(4, &format!("{run} --stage 50"));
+    program.ends(0, &run);
+    assert_eq!(program.ask(WRITTEN), "700,700");
+
+    let program = separated();
+    program.ends(4, &format!("{run} --stage 50"));
+    program.ask(WRITES);
+    program.ends(6, &run).says(&["would lose"]);
+}

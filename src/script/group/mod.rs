@@ -150,7 +150,8 @@ fn check_nothing_depends(
     let id = begun.id.as_str();
     let Some(ledger) = unfinished(conn, id)? else { return Ok(()) };
     let is_in_place = ledger.way.as_ref().is_none_or(|recorded| recorded.way == "in place");
-    if !is_in_place || is_judged(&ledger, options) || !guards_writes(options) {
+    let is_independent = is_judged(&ledger, options) && !has_toml_file(later);
+    if !is_in_place || is_independent || !guards_writes(options) {
         return Ok(());
     }
 
@@ -180,12 +181,26 @@ fn check_nothing_depends(
     Err(RunError::Blocked { at: file.path.display().to_string(), problem })
 }
 
+fn is_small_and_idle(conn: &Connection) -> bool {
+    let db = Path::new(conn.path().unwrap_or_default());
+    std::fs::metadata(db).is_ok_and(|file| file.len() <= SMALL_BYTES_MAX)
+        && !LockWatch::new(db).is_in_use()
+}
+
+fn has_toml_file(files: &[&Migration]) -> bool {
+    files.iter().any(|file| file.script().is_none())
+}
+
+/// Whether dependent files that a TOML file separates may run one by one instead of stopping.
+/// If that run is interrupted, [`check_nothing_depends`] looks for the application's writes.
+fn may_run_in_turn(conn: &Connection, files: &[&Migration]) -> bool {
+    has_toml_file(files) && !files[1..].iter().copied().any(drops_values) && is_small_and_idle(conn)
+}
+
 /// Whether the database is small and idle, and the write logs of a file in place show that nobody
 /// has written any of its tables since it began.
 fn is_undisturbed(conn: &Connection, begun: &Migration, ledger: &Ledger) -> Result<bool> {
-    let db = Path::new(conn.path().unwrap_or_default());
-    let is_small = std::fs::metadata(db).is_ok_and(|file| file.len() <= SMALL_BYTES_MAX);
-    if !is_small || LockWatch::new(db).is_in_use() {
+    if !is_small_and_idle(conn) {
         return Ok(false);
     }
 
@@ -230,7 +245,7 @@ fn divide_new(
         for range in dependencies.groups() {
             if names_replicated_table(conn, &files[range.clone()])? {
                 check_drops_nothing(&files[range])?;
-            } else {
+            } else if !may_run_in_turn(conn, &files[range.clone()]) {
                 spans.push(range);
             }
         }
