@@ -34,6 +34,8 @@ class Scene(unittest.TestCase):
 
     def main(self, words, variables):
         os.setsid()
+        # A shell starts its background jobs with Ctrl-C ignored.
+        signal.signal(signal.SIGINT, signal.default_int_handler)
         os.chdir(self.folder)
         os.environ.update({"DB": "online.db", **variables})
         log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
