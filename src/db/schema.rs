@@ -5,10 +5,36 @@
 
 use rusqlite::{Connection, Row, params_from_iter};
 
-use super::quote::ident;
+use super::quote::{ident, text};
 use super::{DbError, Doing, Sql};
 
 const WHAT: &str = "read the schema";
+
+/// Selects the application's definitions, in an order in which they can be created. Frameworks
+/// run this query too, so it uses the name that every version of `SQLite` knows.
+#[cfg(feature = "cli")]
+pub(crate) const DEFINITIONS: &str = "SELECT sql FROM sqlite_master WHERE sql IS NOT NULL \
+    AND substr(name, 1, 7) <> 'sqlite_' AND substr(name, 1, 8) <> '_dotfill' \
+    ORDER BY type <> 'table', type = 'table' AND rootpage <> 0, rowid";
+
+/// What follows `FROM` to read the temporary objects of a framework's connection.
+#[cfg(feature = "cli")]
+pub(crate) const TEMPORARY_OBJECTS: &str =
+    "sqlite_temp_master WHERE substr(name, 1, 7) <> 'sqlite_'";
+
+/// The SQL condition that the application has a table or a view other than `table`.
+pub(crate) fn other_table_condition(table: &str) -> String {
+    format!(
+        "EXISTS (SELECT 1 FROM sqlite_schema WHERE tbl_name NOT GLOB '_dotfill*' \
+         AND tbl_name NOT GLOB 'sqlite_*' AND tbl_name <> {})",
+        text(table)
+    )
+}
+
+/// Has `SQLite` parse the schema after an edit. Fails if a definition is malformed.
+pub(crate) fn parse(conn: &Connection) -> rusqlite::Result<()> {
+    conn.execute_batch("SELECT 1 FROM main.sqlite_schema LIMIT 0")
+}
 
 /// A row of `sqlite_schema`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -186,6 +212,16 @@ impl<'c> Objects<'c> {
         self.conn.all(WHAT, &sql, params_from_iter(&self.values), |row| row.try_into())
     }
 
+    /// These objects as a subquery, to join them with a pragma or to use them in a write. It has no
+    /// parameters, and the columns of `sqlite_schema` with `rowid`.
+    pub fn subquery(&self) -> String {
+        let literals = self.values.iter().map(|value| text(value)).chain([String::new()]);
+        let parts = self.conditions.split('?').zip(literals);
+        let conditions: String = parts.map(|(part, literal)| format!("{part}{literal}")).collect();
+        let database = ident(self.database);
+        format!("(SELECT rowid AS rowid, * FROM {database}.sqlite_schema WHERE {conditions})")
+    }
+
     fn and(mut self, condition: &str, values: &[&str]) -> Self {
         self.conditions.extend([" AND ", condition]);
         self.values.extend(values.iter().map(|value| (*value).to_owned()));
@@ -227,6 +263,10 @@ mod tests {
         assert_eq!(Objects::indexes(&conn).definitions()?.len(), 1);
         assert_eq!(Objects::temporary(&conn).columns()?, [("hidden".into(), "c".into())]);
         assert!(!Objects::virtual_tables(&conn).exists()?);
+
+        let objects = all().not_prefixed("it's").matching("T?").kinds(&["index"]).subquery();
+        let sql = format!("SELECT group_concat(rowid || name) FROM {objects}");
+        assert_eq!(conn.value::<String>("", &sql, [])?, "3Tb");
         Ok(())
     }
 }

@@ -6,6 +6,7 @@
 use super::audit::{Audit, Claims, Kind, Move};
 use super::freelist::{Freelist, Trunk};
 use super::pages::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT, Pages, write_u32};
+use crate::db::schema::Objects;
 use crate::db::{DbError, Sql};
 use crate::job::btree::schema;
 
@@ -227,9 +228,10 @@ fn update_roots(pages: &Pages<'_>, roots: &[(i64, u32)]) -> Result<(), DbError> 
         roots.iter().try_for_each(|root| update.execute(*root).map(drop))
     })?;
 
-    let sql = "SELECT 1 FROM sqlite_schema WHERE rowid = ?1 AND rootpage = ?2";
+    let trees = Objects::of(pages.conn).subquery();
+    let sql = format!("SELECT 1 FROM {trees} WHERE rowid = ?1 AND rootpage = ?2");
     for root in roots {
-        if !pages.conn.has("read the schema", sql, *root)? {
+        if !pages.conn.has("read the schema", &sql, *root)? {
             return Err(failed_audit(pages, "the schema does not name a moved root"));
         }
     }

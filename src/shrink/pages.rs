@@ -5,6 +5,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::format::{self, Node};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 
 const READ: &str = "SELECT data FROM sqlite_dbpage WHERE pgno = ?1";
@@ -156,9 +157,12 @@ impl<'c> Pages<'c> {
         first_rowid: i64,
         limit: u32,
     ) -> Result<Vec<(i64, u32)>, DbError> {
-        let sql = "SELECT rowid, rootpage FROM sqlite_schema \
-                   WHERE rootpage > ?1 AND rowid >= ?2 ORDER BY rowid LIMIT ?3";
-        self.conn.all("list the b-trees", sql, (page, first_rowid, limit), |row| row.try_into())
+        let trees = Objects::of(self.conn).subquery();
+        let sql = format!(
+            "SELECT rowid, rootpage FROM {trees} \
+             WHERE rootpage > ?1 AND rowid >= ?2 ORDER BY rowid LIMIT ?3"
+        );
+        self.conn.all("list the b-trees", &sql, (page, first_rowid, limit), |row| row.try_into())
     }
 
     pub fn damaged(&self, page: u32, problem: &str) -> DbError {

@@ -24,6 +24,28 @@ fn sources(folder: &Path) -> Vec<PathBuf> {
     all.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
 }
 
+/// The text of a source file without its comment lines and its unit tests.
+fn product_code(file: &Path) -> String {
+    let text = std::fs::read_to_string(file).expect("its text");
+    let lines = text.lines().take_while(|line| *line != "mod tests {");
+    lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+}
+
+/// Whether SQL in `code` selects from a schema table. Edits and messages may name one.
+fn queries_schema(code: &str) -> bool {
+    let words = code.split(|c: char| c.is_whitespace() || "\\();".contains(c));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let tables = ["sqlite_schema", "sqlite_master", "sqlite_temp_schema", "sqlite_temp_master"];
+    words.windows(3).any(|words| {
+        let name = words[2].trim_end_matches(['"', ',']);
+        let name = name.rsplit('.').next().unwrap_or(name);
+        let is_source = ["FROM", "JOIN", ","].iter().any(|word| words[1].ends_with(word));
+        // A quote before the database's name begins a piece of a query.
+        let is_piece = words[2].starts_with("\"{");
+        tables.contains(&name) && (is_source || is_piece) && !words[0].ends_with("DELETE")
+    })
+}
+
 /// The paths from the root of the crate that `code`, the text of `module`, names through `crate::` or `super::`.
 fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
     let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
@@ -66,10 +88,7 @@ fn each_part_uses_only_those_before_it() {
             continue;
         }
         let own = place(&module).unwrap_or_else(|| panic!("not listed: {}", name.display()));
-        let text = std::fs::read_to_string(&file).expect("its text");
-        let lines = text.lines().take_while(|line| *line != "mod tests {");
-        let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
-        for used in imports(&module, &code.join("\n")) {
+        for used in imports(&module, &product_code(&file)) {
             checked += 1;
             let crosses_engines = module[0] == "derived"
                 && used[0] == "script"
@@ -82,4 +101,18 @@ fn each_part_uses_only_those_before_it() {
     }
     assert!(checked > 1000, "only {checked} imports were found");
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn only_db_and_the_proof_query_the_schema() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut readers = sources(&src);
+    readers.retain(|file| {
+        let name = file.strip_prefix(&src).expect("below src").with_extension("");
+        !name.iter().any(|part| part == "tests") && queries_schema(&product_code(file))
+    });
+    assert!(readers.contains(&src.join("db/schema.rs")), "the search misses the reader itself");
+
+    readers.retain(|file| !["db", "script/proof"].iter().any(|part| file.starts_with(src.join(part))));
+    assert!(readers.is_empty(), "use `db::schema::Objects` in {readers:#?}");
 }

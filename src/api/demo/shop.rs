@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use serde::Serialize;
 
 use super::{refuse_existing, write_new};
+use crate::db::schema::Objects;
 use crate::db::threads;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
@@ -166,21 +167,20 @@ impl Shop {
         let conn = conn.unchecked_transaction().doing(what)?;
         conn.run(what, "UPDATE main.orders SET views = 0 WHERE views > 0", [])?;
         viewed(self.orders).take(writes).try_for_each(|id| conn.run(what, VIEW, [id]).map(drop))?;
-        let sql = "SELECT (SELECT sql FROM main.sqlite_schema WHERE name = 'orders') \
-                     = (SELECT sql FROM online.sqlite_schema WHERE name = 'orders') \
-                   AND (SELECT count(*) FROM online.orders) = ?1 \
+        let orders = |database| Objects::in_database(&conn, database).named("orders").definitions();
+        let has_same_definition = orders("main")? == orders("online")?;
+        let sql = "SELECT (SELECT count(*) FROM online.orders) = ?1 \
                    AND (SELECT count(*) FROM main.orders AS a JOIN online.orders AS b \
                         USING (id, customer, views, total_cents)) = ?1";
-        conn.value(what, sql, [self.orders])
+        Ok(has_same_definition && conn.value::<bool>(what, sql, [self.orders])?)
     }
 
     /// Whether the database that dotfill migrated has the former table again, with every customer as it was spelled.
     pub fn has_former_orders(&self) -> Result<bool, DbError> {
-        let sql = format!(
-            "SELECT (SELECT sql FROM sqlite_schema WHERE name = 'orders') = ?1 \
-             AND (SELECT count(*) FROM orders WHERE customer = {CUSTOMER}) = ?2"
-        );
-        connect(&self.online)?.value("compare the demo's orders", &sql, (ORDERS, self.orders))
+        let conn = connect(&self.online)?;
+        let sql = format!("SELECT count(*) = ?1 FROM orders WHERE customer = {CUSTOMER}");
+        Ok(Objects::tables(&conn).named("orders").definitions()? == [ORDERS]
+            && conn.value::<bool>("compare the demo's orders", &sql, [self.orders])?)
     }
 
     /// How many of the application's writes the database that dotfill migrated contains.

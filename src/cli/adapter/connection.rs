@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::protocol::Description;
-use super::scratch::DEFINITIONS;
+use crate::db::schema::{DEFINITIONS, TEMPORARY_OBJECTS};
 use crate::db::{DbError, Doing, Sql, SqliteVersion};
 use crate::function::Functions;
 
@@ -24,8 +24,7 @@ UNION ALL SELECT 'setting', 'secure_delete' FROM pragma_secure_delete WHERE secu
 UNION ALL SELECT 'other', 'PRAGMA reverse_unordered_selects' FROM pragma_reverse_unordered_selects \
 WHERE reverse_unordered_selects \
 UNION ALL SELECT 'other', 'PRAGMA query_only' FROM pragma_query_only WHERE query_only \
-UNION ALL SELECT 'other', 'the temporary ' || type || ' ' || name FROM sqlite_temp_master \
-WHERE substr(name, 1, 7) <> 'sqlite_' \
+UNION ALL SELECT 'other', 'the temporary ' || type || ' ' || name FROM {temporary} \
 UNION ALL SELECT 'attached', name FROM pragma_database_list WHERE seq > 1 \
 UNION ALL SELECT DISTINCT 'function', name FROM pragma_function_list WHERE NOT builtin \
 UNION ALL SELECT 'binary', group_concat((a < b COLLATE BINARY) + (a <= b COLLATE BINARY), '') FROM pair \
@@ -34,10 +33,11 @@ UNION ALL SELECT 'rtrim', group_concat((a < b COLLATE RTRIM) + (a <= b COLLATE R
 
 /// Since protocol 2, the description includes the schema, which may be uncommitted.
 pub(super) fn describe(protocol: u64) -> String {
+    let query = DESCRIBE.replace("{temporary}", TEMPORARY_OBJECTS);
     if protocol == 1 {
-        return DESCRIBE.to_owned();
+        return query;
     }
-    format!("{DESCRIBE} UNION ALL SELECT 'definition', sql FROM ({DEFINITIONS} LIMIT -1)")
+    format!("{query} UNION ALL SELECT 'definition', sql FROM ({DEFINITIONS} LIMIT -1)")
 }
 
 /// The settings that a migration may change and stay online.
@@ -76,7 +76,8 @@ impl Profile {
             return Ok(profile);
         };
         let ours = crate::db::open_in_memory().doing(WHAT)?;
-        let describe = || ours.all(WHAT, DESCRIBE, [], |row| <(String, String)>::try_from(row));
+        let query = describe(1);
+        let describe = || ours.all(WHAT, &query, [], |row| <(String, String)>::try_from(row));
         let plain = describe()?;
         given.load_extensions(&ours)?;
         let extended = describe()?;

@@ -13,7 +13,7 @@ use super::connection::Needs;
 use super::parameters::literal;
 use super::protocol::Answer;
 use crate::db::quote::{ident, list};
-use crate::db::schema::Objects;
+use crate::db::schema::{DEFINITIONS, Objects};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::function::Functions;
 use crate::migration::script::tokens::Tokens;
@@ -67,11 +67,6 @@ pub(super) struct Scratch {
     /// Whether it has every object of the schema.
     pub is_complete: bool,
 }
-
-/// The application's definitions, in an order in which they can be created.
-pub(super) const DEFINITIONS: &str = "SELECT sql FROM sqlite_master WHERE sql IS NOT NULL \
-    AND substr(name, 1, 7) <> 'sqlite_' AND substr(name, 1, 8) <> '_dotfill' \
-    ORDER BY type <> 'table', type = 'table' AND rootpage <> 0, rowid";
 
 pub(super) fn definitions(conn: &Connection) -> Result<Vec<String>, DbError> {
     conn.all("read the schema", DEFINITIONS, [], |row| row.get(0))

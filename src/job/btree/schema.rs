@@ -114,5 +114,5 @@ pub(crate) fn edit(
     let edited = statements()
         .and_then(|()| conn.pragma_update(None, "schema_version", version.wrapping_add(1)));
     conn.execute_batch("PRAGMA writable_schema = RESET").and(edited).doing(WHAT)?;
-    conn.prepare("SELECT 1 FROM main.sqlite_schema").map(drop).doing(WHAT)
+    crate::db::schema::parse(conn).doing(WHAT)
 }

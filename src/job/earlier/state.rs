@@ -18,7 +18,8 @@ struct Step {
     /// The last version with the previous form.
     after: u32,
     table: &'static str,
-    /// Selects the rows in their next form; `{}` stands for the previous form.
+    /// Selects the rows in their next form; `{}` stands for the previous form, and `{objects}` for
+    /// the schema.
     select: &'static str,
 }
 
@@ -60,13 +61,13 @@ const STEPS: &[Step] = &[
             CASE WHEN c.n IN {_dotfill_sets} THEN 'or_set'
                 WHEN c.n IN {_dotfill_indexes} THEN 'index' ELSE 'column' END AS kind,
             (SELECT json_group_array(json_array(t.tbl_name, x.name))
-                FROM sqlite_schema AS t, pragma_table_xinfo(t.tbl_name) AS x
+                FROM {objects} AS t, pragma_table_xinfo(t.tbl_name) AS x
                 WHERE t.type = 'trigger'
                 AND t.name IN ('_dotfill_' || c.n || '_source', '_dotfill_' || c.n || '_rows_update')
                 AND instr(substr(t.sql, instr(t.sql, ' UPDATE OF '),
                         instr(t.sql, '\" ON \"') - instr(t.sql, ' UPDATE OF ') + 1),
                     '\"' || replace(x.name, '\"', '\"\"') || '\"')) AS reads,
-            NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = c.table_name || '__crsql_clock')
+            NOT EXISTS (SELECT 1 FROM {objects} WHERE name = c.table_name || '__crsql_clock')
                 AS was_plain FROM {} AS c",
     },
 ];
@@ -115,6 +116,7 @@ fn converted(conn: &Connection, table: &str, version: u32) -> Result<String, DbE
         source = format!("({})", step.select.replace("{}", &source));
     }
     if version < VERSION {
+        source = source.replace("{objects}", &Objects::of(conn).subquery());
         for name in OPTIONAL {
             let numbers = if has_table(conn, name)? {
                 format!("(SELECT n FROM {name})")

@@ -34,10 +34,10 @@ pub(crate) fn repair(conn: &mut Connection) -> Result<(), DbError> {
         None => {}
         Some(Damage::Incomplete(parts)) => create_parts(&tx, &parts)?,
         Some(Damage::Leftovers(objects)) => {
+            let triggers = Objects::triggers(&tx).matching("_dotfill_[0-9]*_target").subquery();
             let remember = format!(
                 "CREATE TABLE IF NOT EXISTS {ORPHANED} (table_name TEXT, trigger_sql TEXT); \
-                 INSERT INTO {ORPHANED} SELECT tbl_name, sql FROM sqlite_schema \
-                 WHERE type = 'trigger' AND name GLOB '_dotfill_[0-9]*_target'"
+                 INSERT INTO {ORPHANED} SELECT tbl_name, sql FROM {triggers}"
             );
             tx.execute_batch(&remember).doing(WHAT)?;
             for (kind, name) in objects {

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 use super::flyway_settings::{self, Settings};
 use super::folder::{self, Folder, file_name, has_extension};
 use super::{Claim, Entry, READ, State, Tool, refuse_missing, refuse_out_of_order, refused};
+use crate::db::schema::other_table_condition;
 use crate::compat::Release;
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
@@ -180,8 +181,7 @@ fn with_stops(mut entry: Entry, all: &[PathBuf], settings: &Settings) -> Entry {
     match (settings.baseline.as_ref(), numbers(&entry.version)) {
         (Some(last), own @ Some(_)) if own <= numbers(&last.replace('_', ".")) => {
             let has_tables = format!(
-                "{IS_NEW} AND EXISTS (SELECT 1 FROM sqlite_schema WHERE tbl_name NOT GLOB '_dotfill*' \
-                 AND tbl_name NOT GLOB 'sqlite_*' AND tbl_name <> 'flyway_schema_history')"
+                "{IS_NEW} AND {}", other_table_condition("flyway_schema_history")
             );
             let problem = format!(
                 "with baselineOnMigrate, Flyway skips the versions up to {last} on a database that \

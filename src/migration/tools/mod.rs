@@ -27,6 +27,7 @@ use rusqlite::Connection;
 
 use self::folder::Folder;
 use super::{MigrationError, place};
+use crate::db::schema::Objects;
 use crate::compat::Release;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Sql};
@@ -331,17 +332,20 @@ impl Tool {
         conn: &Connection,
         entries: &[Entry],
     ) -> Result<Option<String>, DbError> {
+        let tables = Objects::tables(conn).stored().subquery();
         // One column says little, so then there must be no other.
-        let sql = "SELECT t.name FROM sqlite_schema AS t WHERE t.type = 'table' AND t.rootpage > 0 \
-                   AND t.name <> ?1 AND (SELECT sum(c.name IN (SELECT value FROM json_each(?2))) = ?3 \
-                   AND (?3 > 1 OR count(*) = 1) FROM pragma_table_info(t.name) AS c)";
+        let sql = format!(
+            "SELECT t.name FROM {tables} AS t WHERE t.name <> ?1 \
+             AND (SELECT sum(c.name IN (SELECT value FROM json_each(?2))) = ?3 \
+             AND (?3 > 1 OR count(*) = 1) FROM pragma_table_info(t.name) AS c)"
+        );
         let wanted = (self.table, serde_json::json!(self.columns).to_string(), self.columns.len());
         let records = |table: &String| {
             let head = format!("WITH {} AS (SELECT rowid, * FROM {}) ", self.table, ident(table));
             let mut queries = entries.iter().filter_map(|entry| entry.row.exists.as_ref());
             queries.any(|query| conn.has(READ, &format!("{head}{query}"), []).unwrap_or(false))
         };
-        Ok(conn.all(READ, sql, wanted, |row| row.get(0))?.into_iter().find(records))
+        Ok(conn.all(READ, &sql, wanted, |row| row.get(0))?.into_iter().find(records))
     }
 }
 

@@ -9,6 +9,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::Refusal;
+use crate::db::schema::Objects;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::options::RunOptions;
@@ -111,11 +112,7 @@ impl Attached {
             }
             _ => (String::new(), false),
         };
-        let has_object = |schema: &str| {
-            let table = format!("{}.sqlite_schema", ident(schema));
-            let sql = format!("SELECT 1 FROM {table} WHERE name = ?1 COLLATE NOCASE");
-            scratch.has("read the schema", &sql, [&object])
-        };
+        let has_object = |schema: &str| Objects::in_database(scratch, schema).named(&object).exists();
         let is_own = tokens.is(2, ".") || has_object("main")? || has_object("temp")?;
         for (schema, _) in &self.0 {
             if tokens.name(1).eq_ignore_ascii_case(schema) || !is_own && has_object(schema)? {

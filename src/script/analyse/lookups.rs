@@ -242,9 +242,10 @@ fn candidates(
     let mut all = Vec::new();
     for &(database, root) in compiled.read_trees.iter().collect::<BTreeSet<_>>() {
         let schema = schema(database);
+        let objects = Objects::in_database(conn, schema).not_prefixed("sqlite_").subquery();
         let columns = format!(
-            "SELECT t.name, c.name FROM {schema}.sqlite_schema AS t, pragma_table_list(t.name) AS l, pragma_table_info(t.name, ?2) AS c \
-             WHERE t.rootpage = ?1 AND t.name NOT GLOB 'sqlite_*' AND l.schema = ?2 AND l.type = 'table' AND NOT l.wr AND c.pk <> 1"
+            "SELECT t.name, c.name FROM {objects} AS t, pragma_table_list(t.name) AS l, pragma_table_info(t.name, ?2) AS c \
+             WHERE t.rootpage = ?1 AND l.schema = ?2 AND l.type = 'table' AND NOT l.wr AND c.pk <> 1"
         );
         let columns: Vec<(String, String)> =
             conn.all(WHAT, &columns, (root, schema), |row| row.try_into())?;

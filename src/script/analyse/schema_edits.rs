@@ -3,7 +3,7 @@
 use rusqlite::Connection;
 
 use super::rehearse::Step;
-use crate::db::{DbError, Doing, Sql};
+use crate::db::{DbError, Doing, Sql, schema};
 
 /// Whether `sqlite_schema` holds edits that the connection has not read.
 #[derive(Debug, Default)]
@@ -33,8 +33,8 @@ impl SchemaEdits {
         }
         let version = conn.setting::<i32>("schema_version")?.wrapping_add(1);
         conn.execute_batch(&format!(
-            "PRAGMA schema_version = {version}; PRAGMA writable_schema = RESET; SELECT 1 FROM sqlite_schema LIMIT 0"
-        ))
+            "PRAGMA schema_version = {version}; PRAGMA writable_schema = RESET"
+        )).and_then(|()| schema::parse(conn))
         .doing("read the edited schema")
     }
 }

@@ -136,11 +136,14 @@ impl Sizes<'_> {
     fn maintained(&mut self, step: &Step) -> Result<Vec<Size>, DbError> {
         let tokens = step.sql.tokens();
         let named = tokens.all().skip(1).rfind(|at| !tokens.is(*at, ";")).map(|at| tokens.name(at));
-        let sql = "SELECT t.name, count(i.name) FROM sqlite_schema AS t LEFT JOIN pragma_index_list(t.name) AS i \
-                   WHERE t.type = 'table' AND t.rootpage > 0 AND (?1 COLLATE NOCASE IN ('main', t.name, i.name) \
-                   OR ?1 COLLATE NOCASE IN (SELECT coll FROM pragma_index_xinfo(i.name) WHERE key)) GROUP BY t.name";
+        let stored = Objects::tables(self.conn).stored().subquery();
+        let sql = format!(
+            "SELECT t.name, count(i.name) FROM {stored} AS t LEFT JOIN pragma_index_list(t.name) AS i \
+             WHERE ?1 COLLATE NOCASE IN ('main', t.name, i.name) \
+             OR ?1 COLLATE NOCASE IN (SELECT coll FROM pragma_index_xinfo(i.name) WHERE key) GROUP BY t.name"
+        );
         let tables: Vec<(String, f64)> =
-            self.conn.all("read the schema", sql, [named.as_deref().unwrap_or("main")], |row| {
+            self.conn.all("read the schema", &sql, [named.as_deref().unwrap_or("main")], |row| {
                 row.try_into()
             })?;
         tables

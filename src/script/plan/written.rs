@@ -15,6 +15,7 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::Connection;
 
 use super::sample::Sample;
+use crate::db::schema::Objects;
 use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::job::throttle::{Politeness, Tuning};
@@ -161,14 +162,17 @@ pub(super) fn indexes(
     table: &Table,
     updated: Option<&[String]>,
 ) -> Result<Vec<(String, bool)>, DbError> {
+    let objects = Objects::of(conn).subquery();
     // For an expression or a condition, it is enough that the definition mentions a column.
-    let sql = "SELECT name, ?3 IS NULL OR EXISTS (SELECT 1 FROM json_each(?3) AS updated, pragma_index_info(list.name) AS term \
-                 WHERE updated.value = term.name COLLATE NOCASE OR (term.name IS NULL OR list.partial) \
-                 AND instr(lower((SELECT sql FROM sqlite_schema WHERE name = list.name)), lower(updated.value))) \
-               FROM pragma_index_list(?1) AS list WHERE origin <> 'pk' OR ?2";
+    let sql = format!(
+        "SELECT name, ?3 IS NULL OR EXISTS (SELECT 1 FROM json_each(?3) AS updated, pragma_index_info(list.name) AS term \
+           WHERE updated.value = term.name COLLATE NOCASE OR (term.name IS NULL OR list.partial) \
+           AND instr(lower((SELECT sql FROM {objects} WHERE name = list.name)), lower(updated.value))) \
+         FROM pragma_index_list(?1) AS list WHERE origin <> 'pk' OR ?2"
+    );
     let updated = updated.map(|names| serde_json::json!(names).to_string());
     let values = (&table.name, table.key_kind != KeyKind::WithoutRowid, updated);
-    conn.all(WHAT, sql, values, |row| Ok((row.get(0)?, row.get(1)?)))
+    conn.all(WHAT, &sql, values, |row| Ok((row.get(0)?, row.get(1)?)))
 }
 
 /// The bytes and the cells of a b-tree.

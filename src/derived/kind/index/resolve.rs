@@ -6,6 +6,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::IndexTarget;
+use crate::db::schema::Objects;
 use crate::db::crdt::Environment;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::expr::{self, NEVER_FAIL, never_fails};
@@ -292,7 +293,8 @@ impl Case<'_> {
                 "correct its columns, expressions or where",
             )
         };
-        let court = court(self.conn, &target.table, planned).map_err(|error| refused(&error))?;
+        let stored = Objects::tables(self.conn).named(&target.table.name).one()?;
+ let court = court(stored.definition(), &target.table, planned).map_err(|error| refused(&error))?;
         court.execute_batch(&target.create()).map_err(|error| refused(&error))?;
         match named(&court, &target.name)? {
             Named::Index(shape) => self.check_collations(&shape).map(|()| shape),
@@ -308,17 +310,12 @@ impl Case<'_> {
 /// An empty copy of the table in memory, with the columns that earlier changes add. What the table
 /// says of functions and collations that only the application has is no matter of the index.
 fn court(
-    conn: &Connection,
+    create: &str,
     table: &Table,
     planned: &[ColumnChange],
 ) -> rusqlite::Result<Connection> {
     let court = crate::db::open_in_memory()?;
-    let sql: String = conn.query_row(
-        "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1",
-        [&table.name],
-        |row| row.get(0),
-    )?;
-    absent::imitate(&court, &sql)?;
+    absent::imitate(&court, create)?;
     // The application may have text in double quotes; the migration has names there.
     for off in [DbConfig::SQLITE_DBCONFIG_DQS_DDL, DbConfig::SQLITE_DBCONFIG_DQS_DML] {
         court.set_db_config(off, false)?;

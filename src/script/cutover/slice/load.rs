@@ -278,7 +278,7 @@ fn fill_values(conn: &Connection, flow: &Flow, values: &RowBuffer) -> rusqlite::
 fn copy_bookkeeping(slice: &Slice) -> Result<(), DbError> {
     let conn = &slice.conn;
     let has = |schema: &str, name: &str| Objects::in_database(conn, schema).named(name).exists();
-    let own = "IN (SELECT name FROM main.sqlite_schema)";
+    let own = format!("IN (SELECT name FROM {})", Objects::of(conn).subquery());
     if has("main", "sqlite_sequence")? && has("live", "sqlite_sequence")? {
         let sql = format!(
             "DELETE FROM main.sqlite_sequence; INSERT INTO main.sqlite_sequence SELECT * FROM live.sqlite_sequence WHERE name {own}"

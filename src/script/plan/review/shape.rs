@@ -90,11 +90,12 @@ fn foreign_keys(
     conn: &Connection,
     (side, table): (&str, &str),
 ) -> Result<Vec<ForeignKey>, DbError> {
+    let tables = Objects::tables(conn).subquery();
     let sql = format!(
         "SELECT t.name, k.\"table\", json_group_array(json_array(lower(k.\"from\"), lower(coalesce(k.\"to\", \
          (SELECT c.name FROM pragma_table_info(k.\"table\") AS c WHERE c.pk = k.seq + 1), '')))) \
-         FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k \
-         WHERE t.type = 'table' AND {side} = ?1 COLLATE NOCASE GROUP BY t.name, k.id"
+         FROM {tables} AS t, pragma_foreign_key_list(t.name) AS k \
+         WHERE {side} = ?1 COLLATE NOCASE GROUP BY t.name, k.id"
     );
     conn.all(WHAT, &sql, [table], |row| {
         let (child, parent, columns) = (row.get(0)?, row.get(1)?, db::json_column(row, 2)?);

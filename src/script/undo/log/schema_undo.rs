@@ -271,7 +271,8 @@ fn execute(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
     if sql.starts_with("INSERT INTO sqlite_stat") && conn.prepare(sql).is_err() {
         return Ok(());
     }
-    if conn.prepare_cached("SELECT 1 FROM sqlite_schema WHERE sql = ?1")?.exists([sql])? {
+    let same = format!("SELECT 1 FROM {} WHERE sql = ?1", Objects::of(conn).subquery());
+    if conn.prepare_cached(&same)?.exists([sql])? {
         return Ok(());
     }
     conn.execute(sql, []).map(drop)

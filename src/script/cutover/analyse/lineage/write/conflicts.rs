@@ -14,6 +14,7 @@ use super::WriteTracer;
 use super::change::Assignment;
 use super::parents::{Direction, Reference, find_references};
 use super::triggers::firing_triggers;
+use crate::db::schema::Objects;
 use crate::db::{self, Affinity, Sql};
 
 impl<'a> WriteTracer<'_, 'a> {
@@ -210,11 +211,14 @@ fn computed_keys<'a>(
     catalog: &Catalog<'a>,
     target: &Target<'_>,
 ) -> Result<Vec<Vec<(&'a Expr<'a>, String)>>, TraceError> {
-    let sql = "SELECT sql, (SELECT json_group_array(upper(coll)) FROM pragma_index_xinfo(list.name) WHERE key) \
-                   FROM pragma_index_list(?1) AS list JOIN sqlite_schema AS own ON own.name = list.name AND type = 'index' \
-                   WHERE \"unique\" AND (partial OR EXISTS (SELECT 1 FROM pragma_index_info(list.name) WHERE cid < 0))";
+    let indexes = Objects::indexes(&catalog.scratch).subquery();
+    let sql = format!(
+        "SELECT sql, (SELECT json_group_array(upper(coll)) FROM pragma_index_xinfo(list.name) WHERE key) \
+         FROM pragma_index_list(?1) AS list JOIN {indexes} AS own ON own.name = list.name \
+         WHERE \"unique\" AND (partial OR EXISTS (SELECT 1 FROM pragma_index_info(list.name) WHERE cid < 0))"
+    );
     let table = &catalog.objects[target.object].name;
-    let stored = catalog.scratch.all("list unique indexes", sql, [table], |row| {
+    let stored = catalog.scratch.all("list unique indexes", &sql, [table], |row| {
         Ok((row.get::<_, String>(0)?, db::json_column::<Vec<String>>(row, 1)?))
     });
     let mut keys = Vec::new();
