@@ -1,4 +1,4 @@
-//! The time of leases and of the pace.
+//! The time of leases, of the pace, and of a cut-over's last round.
 //!
 //! A unit test passes its own [`Clock`]. A test of the program sets `DOTFILL_TEST_CLOCK_SPEED=N`, and monotonic time then
 //! passes N times as fast for that process. No result depends on it: see [`crate::job::state::lease`].

@@ -4,11 +4,13 @@
 //! check is then given up with a warning, and the next run begins it again.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rusqlite::Connection;
 
 use super::last_round::LAST_IMAGES;
+use crate::job::throttle::SystemClock;
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::script::cutover::analyse::checks::Check;
@@ -97,7 +99,8 @@ impl<'c> Checker<'c> {
         images: &[Images<'_>],
     ) -> Result<()> {
         for (n, check) in self.followed() {
-            let verdict = judge(self.slices, check, images, &SliceLimit::within(ROUND_TIME))?;
+            let limit = SliceLimit::within(ROUND_TIME, Arc::new(SystemClock::new()));
+let verdict = judge(self.slices, check, images, &limit)?;
             if verdict != Verdict::Passed {
                 state::update(runner, |state| state.checks = Work::Due)?;
                 self.due.insert(n);
@@ -120,7 +123,7 @@ impl<'c> Checker<'c> {
         for log in logs.iter().filter(|_| !checks.is_empty()) {
             images.extend(log.first_images(conn, LAST_IMAGES)?);
         }
-        let limit = SliceLimit::within(LAST_TIME);
+        let limit = SliceLimit::within(LAST_TIME, Arc::new(SystemClock::new()));
         for (n, check) in checks.into_iter().filter(|_| !images.is_empty()) {
             if judge(self.slices, check, &images, &limit)? != Verdict::Passed {
                 (self.delays, self.delaying) = (self.delays + 1, n);

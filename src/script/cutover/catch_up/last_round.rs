@@ -1,10 +1,12 @@
 //! The last round of catching up, which runs under the write lock and is therefore bounded.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rusqlite::Connection;
 
 use super::affected::{Affected, remove_images};
+use crate::job::throttle::SystemClock;
 use crate::db::quote::ident;
 use crate::db::{self, Datum, Range};
 use crate::job::error::{Result, RunError};
@@ -37,7 +39,7 @@ pub(super) fn run(
     writer: &CopyWriter<'_>,
     ids: &IdTracker<'_>,
 ) -> Result<bool> {
-    let (tables, limit) = (writer.tables, SliceLimit::within(LAST_TIME));
+    let (tables, limit) = (writer.tables, SliceLimit::within(LAST_TIME, Arc::new(SystemClock::new())));
     let round = LastRound { conn, slices, tables, writer };
     let is_complete = match round.take_writes(ids, &limit) {
         Err(error) if limit.has_caused(&error) => false,

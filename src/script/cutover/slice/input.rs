@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::job::throttle::Clock;
 use crate::db::DbError;
 use crate::job::error::RunError;
 use crate::script::cutover::analyse::checks::Check;
@@ -59,14 +60,16 @@ impl<'i> SliceInput<'i> {
 /// What ends a slice early, apart from a signal.
 #[derive(Clone, Default)]
 pub(crate) struct SliceLimit {
-    pub deadline: Option<Instant>,
+    /// A clock, and the monotonic time on it at which the limit is over.
+    deadline: Option<(Arc<dyn Clock>, Duration)>,
     pub leave: Arc<AtomicBool>,
 }
 
 impl SliceLimit {
-    /// Ends statements after `time`.
-    pub fn within(time: Duration) -> Self {
-        Self { deadline: Some(Instant::now() + time), ..Self::default() }
+    /// Ends statements once `time` has passed on `clock`.
+    pub fn within(time: Duration, clock: Arc<dyn Clock>) -> Self {
+        let end = clock.now().monotonic + time;
+        Self { deadline: Some((clock, end)), ..Self::default() }
     }
 
     pub fn has_caused(&self, error: &RunError) -> bool {
@@ -76,6 +79,6 @@ impl SliceLimit {
     }
 
     pub fn is_over(&self) -> bool {
-        self.leave.load(Ordering::Relaxed) || self.deadline.is_some_and(|at| Instant::now() > at)
+        self.leave.load(Ordering::Relaxed) || self.deadline.as_ref().is_some_and(|(clock, end)| clock.now().monotonic > *end)
     }
 }

@@ -2,10 +2,14 @@
 
 use std::cell::Cell;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use rusqlite::Connection;
 
 use super::SliceRunner;
+use super::input::{SliceInput, SliceLimit};
+use crate::job::throttle::SimulatedClock;
 use crate::job::claim::Claiming;
 use crate::job::error::RunError;
 use crate::job::monitor::Quiet;
@@ -44,6 +48,21 @@ fn first_copy<T>(table: &str, more: &str, sql: &str, look: impl Fn(&SliceRunner<
     let tables = CutoverTables::new(file.plan, &ledger, &State::default());
     let slices = SliceRunner::new(&job, file, &equipment, &survey.functions, &tables).expect(sql);
     look(&slices.for_first_copy(file.plan.copies.first().expect(sql)).expect(sql))
+}
+
+#[test]
+fn a_slice_ends_when_its_time_has_passed_on_the_given_clock() {
+    first_copy(TABLE, "", UPDATE, |slices| {
+        let clock = Arc::new(SimulatedClock::default());
+        let limit = SliceLimit::within(Duration::from_nanos(1), clock.clone());
+        let copies: Vec<_> = slices.plan.copies.iter().collect();
+        let compute = || slices.compute(SliceInput::All(&copies), &limit).map(drop);
+        compute().expect("the clock stands still");
+
+        clock.advance(Duration::from_nanos(2));
+        let error = compute().expect_err("the time has passed");
+        assert!(limit.has_caused(&error), "{error}");
+    });
 }
 
 #[test]
