@@ -109,8 +109,9 @@ impl Dependencies {
         ledger: &Ledger,
         options: &RunOptions,
     ) -> Result<Option<usize>> {
-        let rules = Objects::of(&self.scratch).kinds(&["trigger", "index"]).all()?;
-        let mut definitions = Definitions::read(&self.scratch)?;
+        let mut rules = Objects::of(&self.scratch).all()?;
+        let mut definitions = Definitions::new(&rules);
+        rules.retain(|object| object.kind == "trigger" || object.kind == "index");
         let steps = rehearse(&mut self.scratch, migration, ledger, options)?;
         self.add_derived_columns(migration);
 
@@ -282,13 +283,15 @@ impl Dependencies {
     }
 
     fn constrain(&mut self, table: &str, sql: &ParsedSql) {
-        let names = names(sql);
-        // A generated column may read any other.
-        let names_generated = db::Table::read(&self.scratch, table).is_ok_and(|table| {
-            names.iter().filter_map(|name| table.column(name)).any(|column| column.generated)
-        });
+        let mut names = names(sql);
+        // A constraint on a generated column also constrains the columns that it reads.
+        if let Ok(table) = db::Table::read(&self.scratch, table) {
+            let columns = names.iter().filter_map(|name| table.column(name));
+            let named: Vec<_> = columns.map(|column| column.name.clone()).collect();
+            names.extend(table.with_bases(&named).iter().map(|name| name.to_ascii_lowercase()));
+        }
         let is_constrained = |part: &Part| match part {
-            Part::Column(name) => names_generated || names.contains(name),
+            Part::Column(name) => names.contains(name),
             Part::Whole => true,
             Part::Presence => false,
         };

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::Connection;
 
 use super::touches::Part;
-use crate::db::DbError;
 use crate::db::quote::ident;
-use crate::db::schema::Objects;
+use crate::db::schema::Object;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::script::analyse;
 use crate::script::analyse::rehearse::Step;
@@ -27,13 +26,13 @@ pub(super) struct Definitions {
 }
 
 impl Definitions {
-    pub fn read(conn: &Connection) -> Result<Self, DbError> {
+    pub fn new(objects: &[Object]) -> Self {
         let mut definitions = Self::default();
-        let triggers = Objects::triggers(conn).all()?;
-        for object in triggers.into_iter().chain(Objects::virtual_tables(conn).all()?) {
+        // Triggers and virtual tables have no b-tree.
+        for object in objects.iter().filter(|object| object.root_page == 0 && object.kind != "view") {
             definitions.add(&object.kind, &object.name, &ParsedSql::new(object.definition()));
         }
-        Ok(definitions)
+        definitions
     }
 
     /// Adds what `step` creates.
