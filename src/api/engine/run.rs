@@ -58,7 +58,6 @@ fn run_or_wait(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RunReport> {
-    let clock = SystemClock::new();
     let began = Instant::now();
     let engine = engine_of(migration);
     engine.check_options(migration, options)?;
@@ -72,7 +71,7 @@ fn run_or_wait(
         return Ok(report);
     }
     // What is settled is told also of a file that cannot be written.
-    let mut conn = match session::open(db) {
+    let conn = match session::open(db) {
         Err(DbError::Unusable { .. }) => None,
         conn => Some(conn?),
     };
@@ -82,6 +81,18 @@ fn run_or_wait(
     {
         return Ok(report.timed(began));
     }
+    claim_or_wait(Call { db, migration, options, monitor }, conn, findings, began)
+}
+
+/// Runs the migration under its lease. Waits while another process holds that, and begins again
+/// after a table was altered.
+fn claim_or_wait(
+    Call { db, migration, options, monitor }: Call<'_>,
+    mut conn: Option<Connection>,
+    mut findings: Findings,
+    began: Instant,
+) -> Result<RunReport> {
+    let (engine, clock) = (engine_of(migration), SystemClock::new());
     let mut options = options.clone();
     let mut claiming = Claiming::Now(None);
     let (mut first, mut altered, mut missed) = (None, 0, 0);
