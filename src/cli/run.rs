@@ -160,7 +160,8 @@ fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -
 
 /// What became of the rows, by this process or the one that it waited for.
 fn rows(report: &RunReport) -> String {
-    let total = units::count(report.rows_total);
+    // The total was counted at the start, and the application may have inserted rows since.
+    let total = units::count(report.rows_total.max(report.rows_written));
     let filled =
         |change: &&ChangeReport| report.rows_written > 0 && change.evaluated_by != "nobody";
     let empty = report.changes.iter().filter(filled).find_map(|change| change.empty.as_ref());
