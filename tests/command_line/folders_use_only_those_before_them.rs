@@ -113,6 +113,7 @@ fn only_db_and_the_proof_query_the_schema() {
     });
     assert!(readers.contains(&src.join("db/schema.rs")), "the search misses the reader itself");
 
-    readers.retain(|file| !["db", "script/proof"].iter().any(|part| file.starts_with(src.join(part))));
+    readers
+        .retain(|file| !["db", "script/proof"].iter().any(|part| file.starts_with(src.join(part))));
     assert!(readers.is_empty(), "use `db::schema::Objects` in {readers:#?}");
 }

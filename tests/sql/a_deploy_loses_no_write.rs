@@ -226,6 +226,21 @@ fn a_prepared_deploy_takes_in_a_new_file_and_goes_back_as_one() {
 }
 
 #[test]
+fn rollback_takes_together_for_files_that_have_run_as_one_group() {
+    for flags in ["--together", "--together --reversible", ""] {
+        let program = folder(&[FILL, "CREATE TABLE x (a)"]);
+        program.ends(0, &format!("{RUN} {flags}"));
+        if flags.is_empty() {
+            program.ends(2, "rollback f --together").says(&["not run as one group", "2-m"]);
+            assert_eq!(program.ask(HISTORY), "1,2");
+        } else {
+            program.ends(0, "rollback f --together");
+            assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["", ""]);
+        }
+    }
+}
+
+#[test]
 fn ways_down_undo_the_newest_file_or_all_that_were_asked_for() {
     for (flag, history) in [("", "1"), ("--together", "")] {
         let program = folder(&[FILL, DROP]);
@@ -316,6 +331,12 @@ fn replaced_rows_and_unique_keys_count() {
         ("CREATE UNIQUE INDEX old ON sales (good)", replace_index, true),
         ("CREATE INDEX old ON sales (good)", replace_index, false),
         ("ALTER TABLE goods ADD code AS (cents + 1)", constrain, true),
+        (
+            "ALTER TABLE goods ADD Mid AS (CENTS); ALTER TABLE goods ADD Code AS (mid)",
+            constrain,
+            true,
+        ),
+        ("ALTER TABLE goods ADD code AS (nullif(euros, 1))", constrain, false),
         ("ALTER TABLE goods ADD code", constrain, false),
         ("SELECT 1", ["DELETE FROM sales", refill], true),
         ("SELECT 1", [DOUBLE, refill], false),

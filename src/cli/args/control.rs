@@ -162,6 +162,8 @@ pub(super) fn end() -> Vec<Command> {
             )
             .arg(super::sets::keep_guards().requires("to"))
             .arg(left())
+            // Under the id that `run` uses, it would also apply to the files of `--down`.
+            .arg(arg!(one_group: --together "Refuse to undo several files unless they have run as one group"))
             .args(way_back())
             .args(functions::args())
             .args(tuning())

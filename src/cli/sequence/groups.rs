@@ -7,6 +7,7 @@ use super::Sequence;
 use super::step::Step;
 use super::survey::Survey;
 use crate::api::engine::{self, RunOptions};
+use crate::api::inspect::doctor::shell;
 use crate::cli::{Context, Failure, filled_in, plan};
 use crate::migration::Migration;
 use crate::migration::tools::Tool;
@@ -53,6 +54,27 @@ impl Unit {
 
         let group = Migration::group(stored.id.clone(), &Vec::from_iter(&files), roster.joining)?;
         Ok(Some(Self { group: Arc::new(group), positions, is_reversible: false }))
+    }
+}
+
+/// Refuses `rollback --together` if it would undo migrations that have taken effect separately.
+pub(super) fn check_is_one_group(
+    sequence: &Sequence,
+    survey: &Survey,
+    context: &Context,
+) -> Result<(), Failure> {
+    let begun = (0..sequence.ids.len()).filter(|at| survey.continues(*at));
+    let mut ids = begun.map(|at| {
+        let group = survey.standings[at].as_ref().and_then(|standing| standing.group.as_ref());
+        group.unwrap_or(&sequence.ids[at])
+    });
+    match ids.next_back() {
+        Some(newest) if ids.any(|id| id != newest) => Err(Failure::refused(format!(
+            "these migrations have not run as one group; leave out --together to undo all of them \
+             in turn, or undo only the newest with `{}`",
+            shell::dotfill("rollback", newest, &context.db)
+        ))),
+        _ => Ok(()),
     }
 }
 

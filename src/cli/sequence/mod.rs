@@ -51,6 +51,9 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
         let answers = newest::answers(sequence, &survey, at, context)?;
         return summarize(&answers, &[], (sequence, 0), context);
     }
+    if context.flag("one_group") {
+        groups::check_is_one_group(sequence, &survey, context)?;
+    }
 
     let all = 0..sequence.items.len();
     let foreign = all.clone().filter(|at| survey.is_foreign(*at)).count();

@@ -8,9 +8,9 @@ use rusqlite::Connection;
 use super::flyway_settings::{self, Settings};
 use super::folder::{self, Folder, file_name, has_extension};
 use super::{Claim, Entry, READ, State, Tool, refuse_missing, refuse_out_of_order, refused};
-use crate::db::schema::other_table_condition;
 use crate::compat::Release;
 use crate::db::quote::text;
+use crate::db::schema::other_table_condition;
 use crate::db::{DbError, Sql};
 use crate::migration::{MigrationError, input};
 
@@ -180,9 +180,8 @@ fn with_stops(mut entry: Entry, all: &[PathBuf], settings: &Settings) -> Entry {
     }
     match (settings.baseline.as_ref(), numbers(&entry.version)) {
         (Some(last), own @ Some(_)) if own <= numbers(&last.replace('_', ".")) => {
-            let has_tables = format!(
-                "{IS_NEW} AND {}", other_table_condition("flyway_schema_history")
-            );
+            let has_tables =
+                format!("{IS_NEW} AND {}", other_table_condition("flyway_schema_history"));
             let problem = format!(
                 "with baselineOnMigrate, Flyway skips the versions up to {last} on a database that \
                  has tables; record them with --baseline"

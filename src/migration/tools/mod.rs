@@ -27,9 +27,9 @@ use rusqlite::Connection;
 
 use self::folder::Folder;
 use super::{MigrationError, place};
-use crate::db::schema::Objects;
 use crate::compat::Release;
 use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 
 /// Every tool. Of two that claim a folder equally, the first one gets it.

@@ -9,8 +9,8 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::Refusal;
-use crate::db::schema::Objects;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Attachment, Statement, Upkeep};
@@ -112,7 +112,8 @@ impl Attached {
             }
             _ => (String::new(), false),
         };
-        let has_object = |schema: &str| Objects::in_database(scratch, schema).named(&object).exists();
+        let has_object =
+            |schema: &str| Objects::in_database(scratch, schema).named(&object).exists();
         let is_own = tokens.is(2, ".") || has_object("main")? || has_object("temp")?;
         for (schema, _) in &self.0 {
             if tokens.name(1).eq_ignore_ascii_case(schema) || !is_own && has_object(schema)? {

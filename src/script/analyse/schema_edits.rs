@@ -34,7 +34,8 @@ impl SchemaEdits {
         let version = conn.setting::<i32>("schema_version")?.wrapping_add(1);
         conn.execute_batch(&format!(
             "PRAGMA schema_version = {version}; PRAGMA writable_schema = RESET"
-        )).and_then(|()| schema::parse(conn))
+        ))
+        .and_then(|()| schema::parse(conn))
         .doing("read the edited schema")
     }
 }

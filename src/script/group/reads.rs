@@ -29,7 +29,8 @@ impl Definitions {
     pub fn new(objects: &[Object]) -> Self {
         let mut definitions = Self::default();
         // Triggers and virtual tables have no b-tree.
-        for object in objects.iter().filter(|object| object.root_page == 0 && object.kind != "view") {
+        for object in objects.iter().filter(|object| object.root_page == 0 && object.kind != "view")
+        {
             definitions.add(&object.kind, &object.name, &ParsedSql::new(object.definition()));
         }
         definitions

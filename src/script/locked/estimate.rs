@@ -142,10 +142,12 @@ impl Sizes<'_> {
              WHERE ?1 COLLATE NOCASE IN ('main', t.name, i.name) \
              OR ?1 COLLATE NOCASE IN (SELECT coll FROM pragma_index_xinfo(i.name) WHERE key) GROUP BY t.name"
         );
-        let tables: Vec<(String, f64)> =
-            self.conn.all("read the schema", &sql, [named.as_deref().unwrap_or("main")], |row| {
-                row.try_into()
-            })?;
+        let tables: Vec<(String, f64)> = self.conn.all(
+            "read the schema",
+            &sql,
+            [named.as_deref().unwrap_or("main")],
+            |row| row.try_into(),
+        )?;
         tables
             .into_iter()
             .map(|(table, indexes)| Ok(Size { indexes, ..*self.of(&table)? }))

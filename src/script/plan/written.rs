@@ -15,8 +15,8 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::Connection;
 
 use super::sample::Sample;
-use crate::db::schema::Objects;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::job::throttle::{Politeness, Tuning};
 use crate::migration::script::Upkeep;

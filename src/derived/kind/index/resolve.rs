@@ -6,12 +6,12 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::IndexTarget;
-use crate::db::schema::Objects;
 use crate::db::crdt::Environment;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::expr::{self, NEVER_FAIL, never_fails};
 use crate::db::index::{IndexShape, IndexTerm, Named, named, term_of, value_of};
 use crate::db::quote::{ident, list, text};
+use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, KeyKind, Table, absent};
 use crate::derived::kind::column::added::add_planned;
 use crate::derived::kind::resolve::{At, known_environment};
@@ -294,7 +294,8 @@ impl Case<'_> {
             )
         };
         let stored = Objects::tables(self.conn).named(&target.table.name).one()?;
- let court = court(stored.definition(), &target.table, planned).map_err(|error| refused(&error))?;
+        let court =
+            court(stored.definition(), &target.table, planned).map_err(|error| refused(&error))?;
         court.execute_batch(&target.create()).map_err(|error| refused(&error))?;
         match named(&court, &target.name)? {
             Named::Index(shape) => self.check_collations(&shape).map(|()| shape),
@@ -309,11 +310,7 @@ impl Case<'_> {
 
 /// An empty copy of the table in memory, with the columns that earlier changes add. What the table
 /// says of functions and collations that only the application has is no matter of the index.
-fn court(
-    create: &str,
-    table: &Table,
-    planned: &[ColumnChange],
-) -> rusqlite::Result<Connection> {
+fn court(create: &str, table: &Table, planned: &[ColumnChange]) -> rusqlite::Result<Connection> {
     let court = crate::db::open_in_memory()?;
     absent::imitate(&court, create)?;
     // The application may have text in double quotes; the migration has names there.

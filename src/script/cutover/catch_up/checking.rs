@@ -10,9 +10,9 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::last_round::LAST_IMAGES;
-use crate::job::throttle::SystemClock;
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
+use crate::job::throttle::SystemClock;
 use crate::script::cutover::analyse::checks::Check;
 use crate::script::cutover::analyse::flow::{Flow, Selection};
 use crate::script::cutover::pace;
@@ -100,7 +100,7 @@ impl<'c> Checker<'c> {
     ) -> Result<()> {
         for (n, check) in self.followed() {
             let limit = SliceLimit::within(ROUND_TIME, Arc::new(SystemClock::new()));
-let verdict = judge(self.slices, check, images, &limit)?;
+            let verdict = judge(self.slices, check, images, &limit)?;
             if verdict != Verdict::Passed {
                 state::update(runner, |state| state.checks = Work::Due)?;
                 self.due.insert(n);

@@ -6,11 +6,11 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::affected::{Affected, remove_images};
-use crate::job::throttle::SystemClock;
 use crate::db::quote::ident;
 use crate::db::{self, Datum, Range};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
+use crate::job::throttle::SystemClock;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
@@ -39,7 +39,8 @@ pub(super) fn run(
     writer: &CopyWriter<'_>,
     ids: &IdTracker<'_>,
 ) -> Result<bool> {
-    let (tables, limit) = (writer.tables, SliceLimit::within(LAST_TIME, Arc::new(SystemClock::new())));
+    let (tables, limit) =
+        (writer.tables, SliceLimit::within(LAST_TIME, Arc::new(SystemClock::new())));
     let round = LastRound { conn, slices, tables, writer };
     let is_complete = match round.take_writes(ids, &limit) {
         Err(error) if limit.has_caused(&error) => false,

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::job::throttle::Clock;
 use crate::db::DbError;
 use crate::job::error::RunError;
+use crate::job::throttle::Clock;
 use crate::script::cutover::analyse::checks::Check;
 use crate::script::cutover::analyse::flow::{Flow, IdOrigin, Selection};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
@@ -79,6 +79,7 @@ impl SliceLimit {
     }
 
     pub fn is_over(&self) -> bool {
-        self.leave.load(Ordering::Relaxed) || self.deadline.as_ref().is_some_and(|(clock, end)| clock.now().monotonic > *end)
+        self.leave.load(Ordering::Relaxed)
+            || self.deadline.as_ref().is_some_and(|(clock, end)| clock.now().monotonic > *end)
     }
 }

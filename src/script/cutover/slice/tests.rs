@@ -9,11 +9,11 @@ use rusqlite::Connection;
 
 use super::SliceRunner;
 use super::input::{SliceInput, SliceLimit};
-use crate::job::throttle::SimulatedClock;
 use crate::job::claim::Claiming;
 use crate::job::error::RunError;
 use crate::job::monitor::Quiet;
 use crate::job::options::RunOptions;
+use crate::job::throttle::SimulatedClock;
 use crate::job::{Start, Unclaimed, session};
 use crate::migration::Migration;
 use crate::script::check::judge;
