@@ -168,6 +168,27 @@ fn reserved_bytes_in_use_are_refused_by_every_command_that_writes() {
 }
 
 #[test]
+fn an_error_of_the_planner_is_announced_before_the_lock() {
+    // The planner counts the rows that match, and so meets a malformed one that the file never reads.
+    let program = Program::new(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, n); CREATE TABLE u (id INTEGER PRIMARY KEY, doc);
+         INSERT INTO t SELECT value, 0 FROM generate_series(1, 200);
+         INSERT INTO u SELECT value, iif(value = 10, 'x', '1') FROM generate_series(1, 5000);
+         ALTER TABLE u ADD kind AS (json_extract(doc, '$'))",
+    );
+    program.write("m.sql", "UPDATE t SET n = (SELECT id FROM u WHERE kind = 1 LIMIT 1)");
+    let cause = "failed to plan the copies (count rows: malformed JSON)";
+
+    program.ends(2, "run m.sql --prepare").says(&["cannot be prepared", cause]);
+    assert_eq!(program.ask("SELECT sum(n) FROM t"), "0");
+
+    let ended = program.ends(0, "run m.sql --atomic --json");
+    ended.says(&[&format!("{cause}, so the file needs the write lock"), "please report this"]);
+    assert_eq!(ended.json()["way"], "locked");
+    assert_eq!(program.ask("SELECT sum(n) FROM t"), "200");
+}
+
+#[test]
 fn full_auto_vacuum_frees_a_table_in_small_transactions() {
     let schema = format!(
         "{HUNDRED} INSERT INTO t (note) SELECT zeroblob(3000) FROM t, (SELECT 1 FROM t LIMIT 15);
