@@ -90,10 +90,7 @@ fn rows_that_may_have_been_renumbered_are_refused() {
         let after = contents(&scene.db);
         let error = scene.try_rollback().expect_err("a refusal");
         assert!(matches!(error, engine::RunError::Blocked { .. }), "{error}");
-        assert!(
-            error.to_string().contains("may have renumbered"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("may have renumbered"), "{error}");
         assert_same(&contents(&scene.db), &after, &error);
     }
 }

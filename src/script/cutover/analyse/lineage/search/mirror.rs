@@ -5,6 +5,10 @@
 //! | insert | add the entry, `AFTER` | the same |
 //! | delete | the command `'delete'` with the old values; or `DELETE`, `BEFORE` | `DELETE` |
 //! | update | remove the entry in that way, then add it | the same; or `UPDATE` or `REPLACE` it, `AFTER` |
+//!
+//! For external content, the values must be the columns of the same names. Otherwise they may also
+//! use constants, operators and a few functions. `UPDATE OF` must name every indexed column, and a
+//! `WHEN` must compare each of them, as in `OLD.body IS NOT NEW.body OR ..`.
 
 use std::collections::BTreeSet;
 

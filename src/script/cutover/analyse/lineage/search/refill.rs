@@ -3,6 +3,19 @@
 //!
 //! That equals what the triggers do if the index is a [mirror](super::mirror), and is current before the file. The proof runs
 //! the real triggers on the real index. A rollback restores the rows, and the triggers restore their entries.
+//!
+//! An index gets no copy in these cases:
+//! - It differs from its table. Rowids and stored values are compared first; only the proof compares
+//!   the terms of external content.
+//! - It is contentless, and so may hold the only copy of its terms.
+//! - An `INSERT`, a conflict clause or another trigger changes indexed values. Rowids may then be
+//!   assigned, and triggers skipped or reordered.
+//! - The file changes rowids, reads or indexes random values or times that it has stored, or makes
+//!   each row depend on many others. The two copies could not catch up separately.
+//! - The file replaces the triggers or uses the index, except for a later `'optimize'`, or a
+//!   `'rebuild'` of external content.
+//! - There is no proof, which alone finds entries that were written directly.
+//! - `--skip-errors` is given: a skipped row would lose its entry.
 
 use std::collections::BTreeMap;
 
