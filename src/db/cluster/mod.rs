@@ -13,9 +13,9 @@
 //! number is refused.
 //!
 //! A *brief* report is one of format 2 whose answer has the key [`Brief`]. It abridges its
-//! positions. In a fleet of five or more it leaves `mode`, `phase`, `percent`, `says` and
-//! `updated_at` empty, because every changed cell is a change record. A node writes whole reports
-//! while it has a peer of an earlier release.
+//! positions. In a fleet of five or more it leaves `mode`, `phase`, `percent` and `updated_at`
+//! empty, because every changed cell is a change record, and `says` holds only the node's flags.
+//! A node writes whole reports while it has a peer of an earlier release.
 //!
 //! # Invariants
 //! Each process reads the tables in its local database. It writes them as an application would: through the API of

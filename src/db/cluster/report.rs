@@ -79,6 +79,9 @@ pub struct Answer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Brief(pub i64, pub u8, pub String);
 
+/// Precedes [`Answer::flags`] in the cell `says`, where a large fleet sends them only once.
+const FLAGS: &str = "flags:";
+
 /// A brief acknowledgement leaves the cell `mode` empty.
 const SELECT: &str = "SELECT node, node_site, \
     coalesce(iif(json_valid(ack), ack ->> 'mode', NULL), mode), \
@@ -141,7 +144,12 @@ impl Report {
     }
 
     fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
-        let (site, answer) = split_site(&row.get::<_, String>(1)?);
+        let (site, mut answer) = split_site(&row.get::<_, String>(1)?);
+        if let Some(answer) = answer.as_mut().filter(|it| it.flags.is_empty())
+            && let Some(flags) = row.get::<_, String>(7)?.strip_prefix(FLAGS)
+        {
+            flags.clone_into(&mut answer.flags);
+        }
         let readable = answer.as_ref().filter(|answer| answer.format == FORMAT);
         let Brief(updated_at, percent, says) = match readable.and_then(|it| it.brief.clone()) {
             Some(brief) => brief,
@@ -181,9 +189,14 @@ impl Report {
     /// The cells that a node's service writes. `mode` and `ack` are written with each acknowledgement.
     pub fn cells(&self, cadence: Cadence) -> Vec<(&'static str, Datum)> {
         let text = |text: &str| Datum::Text(text.into());
-        let answer = self.answer.as_ref().map(|answer| format!(" {}", serde_json::json!(answer)));
-        let empty = Self::default();
-        let spread = if self.is_brief() && !cadence.fills_all_cells() { &empty } else { self };
+        let is_sparse = self.is_brief() && !cadence.fills_all_cells();
+        let (mut answer, mut sparse) = (self.answer.clone(), Self::default());
+        if let Some(answer) = answer.as_mut().filter(|it| is_sparse && !it.flags.is_empty()) {
+            sparse.says = format!("{FLAGS}{}", std::mem::take(&mut answer.flags));
+        }
+
+        let answer = answer.map(|answer| format!(" {}", serde_json::json!(answer)));
+        let spread = if is_sparse { &sparse } else { self };
         vec![
             ("node_site", text(&(self.site.clone() + &answer.unwrap_or_default()))),
             ("phase", text(&spread.phase)),

@@ -49,6 +49,14 @@ fn closing_waits_for_one_write_among_many_sites_and_is_silent_afterwards() {
     });
     assert_eq!(node_b()["phase"], "following");
 
+    // More sites write than a position lists, so a takes a later one.
+    let reported = "SELECT node_site FROM dotfill_replicas WHERE node = 'a'";
+    let before = scene.on_both(&format!("SELECT substr(({reported}), 34) ->> 'closing'"));
+    merge_from_sites(a, 111..200);
+    let is_same = format!("SELECT instr(({reported}), '{}')", before[0]);
+    eventually("a later position", || a.count(&is_same) == 0);
+    assert!(a.count(LARGEST) < 1000, "{} bytes", a.count(LARGEST));
+
     scene.until_done("owner");
     assert_eq!(scene.on_both("SELECT owner FROM machines WHERE id = 110"), ["o-client"; 2]);
     assert!(a.count(LARGEST) < 1000, "{} bytes", a.count(LARGEST));
@@ -88,6 +96,9 @@ fn five_nodes_close_an_epoch_briefly_until_an_earlier_release_joins() {
     let last = scene.status(0, "tags").json["nodes"][4].clone();
     assert!(last["mode"] == "read-new-write-new" && last["percent"] == 100, "{last}");
     assert_eq!(a.count("SELECT count(*) FROM dotfill_replicas WHERE ack ->> 'format' = 3"), 5);
+
+    let shown = dotfill(&["fleet", "status", "tags", "--db", a.db()]).stdout;
+    assert!(shown.contains(" --crsqlite ") && !shown.contains("flags:"), "{shown}");
 
     let earlier = r#"INSERT INTO dotfill_replicas (migration, node, node_site)
                      VALUES ('tags', 'f', 'ff {"format":2}')"#;

@@ -142,8 +142,10 @@ impl Node<'_> {
         let is_disputed = peers.iter().filter_map(rows_of).any(|rows| rows.values != values);
         let has_changed = last.mark != mark;
         let is_wanted = has_changed || (is_disputed && last.sources.is_empty());
-        if is_wanted && quiet_for >= QUIET_FOR && !mark.has_waiting_rows && digests.pacer.is_ready()
-        {
+        let pause = job.state.lock().order.wanted.cadence().quiet_before_digests();
+        let is_quiet =
+            quiet_for >= QUIET_FOR && (last.mark.written == mark.written || quiet_for >= pause);
+        if is_wanted && is_quiet && !mark.has_waiting_rows && digests.pacer.is_ready() {
             // The next poll reports the result, after it has checked that nothing was written meanwhile.
             let reading = digests.pacer.run(|| self.read_digests(job, migration, local, mark))?;
             (digests.last, digests.changed_at) = (reading.or(digests.last.take()), None);

@@ -11,6 +11,7 @@ use rusqlite::Connection;
 use super::Node;
 use super::closing::LateRows;
 use super::digests::{ChangeStamp, Digests};
+use super::idle::IdleWatch;
 use super::job::{Checked, Job, Local, State};
 use crate::api::engine::{self, AckOptions, LookOptions};
 use crate::db::crdt::corrosion::Backlog;
@@ -98,7 +99,12 @@ impl Node<'_> {
             digests: Digests::new(),
         };
         let mut logged = None;
+        let mut watch = IdleWatch::new();
         while !job.is_over.load(Ordering::Relaxed) {
+            if !watch.take_turn(self.db, job.resting(), Instant::now()) {
+                threads::rest(POLL_EVERY, &job.is_over);
+                continue;
+            }
             let trouble = caught("inspecting a node", || self.inspect_once(job, &mut memory))
                 .err()
                 .and_then(|error| self.trouble_of(&error));

@@ -9,7 +9,7 @@ use rusqlite::Connection;
 
 use crate::api::fleet::orders::{End, Order, REMOVED};
 use crate::api::fleet::view::DIGEST_DIGITS;
-use crate::db::cluster::{Refusing, Report, RowDigests};
+use crate::db::cluster::{Cadence, Refusing, Report, RowDigests};
 use crate::db::crdt::positions::Position;
 use crate::db::{DbError, hex};
 use crate::job::state::{CohortRule, MigrationRow, ModeRow, Phase};
@@ -90,6 +90,11 @@ pub(super) struct Attempt {
     pub planned_at: Option<Instant>,
     /// Whether the last service reported this order as done.
     pub was_done: bool,
+    /// Whether this service has reported it as done, with current digests.
+    pub is_resting: bool,
+    /// The versions of outsiders to which the reported positions were raised, and how often.
+    pub raised_to: Position,
+    pub raises: u32,
 }
 
 /// The result of a check for late rows.
@@ -265,6 +270,12 @@ impl Job {
             state.attempt.planned_at = Some(Instant::now());
         }
         is_due || state.has_new_limits
+    }
+
+    /// The fleet's intervals, if this node has nothing left to do or to report.
+    pub fn resting(&self) -> Option<Cadence> {
+        let state = self.state.lock();
+        state.attempt.is_resting.then(|| state.order.wanted.cadence())
     }
 
     pub fn snapshot(&self) -> State {

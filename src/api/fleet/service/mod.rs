@@ -8,6 +8,7 @@
 
 mod closing;
 mod digests;
+mod idle;
 mod inspector;
 mod job;
 mod news;
@@ -21,14 +22,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::Scope;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+use self::idle::IdleWatch;
 use self::job::Job;
 use super::hints::Hints;
 use super::orders::Order;
-use crate::db::cluster::{Cluster, Report};
+use crate::db::cluster::{Cadence, Cluster, Report};
 use crate::db::threads;
 use crate::job::error::Result;
 use crate::job::monitor::Monitor;
@@ -52,13 +54,16 @@ pub fn serve(db: &Path, node: &str, options: &RunOptions, monitor: &dyn Monitor)
     std::thread::scope(|scope| {
         let mut jobs = HashMap::new();
         let mut logged = Vec::new();
+        let mut watch = IdleWatch::new();
         while !options.cancel.load(Ordering::Relaxed) {
-            let problems = caught("reading orders", || node.poll(scope, &mut jobs))
-                .unwrap_or_else(|error| vec![error.to_string()]);
-            for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
-                monitor.warn(problem);
+            if watch.take_turn(db, resting(&jobs).filter(|_| logged.is_empty()), Instant::now()) {
+                let problems = caught("reading orders", || node.poll(scope, &mut jobs))
+                    .unwrap_or_else(|error| vec![error.to_string()]);
+                for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
+                    monitor.warn(problem);
+                }
+                logged = problems;
             }
-            logged = problems;
             threads::rest(POLL_EVERY, &options.cancel);
         }
         for job in jobs.values() {
@@ -69,6 +74,11 @@ pub fn serve(db: &Path, node: &str, options: &RunOptions, monitor: &dyn Monitor)
 }
 
 type Jobs = HashMap<String, Arc<Job>>;
+
+/// The intervals of the smallest fleet, if every job is resting.
+fn resting(jobs: &Jobs) -> Option<Cadence> {
+    jobs.values().map(|job| job.resting()).min().unwrap_or(Some(Cadence::of(1)))
+}
 
 /// This node.
 struct Node<'n> {

@@ -41,10 +41,21 @@ pub(super) fn is_due(state: &State, last: &Report, now: &Report) -> bool {
     let is_progress = |report: &Report| report.says.starts_with(|c: char| c.is_ascii_digit());
     let has_new_reason = last.says != now.says && !(is_progress(last) && is_progress(now));
     if has_new_reason || told.rows != answer.rows {
-        return silence >= cadence.minor_news();
+        // The report that ends the order will carry the digests, and make the reason obsolete.
+        let is_first_reason = has_new_reason && (last.says.is_empty() || is_progress(last));
+        let is_interim = !answer.done && !is_first_reason;
+        return silence >= if is_interim { cadence.interim_news() } else { cadence.minor_news() };
     }
     let has_progressed = (&last.says, last.percent) != (&now.says, now.percent);
     has_progressed && silence >= cadence.minor_news().max(PROGRESS_EVERY)
+}
+
+/// Whether the `last` report has the order done, and no digest is about to follow.
+pub(super) fn is_final(last: &Report, now: &Report) -> bool {
+    last.answer.as_ref().zip(now.answer.as_ref()).is_some_and(|(told, answer)| {
+        let is_outdated = answer.rows.as_ref().is_some_and(|rows| rows.outdated);
+        told.done && answer.done && told.rows == answer.rows && !is_outdated
+    })
 }
 
 /// Whether other nodes, or this node after a restart, rely on the difference between two answers.

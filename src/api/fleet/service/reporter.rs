@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::Node;
 use super::job::{Job, Local, State, Trouble};
-use super::news::is_due;
+use super::news::{is_due, is_final};
 use super::plan::next_step;
 use super::positions::Audience;
 use crate::api::fleet::orders::{End, REMOVED, refusing};
@@ -27,6 +27,7 @@ impl Node<'_> {
         let _reporting = job.reporting.lock();
         let state = job.snapshot();
         let audience = Audience {
+            job,
             conn,
             state: &state,
             site: site(conn, &job.id)?.0.unwrap_or_default(),
@@ -38,6 +39,8 @@ impl Node<'_> {
         }
 
         let now = self.compose(job, &audience)?;
+        let is_resting = is_final(&audience.last, &now);
+        job.update(&state, |attempt| attempt.is_resting = is_resting);
         if !is_due(&state, &audience.last, &now) {
             return Ok(());
         }
@@ -66,7 +69,7 @@ impl Node<'_> {
         let is_sound = failure.is_none()
             && status.as_ref().is_none_or(|status| is_closed || status.problem.is_none());
         let done = is_sound && self.is_done(job, conn, state, local.as_ref())?;
-        let refusing = local.as_ref().map(|local| audience.refusing(&job.id, local.mode));
+        let refusing = local.as_ref().map(|local| audience.refusing(local.mode));
 
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 100")]
         let percent =

@@ -32,7 +32,7 @@ const HASHED: char = '+';
 const LISTED_MAX: usize = 8;
 /// A hash proves only equality. If more outsiders than this keep writing, two nodes may never
 /// compute the same hash, so all outsiders are listed.
-const WRITING_MAX: usize = 32;
+const WRITING_MAX: usize = 64;
 
 fn hash<'s>(versions: impl Iterator<Item = (&'s String, i64)>) -> u64 {
     versions.fold(0, |sum: u64, (site, version)| {
@@ -56,6 +56,11 @@ impl Position {
     /// Whether a report can list every site.
     pub fn is_short(&self) -> bool {
         self.0.len() <= LISTED_MAX
+    }
+
+    /// Whether this abridged position lists no more sites than one with a hash may.
+    pub fn is_bounded(&self) -> bool {
+        self.0.len() <= WRITING_MAX + 1
     }
 
     /// A position of one entry, which only the fingerprint of an equal position covers.
@@ -96,6 +101,11 @@ impl Present {
         let members_hash = hash(members.iter().map(|site| (site, 0)));
         let outsiders_hash = outsiders.hash_versions();
         Self { received, members, outsiders, members_hash, outsiders_hash }
+    }
+
+    /// The present versions of the outsiders.
+    pub fn outsiders(&self) -> &Position {
+        &self.outsiders
     }
 
     /// Abridges an `earlier` position of this replica, whose site id is `own`.
@@ -182,7 +192,7 @@ mod tests {
 
     #[test]
     fn outsiders_that_keep_writing_do_not_starve_a_reader() {
-        for (writers, entries) in [(32, 33), (33, 499)] {
+        for (writers, entries) in [(64, 65), (65, 499)] {
             let at = |version| {
                 let changed: Vec<_> = (0..writers).map(|site| (490 + site, version)).collect();
                 present(&position(500, &changed), 2)
