@@ -85,18 +85,29 @@ fn is_of_change(trigger: &str) -> bool {
         .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-/// The triggers of migrations that name a table of ours that is gone: every write that fires them fails.
+/// The triggers of migrations that name a table of ours, or a clock table, that is gone: every write that fires them fails.
 pub fn broken(conn: &Connection) -> Result<Vec<String>, DbError> {
     let own = |kinds: &[&str]| Objects::of(conn).kinds(kinds).prefixed("_dotfill_");
     let tables = own(&["table", "index", "view"]).names()?;
     let is_gone = |word: &str| is_own(word) && !tables.iter().any(|name| name == word);
     let mut triggers = own(&["trigger"]).named_definitions()?;
+    let clocks = Objects::of(conn).kinds(&["table"]).matching("*__crsql_clock").names()?;
     triggers.retain(|(name, sql)| {
         let mut words = sql.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         // Those that stay of a closed epoch are the operator's.
-        is_own_object("trigger", name) && words.any(|word| word != name && is_gone(word))
+        (is_own_object("trigger", name) && words.any(|word| word != name && is_gone(word)))
+            || (is_of_change(name) && lacks_clock(sql, &clocks))
     });
     Ok(triggers.into_iter().map(|(name, _)| name).collect())
+}
+
+/// Whether a trigger names a clock table that `crsql_as_table` has dropped.
+fn lacks_clock(sql: &str, clocks: &[String]) -> bool {
+    let sql = sql.to_ascii_lowercase();
+    sql.match_indices("__crsql_clock\"").any(|(at, suffix)| {
+        let start = &sql[..at + suffix.len()];
+        !clocks.iter().any(|clock| start.ends_with(&ident(clock).to_ascii_lowercase()))
+    })
 }
 
 /// What creates one object.

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 
 use super::prepare::Prepared;
 use crate::db::DbError;
+use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::ident;
 use crate::derived::kind::Subject;
 use crate::derived::kind::set::view::ViewStage;
@@ -38,6 +39,10 @@ pub(crate) fn lost(
     }
     if converted::is_converted(change, subject) {
         return Ok(vec![format!("{CONVERTED}{}", change.table)]);
+    }
+    if subject.is_replicated() && !CrTable::exists(conn, &subject.table().name)? {
+        // `crsql_as_table` was called after the subject was resolved.
+        return Ok(vec![CrTable::named(&subject.table().name).clock]);
     }
     let schema = subject.tracking_schema(conn, migration, change)?;
     let lost = standing::lost(conn, &schema)?;
@@ -161,6 +166,7 @@ pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     job.session.transact_again(|conn| {
         triggers::replace(conn, &schema, change.n)?;
         subject.after_triggers_restored(conn, change)?;
+        change.was_plain |= !subject.is_replicated();
         if let Some(detail) = &detail {
             state::event(conn, &change.migration, LOST, detail)?;
         }

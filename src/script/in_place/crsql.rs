@@ -12,6 +12,7 @@ use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
+use crate::job::track;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::{Control, ControlCall};
@@ -160,7 +161,11 @@ fn call(conn: &Connection, unit: &Unit<'_>, call: &ControlCall) -> Result<(), Db
         Control::CommitAlter if unit.only_adds_columns => create_triggers(conn, &call.table),
         // The job calls it when it ends.
         Control::Finalize => Ok(()),
-        _ => run_to_end(conn, &format!("SELECT {}", call.sql)).doing("call cr-sqlite"),
+        _ => {
+            run_to_end(conn, &format!("SELECT {}", call.sql)).doing("call cr-sqlite")?;
+            // The triggers of an open derived migration may name the clock table that has gone.
+            if call.control == Control::AsTable { track::drop_broken(conn) } else { Ok(()) }
+        }
     }
 }
 

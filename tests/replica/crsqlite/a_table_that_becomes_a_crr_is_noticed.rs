@@ -1,7 +1,7 @@
 //! `crsql_as_crr` makes the derived values of a filled table look like users' values. Every command says so until the
-//! operator has decided what they are.
+//! operator has decided what they are. After `crsql_as_table`, the migration continues on the plain table.
 
-use crate::common::{Output, Replica, dotfill, migration_file};
+use crate::common::{Output, Replica, dotfill, eventually, extension, migration_file, start};
 use crate::crsqlite::fleet::{COLUMN, SCHEMA, SET};
 
 const OWNERS: &str = "SELECT group_concat(owner) FROM (SELECT owner FROM machines ORDER BY id)";
@@ -65,4 +65,43 @@ fn a_set_loses_elements_again_once_its_adds_are_managed() {
     command(&replica, &["run", "tags", "--retry"]).expect_code(0);
     assert_eq!(replica.value::<String>("SELECT group_concat(element) FROM shown", []), "a,c");
     assert_eq!(replica.count("SELECT count(*) FROM adds__crsql_clock"), 1);
+}
+
+#[test]
+fn a_table_that_stops_being_a_crr_is_followed_as_a_plain_one() {
+    const END: &str = "SELECT crsql_as_table('machines');";
+    const WRITE: &str = "UPDATE machines SET owner = 'bo' WHERE id = 3";
+    for way in ["file", "run", "follow"] {
+        let replica = Replica::with_tables(SCHEMA, &["machines"]);
+        replica.run("INSERT INTO machines VALUES (1, 'web'), (2, 'db'), (3, 'dns')", []);
+        command(&replica, &["run", &migration_file(replica.folder(), COLUMN)]).expect_code(0);
+        replica.run("UPDATE machines SET owner = 'ada' WHERE id = 2", []);
+
+        match way {
+            "file" => {
+                let file = replica.folder().join("end.sql").display().to_string();
+                std::fs::write(&file, END).unwrap();
+                let library = extension().display().to_string();
+                command(&replica, &["run", &file, "--crsqlite", &library]).expect_code(0);
+            }
+            "run" => {
+                replica.execute_batch(END).unwrap();
+                command(&replica, &["doctor"]).expect_words(&["FAILS"]);
+                command(&replica, &["run", "owner"]).expect_code(0);
+            }
+            _ => {
+                let _follower = start(&["run", "owner", "--follow", "--db", replica.db()]);
+                replica.run("UPDATE machines SET app = 'www' WHERE id = 1", []);
+                eventually("following", || replica.value::<String>(OWNERS, []).contains("www"));
+                replica.execute_batch(&format!("BEGIN IMMEDIATE; {END} COMMIT")).unwrap();
+                eventually("the repair", || replica.execute_batch(WRITE).is_ok());
+            }
+        }
+
+        replica.run(WRITE, []);
+        command(&replica, &["run", "owner"]).expect_code(0);
+        replica.run("UPDATE machines SET app = 'x'", []);
+        command(&replica, &["run", "owner"]).expect_code(0);
+        assert_eq!(replica.value::<String>(OWNERS, []), "o-x,ada,bo", "{way}");
+    }
 }

@@ -18,7 +18,7 @@ impl Doctor<'_> {
         let drop = |kind: &str, name: &str| format!("DROP {kind} {}; ", ident(name));
         if !self.broken.is_empty() {
             let detail = format!(
-                "{} lost one of dotfill's tables: every write that fires them FAILS; `dotfill \
+                "{} lost a table that they need: every write that fires them FAILS; `dotfill \
                  run` with the migration file repairs that. To abandon the migration instead, \
                  drop them",
                 self.broken.join(", ")
