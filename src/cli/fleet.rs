@@ -284,6 +284,7 @@ fn tell(
 
 fn table(id: &str, fleet: &Fleet) -> String {
     let wanted = &fleet.order.wanted;
+    let share = wanted.percent.filter(|n| *n < 100).map(|n| format!(" for {n} % of the objects"));
     let what = match (wanted.end, wanted.mode) {
         (Some(End::Close), _) => "closed".to_owned(),
         (Some(End::Remove), _) => "removed".to_owned(),
@@ -291,9 +292,10 @@ fn table(id: &str, fleet: &Fleet) -> String {
             format!("verified, in {mode}, with guards (`dotfill object {id}` lists them)")
         }
         (None, Some(mode)) if !wanted.objects.is_empty() => {
-            format!("verified, in {mode} for named objects ({})", wanted.objects.len())
+            let share = share.map(|share| share + " and").unwrap_or_default();
+            format!("verified, in {mode}{share} for named objects ({})", wanted.objects.len())
         }
-        (None, Some(mode)) => format!("verified, in {mode}"),
+        (None, Some(mode)) => format!("verified, in {mode}{}", share.unwrap_or_default()),
         (None, None) => "verified".to_owned(),
     };
     let limits = wanted.limits.to_string();

@@ -51,6 +51,12 @@ pub fn back(to: Mode, context: &Context) -> Result<Outcome, Failure> {
         let mode = report.mode;
         let mut text = match (report.safe, report.outcome.into()) {
             (false, _) => format!("{id}: still in {mode}: going back is blocked\n"),
+            (true, Outcome::Done) if report.from == mode && report.conditions.is_empty() => {
+                format!("{id}: in {mode} already\n")
+            }
+            (true, Outcome::Done) if report.from == mode => {
+                format!("{id}: all objects are back in {mode}\n")
+            }
             (true, Outcome::Done) => format!("{id}: {} -> {mode}\n", report.from),
             (true, _) => format!("{id}: still in {mode}: {}\n", reason.unwrap_or_default()),
         };
@@ -94,6 +100,10 @@ fn advanced(report: &AdvanceReport, in_part: bool, context: &Context) -> String 
         (true, Outcome::Done) if !report.advanced && report.compaction.is_none() => {
             format!("{id}: in {mode} already\n")
         }
+        (true, Outcome::Done) if mode != report.to => {
+            format!("{id}: some objects are in {}; the others stay in {mode}\n", report.to)
+        }
+        (true, Outcome::Done) if report.from == mode => format!("{id}: in {mode}\n"),
         (true, Outcome::Done) => format!("{id}: {} -> {mode}\n", report.from),
         (true, _) => {
             // Without these flags, the command would advance every object.

@@ -109,6 +109,11 @@ fn table(listed: &[ObjectState], total: u64, context: &Context) -> String {
     }));
 
     let mut text = if listed.is_empty() { String::new() } else { output::table("  ", &rows, 0..0) };
+    if listed.iter().any(|state| state.cause == Some(Cause::Guarded)) {
+        let what = "releases a guarded object once its new form is changed to match the old one; \
+                    `dotfill guide modes` has the statements";
+        text += &output::aligned(&output::next(context.command("run"), what));
+    }
     if total > listed.len() as u64 {
         let command = format!("{} --limit {total} --json", context.command("object"));
         text += &output::aligned(&output::next(command, "lists all of them"));

@@ -199,18 +199,32 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
     }
     let chosen = status.chosen.unwrap_or_default();
     let counts = [
-        (chosen.objects_named, "named objects refuse old writes"),
-        (chosen.objects_guarded, "objects keep their guards; `dotfill object` lists them"),
-        (one.disagreements, "objects whose old and new form differ"),
-        (one.old_writes_undecided, "old writes undecided"),
-        (one.quarantined, "in quarantine"),
+        (
+            chosen.objects_named,
+            "named object refuses old writes",
+            "named objects refuse old writes",
+        ),
+        (
+            chosen.objects_guarded,
+            "object keeps its guards; `dotfill object` lists it",
+            "objects keep their guards; `dotfill object` lists them",
+        ),
+        (
+            one.disagreements,
+            "object whose old and new form differ",
+            "objects whose old and new form differ",
+        ),
+        (one.old_writes_undecided, "old write undecided", "old writes undecided"),
+        (one.quarantined, "in quarantine", "in quarantine"),
     ];
-    for (n, what) in counts.into_iter().filter(|(n, _)| *n > 0) {
+    for (n, single, several) in counts.into_iter().filter(|(n, ..)| *n > 0) {
+        let what = if n == 1 { single } else { several };
         let _ = writeln!(text, "  {id}: {} {what}", count(n));
     }
     for old in &one.old_writes {
-        let (writes, outcome, reason) = (count(old.writes), &old.outcome, &old.reason);
-        let _ = writeln!(text, "  {id}: {writes} old writes {outcome} ({reason})");
+        let (writes, outcome, reason) =
+            (units::several(old.writes, "old write"), &old.outcome, &old.reason);
+        let _ = writeln!(text, "  {id}: {writes} {outcome} ({reason})");
     }
     if one.phase == Phase::Filling
         && let Some(names) = super::adapter::group_members(&context.db, id)

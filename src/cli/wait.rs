@@ -86,7 +86,14 @@ fn done(seen: &MigrationStatus, context: &Context) -> Result<Outcome, Failure> {
             &[
                 (proof.rows_user_owned, "user-owned, kept"),
                 (proof.rows_dirty, "changed since, waiting to be derived again"),
-                (proof.undecided, "old writes are undecided or in quarantine"),
+                (
+                    proof.undecided,
+                    if proof.undecided == 1 {
+                        "old write is undecided or in quarantine"
+                    } else {
+                        "old writes are undecided or in quarantine"
+                    },
+                ),
             ],
         );
         format!("{}: verified, {}; {rows}\n", seen.id, seen.phase)

@@ -21,6 +21,7 @@ use crate::job::progress::{LookOptions, ReadProgress};
 use crate::job::report::SetReport;
 use crate::job::state::Phase;
 use crate::migration::Migration;
+use crate::replica::epoch::wording::counted;
 
 words! {
     /// What a proof says.
@@ -244,8 +245,9 @@ impl VerifyReport {
     pub(crate) fn wait_for(&mut self, undecided: u64) {
         if undecided > 0 && self.verdict == Verdict::Equal {
             self.verdict = Verdict::Inconclusive;
+            let writes = counted(undecided, "old write is", "old writes are");
             self.reason = Some(format!(
-                "{undecided} old writes are undecided or in quarantine: `dotfill run {} --db FILE` \
+                "{writes} undecided or in quarantine: `dotfill run {} --db FILE` \
                  and `dotfill quarantine` decide them",
                 self.migration
             ));

@@ -13,6 +13,7 @@ use rusqlite::Connection;
 use super::gate::quarantined;
 use super::old_writes::old_values_of;
 use super::settle::settle;
+use super::wording::{counted, not_decided};
 use super::{is_left, old_writes_of, sets_in};
 use crate::db::quote::ident;
 use crate::derived::kind::Kind;
@@ -92,7 +93,10 @@ pub(crate) fn end_epochs(job: &mut DerivedJob<'_>) -> Result<()> {
     let (pending, quarantined) = (old_values_of(conn, &sets)?, quarantined(conn, id)?);
     if pending + quarantined > 0 {
         return refused(
-            format!("{pending} old writes are undecided, {quarantined} in quarantine"),
+            format!(
+                "{} undecided, {quarantined} in quarantine",
+                counted(pending, "old write is", "old writes are")
+            ),
             format!("`dotfill quarantine list {id} --db {db}` shows them; replay or drop each"),
         );
     }
@@ -120,7 +124,7 @@ pub(crate) fn refuse_undecided(conn: &Connection, id: &str) -> Result<()> {
         0 => Ok(()),
         pending => Err(RunError::refused(
             id,
-            format!("{pending} old writes have arrived and are not decided yet"),
+            not_decided(pending),
             format!("`dotfill run {id} --db FILE` decides them"),
         )),
     }

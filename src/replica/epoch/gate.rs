@@ -11,6 +11,7 @@ use super::fleet::Reports;
 use super::forms::{Agreement, compare};
 use super::old_writes::old_values_of;
 use super::old_writes::{NEW_ELEMENT, NOTHING_NEW, REMOVED_ELEMENT};
+use super::wording::{counted, object_count};
 use super::{Ack, old_writes_of};
 use crate::db::cluster::Cluster;
 use crate::db::crdt::crsqlite::Publisher;
@@ -84,7 +85,8 @@ impl Gate {
         } else {
             format!("`dotfill quarantine list --db {db}` shows them; replay or drop each")
         };
-        let found = format!("{pending} old writes undecided, {quarantined} in quarantine");
+        let writes = counted(*pending, "old write", "old writes");
+        let found = format!("{writes} undecided, {quarantined} in quarantine");
         self.check("nothing-undecided", pending + quarantined == 0, found, remedy);
     }
 }
@@ -250,9 +252,10 @@ pub(super) fn forward(to: Mode, facts: &Facts, others: &Others) -> Gate {
     let joins = !compacts && others.is_ahead();
     let run = format!("`dotfill run {} --db {}`", facts.own.migration, facts.db);
     let (found, waiting, mut gate) = (&facts.agreement, facts.waiting, Gate::default());
-    let (objects, differ, examples) = (found.objects, found.differ, such_as(&found.examples));
+    let (objects, differ, examples) =
+        (object_count(found.objects), found.differ, such_as(&found.examples));
     let (evidence, remedy) = match facts.phase {
-        Phase::Following => (format!("verified over {objects} objects"), String::new()),
+        Phase::Following => (format!("verified over {objects}"), String::new()),
         Phase::Closed => (
             "it is closed".to_owned(),
             "a closed migration is no longer followed: `dotfill forget` it, and run it again \
@@ -262,19 +265,20 @@ pub(super) fn forward(to: Mode, facts: &Facts, others: &Others) -> Gate {
         phase => (format!("it is {phase}"), format!("{run} fills and verifies it")),
     };
     gate.check("verified", facts.phase == Phase::Following, evidence, remedy);
-    let evidence = format!("{waiting} objects are dirty or orphans");
+    let evidence = counted(waiting, "object is dirty or an orphan", "objects are dirty or orphans");
     gate.check("no-dirty-rows", waiting == 0, evidence, format!("{run} derives them"));
     if !compacts {
         let equal = match differ {
-            0 => format!("old and new view are equal over {objects} objects"),
+            0 => format!("old and new view are equal over {objects}"),
             n if joins => {
-                format!("{n} objects differ; others have closed the epoch: the new form decides")
+                counted(n, "object differs", "objects differ")
+                    + "; others have closed the epoch: the new form decides"
             }
-            n => format!("{n} of {objects} objects differ"),
+            n => format!("{n} of {objects} differ"),
         };
         let flaws = match found.flaws {
             0 => String::new(),
-            n => format!(", {n} malformed elements left out"),
+            n => format!(", {} left out", counted(n, "malformed element", "malformed elements")),
         };
         let remedy = format!(
             "{run} derives dirty objects; what still differs was written to one form only: write it \
@@ -285,7 +289,7 @@ pub(super) fn forward(to: Mode, facts: &Facts, others: &Others) -> Gate {
     if closes && !joins {
         let remedy = "add the missing elements to the form that lacks them; an object that agrees again \
              is no longer listed";
-        let evidence = format!("{differ} objects disagree{examples}");
+        let evidence = counted(differ, "object disagrees", "objects disagree") + &examples;
         gate.check("no-disagreements", differ == 0, evidence, remedy);
     }
     if (closes && !joins) || compacts {
@@ -416,9 +420,11 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
     gate.each(acks, "replicas-ready", [well, &remedy], &|ack| match ack? {
         ack if !ack.verified => Some("is not verified".to_owned()),
         _ if joins => None,
-        ack if ack.undecided > 0 => Some(format!("has {} old writes undecided", ack.undecided)),
+        ack if ack.undecided > 0 => {
+            Some(format!("has {} undecided", counted(ack.undecided, "old write", "old writes")))
+        }
         ack if ack.disagreements == 0 || ack.is_ahead() => None,
-        ack => Some(format!("has {} objects whose forms differ", ack.disagreements)),
+        ack => Some(format!("has {} whose forms differ", object_count(ack.disagreements))),
     });
     if !matches!(to, Mode::ReadNewWriteNew | Mode::CompactOld) {
         return;
@@ -468,10 +474,11 @@ pub(super) fn back(closed: ClosedObjects, facts: &Facts, others: &Reports) -> Ga
             "remove the elements from the new form; writes of the old one are refused",
         ],
     };
-    let evidence =
-        format!("{removed} objects hold removes that the old form cannot express{examples}");
+    let hold = counted(*removed, "object holds", "objects hold");
+    let evidence = format!("{hold} removes that the old form cannot express{examples}");
     gate.check("removes-expressed", *removed == 0, evidence, removes);
-    let evidence = format!("{added} objects show elements that the old form lacks{examples}");
+    let show = counted(*added, "object shows", "objects show");
+    let evidence = format!("{show} elements that the old form lacks{examples}");
     gate.check("adds-expressed", *added == 0, evidence, adds);
     if closed == ClosedObjects::All {
         gate.nothing_undecided(facts);

@@ -19,6 +19,7 @@ mod settle;
 mod steps;
 #[cfg(test)]
 mod tests;
+pub(crate) mod wording;
 
 use rusqlite::Connection;
 

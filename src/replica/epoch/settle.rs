@@ -31,6 +31,7 @@ use super::fleet::Meeting;
 use super::forms::{Forms, touch_listed};
 use super::gate::Facts;
 use super::old_writes::{Settled, Take};
+use super::wording::object_count;
 use super::{Ack, TRIES, disagreements, old_writes_of, parameters, sets_in};
 use crate::db::cluster::{Cluster, agent_of};
 use crate::db::quote::list;
@@ -143,7 +144,8 @@ pub(super) fn settle(
         let open = disagreements(job.conn(), set.target.n)?;
         if open != before {
             let table = set.target.table.sql();
-            let detail = format!("{table}: {open} objects whose forms differ, {before} before");
+            let detail =
+                format!("{table}: {} whose forms differ, {before} before", object_count(open));
             event(job, "compared", &detail)?;
         }
     }
@@ -361,6 +363,8 @@ pub(crate) struct Follower {
     rests: Option<Instant>,
     /// When the cluster was last checked for a replica that has reopened the epoch.
     polled: Instant,
+    /// The data version at that time. Reports arrive only by the commits of other connections.
+    polled_version: Option<i64>,
     /// The interval at which the reports of the other replicas are read.
     asks: Duration,
 }
@@ -370,7 +374,15 @@ impl Follower {
     pub fn new(job: &Job<'_>) -> Result<Self> {
         let sets = sets_in(job.conn(), job.migration)?;
         let asks = Self::asking_interval(job)?;
-        Ok(Self { sets, asks, grown: None, looked: false, rests: None, polled: Instant::now() })
+        Ok(Self {
+            sets,
+            asks,
+            grown: None,
+            looked: false,
+            rests: None,
+            polled: Instant::now(),
+            polled_version: None,
+        })
     }
 
     fn asking_interval(job: &Job<'_>) -> Result<Duration> {
@@ -394,9 +406,12 @@ impl Follower {
             && self.polled.elapsed() >= self.asks
         {
             // A replica that went back and forward again waits until this one has joined its round.
-            agree(job, &mut self.sets, true)?;
-            self.polled = Instant::now();
-            self.asks = Self::asking_interval(job)?;
+            let version = Some(job.session.data_version()?);
+            if version != self.polled_version {
+                agree(job, &mut self.sets, true)?;
+                self.asks = Self::asking_interval(job)?;
+            }
+            (self.polled, self.polled_version) = (Instant::now(), version);
         }
         let settled = settle(job, &mut self.sets, !self.looked, false)?;
         self.looked = true;

@@ -18,6 +18,7 @@ use super::fleet::{Meeting, Reports, absolute};
 use super::gate::{Facts, Gate, Others, back, called, forward};
 use super::old_writes::old_values_of;
 use super::settle::{enter, event, settle, tell};
+use super::wording::{counted, object_count};
 use super::{Ack, Compaction, Condition, TRIES, check_has_sets, sets_in};
 use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
 use crate::db::crdt::environment;
@@ -418,10 +419,11 @@ impl<'r, 'a> Walk<'r, 'a> {
         if after.mode == mode {
             self.joined = newly_named;
             if names_only {
-                return event(self.job, "cohort", &format!("{newly_named} named objects joined"));
+                let detail = counted(newly_named, "named object joined", "named objects joined");
+                return event(self.job, "cohort", &detail);
             }
             self.joined += grow(self.job, &self.sets, after.cohort_percent)?;
-            let detail = format!("{} objects joined {} %", self.joined, after.cohort_percent);
+            let detail = format!("{} joined {} %", object_count(self.joined), after.cohort_percent);
             return event(self.job, "cohort", &detail);
         }
         if let Some(fleet) = fleet.filter(|_| to.is_after(Mode::ReadNewWriteBoth)) {

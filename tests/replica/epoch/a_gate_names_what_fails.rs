@@ -118,7 +118,7 @@ fn people_read_a_table() {
     let args = ["advance", &scene.migration, "--db", a.db(), "--to", "read-new-write-old"];
     let output = dotfill(&args).expect_code(6);
     assert!(
-        output.stdout.contains("ok    verified            verified over 1 objects\n"),
+        output.stdout.contains("ok    verified            verified over 1 object\n"),
         "{}",
         output.stdout
     );

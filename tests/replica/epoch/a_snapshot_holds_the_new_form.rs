@@ -196,7 +196,7 @@ fn what_lags_or_has_no_sets_is_refused_and_no_file_is_touched() {
     export(2, &["dotfill run"]);
     job.run();
     db.execute_batch("UPDATE projects SET tags = '[\"z\"]' WHERE id = 'P9'").unwrap();
-    export(2, &["1 objects are dirty", "dotfill run tags-or-set"]);
+    export(2, &["1 object is dirty", "dotfill run tags-or-set"]);
     job.run();
     export(0, &[]);
     let cancel = Arc::new(AtomicBool::new(true));

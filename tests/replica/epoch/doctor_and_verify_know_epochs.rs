@@ -45,7 +45,7 @@ fn a_closed_epoch_is_healthy_and_a_lost_trigger_is_named() {
          UPDATE projects SET tags = '[\"z\"]' WHERE id = 'P1'; DELETE FROM _dotfill_merging; COMMIT;",
     )
     .unwrap();
-    doctor(db.db()).expect_words(&["1 old writes have arrived", "dotfill run"]);
+    doctor(db.db()).expect_words(&["1 old write has arrived", "dotfill run"]);
     db.execute_batch("DROP TRIGGER _dotfill_1_epoch_update").unwrap();
     doctor(db.db()).expect_words(&["_dotfill_1_epoch_update lost", "dotfill run"]);
 }
@@ -63,7 +63,7 @@ fn verify_is_inconclusive_while_a_write_is_held() {
     for _ in 0..2 {
         let verify = scene.command("verify", &a, &[]).expect_code(1);
         assert_eq!(verify.json["verdict"], "inconclusive", "{}", verify.json);
-        verify.expect_words(&["1 old writes are undecided or in quarantine"]);
+        verify.expect_words(&["1 old write is undecided or in quarantine"]);
         scene.run(&a);
     }
     dotfill(&["quarantine", "replay", "1", "--db", a.db()]).expect_code(0);

@@ -100,7 +100,7 @@ fn a_cohort_opens_again_where_nothing_is_lost() {
     db.execute(add, [&inside]).unwrap();
     let report = back(&job, Mode::ReadNewWriteBoth);
     assert!(!report.safe);
-    assert!(blockers(&report)[0].starts_with("1 objects show elements that the old form lacks"));
+    assert!(blockers(&report)[0].starts_with("1 object shows elements that the old form lacks"));
     db.execute("INSERT INTO project_tag_removes VALUES (x'01')", []).unwrap();
     let report = back(&job, Mode::ReadNewWriteBoth);
     assert!(report.safe, "{:#?}", report.conditions);

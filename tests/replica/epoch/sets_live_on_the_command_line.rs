@@ -305,9 +305,9 @@ fn what_arrives(life: &Life) {
     assert_eq!(shown(&life.replica, "P1"), ["a", "b", "c"]);
     assert_eq!(shown(&life.replica, "P2"), ["a", "b"]);
     // The rows are proven while one write is held, also when they are counted again.
-    life.says("wait", &[], 0, &["as recorded", "1 old writes are undecided or in quarantine"]);
+    life.says("wait", &[], 0, &["as recorded", "1 old write is undecided or in quarantine"]);
     life.replica.execute_batch("CREATE INDEX by_name ON projects(name)").unwrap();
-    life.says("wait", &[], 0, &["counted again now", "1 old writes are undecided or in"]);
+    life.says("wait", &[], 0, &["counted again now", "1 old write is undecided or in"]);
     life.says("verify", &[], 1, &["inconclusive"]);
     life.says("rollback", &["--to", "read-new-write-old"], 6, &["nothing-undecided", "blocked"]);
     life.quarantine(&["drop", "--all"], 0);

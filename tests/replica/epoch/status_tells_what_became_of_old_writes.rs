@@ -115,6 +115,6 @@ fn disagreements_are_counted_as_they_open_and_end() {
     assert_eq!(status(&a)["disagreements"], 0);
     let found: Vec<_> = events(&a).into_iter().filter(|(kind, _)| kind == "compared").collect();
     assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found[0].1.contains("1 objects whose forms differ, 0 before"), "{found:?}");
+    assert!(found[0].1.contains("1 object whose forms differ, 0 before"), "{found:?}");
     assert!(found[1].1.contains("0 objects whose forms differ, 1 before"), "{found:?}");
 }

@@ -308,7 +308,7 @@ impl Case<'_, '_> {
             (0, true) => self.ok(what, "closed for some of its objects: old writes are refused"),
             (0, false) => self.ok(what, "closed for all its objects: old writes are refused"),
             (pending, _) => {
-                let detail = format!("{pending} old writes have arrived and are not decided yet");
+                let detail = crate::replica::epoch::wording::not_decided(pending);
                 self.owed(what, detail, self.command("run"));
             }
         }

@@ -158,7 +158,7 @@ fn each_local_condition_fails_with_its_evidence() {
     let all = fleet_of(Mode::ReadNewWriteBoth, |_| {});
     let open = evaluate(Mode::ReadNewWriteNew, &holding(agreement(true)), &all);
     let open = open.iter().find(|condition| condition.name == "no-disagreements").expect("one");
-    assert!(open.evidence.starts_with("1 objects disagree; projects (7): "), "{}", open.evidence);
+    assert!(open.evidence.starts_with("1 object disagrees; projects (7): "), "{}", open.evidence);
     assert!(open.remedy.as_ref().is_some_and(|one| one.starts_with("add the missing elements")));
     for step in [Mode::ReadNewWriteNew, Mode::CompactOld] {
         let all = fleet_of(before(step), |_| {});
@@ -266,7 +266,7 @@ fn each_replica_that_is_not_ready_is_named() {
             &facts(),
             &differ,
             "replicas-ready",
-            ["1 objects whose forms differ", "correct what"],
+            ["1 object whose forms differ", "correct what"],
         );
     }
 }

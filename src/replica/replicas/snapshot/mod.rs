@@ -30,6 +30,7 @@ use crate::job::report::Outcome;
 use crate::job::state::{Mode, ModeRow};
 use crate::migration::Migration;
 use crate::replica::compare::replica::Replica;
+use crate::replica::epoch::wording::counted;
 use crate::replica::epoch::{check_has_sets, sets_in, waiting};
 
 pub use lines::Counts;
@@ -168,7 +169,8 @@ fn write(
         let id = migration.id.as_str();
         return Err(RunError::refused(
             id,
-            format!("{noted} objects are dirty: the new form is behind the old one"),
+            counted(noted, "object is", "objects are")
+                + " dirty: the new form is behind the old one",
             format!("`dotfill run {id} --db {}` first", db.display()),
         )
         .into());
