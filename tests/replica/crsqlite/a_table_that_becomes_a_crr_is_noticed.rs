@@ -70,7 +70,9 @@ fn a_set_loses_elements_again_once_its_adds_are_managed() {
 #[test]
 fn a_table_that_stops_being_a_crr_is_followed_as_a_plain_one() {
     const END: &str = "SELECT crsql_as_table('machines');";
-    const WRITE: &str = "UPDATE machines SET owner = 'bo' WHERE id = 3";
+    // SQLite does not reload its schema for a trigger that fails to compile, so a query comes first.
+    const WRITE: &str =
+        "SELECT 1 FROM machines WHERE 0; UPDATE machines SET owner = 'bo' WHERE id = 3";
     for way in ["file", "run", "follow"] {
         let replica = Replica::with_tables(SCHEMA, &["machines"]);
         replica.run("INSERT INTO machines VALUES (1, 'web'), (2, 'db'), (3, 'dns')", []);
@@ -98,7 +100,7 @@ fn a_table_that_stops_being_a_crr_is_followed_as_a_plain_one() {
             }
         }
 
-        replica.run(WRITE, []);
+        replica.execute_batch(WRITE).unwrap();
         command(&replica, &["run", "owner"]).expect_code(0);
         replica.run("UPDATE machines SET app = 'x'", []);
         command(&replica, &["run", "owner"]).expect_code(0);
