@@ -105,6 +105,9 @@ pub fn run(cli: &Cli) -> u8 {
         let mut context =
             Context { cli: cli.clone(), db, bars, cancel, terminate, functions, part };
         let files = many::files(&context)?;
+        if let Some(outcome) = shrink::steer::command(&context, files.as_ref())? {
+            return Ok(outcome);
+        }
         context.part.sequence = sequence::Sequence::named_by(&context, files.as_ref())?;
         context.check_flags_apply()?;
         derive::check_is_one_file(&context)?;

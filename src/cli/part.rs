@@ -31,6 +31,8 @@ pub(super) struct Part {
     pub follow: Option<bool>,
     /// Limits that override the flags.
     pub limits: Map<String, Value>,
+    /// Receives the requests to a command that shrinks many databases.
+    pub shrinks_all: Option<Arc<super::files::control::Announced>>,
     /// When the whole command started; `--timeout` counts from here.
     pub began: Instant,
     /// Receives the result.
@@ -49,6 +51,7 @@ impl Part {
             is_one_of_many: false,
             follow: None,
             limits: Map::new(),
+            shrinks_all: None,
             began: Instant::now(),
             answer: None,
         }

@@ -1,7 +1,13 @@
 //! `shrink`, and the flag `--shrink` of `run` and `close`.
 
+pub(super) mod steer;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use serde_json::{Value, json};
 
+use self::steer::{Standing, Steered};
 use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, units};
@@ -9,6 +15,7 @@ use crate::api::inspect::doctor::shell;
 use crate::db::{self, Access};
 use crate::job::error::{RunError, Stop};
 use crate::job::monitor::{Monitor, Progress};
+use crate::job::options::RunOptions;
 use crate::shrink::{self, ShrinkReport};
 
 /// Runs the command.
@@ -75,13 +82,21 @@ fn suggest(context: &Context) -> Result<(), Failure> {
 }
 
 fn shrink(context: &Context) -> Result<ShrinkReport, Failure> {
-    let options = context.options()?;
-    context.with_progress(|show| {
-        shrink::run(&context.db, &options, &InPages(show)).map_err(|error| match error {
-            RunError::Stopped(Stop::Budget(_)) => {
-                Failure::new(Outcome::OverBudget, error.to_string())
-            }
-            other => other.into(),
+    let steered = Steered::default();
+    let options = RunOptions { cancel: Arc::clone(&steered.cancel), ..context.options()? };
+    let explain = |error: RunError| match error {
+        RunError::Stopped(Stop::Budget(_)) => Failure::new(Outcome::OverBudget, error.to_string()),
+        RunError::Stopped(Stop::Interrupted)
+            if steered.is_asked_to_stop.load(Ordering::Relaxed) =>
+        {
+            RunError::Stopped(Stop::Requested).into()
+        }
+        other => other.into(),
+    };
+    steered.during(context, || {
+        context.with_progress(|show| {
+            shrink::run(&context.db, &options, &steered.limits, &InPages(show, &steered))
+                .map_err(explain)
         })
     })
 }
@@ -109,8 +124,19 @@ fn render(report: &ShrinkReport, context: &Context) -> String {
     format!("{}: {headline}\n{}", context.db.display(), output::aligned(&lines))
 }
 
+fn pages(Standing { stage, pages_done, pages_total, .. }: &Standing) -> String {
+    match *pages_total {
+        0 => "starting".to_owned(),
+        total => format!(
+            "{stage} {} of {} pages",
+            units::percent(*pages_done, total),
+            units::count(total)
+        ),
+    }
+}
+
 /// Shows progress that counts pages.
-struct InPages<'s>(&'s Show);
+struct InPages<'s>(&'s Show, &'s Steered);
 
 impl Monitor for InPages<'_> {
     fn progress(&self, progress: &Progress) {
@@ -125,14 +151,16 @@ impl Monitor for InPages<'_> {
             (None, None) => String::new(),
         };
 
+        let mut standing = self.1.standing.lock();
+        (standing.stage, standing.pause_reason) = (verb.to_owned(), progress.paused.clone());
+        (standing.pages_done, standing.pages_total) = (done, total);
+        let line = pages(&standing) + &outlook;
+        drop(standing);
+
         let pauses = progress.paused.is_some();
         self.0.show(Told {
             steps: (STEPS * done).checked_div(total).unwrap_or(0),
-            line: format!(
-                "{verb} {} of {} pages{outlook}",
-                units::percent(done, total),
-                units::count(total)
-            ),
+            line,
             topic: format!("{verb} {pauses}"),
             waits: false,
             pauses,

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::outcome::{Ending, Outcome, list};
+use super::shrink::steer::Standing;
 use super::{Context, Failure, ensure, output, settings, units};
 use crate::api::inspect::doctor::shell::dotfill;
 use crate::api::inspect::doctor::{self, Finding, Severity};
@@ -45,12 +46,18 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
                 })
             })
             .collect::<Result<Vec<_>, Failure>>()?;
-        let about = Statuses { migrations: &all, not_started: &not_started };
-        let ended = context.tell(&ending, &about, || match not_started[..] {
-            [] => render(&all, context),
-            _ => format!("{}not started: {}\n", render(&all, context), not_started.join(", ")),
+        let shrink = Standing::read(&context.db);
+        let about = Statuses { migrations: &all, not_started: &not_started, shrink };
+        let ended = context.tell(&ending, &about, || {
+            let text = render(&all, context)
+                + &about.shrink.as_ref().map(Standing::line).unwrap_or_default();
+            match not_started[..] {
+                [] => text,
+                _ => format!("{text}not started: {}\n", not_started.join(", ")),
+            }
         });
-        if !watch || outcome != Outcome::InProgress || context.is_cancelled() {
+        let is_running = outcome == Outcome::InProgress || about.shrink.is_some();
+        if !watch || !is_running || context.is_cancelled() {
             return ended;
         }
         std::thread::sleep(LOOK_EVERY);
@@ -91,6 +98,8 @@ struct Statuses<'s> {
     migrations: &'s [Status<'s>],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     not_started: &'s [&'s str],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shrink: Option<Standing>,
 }
 
 /// For a folder or several files, keeps only their migrations, in their order. Returns the ids that

@@ -69,7 +69,9 @@ pub(crate) struct Pace<'a> {
     tuning: Tuning,
     /// What operators ask for, as it was read last, and when that was.
     asked_for: (Limits, Option<Duration>),
-    /// The tuning without that.
+    /// Where that is read if the job has no migration, and so no stored settings.
+    pub relayed: Option<Arc<parking_lot::Mutex<Limits>>>,
+    /// The tuning without what operators ask for.
     base: Tuning,
     throttles: Throttles,
     politeness: Politeness,
@@ -140,6 +142,7 @@ impl<'a> Pace<'a> {
             throttles,
             politeness: Politeness::new(hold, tuning.batch_rows_max),
             asked_for: (Limits::default(), None),
+            relayed: None,
             base: tuning.clone(),
             tuning,
             locks: LockWatch::new(db),
@@ -372,7 +375,10 @@ impl<'a> Pace<'a> {
         if at.is_some_and(|at| self.clock.elapsed() < at + HEARS) {
             return Ok(None);
         }
-        let asked = Settings::read(session.conn(), self.migration.as_str())?.asked;
+        let asked = match &self.relayed {
+            Some(limits) => limits.lock().clone(),
+            None => Settings::read(session.conn(), self.migration.as_str())?.asked,
+        };
         let asked = crate::job::earlier::options::given().under(asked);
         if asked != *known {
             match asked.over(&self.base) {

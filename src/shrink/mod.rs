@@ -19,9 +19,11 @@ mod walk;
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rusqlite::Connection;
 use serde::Serialize;
 
@@ -32,6 +34,7 @@ use crate::job::application::litestream_warning;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::job::options::RunOptions;
+use crate::job::throttle::Limits;
 use crate::job::upkeep::Upkeep;
 
 /// The stages that a [`Monitor`] hears of. Their rows are pages.
@@ -77,8 +80,13 @@ fn measure(conn: &Connection) -> Result<(u64, u64), DbError> {
     Ok((bytes("page_count")?, bytes("freelist_count")?))
 }
 
-/// Shrinks `db`. A requested stop is [`RunError::Stopped`].
-pub(crate) fn run(db: &Path, options: &RunOptions, monitor: &dyn Monitor) -> Result<ShrinkReport> {
+/// Shrinks `db`, within the limits that are `asked` for meanwhile. A requested stop is [`RunError::Stopped`].
+pub(crate) fn run(
+    db: &Path,
+    options: &RunOptions,
+    asked: &Arc<Mutex<Limits>>,
+    monitor: &dyn Monitor,
+) -> Result<ShrinkReport> {
     let started = Instant::now();
     options.tuning.validate()?;
     check_available(db)?;
@@ -95,6 +103,7 @@ pub(crate) fn run(db: &Path, options: &RunOptions, monitor: &dyn Monitor) -> Res
         litestream_warning(&conn)?.inspect(|warning| monitor.warn(warning));
 
         Upkeep::run((db, conn), options, monitor, |job| {
+            job.pace.relayed = Some(Arc::clone(asked));
             let header = checked.map_or_else(|| check(job.session.conn(), options, monitor), Ok)?;
             let _turn = wait_for_other_shrinks(db, job, monitor)?;
             if header.has_auto_vacuum {

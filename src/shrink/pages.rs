@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::format::{self, Node};
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::{DbError, Doing, Sql};
 
 const READ: &str = "SELECT data FROM sqlite_dbpage WHERE pgno = ?1";
 const WRITE: &str = "INSERT INTO sqlite_dbpage (pgno, data) VALUES (?1, ?2)";
@@ -60,9 +60,11 @@ impl Header {
 
 /// Refuses a build whose `SQLite` lacks the virtual table.
 pub(crate) fn check_available(db: &Path) -> Result<(), DbError> {
-    let what = "read the options of SQLite";
-    let sql = "SELECT sqlite_compileoption_used('ENABLE_DBPAGE_VTAB')";
-    if db::open_in_memory().doing(what)?.value(what, sql, [])? {
+    check_has_table(&Connection::open_in_memory().doing("open a database in memory")?, db)
+}
+
+fn check_has_table(conn: &Connection, db: &Path) -> Result<(), DbError> {
+    if conn.prepare(READ).is_ok() {
         return Ok(());
     }
     Err(DbError::unusable(
@@ -184,4 +186,23 @@ impl<'c> Pages<'c> {
 
 pub(super) fn write_u32(page: &mut [u8], at: usize, value: u32) {
     page[at..at + 4].copy_from_slice(&value.to_be_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_build_without_the_virtual_table_says_how_to_get_it() {
+        let db = Path::new("app.db");
+        check_available(db).expect("this build has it");
+
+        let without = crate::db::open_in_memory().expect("a database");
+        let error = check_has_table(&without, db).expect_err("the module is dropped");
+        assert!(matches!(error, DbError::Unusable { .. }));
+        assert!(
+            error.to_string().contains("LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_DBPAGE_VTAB"),
+            "{error}"
+        );
+    }
 }

@@ -137,7 +137,12 @@ pub fn forget(db: impl AsRef<Path>, id: &str, options: &Options) -> Result<Forge
 /// [disk](crate::guide::disk). If this fails or is cancelled, the same call continues.
 pub fn shrink(db: impl AsRef<Path>, options: &Options) -> Result<ShrinkReport> {
     caught("shrinking the file", || {
-        crate::shrink::run(db.as_ref(), &options.run, options.monitor.as_ref())
+        crate::shrink::run(
+            db.as_ref(),
+            &options.run,
+            &std::sync::Arc::default(),
+            options.monitor.as_ref(),
+        )
     })
 }
 

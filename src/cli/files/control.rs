@@ -8,7 +8,8 @@
 //! - `*.run`, one per process, locked with `flock` while the process lives. The first line lists
 //!   its migration ids and `version=1`; a file without that word has version 1 too. Each further
 //!   line is a request: `stop`, or `tune` and a JSON object of limits, which `reset` clears. A run
-//!   with a later version gets no request.
+//!   with a later version gets no request. Other lines are ignored. One begins with `state`, has a
+//!   fixed length, and is overwritten by a run that has no other place for its progress.
 //! - `ID.paused`, which exists from `pause` until `resume`, also while no run exists.
 //!
 //! The folder is removed with its last file. A command looks for it in every folder above any of
@@ -17,7 +18,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
@@ -32,6 +33,8 @@ pub(super) const FOLDER: &str = ".dotfill-runs";
 const VERSION: u32 = 1;
 /// The size limit of a run's file.
 const BYTES_MAX: u64 = 1 << 20;
+/// The room for the state of a run.
+const STATE_BYTES: usize = 2000;
 
 /// The control folders for some migrations on some databases.
 #[derive(Debug)]
@@ -47,7 +50,8 @@ pub(crate) struct Control {
 #[derive(Debug)]
 pub(crate) struct Announced {
     path: PathBuf,
-    _locked: fs::File,
+    locked: fs::File,
+    state_offset: u64,
 }
 
 /// What other commands have asked of a run.
@@ -62,7 +66,12 @@ pub(crate) struct Requests {
 impl Control {
     /// Finds the control folders above `files`. Writes nothing.
     pub fn find(ids: Vec<String>, files: &[File]) -> Self {
-        let parents: BTreeSet<&Path> = files.iter().filter_map(|file| file.path.parent()).collect();
+        Self::above(ids, files.iter().map(|file| file.path.as_path()))
+    }
+
+    /// As [`Self::find`], for paths.
+    pub fn above<'p>(ids: Vec<String>, dbs: impl Iterator<Item = &'p Path>) -> Self {
+        let parents: BTreeSet<&Path> = dbs.filter_map(Path::parent).collect();
         let real = |parent: &Path| fs::canonicalize(Path::new(".").join(parent)).ok();
         let parents: Vec<PathBuf> = parents.into_iter().filter_map(real).collect();
         let first = parents.first().map_or(Path::new("."), PathBuf::as_path);
@@ -86,12 +95,13 @@ impl Control {
             // The file gets its name only once it is locked, or it would count as abandoned.
             let mut file = tempfile::Builder::new().tempfile_in(&self.own)?;
             file.as_file().lock()?;
-            writeln!(file, "{} version={VERSION}", self.ids.join(" "))?;
+            let head = format!("{} version={VERSION}\nstate ", self.ids.join(" "));
+            file.write_all(format!("{head}{:STATE_BYTES$}\n", "").as_bytes())?;
             file.as_file().set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
             let name =
                 file.path().file_name().unwrap_or_default().to_string_lossy().replace('.', "");
             let path = self.own.join(format!("{}-{name}.run", std::process::id()));
-            Ok(Announced { _locked: file.persist(&path)?, path })
+            Ok(Announced { locked: file.persist(&path)?, path, state_offset: head.len() as u64 })
         };
         // A run that ends may remove the folder in between.
         create().or_else(|_: io::Error| create()).map_err(DbError::io(&self.own, "create it"))
@@ -150,8 +160,26 @@ impl Control {
 
     /// Reads what was asked of this process so far.
     pub fn requests(&self, announced: Option<&Announced>) -> Requests {
+        self.requests_in(announced.map(|own| own.path.as_path()))
+    }
+
+    /// The limits that the runs were asked to keep to.
+    pub fn requested_limits(&self) -> Map<String, Value> {
+        self.runs().iter().flat_map(|run| self.requests_in(Some(run)).limits).collect()
+    }
+
+    /// What each run has last [published](Announced::publish).
+    pub fn states(&self) -> Vec<String> {
+        let state = |run: &PathBuf| {
+            let text = read(&input::open(run).ok()?)?;
+            text.lines().nth(1)?.strip_prefix("state ").map(str::to_owned)
+        };
+        self.runs().iter().filter_map(state).collect()
+    }
+
+    fn requests_in(&self, run: Option<&Path>) -> Requests {
         let mut requests = Requests { paused: self.is_paused(), ..Requests::default() };
-        let text = announced.and_then(|own| read(&input::open(&own.path).ok()?));
+        let text = run.and_then(|run| read(&input::open(run).ok()?));
         for line in text.unwrap_or_default().lines().skip(1) {
             match line.split_once(' ').unwrap_or((line, "")) {
                 ("stop", _) => requests.stop = true,
@@ -267,6 +295,17 @@ impl Control {
         }
         for folder in self.trusted() {
             let _ = fs::remove_dir(folder);
+        }
+    }
+}
+
+impl Announced {
+    /// Replaces the state by one line. If that is too long or cannot be written, the former one stays.
+    pub fn publish(&self, state: &str) {
+        if let Some(padding) = STATE_BYTES.checked_sub(state.len()) {
+            let _ = self
+                .locked
+                .write_all_at(format!("{state}{:padding$}", "").as_bytes(), self.state_offset);
         }
     }
 }

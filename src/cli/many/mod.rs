@@ -78,11 +78,7 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     let mut listed = files.list(&|_| false)?;
     check_found(files, &listed)?;
     let all = listed.files.len();
-    match verb {
-        "plan" => listed.sample(SAMPLE),
-        "run" => check_flags(context, all)?,
-        _ => {}
-    }
+    let context = &prepare(&mut listed, context)?;
     let control = Control::find(ids.clone(), &listed.files);
     let gate = Gate::new(&control, &ids, context);
     let mut work = Work::new(context, &ids, &gate)?;
@@ -124,6 +120,21 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
         let name = ending.id.or(name).map(|name| format!("{name}: ")).unwrap_or_default();
         format!("{name}{headline}\n{}{}", tally.cause_table(), output::aligned(&lines))
     })
+}
+
+/// Does what a command needs before its first database, and returns the context for all of them.
+fn prepare(listed: &mut Listed, context: &Context) -> Result<Context, Failure> {
+    let mut context = context.clone();
+    match context.cli.verb.as_str() {
+        "plan" => listed.sample(SAMPLE),
+        "run" => check_flags(&context, listed.files.len())?,
+        "shrink" => {
+            let dbs = listed.files.iter().map(|file| file.path.as_path());
+            context.part.shrinks_all = super::shrink::steer::announce_all(dbs);
+        }
+        _ => {}
+    }
+    Ok(context)
 }
 
 /// Refuses arguments that name no existing database.

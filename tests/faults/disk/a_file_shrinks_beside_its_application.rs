@@ -122,6 +122,28 @@ fn many_databases_shrink_only_when_asked() {
 }
 
 #[test]
+fn a_shrink_is_seen_and_steered_from_another_shell() {
+    let folder = Folder::with_rows(10);
+    folder.conn().execute_batch(&format!("{BALLAST}; DROP TABLE ballast")).unwrap();
+    for db in ["a1.db", "'a*.db'"] {
+        folder.write("steer.sh", format!(
+            "cp t.db a1.db; cp t.db a2.db
+            shows() {{ until dotfill status shrink --db {db} | grep -q \"$1\"; do sleep 0.02; done; }}
+            start() {{ timeout 60 dotfill shrink --db {db} --threads 1 --pause-when 'SELECT 1' & shows pause-when; }}
+            start; dotfill status --db {db} --json | grep pages_total
+            dotfill stop shrink --db t.db && exit 9
+            dotfill stop shrink --db {db}; wait $! || code=$?; test $code = 4
+            start; USER=operator dotfill pause shrink --db {db}
+            dotfill tune shrink --db {db} --pause-when 'SELECT 0'; shows operator
+            dotfill resume shrink --db {db}; wait $!"
+        ));
+        folder.shell("timeout 60 sh -ex steer.sh").expect(0).says(&["no process is shrinking"]);
+        assert_eq!(pragma(&connect(&folder.path("a1.db")), "freelist_count"), 0);
+        assert!(!folder.path(".dotfill-runs").exists());
+    }
+}
+
+#[test]
 fn a_damaged_or_unknown_file_is_refused_unchanged() {
     let cases: [(u64, &[u8], &str); 5] = [
         (36, &[0, 0, 0, 1], "wrong number of free pages"),
