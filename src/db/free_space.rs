@@ -3,6 +3,7 @@
 //! A job stops between two batches before it reaches the reserve. What cannot be divided, a large
 //! transaction or a temporary file, fails as if the disk were full: see [`Growth`].
 
+use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 
@@ -79,7 +80,7 @@ pub(crate) fn in_mib(bytes: u64) -> String {
     format!("{}.{} MiB", tenths / 10, tenths % 10)
 }
 
-/// Holds one transaction or one temporary file to the reserve.
+/// Holds one transaction or one new file to the reserve.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Growth {
     bytes: u64,
@@ -105,6 +106,15 @@ impl Growth {
         }
         self.bytes = total;
         true
+    }
+
+    /// As [`Self::allows`], for a write to `file`, with the error of a full disk.
+    pub fn check(&mut self, bytes: usize, file: impl AsFd) -> io::Result<()> {
+        if self.allows(bytes, || FreeSpace::of(file)) {
+            return Ok(());
+        }
+        let why = take_refusal().unwrap_or_else(|| "the disk is nearly full".to_owned());
+        Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 }
 

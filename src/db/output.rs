@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 use super::file::{self, sync, sync_name};
+use super::free_space::Growth;
 use super::{DbError, is_database};
 
 /// The beginning of names of files that are being written.
@@ -25,6 +26,7 @@ const HEAD_BYTES: usize = 64 << 10;
 pub struct NewFile {
     path: PathBuf,
     file: NamedTempFile,
+    growth: Growth,
 }
 
 impl NewFile {
@@ -43,7 +45,7 @@ impl NewFile {
             .permissions(mode)
             .tempfile_in(folder.unwrap_or(Path::new(".")))?;
         db.map_or(Ok(()), |db| permit(file.as_file(), db))?;
-        Ok(Self { path, file })
+        Ok(Self { path, file, growth: Growth::default() })
     }
 
     /// Gives the file its name, in the place of an earlier one; both are durable on return.
@@ -56,6 +58,7 @@ impl NewFile {
 
 impl Write for NewFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.growth.check(bytes.len(), self.file.as_file())?;
         self.file.write(bytes)
     }
 

@@ -14,7 +14,7 @@ use std::ops::Deref;
 use std::path::Path;
 use std::time::Instant;
 
-use super::free_space::{self, FreeSpace, Growth};
+use super::free_space::{FreeSpace, Growth};
 use super::vfs::holds_write_lock;
 
 /// What one step frees, and what closing may free.
@@ -102,11 +102,7 @@ impl Deref for TemporaryFile {
 
 impl Write for TemporaryFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if !self.has_room_for(bytes.len()) {
-            let why =
-                free_space::take_refusal().unwrap_or_else(|| "the disk is nearly full".to_owned());
-            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
-        }
+        self.growth.check(bytes.len(), &self.file)?;
         let count = self.file.write(bytes)?;
         self.appended += count as u64;
         self.note_write(self.appended);

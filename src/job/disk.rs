@@ -20,6 +20,8 @@ pub(super) struct Disk {
     /// The size of the database at the start of the job, and at its last turn.
     first_bytes: u64,
     last_bytes: u64,
+    /// Whether an earlier run had done some of the rows; `None` until the job has any.
+    is_resumed: Option<bool>,
     /// A stage, with its rows and the bytes in use at an earlier turn.
     earlier: Option<(Stage, u64, u64)>,
 }
@@ -27,7 +29,13 @@ pub(super) struct Disk {
 impl Disk {
     pub fn new(db: &Path, conn: &Connection) -> Result<Self, DbError> {
         let bytes = database_bytes(conn)?;
-        Ok(Self { db: db.to_owned(), first_bytes: bytes, last_bytes: bytes, earlier: None })
+        Ok(Self {
+            db: db.to_owned(),
+            first_bytes: bytes,
+            last_bytes: bytes,
+            is_resumed: None,
+            earlier: None,
+        })
     }
 
     /// Before a batch: fails if the job must stop. Returns the space, unless there is plenty.
@@ -45,9 +53,13 @@ impl Disk {
             .without(bytes.saturating_sub(self.db.metadata().map_or(bytes, |meta| meta.len())));
 
         let is_growing = bytes > std::mem::replace(&mut self.last_bytes, bytes);
-        let is_negligible =
-            bytes < self.first_bytes + NEGLIGIBLE_BYTES && space.free > BATCH_ROOM_BYTES;
         let rest = self.rest_of_stage(progress, db::used_bytes(conn)?);
+        self.is_resumed =
+            self.is_resumed.or((progress.rows_total > 0).then_some(progress.rows_done > 0));
+        // A command that is repeated must not take a negligible amount each time.
+        let is_negligible = bytes < self.first_bytes + NEGLIGIBLE_BYTES
+            && space.free > BATCH_ROOM_BYTES
+            && !(self.is_resumed == Some(true) && rest > Some(NEGLIGIBLE_BYTES));
         if is_growing && !is_negligible && space.reserve > 0 && space.room() < BATCH_ROOM_BYTES {
             return Err(self.shortage(space, rest));
         }

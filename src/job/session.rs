@@ -396,8 +396,7 @@ impl<'a> Session<'a> {
             self.firing.accept(conn)?;
         }
         self.monitor.commit(false);
-        tx.commit().map_err(|source| {
-            let error = DbError::Sql { doing: "commit a batch".to_owned(), source };
+        tx.commit().doing("commit a batch").map_err(|error| {
             if error.is_row_error() { taken_back(Some(error.into())) } else { error.into() }
         })?;
         let hold = began.elapsed();

@@ -4,7 +4,7 @@ use clap::{Command, arg, value_parser};
 
 use super::pace::{limits, tuning};
 use super::sets::{MODES_HELP, keep_guards, named_objects, readiness};
-use super::shared::{agent, application_sqlite, db, one, several, temp_dir, threads};
+use super::shared::{agent, application_sqlite, db, disk_reserve, one, several, temp_dir, threads};
 use super::sql::left;
 use crate::cli::history::tool_arg;
 
@@ -47,6 +47,7 @@ pub(super) fn replicas() -> Vec<Command> {
                 arg!(--only <DIFF> "Only the rows that this file names; `verify --diff` writes it"),
                 threads(),
                 temp_dir(),
+                disk_reserve(),
             ]),
         Command::new("apply")
             .about("Apply the values from `export` or `run --deltas`; repeat the command to resume")
