@@ -12,7 +12,7 @@ use super::checkpointer::{Checkpointer, NEIGHBOUR_PAGES, checkpoint, count_pages
 use super::session::{wal_pages, without_waiting};
 use crate::db::free_space::{FreeSpace, NEGLIGIBLE_BYTES};
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError, Doing, beside, has_table};
+use crate::db::{self, DbError, Doing, Sql, beside, has_table};
 use crate::job::error::Result;
 use crate::job::readers::Readers;
 use crate::job::throttle::Pause;
@@ -86,15 +86,6 @@ impl Wal {
         self.retune(self.max_bytes);
     }
 
-    /// The size that the disk allows. Most of the room is left for the database itself. Work below the
-    /// reserve gets a small part of that.
-    fn affordable_bytes(&self) -> u64 {
-        self.space.map_or(u64::MAX, |space| {
-            let share = if space.room() > 0 { space.room() / 8 } else { space.free / 16 };
-            share.max(NEGLIGIBLE_BYTES)
-        })
-    }
-
     /// Explains why the limit in force is higher than the one that was `asked` for, if it is.
     pub(crate) fn raised_from(&self, asked: u64) -> Option<String> {
         (self.max_bytes > asked).then(|| {
@@ -125,12 +116,12 @@ impl Wal {
     /// What one transaction may write, so that the limit holds between two copies of the WAL.
     pub(crate) fn batch_bytes(&self) -> u64 {
         let room = if self.is_held { self.room_bytes() / 4 } else { u64::MAX };
-        (self.max_bytes / 8).min(room.max(self.page_bytes)).min(self.affordable_bytes() / 4)
+        (self.max_bytes / 8).min(room.max(self.page_bytes)).min(affordable_bytes(self.space) / 4)
     }
 
     /// The size at which the WAL is restarted.
     fn restart_bytes(&self) -> u64 {
-        (self.max_bytes / 8 * 5).min(self.affordable_bytes())
+        restart_bytes(self.max_bytes, self.space)
     }
 
     /// What the next transaction should write. The last ones before a restart are small, because the writer waits
@@ -302,6 +293,27 @@ impl Wal {
         }
         Ok(())
     }
+}
+
+/// The size that the disk allows. Most of the room is left for the database itself. Work below the
+/// reserve gets a small part of that.
+fn affordable_bytes(space: Option<FreeSpace>) -> u64 {
+    space.map_or(u64::MAX, |space| {
+        let share = if space.room() > 0 { space.room() / 8 } else { space.free / 16 };
+        share.max(NEGLIGIBLE_BYTES)
+    })
+}
+
+fn restart_bytes(max_bytes: u64, space: Option<FreeSpace>) -> u64 {
+    (max_bytes / 8 * 5).min(affordable_bytes(space))
+}
+
+/// The size at which a job that began now would restart the WAL of this database.
+pub(crate) fn expected_restart_bytes(conn: &Connection, max_bytes: u64) -> Result<u64, DbError> {
+    let db = Path::new(conn.path().unwrap_or_default());
+    let alone = restart_bytes(max_bytes, FreeSpace::at(db));
+    let beside_others = NEIGHBOUR_PAGES.0 * conn.setting::<u64>("page_size")?;
+    Ok(LockWatch::new(db).neighbour().map_or(alone, |_| alone.min(beside_others)))
 }
 
 /// Does `work`, one large transaction, while another thread syncs what it adds to the WAL. The checkpoint after it then

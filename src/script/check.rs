@@ -126,13 +126,19 @@ pub(super) fn judge(
     if options.follows_rows() || ledger.follows {
         follow::check(migration)?;
     }
-    let choice =
+    let mut choice =
         super::way::choose((conn, found.as_ref()), migration, &ledger, &steps, options, None)?;
     if choice.way == super::way::Way::InPlace && found.is_none() {
         super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
-        super::in_place::fan_out::check(conn, migration, &mut steps, options)?;
+        let cascades = super::in_place::cascade::Cascade::all(conn, &steps, options)?;
+        match super::way::avoiding_cascades(conn, migration, &ledger, (&steps, &cascades), options)?
+        {
+            Some(cut_over) => choice = cut_over,
+            None => super::in_place::fan_out::check(&cascades, migration, &mut steps, options)?,
+        }
     }
     if choice.way == super::way::Way::InPlace {
+        super::in_place::virtual_rows::mark(conn, &ledger, &mut steps, options)?;
         super::in_place::unindexed::warn(conn, &mut steps, options)?;
     }
     super::way::check_long_locks(conn, migration, (&mut steps, &choice), options)?;
@@ -275,9 +281,10 @@ fn check_edits(
         ledger.current.as_ref().filter(|current| is_edited(position, &current.digest))
     {
         let changes = ChangeRow::of(conn, id)?;
-        let has_written = changes
-            .iter()
-            .any(|change| change.position == position && change.counters.rows_written > 0);
+        let has_written = current.virtual_rowids.is_some()
+            || changes
+                .iter()
+                .any(|change| change.position == position && change.counters.rows_written > 0);
         let is_corrected = phase == Some(Phase::Failed) && !current.is_whole;
         if has_written && !is_corrected || position >= statements.len() {
             edited = edited.or(Some(position));

@@ -45,6 +45,8 @@ use crate::job::triggers;
 use crate::migration::script::Ddl;
 
 const VERSION: u32 = 4;
+/// The version while `virtual_rowids` is set. An earlier release would run that statement again from its start.
+const VERSION_MAX: u32 = 5;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -182,6 +184,9 @@ pub(super) struct Current {
     /// What last limited its pace, if it calls functions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bottleneck: Option<Bottleneck>,
+    /// The first and the last rowid that are left, if it goes through a virtual table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_rowids: Option<(i64, i64)>,
 }
 
 /// A row of the undo log.
@@ -240,7 +245,7 @@ impl Ledger {
         }
         let what = "read the state of SQL files";
         let sql = format!("SELECT n, migration, state FROM _dotfill_scripts WHERE {condition}");
-        if conn.has(what, &format!("{sql} AND state ->> 'version' > {VERSION}"), [value])? {
+        if conn.has(what, &format!("{sql} AND state ->> 'version' > {VERSION_MAX}"), [value])? {
             let problem = "a later release of dotfill has run a SQL file on it";
             return Err(DbError::unusable(
                 conn.path().unwrap_or_default(),
@@ -311,10 +316,16 @@ impl Ledger {
     }
 
     pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
-        let rest = Self { done: Digests::default(), ..self.clone() };
+        let version = self.virtual_rowids().map_or(self.version, |_| VERSION_MAX);
+        let rest = Self { version, done: Digests::default(), ..self.clone() };
         let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
         let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
         conn.run("write the checkpoint", sql, (self.n, state)).map(drop)
+    }
+
+    /// See [`Current::virtual_rowids`].
+    pub fn virtual_rowids(&self) -> Option<(i64, i64)> {
+        self.current.as_ref()?.virtual_rowids
     }
 
     /// Whether the whole file has copies that wait for its switch.

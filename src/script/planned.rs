@@ -156,6 +156,8 @@ pub struct IndexWays {
 impl IndexWays {
     /// How many times as long as its statement an online build takes without other users of the database.
     const ONLINE_SLOWDOWN: f64 = 1.5;
+    /// A smaller index usually needs no temporary file.
+    const SORTED_IN_MEMORY_BYTES: u64 = 8 << 20;
 
     /// Both ways, from the cost of the statement.
     pub(crate) fn estimate(locking_seconds: f64, index_bytes: u64, options: &RunOptions) -> Self {
@@ -164,7 +166,8 @@ impl IndexWays {
             locking_seconds,
             index_bytes,
             online_seconds: locking_seconds * Self::ONLINE_SLOWDOWN,
-            online_bytes: index_bytes.saturating_mul(3),
+            online_bytes: index_bytes
+                .saturating_mul(1 + u64::from(index_bytes > Self::SORTED_IN_MEMORY_BYTES)),
             online_wal_bytes: options.tuning.wal_bytes_max.min(index_bytes),
             is_online: btree::prefers_online(&options.sql, lock),
         }

@@ -13,8 +13,9 @@ use super::conflicts::rules::RowStates;
 use super::conflicts::virtual_tables;
 use super::conflicts::write_log;
 use super::history::members;
-use super::in_place::plain;
+use super::in_place::cascade::Cascade;
 use super::in_place::{batches, follow, overtaken, rebuild};
+use super::in_place::{plain, virtual_rows};
 use super::ledger::Ledger;
 use super::plan::warning_if_wasteful;
 use super::replicated;
@@ -39,11 +40,21 @@ impl Runner<'_, '_> {
     fn run_statements(&mut self, surveyed: Option<cutover::Survey>) -> Result<()> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
-        let steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
+        let mut steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
         super::undo::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
         let (conn, options) = (self.job.conn(), self.job.options);
-        let choice = way::choose((conn, None), migration, ledger, &steps, options, surveyed)?;
+        let was_cut_over = surveyed.is_some();
+        let mut choice = way::choose((conn, None), migration, ledger, &steps, options, surveyed)?;
+        // Counting takes time, so it is repeated only if it has decided the check's way.
+        if was_cut_over && choice.way == way::Way::InPlace {
+            let cascades = Cascade::all(conn, &steps, options)?;
+            choice = way::avoiding_cascades(conn, migration, ledger, (&steps, &cascades), options)?
+                .unwrap_or(choice);
+        }
+        if choice.way == way::Way::InPlace {
+            virtual_rows::mark(conn, ledger, &mut steps, options)?;
+        }
         // Maintenance at the end of a file says nothing about the way that the file has taken.
         let is_only_rest =
             !self.ledger.done.is_empty() && steps.iter().all(|step| step.upkeep().is_some());
@@ -97,6 +108,7 @@ impl Runner<'_, '_> {
                     batches::run(self, rest, batched, create.as_deref(), warning_if_wasteful)
                         .map(|()| 1)
                 }
+                _ if step.walks_virtual_table => virtual_rows::run(self, step).map(|()| 1),
                 How::Plain { .. } => plain::run_neighbours(self, rest),
                 How::Afterwards => super::locked::afterwards::run(self, &rest[..1]).map(|()| 1),
             }?;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::analyse::Refusal;
 use super::analyse::counts;
 use super::analyse::rehearse::{Step, place, refused};
+use super::analyse::{Refusal, Verb};
 use super::cutover::{self, Outcome, Shortcuts, Survey};
+use super::in_place::cascade::Cascade;
 use super::ledger::Ledger;
 use super::locked::afterwards::blocking_name;
 use super::locked::long::{self, LongLock};
@@ -17,12 +18,16 @@ use super::runner::Runner;
 use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
+use crate::job::disk::space_for_rows;
 use crate::job::earlier::rebuilds;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Temporary};
 pub(crate) use crate::script::ledger::forms::Recorded;
+
+/// Without `--max-lock`, how many times as much work as a cascade the copies that avoid it may be.
+const COPIES_PER_CASCADE: u32 = 100;
 
 words! {
     /// How a SQL file runs.
@@ -220,6 +225,48 @@ pub(crate) fn choose(
         }
     };
     cut_over_if_possible((conn, schema), migration, ledger, steps, options, earlier, choice)
+}
+
+/// A cut-over for a file that would run in place, if deleting one of its rows would exceed
+/// `--max-lock` there. `None` unless the copies can catch up, and clearly fit on the disk.
+pub(crate) fn avoiding_cascades(
+    conn: &Connection,
+    migration: &Migration,
+    ledger: &Ledger,
+    (steps, cascades): (&[Step], &[Cascade]),
+    options: &RunOptions,
+) -> Result<Option<Choice>> {
+    let is_too_long =
+        |one: &&Cascade| one.verb == Verb::Delete && one.lock > options.sql.statement_lock();
+    let Some(longest) = cascades.iter().filter(is_too_long).max_by_key(|one| one.lock) else {
+        return Ok(None);
+    };
+    if Release::Fifth.is_selected()
+        || !ledger.done.is_empty()
+        || options.tuning.stage_percent.is_some()
+        || forced_in_place(conn, migration.id.as_str(), ledger, steps, options)?.is_some()
+        || options.sql.max_lock.is_none()
+            && locked::estimate(conn, steps)? > longest.lock * COPIES_PER_CASCADE
+    {
+        return Ok(None);
+    }
+
+    let choice = Choice::new(Way::CutOver, Some(&steps[longest.at]), longest.to_string());
+    // Whatever prevents a cut-over, the file can still run in place.
+    let Ok(choice) =
+        cut_over_if_possible((conn, None), migration, ledger, steps, options, None, choice)
+    else {
+        return Ok(None);
+    };
+    let Some(survey) = choice.survey.as_ref().filter(|_| choice.way == Way::CutOver) else {
+        return Ok(None);
+    };
+    // The proof and the undo log may need as much again.
+    let (copies, needed) = (&survey.plan.copies, 2 * survey.disk_bytes(conn)?);
+    let is_better = !copies.is_empty()
+        && copies.iter().all(|copy| copy.why_whole.is_none())
+        && space_for_rows(conn)?.is_none_or(|space| !space.lacks(needed));
+    Ok(is_better.then_some(choice))
 }
 
 /// `choice`, a cut-over, with its survey; or the locked way, if `steps` have no online way. `steps` is not empty.

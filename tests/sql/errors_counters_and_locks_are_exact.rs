@@ -150,7 +150,7 @@ fn the_disk_leaves_out_inherited_indexes() {
     scene.write("CREATE INDEX big_t ON big (t)");
     assert_eq!(disk(&scene), without);
     scene.options.sql.skip_errors = true;
-    assert!(disk(&scene) > without * 3 / 2);
+    assert!(disk(&scene) > without * 5 / 4);
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
             units::seconds(plan.seconds)
         ),
     ));
-    lines.push(("lock", format!("about {} at a time", units::seconds(plan.lock_seconds))));
+    lines.push(("lock", lock(plan)));
     let [alone, beside] = [plan.bytes_written, plan.bytes_written_beside_writers].map(units::bytes);
     let more =
         if alone == beside { String::new() } else { format!(", {beside} beside other writers") };
@@ -218,12 +218,22 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
     }
     if let Some((time, disk)) = plan.proof_seconds.zip(plan.proof_bytes) {
         let (time, disk) = (units::seconds(time), units::bytes(disk));
-        lines.push(("proof", format!("SQLite runs the file on a snapshot first: about {time}, and {disk} of temporary disk")));
+        lines.push(("proof", format!("SQLite runs the file on a snapshot first: about {time}, and up to {disk} of temporary disk")));
     }
     if plan.disk_bytes > 0 {
         lines.push(("disk", format!("about {} more while it runs", units::bytes(plan.disk_bytes))));
     }
     lines
+}
+
+fn lock(plan: &ScriptPlan) -> String {
+    let fans_out = |one: &StatementPlan| !one.triggers.is_empty() || !one.cascades.is_empty();
+    let exception = if plan.switch_seconds.is_none() && plan.statements.iter().any(fans_out) {
+        "; longer if the cascades and triggers of one row take longer"
+    } else {
+        ""
+    };
+    format!("about {} at a time{exception}", units::seconds(plan.lock_seconds))
 }
 
 fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> String {

@@ -38,6 +38,8 @@ pub(crate) struct Step {
     pub compares_now: bool,
     /// Whether it reads an attached database. [`Self::reads`] has only the names of those tables.
     pub reads_attached: bool,
+    /// Whether [`crate::script::in_place::virtual_rows`] divides it, although it is plain.
+    pub walks_virtual_table: bool,
     /// If the file rolls it back, what it does until then.
     pub trial: Option<Box<Trial>>,
     /// The foreign keys that still refer to the table that it drops when the file ends.
@@ -80,6 +82,7 @@ impl Step {
             calls_functions: false,
             compares_now: false,
             reads_attached: false,
+            walks_virtual_table: false,
             trial: None,
             dangling: Vec::new(),
             hides: Vec::new(),

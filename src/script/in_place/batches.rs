@@ -149,6 +149,7 @@ fn begin(
         staged: None,
         failed_row: None,
         bottleneck: None,
+        virtual_rowids: None,
     };
     let pass = known.and_then(|_| Writer::pass(step, &batched, &change, None));
     runner.transact_drained(pass.as_ref(), |conn, ledger| {

@@ -2,6 +2,7 @@
 
 pub(crate) mod batches;
 pub(crate) mod calls;
+pub(crate) mod cascade;
 pub(crate) mod crsql;
 pub(crate) mod fan_out;
 pub(crate) mod feed;
@@ -23,4 +24,5 @@ pub(crate) mod stragglers;
 mod subqueries;
 pub(crate) mod unindexed;
 pub(crate) mod verify;
+pub(crate) mod virtual_rows;
 pub(crate) mod write;

@@ -27,7 +27,10 @@ pub(crate) fn neighbours(steps: &[Step]) -> usize {
     let mut has_dropped = false;
     for (count, step) in steps.iter().enumerate() {
         let needs_its_own = count > 0 && (is_index(step) || is_index(&steps[count - 1]));
-        if !matches!(step.how, How::Plain { .. }) || needs_its_own && !has_dropped {
+        if !matches!(step.how, How::Plain { .. })
+            || step.walks_virtual_table
+            || needs_its_own && !has_dropped
+        {
             return count;
         }
         has_dropped |= step.dropped_table().is_some();

@@ -89,6 +89,11 @@ pub(crate) fn scan(conn: &Connection, table: &str) -> Result<Duration, DbError> 
     Ok(duration(measure(conn, table)?.read()))
 }
 
+/// How long writing one row of a table takes.
+pub(crate) fn row(conn: &Connection, table: &str) -> Result<Duration, DbError> {
+    Ok(duration(size_of_rows(conn, table, 1)?.write()))
+}
+
 fn duration(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds.min(1e9))
 }
@@ -265,12 +270,17 @@ fn measure(conn: &Connection, name: &str) -> Result<Size, DbError> {
         }
         Err(_) => 0,
     };
-    let indexes = Objects::indexes(conn).on_table(&name).names()?.len();
+    size_of_rows(conn, &name, rows)
+}
+
+fn size_of_rows(conn: &Connection, name: &str, rows: u64) -> Result<Size, DbError> {
+    let what = "measure a table";
+    let indexes = Objects::indexes(conn).on_table(name).names()?.len();
     let (rows, indexes) = (ratio(rows, 1), ratio(indexes as u64, 1));
     let columns = "SELECT name FROM pragma_table_info(?1)";
-    let columns = conn.all(what, columns, [&name], |row| row.get::<_, String>(0))?;
+    let columns = conn.all(what, columns, [name], |row| row.get::<_, String>(0))?;
     let lengths = list(columns.iter().map(|column| format!("octet_length({})", ident(column))));
-    let sql = format!("SELECT {lengths} FROM {} LIMIT {ROWS_MEASURED}", ident(&name));
+    let sql = format!("SELECT {lengths} FROM {} LIMIT {ROWS_MEASURED}", ident(name));
     let row_bytes = |row: &rusqlite::Row<'_>| {
         (0..columns.len()).map(|at| Ok(row.get::<_, Option<u64>>(at)?.unwrap_or(0))).sum()
     };

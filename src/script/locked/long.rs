@@ -62,7 +62,10 @@ impl LongLock {
 /// Whether `step`, run as written, takes a time that grows with its table whatever the rows are. Indexes are left to
 /// [`crate::job::btree`], and `VACUUM` always keeps to the limit.
 fn visits_all_rows(step: &Step) -> bool {
-    if step.rebuild.is_some() || step.ddl().is_some() && !step.is_effective {
+    if step.rebuild.is_some()
+        || step.walks_virtual_table
+        || step.ddl().is_some() && !step.is_effective
+    {
         return false;
     }
     match (&step.statement.action, step.ddl()) {

@@ -1,5 +1,7 @@
 //! Estimates the most disk that a run takes, from what the file has made of the sample.
 
+use rusqlite::Connection;
+
 use super::copies::surviving;
 use super::sample::Sample;
 use super::trial::scaled;
@@ -7,19 +9,27 @@ use super::written::built_indexes;
 use crate::db::schema::Objects;
 use crate::db::{DbError, Table, size};
 use crate::job::options::RunOptions;
+use crate::job::wal;
 use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::Survey;
 use crate::script::planned::StatementPlan;
 
-/// The size of the WAL of a run that writes so many bytes. Half of them go there, and it usually
-/// starts again before it holds all of those.
-pub(super) fn of_wal(bytes_written: u64, options: &RunOptions) -> u64 {
-    (bytes_written / 4).min(options.tuning.wal_bytes_max / 8 * 5)
+/// What dotfill's own tables add to the WAL of a short run.
+const BOOKKEEPING_BYTES: u64 = 640 << 10;
+
+/// The size of the WAL of a run on `live` that writes so many bytes. Half of them go there.
+pub(super) fn of_wal(
+    live: &Connection,
+    bytes_written: u64,
+    options: &RunOptions,
+) -> Result<u64, DbError> {
+    let limit = wal::expected_restart_bytes(live, options.tuning.wal_bytes_max)?;
+    Ok((bytes_written / 2 + BOOKKEEPING_BYTES).min(limit))
 }
 
 /// The copies of a cut-over and its new indexes, with their temporary files and the WAL.
 pub(super) fn of_cut_over(
-    sample: &Sample,
+    (live, sample): (&Connection, &Sample),
     (steps, survey): (&[Step], &Survey),
     planned: &[StatementPlan],
     options: &RunOptions,
@@ -44,9 +54,9 @@ pub(super) fn of_cut_over(
     }
 
     let elsewhere = planned.iter().enumerate().filter(|(at, _)| !survey.computes(*at));
-    let indexes: u64 = elsewhere
-        .filter_map(|(_, one)| one.index_ways.as_ref())
-        .map(|ways| ways.online_bytes)
-        .sum();
-    Ok(stored + indexes + temporary + of_wal(3 * (stored + indexes), options))
+    for ways in elsewhere.filter_map(|(_, one)| one.index_ways.as_ref()) {
+        stored += ways.index_bytes;
+        temporary += ways.online_bytes - ways.index_bytes;
+    }
+    Ok(stored + temporary + of_wal(live, 2 * stored, options)?)
 }

@@ -41,6 +41,9 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, Statement, Temporary};
 use crate::script::planned::{SampleRow, ScriptPlan, StatementPlan, Warning};
 
+/// The assumed lock of a batch in which a full-text table merges a part of its index.
+const MERGE_SECONDS: f64 = 0.025;
+
 /// Shows what a SQL file will do. Refuses what `run` would refuse. With `is_exact`, works on a copy of all rows.
 ///
 /// # Errors
@@ -180,9 +183,7 @@ fn plan_file(
         }
         planned.warnings = warnings.iter().map(Warning::to_string).collect();
         plan.warnings.extend(warnings);
-        if let Some(seconds) = lock {
-            (planned.seconds, planned.lock_seconds) = (seconds, seconds);
-        }
+        lock.map_or(Ok(()), |seconds| describe_unsampled(conn, step, seconds, &mut planned))?;
         plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
         plan.undo_bytes += planned.undo_bytes;
         plan.statements.push(planned);
@@ -194,7 +195,8 @@ fn plan_file(
         copies::charge_fingerprints(sample, (steps, survey), &mut plan.statements)?;
     }
     if let Some(survey) = survey {
-        plan.disk_bytes = disk::of_cut_over(sample, (steps, survey), &plan.statements, options)?;
+        plan.disk_bytes =
+            disk::of_cut_over((conn, sample), (steps, survey), &plan.statements, options)?;
     }
     for planned in &plan.statements {
         plan.seconds += planned.seconds;
@@ -225,7 +227,28 @@ fn estimated_locks(conn: &Connection, steps: &[Step]) -> Result<Vec<Option<f64>>
     Ok(each.map(|(step, time)| is_estimated(step).then_some(time.as_secs_f64())).collect())
 }
 
-/// Whether `step` updates or deletes any number of rows of a virtual table, in one transaction.
+/// Describes a statement whose rows no sample has, and that takes about `seconds`.
+fn describe_unsampled(
+    conn: &Connection,
+    step: &Step,
+    seconds: f64,
+    planned: &mut StatementPlan,
+) -> Result<(), DbError> {
+    (planned.seconds, planned.lock_seconds) = (seconds, seconds);
+    if step.walks_virtual_table {
+        planned.lock_seconds = seconds.min(MERGE_SECONDS);
+        match super::in_place::virtual_rows::count(conn, step) {
+            Ok((verb, rows)) => {
+                (planned.verb, planned.rows_matching) = (Some(verb.to_string()), rows);
+                planned.rows_total = rows;
+            }
+            Err(error) => planned.failure = Some(row_error(error)?),
+        }
+    }
+    Ok(())
+}
+
+/// Whether `step` updates or deletes any number of rows of a virtual table.
 fn writes_virtual_rows(conn: &Connection, step: &Step) -> bool {
     step.statement.action == Action::Rows
         && step.batched().is_none()

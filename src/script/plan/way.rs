@@ -11,7 +11,7 @@ use crate::script::analyse::rehearse::{Step, place};
 use crate::script::check::intermediate_states;
 use crate::script::connection::Equipment;
 use crate::script::cutover::Survey;
-use crate::script::in_place::fan_out::Cascade;
+use crate::script::in_place::cascade::Cascade;
 use crate::script::in_place::rewrites;
 use crate::script::locked;
 use crate::script::locked::long::LongLock;
@@ -54,13 +54,14 @@ impl Tried<'_> {
                 )
         });
         let undo = if self.options.sql.no_undo { 0 } else { plan.undo_bytes };
-        plan.disk_bytes +=
-            undo + bytes.sum::<u64>() + super::disk::of_wal(plan.bytes_written, self.options);
-        for (at, planned) in plan.statements.iter_mut().enumerate() {
-            if let Some(cascade) = Cascade::find(self.conn, self.steps, at, self.options)? {
-                planned.lock_seconds = planned.lock_seconds.max(cascade.lock().as_secs_f64());
-                plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
-            }
+        plan.disk_bytes += undo + bytes.sum::<u64>();
+        if plan.bytes_written > 0 {
+            plan.disk_bytes += super::disk::of_wal(self.conn, plan.bytes_written, self.options)?;
+        }
+        for cascade in Cascade::all(self.conn, self.steps, self.options)? {
+            let planned = &mut plan.statements[cascade.at];
+            planned.lock_seconds = planned.lock_seconds.max(cascade.lock.as_secs_f64());
+            plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
         }
         plan.warnings.extend(intermediate_states(self.steps));
         // The review warns of maintenance.

@@ -32,10 +32,16 @@ fn with_children() -> Folder {
 fn a_large_cascade_is_planned_and_keeps_to_an_explicit_limit() {
     let folder = with_children();
     folder.write("m.sql", "DELETE FROM t WHERE id = 7");
-    let plan =
-        folder.shell("dotfill plan m.sql --db t.db --json").expect(0).prints("22500 others").json();
+    let plan = folder
+        .shell("dotfill plan m.sql --db t.db --in-place --json")
+        .expect(0)
+        .prints("22500 others")
+        .json();
     assert!(plan["lock_seconds"].as_f64() > Some(0.05), "{plan}");
-    folder.shell("dotfill run m.sql --db t.db --max-lock 25ms").expect(6).says(&["cascades"]);
+    folder
+        .shell("dotfill run m.sql --db t.db --in-place --max-lock 25ms")
+        .expect(6)
+        .says(&["cascades"]);
     assert_eq!(folder.number("SELECT count(*) FROM child"), 22500);
 
     for sql in ["DELETE FROM t WHERE id = 8", "DELETE FROM child; DELETE FROM t WHERE id = 7"] {
@@ -44,8 +50,37 @@ fn a_large_cascade_is_planned_and_keeps_to_an_explicit_limit() {
             .shell("dotfill plan n.sql --db t.db --max-lock 25ms --deny blocks-writers")
             .expect(0);
     }
-    folder.shell("dotfill run m.sql --db t.db").expect(0).says(&["22500 others"]);
+    folder.shell("dotfill run m.sql --db t.db --in-place").expect(0).says(&["22500 others"]);
     assert_eq!(folder.number("SELECT count(*) FROM child"), 0);
+}
+
+#[test]
+fn a_cascade_above_the_limit_is_cut_over_and_rolled_back() {
+    let folder = with_children();
+    folder.write("m.sql", "DELETE FROM t WHERE id = 7");
+    let plan = folder.shell("dotfill plan m.sql --db t.db --max-lock 1s --json").expect(0).json();
+    assert_eq!(plan["way"], "in place");
+
+    folder.shell("dotfill run m.sql --db t.db --json").expect(0).prints(r#""way":"cut-over""#);
+    assert_eq!(folder.number("SELECT count(*) FROM child"), 0);
+    folder.shell("dotfill rollback m.sql --db t.db").expect(0);
+    assert_eq!(folder.number("SELECT count(*) FROM child JOIN t ON id = parent"), 22500);
+}
+
+#[test]
+fn the_plan_counts_the_children_of_triggers_and_of_new_keys() {
+    let folder = Folder::with_rows(150);
+    let children = "CREATE TABLE child (parent INTEGER REFERENCES t ON UPDATE CASCADE);
+        CREATE INDEX child_parent ON child (parent); INSERT INTO child SELECT 7 FROM t, t AS other;
+        CREATE TRIGGER tidy BEFORE DELETE ON t BEGIN SELECT 1; DELETE FROM child WHERE parent = OLD.id; END";
+    folder.conn().execute_batch(children).unwrap();
+    for (sql, is_long) in
+        [("DELETE FROM t", true), ("UPDATE t SET id = -id", true), ("UPDATE t SET a = 1", false)]
+    {
+        folder.write("m.sql", sql);
+        let plan = folder.shell("dotfill plan m.sql --db t.db --in-place --json").expect(0).json();
+        assert_eq!(plan.to_string().contains("22500 others"), is_long, "{plan}");
+    }
 }
 
 #[test]
@@ -62,12 +97,68 @@ fn a_slow_trigger_is_interrupted_at_an_explicit_limit() {
     assert_eq!(folder.number("SELECT count(*) FROM t WHERE a GLOB '*[^!]!'"), 150);
 }
 
+fn with_virtual_table(module: &str) -> Folder {
+    let folder = Folder::with_rows(15000);
+    let sql = format!(
+        "CREATE VIRTUAL TABLE v USING {module}(k, a, b); INSERT INTO v SELECT id, id % 2, id FROM t"
+    );
+    folder.conn().execute_batch(&sql).unwrap();
+    folder
+}
+
 #[test]
-fn a_statement_on_a_virtual_table_is_planned_by_its_rows() {
-    let folder = Folder::with_rows(20000);
-    let search = "CREATE VIRTUAL TABLE search USING fts5(a); INSERT INTO search SELECT a FROM t";
-    folder.conn().execute_batch(search).unwrap();
-    folder.write("m.sql", "DELETE FROM search WHERE rowid % 2");
-    let plan = folder.shell("dotfill plan m.sql --db t.db --json").expect(0).json();
-    assert!(plan["lock_seconds"].as_f64() > Some(0.05), "{plan}");
+fn a_statement_on_a_virtual_table_continues_from_its_checkpoint() {
+    for (module, sql) in [
+        ("fts5", "UPDATE v SET b = b + 1"),
+        ("fts5", "DELETE FROM v WHERE v MATCH 'a:1'"),
+        (
+            "fts4",
+            "UPDATE v AS x SET b = b + (SELECT id FROM t WHERE id = x.rowid) WHERE a OR k < 9",
+        ),
+        ("rtree", "DELETE FROM v WHERE a = 1 AND k IN (SELECT id FROM t)"),
+    ] {
+        let [folder, plain] = [module; 2].map(with_virtual_table);
+        plain.conn().execute_batch(sql).unwrap();
+        folder.write("m.sql", sql);
+        folder
+            .shell("dotfill plan m.sql --db t.db --deny blocks-writers")
+            .expect(0)
+            .prints("in batches");
+        folder.shell("dotfill run m.sql --db t.db --stage 50 --batch-rows-max 500").expect(4);
+        let version = "SELECT state ->> 'version' FROM _dotfill_scripts";
+        assert_eq!(
+            folder.number(&format!("{version} WHERE state ->> '$.current.virtual_rowids[0]' > 1")),
+            5
+        );
+
+        for one in [&folder, &plain] {
+            one.conn().execute_batch("INSERT INTO v VALUES (99999, 1, 5)").unwrap();
+        }
+        folder.write("m.sql", "DELETE FROM v");
+        folder.shell("dotfill run m.sql --db t.db").expect(2);
+        folder.write("m.sql", sql);
+        folder.shell("dotfill run m.sql --db t.db && dotfill verify m.sql --db t.db").expect(0);
+        let sum = "SELECT CAST(sum(k * b) AS INTEGER) FROM v";
+        assert_eq!(folder.number(sum), plain.number(sum), "{sql}");
+    }
+}
+
+#[test]
+fn a_virtual_table_is_not_divided_if_its_rows_depend_on_each_other() {
+    let folder = with_virtual_table("fts5");
+    for sql in [
+        "UPDATE v SET rowid = -rowid",
+        "DELETE FROM v WHERE EXISTS (SELECT 1 FROM v AS o WHERE o.rowid = v.rowid - 1)",
+    ] {
+        folder.write("m.sql", sql);
+        let plan = folder.shell("dotfill plan m.sql --db t.db --json").expect(0).json();
+        assert!(
+            plan["statements"][0]["verb"].is_null() && plan["lock_seconds"].as_f64() > Some(0.04),
+            "{plan}"
+        );
+    }
+
+    folder.write("m.sql", "UPDATE v SET b = json(iif(k = 14000, '{', 0))");
+    folder.shell("dotfill run m.sql --db t.db").expect(1).says(&["malformed JSON"]);
+    assert_eq!(folder.number("SELECT count(*) FROM v WHERE b = k"), 15000);
 }

@@ -36,6 +36,7 @@ fn a_run_stops_and_continues() {
         ("UPDATE t SET a = a || 'x'", "--atomic", 2, "t WHERE length(a) = 2001"),
         ("CREATE TABLE u AS SELECT * FROM t WHERE id > 0", "--atomic", 1, "u"),
         ("CREATE INDEX t_a ON t (a)", "--online-indexes", 1, "t INDEXED BY t_a WHERE a > ''"),
+        ("CREATE INDEX t_a ON t (substr(a, 1, 500))", "--max-lock 1m", 1, "t"),
         (attaches, "--max-lock 1m", 1, "u"),
     ] {
         let (folder, run) = (folder(sql), format!("dotfill run m.sql --db t.db {flags}"));
@@ -45,6 +46,22 @@ fn a_run_stops_and_continues() {
         on_volume(&folder, 5500, &commands).says(&["need", "keeps 3.0 MiB"]);
         assert_eq!(folder.number(&format!("SELECT count(*) FROM {result}")), 4000, "{sql}");
     }
+}
+
+#[test]
+fn repeating_a_stopped_run_does_not_use_up_the_reserve() {
+    let run = "dotfill run m.sql --db t.db --disk-reserve 3MiB";
+    let commands = format!("for try in $(seq 12); do {run} && exit 9; done; test $(free) -ge 3072");
+    on_volume(&folder("UPDATE t SET a = a || 'x'"), 4500, &commands);
+}
+
+#[test]
+fn an_export_stops_and_continues() {
+    let folder = folder("");
+    folder.run("run", &[]).expect(0);
+    let export = "dotfill export m.toml --db t.db --deltas out --disk-reserve 3MiB";
+    let commands = format!("{export} && exit 9; test $(free) -ge 3072; rm filler; {export}");
+    on_volume(&folder, 5500, &commands).says(&["keeps 3.0 MiB"]);
 }
 
 #[test]
@@ -84,9 +101,9 @@ fn a_full_disk_is_blamed_on_no_row_and_no_hardware() {
 #[test]
 fn the_plan_counts_the_rows_that_are_stored() {
     for (sql, flags, mib) in [
-        ("CREATE TABLE u AS SELECT * FROM t", "", 8..16),
-        ("UPDATE t SET a = lower(a)", "--atomic", 8..16),
-        ("DELETE FROM t WHERE a < 'E'", "--atomic", 1..3),
+        ("CREATE TABLE u AS SELECT * FROM t", "", 12..24),
+        ("UPDATE t SET a = lower(a)", "--atomic", 12..24),
+        ("DELETE FROM t WHERE a < 'E'", "--atomic", 1..4),
     ] {
         let plan = folder(sql)
             .shell(&format!("dotfill plan m.sql --db t.db --json {flags}"))
