@@ -25,6 +25,11 @@ impl Cadence {
         (Duration::from_millis(5) * self.peers).min(Duration::from_secs(30))
     }
 
+    /// The same for a node that has carried out the order.
+    pub fn resting_delay(self) -> Duration {
+        Duration::from_secs(1) + self.reading_delay() * 2
+    }
+
     /// The interval of news that no gate waits for: progress, digests and reasons for waiting.
     pub fn minor_news(self) -> Duration {
         (Duration::from_secs(2) * self.peers).clamp(Duration::from_secs(3), Duration::from_mins(5))

@@ -39,7 +39,7 @@ impl IdleWatch {
         }
 
         let is_due = resting.is_none_or(|cadence| {
-            now < self.active_at + ALERT_FOR + cadence.reading_delay()
+            now < self.active_at + ALERT_FOR + cadence.resting_delay()
                 || now >= self.polled_at + cadence.idle_poll()
         });
         if is_due {

@@ -99,9 +99,12 @@ impl Node<'_> {
             digests: Digests::new(),
         };
         let mut logged = None;
-        let mut watch = IdleWatch::new();
+        let (mut watch, mut inspected_at) = (IdleWatch::new(), None::<Instant>);
         while !job.is_over.load(Ordering::Relaxed) {
-            if !watch.take_turn(self.db, job.resting(), Instant::now()) {
+            let delay = job.state.lock().reading_delay();
+            if inspected_at.is_some_and(|at| at.elapsed() < delay)
+                || !watch.take_turn(self.db, job.resting(), Instant::now())
+            {
                 threads::rest(POLL_EVERY, &job.is_over);
                 continue;
             }
@@ -116,7 +119,8 @@ impl Node<'_> {
             let cadence = job.state.lock().order.wanted.cadence();
             memory.acks.every = ACK_EVERY.max(cadence.grace());
             let rest = if message.is_some() { RETRY_AFTER } else { POLL_EVERY };
-            threads::rest(rest + cadence.reading_delay(), &job.is_over);
+            inspected_at = Some(Instant::now());
+            threads::rest(rest, &job.is_over);
             logged = message;
         }
     }

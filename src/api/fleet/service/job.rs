@@ -188,6 +188,12 @@ impl State {
         self.was_closed && self.order.wanted.end == Some(End::Close) && !self.is_outdated()
     }
 
+    /// The shortest time between two readings of all reports.
+    pub fn reading_delay(&self) -> Duration {
+        let cadence = self.order.wanted.cadence();
+        if self.attempt.is_resting { cadence.resting_delay() } else { cadence.reading_delay() }
+    }
+
     /// Repeats the digests of this node's last report.
     pub fn keep_digests_of(&mut self, last: &Report) {
         self.rows = last.answer.as_ref().and_then(|answer| answer.rows.clone());
@@ -264,7 +270,7 @@ impl Job {
     /// Whether it is time to read all reports again. A new order or new limits do not wait.
     pub fn take_turn_to_plan(&self) -> bool {
         let mut state = self.state.lock();
-        let delay = state.order.wanted.cadence().reading_delay();
+        let delay = state.reading_delay();
         let is_due = state.attempt.planned_at.is_none_or(|at| at.elapsed() >= delay);
         if is_due {
             state.attempt.planned_at = Some(Instant::now());
