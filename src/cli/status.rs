@@ -41,6 +41,9 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
                     stored: status,
                     way: reader.way(&status.id)?,
                     chosen: reader.chosen(status)?,
+                    applies: (status.phase == Phase::Filling)
+                        .then(|| super::adapter::group_members(&context.db, &status.id))
+                        .flatten(),
                     shown_phase: reader.shown_phase(status)?,
                     table_rows: reader.table_rows(&status.id)?,
                 })
@@ -73,6 +76,9 @@ struct Status<'s> {
     way: Option<WayStatus>,
     #[serde(flatten)]
     chosen: Option<Chosen>,
+    /// The migrations of a framework's unfinished group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    applies: Option<Vec<String>>,
     #[serde(skip)]
     shown_phase: &'static str,
     #[serde(skip)]
@@ -235,10 +241,8 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
             (units::several(old.writes, "old write"), &old.outcome, &old.reason);
         let _ = writeln!(text, "  {id}: {writes} {outcome} ({reason})");
     }
-    if one.phase == Phase::Filling
-        && let Some(names) = super::adapter::group_members(&context.db, id)
-    {
-        let _ = writeln!(text, "  {id}: applies {}", crate::db::quote::shown(&names));
+    if let Some(names) = &status.applies {
+        let _ = writeln!(text, "  {id}: applies {}", crate::db::quote::shown(&names.join(", ")));
     }
     let (verb, flag) = match one.phase {
         _ if one.running => return text,

@@ -20,11 +20,12 @@ class Deploys:
 
     - `numbered(number, *operations)`, which writes a migration, and `sql(text)`, an operation;
     - `LOOP`, `EACH`, `REPEATABLE`: loops that copy `old` to `name` in upper case. The first two also add 1 to `price`;
+    - `ORDERED`, which numbers the rows from the last to the first with `each`; `COMMITS`, whose function commits;
     - `CLEAN`, which reads the highest id, and deletes the rows above it and row 1;
-    - `STOPPED`, `BLOCKED`: the framework's exit codes for these outcomes.
+    - `REFUSED`, `STOPPED`, `BLOCKED`: the framework's exit codes for these outcomes.
     """
 
-    STOPPED = BLOCKED = 1
+    REFUSED = STOPPED = BLOCKED = 1
 
     def __init_subclass__(cls, **more):
         """What mostly tests dotfill's side of the protocol runs for one framework, except in a long run."""
@@ -123,6 +124,19 @@ class Deploys:
         with contextlib.closing(sqlite3.connect(self.folder / "alone.db")) as db, db:
             db.executemany("UPDATE item SET price = price + 1000 WHERE id = ?", [[key] for key in added])
         self.assert_same_as_alone()
+
+    def test_an_ordered_query_keeps_its_order(self):
+        self.shrink()
+        self.deploy(self.ORDERED)
+        self.assertIn("another order than the primary key", self.python(*self.UP))
+        self.assertEqual(self.rows("SELECT DISTINCT id + price FROM item"), [(300,)])
+
+    def test_the_function_cannot_commit_part_of_a_batch(self):
+        self.shrink()
+        self.deploy(self.COMMITS)
+        self.assertIn("must not commit", self.python(*self.UP, code=self.REFUSED))
+        self.deploy(self.EACH)
+        self.both(*self.UP)
 
     def test_a_row_behind_the_loop_stops_a_drop_unless_it_is_visited_again(self):
         self.shrink()

@@ -33,7 +33,7 @@ class Scene(unittest.TestCase):
         return process
 
     def main(self, words, variables):
-        os.setsid()
+        os.setpgid(0, 0)
         # A shell starts its background jobs with Ctrl-C ignored.
         signal.signal(signal.SIGINT, signal.default_int_handler)
         os.chdir(self.folder)

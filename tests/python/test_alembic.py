@@ -5,7 +5,7 @@ import textwrap
 
 import alembic.config  # noqa: F401 (for the forks)
 import sqlalchemy.dialects.sqlite  # noqa: F401
-from deploys import Deploys
+from deploys import Deploys, options
 from promise import ROWS, WARNING, Promise
 from scene import Scene
 
@@ -52,6 +52,10 @@ class Alembic(Deploys, Promise, Scene):
     LOOP = CONVERT + "for row in op.get_bind().execute(sa.select(item)).all(): convert(row)", ""
     EACH = CONVERT + "each(sa.select(item), convert)", ""
     REPEATABLE = CONVERT + "each(sa.select(item.alias('i')), lambda row: convert(row, 0), repeatable=True)", ""
+    ORDERED = CONVERT + textwrap.dedent("""
+        numbers = iter(range(300))
+        each(sa.select(item).order_by(item.c.id.desc()), lambda row: convert(row, next(numbers) - row.price))"""), ""
+    COMMITS = CONVERT + "each(sa.select(item), lambda _: op.get_bind().commit())", ""
     CLEAN = """
         last = op.get_bind().scalar(sa.text("SELECT max(id) FROM item"))
         op.execute(f"DELETE FROM item WHERE id = 1 OR id > {last}")""", ""
@@ -81,6 +85,25 @@ class Alembic(Deploys, Promise, Scene):
     def warned(self):
         """Upgrades both databases, and returns the revisions that Alembic has run itself."""
         return [line.split()[1] for line in self.both(*self.UP).splitlines() if WARNING in line]
+
+    def test_each_visits_the_rows_of_a_textual_or_once(self):
+        self.shrink()
+        self.revision(2, CONVERT + "each(sa.select(item).where(sa.text('id = 1 OR id > 9')), convert)")
+        self.assertEqual(self.warned(), [])
+
+    def test_changed_objects_commit_with_their_batch(self):
+        self.shrink()
+        self.revision(2, """
+            from dotfill.alembic import each
+            from sqlalchemy import orm
+            class Item(orm.declarative_base()):
+                __table__ = sa.Table("item", sa.MetaData(), autoload_with=op.get_bind())
+            session = orm.Session(op.get_bind())
+            each(sa.select(Item.id), lambda row: setattr(session.get(Item, row.id), "price", 0))
+            session.flush()
+        """)
+        self.python(*self.UP, code=1, **options(stage=10))
+        self.assertEqual(self.warned(), [])
 
     def test_only_revisions_that_need_the_connection_run_on_it(self):
         self.write("driver-begins", "")

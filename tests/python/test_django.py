@@ -1,5 +1,6 @@
 """`manage.py migrate` with dotfill ends as it does without."""
 
+import json
 import os
 import signal
 
@@ -25,7 +26,7 @@ FIRST = """
         ("price", IntegerField()), ("old", TextField(null=True))], options={"db_table": "item"})
 """
 HEAD = f"""
-import os
+import itertools, os, sqlite3
 from django.db.migrations import *
 from django.db.models import *
 from django.db.models.functions import *
@@ -47,6 +48,14 @@ def convert(item, step=1):
 
 def loop(*both):
     for item in items(*both).all(): convert(item)
+
+def number(*both):
+    numbers = itertools.count()
+    each(items(*both).order_by("-id"), lambda item: convert(item, next(numbers) - item.price))
+
+def write_after_commit(sql):
+    def write(): sqlite3.connect(os.environ["DB"], isolation_level=None).execute(sql)
+    return RunPython(lambda _, editor: editor.connection.on_commit(write))
 
 def clean(apps, editor):
     editor.execute("DELETE FROM item WHERE id = 1 OR id > %s", [items(apps, editor).aggregate(n=Max("id"))["n"]])
@@ -79,7 +88,9 @@ class Django(Deploys, Promise, Scene):
     LOOP, CLEAN = "RunPython(loop)", "RunPython(clean)"
     EACH = "RunPython(lambda *both: each(items(*both), convert))"
     REPEATABLE = "RunPython(lambda *both: each(items(*both), lambda item: convert(item, 0), repeatable=True))"
-    STOPPED, BLOCKED = 4, 6
+    ORDERED = "RunPython(number)"
+    COMMITS = "RunPython(lambda apps, editor: each(items(apps, editor), lambda _: editor.execute('COMMIT')))"
+    REFUSED, STOPPED, BLOCKED = 2, 4, 6
 
     def sql(self, text):
         return f"RunSQL({text!r})"
@@ -161,6 +172,20 @@ class Django(Deploys, Promise, Scene):
         self.numbered(4, self.CLEAN, self.EACH)
         self.assertEqual(self.both(*self.UP).count(WARNING), 2)
 
+    def test_a_write_right_after_the_loop_stops_the_drop_of_its_column(self):
+        self.write_both("DELETE FROM item WHERE id > 9")
+        for later in ([self.REMOVE], [self.EACH, self.REMOVE]):
+            for column, code in (("old", 6), ("price", 0)):
+                self.copy("alone.db", "online.db")
+                self.deploy(f"{self.REPEATABLE}, write_after_commit('UPDATE item SET {column} = 7')", *later)
+                self.assertEqual("would lose writes" in self.python(*self.UP, code=code), code == 6)
+
+    def test_a_loop_does_not_continue_after_a_commit_on_the_driver(self):
+        self.deploy(self.COMMITS.replace("execute('COMMIT')", "connection.connection.commit()"))
+        self.python(*self.UP, code=2)
+        self.deploy(self.EACH)
+        self.assertIn("has committed part of a batch", self.python(*self.UP, code=2))
+
     def test_the_statements_before_each_run_once(self):
         self.shrink()
         self.change(self.DOUBLE, self.CHANGE, self.EACH, self.RAISE)
@@ -194,6 +219,8 @@ class Django(Deploys, Promise, Scene):
         self.python(*self.UP, code=4, **options(together=True, prepare=True))
         status = self.python("-m", "dotfill", "status", "--db=online.db", code=4)
         self.assertRegex(status, "(?s)because shop-m.*applies shop.m2, shop.m3")
+        status = json.loads(self.python("-m", "dotfill", "status", "--json", "--db=online.db", code=4))
+        self.assertEqual(status["migrations"][0]["applies"], ["shop.m2", "shop.m3"])
         [(group,)] = self.rows("SELECT id FROM _dotfill_migrations")
         self.assertIn("has read rows", self.python("-m", "dotfill", "run", group, "--db=online.db", code=2))
         self.assertNotIn("rolling back the", self.both(*self.UP))

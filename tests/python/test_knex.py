@@ -72,6 +72,11 @@ class Knex(Deploys, Promise, Scene):
     LOOP = f'for (const row of await knex("item")) await ({CONVERT})(row);', ""
     EACH = f'await require("dotfill/knex").each(knex("item as i").where("id", 1).orWhere("id", ">", 1), {CONVERT});', ""
     REPEATABLE = EACH[0].replace(" + 1 })", " }), { repeatable: true }"), ""
+    ORDERED = """
+        let number = 0;
+        const visit = ({ id }) => knex("item").where({ id }).update({ price: number++ });
+        await require("dotfill/knex").each(knex("item").orderBy("id", "desc"), visit);""", ""
+    COMMITS = 'await require("dotfill/knex").each(knex("item"), () => knex.raw("COMMIT"));', ""
     CLEAN = """
         const [{ last }] = await knex("item").max({ last: "id" });
         await knex("item").where("id", 1).orWhere("id", ">", last).del();""", ""

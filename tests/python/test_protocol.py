@@ -147,3 +147,26 @@ class Protocol(Scene):
         while batch["answer"] == "batch":
             batch = self.count_visits(batch)
         self.assertEqual((batch["answer"], self.rows("SELECT visits FROM t")), ("done", [(1,)] * 6))
+
+    def test_only_a_query_that_treats_each_row_by_itself_runs_in_batches(self):
+        self.rows("CREATE TABLE t (a NOT NULL, b NOT NULL, n, PRIMARY KEY (a, b))")
+        queries = {
+            "SELECT max(a, n) FROM t ORDER BY a ASC, t.b, n DESC": "batch",
+            "SELECT DISTINCT t.* FROM t JOIN goods": "batch",
+            "SELECT b AS x, a, count(*) FROM t, goods GROUP BY x, 2 ORDER BY 2": "batch",
+            "SELECT * FROM t WHERE n > (SELECT count(*) FROM t AS u WHERE u.a = t.a)": "batch",
+            "SELECT * FROM t WHERE n > (SELECT avg(n) FROM t)": "direct",
+            "SELECT n AS a FROM t ORDER BY a": "direct",
+            "SELECT DISTINCT a FROM t": "direct",
+            "SELECT a FROM t GROUP BY a": "direct",
+            "SELECT count(*) FROM t": "direct",
+            "SELECT *, rank() OVER () FROM t": "direct",
+            "SELECT * FROM t LIMIT ?": "direct",
+            "SELECT * FROM (SELECT * FROM t LIMIT 1) AS t": "direct",
+        }
+        self.hello(2)
+        for sql, expected in reversed(queries.items()):
+            self.begin("loop")
+            answer = self.ask("each", table="t", sql=sql, recorded_if="SELECT 1 WHERE 0")
+            self.assertEqual(answer["answer"], expected, sql)
+            self.ask("abandon")

@@ -52,6 +52,8 @@ class Rails(Deploys, Promise, Scene):
     LOOP = f"{ITEM}.find_each {CONVERT}"
     EACH = f'require "dotfill/each"; Dotfill.each({ITEM}) {CONVERT}'
     REPEATABLE = f'require "dotfill/each"; Dotfill.each({ITEM}, repeatable: true) {{ _1.update!(name: _1.old.upcase) }}'
+    ORDERED = f"number = -1; Dotfill.each({ITEM}.order(id: :desc)) {{ _1.update!(price: number += 1) }}"
+    COMMITS = f"Dotfill.each({ITEM}) {{ connection.commit_db_transaction }}"
     CLEAN = f'{ITEM}.where("id = 1 OR id > ?", {ITEM}.maximum(:id)).delete_all'
 
     def sql(self, text):

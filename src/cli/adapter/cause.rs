@@ -24,6 +24,8 @@ pub(super) enum Remedy {
     Plan,
     EachFirst,
     EachLast,
+    EachFilter,
+    EachOrder,
     #[default]
     #[serde(other)]
     Separate,
@@ -71,6 +73,8 @@ impl Cause {
             }
             (Remedy::EachFirst, _) => "move the changes before `each` into an earlier migration",
             (Remedy::EachLast, _) => "move the changes after `each` into a later migration",
+            (Remedy::EachFilter, _) => "to run it in batches, choose its rows with a filter",
+            (Remedy::EachOrder, _) => "remove that order if the function does not need it",
             (Remedy::Separate, _) => {
                 "to keep its other operations online, move that part into a migration of its own"
             }

@@ -42,7 +42,10 @@ impl Session<'_> {
         let removed =
             self.sources.locked().find(|(_, name)| member.footprint.removed.contains(*name));
         if let Some((earlier, column)) = removed {
-            let why = format!("it removes values of {column}, which {earlier} has just read there");
+            let why = format!(
+                "it removes values of {column}, which {earlier} has just read, \
+                 and nothing would convert what the application wrote there meanwhile"
+            );
             return self.direct(Some(Remedy::LaterCommand.because(why)));
         }
 
@@ -74,6 +77,8 @@ impl Session<'_> {
     /// Applies all held migrations, or stops at a group that the framework has to run, and returns
     /// its size. `has_successors` says whether the command continues afterwards.
     pub(super) fn apply_groups(&mut self, has_successors: bool) -> Flow<Option<(usize, Cause)>> {
+        // The held migrations remove no locked source, so only later ones need its digest.
+        self.handover.take_if(|_| !has_successors);
         self.release()?;
         if has_successors {
             self.sources.watch(&self.attempts().reader()?);

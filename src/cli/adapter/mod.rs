@@ -84,6 +84,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
     let served = session.serve();
     if context.is_cancelled() {
         log::warn!("interrupted; the work so far is kept: repeat the same command to continue");
+        // The framework may have ended before its answer.
+        return Ok(if served.is_ok() { Outcome::Done } else { Outcome::Stopped });
     }
     served.map(|()| Outcome::Done)
 }
@@ -159,6 +161,8 @@ struct Session<'c> {
     /// How many migrations an earlier command has begun as one group, which this one continues.
     resumed_members: usize,
     sources: Sources,
+    /// From the end of a loop until the framework releases the lock.
+    handover: Option<each::Handover>,
     /// The migrations that the framework has to run itself when it repeats them.
     forced: HashMap<String, Cause>,
     /// Those among them whose statements the adapter cannot report.
@@ -180,6 +184,7 @@ impl<'c> Session<'c> {
             held: Vec::new(),
             resumed_members: 0,
             sources: Sources::default(),
+            handover: None,
             forced: HashMap::new(),
             bypassing: HashSet::new(),
             empty: HashSet::new(),
@@ -236,13 +241,14 @@ impl<'c> Session<'c> {
                 self.check_reads_are_current()?;
                 Ok(Answer::Done { settings: Vec::new() })
             }
-            Request::Watch { sql, in_transaction } => {
+            Request::Watch { sql, in_transaction, data_version } => {
                 let answer = self.watch(&sql, in_transaction)?;
+                self.check_handover(data_version)?;
                 self.warn_of_changes_after_loop()?;
                 Ok(answer)
             }
             Request::Each(request) => self.each(&request),
-            Request::Released | Request::Next(_) => {
+            Request::Released { .. } | Request::Next(_) => {
                 refused("dotfill has not asked for this request")
             }
         }
@@ -272,9 +278,15 @@ impl<'c> Session<'c> {
         if self.hello.protocol < 2 {
             return Ok(());
         }
+        self.ask_to_release()?;
+        self.end_handover()
+    }
+
+    /// Returns the `data_version` of the framework's connection after its commit.
+    fn ask_to_release(&self) -> Result<Option<i64>, Failure> {
         self.send(Answer::Release)?;
         match channel::receive()? {
-            Line::Request(Request::Released) => Ok(()),
+            Line::Request(Request::Released { data_version }) => Ok(data_version),
             _ => Err(Failure::refused("the request after the answer `release` must be `released`")),
         }
     }
@@ -352,6 +364,7 @@ impl<'c> Session<'c> {
     fn abandon(&mut self) -> Flow<Answer> {
         self.end_direct()?;
         self.current = None;
+        self.handover.take_if(|_| self.held.is_empty());
         if !self.held.is_empty() && self.keeps_earlier_after_failure() {
             self.apply_groups(false)?;
         }

@@ -35,8 +35,12 @@ pub(super) enum Request {
     Watch {
         sql: String,
         in_transaction: bool,
+        /// That pragma's value on the framework's connection.
+        data_version: Option<i64>,
     },
-    Released,
+    Released {
+        data_version: Option<i64>,
+    },
     Each(Each),
     Next(Visited),
 }
@@ -86,10 +90,19 @@ pub(super) struct Leave {
 }
 
 #[derive(Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent members of a request")]
 pub(super) struct Each {
     pub table: String,
     /// What the query calls the table, if not by its name.
     pub alias: Option<String>,
+    /// The query. An adapter that leaves it out has to refuse what batches would change.
+    pub sql: Option<String>,
+    /// Whether its order is only the default of a model.
+    #[serde(default)]
+    pub has_default_order: bool,
+    /// Whether the driver keeps compiled statements, so that a trigger is not compiled for each row.
+    #[serde(default)]
+    pub caches_statements: bool,
     #[serde(default)]
     pub repeatable: bool,
     /// These three are as in [`Commit`].

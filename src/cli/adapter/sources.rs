@@ -78,11 +78,20 @@ impl Sources {
         }
     }
 
-    /// Counts the locked sources as written: the application has had the lock, and has used it.
-    pub fn assume_written(&mut self) {
+    /// Counts columns of the locked sources as written: the application has had the lock after all.
+    pub fn note_written(&mut self, is_written: impl Fn(&ColumnName) -> bool) {
+        let mut written = Vec::new();
         for source in self.list.iter_mut().filter(|source| matches!(source.since, Since::Locked)) {
-            source.since = Since::Written(String::new());
+            let (columns, others) = source.columns.iter().cloned().partition(&is_written);
+            source.columns = others;
+            written.push(Source {
+                columns,
+                since: Since::Written(String::new()),
+                ..source.clone()
+            });
         }
+        self.list.extend(written);
+        self.list.retain(|source| !source.columns.is_empty());
     }
 
     /// Ends the watch on tables that a migration changes, since their digests are then useless.
@@ -120,10 +129,16 @@ impl Sources {
             };
             if let Some(column) = source.columns.intersection(&footprint.removed).next() {
                 let Source { migration: earlier, table, .. } = source;
+                // The same migration would find the same rows again.
+                let split = if earlier == migration {
+                    ", move the removal into a migration for a later command"
+                } else {
+                    ""
+                };
                 let message = format!(
                     "{migration} is not applied, because it would lose writes: it removes values of \
                      {column}, and the application may have written {table} after {earlier} read it. \
-                     Stop the version that writes the column, convert those rows{hint}, and then repeat \
+                     Stop the version that writes the column, convert those rows{hint}{split}, and then repeat \
                      the command"
                 );
                 return Err(Failure::new(Outcome::Blocked, message));

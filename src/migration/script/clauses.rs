@@ -247,7 +247,11 @@ impl RowByRow {
 }
 
 /// Whether an aggregate or a window function is called in `span`, outside of its subqueries.
-fn aggregates(tokens: &Tokens<'_>, span: Span, is_aggregate: &dyn Fn(&str, usize) -> bool) -> bool {
+pub(crate) fn aggregates(
+    tokens: &Tokens<'_>,
+    span: Span,
+    is_aggregate: &dyn Fn(&str, usize) -> bool,
+) -> bool {
     let mut at = span.start;
     while at < span.end {
         let arguments = || tokens.items(tokens.inside(at + 1)).len();

@@ -183,7 +183,8 @@ class Attempt {
 
     const report = sql.length <= REPORT_LENGTH_MAX ? sql : shape.slice(0, REPORT_LENGTH_MAX);
     const text = Buffer.from(withStableNames(report)).toString();
-    await this.ask("watch", { sql: text, in_transaction: this.transaction.exists });
+    const version = this.session.hasLooped ? await this.transaction.dataVersion() : undefined;
+    await this.ask("watch", { sql: text, in_transaction: this.transaction.exists, data_version: version });
   }
 
   checkLimit() {

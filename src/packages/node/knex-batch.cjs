@@ -99,7 +99,7 @@ class Batch {
     await this.session?.close();
     await this.outer.rows("SELECT 1");
     await this.outer.suspend();
-    this.session = new Session(this.options, () => this.transaction.suspend());
+    this.session = new Session(this.options, () => this.transaction.suspend().then(() => this.transaction.dataVersion()));
     const isNew = await this.session.greet({
       history_tables: [this.table, `${this.table}_lock`],
       migrations: this.steps.map(({ code }) => Buffer.from(String(code).slice(0, SOURCE_LENGTH_MAX)).toString()),

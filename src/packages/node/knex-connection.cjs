@@ -73,6 +73,11 @@ class Transaction {
     return (await this.execute({ sql, bindings })).response;
   }
 
+  /** Tells dotfill whether others have committed since a loop. */
+  async dataVersion() {
+    return Number((await this.rows("PRAGMA data_version"))[0].data_version);
+  }
+
   /** Beside a writer, a transaction that has read cannot wait for the write lock. Knex has not always written yet. */
   async takeLock() {
     if (this.isOpen) await this.rows(`UPDATE ${this.lock} SET is_locked = 1`);

@@ -5,13 +5,15 @@ const { batches } = require("./knex-connection.cjs");
 
 /** @typedef {(row: any) => unknown} Visit */
 
+const NEEDS_QUERY = 'dotfill: each() takes a query of one table that is not awaited yet, such as knex("items")';
+
 /**
  * @param {any} query
  * @param {Visit} visit
  * @param {{ repeatable?: boolean }} options
  */
 async function each(query, visit, { repeatable = false } = {}) {
-  const names = tableOf(query);
+  if (!query?.client) throw new TypeError(NEEDS_QUERY);
   const attempt = batches.get(query.client.config)?.attempt;
   if (!attempt || attempt.loop === "running") return void (await visitAll(query, visit));
   if (!attempt.transaction.exists) {
@@ -19,7 +21,7 @@ async function each(query, visit, { repeatable = false } = {}) {
   }
 
   const facts = { connection: await attempt.describe(), checks_foreign_keys: attempt.checksForeignKeys };
-  const request = { ...names, ...facts, repeatable, recorded_if: attempt.step.recordedIf };
+  const request = { ...tableOf(query), sql: query.toSQL().sql, ...facts, repeatable, recorded_if: attempt.step.recordedIf };
   let answer = await attempt.inTurn(() => attempt.ask("each", request));
   if (answer.answer === "direct") {
     await attempt.continueDirectly(answer);
@@ -27,6 +29,7 @@ async function each(query, visit, { repeatable = false } = {}) {
   }
 
   Object.assign(attempt, { isOnline: false, held: [], limit: undefined, loop: "running", shapes: new Set() });
+  attempt.session.hasLooped = true;
   const restricted = restrict(query, answer.condition);
   const next = async () => attempt.ask("next", await runBatch(attempt, answer, () => visitAll(restricted.clone(), visit)));
 
@@ -90,15 +93,9 @@ async function runBatch(attempt, batch, visitRows) {
  * @param {any} query
  */
 function tableOf(query) {
-  const { table: from, limit, offset } = query?._single ?? {};
+  const { table: from } = query._single ?? {};
   const names = typeof from === "string" ? from.trim().split(/\s+as\s+/i) : (Object.entries(from ?? {})[0] ?? []).reverse();
-  if (typeof names[0] !== "string" || !["select", "pluck"].includes(query._method)) {
-    throw new TypeError('dotfill: each() takes a query of one table that is not awaited yet, such as knex("items")');
-  }
-  const combines = (/** @type {any} */ part) => ["group", "union"].includes(part.grouping) || part.distinct || part.type === "aggregate";
-  if (limit !== undefined || offset || query._statements.some(combines)) {
-    throw new TypeError("dotfill: each() runs its query once for every batch, so it cannot limit, group or combine rows; use where()");
-  }
+  if (typeof names[0] !== "string" || !["select", "pluck"].includes(query._method)) throw new TypeError(NEEDS_QUERY);
 
   const [table, alias] = names.map((name) => query.client.wrapIdentifier(name, query.queryContext()).slice(1, -1).replaceAll("``", "`"));
   return { table, alias };

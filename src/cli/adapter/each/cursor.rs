@@ -97,6 +97,7 @@ impl Cursor {
         let change = stored.unwrap_or_else(|| ChangeRow::for_statement(id, 0, &table.name, "each"));
         let alias = ident(request.alias.as_ref().unwrap_or(&table.name));
         let mut cursor = Self { change, table, alias, is_repeatable: request.repeatable };
+        let batch = cursor.batch_table();
 
         if is_new {
             cursor.change.rows_total = cursor.table.count_rows(job.conn())?;
@@ -106,6 +107,14 @@ impl Cursor {
                 cursor.change.n = state::next_change_number(conn)?;
                 Ok(cursor.create(conn)?)
             })?;
+        } else if job.conn().has("read a loop's batch", &format!("SELECT 1 FROM {batch}"), [])? {
+            let problem = format!(
+                "the function has committed part of a batch on the driver's connection; {batch} has \
+                 the keys of that batch"
+            );
+            let remedy = "remove that commit, convert what is left of those rows and of the rows \
+                          written since, and then empty that table";
+            return Err(RunError::refused(id, problem, remedy));
         } else if !cursor.change.filled && !cursor.triggers().lost(job.conn())?.is_empty() {
             let problem = "its table was rebuilt, so the application's writes since are unknown";
             return Err(RunError::refused(id, problem, "check the rows, and discard the cursor"));

@@ -5,17 +5,20 @@
 //! Its last batch runs after the job has ended, and commits with the migration's history row.
 
 mod cursor;
+mod handover;
 mod pacing;
 mod prefix;
+mod query;
 mod stored;
 
 use std::collections::BTreeSet;
 
 use self::cursor::{Cursor, Pass, Report};
+pub(super) use self::handover::Handover;
 use self::pacing::Pacing;
 pub(super) use self::stored::Stored;
 pub(in crate::cli) use self::stored::describe_loop;
-use super::cause::Remedy;
+use super::cause::{Cause, Remedy};
 use super::channel::{self, Line};
 use super::direct::blocked;
 use super::group::named_context;
@@ -27,6 +30,7 @@ use crate::cli::{Failure, watch};
 use crate::db::{Doing, Table};
 use crate::job::claim::Claiming;
 use crate::job::{Job, Start, Unclaimed, session};
+use crate::migration::script::tokens::Tokens;
 
 /// A loop stops after so many visits for each row at its start, and for each of [`ROWS_SPARE`].
 const VISITS_PER_ROW_MAX: u64 = 10;
@@ -48,8 +52,12 @@ impl Session<'_> {
         };
 
         self.check_may_run_apart(&name, "because `each` commits every batch")?;
+        if let Some(cause) = self.query_obstacle(request, &stored)? {
+            return self.loop_plainly(&stored, cause);
+        }
         if !self.settle_prefix(request, &mut stored)? {
-            return self.loop_plainly(&stored);
+            let why = "what precedes `each` cannot take effect by itself";
+            return self.loop_plainly(&stored, Remedy::EachFirst.because(why));
         }
         // What the code has read so far may be outdated: a loop is not one transaction.
         self.current()?.reads = Reads::None;
@@ -77,23 +85,43 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn loop_plainly(&mut self, stored: &Stored) -> Flow<Answer> {
-        if self.stored_loops.iter().any(|begun| begun.id() == stored.id()) {
+    fn has_begun(&self, stored: &Stored) -> bool {
+        self.stored_loops.iter().any(|begun| begun.id() == stored.id())
+    }
+
+    /// Why the query needs a plain loop. A model's default order is no reason, and a loop that has
+    /// begun can only continue by its key.
+    fn query_obstacle(&mut self, request: &Each, stored: &Stored) -> Flow<Option<Cause>> {
+        let mut cause = query::obstacle(&self.current()?.rehearsal.scratch.conn, request)?;
+        let ignores_order = request.has_default_order || self.has_begun(stored);
+        if cause.take_if(|cause| ignores_order && cause.remedy == Remedy::EachOrder).is_some() {
+            log::warn!(
+                "{}: the batches of `each` follow the primary key of {}, not the order of its model or \
+                 query; order the query by that key to confirm this",
+                stored.migration,
+                stored.table
+            );
+        }
+        Ok(cause)
+    }
+
+    fn loop_plainly(&mut self, stored: &Stored, cause: Cause) -> Flow<Answer> {
+        if self.has_begun(stored) {
+            let part = if cause.remedy == Remedy::EachFirst {
+                "the changes before"
+            } else {
+                "the query of"
+            };
             let problem = stored.describe(&self.context.db);
             return Err(blocked(format!(
-                "other changes now precede `each`, so it cannot continue: {problem}"
+                "restore {part} `each`, so that it can continue: {problem}"
             ))
             .into());
         }
-        let why = "what precedes `each` cannot take effect by itself";
         if self.current()?.state == State::Rehearsing {
-            return self.direct(Some(Remedy::EachFirst.because(why)));
+            return self.direct(Some(cause));
         }
-        log::warn!(
-            "{} runs its loop without batches, {}",
-            stored.migration,
-            Remedy::EachFirst.because(why).explain(None)
-        );
+        log::warn!("{} runs its loop without batches, {}", stored.migration, cause.explain(None));
         Ok(Answer::Direct(Fallback::default()))
     }
 
@@ -152,7 +180,7 @@ impl Session<'_> {
         while pass != Pass::Last {
             let rows = pacing.turn(job)?;
             let mut batch = cursor.batch(pass, rows);
-            if !job.pace.has_company() {
+            if !request.caches_statements && !job.pace.has_company() {
                 cursor.spare_trigger(&mut batch);
             }
             let (visited, report) = self.exchange(batch)?;
@@ -188,7 +216,7 @@ impl Session<'_> {
                 }
                 Line::Request(Request::Watch { sql, .. }) => {
                     // A failure would have to end the job, which needs the lock that the adapter holds.
-                    match self.watch(&sql, true) {
+                    match check_stays_in_batch(&sql).and_then(|()| self.watch(&sql, true)) {
                         Ok(answer) => self.send(answer)?,
                         Err(super::Interruption::Failed(failure)) => self.send(failure.into())?,
                         Err(again) => return Err(again),
@@ -216,7 +244,7 @@ impl Session<'_> {
         let mut footprint = std::mem::take(&mut self.current()?.rehearsal.footprint);
         footprint.assume_writes();
         if has_seen_writer {
-            self.sources.assume_written();
+            self.sources.note_written(|_| true);
         }
         self.sources.add(migration, &footprint, |read| match read == table {
             true if report.rows_left > 0 => Since::Written(format!(
@@ -226,6 +254,20 @@ impl Session<'_> {
             false if has_seen_writer => Since::Written(String::new()),
             _ => Since::Locked,
         });
+        self.handover = Some(Handover::begin(&self.context.db, report.data_version)?);
         Ok(())
     }
+}
+
+/// Refuses a statement that would separate the rows of a batch from its cursor.
+fn check_stays_in_batch(sql: &str) -> Flow<()> {
+    let ends_transaction = |tokens: Tokens<'_>| {
+        tokens.is_any(0, "commit end rollback") && tokens.find(tokens.all(), "to").is_none()
+    };
+    if Tokens::new(sql).is_ok_and(ends_transaction) {
+        let problem = "the function of `each` must not commit or roll back, because `each` commits \
+                       every batch with its cursor; remove that call, or use a savepoint";
+        return Err(Failure::refused(problem).into());
+    }
+    Ok(())
 }

@@ -1,5 +1,7 @@
 //! Applies the job's pace to batches that another process commits.
 
+use std::fs::File;
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::parent_id;
 use std::path::Path;
@@ -9,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::cursor::Report;
 use crate::cli::adapter::protocol::Visited;
+use crate::db::Sql;
 use crate::job::Job;
 use crate::job::checkpointer::count_pages;
 use crate::job::error::{Result, RunError};
@@ -25,6 +28,9 @@ const ROWS_TO_MEASURE: u32 = 8;
 /// How often the job commits a transaction of its own, from which `status` computes the rate.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// A read of the kernel's list skips entries if locks are released meanwhile.
+const LOOKS_MAX: u32 = 5;
+const LOCKS_BYTES: usize = 64 << 10;
 
 pub(super) struct Pacing {
     pub has_seen_writer: bool,
@@ -57,12 +63,17 @@ impl Pacing {
 
     /// Waits until the next batch may begin, and returns how many rows it may have.
     pub fn turn(&mut self, job: &mut Job<'_>) -> Result<u64> {
+        let before: i64 = job.conn().setting("data_version")?;
+        let own_changes = job.conn().total_changes();
         if self.sampled.elapsed() >= SAMPLE_EVERY {
             job.session.transact_again(|_| Ok(()))?;
-            (self.sampled, self.data_version) = (Instant::now(), None);
+            self.sampled = Instant::now();
         }
         let rows = job.turn()?.min(self.rows_next).min(self.rows_max);
         self.rows_next = rows * 2;
+        // After a commit of the job, the framework's connection cannot tell whether others wrote too.
+        self.data_version.take_if(|_| job.conn().total_changes() != own_changes);
+        self.has_seen_writer |= before != job.conn().setting::<i64>("data_version")?;
         Ok(rows)
     }
 
@@ -121,14 +132,16 @@ fn watch_for_others(db: &Path) -> Arc<AtomicBool> {
 /// In WAL mode, every connection holds a lock on the database. The answer is yes if the list of
 /// locks is missing, or lacks those of this process.
 fn has_others(inode: &str) -> bool {
-    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
-    let words: Vec<_> = locks.split_whitespace().collect();
-    let holders: Vec<_> = words
-        .windows(2)
-        .filter(|pair| pair[1].ends_with(inode))
-        .map(|pair| pair[0].parse().ok())
-        .collect();
-
     let ours = [Some(std::process::id()), Some(parent_id())];
-    holders.is_empty() || holders.iter().any(|pid| !ours.contains(pid))
+    let holders = (0..LOOKS_MAX).filter_map(|_| list_holders(inode)).find(|all| !all.is_empty());
+    holders.is_none_or(|holders| holders.iter().any(|pid| !ours.contains(pid)))
+}
+
+fn list_holders(inode: &str) -> Option<Vec<Option<u32>>> {
+    // The kernel holds the list still only during one call, so few calls should read all of it.
+    let mut locks = String::with_capacity(LOCKS_BYTES);
+    File::open("/proc/locks").ok()?.read_to_string(&mut locks).ok()?;
+    let words: Vec<_> = locks.split_whitespace().collect();
+    let entries = words.windows(2).filter(|pair| pair[1].ends_with(inode));
+    Some(entries.map(|pair| pair[0].parse().ok()).collect())
 }

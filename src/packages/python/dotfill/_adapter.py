@@ -77,8 +77,8 @@ class Session:
         self.first_held: int | None = None
         #: Whether the next migration has to take the write lock as soon as it would without dotfill.
         self.keeps_lock = False
-        #: Whether the command has run `each`, whose tables only `abandon` removes.
-        self.has_looped = False
+        #: The connection on which the command has run `each`, whose tables only `abandon` removes.
+        self.loop_connection: Any = None
         self.count = len(hello["migrations"])
         self.shares_transaction: bool = hello.get("one_transaction", False)
 
@@ -91,10 +91,17 @@ class Session:
         answer = self._exchange(request, members)
         while answer["answer"] == "release":
             self.release()
-            answer = self._exchange("released", {})
+            answer = self._exchange("released", {"data_version": self.data_version()})
         if answer["answer"] == "again":
             raise Again(answer["position"], answer["settings"])
         return answer
+
+    def data_version(self) -> int | None:
+        """Tells dotfill whether others have committed since a loop. After a closed connection, they may have."""
+        try:
+            return int(query(self.loop_connection, "PRAGMA data_version")[0][0]) if self.loop_connection else None
+        except sqlite3.ProgrammingError:
+            return 0
 
     def count_applied(self, ended: int) -> int:
         """How many migrations have taken effect, of those whose code has `ended`."""

@@ -130,9 +130,18 @@ class Attempt:
         """Precedes a statement that runs directly."""
         if self.failure:
             raise self.failure
-        self.direct.prepare_for(sql)
+        if not self.is_looping:
+            self.direct.prepare_for(sql)
+        elif not self.driver.in_transaction:
+            self.check_batch_is_open()
         if (report := self.direct.report_of(sql)) is not None:
-            self.ask("watch", sql=report, in_transaction=self.driver.in_transaction)
+            facts = {"in_transaction": self.driver.in_transaction, "data_version": self.session.data_version()}
+            self.ask("watch", sql=report, **facts)
+
+    def check_batch_is_open(self) -> None:
+        """Fails if the function of `each` has caught an error of dotfill's, or one that has ended the transaction."""
+        if self.failure or not self.driver.in_transaction:
+            self.ask("watch", sql="ROLLBACK", in_transaction=False)
 
     def commit(self, history: Sequence[str], checks_foreign_keys: bool = False) -> bool:
         """Returns whether dotfill applies the migration. If not, the framework has to record it itself."""

@@ -12,20 +12,16 @@ from ._attempt import Attempt
 from ._direct import Direct
 from ._results import Error
 
-WHOLE_ROWS = "each runs its query once for every batch, so the query cannot limit, group or combine rows; use a filter"
-
 
 def run_loop(
-    attempt: Attempt | None,
+    attempt: Attempt,
     visit: Callable[[str | None], int],
     request: Mapping[str, object],
     settings: Sequence[str] = (),
 ) -> None:
     """`visit` calls the function for the rows that meet a condition, and counts them. `settings` precede batches."""
-    if attempt is None or attempt.is_looping:
-        visit(None)
-        return
-    answer = attempt.ask("each", recorded_if=attempt.recorded_if, connection=attempt.describe(), **request)
+    facts = {"recorded_if": attempt.recorded_if, "connection": attempt.describe(), "caches_statements": True}
+    answer = attempt.ask("each", **facts, **request)
     if answer["answer"] == "direct":
         attempt.continue_directly(answer)
         visit(None)
@@ -34,7 +30,7 @@ def run_loop(
     attempt.stop_offering()
     attempt.direct.set_limit(None)
     attempt.direct = Direct(attempt.connection, attempt.driver)
-    attempt.is_looping = attempt.session.has_looped = True
+    attempt.is_looping, attempt.session.loop_connection = True, attempt.connection
     for setting in settings:
         query(attempt.connection, setting)
 
@@ -60,8 +56,7 @@ def run_batch(attempt: Attempt, batch: Mapping[str, Any], visit: Callable[[str |
         for sql in batch["before"]:
             query(connection, sql)
         rows = visit(batch["condition"])
-        if attempt.failure:
-            raise attempt.failure
+        attempt.check_batch_is_open()
 
         query(connection, batch["count"], [rows])
         report = text(query(connection, batch["report"])[0][0])

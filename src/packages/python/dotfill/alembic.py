@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
@@ -18,15 +19,16 @@ from typing import Any
 
 from alembic import context as environment
 from alembic import op
-from sqlalchemy import event, text
+from sqlalchemy import event, exc, text
 from sqlalchemy.engine import Engine
+from sqlalchemy.sql.expression import Grouping
 
 from ._adapter import Again, Session, is_ours, log, path_of, query, quote, session, source_of
 from ._attempt import Attempt
 from ._caller import ignores_result, may_catch_error
 from ._commands import Option
 from ._direct import IMPLICIT_BEGIN
-from ._each import WHOLE_ROWS, run_loop
+from ._each import run_loop
 
 __all__ = ["each", "install"]
 
@@ -57,31 +59,52 @@ def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = Fa
     Every batch is committed; after a failure, the same command continues. With `repeatable`, rows that the
     application writes behind the loop are visited again. See `dotfill guide loops`.
     """
-    orm = getattr(query, "session", None)
-    select = query.statement if orm else query
-    if not hasattr(select, "get_final_froms") or not select.get_final_froms():
-        raise TypeError("each takes a query of a table, such as sa.select(table) or session.query(Model)")
-    if select._has_row_limiting_clause or select._group_by_clauses or select._distinct:
-        raise ValueError(WHOLE_ROWS)
+    orm, attempt = getattr(query, "session", None), current_attempt.get()
 
     def visit(condition: str | None) -> int:
-        batch = query.where(text(condition.replace(":", r"\:"))) if condition else query
+        batch = restrict(query, condition) if condition else query
         rows = (batch if orm else op.get_bind().execute(batch)).all()
         for row in rows:
             function(row)
-        if orm:
+        if condition:
+            flush_sessions(orm)
+        elif orm:
             orm.flush()
-            orm.expire_all()
         return len(rows)
+
+    if attempt is None or attempt.is_looping:
+        visit(None)
+        return
+    select = query.statement if orm else query
+    if not hasattr(select, "get_final_froms") or not select.get_final_froms():
+        raise TypeError("each takes a query of a table, such as sa.select(table) or session.query(Model)")
 
     source = select.get_final_froms()[0]
     while hasattr(source, "left"):
         source = source.left
-    if orm:
-        orm.flush()
-        orm.expire_all()
-    table = getattr(source, "element", source).name
-    run_loop(current_attempt.get(), visit, {"table": table, "alias": source.name, "repeatable": repeatable})
+    table = getattr(getattr(source, "element", source), "name", "")
+    compiled = select.compile(op.get_bind(), compile_kwargs={"render_postcompile": True})
+    # An anonymous alias gets its name from the compiler.
+    name = getattr(source, "name", None)
+    alias = name.apply_map(compiled.anon_map) if name and hasattr(name, "apply_map") else name
+    flush_sessions(orm)
+    run_loop(attempt, visit, {"table": table, "alias": alias, "sql": str(compiled), "repeatable": repeatable})
+
+
+def restrict(query: Any, condition: str) -> Any:
+    """The query with one more condition. Its own go into parentheses, because a `text` may have an OR."""
+    grouped = query._generate()
+    grouped._where_criteria = tuple(map(Grouping, query._where_criteria))
+    return grouped.where(text(condition.replace(":", r"\:")))
+
+
+def flush_sessions(own: Any) -> None:
+    """Writes the changed objects of Alembic's connection with their batch, and has the next batch read them again."""
+    sessions = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", {})
+    for orm in list(sessions.values()):
+        if orm is own or orm.bind is op.get_bind():
+            orm.flush()
+            orm.expire_all()
 
 
 def hide_our_tables(opts: dict[str, Any]) -> None:
@@ -188,7 +211,7 @@ class Revisions:
                         self.transaction.release()
                     self.position = again.rewind(self.transaction.dbapi)
 
-            is_uncommitted = self.steps and self.transaction.driver.in_transaction and not self.session.has_looped
+            is_uncommitted = self.steps and self.transaction.driver.in_transaction and not self.session.loop_connection
             if "destination_rev" in self.context.opts and not self.session.is_new and not is_uncommitted:
                 # What is still unfinished belongs to a revision that has been withdrawn.
                 with self.transaction.suspended():
@@ -213,7 +236,7 @@ class Revisions:
             (Engine, "do_execute", lambda cursor, sql, row, running: self.intercept(cursor, sql, [row], running)),
             (Engine, "do_execute_no_params", lambda cursor, sql, running: self.intercept(cursor, sql, [()], running)),
             (Engine, "do_executemany", self.intercept),
-            (context.connection, "commit", lambda _: self.leave("it commits the transaction itself", CONTROL)),
+            (context.connection, "commit", self.before_commit),
             (context.connection, "rollback", lambda _: self.leave("it rolls the transaction back itself", CONTROL)),
         ]
 
@@ -281,7 +304,9 @@ class Revisions:
         except BaseException:
             self.attempt = None
             attempt.stop()
-            transaction.resume("BEGIN")
+            # After a refused commit, SQLAlchemy accepts only a rollback.
+            with contextlib.suppress(exc.PendingRollbackError):
+                transaction.resume("BEGIN")
             raise
         finally:
             current_attempt.reset(token)
@@ -324,6 +349,11 @@ class Revisions:
         finally:
             self.is_resuming = False
 
+    def before_commit(self, _: object) -> None:
+        if self.attempt and self.attempt.is_looping:
+            self.attempt.watch("COMMIT")
+        self.leave("it commits the transaction itself", CONTROL)
+
     def leave(self, reason: str, remedy: str = "separate") -> None:
         if self.attempt:
             self.attempt.leave(reason, remedy)
@@ -344,7 +374,8 @@ class Revisions:
         attempt = self.attempt
         if not attempt or self.is_resuming or running is None:
             return False
-        if running.root_connection.connection.dbapi_connection is not self.transaction.dbapi:
+        used, own = running.root_connection, self.transaction
+        if used is not own.connection and used.connection.dbapi_connection is not own.dbapi:
             if running.dialect.name == "sqlite" and threading.current_thread() is self.thread:
                 self.leave("it uses a second connection")
             return False

@@ -7,9 +7,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from django.core.exceptions import EmptyResultSet
 from django.db import connections
 
-from .._each import WHOLE_ROWS, run_loop
+from .._each import run_loop
+from .migration import with_question_marks
 
 
 def each(queryset: Any, function: Callable[[Any], object], *, repeatable: bool = False) -> None:
@@ -19,9 +21,6 @@ def each(queryset: Any, function: Callable[[Any], object], *, repeatable: bool =
     application writes behind the loop are visited again. See `dotfill guide loops`.
     """
     queryset = queryset.all()
-    query = queryset.query
-    if query.is_sliced or query.combinator or query.values_select and (query.group_by or query.distinct):
-        raise ValueError(WHOLE_ROWS)
 
     def visit(condition: str | None) -> int:
         objects = list(queryset.extra(where=[condition.replace("%", "%%")]) if condition else queryset)
@@ -33,7 +32,19 @@ def each(queryset: Any, function: Callable[[Any], object], *, repeatable: bool =
     if migration is None or migration.attempt.is_looping:
         visit(None)
         return
-    request = {"table": queryset.model._meta.db_table, "repeatable": repeatable, "checks_foreign_keys": True}
+    try:
+        sql = with_question_marks(queryset.query.chain().get_compiler(queryset.db).as_sql()[0])
+    except EmptyResultSet:
+        if queryset.query.is_sliced or queryset.query.combinator:
+            return
+        sql = None
+    request = {
+        "table": queryset.model._meta.db_table,
+        "sql": sql,
+        "has_default_order": not (queryset.query.order_by or queryset.query.extra_order_by),
+        "repeatable": repeatable,
+        "checks_foreign_keys": True,
+    }
     with migration.looping(), migration.connection.wrap_database_errors:
         # Django's check at the end of a migration could not undo the batches.
         run_loop(migration.attempt, visit, request, settings=["PRAGMA foreign_keys = ON"])

@@ -43,6 +43,7 @@ module Dotfill
     # Ends a transaction that was begun for a migration that has not run.
     def dotfill_release
       @dotfill_driver.commit if @dotfill_driver && !@dotfill_driver.closed? && @dotfill_driver.transaction_active?
+      nil
     end
 
     def dotfill_commit_callbacks?

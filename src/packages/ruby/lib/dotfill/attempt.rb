@@ -68,7 +68,10 @@ module Dotfill
     def ask(request, **members)
       raise @failure if @failure
 
-      @session.ask(request, **members) { run("COMMIT") if @driver.transaction_active? }
+      @session.ask(request, **members) do
+        run("COMMIT") if @driver.transaction_active?
+        data_version
+      end
     rescue Again, Error => e
       raise @failure = e
     end
@@ -83,7 +86,7 @@ module Dotfill
 
       check_limit
       report = @direct.report_of(sql)
-      ask(:watch, sql: report, in_transaction: @driver.transaction_active?) if report
+      ask(:watch, sql: report, in_transaction: @driver.transaction_active?, data_version: data_version) if report
     end
 
     def unobserved
@@ -167,6 +170,9 @@ module Dotfill
     end
 
     private
+
+    # Tells dotfill whether others have committed since a loop.
+    def data_version = (run("PRAGMA data_version").first.first if @session.has_looped)
 
     def check_limit
       reason = @direct.overdue(in_transaction: @driver.transaction_active?)

@@ -12,9 +12,6 @@ module Dotfill
   def self.each(scope, repeatable: false, &block)
     relation = scope.all
     raise ArgumentError, "Dotfill.each needs a block" unless block
-    if relation.limit_value || relation.offset_value || relation.group_values.any?
-      raise ArgumentError, "Dotfill.each runs its query once for every batch, so it cannot limit or group; use `where`"
-    end
 
     relation.klass.connection_pool.with_connection do |connection|
       Loop.new(attempt, connection, relation, block).run(repeatable)
@@ -41,7 +38,7 @@ module Dotfill
       @connection.transaction do
         @connection.materialize_transactions
         facts = { repeatable: repeatable, recorded_if: @attempt.step.recorded_if, connection: @attempt.description }
-        answer = @attempt.ask(:each, table: @relation.table_name, **facts)
+        answer = @attempt.ask(:each, **query, **facts)
         next run_batches(answer) if answer["answer"] == "batch"
 
         @attempt.continue_directly(answer)
@@ -51,9 +48,18 @@ module Dotfill
 
     private
 
-    def run_plainly = @relation.primary_key ? @relation.find_each(&@block) : @relation.each(&@block)
+    def query = { table: @relation.table_name, sql: @relation.to_sql.presence, has_default_order: default_order? }
+
+    def default_order? = @relation.order_values == @relation.klass.default_scoped.order_values
+
+    # `find_each` saves memory, but it needs the key, and replaces the order.
+    def run_plainly
+      is_simple = @relation.values.slice(:select, :group, :limit, :offset).values.all?(&:blank?) && default_order?
+      is_simple && @relation.primary_key ? @relation.find_each(&@block) : @relation.each(&@block)
+    end
 
     def run_batches(answer)
+      @attempt.session.has_looped = true
       report_statements_anew(looping: true)
       without_syncing { answer = @attempt.ask(:next, **run_batch(answer)) until answer["is_last"] }
       answer = @attempt.ask(:next, **run_batch(answer))
