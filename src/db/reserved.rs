@@ -98,12 +98,16 @@ fn judge(path: &Path, bytes: i32, is_loaded: impl Fn(i32) -> bool) -> Result<(),
         return Ok(());
     }
     let load = "load it with --load-extension PATH, which `run`, `rollback` and `close` take";
+    // The checksum VFS could not read pages whose sums are all zero.
+    if are_unused(path, bytes).map_err(DbError::io(path, WHAT))? {
+        return Ok(());
+    }
     if bytes == CHECKSUM_BYTES {
         let problem = "each page reserves 8 bytes for the checksum of SQLite's cksumvfs extension, which is not loaded: the \
                        application could not read what dotfill writes";
         return Err(DbError::unusable(path, problem, load));
     }
-    if Release::Fourth.is_selected() || are_unused(path, bytes).map_err(DbError::io(path, WHAT))? {
+    if Release::Fourth.is_selected() {
         return Ok(());
     }
     let problem = format!(
