@@ -113,3 +113,18 @@ fn a_table_that_refers_to_itself_sets_another_key_online() {
         scene.switches_after("INSERT INTO staff (id, boss) VALUES (999, 150)");
     }
 }
+
+#[test]
+fn an_error_of_the_library_says_that_the_file_has_switched() {
+    let scene = Scene::new(HUNDRED, CONVERT);
+    let has_switched = || engine::has_switched(&scene.db, &scene.migration()).unwrap();
+    assert!(!has_switched());
+
+    let damage = AfterCommit(parking_lot::Mutex::new(|| {
+        if has_switched() {
+            scene.write("DROP TABLE IF EXISTS _dotfill_events");
+        }
+    }));
+    let error = engine::run(&scene.db, &scene.migration(), &scene.options, &damage).unwrap_err();
+    assert!(error.to_string().contains("the file has switched"), "{error}");
+}

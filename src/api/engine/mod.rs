@@ -15,6 +15,7 @@ mod revert;
 mod rollback;
 mod run;
 mod script;
+pub(crate) mod switched;
 mod way_back;
 
 pub use crate::derived::pipeline::gone::problem;
@@ -47,6 +48,7 @@ pub(crate) use member_names::member_reports;
 pub(crate) use revert::{is_being_undone, revert};
 pub use rollback::{KeptColumn, RollbackReport, rollback};
 pub use run::run;
+pub use switched::has_switched;
 
 pub use crate::job::error::{RunError, Stop};
 pub use crate::replica::epoch::Compaction;

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use crate::api::engine::switched::ROLLED_BACK;
+pub(super) use crate::api::engine::switched::SWITCHED;
 use crate::cli::Failure;
 use crate::compat::Release;
 use crate::db::{self, Access, DbError};
 use crate::job::report::CopyProof;
 use crate::job::state::Phase;
 use crate::script::{self, WayStatus};
-
-pub(super) const SWITCHED: &str = "the file has switched, so the application's tables have changed";
 
 /// The headline of a finished file. It says "verified" only if `verify` can.
 pub(in crate::cli) fn done(proof: &CopyProof) -> &'static str {
@@ -27,7 +27,7 @@ pub(in crate::cli) fn with_switch(mut failure: Failure, db: &Path, id: &str) -> 
     match read_switch(db, id) {
         Ok(None) => failure,
         Ok(Some(status)) => {
-            failure.message = format!("{}; {SWITCHED}", failure.message);
+            add_fact(&mut failure, SWITCHED);
             failure.with("has_switched", true).with("switched_at", status.switched_at)
         }
         Err(_) => {
@@ -43,8 +43,15 @@ pub(in crate::cli) fn with_rollback(mut failure: Failure, db: &Path, id: &str) -
     if !matches!(phase, Ok(Some(Phase::RolledBack))) {
         return failure;
     }
-    failure.message += "; the rollback has taken effect";
+    add_fact(&mut failure, ROLLED_BACK);
     failure.with("is_rolled_back", true)
+}
+
+/// An error of the engine may state it already.
+fn add_fact(failure: &mut Failure, fact: &str) {
+    if !failure.message.contains(fact) {
+        failure.message = format!("{}; {fact}", failure.message);
+    }
 }
 
 fn read_switch(db: &Path, id: &str) -> Result<Option<WayStatus>, DbError> {

@@ -158,3 +158,28 @@ fn the_proof_finds_every_damage_that_changes_the_result() {
         "computing the rows again must not hide a fault of the analysis"
     );
 }
+
+#[test]
+fn a_file_whose_slices_keep_failing_wrongly_runs_under_the_lock() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let db = folder.path().join("app.db");
+    let conn = Connection::open(&db).expect("a database");
+    conn.execute_batch(SCHEMA).expect("the schema");
+    // Without the rows of `u`, each slice violates NOT NULL.
+    let sql = "UPDATE u SET word = 1; UPDATE t SET uid = (SELECT word FROM u WHERE id = uid)";
+    let harm = |plan: &mut Plan| {
+        for copy in &mut plan.copies {
+            copy.flow.nodes.retain(|node| node.anchor == Anchor::Root);
+        }
+    };
+
+    let mut options = RunOptions::default();
+    (options.sql.prepare, options.sql.max_lock) = (true, Some(std::time::Duration::from_mins(1)));
+    let migration = Migration::parse(sql, Path::new("m.sql")).expect(sql);
+    let error = run(&db, &migration, &options, &harm).expect_err("it has no online way");
+    assert!(error.to_string().contains("succeeds on all rows, but not on slices"), "{error}");
+
+    (options.sql.prepare, options.sql.atomic) = (false, true);
+    run(&db, &migration, &options, &harm).expect("a locked run");
+    assert_eq!(conn.value::<u64>("", "SELECT sum(uid) FROM t", []).expect("a sum"), 2100);
+}
