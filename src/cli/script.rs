@@ -22,6 +22,7 @@ use crate::migration::script::group::Joining;
 pub(super) fn options(context: &Context) -> SqlOptions {
     let is_set = |name| context.get::<bool>(name).unwrap_or(false);
     let options = SqlOptions {
+        rollback: None,
         preconditions: Vec::new(),
         no_undo: is_set("no-undo"),
         skip_errors: is_set("skip-errors"),

@@ -93,6 +93,8 @@ pub struct SqlOptions {
     /// For the rollback of a reversible file: whether the application enforces foreign keys, so that
     /// their actions apply to restored rows. Without it, the rollback stops where that is in doubt.
     pub assume_foreign_keys: Option<bool>,
+    /// For the migration that takes a reversible file back: the options of that rollback.
+    pub(crate) rollback: Option<Arc<RunOptions>>,
     /// Query results that the switch compares.
     pub(crate) preconditions: Vec<super::precondition::Precondition>,
     /// The one instant of a file that begins, in place of the present time.

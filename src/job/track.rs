@@ -50,6 +50,17 @@ impl Triggers {
         self.list.push((name, sql));
     }
 
+    /// If `table` has a hidden rowid, adds a trigger that runs `{insert} SELECT {values}` for the
+    /// row that `UPDATE OR REPLACE` may remove through it.
+    pub fn add_for_replaced_rowid(&mut self, table: &db::Table, insert: &str, values: &str) {
+        if table.key_kind == db::KeyKind::Rowid {
+            let (on, rowid) = (table.sql(), &table.scan.terms[0].sql);
+            let event = format!("BEFORE UPDATE OF {}", db::ROWID.join(", "));
+            let body = format!("{insert} SELECT {values} FROM {on} WHERE {rowid} = NEW.{rowid};\n");
+            self.add("replace_rowid", &event, &on, &[&format!("OLD.{rowid} <> NEW.{rowid}")], &body);
+        }
+    }
+
     /// Adds the triggers of another group.
     pub fn append(&mut self, mut other: Self) {
         self.list.append(&mut other.list);

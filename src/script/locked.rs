@@ -23,7 +23,7 @@ use super::ledger::Ledger;
 use super::replicated;
 use super::runner::Runner;
 use super::undo::log::capture;
-use super::undo::reversible::SwitchBack;
+use super::undo::reversible::{Gate, SwitchBack};
 use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
@@ -60,21 +60,27 @@ pub(crate) fn can_run(conn: &Connection, ledger: &Ledger, steps: &[Step]) -> Res
 /// [`RunError::Statement`] if a statement fails; nothing of `steps` has happened then.
 pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], limit: Limit) -> Result<Locked> {
     let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
-    if inside > 0
-        && transact(runner, &steps[..inside], steps.len() - inside, limit)? == Locked::TooLong
-    {
+    let attempts = |runner: &mut Runner<'_, '_>, gate: &mut Gate<'_>| loop {
+        gate.catch_up(runner)?;
+        if let Some(ended) = transact(runner, &steps[..inside], steps.len() - inside, limit, gate)? {
+            return Ok(ended);
+        }
+    };
+    if inside > 0 && Gate::around(runner, None, attempts)? == Locked::TooLong {
         return Ok(Locked::TooLong);
     }
     afterwards::run(runner, steps).map(|()| Locked::Done)
 }
 
-/// Runs `steps`, which `trailing` statements follow that run afterwards.
+/// Runs `steps`, which `trailing` statements follow that run afterwards. Returns `None` if `gate` must
+/// catch up first.
 fn transact(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     trailing: usize,
     limit: Limit,
-) -> Result<Locked> {
+    gate: &mut Gate<'_>,
+) -> Result<Option<Locked>> {
     let (migration, options) = (runner.job.migration, runner.job.options);
     let completes =
         runner.ledger.done.len() + steps.len() + trailing == statements(migration).len();
@@ -94,6 +100,9 @@ fn transact(
                 &options.sql.preconditions,
             )?;
         }
+        if !gate.admits(conn)? {
+            return Ok(None);
+        }
         let back = SwitchBack::begin(conn, migration)?;
         let applied = timer.run(conn, &options.cancel, || {
             apply(conn, ledger, steps, &mut |step, ledger| {
@@ -103,11 +112,11 @@ fn transact(
             })
         })?;
         let rows = record(conn, (migration.id.as_str(), steps), &mut changes, &applied)?;
-        back.map_or(Ok(()), |back| back.finish(conn))?;
+        back.map_or(Ok(()), |back| back.finish(conn, gate))?;
         if completes {
             history::complete(conn, migration, options)?;
         }
-        Ok(rows)
+        Ok(Some(rows))
     });
     let held = began.elapsed();
     // After an interruption, neither of these has happened.
@@ -117,15 +126,16 @@ fn transact(
         attached::detach_all(runner.job.conn())?;
     }
     match done {
-        Err(_) if timer.has_run_out() => return Ok(Locked::TooLong),
+        Err(_) if timer.has_run_out() => return Ok(Some(Locked::TooLong)),
         Err(error) => return Err(statement::failure_of_all(migration, running, error)),
-        Ok(rows) => runner.rows_written += rows,
+        Ok(None) => return Ok(None),
+        Ok(Some(rows)) => runner.rows_written += rows,
     }
     runner.job.pace.note_lock(held);
     if limit == Limit::None {
         warn_of_overrun(runner, &steps[0], held);
     }
-    Ok(Locked::Done)
+    Ok(Some(Locked::Done))
 }
 
 /// Runs `steps` inside the caller's transaction, except those that run afterwards, and records all of them as done.

@@ -79,7 +79,11 @@ impl Trip {
     /// Returns what the rollback has listed.
     #[track_caller]
     pub fn goes_back(&self) -> Vec<String> {
-        let report = self.scene.rollback();
+        self.has_gone_back(self.scene.rollback())
+    }
+
+    #[track_caller]
+    pub fn has_gone_back(&self, report: engine::RollbackReport) -> Vec<String> {
         let (got, wanted) = (contents(&self.scene.db), contents(&self.mirror));
         let differs =
             got.keys().chain(wanted.keys()).find(|name| got.get(*name) != wanted.get(*name));

@@ -49,6 +49,7 @@ mod later_writes_are_kept_or_reported;
 mod locks_keep_their_promise;
 mod long_files_and_folders;
 mod many_tables_switch_at_once;
+mod no_unchecked_write_goes_back;
 mod no_write_is_lost;
 mod older;
 mod plain_rows_are_stored_by_sets;

@@ -217,10 +217,10 @@ fn begin(seed: u64, trap: Option<&'static Change>) -> (Program, Application) {
     (program, Application { live, mirror, changes, dice, writes: 0 })
 }
 
-fn assert_equals_mirror(program: &Program) {
+fn assert_equals_mirror(program: &Program, seed: u64) {
     let [got, wanted] = ["a.db", "mirror.db"].map(|name| contents(&program.path(name)));
     for name in got.keys().chain(wanted.keys()) {
-        assert_eq!(got.get(name), wanted.get(name), "{name}");
+        assert_eq!(got.get(name), wanted.get(name), "seed {seed}: {name}");
     }
 
     let check = "INSERT INTO found (found, rank) VALUES ('integrity-check', 1)";
@@ -241,7 +241,7 @@ fn the_database_ends_as_if_the_file_had_never_run() {
         }
         application.cut_power(&program, ROLLBACK);
         application.beside(&program, ROLLBACK, 0);
-        assert_equals_mirror(&program);
+        assert_equals_mirror(&program, seed);
     }
 }
 
@@ -258,13 +258,13 @@ fn goes_back_or_stops(seed: u64) -> bool {
     let before = contents(&program.path("a.db"));
     let ended = program.command(ROLLBACK).output().unwrap();
     if ended.status.success() {
-        assert_equals_mirror(&program);
+        assert_equals_mirror(&program, seed);
         return true;
     }
 
     let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(trap.is_some() && ended.status.code() == Some(6) && said.contains(", row ("), "{said}");
-    assert!(!said.contains("cannot be checked"), "{said}");
+    assert!(trap.is_some() && ended.status.code() == Some(6) && said.contains(", row ("), "seed {seed}: {said}");
+    assert!(!said.contains("cannot be checked"), "seed {seed}: {said}");
     let after = contents(&program.path("a.db"));
     for (name, rows) in before.iter().filter(|(name, _)| !name.contains("_dotfill")) {
         assert_eq!(after.get(name), Some(rows), "{name}");
@@ -279,7 +279,19 @@ fn a_rollback_is_right_or_stops() {
         all.end = all.end.max(all.start + 1000);
     }
 
-    let (right, stopped): (Vec<u64>, Vec<u64>) = all.partition(|seed| goes_back_or_stops(*seed));
-    let quarter = (right.len() + stopped.len()) / 4;
-    assert!(right.len() >= quarter && stopped.len() >= quarter, "these have stopped: {stopped:?}");
+    // A seed also waits for the disk, so each core gets two threads.
+    let all: Vec<u64> = all.collect();
+    let share = all.len().div_ceil(2 * std::thread::available_parallelism().unwrap().get());
+    let stopped = parking_lot::Mutex::new(Vec::new());
+    std::thread::scope(|scope| {
+        for seeds in all.chunks(share) {
+            scope.spawn(|| {
+                for seed in seeds.iter().filter(|seed| !goes_back_or_stops(**seed)) {
+                    stopped.lock().push(*seed);
+                }
+            });
+        }
+    });
+    let (stopped, quarter) = (stopped.into_inner(), all.len() / 4);
+    assert!((quarter..=all.len() - quarter).contains(&stopped.len()), "these have stopped: {stopped:?}");
 }

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use crate::a_reversible_file_goes_back::{POINTS, POINTS_DOWN, Trip};
 
-const SEARCH: &str =
+pub const SEARCH: &str =
     "CREATE VIRTUAL TABLE f USING fts5 (title, content = posts, content_rowid = id);
     INSERT INTO f (f) VALUES ('rebuild');";
 const COPY_OF_TITLES: &str = "CREATE VIRTUAL TABLE f USING fts5 (title);
     INSERT INTO f (rowid, title) SELECT id, title FROM posts;
     CREATE TRIGGER f_delete AFTER DELETE ON posts BEGIN DELETE FROM f WHERE rowid = OLD.id; END";
-const LIKES: &str =
+pub const LIKES: &str =
     "CREATE TABLE likes (id INTEGER PRIMARY KEY, user REFERENCES users ON DELETE CASCADE);
     INSERT INTO likes SELECT id, id FROM users";
-const UNLINK: &str =
+pub const UNLINK: &str =
     "CREATE TABLE n (id INTEGER PRIMARY KEY, user); INSERT INTO n SELECT * FROM likes;
     DROP TABLE likes; ALTER TABLE n RENAME TO likes";
 const LINK: &str = "CREATE TABLE n (post INT REFERENCES posts ON DELETE CASCADE, tag TEXT);
@@ -22,18 +22,18 @@ const LINK: &str = "CREATE TABLE n (post INT REFERENCES posts ON DELETE CASCADE,
 const KEY_TAGS: &str = "CREATE TABLE n (post INT, tag TEXT, PRIMARY KEY (post, tag));
     INSERT OR IGNORE INTO n SELECT * FROM tags; DROP TABLE tags; ALTER TABLE n RENAME TO tags";
 const ONE_DUPLICATE: &str = "DELETE FROM tags; INSERT INTO tags SELECT id, 't' FROM posts; INSERT INTO tags VALUES (1, 't')";
-const BOTH_FORMS: &str =
+pub const BOTH_FORMS: &str =
     "ALTER TABLE users ADD points INT; UPDATE users SET points = round(score * 10)";
-const BOTH_FORMS_DOWN: &str =
+pub const BOTH_FORMS_DOWN: &str =
     "UPDATE users SET score = points / 10.0; ALTER TABLE users DROP points";
-const MARK: &str = "ALTER TABLE posts ADD gone";
-const MARK_DOWN: &str = "DELETE FROM posts WHERE gone; ALTER TABLE posts DROP gone";
+pub const MARK: &str = "ALTER TABLE posts ADD gone";
+pub const MARK_DOWN: &str = "DELETE FROM posts WHERE gone; ALTER TABLE posts DROP gone";
 const LOOKUP: &str = "CREATE TABLE notes (id INTEGER PRIMARY KEY, text UNIQUE);
     INSERT INTO notes (text) SELECT DISTINCT note FROM users; ALTER TABLE users ADD note_id;
     UPDATE users SET note_id = (SELECT id FROM notes WHERE text = note); ALTER TABLE users DROP note";
-const SPLIT: &str = "CREATE TABLE notes (user INT, place INT, text, PRIMARY KEY (user, place));
+pub const SPLIT: &str = "CREATE TABLE notes (user INT, place INT, text, PRIMARY KEY (user, place));
     INSERT INTO notes SELECT id, 1, note FROM users; ALTER TABLE users DROP note";
-const SPLIT_DOWN: &str = "ALTER TABLE users ADD note;
+pub const SPLIT_DOWN: &str = "ALTER TABLE users ADD note;
     UPDATE users SET note = (SELECT text FROM notes WHERE user = id AND place = 1); DROP TABLE notes";
 
 #[test]
@@ -499,4 +499,15 @@ fn a_prepared_rollback_leaves_no_securely_deleted_value() {
 
     scene.read("PRAGMA wal_checkpoint(TRUNCATE)");
     assert!(!std::fs::read(&scene.db).unwrap().windows(7).any(|bytes| bytes == b"private"));
+}
+
+#[test]
+fn a_row_that_was_replaced_through_its_hidden_rowid_stays_deleted() {
+    let codes = "CREATE TABLE codes (code TEXT PRIMARY KEY, name UNIQUE, note);
+                 INSERT INTO codes SELECT email, name, note FROM users";
+    for more in ["", ", name = 'Name 9'"] {
+        Trip::new(codes, "ALTER TABLE codes DROP note")
+            .both(&format!("UPDATE OR REPLACE codes SET rowid = 5{more} WHERE rowid = 7"))
+            .goes_back();
+    }
 }

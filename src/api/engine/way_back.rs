@@ -64,33 +64,16 @@ fn switch_back(job: &mut Job<'_>) -> Result<()> {
     let mut options = own_options(job.options);
     (options.sql.now, options.sql.double_quoted_text) =
         (Some(rollback.now.clone()), rollback.double_quoted_text);
-    if rollback.has_switched {
-        return run_back(job, &migration, &options);
-    }
-
-    // The check follows the copy, so that it also sees the writes during that.
-    if job.options.sql.prepare || reversible::has_rows_to_copy(job.conn(), &migration)? {
-        let mut options = options.clone();
-        options.sql.prepare = true;
-        match run_back(job, &migration, &options) {
-            // Without an online way, it may still run under the lock.
-            Err(error)
-                if !job.options.sql.prepare && error.to_string().contains("cannot be prepared") => {
-            }
-            prepared => prepared?,
-        }
-    }
-    let checked = reversible::writes_logged(job.conn(), job.id())?;
-    reversible::confirm(job, &rollback)?;
-    if job.options.sql.prepare {
-        let why = "prepared: the same command without --prepare switches back";
-        return Err(RunError::Stopped(Stop::Stage(why.to_owned())));
-    }
-
+    options.sql.rollback = Some(job.options.clone().into());
+    options.sql.prepare = job.options.sql.prepare && !rollback.has_switched;
     run_back(job, &migration, &options)?;
-    let later = reversible::writes_logged(job.conn(), job.id())?.saturating_sub(checked);
-    job.monitor.note(&format!("the check has covered {checked} writes; {later} came after it"));
-    Ok(())
+    if !options.sql.prepare {
+        return Ok(());
+    }
+
+    reversible::confirm(job, &rollback)?;
+    let why = "prepared: the same command without --prepare switches back";
+    Err(RunError::Stopped(Stop::Stage(why.to_owned())))
 }
 
 /// Runs the migration that goes back until it is complete, or prepared if `options` asks for that.

@@ -16,6 +16,7 @@
 //! | [`mod@slice`] | runs the author's statements on some rows, in a private database |
 //! | [`tables`] | reads and writes the copies and the logs |
 //! | [`state`], [`pace`] | store how far the cut-over is, and obey the job's limits |
+//! | [`related`] | tells the check of a way back which source rows belong together |
 //! | [`shortcut`] | says when a table may be read instead of copied, and why that was given up |
 //! | [`special`] | assigned ids, counters, inherited indexes, search indexes and UTF-16 |
 //!
@@ -28,6 +29,7 @@ mod clean_up;
 mod copy;
 mod index_types;
 mod pace;
+mod related;
 mod run;
 mod shortcut;
 mod slice;
@@ -41,6 +43,8 @@ mod verify;
 pub(crate) use analyse::refills::has_refills;
 pub(crate) use analyse::survey::Survey;
 pub(crate) use clean_up::{discard, forget, tidy};
+pub(crate) use related::RelatedRows;
+pub(crate) use verify::supervisor::{SNAPSHOTS_MAX, WalLimit};
 pub(crate) use run::{Outcome, run};
 pub(crate) use shortcut::Shortcuts;
 pub(crate) use state::{Scope, Stage, State};

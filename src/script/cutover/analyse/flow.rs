@@ -271,7 +271,7 @@ impl Flow {
         let mut values = RowBuffer::default();
         for root in self.roots() {
             let all = format!("main.{}", sources[self.nodes[root].source].table.sql());
-            if let Dependents::Values(sql) = self.dependents(sources, root, &all)
+            if let Dependents::Values(sql) = self.dependents(sources, "main", root, &all)
                 && let Err(error) = values.read(conn, &sql, [])
                 && !error.is_row_error()
             {
@@ -281,8 +281,8 @@ impl Flow {
         Ok(values)
     }
 
-    /// What depends on `rows`, which are rows of node number `at`, or old and new images of them.
-    pub fn dependents(&self, sources: &Sources, at: usize, rows: &str) -> Dependents {
+    /// What depends on `rows`, which are rows of node number `at`, or old and new images of them. The tables are in `schema`.
+    pub fn dependents(&self, sources: &Sources, schema: &str, at: usize, rows: &str) -> Dependents {
         let node = &self.nodes[at];
         match node.anchor {
             Anchor::Root => {
@@ -294,14 +294,14 @@ impl Flow {
             }
             Anchor::Node(anchor) => {
                 let source = &sources[self.nodes[anchor].source];
-                let table = format!("main.{}", source.table.sql());
+                let table = format!("{schema}.{}", source.table.sql());
                 let rows = match &node.keys[..] {
                     [key] if node.reach == Reach::Path => {
                         transitive(&table, key, Direction::Backward, rows)
                     }
                     keys => matching(&table, source, keys, Direction::Backward, rows),
                 };
-                self.dependents(sources, anchor, &rows)
+                self.dependents(sources, schema, anchor, &rows)
             }
         }
     }

@@ -14,6 +14,7 @@ use super::analyse::file::PlannedFile;
 use super::catch_up::{CatchUp, repeat};
 use super::index_types::StepId;
 use super::pace;
+use super::related::RelatedRows;
 use super::special::instant;
 use crate::db::{self, Doing, Sql};
 use crate::job::error::Result;
@@ -22,6 +23,7 @@ use crate::script::ledger::Ledger;
 use crate::script::locked::statement;
 use crate::script::runner::Runner;
 use crate::script::undo::log::capture;
+use crate::script::undo::reversible::Gate;
 
 const WHAT: &str = "switch to the copies";
 
@@ -40,7 +42,9 @@ pub(super) fn switch(
     catch_up: &mut CatchUp<'_>,
     around: Option<Around<'_>>,
 ) -> Result<bool> {
-    repeat::converge(runner, catch_up, |runner, catch_up| try_switch(runner, catch_up, around))
+    Gate::around(runner, Some(RelatedRows(catch_up.slices.plan)), |runner, gate| {
+        repeat::converge(runner, catch_up, |runner, catch_up| try_switch(runner, catch_up, gate, around))
+    })
 }
 
 /// Switches and rolls that back, so that whatever would fail does so now. `look` sees the database as the file leaves it.
@@ -62,17 +66,19 @@ pub(super) fn rehearse(
 fn try_switch(
     runner: &mut Runner<'_, '_>,
     catch_up: &mut CatchUp<'_>,
+    gate: &mut Gate<'_>,
     around: Option<Around<'_>>,
 ) -> Result<bool> {
     let (tables, file, options) = (catch_up.tables, catch_up.slices.file(), runner.job.options);
     let mut counters = catch_up.writer.counters.clone();
     let keeps_keys = file.plan.copies.iter().all(|copy| copy.flow.keeps_keys);
+    gate.catch_up(runner)?;
     runner.job.turn()?;
     db::fire_triggers(runner.job.conn(), true)?;
     let mut running = StepId::FIRST;
     let done = runner.transact(|conn, ledger| {
         let began = Instant::now();
-        if !catch_up.last_round(conn)? {
+        if !catch_up.last_round(conn)? || !gate.admits(conn)? {
             return Ok(false);
         }
         crate::job::precondition::check(
@@ -83,7 +89,7 @@ fn try_switch(
         let mut switch = |ledger: &mut Ledger| {
             let mut switch = Switch::new(conn, tables, file, &mut running);
             switch.now = instant::is_compared(file.steps).then(|| read_clock(0));
-            switch.run(ledger)?.map_or(Ok(()), |back| back.finish(conn))?;
+            switch.run(ledger)?.map_or(Ok(()), |back| back.finish(conn, gate))?;
             switch.record(ledger, options)?;
             counters.complete(conn, &switch.written)?;
             let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;

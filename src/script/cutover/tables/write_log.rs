@@ -107,25 +107,9 @@ impl<'p> SourceLog<'p> {
     /// Creates the trigger for a row that `UPDATE OR REPLACE` removes through its hidden rowid,
     /// unless it exists. Copies of version 3 lack it, and are usable all the same.
     pub fn create_rowid_trigger(&self, conn: &Connection) -> Result<(), DbError> {
-        let table = &self.source.table;
-        if table.key_kind != db::KeyKind::Rowid {
-            return Ok(());
-        }
-
-        let (on, rowid, image) = (table.sql(), &table.scan.terms[0].sql, list(self.names("")));
-        let event = format!("BEFORE UPDATE OF {}", db::ROWID.join(", "));
-        let body = format!(
-            "INSERT INTO {} SELECT {image}, 0 FROM {on} WHERE {rowid} = NEW.{rowid};\n",
-            self.name
-        );
+        let (insert, image) = (format!("INSERT INTO {}", self.name), list(self.names("")));
         let mut triggers = Triggers::new(format!("{}_", self.name));
-        triggers.add(
-            "replace_rowid",
-            &event,
-            &on,
-            &[&format!("OLD.{rowid} <> NEW.{rowid}")],
-            &body,
-        );
+        triggers.add_for_replaced_rowid(&self.source.table, &insert, &format!("{image}, 0"));
         triggers.create(conn)
     }
 
@@ -240,7 +224,7 @@ pub(crate) fn dirty(
             _ => "1".to_owned(),
         };
         let images = format!("main.{} WHERE {} <= ?1 AND {matters}", log.name, log.id);
-        let is_all = match flow.dependents(sources, at, &images) {
+        let is_all = match flow.dependents(sources, "main", at, &images) {
             _ if node.reach == Reach::Any => Ok(false),
             Dependents::All(sql) => conn.has(WHAT, &sql, [last]),
             Dependents::Values(sql) => {

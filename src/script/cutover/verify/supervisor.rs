@@ -1,5 +1,6 @@
 //! Applies the job's pauses and limits to a running proof, decides when its snapshot must end, and shows its progress.
 
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::db::beside;
@@ -8,6 +9,9 @@ use crate::job::checkpointer::count_pages;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::throttle::Tuning;
 use crate::script::proof::{Cost, Watch};
+
+/// How often a snapshot is taken again because the WAL has outgrown its limit meanwhile.
+pub(crate) const SNAPSHOTS_MAX: u32 = 3;
 
 /// Why a snapshot was given up.
 pub(super) const WAL_IS_FULL: Stop = Stop::Window(String::new());
@@ -20,24 +24,17 @@ const SCANNED_BYTES_PER_MS: u64 = 200_000;
 pub(super) struct Supervisor<'w> {
     watch: &'w Watch,
     rows_shown: u64,
-    wal_bytes_max: u64,
+    wal: WalLimit,
     snapshot_ends: Instant,
 }
 
 impl<'w> Supervisor<'w> {
     pub fn new(job: &Job<'_>, watch: &'w Watch, cost: Cost) -> Self {
-        // Unless the user has set a limit, a large table may take a large WAL: copying it takes longer.
-        let limit = job.pace.tuning().wal_bytes_max;
-        let limit = if limit == Tuning::default().wal_bytes_max {
-            limit.max(cost.snapshot_bytes / 4)
-        } else {
-            limit
-        };
         let scan = Duration::from_millis(cost.snapshot_bytes / SCANNED_BYTES_PER_MS);
         Self {
             watch,
             rows_shown: 0,
-            wal_bytes_max: limit.max(wal_bytes(job)),
+            wal: WalLimit::new(job, cost.snapshot_bytes),
             snapshot_ends: Instant::now() + SNAPSHOT_TIME + scan,
         }
     }
@@ -48,12 +45,12 @@ impl<'w> Supervisor<'w> {
         if let Some(_paused) = self.watch.hold() {
             return job.wait_while_paused();
         }
-        if wal_bytes(job) > self.wal_bytes_max {
+        if self.wal.is_exceeded() {
             return Err(RunError::Stopped(WAL_IS_FULL));
         }
         // The rest of the WAL is for the writes during the copy.
         let (pages, copied) = count_pages(job.conn());
-        if job.pace.wal.bytes(pages.saturating_sub(copied)) > self.wal_bytes_max / 8
+        if job.pace.wal.bytes(pages.saturating_sub(copied)) > self.wal.bytes_max / 8
             || job.pace.has_company() && Instant::now() > self.snapshot_ends
             || job.pace.must_pause(&mut job.session)?
         {
@@ -63,6 +60,28 @@ impl<'w> Supervisor<'w> {
     }
 }
 
-fn wal_bytes(job: &Job<'_>) -> u64 {
-    std::fs::metadata(beside(&job.db, "-wal")).map_or(0, |meta| meta.len())
+/// How far the WAL may grow while a snapshot is held.
+pub(crate) struct WalLimit {
+    path: PathBuf,
+    bytes_max: u64,
+}
+
+impl WalLimit {
+    pub fn new(job: &Job<'_>, snapshot_bytes: u64) -> Self {
+        // Unless the user has set a limit, a large table may take a large WAL: copying it takes longer.
+        let mut limit = job.pace.tuning().wal_bytes_max;
+        if limit == Tuning::default().wal_bytes_max {
+            limit = limit.max(snapshot_bytes / 4);
+        }
+        let path = beside(&job.db, "-wal");
+        Self { bytes_max: limit.max(file_bytes(&path)), path }
+    }
+
+    pub fn is_exceeded(&self) -> bool {
+        file_bytes(&self.path) > self.bytes_max
+    }
+}
+
+fn file_bytes(path: &Path) -> u64 {
+    std::fs::metadata(path).map_or(0, |meta| meta.len())
 }

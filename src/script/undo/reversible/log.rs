@@ -133,7 +133,12 @@ impl Log {
         let (name, old, new) = (&self.name, self.side(Side::Old), self.side(Side::New));
         let tables =
             format!("CREATE TABLE {name} (op, {old}, {new}); CREATE TABLE {name}_maybe ({old});");
-        conn.execute_batch(&(tables + &self.triggers(conn)?.sql()))
+        // Logs of 0.1.5 and earlier lack this trigger, and are usable all the same. Where
+        // `replace_update` fires too, it fires later and finds the same row again.
+        let mut triggers = Triggers::new(self.trigger_prefix.clone());
+        let insert = format!("DELETE FROM {name}_maybe WHERE 1;\nINSERT INTO {name}_maybe");
+        triggers.add_for_replaced_rowid(&self.table, &insert, &self.cells(""));
+        conn.execute_batch(&(tables + &self.triggers(conn)?.sql() + &triggers.sql()))
             .doing("create the log of writes")
     }
 

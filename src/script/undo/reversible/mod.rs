@@ -57,13 +57,14 @@ mod unexplained;
 use rusqlite::Connection;
 
 pub(in crate::script) use self::check::{check_is_free, check_reversible, holders};
-pub(crate) use self::confirm::{confirm, writes_logged};
+pub(in crate::script) use self::confirm::Gate;
+pub(crate) use self::confirm::confirm;
 pub use self::end::WayBackStatus;
 pub(crate) use self::end::abandon;
 pub(in crate::script) use self::end::{finish, forget, release};
 pub(in crate::script) use self::keep::{Former, Keeper, Touched};
 pub(in crate::script) use self::prepare::runner;
-pub(crate) use self::prepare::{has_rows_to_copy, prepare, prepared};
+pub(crate) use self::prepare::{prepare, prepared};
 pub(crate) use self::script::{is_named_after, is_way_back, migration, path};
 pub(in crate::script) use self::statistics::keeping_statistics;
 pub(in crate::script) use self::switch::SwitchBack;

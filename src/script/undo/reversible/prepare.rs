@@ -23,11 +23,8 @@ use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
 use crate::job::track::Triggers;
-use crate::migration::Migration;
-use crate::migration::script::Action;
-use crate::script::analyse::rehearse::statements;
 use crate::script::ledger::way_back::RULES;
-use crate::script::ledger::{Ledger, cutover};
+use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
 
 const WHAT: &str = "store what the down file cannot restore";
@@ -93,13 +90,6 @@ pub(crate) fn prepare(job: &mut Job<'_>) -> Result<Rollback> {
         }
     });
     interruptible(options, done)
-}
-
-/// Whether `back`, the migration that goes back, writes rows and has not prepared its copies yet.
-pub(crate) fn has_rows_to_copy(conn: &rusqlite::Connection, back: &Migration) -> Result<bool> {
-    let state = Ledger::read(conn, back.id.as_str())?.and_then(|ledger| ledger.cutover);
-    Ok(statements(back).iter().any(|statement| statement.action == Action::Rows)
-        && state.is_none_or(|state| state.stage != cutover::Stage::Prepared))
 }
 
 /// Reports a statement that the operator has interrupted as a stop.

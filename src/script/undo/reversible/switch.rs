@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::follow::Stop;
 use super::keep::counters;
-use super::{Names, Rollback, blocked, is_way_back, kept_of, patch, schema};
+use super::{Gate, Names, Rollback, blocked, is_way_back, kept_of, patch, schema};
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
@@ -61,8 +61,43 @@ pub(super) fn stopping_rows(
         .then(|| format!("{}; --left FILE lists all rows", shown(&rows.join("; ")))))
 }
 
+/// The id and the ledger of the file that `migration` takes back, and that rollback. `None` unless
+/// it is a way back.
+pub(super) fn find_rollback(
+    conn: &Connection,
+    migration: &Migration,
+) -> Result<Option<(String, Ledger, Rollback)>> {
+    if !is_way_back(&migration.text) {
+        return Ok(None);
+    }
+    let is_own = |one: &&Rollback| {
+        !one.has_switched
+            && migration.text.strip_prefix(MARKER) == Some(one.sql.replace("\r\n", "\n").as_str())
+    };
+    for (id, ledger) in Ledger::unpacked(conn)? {
+        let rollback = ledger.way_back.iter().flat_map(|kept| &kept.rollback).find(is_own).cloned();
+        if let Some(rollback) = rollback {
+            return Ok(Some((id, ledger, rollback)));
+        }
+    }
+    let id = migration.id.as_str();
+    Err(RunError::refused(
+        id,
+        "it belongs to a rollback that was given up",
+        format!("`dotfill rollback {id} --db FILE` removes it"),
+    ))
+}
+
+/// Fails unless the schema is the one for which `rollback` was prepared.
+pub(super) fn check_schema(conn: &Connection, id: &str, names: Names, rollback: &Rollback) -> Result<()> {
+    if schema::digest(conn, names)? == rollback.schema {
+        return Ok(());
+    }
+    Err(blocked(id, "the schema has changed meanwhile; repeat the command"))
+}
+
 /// The file that a migration takes back, during that migration's switch.
-pub(crate) struct SwitchBack {
+pub(in crate::script) struct SwitchBack {
     id: String,
     ledger: Ledger,
     /// `sqlite_sequence` as the switch has found it.
@@ -72,49 +107,28 @@ pub(crate) struct SwitchBack {
 impl SwitchBack {
     /// Called before the first statement. `None` unless `migration` is a way back.
     pub fn begin(conn: &Connection, migration: &Migration) -> Result<Option<Self>> {
-        if !is_way_back(&migration.text) {
-            return Ok(None);
+        let Some((id, ledger, rollback)) = find_rollback(conn, migration)? else { return Ok(None) };
+        let names = Names(ledger.n);
+        check_schema(conn, &id, names, &rollback)?;
+        super::down::intact_logs(conn, &id, &ledger)?;
+        check_stops(conn, &id, names, &rollback)?;
+        if patch::has_mismatch(conn, names, kept_of(&ledger))? {
+            let problem = "a row that was written meanwhile does not fit its former table; repeat the command";
+            return Err(blocked(&id, problem));
         }
-        let is_own = |one: &&Rollback| {
-            !one.has_switched
-                && migration.text.strip_prefix(MARKER)
-                    == Some(one.sql.replace("\r\n", "\n").as_str())
-        };
-        for (id, ledger) in Ledger::unpacked(conn)? {
-            let Some(rollback) =
-                ledger.way_back.iter().flat_map(|kept| &kept.rollback).find(is_own)
-            else {
-                continue;
-            };
-            let names = Names(ledger.n);
-            if schema::digest(conn, names)? != rollback.schema {
-                return Err(blocked(&id, "the schema has changed meanwhile; repeat the command"));
-            }
-            super::down::intact_logs(conn, &id, &ledger)?;
-            check_stops(conn, &id, names, rollback)?;
-            if patch::has_mismatch(conn, names, kept_of(&ledger))? {
-                let problem = "a row that was written meanwhile does not fit its former table; repeat the command";
-                return Err(blocked(&id, problem));
-            }
-            track::drop_all(conn, &names.trigger(""))?;
-            super::statistics::undo_analysis(conn, names)?;
-            rollback.patched.iter().try_for_each(|one| patch::set_indexes_aside(conn, one))?;
-            return Ok(Some(Self { id, ledger, counters: counters(conn)? }));
-        }
-        let id = migration.id.as_str();
-        Err(RunError::refused(
-            id,
-            "it belongs to a rollback that was given up",
-            format!("`dotfill rollback {id} --db FILE` removes it"),
-        ))
+        track::drop_all(conn, &names.trigger(""))?;
+        super::statistics::undo_analysis(conn, names)?;
+        rollback.patched.iter().try_for_each(|one| patch::set_indexes_aside(conn, one))?;
+        Ok(Some(Self { id, ledger, counters: counters(conn)? }))
     }
 
     /// Called after the last statement: restores what SQL cannot, and records that the file is rolled back.
-    pub fn finish(mut self, conn: &Connection) -> Result<()> {
+    pub fn finish(mut self, conn: &Connection, gate: &mut Gate<'_>) -> Result<()> {
         let (id, kept) = (self.id.as_str(), kept_of(&self.ledger));
         kept.rollback.iter().try_for_each(|one| super::redefine::apply(conn, &one.redefined))?;
         let mut patched = kept.rollback.iter().flat_map(|one| &one.patched);
         patched.try_for_each(|one| patch::hand_over(conn, one))?;
+        gate.check_result(conn)?;
         self.restore_counters(conn, kept)?;
         restore_statistics(conn, kept)?;
         kept.header

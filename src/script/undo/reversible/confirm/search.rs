@@ -2,7 +2,8 @@
 //!
 //! The rollback fires no trigger, so an index stays as it is. It fits as well as it does now if no
 //! indexed cell changes. Otherwise only the `integrity-check` of an FTS5 index with external
-//! content can show that it fits; any other virtual table stops the rollback.
+//! content can show that it fits; any other virtual table stops the rollback. A partial trial
+//! can only show that no indexed cell of its rows changes.
 
 use rusqlite::{Connection, ErrorCode};
 
@@ -10,12 +11,13 @@ use super::trial::Trial;
 use super::{image, keeps_columns};
 use crate::db::application::Definition;
 use crate::db::full_text::fts5_tables;
-use crate::db::quote::{ident, list};
-use crate::db::{DbError, Doing};
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing};
 use crate::migration::script::ParsedSql;
 use crate::script::undo::reversible::down::{Down, Pairing};
 use crate::script::undo::reversible::follow::{Stop, key_text};
 use crate::script::undo::reversible::is_same;
+use crate::script::undo::reversible::log::DELETE;
 use crate::script::undo::reversible::schema::is_virtual;
 
 /// A virtual table, and a former table whose indexed cells the rollback may change.
@@ -26,12 +28,10 @@ pub(super) struct IndexCheck {
     columns: Vec<String>,
     /// Its inner tables, if `SQLite` can compare it with its content.
     inner: Vec<String>,
-    /// Whether the application has written any row since the switch.
-    is_written: bool,
 }
 
 impl IndexCheck {
-    pub fn all(live: &Connection, down: &Down<'_>, is_written: bool) -> Result<Vec<Self>, DbError> {
+    pub fn all(live: &Connection, down: &Down<'_>) -> Result<Vec<Self>, DbError> {
         let mut found = Vec::new();
         for index in down.target.iter().filter(|object| is_virtual(object)) {
             let content = ParsedSql::new(index.sql.as_str()).content_table().unwrap_or_default();
@@ -44,12 +44,15 @@ impl IndexCheck {
                 };
                 if !keeps_columns(live, down, &pairing.table.name, &columns)? {
                     let (index, inner) = (index.name.clone(), inner.clone());
-                    found.push(Self { index, table, columns, inner, is_written });
+                    found.push(Self { index, table, columns, inner });
                 }
             }
         }
-        found.retain(|check| is_written || !check.inner.is_empty());
         Ok(found)
+    }
+
+    pub fn has_content(&self) -> bool {
+        !self.inner.is_empty()
     }
 
     /// Copies the index. Returns false if it needs no check: nothing was written, and the
@@ -60,12 +63,12 @@ impl IndexCheck {
                 "DELETE FROM main.{table}; INSERT INTO main.{table} SELECT * FROM live.{table}"
             ))?;
         }
-        Ok(self.is_written || self.fits(trial)?)
+        Ok(trial.is_written() || self.fits(trial)?)
     }
 
     /// Whether `SQLite` confirms that the index has exactly the rows of its content.
     fn fits(&self, trial: &Trial<'_>) -> Result<bool, DbError> {
-        if self.inner.is_empty() {
+        if !self.has_content() || trial.is_partial() {
             return Ok(false);
         }
 
@@ -81,20 +84,50 @@ impl IndexCheck {
         }
     }
 
+    /// The query for the key and the indexed cells of each row of `table`. `name` gives the SQL
+    /// for a former column.
+    fn select(&self, trial: &Trial<'_>, table: &str, name: &dyn Fn(&String) -> String) -> String {
+        let key = key_text(trial.down.old[self.table].table.key.iter().map(|key| name(&key.name)));
+        format!("SELECT {key} AS key, {} FROM {table}", image(self.columns.iter().map(name)))
+    }
+
+    /// The same for the present table in `schema`, if there is one.
+    fn select_present(&self, trial: &Trial<'_>, schema: &str) -> Option<String> {
+        let pairing = &trial.down.old[self.table];
+        let heir = &trial.down.new[pairing.heir?].log.table;
+        Some(self.select(trial, &format!("{schema}.{}", heir.sql()), &|name| {
+            pairing.old.heir_column(heir, name).map_or("NULL".to_owned(), |now| ident(&now))
+        }))
+    }
+
+    fn saved_rows(&self) -> String {
+        ident(&format!("_dotfill_indexed{}_{}", self.table, self.index))
+    }
+
+    /// Before a partial trial goes back, saves the indexed cells of its rows. It cannot decide
+    /// about a deletion that may have reached the rows which the file has removed.
+    pub fn save_loaded_rows(&self, trial: &Trial<'_>) -> Result<(), DbError> {
+        if db::has_table(trial.live, &trial.down.names.work(&format!("rows{}", self.table)))? {
+            let why = format!("it was deleted, so the search index {} may not fit", ident(&self.index));
+            for log in trial.down.new.iter().map(|new| &new.log) {
+                let key = key_text(log.key.iter().map(|at| format!("o{at}")));
+                let rows = format!("SELECT {key} AS key FROM {} WHERE op = {DELETE}", trial.entries(log));
+                trial.note(&log.table.name, Stop::Row, &why, &rows)?;
+            }
+        }
+        let Some(rows) = self.select_present(trial, "main") else { return Ok(()) };
+        trial.scratch.execute(&format!("CREATE TEMP TABLE {} AS {rows}", self.saved_rows()))
+    }
+
     pub fn run(&self, trial: &Trial<'_>) -> Result<(), DbError> {
-        let (down, pairing) = (trial.down, &trial.down.old[self.table]);
-        let select = |table: &str, name: &dyn Fn(&String) -> String| {
-            let key = key_text(pairing.table.key.iter().map(|key| name(&key.name)));
-            let values = list([format!("{key} AS key"), image(self.columns.iter().map(name))]);
-            format!("SELECT {values} FROM {table}")
-        };
-        let restored = select(&trial.restored(&pairing.table.name), &|name| ident(name));
-        let changed = match pairing.heir.map(|at| &down.new[at].log.table) {
+        let pairing = &trial.down.old[self.table];
+        let restored = self.select(trial, &trial.restored(&pairing.table.name), &|name| ident(name));
+        let changed = match self.select_present(trial, "live") {
             None => restored,
-            Some(heir) => {
-                let present = select(&format!("live.{}", heir.sql()), &|name| {
-                    pairing.old.heir_column(heir, name).map_or("NULL".to_owned(), |now| ident(&now))
-                });
+            Some(mut present) => {
+                if trial.is_partial() {
+                    present = format!("SELECT * FROM {}", self.saved_rows());
+                }
                 format!(
                     "SELECT key FROM ({restored} EXCEPT {present}) \
                      UNION SELECT key FROM ({present} EXCEPT {restored})"

@@ -6,25 +6,27 @@
 
 use rusqlite::Connection;
 
-use super::WHAT;
+use super::{Subject, WHAT, cause_of};
+use super::gate::Note;
+use super::marks::Marks;
 use super::written::Written;
 use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::job::options::RunOptions;
+use crate::migration::{Migration, MigrationError};
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::script::analyse::lookups::LookupIndexes;
 use crate::script::analyse::rehearse::{Step, copy_schema, statements};
 use crate::script::analyse::settings;
-use crate::script::ledger::Ledger;
+use crate::script::undo::reversible::log::Log;
 use crate::script::undo::reversible::down::{Down, drop_all, rehearse_plainly};
 use crate::script::undo::reversible::follow::Stop;
 use crate::script::undo::reversible::intact::CarriedTable;
 use crate::script::undo::reversible::schema::{definitions, is_ordinary_table};
 use crate::script::undo::reversible::scratch::{Scratch, loaded_columns};
-use crate::script::undo::reversible::{Rollback, is_same, migration, redefine};
+use crate::script::undo::reversible::{is_same, migration, redefine};
 
 /// What the private database gets of the tables that the files use.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,55 +36,163 @@ pub(super) enum Extent {
     Tables,
     /// For files that look rows up.
     IndexedTables,
+    /// The rows that the latest writes concern: see [`super::recent`].
+    Recent,
 }
 
+/// The steps of a file, or why it cannot run here.
+type Rehearsed = Result<Vec<Step>, String>;
+
 pub(super) struct Trial<'t> {
+    pub subject: &'t Subject<'t>,
     pub down: &'t Down<'t>,
-    pub scratch: Scratch<'t>,
-    /// The job's connection, for the present definitions.
     pub live: &'t Connection,
-    ledger: &'t Ledger,
-    options: &'t RunOptions,
-    rollback: &'t Rollback,
+    pub scratch: Scratch<'t>,
     extent: Extent,
-    /// The present tables of which it has all rows.
-    loaded: Vec<String>,
-    /// An empty database in which each file is rehearsed before its first run.
-    rehearsal: Connection,
-    back: Option<Vec<Step>>,
-    up: Option<Vec<Step>>,
+    /// The present tables of which it has all rows; in a partial trial, all that are needed.
+    pub loaded: Vec<String>,
+    /// It checks the writes between these.
+    since: Marks,
+    until: Marks,
+    pub has_gone_back: bool,
+    back: Rehearsed,
+    up: Rehearsed,
+}
+
+/// Rehearses the migration that goes back, and then the file.
+fn rehearse_both(conn: &mut Connection, subject: &Subject<'_>) -> Result<[Rehearsed; 2]> {
+    let Subject { down, ledger, rollback, options, .. } = subject;
+    let rehearse = |conn: &mut Connection, file: &Migration| {
+        rehearse_plainly(conn, file, ledger, options)
+            .map_err(|error| cause_of(error).unwrap_or_else(|other| other.to_string()))
+    };
+    let back = rehearse(conn, &migration(down.id, &rollback.sql)?);
+    if back.is_ok() {
+        redefine_tables(conn, subject)?;
+    }
+
+    let (mut up, cascades) = (rehearse(conn, &down.up), down.relies_on_cascade()?);
+    for step in up.iter_mut().flatten().filter(|step| step.begins_with("update")) {
+        step.statement.foreign_keys = cascades;
+    }
+    Ok([back, up])
+}
+
+fn redefine_tables(conn: &Connection, subject: &Subject<'_>) -> Result<(), DbError> {
+    let mut tables = subject.rollback.redefined.clone();
+    tables.retain(is_ordinary_table);
+    redefine::apply(conn, &tables)
 }
 
 impl<'t> Trial<'t> {
-    pub fn open(
-        job: &'t Job<'_>,
-        down: &'t Down<'t>,
-        ledger: &'t Ledger,
-        rollback: &'t Rollback,
-        extent: Extent,
-    ) -> Result<Self> {
-        let (live, scratch) = (job.conn(), Scratch::open(job, down, "")?);
-        let rehearsal = copy_schema(live, &down.equipment)?;
+    pub fn open(job: &Job<'_>, subject: &'t Subject<'t>) -> Result<Self> {
+        let Subject { down, live, .. } = subject;
+        let scratch = Scratch::open(job, down, "")?;
+        let mut rehearsal = copy_schema(job.conn(), &down.equipment)?;
         for conn in [&scratch.conn, &rehearsal] {
             let mut triggers = definitions(conn)?;
             triggers.retain(|object| object.kind == "trigger");
             drop_all(conn, &triggers)?;
         }
-        scratch.execute("BEGIN")?;
+        let [back, up] = rehearse_both(&mut rehearsal, subject)?;
 
         Ok(Self {
+            subject,
             down,
-            scratch,
             live,
-            ledger,
-            options: job.options,
-            rollback,
-            extent,
+            scratch,
+            extent: Extent::Tables,
             loaded: Vec::new(),
-            rehearsal,
-            back: None,
-            up: None,
+            since: Marks::default(),
+            until: Marks::default(),
+            has_gone_back: false,
+            back,
+            up,
         })
+    }
+
+    /// Restricts it to the latest writes. It drops the tables that neither file changes, so that
+    /// their names refer to `live`, and so that `ALTER TABLE` has less to parse under the lock.
+    pub fn make_partial(&mut self) -> Result<(), DbError> {
+        let (conn, used) = (&self.scratch.conn, self.used_tables()?);
+        let steps = || self.back.iter().chain(&self.up).flatten();
+        let mut objects = definitions(conn)?;
+        // A view reads only the tables of its own database.
+        let views = objects.iter().chain(&self.down.kept.before).filter(|one| one.kind == "view");
+        let names: Vec<&str> = views.map(|view| view.name.as_str()).chain(["main"]).collect();
+        let needs_all = steps().any(|step| match step.ddl() {
+            Some(Ddl::Create { kind, .. }) => kind == "view" && !self.is_unread_view(step),
+            Some(_) => false,
+            None => step.sql.mentions(&names),
+        });
+
+        let is_changed = |table: &String| {
+            self.subject.rollback.rebuilt.values().flatten().any(|heir| heir == table)
+                || steps().any(|step| step.changes(table))
+        };
+        objects.retain(|one| !needs_all && (one.kind == "view" || is_ordinary_table(one) && !is_changed(&one.name)));
+        drop_all(conn, &objects)?;
+
+        let left = definitions(conn)?.into_iter().filter(is_ordinary_table).map(|one| one.name);
+        self.loaded = left.filter(|name| used.contains(name) || is_changed(name)).collect();
+        self.extent = Extent::Recent;
+        Ok(())
+    }
+
+    /// Whether `step` creates a view, and no statement that writes rows names a view that either file creates.
+    fn is_unread_view(&self, step: &Step) -> bool {
+        let view = |step: &Step| match step.ddl() {
+            Some(Ddl::Create { kind, name }) if kind == "view" => Some(name.clone()),
+            _ => None,
+        };
+        let steps = || self.back.iter().chain(&self.up).flatten();
+        let is_read = |name: String| steps().any(|step| step.ddl().is_none() && step.sql.mentions(&[&name]));
+        view(step).is_some() && !steps().filter_map(view).any(is_read)
+    }
+
+    pub fn is_partial(&self) -> bool {
+        self.extent == Extent::Recent
+    }
+
+    /// Whether it has its own rows of a present table.
+    pub fn owns(&self, table: &str) -> bool {
+        !self.is_partial() || self.loaded.iter().any(|name| is_same(name, table))
+    }
+
+    /// Begins a snapshot, and returns its marks. A partial trial leaves out the `checked` writes.
+    pub fn begin(&mut self, checked: &Marks) -> Result<Marks, DbError> {
+        self.scratch.execute("BEGIN")?;
+        if self.is_partial() {
+            self.since = checked.clone();
+        }
+        (self.until, self.has_gone_back) = (Marks::read(&self.scratch.conn, self.down)?, false);
+        Ok(self.until.clone())
+    }
+
+    /// A subquery for the entries of `log` that it checks.
+    pub fn entries(&self, log: &Log) -> String {
+        self.since.entries_after(log)
+    }
+
+    pub fn has_entries(&self, log: &Log) -> bool {
+        self.until.of(log) > self.since.of(log)
+    }
+
+    /// Whether the application has written any row since the switch.
+    pub fn is_written(&self) -> bool {
+        self.until.total() > 0
+    }
+
+    /// Ends the snapshot, undoes everything since [`Self::begin`], and returns the noted rows.
+    pub fn reset(&self) -> Result<Vec<Note>, DbError> {
+        let (conn, stops) = (&self.scratch.conn, self.down.names.work("stops"));
+        let notes = conn.all(WHAT, &format!("SELECT * FROM main.{stops}"), [], db::cells)?;
+        if conn.is_autocommit() {
+            self.scratch.execute(&format!("DELETE FROM main.{stops}"))?;
+        } else {
+            self.scratch.execute("ROLLBACK")?;
+        }
+        Ok(notes)
     }
 
     /// Ends the snapshot, and returns the database, whose table of stops has the noted rows.
@@ -108,7 +218,7 @@ impl<'t> Trial<'t> {
     /// Where a former table has all of its rows after [`Self::go_back`].
     pub fn restored(&self, table: &str) -> String {
         assert!(self.extent != Extent::WrittenRows, "only whole tables can be searched");
-        let mut own = self.loaded.iter().chain(self.rollback.rebuilt.keys());
+        let mut own = self.loaded.iter().chain(self.subject.rollback.rebuilt.keys());
         let is_renamed = self.down.old.iter().any(|pairing| {
             is_same(&pairing.table.name, table)
                 && self.down.kept.before.iter().any(|object| object.is("table", table))
@@ -120,18 +230,18 @@ impl<'t> Trial<'t> {
     /// Copies the rows that are needed, and their losses.
     pub fn load<'w>(
         &mut self,
+        extent: Extent,
         written: impl Iterator<Item = &'w Written<'w>>,
     ) -> Result<(), DbError> {
-        if self.extent != Extent::WrittenRows {
-            self.loaded = self.used_tables()?;
-        }
+        let is_whole = extent != Extent::WrittenRows;
+        (self.extent, self.loaded) = (extent, if is_whole { self.used_tables()? } else { Vec::new() });
         for name in &self.loaded {
             self.copy(&Table::read_to_index(self.live, name)?, "1")?;
         }
         for rows in written.filter(|rows| !self.loaded.contains(&rows.log.table.name)) {
             self.copy(&rows.log.table, &rows.selection())?;
         }
-        (0..self.down.old.len()).try_for_each(|number| self.load_loss(number))
+        (0..self.down.old.len()).try_for_each(|number| self.load_loss(number, is_whole))
     }
 
     /// The present tables that either file changes or names, also through a view or an index.
@@ -153,7 +263,7 @@ impl<'t> Trial<'t> {
         let tables = present.iter().filter(|table| {
             is_ordinary_table(table)
                 && (down.kept.after.contains(table)
-                    || self.rollback.rebuilt.values().flatten().any(|heir| *heir == table.name)
+                    || self.subject.rollback.rebuilt.values().flatten().any(|heir| *heir == table.name)
                     || texts.iter().any(|sql| sql.mentions(&[&table.name])))
         });
         Ok(tables.map(|table| table.name.clone()).collect())
@@ -166,10 +276,19 @@ impl<'t> Trial<'t> {
         ))
     }
 
+    /// Copies the rows of `table` that `rows` selects after `FROM`, unless it has them already.
+    pub fn add_rows(&self, table: &Table, rows: &str) -> Result<(), DbError> {
+        if !self.owns(&table.name) {
+            return Ok(());
+        }
+        let (name, columns) = (table.sql(), loaded_columns(table));
+        self.scratch.execute(&format!("INSERT OR IGNORE INTO main.{name} ({columns}) SELECT {columns} FROM {rows}"))
+    }
+
     /// Drops the empty copy of a loss, so that its name refers to the table in `live`. Rows that
     /// the file has deleted matter only beside whole tables.
-    fn load_loss(&self, number: usize) -> Result<(), DbError> {
-        let rows = (self.extent != Extent::WrittenRows).then_some("rows");
+    pub fn load_loss(&self, number: usize, with_rows: bool) -> Result<(), DbError> {
+        let rows = with_rows.then_some("rows");
         ["cells"].into_iter().chain(rows).try_for_each(|what| {
             let name = self.down.names.work(&format!("{what}{number}"));
             self.scratch.execute(&format!("DROP TABLE IF EXISTS main.{name}"))
@@ -178,52 +297,34 @@ impl<'t> Trial<'t> {
 
     /// Runs the migration that goes back.
     pub fn go_back(&mut self) -> Result<()> {
-        let (down, is_first) = (self.down, self.back.is_none());
-        if is_first {
-            let file = migration(down.id, &self.rollback.sql)?;
-            let steps = rehearse_plainly(&mut self.rehearsal, &file, self.ledger, self.options)?;
-            self.back = Some(steps);
-            self.redefine(&self.rehearsal)?;
-        }
-
-        let patched = self.rollback.patched.iter().filter_map(|patched| {
+        let down = self.down;
+        let patched = self.subject.rollback.patched.iter().filter_map(|patched| {
             CarriedTable::of(down, down.old.iter().find(|old| old.table.name == patched.table)?)
         });
-        let fills = patched.enumerate().map(|(at, pair)| self.set_aside(at, &pair, is_first));
+        let fills = patched.enumerate().map(|(at, pair)| self.set_aside(at, &pair));
         let fills = fills.collect::<Result<Vec<_>, _>>()?;
 
-        self.run(self.back.as_deref().unwrap_or_default())?;
-        self.redefine(&self.scratch.conn)?;
-        Ok(self.scratch.execute(&fills.join(";"))?)
+        self.run(&self.back)?;
+        redefine_tables(&self.scratch.conn, self.subject)?;
+        self.scratch.execute(&fills.join(";"))?;
+        self.has_gone_back = true;
+        Ok(())
     }
 
     /// Runs the file on the restored rows.
-    pub fn go_up(&mut self) -> Result<()> {
-        if self.up.is_none() {
-            let (file, cascades) = (&self.down.up, self.down.relies_on_cascade()?);
-            let mut steps = rehearse_plainly(&mut self.rehearsal, file, self.ledger, self.options)?;
-            for step in steps.iter_mut().filter(|step| step.begins_with("update")) {
-                step.statement.foreign_keys = cascades;
-            }
-            self.up = Some(steps);
-        }
-        self.run(self.up.as_deref().unwrap_or_default())
-    }
-
-    fn redefine(&self, conn: &Connection) -> Result<(), DbError> {
-        let mut tables = self.rollback.redefined.clone();
-        tables.retain(is_ordinary_table);
-        redefine::apply(conn, &tables)
+    pub fn go_up(&self) -> Result<()> {
+        self.run(&self.up)
     }
 
     /// Saves the rows that a patched table gets, and returns the statement that inserts them.
     /// They are the patched former rows; on a second way back, with the cells of the file's result.
-    fn set_aside(&self, at: usize, pair: &CarriedTable<'_>, is_first: bool) -> Result<String> {
+    fn set_aside(&self, at: usize, pair: &CarriedTable<'_>) -> Result<String> {
         let (table, present) = (&pair.pairing.table, pair.log.table.sql());
         let (saved, columns) = (format!("_dotfill_patched{at}"), loaded_columns(table));
         let mut names: Vec<String> = table.columns.iter().map(|one| ident(&one.name)).collect();
         names.extend((table.key_kind == db::KeyKind::Rowid).then(|| table.scan.columns()));
 
+        let is_first = !self.has_gone_back;
         let sql = if is_first {
             let values = list(names.iter().map(|name| format!("a.{name} AS {name}")));
             let terms = table.scan.terms.iter();
@@ -244,9 +345,10 @@ impl<'t> Trial<'t> {
         Ok(format!("INSERT INTO main.{} ({columns}) SELECT * FROM {saved}", table.sql()))
     }
 
-    fn run(&self, steps: &[Step]) -> Result<()> {
+    fn run(&self, steps: &Rehearsed) -> Result<()> {
         let conn = &self.scratch.conn;
-        for step in steps {
+        let refuse = |cause: &String| MigrationError { at: self.down.id.to_owned(), problem: cause.clone() };
+        for step in steps.as_ref().map_err(refuse)? {
             if self.is_needless(step)? {
                 continue;
             }
@@ -260,12 +362,19 @@ impl<'t> Trial<'t> {
         Ok(settings::drop_temporary_objects(conn)?)
     }
 
-    /// Whether `step` builds an index that nothing needs, or drops what only `live` has.
+    fn has_object(&self, name: &str) -> Result<bool, DbError> {
+        let conn = &self.scratch.conn;
+        Ok(Objects::of(conn).named(name).exists()? || Objects::temporary(conn).named(name).exists()?)
+    }
+
+    /// Whether `step` creates what nothing needs, or drops what only `live` has.
     fn is_needless(&self, step: &Step) -> Result<bool, DbError> {
         Ok(match step.ddl() {
-            Some(Ddl::Drop { name, .. }) => {
-                !Objects::of(&self.scratch.conn).named(name).exists()?
-            }
+            Some(Ddl::Drop { name, .. }) => !self.has_object(name)?,
+            _ if self.is_partial() => match step.indexed_table() {
+                Some(table) => !self.has_object(&table)?,
+                None => step.ddl().is_some() && !step.is_effective || self.is_unread_view(step),
+            },
             _ => self.extent != Extent::IndexedTables && step.sql.has_phrase("create index"),
         })
     }

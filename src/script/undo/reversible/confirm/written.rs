@@ -41,22 +41,22 @@ impl<'w> Written<'w> {
         let has_key = log.has_key("d.", &|at| format!("m.o{at}"));
         let is_null = log.has_null_key("m.", Side::Old);
 
-        trial.scratch.execute(&self.replay_log())?;
+        trial.scratch.execute(&self.replay_log(&trial.entries(log)))?;
         trial.scratch.execute(&format!(
             "CREATE TEMP TABLE {name} (id INTEGER PRIMARY KEY, key, is_deleted, {declared}, {marks});
              INSERT INTO {name} SELECT NULL, {key}, 0, {values}, {own_marks}
                FROM _dotfill_marks AS m CROSS JOIN live.{table} AS d ON {has_key} WHERE NOT {is_null};
-             INSERT INTO {name} (key, is_deleted, {}) SELECT DISTINCT {key}, 1, {} FROM live.{} AS m
+             INSERT INTO {name} (key, is_deleted, {}) SELECT DISTINCT {key}, 1, {} FROM {} AS m
                WHERE NOT {is_null} AND NOT EXISTS (SELECT 1 FROM live.{table} AS d WHERE {has_key});
              DROP TABLE _dotfill_marks",
             self.key("v"),
             self.key("m.o"),
-            log.name
+            trial.entries(log)
         ))
     }
 
     /// The statements that collect the marks of each row under its present key.
-    fn replay_log(&self) -> String {
+    fn replay_log(&self, entries: &str) -> String {
         let (log, key) = (self.log, self.key("o"));
         let (old, new) = (self.key("NEW.o"), self.key("NEW.n"));
         let is_old = all(log.key.iter().map(|at| format!("o{at} = NEW.o{at}")));
@@ -67,7 +67,7 @@ impl<'w> Written<'w> {
 
         format!(
             "CREATE TEMP TABLE _dotfill_marks ({key}, {marks}, UNIQUE ({key}));
-             CREATE TEMP VIEW _dotfill_entries AS SELECT * FROM live.{0};
+             CREATE TEMP VIEW _dotfill_entries AS SELECT * FROM {entries};
              CREATE TEMP TRIGGER _dotfill_mark INSTEAD OF INSERT ON _dotfill_entries BEGIN
                DELETE FROM _dotfill_marks WHERE NEW.op = {DELETE} AND {is_old};
                REPLACE INTO _dotfill_marks SELECT {new}, {inserted} WHERE NEW.op = {INSERT};
@@ -75,9 +75,8 @@ impl<'w> Written<'w> {
                UPDATE OR REPLACE _dotfill_marks SET ({key}) = ({new}), {updated}
                  WHERE NEW.op = {UPDATE} AND {is_old};
              END;
-             INSERT INTO _dotfill_entries SELECT * FROM live.{0} ORDER BY rowid;
-             DROP VIEW _dotfill_entries",
-            log.name
+             INSERT INTO _dotfill_entries SELECT * FROM {entries} ORDER BY entry;
+             DROP VIEW _dotfill_entries"
         )
     }
 

@@ -4,13 +4,11 @@
 
 mod verdict;
 
-use rusqlite::Connection;
-
 use super::trial::Trial;
 use super::written::Written;
-use super::{WHAT, image};
+use super::{image, recent};
 use crate::db::quote::{all, chain, ident, list};
-use crate::db::{self, DbError, Sql};
+use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::script::undo::reversible::down::{Down, Pairing};
 use crate::script::undo::reversible::flow::{Rows, Value};
@@ -21,9 +19,9 @@ use crate::script::undo::reversible::meaning::Meaning;
 use crate::script::undo::reversible::schema::is_keyless;
 
 /// Compares the written rows of all `tables`. `trial` has just gone back.
-pub(super) fn run(trial: &mut Trial<'_>, tables: &[RoundTrip<'_>]) -> Result<()> {
-    let mut open = Vec::new();
-    for table in tables {
+pub(super) fn run(trial: &mut Trial<'_>, tables: &[&RoundTrip<'_>]) -> Result<()> {
+    let mut open: Vec<&RoundTrip<'_>> = Vec::new();
+    for &table in tables {
         open.extend(table.compare_restored(trial)?.then_some(table));
     }
     if open.is_empty() {
@@ -75,16 +73,10 @@ struct Keyed<'k> {
 }
 
 impl<'r> RoundTrip<'r> {
-    /// One for each table that was written, and whose rows reach a former table.
-    pub fn all(live: &Connection, down: &'r Down<'r>) -> Result<Vec<Self>, DbError> {
-        let mut found = Vec::new();
-        for (new, table) in down.new.iter().enumerate() {
-            if live.has(WHAT, &format!("SELECT 1 FROM {}", table.log.name), [])? {
-                found.push(Self::new(down, new));
-            }
-        }
-        found.retain(|table| !table.columns.is_empty());
-        Ok(found)
+    /// One for each table whose rows reach a former table.
+    pub fn all(down: &'r Down<'r>) -> Vec<Self> {
+        let tables = (0..down.new.len()).map(|new| Self::new(down, new));
+        tables.filter(|table| !table.columns.is_empty()).collect()
     }
 
     fn new(down: &'r Down<'r>, new: usize) -> Self {
@@ -208,23 +200,20 @@ impl<'r> RoundTrip<'r> {
         let key = list(keyed.key.iter().map(|at| format!("v{at}")));
         let of_rows = list(keyed.pairing.key().iter().map(|at| format!("a{at}")));
         let of_cells = list((0..keyed.key.len()).map(|n| format!("k{n}")));
-        let is_orphaned = format!("fate = {ORPHANED}");
+        let [rows, cells] = ["rows", "cells"].map(|what| self.down.names.work(&format!("{what}{}", keyed.number)));
+        let name = &self.written.name;
+        let forget = |condition: String| trial.scratch.execute(&format!("DELETE FROM {name} WHERE {condition}"));
 
-        trial.scratch.execute(&format!(
-            "DELETE FROM {0} WHERE is_deleted AND ({key}) IN (SELECT {key} FROM {0} WHERE NOT is_deleted)",
-            self.written.name
-        ))?;
-        for (what, columns, is_deleted, condition) in
-            [("rows", of_rows, 1, "1"), ("cells", of_cells, 0, is_orphaned.as_str())]
-        {
-            let loss = self.down.names.work(&format!("{what}{}", keyed.number));
-            if db::has_table(trial.live, &loss)? {
-                trial.scratch.execute(&format!(
-                    "DELETE FROM {} WHERE is_deleted = {is_deleted} \
-                     AND ({key}) IN (SELECT {columns} FROM live.{loss} WHERE {condition})",
-                    self.written.name
-                ))?;
-            }
+        forget(format!("is_deleted AND ({key}) IN (SELECT {key} FROM {name} WHERE NOT is_deleted)"))?;
+        if db::has_table(trial.live, &rows)? {
+            // That table is empty if the trial has not restored those rows.
+            forget(format!("is_deleted AND ({key}) IN (SELECT {of_rows} FROM {rows})"))?;
+        }
+        if db::has_table(trial.live, &cells)? {
+            let values = list(keyed.key.iter().map(|at| format!("+v{at}")));
+            forget(format!(
+                "NOT is_deleted AND (SELECT fate FROM live.{cells} WHERE ({of_cells}) = ({values})) = {ORPHANED}"
+            ))?;
         }
         Ok(())
     }
@@ -262,10 +251,10 @@ impl<'r> RoundTrip<'r> {
         let has_key = log.key.iter().all(|key| pairs.iter().any(|(at, _)| at == key));
         pairs.retain(|(at, _)| !has_key || log.key.contains(at));
         let sql = format!(
-            "SELECT {} AS key FROM live.{} WHERE (op = {DELETE} OR {has_key} AND op <> {INSERT}) \
+            "SELECT {} AS key FROM {} WHERE (op = {DELETE} OR {has_key} AND op <> {INSERT}) \
              AND {} IN (SELECT {} FROM live.{rows})",
             key_text(log.key.iter().map(|at| format!("o{at}"))),
-            log.name,
+            trial.entries(log),
             image(pairs.iter().map(|(at, _)| format!("o{at}"))),
             image(pairs.iter().map(|(_, at)| format!("a{at}")))
         );
@@ -304,7 +293,8 @@ impl<'r> RoundTrip<'r> {
 
             let is_gone = format!("r.id AND t.id IS NULL AND {}", self.has_converted_write());
             let why = "its conversion is not checked, because the file would delete it";
-            self.note(trial, Stop::Dropped, why, &self.rows(&["r", "t"], &is_gone))?;
+            let stop = if recent::may_lack_rows(trial)? { Stop::Row } else { Stop::Dropped };
+            self.note(trial, stop, why, &self.rows(&["r", "t"], &is_gone))?;
 
             let differs = any(self.converted().map(|(at, _)| Self::differs(*at)));
             return trial.has(&self.rows(&["t"], &differs));
@@ -336,13 +326,17 @@ impl<'r> RoundTrip<'r> {
             Some(_) => any(others.map(|(at, _)| format!("o{at} IS NOT {}", log.default(*at)))),
         };
         let deleted = image(columns.iter().map(|(at, _)| format!("o{at}")));
+        // A row that was inserted again is found without reading the whole table.
+        let written = image(columns.iter().map(|(at, _)| format!("v{at}")));
         let (stored, table) = (image(columns.iter().map(|(_, name)| ident(name))), log.table.sql());
         let returned = format!(
-            "SELECT {} AS key FROM live.{} WHERE op = {DELETE} AND {has_values} \
+            "SELECT {} AS key FROM {} WHERE op = {DELETE} AND {has_values} \
              AND {deleted} IN (SELECT {stored} FROM main.{table}) \
+             AND {deleted} NOT IN (SELECT {written} FROM {} WHERE NOT is_deleted) \
              AND {deleted} NOT IN (SELECT {stored} FROM live.{table})",
             key_text(log.key.iter().map(|at| format!("o{at}"))),
-            log.name
+            trial.entries(log),
+            self.written.name
         );
         let why = "it was deleted since, and the file computes it from the restored rows";
         self.note(trial, stop, why, &returned)
