@@ -57,7 +57,13 @@ impl Triggers {
             let (on, rowid) = (table.sql(), &table.scan.terms[0].sql);
             let event = format!("BEFORE UPDATE OF {}", db::ROWID.join(", "));
             let body = format!("{insert} SELECT {values} FROM {on} WHERE {rowid} = NEW.{rowid};\n");
-            self.add("replace_rowid", &event, &on, &[&format!("OLD.{rowid} <> NEW.{rowid}")], &body);
+            self.add(
+                "replace_rowid",
+                &event,
+                &on,
+                &[&format!("OLD.{rowid} <> NEW.{rowid}")],
+                &body,
+            );
         }
     }
 

@@ -62,7 +62,8 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], limit: Limit) -> 
     let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
     let attempts = |runner: &mut Runner<'_, '_>, gate: &mut Gate<'_>| loop {
         gate.catch_up(runner)?;
-        if let Some(ended) = transact(runner, &steps[..inside], steps.len() - inside, limit, gate)? {
+        if let Some(ended) = transact(runner, &steps[..inside], steps.len() - inside, limit, gate)?
+        {
             return Ok(ended);
         }
     };

@@ -135,17 +135,18 @@ fn reserve_bytes(program: &Program, bytes: u8) {
 
 #[test]
 fn reserved_bytes_that_nothing_uses_need_no_extension() {
-for bytes in [8, 12] {
-    let program = Program::new(LARGE);
-    reserve_bytes(&program, bytes);
-    assert_eq!(std::fs::read(program.path("a.db")).unwrap()[20], bytes);
-    program.write("m.sql", "UPDATE t SET n = 2; DROP INDEX c");
-    assert_eq!(program.ends(0, "run m.sql --json").json()["copy_proof"], "passed");
-    assert_eq!(program.ask("SELECT sum(n) FROM t"), "80000");
-    program.ends(0, "rollback m");
-    assert_eq!(program.ask("SELECT sum(n = id) FROM t"), "40000");
-    assert_eq!(program.ask("PRAGMA integrity_check(t)"), "ok");
-}}
+    for bytes in [8, 12] {
+        let program = Program::new(LARGE);
+        reserve_bytes(&program, bytes);
+        assert_eq!(std::fs::read(program.path("a.db")).unwrap()[20], bytes);
+        program.write("m.sql", "UPDATE t SET n = 2; DROP INDEX c");
+        assert_eq!(program.ends(0, "run m.sql --json").json()["copy_proof"], "passed");
+        assert_eq!(program.ask("SELECT sum(n) FROM t"), "80000");
+        program.ends(0, "rollback m");
+        assert_eq!(program.ask("SELECT sum(n = id) FROM t"), "40000");
+        assert_eq!(program.ask("PRAGMA integrity_check(t)"), "ok");
+    }
+}
 
 #[test]
 fn reserved_bytes_in_use_are_refused_by_every_command_that_writes() {

@@ -45,7 +45,10 @@ fn roll_back(trip: &Trip, forms: [&str; 2]) -> (Result<RollbackReport, RunError>
 #[track_caller]
 fn stops(trip: &Trip, write: &str, words: &str) {
     let error = roll_back(trip, [write, ""]).0.expect_err(words);
-    assert!(matches!(error, RunError::Blocked { .. }) && error.to_string().contains(words), "{error}");
+    assert!(
+        matches!(error, RunError::Blocked { .. }) && error.to_string().contains(words),
+        "{error}"
+    );
     assert!(engine::has_switched(&trip.scene.db, &trip.scene.migration()).unwrap());
 }
 
@@ -61,7 +64,11 @@ fn goes_back(trip: &Trip, new: &str, old: &str) -> Vec<String> {
 fn a_late_conversion_is_checked() {
     let trip = || Trip::new("", POINTS).down(&POINTS_DOWN.replace("10.0", "10"));
     stops(&trip(), "UPDATE users SET points = 75 WHERE id = 7", "row (7)");
-    goes_back(&trip(), "UPDATE users SET points = 70 WHERE id = 7", "UPDATE users SET score = 7 WHERE id = 7");
+    goes_back(
+        &trip(),
+        "UPDATE users SET points = 70 WHERE id = 7",
+        "UPDATE users SET score = 7 WHERE id = 7",
+    );
 }
 
 #[test]
@@ -84,7 +91,11 @@ fn a_late_loss_is_listed_with_drop_anyway() {
 fn a_late_write_is_checked_with_the_rows_that_it_is_combined_with() {
     let trip = || Trip::new("", SPLIT).down(SPLIT_DOWN);
     stops(&trip(), "INSERT INTO notes VALUES (7, 1 + $n, 'x')", "row (7, 2)");
-    goes_back(&trip(), "UPDATE notes SET text = 'x' WHERE user = 7", "UPDATE users SET note = 'x' WHERE id = 7");
+    goes_back(
+        &trip(),
+        "UPDATE notes SET text = 'x' WHERE user = 7",
+        "UPDATE users SET note = 'x' WHERE id = 7",
+    );
 }
 
 #[test]
@@ -96,7 +107,8 @@ fn a_late_orphan_stops() {
 
 #[test]
 fn a_late_write_that_removes_a_parent_stops() {
-    let trip = Trip::new("", &MARK.replace("posts", "users")).down(&MARK_DOWN.replace("posts", "users"));
+    let trip =
+        Trip::new("", &MARK.replace("posts", "users")).down(&MARK_DOWN.replace("posts", "users"));
     stops(&trip, "UPDATE users SET gone = 1 WHERE id = 7", "row (7): its parent");
 }
 
@@ -120,7 +132,10 @@ fn a_write_that_needs_all_rows_is_checked_only_if_the_lock_allows_it() {
                 INSERT INTO users (id, score) SELECT i, 0 FROM n";
     let mut trip = Trip::new(more, "UPDATE users SET score = score + (SELECT count(*) FROM users)")
         .down("UPDATE users SET score = score - 20000");
-    let forms = ["UPDATE users SET score = 20000 + $n WHERE id = 7", "UPDATE users SET score = $n WHERE id = 7"];
+    let forms = [
+        "UPDATE users SET score = 20000 + $n WHERE id = 7",
+        "UPDATE users SET score = $n WHERE id = 7",
+    ];
 
     trip.scene.options.sql.max_lock = Some(Duration::from_millis(20));
     stops(&trip, forms[0], "row (7): it was written during the rollback");

@@ -263,7 +263,10 @@ fn goes_back_or_stops(seed: u64) -> bool {
     }
 
     let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(trap.is_some() && ended.status.code() == Some(6) && said.contains(", row ("), "seed {seed}: {said}");
+    assert!(
+        trap.is_some() && ended.status.code() == Some(6) && said.contains(", row ("),
+        "seed {seed}: {said}"
+    );
     assert!(!said.contains("cannot be checked"), "seed {seed}: {said}");
     let after = contents(&program.path("a.db"));
     for (name, rows) in before.iter().filter(|(name, _)| !name.contains("_dotfill")) {
@@ -293,5 +296,8 @@ fn a_rollback_is_right_or_stops() {
         }
     });
     let (stopped, quarter) = (stopped.into_inner(), all.len() / 4);
-    assert!((quarter..=all.len() - quarter).contains(&stopped.len()), "these have stopped: {stopped:?}");
+    assert!(
+        (quarter..=all.len() - quarter).contains(&stopped.len()),
+        "these have stopped: {stopped:?}"
+    );
 }

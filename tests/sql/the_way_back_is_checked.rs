@@ -511,3 +511,87 @@ fn a_row_that_was_replaced_through_its_hidden_rowid_stays_deleted() {
             .goes_back();
     }
 }
+
+#[test]
+fn a_conversion_needs_no_plain_update() {
+    let view = "CREATE VIEW v AS SELECT * FROM kinds; CREATE TRIGGER g INSTEAD OF UPDATE ON v
+                BEGIN UPDATE kinds SET label = NEW.label WHERE code = OLD.code; END";
+    for up in [
+        "UPDATE v SET label = '<' || label",
+        "INSERT INTO kinds VALUES ('a', '') ON CONFLICT DO UPDATE SET label = '<' || label",
+        "INSERT INTO kinds SELECT * FROM kinds WHERE 1 ON CONFLICT DO UPDATE SET (label) = ('<' || label)",
+        "INSERT INTO kinds SELECT upper(code), '<' || label FROM kinds; DELETE FROM kinds WHERE code >= 'a'",
+    ] {
+        Trip::new(view, up)
+            .down("")
+            .write("INSERT INTO kinds VALUES ('z', '<Z')", "")
+            .stops("has converted");
+    }
+}
+
+#[test]
+fn further_rows_convert_nothing() {
+    for up in [
+        "INSERT INTO kinds VALUES ('a', '') ON CONFLICT DO UPDATE SET label = excluded.label",
+        "INSERT INTO kinds SELECT upper(code), '<' || label FROM kinds",
+    ] {
+        Trip::new("", up).down("").both("INSERT INTO kinds VALUES ('z', 'Z')").goes_back();
+    }
+}
+
+#[test]
+fn a_new_code_is_not_excused_if_the_file_maps_it_to_another() {
+    let written = |note: &str| {
+        Trip::new("", "UPDATE users SET note = CASE note WHEN 'private' THEN 'P' ELSE 'O' END")
+            .down("SELECT 1")
+            .both(&format!("UPDATE users SET note = '{note}' WHERE id = 7"))
+    };
+    written("P").stops("gives another value");
+    written("public").goes_back();
+}
+
+#[test]
+fn an_unconverted_value_stops_although_the_file_would_delete_its_row() {
+    let trip =
+        Trip::new("", "DELETE FROM users WHERE score > 99; UPDATE users SET score = score * 2")
+            .write(
+                "UPDATE users SET score = 500 WHERE id = 7",
+                "UPDATE users SET score = 250 WHERE id = 7",
+            );
+    let trip = trip.down("SELECT 1").stops("would delete it");
+    assert_eq!(trip.down("UPDATE users SET score = score / 2").goes_back().len(), 1);
+}
+
+#[test]
+fn a_conversion_under_a_null_key_stops_until_the_row_has_one() {
+    Trip::new("CREATE TABLE k (code TEXT PRIMARY KEY, n)", "UPDATE k SET n = n * 2")
+        .write("INSERT INTO k VALUES (NULL, 8)", "INSERT INTO k VALUES (NULL, 4)")
+        .down("UPDATE k SET n = n / 2")
+        .stops("its key has a NULL")
+        .both("UPDATE k SET code = 'a'")
+        .goes_back();
+}
+
+#[test]
+fn a_down_file_merges_no_written_duplicate() {
+    let written = |value: u32| {
+        Trip::new("CREATE TABLE k AS SELECT id AS n FROM users", "ALTER TABLE k ADD more")
+            .down("CREATE TABLE o AS SELECT DISTINCT n FROM k; DROP TABLE k; ALTER TABLE o RENAME TO k")
+            .both(&format!("INSERT INTO k (n) VALUES ({value})"))
+    };
+    written(5).stops("removes it");
+    written(500).goes_back();
+}
+
+#[test]
+fn a_number_is_checked_when_its_unit_is_written() {
+    Trip::new("", "UPDATE users SET score = score * iif(note = 'yen', 1, 4)")
+        .write(
+            "UPDATE users SET note = 'yen' WHERE id = 6",
+            "UPDATE users SET note = 'yen', score = 8 WHERE id = 6",
+        )
+        .down("UPDATE users SET score = score / 4")
+        .stops("gives another value")
+        .down("UPDATE users SET score = score / iif(note = 'yen', 1, 4)")
+        .goes_back();
+}

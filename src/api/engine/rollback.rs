@@ -89,7 +89,7 @@ pub fn rollback(
         engine_of(migration).roll_back(Call { db, migration, options, monitor })
     })
     .map_err(|error| super::member_names::in_error(migration, error))
-.map_err(|error| super::switched::after_rollback(db, migration, monitor, error))
+    .map_err(|error| super::switched::after_rollback(db, migration, monitor, error))
 }
 
 /// Ends `job`, which has rolled back what `cleared` says, with this `result`.

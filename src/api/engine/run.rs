@@ -48,7 +48,9 @@ pub fn run(
             let stage = caught(doing, || engine_of(migration).stage_after_panic(db, migration));
             Err(RunError::Panicked { doing: stage.ok().flatten().unwrap_or(doing) })
         }
-        done => done.map_err(|error| member_names::in_error(migration, error)).map_err(|error| super::switched::after_run(db, migration, monitor, error)),
+        done => done
+            .map_err(|error| member_names::in_error(migration, error))
+            .map_err(|error| super::switched::after_run(db, migration, monitor, error)),
     }
 }
 

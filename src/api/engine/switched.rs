@@ -24,15 +24,26 @@ pub fn has_switched(db: &Path, migration: &Migration) -> Result<bool> {
 }
 
 /// Completes the `error` of a run.
-pub(crate) fn after_run(db: &Path, migration: &Migration, monitor: &dyn Monitor, error: RunError) -> RunError {
+pub(crate) fn after_run(
+    db: &Path,
+    migration: &Migration,
+    monitor: &dyn Monitor,
+    error: RunError,
+) -> RunError {
     let applies = is_about_file(migration, &error) && has_switched(db, migration).unwrap_or(false);
     if applies { with_fact(error, SWITCHED, monitor) } else { error }
 }
 
 /// Completes the `error` of a rollback.
-pub(crate) fn after_rollback(db: &Path, migration: &Migration, monitor: &dyn Monitor, error: RunError) -> RunError {
+pub(crate) fn after_rollback(
+    db: &Path,
+    migration: &Migration,
+    monitor: &dyn Monitor,
+    error: RunError,
+) -> RunError {
     let phase = || Phase::of(&db::open(db, Access::Read)?, migration.id.as_str());
-    let applies = is_about_file(migration, &error) && matches!(phase(), Ok(Some(Phase::RolledBack)));
+    let applies =
+        is_about_file(migration, &error) && matches!(phase(), Ok(Some(Phase::RolledBack)));
     if applies { with_fact(error, ROLLED_BACK, monitor) } else { error }
 }
 
@@ -41,7 +52,12 @@ fn is_about_file(migration: &Migration, error: &RunError) -> bool {
     use RunError::{Db, Held, Refused, Tuning, Unfit};
     let is_refusal = matches!(
         error,
-        Db(DbError::Unusable { .. }) | Held { .. } | RunError::Migration(_) | Refused { .. } | Tuning(_) | Unfit { .. }
+        Db(DbError::Unusable { .. })
+            | Held { .. }
+            | RunError::Migration(_)
+            | Refused { .. }
+            | Tuning(_)
+            | Unfit { .. }
     );
     !is_refusal && migration.script().is_some() && !reversible::is_way_back(&migration.text)
 }
@@ -56,7 +72,11 @@ fn with_fact(mut error: RunError, fact: &str, monitor: &dyn Monitor) -> RunError
         | RunError::Unverified { remedy: text, .. }
         | RunError::Stopped(Stop::Window(text) | Stop::Stage(text) | Stop::Budget(text))
         | RunError::Db(DbError::LowDisk { problem: text, .. }) => *text = format!("{text}; {fact}"),
-        RunError::Db(DbError::Sql { doing, .. } | DbError::Busy { doing, .. } | DbError::Interrupted { doing }) => {
+        RunError::Db(
+            DbError::Sql { doing, .. }
+            | DbError::Busy { doing, .. }
+            | DbError::Interrupted { doing },
+        ) => {
             *doing = format!("{doing} ({fact})");
         }
         _ => monitor.warn(fact),

@@ -37,7 +37,11 @@ pub fn plan(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> R
 /// [`Error::is_resumable`](crate::Error::is_resumable) is true, the same call continues from the last checkpoint.
 pub fn run(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<RunReport> {
     let report = engine::run(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
-    require_complete(&report.migration, report.outcome, report.reason.as_deref()).map_err(|error| engine::switched::after_run(db.as_ref(), migration, options.monitor.as_ref(), error))?;
+    require_complete(&report.migration, report.outcome, report.reason.as_deref()).map_err(
+        |error| {
+            engine::switched::after_run(db.as_ref(), migration, options.monitor.as_ref(), error)
+        },
+    )?;
     Ok(report)
 }
 
@@ -117,7 +121,16 @@ pub fn rollback(
     let group = engine::group::to_roll_back(db.as_ref(), migration.id.as_str())?;
     let migration = group.as_ref().unwrap_or(migration);
     let report = engine::rollback(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
-    require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref()).map_err(|error| engine::switched::after_rollback(db.as_ref(), migration, options.monitor.as_ref(), error))?;
+    require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref()).map_err(
+        |error| {
+            engine::switched::after_rollback(
+                db.as_ref(),
+                migration,
+                options.monitor.as_ref(),
+                error,
+            )
+        },
+    )?;
     Ok(report)
 }
 

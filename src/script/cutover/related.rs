@@ -27,7 +27,12 @@ impl RelatedRows<'_> {
     }
 
     /// Loads every source row that is needed to compute the results which the writes affect.
-    pub fn load(self, conn: &Connection, images: Images<'_>, load: Load<'_>) -> Result<(), DbError> {
+    pub fn load(
+        self,
+        conn: &Connection,
+        images: Images<'_>,
+        load: Load<'_>,
+    ) -> Result<(), DbError> {
         for flow in self.0.copies.iter().map(|copy| &copy.flow) {
             let name = |at: usize| &self.0.sources[flow.nodes[at].source].table.name;
             if (0..flow.nodes.len()).all(|at| images(name(at)).is_none()) {

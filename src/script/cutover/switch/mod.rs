@@ -43,7 +43,9 @@ pub(super) fn switch(
     around: Option<Around<'_>>,
 ) -> Result<bool> {
     Gate::around(runner, Some(RelatedRows(catch_up.slices.plan)), |runner, gate| {
-        repeat::converge(runner, catch_up, |runner, catch_up| try_switch(runner, catch_up, gate, around))
+        repeat::converge(runner, catch_up, |runner, catch_up| {
+            try_switch(runner, catch_up, gate, around)
+        })
     })
 }
 

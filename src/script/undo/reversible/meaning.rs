@@ -6,6 +6,7 @@ use super::is_same;
 use super::log::Log;
 use crate::db::DbError;
 use crate::db::foreign_keys::{Action, ForeignKey};
+use crate::migration::script::{self, Ddl};
 use crate::script::analyse::rehearse::statements;
 
 /// A stored column of a table after the file.
@@ -92,6 +93,38 @@ impl Down<'_> {
                     == Some((true, false))
             })
         }))
+    }
+
+    /// Whether the file writes through a view, or has a trigger only for its own statements.
+    pub fn converts_by_triggers(&self) -> bool {
+        statements(&self.up).iter().any(|statement| match &statement.action {
+            script::Action::Rows => {
+                self.target.iter().any(|view| view.is("view", &statement.text.clauses().table))
+            }
+            script::Action::Schema(Ddl::Create { kind, name }) if kind == "trigger" => {
+                !self.kept.after.iter().chain(&self.target).any(|object| object.is(kind, name))
+            }
+            _ => false,
+        })
+    }
+
+    /// The literals that a `CASE` or an `iif` gives, in the file's statements that name `column`.
+    pub fn mapped_literals(&self, column: &str) -> Vec<String> {
+        let mut found = Vec::new();
+        for statement in statements(&self.up).iter().filter(|one| one.text.mentions(&[column])) {
+            let tokens = statement.text.tokens();
+            let branches =
+                tokens.all().filter(|at| tokens.is_any(*at, "then else")).map(|at| at + 1);
+            let calls =
+                tokens.all().filter(|at| tokens.is_any(*at, "iif if") && tokens.is(at + 1, "("));
+            let arguments =
+                calls.flat_map(|at| tokens.items(tokens.inside(at + 1)).into_iter().skip(1));
+            let results = branches.chain(arguments.map(|item| item.start));
+            found.extend(
+                results.filter(|at| tokens.is_literal(*at)).map(|at| tokens.word(at).to_owned()),
+            );
+        }
+        found
     }
 
     /// The meaning of column number `at` of new table number `new`.

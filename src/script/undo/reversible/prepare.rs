@@ -23,8 +23,8 @@ use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
 use crate::job::track::Triggers;
-use crate::script::ledger::way_back::RULES;
 use crate::script::ledger::Ledger;
+use crate::script::ledger::way_back::RULES;
 use crate::script::runner::Runner;
 
 const WHAT: &str = "store what the down file cannot restore";

@@ -89,7 +89,12 @@ pub(super) fn find_rollback(
 }
 
 /// Fails unless the schema is the one for which `rollback` was prepared.
-pub(super) fn check_schema(conn: &Connection, id: &str, names: Names, rollback: &Rollback) -> Result<()> {
+pub(super) fn check_schema(
+    conn: &Connection,
+    id: &str,
+    names: Names,
+    rollback: &Rollback,
+) -> Result<()> {
     if schema::digest(conn, names)? == rollback.schema {
         return Ok(());
     }

@@ -90,7 +90,8 @@ impl Follower<'_> {
         let refers = |key: &Reference| key.child == table && key.has_column(old);
         let has_changed = self.losses[table].converted.contains(&old)
             && (self.down.file.is_none()
-                || meaning.is_copied_up() && self.references.iter().any(refers));
+                || meaning.is_copied_up()
+                    && (self.references.iter().any(refers) || self.down.converts_by_triggers()));
         match meaning.new_form_condition(&Side::New.value(at)) {
             Some(is_new_form) if !has_changed => {
                 Some(format!("{} AND {is_new_form}", Log::writes(at)))

@@ -9,8 +9,8 @@
 use rusqlite::{Connection, params_from_iter};
 
 use super::limit::Limit;
-use super::search::IndexCheck;
 use super::marks::Marks;
+use super::search::IndexCheck;
 use super::trial::Trial;
 use super::{Checks, Subject, WHAT};
 use crate::db::quote::text;
@@ -34,7 +34,8 @@ const REFUSALS_MAX: u32 = 12;
 
 const OVERTAKEN: &str = "it was written during the rollback, and cannot be checked under a short lock \
                          (raise --max-lock, or repeat the command while the application writes nothing)";
-const WAL_IS_FULL: &str = "it cannot be checked, because the WAL outgrows its limit meanwhile (raise --wal-bytes-max)";
+const WAL_IS_FULL: &str =
+    "it cannot be checked, because the WAL outgrows its limit meanwhile (raise --wal-bytes-max)";
 
 /// A row of the table of stops.
 pub(super) type Note = Vec<Datum>;
@@ -57,7 +58,8 @@ impl Gate<'_> {
             let remedy = format!("repeat `dotfill rollback {id} --db FILE`");
             return Err(RunError::refused(runner.job.id(), "it is a part of a rollback", remedy));
         };
-        let subject = Subject { related, ..Subject::new(runner.job, &id, &ledger, &rollback, &options)? };
+        let subject =
+            Subject { related, ..Subject::new(runner.job, &id, &ledger, &rollback, &options)? };
         check_schema(runner.job.conn(), &id, subject.down.names, &rollback)?;
 
         let mut checker = Checker::new(&subject)?;
@@ -262,7 +264,8 @@ impl<'c> Checker<'c> {
     }
 
     fn insert(&self, conn: &Connection, notes: &[Note]) -> Result<u64> {
-        let sql = format!("INSERT INTO {} VALUES (?, ?, ?, ?)", self.subject.down.names.work("stops"));
+        let sql =
+            format!("INSERT INTO {} VALUES (?, ?, ?, ?)", self.subject.down.names.work("stops"));
         notes.iter().map(|note| Ok(conn.run(WHAT, &sql, params_from_iter(note))?)).sum()
     }
 

@@ -39,7 +39,8 @@ impl Limit {
         let must_end = move || {
             let work = counter.fetch_add(1, Relaxed);
             let is_exceeded = work >= self.work.min(EXCEEDED)
-                || work.is_multiple_of(WAL_UNITS) && self.wal.as_ref().is_some_and(WalLimit::is_exceeded);
+                || work.is_multiple_of(WAL_UNITS)
+                    && self.wal.as_ref().is_some_and(WalLimit::is_exceeded);
             if is_exceeded {
                 counter.store(EXCEEDED, Relaxed);
             }

@@ -35,4 +35,3 @@ impl Marks {
         format!("(SELECT rowid AS entry, * FROM {} WHERE rowid > {})", log.name, self.of(log))
     }
 }
-

@@ -138,7 +138,8 @@ impl<'c> Checks<'c> {
 
     /// Checks the writes of a trial that has begun, and notes there what fails or is undecided.
     fn run(&mut self, trial: &mut Trial<'_>) -> Result<()> {
-        let done = if trial.is_partial() { self.run_on_recent(trial) } else { self.run_on_all(trial) };
+        let done =
+            if trial.is_partial() { self.run_on_recent(trial) } else { self.run_on_all(trial) };
         done.or_else(|error| Ok(self.note_undecided(trial, &cause_of(error)?)?))
     }
 
@@ -209,10 +210,14 @@ fn keeps_columns(
     }
 
     // A later write can remove a row whose former reference is lost.
-    let is_lost = |at: usize| lost.as_ref().is_some_and(|lost| lost.column(&format!("a{at}")).is_some());
+    let is_lost =
+        |at: usize| lost.as_ref().is_some_and(|lost| lost.column(&format!("a{at}")).is_some());
     let keys = ForeignKey::all(&down.former_schema)?;
-    let mut references = keys.iter().filter(|key| is_same(&key.child, table)).flat_map(|key| &key.columns);
-    if references.any(|(own, _)| pairing.columns.iter().position(|name| is_same(name, own)).is_some_and(is_lost)) {
+    let mut references =
+        keys.iter().filter(|key| is_same(&key.child, table)).flat_map(|key| &key.columns);
+    if references.any(|(own, _)| {
+        pairing.columns.iter().position(|name| is_same(name, own)).is_some_and(is_lost)
+    }) {
         return Ok(false);
     }
 
@@ -220,9 +225,7 @@ fn keeps_columns(
     let names: Vec<String> = declared.map(|column| column.name.clone()).collect();
     let used = pairing.table.with_bases(&names);
     let mut stored = pairing.columns.iter().enumerate().filter(|(_, name)| used.contains(name));
-    Ok(stored.all(|(at, name)| {
-        pairing.carried_in_heir(down, name).is_some() && !is_lost(at)
-    }))
+    Ok(stored.all(|(at, name)| pairing.carried_in_heir(down, name).is_some() && !is_lost(at)))
 }
 
 /// The SQL for a text that is equal for equal rows. It ignores what an affinity changes, and the

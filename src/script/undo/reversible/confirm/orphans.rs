@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::gate::Note;
-use super::{Subject, WHAT, keeps_columns, recent};
 use super::trial::Trial;
+use super::{Subject, WHAT, keeps_columns, recent};
 use crate::db::foreign_keys::ForeignKey;
-use crate::db::schema::Objects;
 use crate::db::quote::{all, ident, list};
+use crate::db::schema::Objects;
 use crate::db::{self, Datum, DbError, Sql, Table};
 use crate::script::undo::reversible::down::{Down, Pairing};
 use crate::script::undo::reversible::follow::{Stop, key_text};
@@ -47,7 +47,12 @@ impl KeyCheck {
                     .is_ok_and(|parent| theirs.iter().all(|name| parent.column(name).is_some()))
             };
             if !is_kept && has_parent() {
-                found.push(Self { former, present, judged: BTreeSet::new(), suspects: BTreeSet::new() });
+                found.push(Self {
+                    former,
+                    present,
+                    judged: BTreeSet::new(),
+                    suspects: BTreeSet::new(),
+                });
             }
         }
         Ok(found)
@@ -82,11 +87,17 @@ impl KeyCheck {
             self.child_key(down)?,
             orphans(&self.former, &trial.restored(child), &trial.restored(parent))
         ))?;
-        let rows = format!("SELECT key FROM _dotfill_orphans WHERE NOT ({}) AND NOT {is_orphan}", all(was_orphan));
+        let rows = format!(
+            "SELECT key FROM _dotfill_orphans WHERE NOT ({}) AND NOT {is_orphan}",
+            all(was_orphan)
+        );
         trial.note(child, Stop::Row, &self.reason(), &rows)?;
 
         let values = list((0..own.len()).map(|n| format!("v{n}")));
-        self.judged = read_rows(&trial.scratch.conn, &format!("SELECT DISTINCT {values} FROM _dotfill_orphans"))?;
+        self.judged = read_rows(
+            &trial.scratch.conn,
+            &format!("SELECT DISTINCT {values} FROM _dotfill_orphans"),
+        )?;
         self.suspects.clear();
         trial.scratch.execute("DROP TABLE _dotfill_orphans")
     }
@@ -128,13 +139,18 @@ impl KeyCheck {
         let (conn, ForeignKey { child, columns, .. }) = (&trial.scratch.conn, &self.former);
         if Objects::tables(conn).named(child).exists()? {
             let own = list(columns.iter().map(|(own, _)| ident(own)));
-            self.suspects.extend(read_rows(conn, &format!("SELECT {own} FROM main.{}", ident(child)))?);
+            self.suspects
+                .extend(read_rows(conn, &format!("SELECT {own} FROM main.{}", ident(child)))?);
         }
         Ok(())
     }
 
     /// Looks the collected values up in `restored`, which has switched back and not committed.
-    pub fn find_late_orphans(&self, restored: &Connection, subject: &Subject<'_>) -> Result<Vec<Note>, DbError> {
+    pub fn find_late_orphans(
+        &self,
+        restored: &Connection,
+        subject: &Subject<'_>,
+    ) -> Result<Vec<Note>, DbError> {
         let (key, suspects) = (&self.former, &self.suspects - &self.judged);
         if suspects.is_empty() {
             return Ok(Vec::new());
@@ -160,12 +176,15 @@ impl KeyCheck {
             )
         };
         let sql = format!("SELECT ?1, {}, ?2, ?3, {}", self.child_key(&subject.down)?, among(key));
-        let mut notes = restored.all(WHAT, &sql, (&key.child, Stop::Row as u8, self.reason()), db::cells)?;
+        let mut notes =
+            restored.all(WHAT, &sql, (&key.child, Stop::Row as u8, self.reason()), db::cells)?;
         let orphans_now = match self.present.as_ref().filter(|_| !notes.is_empty()) {
             Some(present) => read_rows(&subject.live, &format!("SELECT {}", among(present)))?,
             None => BTreeSet::new(),
         };
-        notes.retain_mut(|note| !orphans_now.contains(&sql_row(&note.split_off(note.len() - key.columns.len()))));
+        notes.retain_mut(|note| {
+            !orphans_now.contains(&sql_row(&note.split_off(note.len() - key.columns.len())))
+        });
         Ok(notes)
     }
 }
@@ -173,8 +192,12 @@ impl KeyCheck {
 fn sql_row(values: &[Datum]) -> String {
     let exact = |value: &Datum| match value {
         Datum::Integer(_) | Datum::Blob(_) => value.to_string(),
-        Datum::Text(bytes) if !bytes.contains(&0) && str::from_utf8(bytes).is_ok() => value.to_string(),
-        _ => format!("_dotfill_constant(x'{}')", db::hex(&db::encoded(std::slice::from_ref(value)))),
+        Datum::Text(bytes) if !bytes.contains(&0) && str::from_utf8(bytes).is_ok() => {
+            value.to_string()
+        }
+        _ => {
+            format!("_dotfill_constant(x'{}')", db::hex(&db::encoded(std::slice::from_ref(value))))
+        }
     };
     format!("({})", list(values.iter().map(exact)))
 }
@@ -190,7 +213,8 @@ fn read_rows(conn: &Connection, query: &str) -> Result<BTreeSet<String>, DbError
 fn carried_values(trial: &Trial<'_>, table: &str, columns: &[String]) -> Option<Vec<String>> {
     let (pairing, _) = locate(trial.down, table, columns)?;
     let log = &trial.down.new[pairing.heir?].log;
-    let name = |column: &String| Some(ident(&log.columns[pairing.carried_in_heir(trial.down, column)?]));
+    let name =
+        |column: &String| Some(ident(&log.columns[pairing.carried_in_heir(trial.down, column)?]));
     let names = list(columns.iter().map(name).collect::<Option<Vec<_>>>()?);
 
     let loaded = trial.owns(&log.table.name).then(|| format!("main.{}", log.table.sql()));
@@ -200,11 +224,17 @@ fn carried_values(trial: &Trial<'_>, table: &str, columns: &[String]) -> Option<
 
 /// Notes the writes that may have removed a row of `parent`, whose former keys are unknown.
 fn note_unknown_parents(trial: &Trial<'_>, parent: &Pairing<'_>) -> Result<(), DbError> {
-    let why = format!("it was written during the rollback, and rows may lack their parent in {}", parent.table.sql());
+    let why = format!(
+        "it was written during the rollback, and rows may lack their parent in {}",
+        parent.table.sql()
+    );
     for (at, new) in trial.down.new.iter().enumerate() {
         if parent.heir.map_or(parent.source.is_some() && new.read.is_some(), |heir| heir == at) {
             let key = key_text(new.log.key.iter().map(|at| format!("o{at}")));
-            let rows = format!("SELECT {key} AS key FROM {} WHERE op <> {INSERT}", trial.entries(&new.log));
+            let rows = format!(
+                "SELECT {key} AS key FROM {} WHERE op <> {INSERT}",
+                trial.entries(&new.log)
+            );
             trial.note(&new.log.table.name, Stop::Row, &why, &rows)?;
         }
     }

@@ -24,7 +24,8 @@ pub(super) fn load(trial: &Trial<'_>) -> Result<(), DbError> {
         let Some(images) = images(trial, &log.table.name) else { continue };
         create_images(trial, log, &images)?;
         let (table, position) = (&log.table, log.table.scan.columns());
-        let rows = format!("live.{} WHERE ({position}) IN (SELECT {position} FROM {images})", table.sql());
+        let rows =
+            format!("live.{} WHERE ({position}) IN (SELECT {position} FROM {images})", table.sql());
         trial.add_rows(table, &rows)?;
     }
 
@@ -38,7 +39,8 @@ pub(super) fn load(trial: &Trial<'_>) -> Result<(), DbError> {
     }
     for number in 0..down.old.len() {
         let rows = down.names.work(&format!("rows{number}"));
-        let with_rows = combines_rows && db::has_table(trial.live, &rows)? && is_small(trial, &rows)?;
+        let with_rows =
+            combines_rows && db::has_table(trial.live, &rows)? && is_small(trial, &rows)?;
         trial.load_loss(number, with_rows)?;
     }
     Ok(())
@@ -59,10 +61,15 @@ fn create_images(trial: &Trial<'_>, log: &Log, name: &str) -> Result<(), DbError
 
     let (entries, present) = (trial.entries(log), format!("live.{} AS d", table.sql()));
     let terms = table.scan.terms.iter().zip(log.scan_columns());
-    let is_pair = db::quote::all(terms.map(|(term, at)| format!("d.{} = +l.n{at}{}", term.sql, term.collate)));
+    let is_pair = db::quote::all(
+        terms.map(|(term, at)| format!("d.{} = +l.n{at}{}", term.sql, term.collate)),
+    );
     let insert = |side: Side, without: u8| {
         let values = list(columns.iter().map(|(column, at)| match at {
-            Some(at) => format!("iif(coalesce(l.o{at}, l.n{at}) IS NULL, d.{column}, l.{})", side.column(*at)),
+            Some(at) => format!(
+                "iif(coalesce(l.o{at}, l.n{at}) IS NULL, d.{column}, l.{})",
+                side.column(*at)
+            ),
             None => format!("d.{column}"),
         }));
         format!(

@@ -108,10 +108,12 @@ impl IndexCheck {
     /// about a deletion that may have reached the rows which the file has removed.
     pub fn save_loaded_rows(&self, trial: &Trial<'_>) -> Result<(), DbError> {
         if db::has_table(trial.live, &trial.down.names.work(&format!("rows{}", self.table)))? {
-            let why = format!("it was deleted, so the search index {} may not fit", ident(&self.index));
+            let why =
+                format!("it was deleted, so the search index {} may not fit", ident(&self.index));
             for log in trial.down.new.iter().map(|new| &new.log) {
                 let key = key_text(log.key.iter().map(|at| format!("o{at}")));
-                let rows = format!("SELECT {key} AS key FROM {} WHERE op = {DELETE}", trial.entries(log));
+                let rows =
+                    format!("SELECT {key} AS key FROM {} WHERE op = {DELETE}", trial.entries(log));
                 trial.note(&log.table.name, Stop::Row, &why, &rows)?;
             }
         }
@@ -121,7 +123,8 @@ impl IndexCheck {
 
     pub fn run(&self, trial: &Trial<'_>) -> Result<(), DbError> {
         let pairing = &trial.down.old[self.table];
-        let restored = self.select(trial, &trial.restored(&pairing.table.name), &|name| ident(name));
+        let restored =
+            self.select(trial, &trial.restored(&pairing.table.name), &|name| ident(name));
         let changed = match self.select_present(trial, "live") {
             None => restored,
             Some(mut present) => {

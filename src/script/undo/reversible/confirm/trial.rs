@@ -6,24 +6,24 @@
 
 use rusqlite::Connection;
 
-use super::{Subject, WHAT, cause_of};
 use super::gate::Note;
 use super::marks::Marks;
 use super::written::Written;
+use super::{Subject, WHAT, cause_of};
 use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::migration::{Migration, MigrationError};
 use crate::migration::script::{Action, Ddl, ParsedSql};
+use crate::migration::{Migration, MigrationError};
 use crate::script::analyse::lookups::LookupIndexes;
 use crate::script::analyse::rehearse::{Step, copy_schema, statements};
 use crate::script::analyse::settings;
-use crate::script::undo::reversible::log::Log;
 use crate::script::undo::reversible::down::{Down, drop_all, rehearse_plainly};
 use crate::script::undo::reversible::follow::Stop;
 use crate::script::undo::reversible::intact::CarriedTable;
+use crate::script::undo::reversible::log::Log;
 use crate::script::undo::reversible::schema::{definitions, is_ordinary_table};
 use crate::script::undo::reversible::scratch::{Scratch, loaded_columns};
 use crate::script::undo::reversible::{is_same, migration, redefine};
@@ -130,7 +130,9 @@ impl<'t> Trial<'t> {
             self.subject.rollback.rebuilt.values().flatten().any(|heir| heir == table)
                 || steps().any(|step| step.changes(table))
         };
-        objects.retain(|one| !needs_all && (one.kind == "view" || is_ordinary_table(one) && !is_changed(&one.name)));
+        objects.retain(|one| {
+            !needs_all && (one.kind == "view" || is_ordinary_table(one) && !is_changed(&one.name))
+        });
         drop_all(conn, &objects)?;
 
         let left = definitions(conn)?.into_iter().filter(is_ordinary_table).map(|one| one.name);
@@ -146,7 +148,8 @@ impl<'t> Trial<'t> {
             _ => None,
         };
         let steps = || self.back.iter().chain(&self.up).flatten();
-        let is_read = |name: String| steps().any(|step| step.ddl().is_none() && step.sql.mentions(&[&name]));
+        let is_read =
+            |name: String| steps().any(|step| step.ddl().is_none() && step.sql.mentions(&[&name]));
         view(step).is_some() && !steps().filter_map(view).any(is_read)
     }
 
@@ -234,7 +237,8 @@ impl<'t> Trial<'t> {
         written: impl Iterator<Item = &'w Written<'w>>,
     ) -> Result<(), DbError> {
         let is_whole = extent != Extent::WrittenRows;
-        (self.extent, self.loaded) = (extent, if is_whole { self.used_tables()? } else { Vec::new() });
+        (self.extent, self.loaded) =
+            (extent, if is_whole { self.used_tables()? } else { Vec::new() });
         for name in &self.loaded {
             self.copy(&Table::read_to_index(self.live, name)?, "1")?;
         }
@@ -263,7 +267,13 @@ impl<'t> Trial<'t> {
         let tables = present.iter().filter(|table| {
             is_ordinary_table(table)
                 && (down.kept.after.contains(table)
-                    || self.subject.rollback.rebuilt.values().flatten().any(|heir| *heir == table.name)
+                    || self
+                        .subject
+                        .rollback
+                        .rebuilt
+                        .values()
+                        .flatten()
+                        .any(|heir| *heir == table.name)
                     || texts.iter().any(|sql| sql.mentions(&[&table.name])))
         });
         Ok(tables.map(|table| table.name.clone()).collect())
@@ -282,7 +292,9 @@ impl<'t> Trial<'t> {
             return Ok(());
         }
         let (name, columns) = (table.sql(), loaded_columns(table));
-        self.scratch.execute(&format!("INSERT OR IGNORE INTO main.{name} ({columns}) SELECT {columns} FROM {rows}"))
+        self.scratch.execute(&format!(
+            "INSERT OR IGNORE INTO main.{name} ({columns}) SELECT {columns} FROM {rows}"
+        ))
     }
 
     /// Drops the empty copy of a loss, so that its name refers to the table in `live`. Rows that
@@ -347,7 +359,8 @@ impl<'t> Trial<'t> {
 
     fn run(&self, steps: &Rehearsed) -> Result<()> {
         let conn = &self.scratch.conn;
-        let refuse = |cause: &String| MigrationError { at: self.down.id.to_owned(), problem: cause.clone() };
+        let refuse =
+            |cause: &String| MigrationError { at: self.down.id.to_owned(), problem: cause.clone() };
         for step in steps.as_ref().map_err(refuse)? {
             if self.is_needless(step)? {
                 continue;
@@ -364,7 +377,8 @@ impl<'t> Trial<'t> {
 
     fn has_object(&self, name: &str) -> Result<bool, DbError> {
         let conn = &self.scratch.conn;
-        Ok(Objects::of(conn).named(name).exists()? || Objects::temporary(conn).named(name).exists()?)
+        Ok(Objects::of(conn).named(name).exists()?
+            || Objects::temporary(conn).named(name).exists()?)
     }
 
     /// Whether `step` creates what nothing needs, or drops what only `live` has.

@@ -69,12 +69,14 @@ impl Value {
 struct Column {
     name: String,
     value: Value,
+    /// What further rows have, if a statement has computed them from this column.
+    added: Option<Value>,
     is_generated: bool,
 }
 
 impl Column {
     fn new(name: &str, value: Value) -> Self {
-        Self { name: name.to_ascii_lowercase(), value, is_generated: false }
+        Self { name: name.to_ascii_lowercase(), value, added: None, is_generated: false }
     }
 }
 
@@ -123,6 +125,16 @@ impl Relation {
         self.columns.iter_mut().find(|column| column.name.eq_ignore_ascii_case(name))
     }
 
+    /// The rows that were computed from the deleted ones may have taken their place.
+    fn delete_some(&mut self) {
+        self.rows = Rows::Other;
+        for column in &mut self.columns {
+            if let Some(added) = column.added.take() {
+                column.value.merge(&added);
+            }
+        }
+    }
+
     /// Follows the insertion of `result` into the columns `names`; into all if there are none.
     fn insert(&mut self, names: &[String], result: &Self, unknown: &Value) {
         let stored = self.columns.iter_mut().filter(|column| !column.is_generated);
@@ -138,7 +150,12 @@ impl Relation {
             match self.rows {
                 Rows::Empty => column.value = value,
                 // Further rows do not change what the existing ones mean.
-                Rows::Same | Rows::Extended if matches!(column.value, Value::Copy(_)) => {}
+                Rows::Same | Rows::Extended if matches!(column.value, Value::Copy(_)) => {
+                    if value != column.value && value.sources().is_superset(&column.value.sources())
+                    {
+                        column.added = Some(value);
+                    }
+                }
                 _ => column.value.merge(&value),
             }
         }
@@ -256,7 +273,7 @@ impl Flow {
             Body::Update { sets, filter, .. } => {
                 table = self.update(&table, sql, sets, filter.condition.as_deref());
             }
-            Body::Delete(_) if sql.has_clause("where limit") => table.rows = Rows::Other,
+            Body::Delete(_) if sql.has_clause("where limit") => table.delete_some(),
             Body::Delete(_) => table.rows = Rows::Empty,
             Body::Insert { columns, select, .. } => {
                 self.combines_rows |= table.rows != Rows::Empty;
@@ -264,6 +281,9 @@ impl Flow {
             }
             Body::Values if table.rows == Rows::Same => table.rows = Rows::Extended,
             Body::Values => {}
+        }
+        if sql.has_phrase("do update") {
+            self.upsert(&mut table, sql);
         }
         self.tables.insert(clauses.table.to_ascii_lowercase(), table);
     }
@@ -310,12 +330,28 @@ impl Flow {
         let items = tokens.items(tokens.inside(0));
         let names: Vec<String> = items.iter().map(|item| tokens.name(item.start)).collect();
         table.insert(&names, &result, &unknown);
+    }
 
-        let tokens = sql.tokens();
-        let upsert = tokens.find(tokens.all(), "set").unwrap_or(tokens.all().end);
-        for at in tokens.outer(upsert..tokens.all().end).filter(|at| tokens.is(at + 1, "=")) {
-            if let Some(column) = table.column_mut(&tokens.name(at)) {
-                column.value = column.value.combine(&unknown);
+    /// Follows `DO UPDATE SET`. A row of `VALUES` that only replaces a cell converts nothing.
+    fn upsert(&self, table: &mut Relation, sql: &ParsedSql) {
+        let (tokens, unknown) = (sql.tokens(), self.computed(sql, sql));
+        let end = tokens.all().end;
+        for set in tokens.outer(tokens.all()).filter(|at| tokens.is(*at, "set")) {
+            for item in
+                tokens.items(set + 1..tokens.find(set..end, "where on returning").unwrap_or(end))
+            {
+                let sign = tokens.find(item.clone(), "=").unwrap_or(item.start);
+                let reads_row = (sign..item.end).any(|at| {
+                    table.value(&tokens.name(at)).is_some() && !tokens.is(at - 2, "excluded")
+                });
+                if !reads_row && matches!(sql.clauses().body, Body::Values) {
+                    continue;
+                }
+                for at in item.start..sign {
+                    if let Some(column) = table.column_mut(&tokens.name(at)) {
+                        column.value = column.value.combine(&unknown);
+                    }
+                }
             }
         }
     }

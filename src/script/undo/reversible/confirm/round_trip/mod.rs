@@ -1,12 +1,13 @@
 //! Checks that the file, run again on the restored rows, gives each cell that the application has
 //! written. A cell that neither file sets is simply compared with the restored one.
-//! [`verdict`] decides about the cells that differ.
+//! [`verdict`] decides about the cells that differ, and [`gaps`] about what that would miss.
 
+mod gaps;
 mod verdict;
 
+use super::image;
 use super::trial::Trial;
 use super::written::Written;
-use super::{image, recent};
 use crate::db::quote::{all, chain, ident, list};
 use crate::db::{self, DbError};
 use crate::job::error::Result;
@@ -160,14 +161,17 @@ impl<'r> RoundTrip<'r> {
 
     /// Compares the written rows with the restored ones. Returns whether the file must run.
     fn compare_restored(&self, trial: &Trial<'_>) -> Result<bool, DbError> {
+        self.note_null_keys(trial)?;
+        self.mark_dependent_numbers(trial)?;
         let Some(keyed) = &self.keyed else {
             self.note_duplicates(trial)?;
             if let Some((_, pairing)) = self.down.predecessor(self.new) {
                 let carried = self.columns.iter().filter(|(_, meaning)| meaning.is_carried());
                 let names = carried
                     .filter_map(|(at, meaning)| Some((*at, &pairing.columns[meaning.former?.1])));
-                let rows = self.rows_missing_in(&pairing.table, &names.collect::<Vec<_>>());
-                self.note_removed(trial, &rows)?;
+                let names: Vec<_> = names.collect();
+                self.note_removed(trial, &self.rows_missing_in(&pairing.table, &names))?;
+                self.note_merged(trial, pairing, &names)?;
             }
             let is_open = format!("w.is_deleted OR {}", self.has_converted_write());
             return Ok(self.may_need_file() && trial.has(&self.rows(&[], &is_open))?);
@@ -200,11 +204,16 @@ impl<'r> RoundTrip<'r> {
         let key = list(keyed.key.iter().map(|at| format!("v{at}")));
         let of_rows = list(keyed.pairing.key().iter().map(|at| format!("a{at}")));
         let of_cells = list((0..keyed.key.len()).map(|n| format!("k{n}")));
-        let [rows, cells] = ["rows", "cells"].map(|what| self.down.names.work(&format!("{what}{}", keyed.number)));
+        let [rows, cells] =
+            ["rows", "cells"].map(|what| self.down.names.work(&format!("{what}{}", keyed.number)));
         let name = &self.written.name;
-        let forget = |condition: String| trial.scratch.execute(&format!("DELETE FROM {name} WHERE {condition}"));
+        let forget = |condition: String| {
+            trial.scratch.execute(&format!("DELETE FROM {name} WHERE {condition}"))
+        };
 
-        forget(format!("is_deleted AND ({key}) IN (SELECT {key} FROM {name} WHERE NOT is_deleted)"))?;
+        forget(format!(
+            "is_deleted AND ({key}) IN (SELECT {key} FROM {name} WHERE NOT is_deleted)"
+        ))?;
         if db::has_table(trial.live, &rows)? {
             // That table is empty if the trial has not restored those rows.
             forget(format!("is_deleted AND ({key}) IN (SELECT {of_rows} FROM {rows})"))?;
@@ -291,10 +300,7 @@ impl<'r> RoundTrip<'r> {
             let why = "it was deleted since, and the rollback restores it";
             self.note(trial, Stop::Row, why, &returned)?;
 
-            let is_gone = format!("r.id AND t.id IS NULL AND {}", self.has_converted_write());
-            let why = "its conversion is not checked, because the file would delete it";
-            let stop = if recent::may_lack_rows(trial)? { Stop::Row } else { Stop::Dropped };
-            self.note(trial, stop, why, &self.rows(&["r", "t"], &is_gone))?;
+            self.note_deleted_again(trial)?;
 
             let differs = any(self.converted().map(|(at, _)| Self::differs(*at)));
             return trial.has(&self.rows(&["t"], &differs));

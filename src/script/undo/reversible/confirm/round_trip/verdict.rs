@@ -65,7 +65,12 @@ impl RoundTrip<'_> {
         self.capture(trial, "t2")?;
 
         for (at, meaning) in self.converted() {
-            let passes = is_caused_by_file(pairing, *at, meaning);
+            // A value to which the file maps others is in the new form, so it must come out again.
+            let mapped = self.down.mapped_literals(&meaning.name.1).join(", ");
+            let passes = format!(
+                "{} AND NOT (typeof(w.v{at}) = 'text' AND w.v{at} IN ({mapped}))",
+                is_caused_by_file(pairing, *at, meaning)
+            );
             let fails = format!("{} AND NOT ({passes})", Self::differs(*at));
             let is_listed =
                 format!("{} AND {}", is_stable(*at), self.is_replaced_on_purpose(*at, meaning));
