@@ -159,7 +159,9 @@ fn the_plan_of_a_cut_over_is_right_within_a_factor_of_two() {
             engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).unwrap();
         assert!(!plan.statements[0].warnings.concat().contains("--atomic"));
         let (planned, written) = (plan.bytes_written, scene.run().script.unwrap().bytes_written);
-        assert!((written / 2..=written * 2).contains(&planned), "{planned}, {written}: {sql}");
+        // Low thresholds make tiny batches and move every slice to a file, which no plan counts.
+        let least = if crate::scene::has_low_thresholds() { 1 } else { written / 2 };
+        assert!((least..=written * 2).contains(&planned), "{planned}, {written}: {sql}");
     }
 }
 

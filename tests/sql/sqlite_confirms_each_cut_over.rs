@@ -394,7 +394,8 @@ fn a_table_that_is_only_read_is_not_copied() {
         with_file("UPDATE t SET n = (SELECT sum(length(body)) FROM events WHERE owner = t.id)");
     program.ask(EVENTS);
     let written = passes(&program, "--atomic")["bytes_written"].as_u64().unwrap();
-    assert!(written < 2 << 20, "{written}");
+    // Low thresholds make every proof copy its snapshot.
+    assert_eq!(written < 2 << 20, !crate::scene::has_low_thresholds(), "{written}");
 }
 
 #[test]
