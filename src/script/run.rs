@@ -79,6 +79,10 @@ impl Runner<'_, '_> {
         btree::finish_drops(self.job)?;
         if choice.is_in_turn {
             self.run_in_place(&steps)?;
+        } else if let Some(survey) = way::optional_cut_over(self, &steps, &choice) {
+            if !way::try_cut_over(self, &steps, survey)? {
+                self.run_in_place(&steps)?;
+            }
         } else {
             way::run_at_one_moment(self, &steps, choice)?;
         }

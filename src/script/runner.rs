@@ -28,6 +28,8 @@ pub(super) struct Runner<'r, 'a> {
     pub rows_written: u64,
     /// How the rows of the current statement are written.
     pub route: Route,
+    /// Whether the file runs in place if its cut-over gives up.
+    pub has_fallback: bool,
     place: Cell<Option<counters::Place>>,
 }
 
@@ -58,6 +60,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             marks: Vec::new(),
             rows_written: 0,
             route: Route::Local,
+            has_fallback: false,
             place: Cell::new(None),
         })
     }

@@ -425,6 +425,46 @@ fn has_run_locked(steps: &[Step]) -> bool {
     steps.iter().all(|step| step.batched().is_none() && step.trial.is_none() && !step.attaches())
 }
 
+/// The survey of a cut-over that [`avoiding_cascades`] has chosen, in this run or an earlier one:
+/// a statement has decided it, although each could run in place.
+pub(super) fn optional_cut_over<'c>(
+    runner: &Runner<'_, '_>,
+    steps: &[Step],
+    choice: &'c Choice,
+) -> Option<&'c Survey> {
+    choice.survey.as_ref().filter(|_| {
+        choice.way == Way::CutOver
+            && runner.ledger.done.is_empty()
+            && runner.ledger.way.as_ref().is_some_and(|recorded| recorded.line.is_some())
+            && !runner.job.options.sql.is_atomic()
+            && !runner.ledger.needs_way_back()
+            && runner.job.migration.roster().is_none()
+            && (0..steps.len()).all(|at| why_not_in_place(&steps[at], &steps[..at]).is_none())
+    })
+}
+
+/// Runs such a cut-over. Returns false if the file must run in place after all, as when the
+/// application keeps writing parents, whose children are each time computed again.
+pub(super) fn try_cut_over(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    survey: &Survey,
+) -> Result<bool> {
+    let rows_written = runner.rows_written;
+    runner.has_fallback = true;
+    if matches!(cutover::run(runner, steps, survey, None)?, Outcome::Switched) {
+        return locked::afterwards::run(runner, steps).map(|()| true);
+    }
+
+    let choice = Choice::new(Way::InPlace, None, "its cut-over could not catch up");
+    runner.job.monitor.warn(&format!(
+        "the file runs in place, because {}; a row then shares its transaction with its cascades",
+        choice.reason
+    ));
+    (runner.rows_written, runner.ledger.way) = (rows_written, Some(choice.recorded()));
+    Ok(false)
+}
+
 /// Runs `steps` so that they take effect at one moment, in the way of `choice`.
 pub(super) fn run_at_one_moment(
     runner: &mut Runner<'_, '_>,

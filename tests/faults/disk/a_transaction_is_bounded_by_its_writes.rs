@@ -1,6 +1,11 @@
 //! Few rows can write much: large ones after small ones, and those with cascades or triggers.
 
+use std::sync::Arc;
+
+use dotfill::{Migration, Options};
+
 use crate::common::tool::Folder;
+use crate::common::watch::AfterCommit;
 
 #[test]
 fn large_rows_after_small_ones_keep_the_wal_small() {
@@ -62,6 +67,26 @@ fn a_cascade_above_the_limit_is_cut_over_and_rolled_back() {
     assert_eq!(plan["way"], "in place");
 
     folder.shell("dotfill run m.sql --db t.db --json").expect(0).prints(r#""way":"cut-over""#);
+    assert_eq!(folder.number("SELECT count(*) FROM child"), 0);
+    folder.shell("dotfill rollback m.sql --db t.db").expect(0);
+    assert_eq!(folder.number("SELECT count(*) FROM child JOIN t ON id = parent"), 22500);
+}
+
+#[test]
+fn a_cascade_runs_in_place_if_its_cut_over_cannot_catch_up() {
+    let folder = with_children();
+    folder.write("m.sql", "DELETE FROM t WHERE id = 7");
+    let conn = folder.conn();
+    let application = AfterCommit::new(move |_| {
+        let sql = "UPDATE t SET a = a + 1 WHERE id = 7
+            AND (SELECT state ->> '$.way.way' FROM _dotfill_scripts) = 'cut-over'";
+        // The first commits come before that table exists.
+        let _ = conn.execute(sql, []);
+    });
+    let migration = Migration::load(&folder.path("m.sql")).unwrap();
+    dotfill::run(folder.path("t.db"), &migration, &Options::new().monitor(Arc::new(application)))
+        .unwrap();
+    folder.shell("dotfill run m.sql --db t.db --json").expect(0).prints("could not catch up");
     assert_eq!(folder.number("SELECT count(*) FROM child"), 0);
     folder.shell("dotfill rollback m.sql --db t.db").expect(0);
     assert_eq!(folder.number("SELECT count(*) FROM child JOIN t ON id = parent"), 22500);

@@ -12,6 +12,8 @@ use crate::script::runner::Runner;
 /// How often all rows are computed again, and how often the switch is tried, before the cut-over gives up.
 const WHOLE_ROUNDS_MAX: u32 = 3;
 const SWITCHES_MAX: u32 = 100;
+/// The rounds without a gain after which a file that can also run in place gives up.
+const VAIN_ROUNDS_MAX: u32 = 8;
 /// The backlog below which the switch is tried.
 const NEARLY_THERE: u64 = 32;
 /// For how long the backlog must grow before that is reported.
@@ -26,11 +28,15 @@ pub(crate) fn converge(
     catch_up: &mut CatchUp<'_>,
     mut attempt: impl FnMut(&mut Runner<'_, '_>, &mut CatchUp<'_>) -> Result<bool>,
 ) -> Result<bool> {
-    let (mut whole_rounds, mut attempts) = (0, 0);
+    let (mut whole_rounds, mut attempts, mut vain_rounds) = (0, 0, 0);
     let (mut least, mut last_gain) = (u64::MAX, Instant::now());
-    while whole_rounds <= WHOLE_ROUNDS_MAX && attempts < SWITCHES_MAX {
+    while whole_rounds <= WHOLE_ROUNDS_MAX
+        && attempts < SWITCHES_MAX
+        && vain_rounds < VAIN_ROUNDS_MAX
+    {
         let round = catch_up.round(runner)?;
         whole_rounds += u32::from(round.was_whole);
+        vain_rounds += u32::from(runner.has_fallback && round.backlog >= least);
         if round.backlog < least || round.backlog <= LAST_IMAGES {
             (least, last_gain) = (round.backlog, Instant::now());
         }
