@@ -7,6 +7,7 @@ over 1.3 times as long, or if the writer waits for over 100 ms.
 import argparse
 import contextlib
 import sqlite3
+import statistics
 import sys
 import time
 
@@ -41,18 +42,23 @@ def longest_wait(scene, db):
     return longest
 
 
-def measure(scene, rows, writer_rows):
+def time_of(scene, loop, db):
+    scene.copy("first.db", db)
+    scene.deploy(loop)
+    return timed(scene, db)
+
+
+def measure(scene, rows, writer_rows, rounds):
     scene.rows("PRAGMA journal_mode = WAL")
     scene.rows(FILL.replace(str(ROWS), str(rows - ROWS)))
     scene.make_twin()
+    scene.copy("online.db", "first.db")
     scene.copy("online.db", "busy.db")
     scene.rows(f"DELETE FROM item WHERE id > {writer_rows}", "busy.db")
 
     start = timed(scene, "alone.db")
-    scene.deploy(scene.LOOP)
-    plain = timed(scene, "alone.db") - start
-    scene.deploy(scene.EACH)
-    batched = timed(scene, "online.db") - start
+    times = [(time_of(scene, scene.LOOP, "alone.db"), time_of(scene, scene.EACH, "online.db")) for _ in range(rounds)]
+    plain, batched = (statistics.median(pair[side] for pair in times) - start for side in (0, 1))
     scene.assertTrue(scene.dump("online.db") == scene.dump("alone.db"), "the two loops have different results")
     return plain, batched, longest_wait(scene, "busy.db")
 
@@ -62,6 +68,7 @@ def main():
     parser.add_argument("--only", choices=SCENES, action="append")
     parser.add_argument("--rows", type=int, default=100_000, help=f"more than {ROWS}")
     parser.add_argument("--writer-rows", type=int, default=10_000, help="the rows of the run beside a writer")
+    parser.add_argument("--rounds", type=int, default=1, help="alternates the two loops, and takes the medians")
     given, is_missed = parser.parse_args(), False
 
     print("| framework | plain loop | `each` | ratio | longest wait |\n|---|--:|--:|--:|--:|", flush=True)
@@ -69,7 +76,7 @@ def main():
         scene = SCENES[name]()
         try:
             scene.setUp()
-            plain, batched, wait = measure(scene, given.rows, given.writer_rows)
+            plain, batched, wait = measure(scene, given.rows, given.writer_rows, given.rounds)
         finally:
             scene.doCleanups()
         print(f"| {name} | {plain:.1f} s | {batched:.1f} s | {batched / plain:.2f} | {wait * 1e3:.0f} ms |", flush=True)

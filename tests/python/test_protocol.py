@@ -170,3 +170,19 @@ class Protocol(Scene):
             answer = self.ask("each", table="t", sql=sql, recorded_if="SELECT 1 WHERE 0")
             self.assertEqual(answer["answer"], expected, sql)
             self.ask("abandon")
+
+    def test_batches_shrink_for_a_slow_function_and_not_for_a_slow_query(self):
+        self.db.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t SELECT NULL FROM goods, goods")
+        self.hello(2)
+        for query_microseconds, rows in ((100, 1), (49_000, 2)):
+            self.begin("loop")
+            batch = self.ask("each", table="t", recorded_if="SELECT 1 WHERE 0")
+            times = {"microseconds": 50_000, "query_microseconds": query_microseconds}
+            for expected in (1, rows):
+                self.db.executescript(";".join(["BEGIN IMMEDIATE", *batch["before"]]))
+                [(count,)] = self.db.execute(f"SELECT count(*) FROM t WHERE {batch['condition']}")
+                [(report,)] = self.db.execute(batch["report"])
+                self.db.execute("ROLLBACK")
+                self.assertEqual(count, expected)
+                batch = self.ask("next", rows=count, report=report, **times)
+            self.ask("abandon")

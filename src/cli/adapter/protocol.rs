@@ -119,6 +119,9 @@ pub(super) struct Visited {
     pub rows: u32,
     /// How long it has held the write lock.
     pub microseconds: u64,
+    /// How much of that the query has taken.
+    #[serde(default)]
+    pub query_microseconds: u64,
     /// The value of [`Batch::report`].
     pub report: String,
 }

@@ -31,7 +31,7 @@ async function each(query, visit, { repeatable = false } = {}) {
   Object.assign(attempt, { isOnline: false, held: [], limit: undefined, loop: "running", shapes: new Set() });
   attempt.session.hasLooped = true;
   const restricted = restrict(query, answer.condition);
-  const next = async () => attempt.ask("next", await runBatch(attempt, answer, () => visitAll(restricted.clone(), visit)));
+  const next = async () => attempt.ask("next", await runBatch(attempt, answer, restricted.clone(), visit));
 
   // A power cut loses a batch together with its cursor, so only the last has to wait for the disk.
   const [{ synchronous }] = await attempt.transaction.rows("PRAGMA synchronous");
@@ -50,34 +50,34 @@ async function each(query, visit, { repeatable = false } = {}) {
 /**
  * @param {any} query
  * @param {Visit} visit
- * @returns {Promise<number>}
  */
 async function visitAll(query, visit) {
-  const rows = await query;
-  for (const row of rows) await visit(row);
-  return rows.length;
+  for (const row of await query) await visit(row);
 }
 
 /**
  * @param {import("./knex-attempt.cjs").Attempt} attempt
  * @param {{ before: string[], count: string, report: string, after: string[], is_last: boolean }} batch
- * @param {() => Promise<number>} visitRows
+ * @param {any} query
+ * @param {Visit} visit
  */
-async function runBatch(attempt, batch, visitRows) {
+async function runBatch(attempt, batch, query, visit) {
   const { transaction } = attempt;
   try {
     await (batch.is_last ? attempt.begin() : transaction.rows("BEGIN IMMEDIATE"));
     const began = performance.now();
     for (const sql of batch.before) await transaction.rows(sql);
-    const rows = await visitRows();
+    const rows = await query;
+    const queried = Math.round((performance.now() - began) * 1000);
+    await visitAll(rows, visit);
     await attempt.last;
     if (attempt.failure) throw attempt.failure;
 
-    await transaction.rows(batch.count, [rows]);
+    await transaction.rows(batch.count, [rows.length]);
     const [{ report }] = await transaction.rows(batch.report);
     const microseconds = Math.round((performance.now() - began) * 1000);
     for (const sql of batch.is_last ? batch.after : [...batch.after, "COMMIT"]) await transaction.rows(sql);
-    return { rows, report, microseconds };
+    return { rows: rows.length, report, microseconds, query_microseconds: queried };
   } catch (error) {
     attempt.failure ??= error;
     transaction.isOpen = false;

@@ -25,6 +25,7 @@ const HOLD_MAX: Duration = Duration::from_millis(25);
 /// The largest batch while the query has returned too few rows to measure the function.
 const ROWS_UNMEASURED_MAX: u64 = 256;
 const ROWS_TO_MEASURE: u32 = 8;
+const SLOW_QUERY_US: u64 = 5000;
 /// How often the job commits a transaction of its own, from which `status` computes the rate.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -37,6 +38,7 @@ pub(super) struct Pacing {
     /// The job's smallest batch is too large for a slow function, so a loop begins with one row.
     rows_next: u64,
     rows_max: u64,
+    floor: Floor,
     rows_passed: u64,
     rows_total: u64,
     /// That of the last batch, unless the job has committed since.
@@ -53,6 +55,7 @@ impl Pacing {
             has_seen_writer: false,
             rows_next: 1,
             rows_max: ROWS_UNMEASURED_MAX,
+            floor: Floor::default(),
             rows_passed: change.counters.rows_passed,
             rows_total: change.rows_total,
             data_version: None,
@@ -69,7 +72,8 @@ impl Pacing {
             job.session.transact_again(|_| Ok(()))?;
             self.sampled = Instant::now();
         }
-        let rows = job.turn()?.min(self.rows_next).min(self.rows_max);
+        let paced = job.turn()?.min(self.rows_max);
+        let rows = paced.max(self.floor.rows.min(job.pace.budget().rows)).min(self.rows_next);
         self.rows_next = rows * 2;
         // After a commit of the job, the framework's connection cannot tell whether others wrote too.
         self.data_version.take_if(|_| job.conn().total_changes() != own_changes);
@@ -88,6 +92,7 @@ impl Pacing {
         } else {
             self.rows_max = self.rows_max.max(fitting);
         }
+        self.floor.learn(visited);
 
         let fence = job.session.fence()?;
         if fence == Fence::Replaced {
@@ -108,6 +113,31 @@ impl Pacing {
             job.pace.end_after_stage(self.rows_passed, self.rows_total);
         }
         Ok(())
+    }
+}
+
+/// The smallest batch for a query that is slow even for one row, as one that scans another table is.
+/// Smaller batches would only repeat it more often, so the function gets as much time as the query.
+#[derive(Default)]
+struct Floor {
+    rows: u64,
+    shortest_query_us: Option<u64>,
+}
+
+impl Floor {
+    fn learn(&mut self, visited: &Visited) {
+        if visited.rows > 0 {
+            let query_us = visited.query_microseconds;
+            let shortest_us = self.shortest_query_us.map_or(query_us, |us| us.min(query_us));
+            self.shortest_query_us = Some(shortest_us);
+            // Up to twice the shortest time counts as noise, and the rest as fetching rows.
+            let rest_us = visited
+                .microseconds
+                .saturating_sub(query_us.min(shortest_us.saturating_mul(2)))
+                .max(1);
+            let rows = shortest_us.saturating_mul(visited.rows.into()) / rest_us;
+            self.rows = if shortest_us < SLOW_QUERY_US { 0 } else { rows };
+        }
     }
 }
 

@@ -5,26 +5,29 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ._adapter import query, text
 from ._attempt import Attempt
 from ._direct import Direct
 from ._results import Error
 
+if TYPE_CHECKING:
+    #: Returns the rows that meet a condition, which may be empty.
+    Fetch = Callable[[str], Sequence[Any]]
+    #: Calls the user's function with each of them.
+    Visit = Callable[[Sequence[Any]], None]
+
 
 def run_loop(
-    attempt: Attempt,
-    visit: Callable[[str | None], int],
-    request: Mapping[str, object],
-    settings: Sequence[str] = (),
+    attempt: Attempt, fetch: Fetch, visit: Visit, request: Mapping[str, object], settings: Sequence[str] = ()
 ) -> None:
-    """`visit` calls the function for the rows that meet a condition, and counts them. `settings` precede batches."""
+    """`settings` precede the batches."""
     facts = {"recorded_if": attempt.recorded_if, "connection": attempt.describe(), "caches_statements": True}
     answer = attempt.ask("each", **facts, **request)
     if answer["answer"] == "direct":
         attempt.continue_directly(answer)
-        visit(None)
+        visit(fetch(""))
         return
 
     attempt.stop_offering()
@@ -39,26 +42,28 @@ def run_loop(
     query(attempt.connection, f"PRAGMA synchronous = {min(synchronous, 1)}")
     try:
         while not answer["is_last"]:
-            answer = attempt.ask("next", **run_batch(attempt, answer, visit))
+            answer = attempt.ask("next", **run_batch(attempt, answer, fetch, visit))
     finally:
         query(attempt.connection, f"PRAGMA synchronous = {synchronous}")
-    answer = attempt.ask("next", **run_batch(attempt, answer, visit))
+    answer = attempt.ask("next", **run_batch(attempt, answer, fetch, visit))
 
     attempt.is_looping, attempt.direct = False, Direct(attempt.connection, attempt.driver)
     attempt.direct.set_limit(answer["limit"])
 
 
-def run_batch(attempt: Attempt, batch: Mapping[str, Any], visit: Callable[[str | None], int]) -> dict[str, object]:
+def run_batch(attempt: Attempt, batch: Mapping[str, Any], fetch: Fetch, visit: Visit) -> dict[str, object]:
     connection = attempt.connection
     try:
         query(connection, "BEGIN IMMEDIATE")
         began = time.monotonic()
         for sql in batch["before"]:
             query(connection, sql)
-        rows = visit(batch["condition"])
+        rows = fetch(batch["condition"])
+        queried = int((time.monotonic() - began) * 1e6)
+        visit(rows)
         attempt.check_batch_is_open()
 
-        query(connection, batch["count"], [rows])
+        query(connection, batch["count"], [len(rows)])
         report = text(query(connection, batch["report"])[0][0])
         microseconds = int((time.monotonic() - began) * 1e6)
         for sql in batch["after"] + ([] if batch["is_last"] else ["COMMIT"]):
@@ -70,4 +75,4 @@ def run_batch(attempt: Attempt, batch: Mapping[str, Any], visit: Callable[[str |
         with contextlib.suppress(Error):
             attempt.session.abandon()
         raise
-    return {"rows": rows, "report": report, "microseconds": microseconds}
+    return {"rows": len(rows), "report": report, "microseconds": microseconds, "query_microseconds": queried}

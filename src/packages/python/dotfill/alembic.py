@@ -13,7 +13,7 @@ import contextlib
 import functools
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from typing import Any
 
@@ -61,19 +61,17 @@ def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = Fa
     """
     orm, attempt = getattr(query, "session", None), current_attempt.get()
 
-    def visit(condition: str | None) -> int:
+    def fetch(condition: str) -> Any:
         batch = restrict(query, condition) if condition else query
-        rows = (batch if orm else op.get_bind().execute(batch)).all()
+        return (batch if orm else op.get_bind().execute(batch)).all()
+
+    def visit(rows: Sequence[Any]) -> None:
         for row in rows:
             function(row)
-        if condition:
-            flush_sessions(orm)
-        elif orm:
-            orm.flush()
-        return len(rows)
+        flush_sessions(orm)
 
     if attempt is None or attempt.is_looping:
-        visit(None)
+        visit(fetch(""))
         return
     select = query.statement if orm else query
     if not hasattr(select, "get_final_froms") or not select.get_final_froms():
@@ -88,7 +86,7 @@ def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = Fa
     name = getattr(source, "name", None)
     alias = name.apply_map(compiled.anon_map) if name and hasattr(name, "apply_map") else name
     flush_sessions(orm)
-    run_loop(attempt, visit, {"table": table, "alias": alias, "sql": str(compiled), "repeatable": repeatable})
+    run_loop(attempt, fetch, visit, {"table": table, "alias": alias, "sql": str(compiled), "repeatable": repeatable})
 
 
 def restrict(query: Any, condition: str) -> Any:
@@ -100,9 +98,10 @@ def restrict(query: Any, condition: str) -> Any:
 
 def flush_sessions(own: Any) -> None:
     """Writes the changed objects of Alembic's connection with their batch, and has the next batch read them again."""
+    bind = op.get_bind() if current_attempt.get() else None
     sessions = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", {})
     for orm in list(sessions.values()):
-        if orm is own or orm.bind is op.get_bind():
+        if orm is own or bind and orm.bind is bind:
             orm.flush()
             orm.expire_all()
 

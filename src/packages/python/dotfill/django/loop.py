@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet
@@ -22,15 +22,16 @@ def each(queryset: Any, function: Callable[[Any], object], *, repeatable: bool =
     """
     queryset = queryset.all()
 
-    def visit(condition: str | None) -> int:
-        objects = list(queryset.extra(where=[condition.replace("%", "%%")]) if condition else queryset)
+    def fetch(condition: str) -> list[Any]:
+        return list(queryset.extra(where=[condition.replace("%", "%%")]) if condition else queryset)
+
+    def visit(objects: Sequence[Any]) -> None:
         for instance in objects:
             function(instance)
-        return len(objects)
 
     migration = getattr(connections[queryset.db], "dotfill_migration", None)
     if migration is None or migration.attempt.is_looping:
-        visit(None)
+        visit(fetch(""))
         return
     try:
         sql = with_question_marks(queryset.query.chain().get_compiler(queryset.db).as_sql()[0])
@@ -47,4 +48,4 @@ def each(queryset: Any, function: Callable[[Any], object], *, repeatable: bool =
     }
     with migration.looping(), migration.connection.wrap_database_errors:
         # Django's check at the end of a migration could not undo the batches.
-        run_loop(migration.attempt, visit, request, settings=["PRAGMA foreign_keys = ON"])
+        run_loop(migration.attempt, fetch, visit, request, settings=["PRAGMA foreign_keys = ON"])

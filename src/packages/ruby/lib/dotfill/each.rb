@@ -85,14 +85,16 @@ module Dotfill
       @attempt.run("BEGIN IMMEDIATE")
       began = now
       batch["before"].each { |sql| @attempt.run(sql) }
-      records = @connection.uncached { @relation.where(batch["condition"]).to_a.each(&@block) }
+      records = @connection.uncached { @relation.where(batch["condition"]).to_a }
+      queried = now - began
+      @connection.uncached { records.each(&@block) }
       raise @attempt.failure if @attempt.failure
 
       @attempt.run(batch["count"], [records.size])
       report = @attempt.run(batch["report"]).first.first
       microseconds = now - began
       [*batch["after"], *("COMMIT" unless batch["is_last"])].each { |sql| @attempt.run(sql) }
-      result = { rows: records.size, report: report, microseconds: microseconds }
+      result = { rows: records.size, report: report, microseconds: microseconds, query_microseconds: queried }
     rescue StandardError => e
       raise @attempt.failure = e
     ensure
