@@ -595,3 +595,15 @@ fn a_number_is_checked_when_its_unit_is_written() {
         .down("UPDATE users SET score = score / iif(note = 'yen', 1, 4)")
         .goes_back();
 }
+
+#[test]
+fn a_reference_to_a_parent_that_has_absorbed_its_duplicates_is_not_converted() {
+    let merge = "UPDATE posts SET user = (SELECT min(b.id) FROM users a JOIN users b USING (name) WHERE a.id = user);";
+    let written = |up: &str| {
+        Trip::new("UPDATE users SET name = 'twin' WHERE id < 4", up)
+            .down("")
+            .both("INSERT INTO posts VALUES (500, 1, '')")
+    };
+    written(&format!("{merge} DELETE FROM users WHERE id IN (2, 3)")).goes_back();
+    written(merge).stops("has converted");
+}

@@ -103,6 +103,18 @@ impl Reference {
         self.columns.iter().any(|(own, _)| *own == column)
     }
 
+    /// Whether the file has deleted some parents, and has left the others as they were. A reference
+    /// to one of those means the same in both versions, even if the file has redirected others to it.
+    pub fn has_merged_parents(&self, down: &Down<'_>, losses: &[Loss]) -> bool {
+        let (parent, loss) = (&down.old[self.parent], &losses[self.parent]);
+        let is_carried = |at: usize| parent.carried_in_heir(down, &parent.columns[at]).is_some();
+        !self.is_unenforced
+            && loss.uses_result()
+            && loss.destroyed > 0
+            && loss.converted.is_empty()
+            && self.columns.iter().all(|(_, theirs)| is_carried(*theirs))
+    }
+
     /// The tables of the child's loss that have this reference, each with the condition that a row of it counts.
     fn holders<'l>(&self, loss: &'l Loss) -> Vec<(&'l String, &'static str)> {
         let is_lost = self.columns.iter().all(|(own, _)| loss.columns.contains(own));

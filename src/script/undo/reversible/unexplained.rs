@@ -86,8 +86,17 @@ impl Follower<'_> {
             return None;
         }
 
-        // Only the rows show what a trigger, an affinity or a cascade has changed.
         let refers = |key: &Reference| key.child == table && key.has_column(old);
+        let is_redirected =
+            |key: &Reference| refers(key) && key.has_merged_parents(self.down, self.losses);
+        if matches!(meaning.value, Value::Computed(_))
+            && self.down.file.is_some()
+            && self.references.iter().any(is_redirected)
+        {
+            return None;
+        }
+
+        // Only the rows show what a trigger, an affinity or a cascade has changed.
         let has_changed = self.losses[table].converted.contains(&old)
             && (self.down.file.is_none()
                 || meaning.is_copied_up()

@@ -162,6 +162,12 @@ impl<'c> Checker<'c> {
             }
             self.due = Due::GivingUp;
             self.note_unchecked(runner.job.conn(), WAL_IS_FULL)?;
+            if self.marks.total() == 0 {
+                let table = self.subject.down.old.first().map(|pairing| &pairing.table.name);
+                let values = (table, Stop::Row as u8, WAL_IS_FULL);
+                self.notes =
+                    runner.job.conn().all(WHAT, "SELECT ?, 'any', ?, ?", values, db::cells)?;
+            }
             self.store_notes(runner)
         })?;
         self.check_stops(runner.job.conn())
