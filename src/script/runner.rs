@@ -2,6 +2,7 @@
 
 mod counters;
 pub(crate) mod reading;
+pub(crate) mod wal_limit;
 
 use std::cell::Cell;
 

@@ -43,7 +43,6 @@ mod verify;
 pub(crate) use analyse::refills::has_refills;
 pub(crate) use analyse::survey::Survey;
 pub(crate) use clean_up::{discard, forget, tidy};
-pub(crate) use related::RelatedRows;
 pub(crate) use run::{Outcome, run};
 pub(crate) use shortcut::Shortcuts;
 pub(crate) use state::{Scope, Stage, State};
@@ -54,4 +53,3 @@ pub(super) use undo::{
     INSERTED, Moved, check_rowids, check_rows_are_known, complete_log_at_once, list_inserted,
     rollback_obstacle,
 };
-pub(crate) use verify::supervisor::{SNAPSHOTS_MAX, WalLimit};

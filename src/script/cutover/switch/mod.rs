@@ -14,7 +14,6 @@ use super::analyse::file::PlannedFile;
 use super::catch_up::{CatchUp, repeat};
 use super::index_types::StepId;
 use super::pace;
-use super::related::RelatedRows;
 use super::special::instant;
 use crate::db::{self, Doing, Sql};
 use crate::job::error::Result;
@@ -42,7 +41,8 @@ pub(super) fn switch(
     catch_up: &mut CatchUp<'_>,
     around: Option<Around<'_>>,
 ) -> Result<bool> {
-    Gate::around(runner, Some(RelatedRows(catch_up.slices.plan)), |runner, gate| {
+    let plan = catch_up.slices.plan;
+    Gate::around(runner, Some(plan), |runner, gate| {
         repeat::converge(runner, catch_up, |runner, catch_up| {
             try_switch(runner, catch_up, gate, around)
         })

@@ -14,7 +14,7 @@ pub(super) mod confirm;
 pub(super) mod drift;
 pub(super) mod prove;
 mod repair;
-pub(super) mod supervisor;
+mod supervisor;
 
 use super::catch_up::CatchUp;
 use super::copy;

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::answers::Answers;
 use super::repair;
-use super::supervisor::{SNAPSHOTS_MAX, Supervisor, WAL_IS_FULL};
+use super::supervisor::{Supervisor, WAL_IS_FULL};
 use crate::db;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError, Stop};
@@ -28,6 +28,7 @@ use crate::script::proof::{
     Candidate, CopiedTable, File, Halt, Ids, Method, Proof, Resources, Verdict, Watch,
 };
 use crate::script::runner::Runner;
+use crate::script::runner::wal_limit::SNAPSHOTS_MAX;
 
 /// How one attempt has ended.
 enum Attempt {

@@ -1,17 +1,12 @@
 //! Applies the job's pauses and limits to a running proof, decides when its snapshot must end, and shows its progress.
 
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::db::beside;
 use crate::job::Job;
 use crate::job::checkpointer::count_pages;
 use crate::job::error::{Result, RunError, Stop};
-use crate::job::throttle::Tuning;
 use crate::script::proof::{Cost, Watch};
-
-/// How often a snapshot is taken again because the WAL has outgrown its limit meanwhile.
-pub(crate) const SNAPSHOTS_MAX: u32 = 3;
+use crate::script::runner::wal_limit::WalLimit;
 
 /// Why a snapshot was given up.
 pub(super) const WAL_IS_FULL: Stop = Stop::Window(String::new());
@@ -58,30 +53,4 @@ impl<'w> Supervisor<'w> {
         }
         Ok(())
     }
-}
-
-/// How far the WAL may grow while a snapshot is held.
-pub(crate) struct WalLimit {
-    path: PathBuf,
-    bytes_max: u64,
-}
-
-impl WalLimit {
-    pub fn new(job: &Job<'_>, snapshot_bytes: u64) -> Self {
-        // Unless the user has set a limit, a large table may take a large WAL: copying it takes longer.
-        let mut limit = job.pace.tuning().wal_bytes_max;
-        if limit == Tuning::default().wal_bytes_max {
-            limit = limit.max(snapshot_bytes / 4);
-        }
-        let path = beside(&job.db, "-wal");
-        Self { bytes_max: limit.max(file_bytes(&path)), path }
-    }
-
-    pub fn is_exceeded(&self) -> bool {
-        file_bytes(&self.path) > self.bytes_max
-    }
-}
-
-fn file_bytes(path: &Path) -> u64 {
-    std::fs::metadata(path).map_or(0, |meta| meta.len())
 }

@@ -21,7 +21,7 @@
 //! | [`follow`], [`unexplained`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
 //! | [`behaviour`] | notes the writes that have met a changed trigger or foreign key |
 //! | [`script`], [`redefine`] | the SQL of the migration that goes back, and the tables that it need not copy |
-//! | [`mod@confirm`] | has `SQLite` check the result of that migration before it switches |
+//! | [`mod@confirm`], [`related`] | have `SQLite` check the result of that migration before it switches |
 //! | [`statistics`] | undoes the file's `ANALYZE` |
 //! | [`taken`] | names the rows for which a unique key has refused that migration |
 //! | [`prepare`], [`switch`], [`end`] | before that migration, in its switch, and after it |
@@ -45,6 +45,7 @@ mod prepare;
 mod probe;
 mod redefine;
 mod references;
+pub(crate) mod related;
 mod rewind;
 mod schema;
 mod scratch;

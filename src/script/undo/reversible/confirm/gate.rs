@@ -16,10 +16,11 @@ use super::{Checks, Subject, WHAT};
 use crate::db::quote::text;
 use crate::db::{self, Datum, Sql};
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::{RelatedRows, SNAPSHOTS_MAX, WalLimit};
 use crate::script::runner::Runner;
+use crate::script::runner::wal_limit::{SNAPSHOTS_MAX, WalLimit};
 use crate::script::undo::reversible::follow::{Stop, key_text};
 use crate::script::undo::reversible::prepare::{in_batches, interruptible, load};
+use crate::script::undo::reversible::related::RelatedRows;
 use crate::script::undo::reversible::switch::{check_schema, check_stops, find_rollback};
 
 /// The most writes that are left to the check under the lock, unless more come meanwhile.
@@ -47,7 +48,7 @@ impl Gate<'_> {
     /// Runs the full check, and then `switch`. That must call the other methods in their order.
     pub fn around<T>(
         runner: &mut Runner<'_, '_>,
-        related: Option<RelatedRows<'_>>,
+        related: Option<&dyn RelatedRows>,
         switch: impl FnOnce(&mut Runner<'_, '_>, &mut Gate<'_>) -> Result<T>,
     ) -> Result<T> {
         let Some((id, ledger, rollback)) = find_rollback(runner.job.conn(), runner.job.migration)?

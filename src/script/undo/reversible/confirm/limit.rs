@@ -11,7 +11,7 @@ use crate::db::Doing;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::progress::listen;
-use crate::script::cutover::WalLimit;
+use crate::script::runner::wal_limit::WalLimit;
 
 /// The instructions in a unit of work, and about how many units take a millisecond.
 const UNIT: i32 = 1000;

@@ -37,6 +37,7 @@ use super::flow::Rows;
 use super::follow::Stop;
 use super::log::Log;
 use super::prepare::{interruptible, runner};
+use super::related::RelatedRows;
 use super::{Rollback, is_same};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::text;
@@ -44,7 +45,6 @@ use crate::db::{self, DbError, Sql, Table};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
-use crate::script::cutover::RelatedRows;
 use crate::script::ledger::Ledger;
 
 const WHAT: &str = "check the restored rows";
@@ -72,7 +72,7 @@ struct Subject<'s> {
     /// A reader of the application's database, for the present definitions.
     live: Connection,
     /// What the migration that goes back knows of its rows, if it is a cut-over.
-    related: Option<RelatedRows<'s>>,
+    related: Option<&'s dyn RelatedRows>,
 }
 
 impl<'s> Subject<'s> {
