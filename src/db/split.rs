@@ -111,24 +111,38 @@ impl Range {
         Self { rows, ..Self::beyond(None) }.closed(conn, table)
     }
 
-    /// At most `parts_max` ranges of equally many rowids, and at least `rowids_min`, which are found without a walk. The
-    /// first has no beginning and the last no end, so together they have every row of any snapshot. A table without rowids is one range.
-    pub(crate) fn by_rowids(
+    /// At most `parts_max` ranges of equally many rowids, and at least `rows_min`. A table without
+    /// rowids is walked instead. The first range has no beginning and the last no end, so together
+    /// they have every row of any snapshot.
+    pub(crate) fn dividing(
         conn: &Connection,
         table: &Table,
-        rowids_min: u64,
+        rows_min: u64,
         parts_max: u64,
     ) -> Result<Vec<Self>, DbError> {
-        let (lowest, highest) = rowid_bounds(conn, table)?.unwrap_or_default();
-        let parts = (highest.abs_diff(lowest) / rowids_min).clamp(1, parts_max);
-        let (mut ranges, mut rest) = (Vec::new(), Self::beyond(None));
+        let rowids = rowid_bounds(conn, table)?;
+        let span = match rowids {
+            Some((lowest, highest)) => highest.abs_diff(lowest),
+            None if conn.setting::<String>("encoding")? == "UTF-8" => table.count_rows(conn)?,
+            // The conversion from UTF-16 changes some keys, so ranges could overlap.
+            None => 0,
+        };
+        let parts = (span / rows_min).clamp(1, parts_max);
+
+        let (mut ranges, mut rest) = (Vec::new(), Some(Self::beyond(None)));
         for part in 1..parts {
-            let through = lowest.saturating_add_unsigned(highest.abs_diff(lowest) / parts * part);
-            let (range, more) = rest.split_at(Position(vec![Datum::Integer(through)]), 0);
+            let Some(all) = rest.take() else { break };
+            let range;
+            (range, rest) = if let Some((lowest, _)) = rowids {
+                let through = lowest.saturating_add_unsigned(span / parts * part);
+                let (first, more) = all.split_at(Position(vec![Datum::Integer(through)]), 0);
+                (first, Some(more))
+            } else {
+                all.cut(conn, table, span / parts)?
+            };
             ranges.push(range);
-            rest = more;
         }
-        ranges.push(rest);
+        ranges.extend(rest);
         Ok(ranges)
     }
 

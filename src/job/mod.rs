@@ -180,6 +180,11 @@ impl<'a> Job<'a> {
         if self.session.has_seen_writer() { self.threads_while_writing() } else { self.threads() }
     }
 
+    /// The same, while they share one snapshot. The WAL grows until that ends, so two cores are both used.
+    pub(crate) fn threads_in_snapshot(&self) -> usize {
+        self.threads_beside_writers().max(self.threads().min(2))
+    }
+
     /// Leaves the WAL small, and gives the lease back.
     fn leave(&mut self) -> Result<()> {
         if let Err(error) = self.pulse.stop() {

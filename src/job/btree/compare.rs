@@ -117,10 +117,9 @@ fn sum(
             (entry_parts(0, scanned.entries, threads).collect(), None)
         }
         Expected::Table(log) => {
-            // A second thread shortens the snapshot.
-            threads = threads.max(2);
+            threads = job.threads_in_snapshot().min(THREADS_MAX);
             let rows = thresholds().snapshot_rows;
-            let ranges = Range::by_rowids(job.conn(), &first.table, rows, TABLE_PARTS_MAX)?;
+            let ranges = Range::dividing(job.conn(), &first.table, rows, TABLE_PARTS_MAX)?;
             (ranges.into_iter().map(Part::Rows).collect(), log)
         }
     };

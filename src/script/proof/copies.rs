@@ -91,7 +91,7 @@ impl CopyReader<'_> {
         let (rows_min, ranges_max) =
             (thresholds().snapshot_rows, threads as u64 * RANGES_PER_THREAD);
         self.readers.read(|live| {
-            Ok(Range::by_rowids(live, &Table::read_to_index(live, copy)?, rows_min, ranges_max)?)
+            Ok(Range::dividing(live, &Table::read_to_index(live, copy)?, rows_min, ranges_max)?)
         })
     }
 

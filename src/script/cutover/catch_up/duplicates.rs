@@ -1,12 +1,18 @@
 //! Searches the unique indexes for duplicates once they are built. From then on, each stored row is checked by itself.
 
+use parking_lot::Mutex;
+
 use super::{CatchUp, repeat};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::script::cutover::pace;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::state::{self, Work};
-use crate::script::cutover::tables::unique::{FOUND_MAX, UniqueIndexes};
+use crate::script::cutover::tables::rows::RowBuffer;
+use crate::script::cutover::tables::unique::{UniqueIndex, UniqueIndexes};
+use crate::script::cutover::tables::unique_search::FOUND_MAX;
+use crate::job::thresholds::thresholds;
+use crate::job::unordered::share;
 use crate::script::runner::Runner;
 
 /// Makes every duplicate a suspect, which the next last round decides. Returns false if the copies cannot catch up.
@@ -34,9 +40,7 @@ fn find_suspects(
 ) -> Result<Work> {
     let mut search = Work::Done;
     for (number, index) in unique.indexes.iter().enumerate() {
-        let found = pace::read_long(job, |limit| {
-            slices.read_within(limit, |conn| Ok(index.search(conn)?))
-        })?;
+        let found = search_index(job, slices, index)?;
         if found.len() >= FOUND_MAX {
             search = Work::Due;
         }
@@ -50,4 +54,27 @@ fn find_suspects(
         }
     }
     Ok(search)
+}
+
+/// The first [`FOUND_MAX`] duplicates of `index`, or all if it has fewer.
+fn search_index(
+    job: &mut Job<'_>,
+    slices: &SliceRunner<'_>,
+    index: &UniqueIndex<'_>,
+) -> Result<RowBuffer> {
+    let threads = job.threads_beside_writers();
+    pace::read_long(job, |limit| {
+        let rows_min = thresholds().snapshot_rows;
+        let parts = slices.read_within(limit, |conn| Ok(index.divide(conn, rows_min)?))?;
+        let tasks: Vec<_> = parts.into_iter().map(|part| (part, Mutex::default())).collect();
+        share(vec![(); threads], &tasks, &|(), (part, found)| {
+            slices.read_within(limit, |conn| {
+                *found.lock() = index.search(conn, part)?;
+                Ok(())
+            })
+        })?;
+
+        let found: Vec<RowBuffer> = tasks.into_iter().map(|(_, rows)| rows.into_inner()).collect();
+        Ok(found.iter().flat_map(RowBuffer::iter).take(FOUND_MAX).collect())
+    })
 }

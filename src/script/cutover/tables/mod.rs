@@ -7,6 +7,7 @@ pub(super) mod rows;
 pub(super) mod skipped;
 pub(super) mod storage;
 pub(super) mod unique;
+pub(super) mod unique_search;
 pub(super) mod write_log;
 pub(super) mod writer;
 

@@ -5,21 +5,17 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::rows::{self, RowBuffer};
-use crate::db::quote::{all, ident, list, shown};
+use super::rows;
+use crate::db::quote::{ident, list, shown};
 use crate::db::{self, DbError, Position, Sql, Table};
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::matching::indexed_by;
 use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::cutover::special::utf16;
 
-const WHAT: &str = "look for duplicates";
-
-/// The most duplicates that one search returns.
-pub(crate) const FOUND_MAX: usize = 64;
+pub(super) const WHAT: &str = "look for duplicates";
 
 /// A unique index, and the non-unique twin that has its entries until the switch.
 #[derive(Clone, Debug)]
@@ -34,29 +30,12 @@ pub(crate) struct UniqueIndex<'p> {
 }
 
 impl UniqueIndex<'_> {
-    fn terms(&self) -> impl Iterator<Item = &String> + Clone {
+    pub(super) fn terms(&self) -> impl Iterator<Item = &String> + Clone {
         self.index.terms.iter().map(|(sql, _)| sql)
     }
 
-    fn condition(&self) -> String {
+    pub(super) fn condition(&self) -> String {
         format!("({}\n)", self.index.condition.as_deref().unwrap_or("1"))
-    }
-
-    /// Some values that several rows have.
-    pub fn search(&self, conn: &Connection) -> Result<RowBuffer, DbError> {
-        let (terms, known) = (
-            utf16::select_exactly(conn, self.terms())?,
-            all(self.terms().map(|term| format!("{term} IS NOT NULL"))),
-        );
-        let (table, condition) = (ident(&self.stored_in), self.condition());
-        let by = indexed_by(conn, &table, &self.ours, &condition);
-        // A term that is an integer would be read as the number of a column.
-        let numbers = list((1..=self.index.terms.len()).map(|n| n.to_string()));
-        let sql = format!(
-            "SELECT {terms} FROM {table} {by} WHERE {condition} GROUP BY {numbers} HAVING count(*) > 1 AND {known} LIMIT {FOUND_MAX}"
-        );
-        let mut found = RowBuffer::default();
-        found.read(conn, &sql, []).map(|()| found)
     }
 
     /// The values of the row at `key`, if another row has them too.

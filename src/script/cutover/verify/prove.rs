@@ -359,7 +359,7 @@ fn attempt(
     };
     runner.job.pace.stage(monitor::Stage::Comparing, 0, cost.rows);
     let mut supervisor = Supervisor::new(runner.job, watch, cost);
-    let threads = runner.job.threads_beside_writers();
+    let threads = runner.job.threads_in_snapshot();
     let resources = Resources { readers: &slices.readers, threads, room_bytes: room };
     let decide =
         |_: &crate::job::progress::ReadProgress<'_>| Ok(proof.decide(resources, ids, &mut method));
