@@ -13,7 +13,7 @@ use super::holder::{Holder, Stage, is_building};
 use super::layout::{Layout, close_imposters};
 use super::load::{Inserter, load};
 use super::schema::{self, Object};
-use super::sort::{Sorted, Sorter};
+use super::sort::{Sorted, Sorter, Turn};
 use super::write_log::{self, Stride, WriteLog};
 use super::{NewIndex, Writers, batch, remove};
 use crate::compat::Release;
@@ -299,14 +299,16 @@ fn build_all(
         (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
     let folder = &crate::db::scratch::folder_for_rows(&db);
     let threads = job.threads_while_writing().min(THREADS_MAX);
-    let workers = threads.min(indexes.len()).max(1);
-    let sorter =
-        Sorter { readers: &readers, folder, scanners: threads / workers, threads, leave: &leave };
-    let (mut tasks, mut receivers) = (vec![Vec::new(); workers], Vec::new());
+    // One worker scans an index while the other merges the one before.
+    let (workers, mut last_scan) = (threads.min(2), None);
+    let sorter = Sorter { readers: &readers, folder, threads, leave: &leave };
+    let (mut tasks, mut receivers) = ([Vec::new(), Vec::new()], Vec::new());
     for (at, (index, holder)) in indexes.iter().zip(holders.iter()).enumerate() {
         let (out, sorted) = bounded(CHUNKS_AHEAD);
         if holder.stage == Stage::Loading {
-            tasks[at % workers].push((index, holder.loaded.clone(), out));
+            let (ends, scan) = bounded(0);
+            let turn = Turn { previous: last_scan.replace(scan), ends };
+            tasks[at % workers].push((index, holder.loaded.clone(), turn, out));
         }
         receivers.push(sorted);
     }
@@ -314,8 +316,8 @@ fn build_all(
         let work = || {
             for tasks in tasks.into_iter().filter(|tasks| !tasks.is_empty()) {
                 threads::spawn(scope, move || {
-                    for (index, loaded, out) in tasks {
-                        if let Err(error) = caught("sorting", || sorter.sort(index, &loaded, &out))
+                    for (index, loaded, turn, out) in tasks {
+                        if let Err(error) = caught("sorting", || sorter.sort(index, &loaded, turn, &out))
                         {
                             // Nobody listens if the writer has failed first.
                             let _ = out.send(Err(error));

@@ -28,6 +28,14 @@ struct Slot {
     end: usize,
 }
 
+/// The first bytes of a key, which decide most comparisons.
+#[expect(clippy::cast_possible_truncation, reason = "the two halves")]
+fn prefix(key: &[u8]) -> (u64, u64) {
+    let padded = || std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
+    let prefix = u128::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded));
+    ((prefix >> 64) as u64, prefix as u64)
+}
+
 /// The runs of one thread.
 pub(super) struct Runs<'r> {
     folder: &'r Path,
@@ -54,12 +62,7 @@ impl<'r> Runs<'r> {
     pub fn push(&mut self, entry: &[u8]) {
         let key = self.bytes.len();
         (self.push_key)(entry, &mut self.bytes);
-        let mut prefix = [0; 16];
-        let length = (self.bytes.len() - key).min(prefix.len());
-        prefix[..length].copy_from_slice(&self.bytes[key..key + length]);
-        let prefix = u128::from_be_bytes(prefix);
-        #[expect(clippy::cast_possible_truncation, reason = "the two halves")]
-        let prefix = ((prefix >> 64) as u64, prefix as u64);
+        let prefix = prefix(&self.bytes[key..]);
         let start = self.bytes.len();
         self.bytes.extend_from_slice(entry);
         self.slots.push(Slot { prefix, key, entry: start, end: self.bytes.len() });
@@ -127,6 +130,7 @@ impl Read for Section<'_> {
 /// The next entry of one run.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Head {
+    prefix: (u64, u64),
     key: Vec<u8>,
     entry: Vec<u8>,
     run: usize,
@@ -193,6 +197,7 @@ impl Head {
         run.read_exact(&mut self.entry)?;
         self.key.clear();
         push_key(&self.entry, &mut self.key);
+        self.prefix = prefix(&self.key);
         Ok(true)
     }
 }

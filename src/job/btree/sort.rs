@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crossbeam::channel::Sender;
+use crossbeam::channel::{Receiver, Sender};
 use parking_lot::Mutex;
 
 use super::definition::Definition;
@@ -42,14 +42,19 @@ pub(super) struct Chunk {
     pub has_null: bool,
 }
 
+/// The place of an index in the order of the scans. One index at a time gets all threads, so the
+/// writer can begin early. Nothing is sent: a scan ends by dropping its sender.
+pub(super) struct Turn {
+    pub previous: Option<Receiver<()>>,
+    pub ends: Sender<()>,
+}
+
 /// What the threads of a build share.
 #[derive(Clone, Copy)]
 pub(super) struct Sorter<'s> {
     pub readers: &'s Readers,
     /// Where runs are written. The temporary folder is often in memory.
     pub folder: &'s Path,
-    /// The threads that read one table, and those that read any.
-    pub scanners: usize,
     pub threads: usize,
     /// Set when the writer no longer listens.
     pub leave: &'s AtomicBool,
@@ -64,6 +69,7 @@ impl Sorter<'_> {
         self,
         index: &Definition,
         loaded: &[u8],
+        turn: Turn,
         out: &Sender<Result<Sorted>>,
     ) -> Result<()> {
         let send =
@@ -71,7 +77,10 @@ impl Sorter<'_> {
         let push_key = |entry: &[u8], key: &mut Vec<u8>| {
             index.encoding.push_key(&index.layout.key, entry, key);
         };
-        let (sorted, checksum) = self.scan_in_parallel(index, &push_key)?;
+        // One thread merges the previous index meanwhile.
+        let merging = usize::from(turn.previous.is_some_and(|scan| scan.recv().is_err()));
+        let (sorted, checksum) = self.scan_in_parallel(index, self.threads - merging, &push_key)?;
+        drop(turn.ends);
         send(Sorted::Scanned(checksum))?;
         let failed = DbError::io(self.folder, "read the sorted entries of an index");
         let mut merge = Merge::new(&sorted, &push_key).map_err(&failed)?;
@@ -113,6 +122,7 @@ impl Sorter<'_> {
     fn scan_in_parallel(
         self,
         index: &Definition,
+        scanners: usize,
         push_key: PushKey<'_>,
     ) -> Result<(Vec<SortedRuns>, Checksum)> {
         let ranges = Mutex::new(Some(
@@ -122,7 +132,7 @@ impl Sorter<'_> {
         std::thread::scope(|scope| {
             // Where the system allows no more threads, fewer do the work.
             let others: Vec<_> =
-                (1..self.scanners).flat_map(|_| threads::spawn(scope, scan)).collect();
+                (1..scanners).flat_map(|_| threads::spawn(scope, scan)).collect();
             let (own, mut checksum) = scan()?;
             let mut sorted = vec![own];
             for other in others {
