@@ -16,8 +16,8 @@ const PARAMETERS_MAX: usize = 2048;
 /// The statements for one table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inserts {
-    /// Each with the number of its rows: many, and one.
-    statements: [(String, usize); 2],
+    /// Each with the number of its rows: many, some, and one.
+    statements: [(String, usize); 3],
 }
 
 impl Inserts {
@@ -31,7 +31,7 @@ impl Inserts {
         let row = |at: usize| format!("({})", list((1..=columns).map(|n| value(at * columns + n))));
         let many = (PARAMETERS_MAX / columns).clamp(1, rows_max);
         Self {
-            statements: [many, 1]
+            statements: [many, many.isqrt(), 1]
                 .map(|rows| (format!("{insert} VALUES {}", list((0..rows).map(row))), rows)),
         }
     }

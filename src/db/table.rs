@@ -321,6 +321,18 @@ impl Table {
         .doing(format!("count the rows of {}", self.sql()))
     }
 
+    /// The number of its rows, or `limit` if it has more.
+    pub(crate) fn count_rows_up_to(&self, conn: &Connection, limit: u64) -> Result<u64, DbError> {
+        let (what, table) = ("count rows", self.sql());
+        // An index has far fewer pages, but may be damaged or need a collation of the application.
+        let beyond = format!("SELECT 1 FROM {table} LIMIT 1 OFFSET {limit}");
+        if conn.has(what, &beyond, []).unwrap_or(false) {
+            return Ok(limit);
+        }
+        let sql = format!("SELECT count(*) FROM (SELECT 1 FROM {table} NOT INDEXED LIMIT {limit})");
+        conn.value(what, &sql, [])
+    }
+
     /// The beginning of an UPDATE of ours, which fails where a constraint does, whatever the table
     /// declares: ON CONFLICT REPLACE would delete another row, IGNORE skip this one, and FAIL leave
     /// half a statement. A table that declares none needs no clause of ours, which would hold

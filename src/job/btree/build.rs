@@ -317,7 +317,8 @@ fn build_all(
             for tasks in tasks.into_iter().filter(|tasks| !tasks.is_empty()) {
                 threads::spawn(scope, move || {
                     for (index, loaded, turn, out) in tasks {
-                        if let Err(error) = caught("sorting", || sorter.sort(index, &loaded, turn, &out))
+                        if let Err(error) =
+                            caught("sorting", || sorter.sort(index, &loaded, turn, &out))
                         {
                             // Nobody listens if the writer has failed first.
                             let _ = out.send(Err(error));

@@ -143,6 +143,10 @@ fn fit_one_drop<'n>(
     let Some(limit) = drop_pages_max(job)? else { return Ok(None) };
     let mut left = limit;
     for name in names {
+        // Counting reads each page. A guess that is too high only causes some more batches.
+        if db::size::guessed(job.conn(), name)? > job.pace.wal.bytes(limit + limit / 2) {
+            return Ok(Some(limit));
+        }
         left -= count_pages(job.conn(), name, left)?;
     }
     Ok((left == 0).then_some(limit))

@@ -131,8 +131,7 @@ impl Sorter<'_> {
         let scan = || self.scan(index, &ranges, push_key).inspect_err(|_| *ranges.lock() = None);
         std::thread::scope(|scope| {
             // Where the system allows no more threads, fewer do the work.
-            let others: Vec<_> =
-                (1..scanners).flat_map(|_| threads::spawn(scope, scan)).collect();
+            let others: Vec<_> = (1..scanners).flat_map(|_| threads::spawn(scope, scan)).collect();
             let (own, mut checksum) = scan()?;
             let mut sorted = vec![own];
             for other in others {

@@ -5,14 +5,14 @@ use parking_lot::Mutex;
 use super::{CatchUp, repeat};
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::thresholds::thresholds;
+use crate::job::unordered::share;
 use crate::script::cutover::pace;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::state::{self, Work};
 use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::cutover::tables::unique::{UniqueIndex, UniqueIndexes};
 use crate::script::cutover::tables::unique_search::FOUND_MAX;
-use crate::job::thresholds::thresholds;
-use crate::job::unordered::share;
 use crate::script::runner::Runner;
 
 /// Makes every duplicate a suspect, which the next last round decides. Returns false if the copies cannot catch up.

@@ -144,6 +144,7 @@ fn store_range(
             Ok(())
         })?;
         runner.job.pace.after_batch(done, (end - first) as u64, 0);
+        runner.job.pace.wal.expect_batch(done.pages);
         super::count_passed(runner, passed);
         if !file.is_repeatable(copy_table.copy) {
             let range = Range { after, through: checkpoint, rows: 0 };

@@ -40,11 +40,9 @@ impl<'p> CopyTable<'p> {
         let columns: Vec<String> =
             copy.columns.iter().map(|at| copy.shape.column_sql(*at)).collect();
         let finder = Finder::of(copy, &name);
-        // The transaction is rolled back after a failure, so the statement needs no journal of its own.
-        let append = format!("INSERT OR FAIL INTO {name} ({})", columns.join(", "));
         let has_rowid = copy.storage().is_some() && copy.shape.rowid() == Some(copy.columns[0]);
-        let appends =
-            Appends::new(&append, columns.len(), has_rowid.then_some((&name, &columns[0])));
+        // The transaction is rolled back after a failure, so the statement needs no journal of its own.
+        let appends = Appends::new("INSERT OR FAIL", &name, &columns, has_rowid);
         Self { copy, name, key: copy.shape.key().len(), columns, appends, fingerprints, finder }
     }
 

@@ -12,7 +12,7 @@ use crate::db::{self, DbError, Inserts, Position};
 use crate::script::key::values;
 
 /// The rows of one `INSERT`.
-const STATEMENT_ROWS: usize = 32;
+const STATEMENT_ROWS: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RowBuffer {

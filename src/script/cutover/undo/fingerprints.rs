@@ -52,12 +52,15 @@ impl Fingerprints {
         let written = guards(table, &updated).iter().chain(&updated).filter_map(place).collect();
         let declared_key = table.key.iter().filter(|_| plan.is_renumbered_under_keys(copy));
         let declared_key: Vec<usize> = declared_key.filter_map(|key| place(&key.name)).collect();
+        let numbered =
+            |letter: char, count: usize| (1..=count).map(move |n| format!("{letter}{n}"));
+        let columns: Vec<String> = numbered('k', table.scan.terms.len())
+            .chain(["whole", "written"].map(String::from))
+            .chain(numbered('d', declared_key.len()))
+            .collect();
+        let has_rowid = table.key_kind != KeyKind::WithoutRowid;
         Some(Self {
-            appends: Appends::new(
-                &format!("INSERT OR REPLACE INTO {name}"),
-                table.scan.terms.len() + 2 + declared_key.len(),
-                (table.key_kind != KeyKind::WithoutRowid).then_some((&name, "k1")),
-            ),
+            appends: Appends::new("INSERT OR REPLACE", &name, &columns, has_rowid),
             name,
             key: table.scan.terms.len(),
             is_at: table.scan.over('k').is_at(),

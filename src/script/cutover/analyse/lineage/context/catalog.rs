@@ -103,15 +103,11 @@ impl<'a> Catalog<'a> {
     /// Counts the rows of an existing table, and registers it as a source. Returns its object, which has all of those rows.
     fn add_source(&mut self, shape: TableShape) -> Result<Object, DbError> {
         let TableShape { table, columns, unique_keys } = shape.clone();
-        let count = format!(
-            "SELECT count(*) FROM (SELECT 1 FROM {} NOT INDEXED LIMIT {COUNTED_MAX})",
-            table.sql()
-        );
         let rows = match self.sizes.get(&table.name) {
             Some(rows) => *rows,
             // An earlier file of the same plan would create it.
             None if db::relation(self.live, &table.name)?.is_none() => 0,
-            None => self.live.value("count rows", &count, [])?,
+            None => table.count_rows_up_to(self.live, COUNTED_MAX)?,
         };
         self.sizes.insert(table.name.clone(), rows);
         let expressions = "SELECT 1 FROM pragma_index_list(?1, 'main') AS i, pragma_index_info(i.name, 'main') \
