@@ -139,6 +139,10 @@ DERIVED_DATABASES = {"derived-file": ["SELECT crsql_as_crr('people');", "run lou
 SPANS = "CREATE VIRTUAL TABLE spans USING rtree(id, low, high); INSERT INTO spans SELECT id, id, id FROM people;"
 DIGEST_DATABASES = {"virtual-half": [SPANS, f"run spans.sql --in-place {HALF}"]}
 
+# It stores how far a statement on a virtual table has come.
+NOTES = "CREATE VIRTUAL TABLE notes USING fts5(body); INSERT INTO notes SELECT 'a' FROM generate_series(1, 130);"
+WALK_DATABASES = {"virtual-rows-half": [NOTES, "run notes.sql --max-lock 4ms --stage 50 --batch-rows-max 65"]}
+
 # They store which table drives a join, if that is not the largest. With low thresholds, 30 rows are many.
 VISITS = "CREATE TABLE visits(person INTEGER); INSERT INTO visits SELECT value FROM generate_series(1, 60, 2);"
 JOIN_DATABASES = {"join-prepared": [VISITS, f"run visitors.sql {PREPARE}", ROW_WRITES]}
@@ -212,7 +216,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         # These releases build an index without a copy of its table, and --stage does not stop that.
         del databases["index-half"]
     if b"--derive" in usage:
-        databases |= DERIVED_DATABASES | DIGEST_DATABASES
+        databases |= DERIVED_DATABASES | DIGEST_DATABASES | WALK_DATABASES
     if b"--reversible" in usage:
         databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES | JOIN_DATABASES | REUSED_DATABASES
     if b"--together" in usage:

@@ -18,7 +18,8 @@
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
 //!
 //! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, `added_columns`, and the
-//! likenesses in blocks. Earlier versions are read as they are.
+//! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], and is written only with it.
+//! Earlier versions are read as they are.
 
 pub(crate) mod cutover;
 mod digests;

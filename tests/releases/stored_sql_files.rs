@@ -15,7 +15,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
-        "virtual-half" => &all[5..],
+        "virtual-half" | "virtual-rows-half" => &all[5..],
         _ if ["back-", "shortcut-", "reused-", "join-"]
             .iter()
             .any(|kind| name.starts_with(kind)) =>
@@ -49,6 +49,15 @@ fn the_digest_of_a_virtual_table_still_tells_whether_it_was_written() {
             scene.rows("SELECT id FROM aside ORDER BY 1"),
             scene.rows("SELECT id FROM people ORDER BY 1")
         );
+    });
+}
+
+#[test]
+fn an_update_of_a_virtual_table_continues() {
+    each("virtual-rows-half", "notes", |scene| {
+        assert_eq!(scene.rows("SELECT count(*) FROM notes('b')"), "65");
+        scene.done("run notes.sql --close");
+        assert_eq!(scene.rows("SELECT count(*) FROM notes('b') WHERE body = 'a b'"), "130");
     });
 }
 
