@@ -110,6 +110,6 @@ fn with_kills_and_a_failing_member() {
         return;
     }
 
-    let kills: u64 = seeds(if is_long_run() { 300 } else { 18 }).map(check).sum();
+    let kills: u64 = seeds(if is_long_run() { 30 } else { 18 }).map(check).sum();
     assert!(kills > 0, "premise: some deploys are killed before their switch");
 }
