@@ -26,9 +26,6 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Temporary};
 pub(crate) use crate::script::ledger::forms::Recorded;
 
-/// Without `--max-lock`, how many times as much work as a cascade the copies that avoid it may be.
-const COPIES_PER_CASCADE: u32 = 100;
-
 words! {
     /// How a SQL file runs.
     pub(crate) enum Way {
@@ -227,8 +224,8 @@ pub(crate) fn choose(
     cut_over_if_possible((conn, schema), migration, ledger, steps, options, earlier, choice)
 }
 
-/// A cut-over for a file that would run in place, if deleting one of its rows would exceed
-/// `--max-lock` there. `None` unless the copies can catch up, and clearly fit on the disk.
+/// A cut-over for a file that would run in place, if deleting one of its rows would exceed an
+/// explicit `--max-lock`. `None` unless the copies can catch up, and clearly fit on the disk.
 pub(crate) fn avoiding_cascades(
     conn: &Connection,
     migration: &Migration,
@@ -241,12 +238,11 @@ pub(crate) fn avoiding_cascades(
     let Some(longest) = cascades.iter().filter(is_too_long).max_by_key(|one| one.lock) else {
         return Ok(None);
     };
-    if Release::Fifth.is_selected()
+    if options.sql.max_lock.is_none()
+        || Release::Fifth.is_selected()
         || !ledger.done.is_empty()
         || options.tuning.stage_percent.is_some()
         || forced_in_place(conn, migration.id.as_str(), ledger, steps, options)?.is_some()
-        || options.sql.max_lock.is_none()
-            && locked::estimate(conn, steps)? > longest.lock * COPIES_PER_CASCADE
     {
         return Ok(None);
     }

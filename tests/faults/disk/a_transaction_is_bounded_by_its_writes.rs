@@ -1,6 +1,7 @@
 //! Few rows can write much: large ones after small ones, and those with cascades or triggers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dotfill::{Migration, Options};
 
@@ -55,7 +56,7 @@ fn a_large_cascade_is_planned_and_keeps_to_an_explicit_limit() {
             .shell("dotfill plan n.sql --db t.db --max-lock 25ms --deny blocks-writers")
             .expect(0);
     }
-    folder.shell("dotfill run m.sql --db t.db --in-place").expect(0).says(&["22500 others"]);
+    folder.shell("dotfill run m.sql --db t.db").expect(0).says(&["22500 others"]);
     assert_eq!(folder.number("SELECT count(*) FROM child"), 0);
 }
 
@@ -63,10 +64,15 @@ fn a_large_cascade_is_planned_and_keeps_to_an_explicit_limit() {
 fn a_cascade_above_the_limit_is_cut_over_and_rolled_back() {
     let folder = with_children();
     folder.write("m.sql", "DELETE FROM t WHERE id = 7");
-    let plan = folder.shell("dotfill plan m.sql --db t.db --max-lock 1s --json").expect(0).json();
-    assert_eq!(plan["way"], "in place");
+    for limit in ["", "--max-lock 1s"] {
+        let plan = folder.shell(&format!("dotfill plan m.sql --db t.db {limit} --json"));
+        assert_eq!(plan.expect(0).json()["way"], "in place");
+    }
 
-    folder.shell("dotfill run m.sql --db t.db --json").expect(0).prints(r#""way":"cut-over""#);
+    folder
+        .shell("dotfill run m.sql --db t.db --max-lock 100ms --json")
+        .expect(0)
+        .prints(r#""way":"cut-over""#);
     assert_eq!(folder.number("SELECT count(*) FROM child"), 0);
     folder.shell("dotfill rollback m.sql --db t.db").expect(0);
     assert_eq!(folder.number("SELECT count(*) FROM child JOIN t ON id = parent"), 22500);
@@ -84,8 +90,12 @@ fn a_cascade_runs_in_place_if_its_cut_over_cannot_catch_up() {
         let _ = conn.execute(sql, []);
     });
     let migration = Migration::load(&folder.path("m.sql")).unwrap();
-    dotfill::run(folder.path("t.db"), &migration, &Options::new().monitor(Arc::new(application)))
-        .unwrap();
+    let limit = Duration::from_millis(100);
+    let options = Options::new().max_lock(limit).monitor(Arc::new(application));
+    // Whether the cascade keeps to the limit in place depends on the machine.
+    if let Err(error) = dotfill::run(folder.path("t.db"), &migration, &options) {
+        assert!(error.to_string().contains("change the dependent rows first"), "{error}");
+    }
     folder.shell("dotfill run m.sql --db t.db --json").expect(0).prints("could not catch up");
     assert_eq!(folder.number("SELECT count(*) FROM child"), 0);
     folder.shell("dotfill rollback m.sql --db t.db").expect(0);
