@@ -140,8 +140,8 @@ SPANS = "CREATE VIRTUAL TABLE spans USING rtree(id, low, high); INSERT INTO span
 DIGEST_DATABASES = {"virtual-half": [SPANS, f"run spans.sql --in-place {HALF}"]}
 
 # It stores how far a statement on a virtual table has come.
-NOTES = "CREATE VIRTUAL TABLE notes USING fts5(body); INSERT INTO notes SELECT 'a' FROM generate_series(1, 130);"
-WALK_DATABASES = {"virtual-rows-half": [NOTES, "run notes.sql --max-lock 4ms --stage 50 --batch-rows-max 65"]}
+NOTES = "CREATE VIRTUAL TABLE notes USING fts5(body); INSERT INTO notes SELECT 'a' FROM generate_series(1, 4);"
+WALK_DATABASES = {"virtual-rows-half": [NOTES, f"run notes.sql {HALF}"]}
 
 # They store which table drives a join, if that is not the largest. With low thresholds, 30 rows are many.
 VISITS = "CREATE TABLE visits(person INTEGER); INSERT INTO visits SELECT value FROM generate_series(1, 60, 2);"

@@ -44,6 +44,7 @@ impl Scene {
             "shout.sql",
             "shout.down.sql",
             "spans.sql",
+            "notes.sql",
             "tokens.sql",
             "visitors.sql",
         ] {

@@ -55,9 +55,9 @@ fn the_digest_of_a_virtual_table_still_tells_whether_it_was_written() {
 #[test]
 fn an_update_of_a_virtual_table_continues() {
     each("virtual-rows-half", "notes", |scene| {
-        assert_eq!(scene.rows("SELECT count(*) FROM notes('b')"), "65");
+        assert_eq!(scene.rows("SELECT count(*) FROM notes('b')"), "2");
         scene.done("run notes.sql --close");
-        assert_eq!(scene.rows("SELECT count(*) FROM notes('b') WHERE body = 'a b'"), "130");
+        assert_eq!(scene.rows("SELECT count(*) FROM notes('b') WHERE body = 'a b'"), "4");
     });
 }
 
