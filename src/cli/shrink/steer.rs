@@ -73,7 +73,7 @@ fn control(dbs: &[PathBuf], are_many: bool) -> Control {
 /// A shrink must also work on a disk that has no room for this.
 fn announce(control: &Control) -> Option<Announced> {
     let warn = |error: &_| {
-        log::warn!("`dotfill status`, `stop` and `tune` cannot reach this shrink: {error}")
+        log::warn!("`dotfill status`, `stop` and `tune` cannot reach this shrink: {error}");
     };
     control.announce().inspect_err(warn).ok()
 }
