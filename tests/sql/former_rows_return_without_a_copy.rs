@@ -55,6 +55,8 @@ fn a_table_is_copied_if_a_write_could_fail_or_go_unchecked() {
         ("b, c)", "ALTER TABLE t ADD d; UPDATE t SET d = a", true),
         ("b, c); CREATE INDEX i ON t (length(b))", LOWER, false),
         ("b CHECK (b <> ''), c)", LOWER, false),
+        ("b, c, d INT DEFAULT 1 CHECK (d))", "UPDATE t SET d = d + 0.0, b = lower(b)", true),
+        ("b, c, d DEFAULT 1 CHECK (d))", "UPDATE t SET d = d + 0.0", false),
         ("b, c, g AS (a + 1))", DROP, false),
         ("b, c DEFAULT (random()))", DROP, false),
         ("b, c)", "DELETE FROM t WHERE a = 50", false),

@@ -5,7 +5,7 @@
 
 use super::down::{Down, Pairing};
 use super::log::{DELETE, Log, Side};
-use super::loss::{Loss, Match, differs};
+use super::loss::{Loss, Match, declaration, differs};
 use super::patch::Patch;
 use super::references::Reference;
 use super::rewind::rewind;
@@ -130,18 +130,17 @@ impl<'c> CarriedTable<'c> {
     /// The columns and the number of rows that the switch has changed; `None` unless each row has kept its key, and each
     /// unwritten one its rowid.
     pub fn loss(&self, scratch: &Scratch<'_>) -> Result<Option<Loss>, DbError> {
-        // A digit for each column: 2 if its value differs, 1 if only its type does or the file has dropped it.
-        let grades = (0..self.columns.len()).map(|at| match (self.pairing.former_cell(at), self.cell(at)) {
-            (old, Some(new)) => format!("CASE WHEN {old} IS NOT {new} COLLATE BINARY THEN '2' WHEN typeof({old}) <> typeof({new}) THEN '1' ELSE '0' END"),
-            (old, None) => format!("iif({old} IS NULL, '0', '1')"),
-        });
-        let (grades, name, has_key) = (list(grades), self.log.table.sql(), self.has_same_key());
+        let grades = list((0..self.columns.len()).map(|at| self.grade(at)));
+        let (name, has_key) = (self.log.table.sql(), self.has_same_key());
+        // A join keeps its cursor from row to row, which a subquery does not.
         let sql = format!(
-            "SELECT coalesce((SELECT concat({grades}) FROM live.{name} AS d WHERE {} AND {}), \
-                             (SELECT concat({grades}) FROM main.{name} AS d WHERE {has_key})) FROM live.{} AS a",
-            self.has_same_rowid().unwrap_or_else(|| has_key.clone()),
+            "SELECT iif(d.{} NOT NULL AND {}, concat({grades}), \
+                        (SELECT concat({grades}) FROM main.{name} AS d WHERE {has_key})) \
+             FROM live.{} AS a LEFT JOIN live.{name} AS d ON {}",
+            self.log.table.scan.terms[0].sql,
             self.is_unwritten(),
-            self.former_rows
+            self.former_rows,
+            self.has_same_rowid().unwrap_or_else(|| has_key.clone())
         );
         let (key, mut highest) = (self.pairing.key(), vec![b'0'; self.columns.len()]);
         let (mut changed, mut is_paired) = (0, true);
@@ -163,6 +162,24 @@ impl<'c> CarriedTable<'c> {
             tracker: self.pairing.carrier,
             ..Loss::default()
         }))
+    }
+
+    /// The SQL for a digit: 2 if the value of former column number `at` differs, and 1 if only its
+    /// type does or the file has dropped it.
+    fn grade(&self, at: usize) -> String {
+        let old = self.pairing.former_cell(at);
+        let Some((new, logged)) = self.cell(at).zip(self.columns[at]) else {
+            return format!("iif({old} IS NULL, '0', '1')");
+        };
+        let before = declaration(&self.pairing.table, &self.pairing.columns[at]);
+        let after = declaration(&self.log.table, &self.log.columns[logged]);
+        // An affinity stores equal values with the same type.
+        let by_type = if before == after && before != db::Affinity::Blob.declaration() {
+            "'0'".to_owned()
+        } else {
+            format!("iif(typeof({old}) <> typeof({new}), '1', '0')")
+        };
+        format!("iif({old} IS NOT {new} COLLATE BINARY, '2', {by_type})")
     }
 
     /// The number of each declared former column that the present table has, and its number in the log.
