@@ -28,6 +28,7 @@ UPDATE = ["django.db.models.query.update"]
 
 
 @functools.lru_cache(maxsize=64)
+@functools.lru_cache(maxsize=32)
 def with_question_marks(sql: str) -> str:
     return re.sub(r"%%|%(\(\w+\))?s", lambda found: "%" if found[0] == "%%" else "?", sql)
 
