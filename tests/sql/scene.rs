@@ -56,7 +56,8 @@ pub fn contents(db: &Path) -> Contents {
     assert_eq!(rows("PRAGMA integrity_check"), [[Datum::Text(b"ok".to_vec())]]);
     let objects = "SELECT type, name, sql FROM sqlite_schema WHERE name NOT LIKE 'sqlite%' \
                    AND (name NOT GLOB '_dotfill*' OR type = 'trigger') \
-                   AND name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow')";
+                   AND name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow') \
+                   ORDER BY type";
     let mut found = Contents::new();
     for object in rows(objects) {
         let mut lines = vec![object[2].to_string().replace([' ', '"'], "")];
@@ -66,7 +67,8 @@ pub fn contents(db: &Path) -> Contents {
             );
             lines[1..].sort();
         }
-        found.insert(object[1].to_string(), lines);
+        // A trigger may have the name of a table.
+        found.entry(object[1].to_string()).or_default().extend(lines);
     }
     found
 }
