@@ -1,14 +1,16 @@
 //! Chooses how a file runs: in place, by a cut-over, or locked. A new way to run a file is chosen here.
 
+mod cascades;
+
 use std::time::Duration;
 
 use rusqlite::Connection;
 
+pub(crate) use self::cascades::{avoiding_cascades, optional_cut_over, try_cut_over};
+use super::analyse::Refusal;
 use super::analyse::counts;
 use super::analyse::rehearse::{Step, place, refused};
-use super::analyse::{Refusal, Verb};
 use super::cutover::{self, Outcome, Shortcuts, Survey};
-use super::in_place::cascade::Cascade;
 use super::ledger::Ledger;
 use super::locked::afterwards::blocking_name;
 use super::locked::long::{self, LongLock};
@@ -18,7 +20,6 @@ use super::runner::Runner;
 use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
-use crate::job::disk::space_for_rows;
 use crate::job::earlier::rebuilds;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::options::RunOptions;
@@ -224,47 +225,6 @@ pub(crate) fn choose(
     cut_over_if_possible((conn, schema), migration, ledger, steps, options, earlier, choice)
 }
 
-/// A cut-over for a file that would run in place, if deleting one of its rows would exceed an
-/// explicit `--max-lock`. `None` unless the copies can catch up, and clearly fit on the disk.
-pub(crate) fn avoiding_cascades(
-    conn: &Connection,
-    migration: &Migration,
-    ledger: &Ledger,
-    (steps, cascades): (&[Step], &[Cascade]),
-    options: &RunOptions,
-) -> Result<Option<Choice>> {
-    let is_too_long =
-        |one: &&Cascade| one.verb == Verb::Delete && one.lock > options.sql.statement_lock();
-    let Some(longest) = cascades.iter().filter(is_too_long).max_by_key(|one| one.lock) else {
-        return Ok(None);
-    };
-    if options.sql.max_lock.is_none()
-        || Release::Fifth.is_selected()
-        || !ledger.done.is_empty()
-        || options.tuning.stage_percent.is_some()
-        || forced_in_place(conn, migration.id.as_str(), ledger, steps, options)?.is_some()
-    {
-        return Ok(None);
-    }
-
-    let choice = Choice::new(Way::CutOver, Some(&steps[longest.at]), longest.to_string());
-    // Whatever prevents a cut-over, the file can still run in place.
-    let Ok(choice) =
-        cut_over_if_possible((conn, None), migration, ledger, steps, options, None, choice)
-    else {
-        return Ok(None);
-    };
-    let Some(survey) = choice.survey.as_ref().filter(|_| choice.way == Way::CutOver) else {
-        return Ok(None);
-    };
-    // The proof and the undo log may need as much again.
-    let (copies, needed) = (&survey.plan.copies, 2 * survey.disk_bytes(conn)?);
-    let is_better = !copies.is_empty()
-        && copies.iter().all(|copy| copy.why_whole.is_none())
-        && space_for_rows(conn)?.is_none_or(|space| !space.lacks(needed));
-    Ok(is_better.then_some(choice))
-}
-
 /// `choice`, a cut-over, with its survey; or the locked way, if `steps` have no online way. `steps` is not empty.
 fn cut_over_if_possible(
     (conn, schema): (&Connection, Option<&Connection>),
@@ -419,46 +379,6 @@ pub(super) fn check_long_locks(
 /// Whether release 30d5802 ran all of these statements under the lock.
 fn has_run_locked(steps: &[Step]) -> bool {
     steps.iter().all(|step| step.batched().is_none() && step.trial.is_none() && !step.attaches())
-}
-
-/// The survey of a cut-over that [`avoiding_cascades`] has chosen, in this run or an earlier one:
-/// a statement has decided it, although each could run in place.
-pub(super) fn optional_cut_over<'c>(
-    runner: &Runner<'_, '_>,
-    steps: &[Step],
-    choice: &'c Choice,
-) -> Option<&'c Survey> {
-    choice.survey.as_ref().filter(|_| {
-        choice.way == Way::CutOver
-            && runner.ledger.done.is_empty()
-            && runner.ledger.way.as_ref().is_some_and(|recorded| recorded.line.is_some())
-            && !runner.job.options.sql.is_atomic()
-            && !runner.ledger.needs_way_back()
-            && runner.job.migration.roster().is_none()
-            && (0..steps.len()).all(|at| why_not_in_place(&steps[at], &steps[..at]).is_none())
-    })
-}
-
-/// Runs such a cut-over. Returns false if the file must run in place after all, as when the
-/// application keeps writing parents, whose children are each time computed again.
-pub(super) fn try_cut_over(
-    runner: &mut Runner<'_, '_>,
-    steps: &[Step],
-    survey: &Survey,
-) -> Result<bool> {
-    let rows_written = runner.rows_written;
-    runner.has_fallback = true;
-    if matches!(cutover::run(runner, steps, survey, None)?, Outcome::Switched) {
-        return locked::afterwards::run(runner, steps).map(|()| true);
-    }
-
-    let choice = Choice::new(Way::InPlace, None, "its cut-over could not catch up");
-    runner.job.monitor.warn(&format!(
-        "the file runs in place, because {}; a row then shares its transaction with its cascades",
-        choice.reason
-    ));
-    (runner.rows_written, runner.ledger.way) = (rows_written, Some(choice.recorded()));
-    Ok(false)
 }
 
 /// Runs `steps` so that they take effect at one moment, in the way of `choice`.
