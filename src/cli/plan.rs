@@ -116,6 +116,7 @@ pub(super) fn run_options(context: &Context, id: &str) -> Result<RunOptions, Fai
         agent: context.get("agent"),
         user_triggers_allowed: true,
         user_triggers_skipped,
+        tuning: context.options()?.tuning,
         sql: super::script::options(context),
         ..RunOptions::default()
     })

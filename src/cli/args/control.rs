@@ -3,7 +3,7 @@
 use clap::{ArgGroup, Command, arg, value_parser};
 
 use super::EXIT_CODES;
-use super::pace::{limits, tuning};
+use super::pace::{limits, tuning, wal_bytes_max};
 use super::sets::MODES_HELP;
 use super::shared::{
     application_sqlite, db, disk_reserve, linked, one, several, temp_dir, user_triggers,
@@ -39,12 +39,13 @@ pub(super) fn begin() -> Vec<Command> {
                 online_indexes(),
                 arg!(--exact "Count all rows instead of sampling them"),
                 temp_dir(),
-disk_reserve(),
+                disk_reserve(),
                 user_triggers(),
             ])
             .args(sql_files())
             .args(ways())
             .arg(deny())
+            .arg(wal_bytes_max().help_heading("SQL files"))
             .args(functions::args())
             .args(application_sqlite())
             .after_help(PLAN_HELP),

@@ -14,10 +14,14 @@ pub(super) fn limits() -> [Arg; 8] {
         arg!(--"rows-per-second" <N> "Maximum rows written per second, such as 20k")
             .value_parser(count),
         arg!(--"bytes-per-second" <SIZE> "Maximum bytes written per second, such as 8MiB"),
-        arg!(--"wal-bytes-max" <SIZE> "Maximum size of the write-ahead log (64MiB)"),
+        wal_bytes_max(),
         arg!(--"pause-when" <SQL> "Pause while this query returns true"),
         arg!(--window <WINDOW> "Write only at these times, such as 01:00-05:00[Europe/Berlin]"),
     ]
+}
+
+pub(super) fn wal_bytes_max() -> Arg {
+    arg!(--"wal-bytes-max" <SIZE> "Maximum size of the write-ahead log (64MiB)")
 }
 
 /// How fast a job goes and when it waits.
