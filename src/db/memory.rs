@@ -30,7 +30,10 @@ pub(crate) fn release_free_memory() {
     }
 }
 
-/// Keeps statement journals of up to 8 MiB in memory. An `UPDATE` that calls a function copies every page that it
+/// A larger statement journal goes to a temporary file.
+pub(crate) const JOURNAL_BYTES_MAX: u32 = 8 << 20;
+
+/// Keeps small statement journals in memory. An `UPDATE` that calls a function copies every page that it
 /// changes there, and by default spills to a temporary file after 64 KiB.
 ///
 /// Only for the start of the `dotfill` program: a larger journal is spilled with one write, which the Unix VFS reports
@@ -40,7 +43,7 @@ pub(crate) fn release_free_memory() {
 pub fn with_large_statement_journals() {
     // SAFETY: as in `without_memory_statistics`.
     unsafe {
-        ffi::sqlite3_config(ffi::SQLITE_CONFIG_STMTJRNL_SPILL, 8_i32 << 20);
+        ffi::sqlite3_config(ffi::SQLITE_CONFIG_STMTJRNL_SPILL, JOURNAL_BYTES_MAX.cast_signed());
     }
 }
 

@@ -67,7 +67,7 @@ pub(crate) use file::{
     used_bytes,
 };
 pub(crate) use inserts::Inserts;
-pub(crate) use memory::{PagesWritten, release_free_memory};
+pub(crate) use memory::{JOURNAL_BYTES_MAX, PagesWritten, release_free_memory};
 pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, PinnedFile, check_single};
 pub use open::{Access, open};

@@ -92,9 +92,14 @@ fn database_bytes(conn: &Connection) -> Result<u64, DbError> {
     Ok(conn.setting::<u64>("page_count")? * conn.setting::<u64>("page_size")?)
 }
 
+/// The size of the free pages, which `SQLite` fills before the file grows.
+pub(crate) fn unused_bytes(conn: &Connection) -> Result<u64, DbError> {
+    Ok(database_bytes(conn)?.saturating_sub(db::used_bytes(conn)?))
+}
+
 /// The space for new rows: that of the disk, and the database's own free pages.
 pub(crate) fn space_for_rows(conn: &Connection) -> Result<Option<FreeSpace>, DbError> {
-    let unused = database_bytes(conn)?.saturating_sub(db::used_bytes(conn)?);
+    let unused = unused_bytes(conn)?;
     let space = FreeSpace::at(Path::new(conn.path().unwrap_or_default()));
     // Those pages can be used even if the disk is below its reserve.
     Ok(space

@@ -312,7 +312,7 @@ fn restart_bytes(max_bytes: u64, space: Option<FreeSpace>) -> u64 {
 pub(crate) fn expected_restart_bytes(conn: &Connection, max_bytes: u64) -> Result<u64, DbError> {
     let db = Path::new(conn.path().unwrap_or_default());
     let alone = restart_bytes(max_bytes, FreeSpace::at(db));
-    let beside_others = NEIGHBOUR_PAGES.0 * conn.setting::<u64>("page_size")?;
+    let beside_others = NEIGHBOUR_PAGES.1 * conn.setting::<u64>("page_size")?;
     Ok(LockWatch::new(db).neighbour().map_or(alone, |_| alone.min(beside_others)))
 }
 

@@ -33,8 +33,7 @@ fn survey(
     (group, copy): (&[Step], &Step),
     options: &RunOptions,
 ) -> Result<Survey> {
-    let survey =
-        Survey::new(conn, None, ledger, group, options, cutover::Shortcuts::Forbidden, None)?;
+    let survey = plan(conn, ledger, group, options)?;
     match survey
         .plan
         .obstacle
@@ -58,6 +57,16 @@ pub(crate) fn check(
     let Some(part) = steps.first().and_then(|step| step.rebuild.as_ref()) else { return Ok(()) };
     let (group, copy, _) = group(steps, part);
     survey(conn, migration, ledger, (group, copy), options).map(drop)
+}
+
+/// Plans the rebuild that consists of `group`.
+pub(crate) fn plan(
+    conn: &Connection,
+    ledger: &Ledger,
+    group: &[Step],
+    options: &RunOptions,
+) -> Result<Survey> {
+    Survey::new(conn, None, ledger, group, options, cutover::Shortcuts::Forbidden, None)
 }
 
 /// Runs the rebuild that begins with the first of `steps`; returns how many statements it has.

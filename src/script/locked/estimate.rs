@@ -23,6 +23,9 @@ const BYTE_READ: f64 = 1e-9;
 const BYTE_WRITTEN: f64 = 10e-9;
 const BYTE_TOKENISED: f64 = 60e-9;
 
+/// The assumed size of an index entry, and of what a row takes besides its values.
+const ENTRY_BYTES: f64 = 16.0;
+
 /// The suffixes of the tables in which virtual tables keep one row for each of theirs.
 const ROW_TABLES: [&str; 4] = ["content", "docsize", "rowid", "rowids"];
 
@@ -45,6 +48,10 @@ impl Size {
         self.rows * self.indexes
     }
 
+    fn stored(self) -> f64 {
+        self.bytes + (self.rows + self.entries()) * ENTRY_BYTES
+    }
+
     fn write(self) -> f64 {
         self.rows * (ROW_WRITTEN + self.indexes * INDEX_ENTRY) + self.bytes * BYTE_WRITTEN
     }
@@ -59,6 +66,8 @@ struct Sizes<'c> {
     attached: Vec<Connection>,
     /// `known` at each savepoint that the file will roll back to.
     saved: Vec<HashMap<String, Size>>,
+    /// The bytes of the rows that the last statement has added, and of those that it has rewritten.
+    written: (f64, f64),
 }
 
 /// How long `steps` take in one transaction, without those that run afterwards.
@@ -69,14 +78,31 @@ pub(crate) fn estimate(conn: &Connection, steps: &[Step]) -> Result<Duration, Db
 
 /// How long each of `steps` holds the lock. `conn` has the tables as the first one finds them.
 pub(crate) fn each(conn: &Connection, steps: &[Step]) -> Result<Vec<Duration>, DbError> {
-    let mut sizes = Sizes {
-        conn,
-        known: HashMap::new(),
-        contents: HashMap::new(),
-        attached: Vec::new(),
-        saved: Vec::new(),
-    };
+    let mut sizes = Sizes::new(conn);
     steps.iter().map(|step| Ok(duration(STATEMENT + sizes.seconds(step)?))).collect()
+}
+
+/// The bytes of the rows that the last of `steps` adds, and of those that it rewrites.
+pub(crate) fn written_by_last(conn: &Connection, steps: &[Step]) -> Result<(f64, f64), DbError> {
+    let mut sizes = Sizes::new(conn);
+    steps.iter().try_for_each(|step| sizes.seconds(step).map(drop))?;
+    Ok(sizes.written)
+}
+
+/// Each table and index that an `ANALYZE` or a `REINDEX` is about.
+pub(crate) fn maintained(
+    conn: &Connection,
+    step: &Step,
+) -> Result<Vec<(String, Option<String>)>, DbError> {
+    let tokens = step.sql.tokens();
+    let named = tokens.all().skip(1).rfind(|at| !tokens.is(*at, ";")).map(|at| tokens.name(at));
+    let stored = Objects::tables(conn).stored().subquery();
+    let sql = format!(
+        "SELECT t.name, i.name FROM {stored} AS t LEFT JOIN pragma_index_list(t.name) AS i \
+         WHERE ?1 COLLATE NOCASE IN ('main', t.name, i.name) \
+         OR ?1 COLLATE NOCASE IN (SELECT coll FROM pragma_index_xinfo(i.name) WHERE key)"
+    );
+    conn.all("read the schema", &sql, [named.as_deref().unwrap_or("main")], |row| row.try_into())
 }
 
 /// How long `VACUUM` takes, which writes the database twice.
@@ -89,6 +115,11 @@ pub(crate) fn scan(conn: &Connection, table: &str) -> Result<Duration, DbError> 
     Ok(duration(measure(conn, table)?.read()))
 }
 
+/// The rows of a table, also of a virtual one.
+pub(crate) fn rows(conn: &Connection, table: &str) -> Result<f64, DbError> {
+    Ok(measure(conn, table)?.rows)
+}
+
 /// How long writing one row of a table takes.
 pub(crate) fn row(conn: &Connection, table: &str) -> Result<Duration, DbError> {
     Ok(duration(size_of_rows(conn, table, 1)?.write()))
@@ -98,8 +129,14 @@ fn duration(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds.min(1e9))
 }
 
-impl Sizes<'_> {
+impl<'c> Sizes<'c> {
+    fn new(conn: &'c Connection) -> Self {
+        let (known, contents, attached, saved, written) = Default::default();
+        Self { conn, known, contents, attached, saved, written }
+    }
+
     fn seconds(&mut self, step: &Step) -> Result<f64, DbError> {
+        self.written = (0.0, 0.0);
         match &step.statement.action {
             Action::Afterwards(Upkeep::Vacuum) => Ok(vacuum(self.conn)?.as_secs_f64()),
             Action::Afterwards(Upkeep::Analyze)
@@ -139,20 +176,10 @@ impl Sizes<'_> {
 
     /// The tables that an `ANALYZE` or a `REINDEX` goes through, each with only the indexes that it is about.
     fn maintained(&mut self, step: &Step) -> Result<Vec<Size>, DbError> {
-        let tokens = step.sql.tokens();
-        let named = tokens.all().skip(1).rfind(|at| !tokens.is(*at, ";")).map(|at| tokens.name(at));
-        let stored = Objects::tables(self.conn).stored().subquery();
-        let sql = format!(
-            "SELECT t.name, count(i.name) FROM {stored} AS t LEFT JOIN pragma_index_list(t.name) AS i \
-             WHERE ?1 COLLATE NOCASE IN ('main', t.name, i.name) \
-             OR ?1 COLLATE NOCASE IN (SELECT coll FROM pragma_index_xinfo(i.name) WHERE key) GROUP BY t.name"
-        );
-        let tables: Vec<(String, f64)> = self.conn.all(
-            "read the schema",
-            &sql,
-            [named.as_deref().unwrap_or("main")],
-            |row| row.try_into(),
-        )?;
+        let mut tables: HashMap<String, f64> = HashMap::new();
+        for (table, index) in maintained(self.conn, step)? {
+            *tables.entry(table).or_default() += f64::from(index.is_some());
+        }
         tables
             .into_iter()
             .map(|(table, indexes)| Ok(Size { indexes, ..*self.of(&table)? }))
@@ -220,10 +247,14 @@ impl Sizes<'_> {
             let size = self.of(table)?;
             if writes.inserts {
                 (size.rows, size.bytes) = (size.rows + source.rows, size.bytes + source.bytes);
-                seconds += Size { indexes: size.indexes, ..source }.write();
+                let added = Size { indexes: size.indexes, ..source };
+                seconds += added.write();
+                self.written.0 += added.stored();
             } else {
                 source = if size.rows > source.rows { *size } else { source };
                 seconds += size.write();
+                let stored = size.stored();
+                self.written.1 += stored;
             }
         }
         let by_triggers = effects.triggers.values().flatten().count();

@@ -9,7 +9,6 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::Ddl;
 use crate::script::analyse::rehearse::Step;
-use crate::script::analyse::{Batched, Verb};
 use crate::script::cutover::Survey;
 use crate::script::locked::estimate::ratio;
 use crate::script::planned::StatementPlan;
@@ -81,10 +80,7 @@ pub(super) fn charge_copies(
     let stores_rows = survey.is_none_or(|survey| !survey.plan.keeps_records());
     let factor = if stores_rows { ROWS_FACTOR } else { CHECK_FACTOR };
     for (table, at) in copies {
-        let bytes = scaled(
-            by_copy(sample, &table, inherited, stores_rows)?,
-            surviving(steps, planned, &table),
-        );
+        let bytes = by_copy(sample, &table, inherited, stores_rows)?;
         planned[at].bytes_written += bytes;
         planned[at].seconds +=
             seconds_of_copy(sample, (&table, inherited), planned[at].rows_total, factor)?;
@@ -94,37 +90,26 @@ pub(super) fn charge_copies(
     Ok(())
 }
 
-/// The share of the rows of `table` that cascades leave. The sample enforces no foreign keys, so a `DELETE` is taken to
-/// remove the same share of the children as of their parents.
-pub(super) fn surviving(steps: &[Step], planned: &[StatementPlan], table: &str) -> f64 {
-    let cascades = |batched: &Batched| {
-        batched.verb == Verb::Delete
-            && !batched.clauses.table.eq_ignore_ascii_case(table)
-            && batched.effects.direct.get(table).is_some_and(|writes| writes.deletes)
-    };
-    let deletes =
-        steps.iter().zip(planned).filter(|(step, _)| step.batched().is_some_and(cascades));
-    deletes.map(|(_, one)| 1.0 - ratio(one.rows_matching, one.rows_total).min(1.0)).product()
-}
-
 /// Adds the fingerprints of the copied rows, which a rollback needs: a table with the key and a hash of each.
+/// Returns their size.
 pub(super) fn charge_fingerprints(
     sample: &Sample,
-    (steps, survey): (&[Step], &Survey),
+    survey: &Survey,
     planned: &mut [StatementPlan],
-) -> Result<(), DbError> {
+) -> Result<u64, DbError> {
+    let mut stored = 0;
     for (name, at, _) in survey.copied() {
         let Ok(table) = Table::read_to_index(&sample.conn, name) else { continue };
         let key = table.scan.terms.iter().map(|term| format!("octet_length({})", term.sql));
         let key = crate::db::quote::chain(key, " + ");
         let sql =
             format!("SELECT coalesce(sum({key} + {FINGERPRINT_BYTES}), 0) FROM {}", table.sql());
-        let scale = sample.scale(name) * surviving(steps, planned, name);
-        let bytes = 2 * scaled(sample.conn.value("measure the sample", &sql, [])?, scale);
-        planned[at].bytes_written += bytes;
-        planned[at].bytes_written_beside_writers += bytes;
+        let bytes = scaled(sample.conn.value("measure the sample", &sql, [])?, sample.scale(name));
+        planned[at].bytes_written += 2 * bytes;
+        planned[at].bytes_written_beside_writers += 2 * bytes;
+        stored += bytes;
     }
-    Ok(())
+    Ok(stored)
 }
 
 /// How long a copy of a table takes, from a copy of its sample. Slices load all `source_rows`, also those that they

@@ -2,9 +2,12 @@
 
 mod advice;
 mod copies;
+mod dependents;
 mod disk;
+mod matches;
 mod review;
 pub(crate) mod sample;
+mod step;
 mod trial;
 mod wasteful;
 mod way;
@@ -14,32 +17,33 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use self::trial::{scaled, try_batched, try_plain};
+use self::disk::Stages;
+use self::matches::Live;
+use self::step::try_step;
 pub(super) use self::wasteful::warning_if_wasteful;
 use super::analyse::counts;
-use super::analyse::rehearse::{How, Step, copy_schema};
+use super::analyse::rehearse::{Step, copy_schema};
 use super::analyse::schema_edits::SchemaEdits;
 use super::analyse::{attached, settings};
 use super::check::judge;
 use super::ledger::Ledger;
 use super::locked::deadline::{is_cancelled, until_cancelled};
 use super::locked::estimate;
-use super::plan::sample::Sample;
-use super::replicated;
+use super::plan::sample::{Extent, Sample};
 use super::warning::Concern;
 use super::way::{Choice, Way};
 use crate::db::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::expr::row_error;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Table, used_bytes};
+use crate::db::{self, DbError, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::progress::listen;
 use crate::migration::Migration;
-use crate::migration::script::{Action, Statement, Temporary};
-use crate::script::planned::{SampleRow, ScriptPlan, StatementPlan, Warning};
+use crate::migration::script::{Action, Temporary};
+use crate::script::planned::{ScriptPlan, StatementPlan, Warning};
 
 /// The assumed lock of a batch in which a full-text table merges a part of its index.
 const MERGE_SECONDS: f64 = 0.025;
@@ -95,14 +99,16 @@ fn plan_each(
     let mut plans = Vec::new();
     if let Some((first, ..)) = files.first() {
         let steps: Vec<&Step> = files.iter().flat_map(|(_, steps, _)| steps).collect();
-        let mut sample = Sample::take(conn, db, &steps, &first.equipment(options), is_exact)?;
+        let extent = if is_exact { Extent::Whole } else { Extent::Balanced };
+        let mut sample = Sample::take(conn, db, &steps, &first.equipment(options), extent)?;
+        let mut live = Live::new(conn);
         let mut schema = copy_schema(conn, &first.equipment(options))?;
         listen(&mut sample.conn, Some(&options.cancel))?;
         listen(&mut schema, Some(&options.cancel))?;
         for ((ledger, steps, choice), migration) in files.into_iter().zip(migrations) {
             let (reviewed, on_empty_tables) = review::review(&schema, &steps)?;
             let equipment = &ledger.equipment(options);
-            let planned = plan_file(conn, &mut sample, (ledger, &steps, &choice), options);
+            let planned = plan_file(&mut live, &mut sample, (ledger, &steps, &choice), options);
             let tried =
                 way::Tried { conn, migration, steps: &steps, options, equipment, on_empty_tables };
             plans.push(planned.and_then(|mut plan| {
@@ -128,15 +134,17 @@ fn plan_each(
 }
 
 fn plan_file(
-    conn: &Connection,
+    live: &mut Live<'_>,
     sample: &mut Sample,
     (mut ledger, steps, choice): (Ledger, &[Step], &Choice),
     options: &RunOptions,
 ) -> Result<ScriptPlan> {
     let mut plan = ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() };
+    let conn = live.conn;
+    let mut stages = Stages::new(conn, &ledger, (steps, choice), options);
     let (way, locks) = (choice.way, estimated_locks(conn, steps)?);
     let (mut edits, mut computing) = (SchemaEdits::default(), Vec::new());
-    for (step, lock) in steps.iter().zip(locks) {
+    for (at, (step, lock)) in steps.iter().zip(locks).enumerate() {
         if is_cancelled(&options.cancel) {
             return Err(RunError::Interrupted { doing: "planning" });
         }
@@ -169,12 +177,9 @@ fn plan_file(
         {
             ledger.dropped_at.get_or_insert(step.statement.line);
         }
-        let before = used_bytes(&sample.conn)?;
-        computing.push(try_step(conn, sample, step, options, (&mut planned, &mut warnings))?);
-        if let Some(batched) = step.batched().filter(|_| step.rebuild.is_none()) {
-            let grown = used_bytes(&sample.conn)?.saturating_sub(before);
-            plan.disk_bytes += scaled(grown, sample.scale(&batched.clauses.table));
-        }
+        let (seconds, footprint) =
+            try_step(live, sample, (steps, at), options, (&mut planned, &mut warnings))?;
+        computing.push(seconds);
         let unsampled = written::beyond_the_sample(conn, step)?;
         planned.bytes_written += unsampled;
         planned.bytes_written_beside_writers += unsampled;
@@ -186,18 +191,17 @@ fn plan_file(
         lock.map_or(Ok(()), |seconds| describe_unsampled(conn, step, seconds, &mut planned))?;
         plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
         plan.undo_bytes += planned.undo_bytes;
+        stages.push(sample, &planned, footprint)?;
         plan.statements.push(planned);
     }
     edits.finish(&sample.conn)?;
     let survey = choice.survey.as_ref();
     copies::charge_copies(sample, (steps, &computing), &mut plan.statements, survey)?;
-    if let Some(survey) = survey.filter(|_| ledger.can_roll_back() && !options.sql.no_undo) {
-        copies::charge_fingerprints(sample, (steps, survey), &mut plan.statements)?;
-    }
-    if let Some(survey) = survey {
-        plan.disk_bytes =
-            disk::of_cut_over((conn, sample), (steps, survey), &plan.statements, options)?;
-    }
+    let undoable = survey.filter(|_| ledger.can_roll_back() && !options.sql.no_undo);
+    let fingerprints = undoable.map_or(Ok(0), |survey| {
+        copies::charge_fingerprints(sample, survey, &mut plan.statements)
+    })?;
+    plan.disk_bytes = stages.peak(sample, &plan.statements, fingerprints)?;
     for planned in &plan.statements {
         plan.seconds += planned.seconds;
         plan.bytes_written += planned.bytes_written;
@@ -256,69 +260,6 @@ fn writes_virtual_rows(conn: &Connection, step: &Step) -> bool {
         && matches!(db::relation(conn, &step.sql.clauses().table), Ok(Some([kind, ..])) if kind == "virtual")
 }
 
-/// Returns the seconds that computing the rows of `step` takes, without storing them.
-fn try_step(
-    conn: &Connection,
-    sample: &mut Sample,
-    step: &Step,
-    options: &RunOptions,
-    (planned, warnings): (&mut StatementPlan, &mut Vec<Warning>),
-) -> Result<f64> {
-    // The sample has no rows for triggers to read, and enforces no foreign keys.
-    sample.is_faithful &=
-        planned.triggers.is_empty() && planned.cascades.is_empty() && !misses_rows(sample, step);
-    sample.is_faithful &= counts::first_call(&step.sql).is_none() && step.hides.is_empty();
-    let (is_faithful, before) = (sample.is_faithful, used_bytes(&sample.conn)?);
-    let statement = Statement { foreign_keys: false, ..step.statement.clone() };
-    settings::set_up(&sample.conn, &statement)?;
-    let mut computing = 0.0;
-    let tried = match &step.how {
-        How::Batched { batched, create } => {
-            let may_copy = step.rebuild.is_none() && replicated::written(conn, step)?.is_none();
-            try_batched(sample, (batched, create.as_deref()), options, planned).map(
-                |(written, seconds)| {
-                    computing = seconds;
-                    warnings.extend(written.advice(step.statement.line, true).filter(|_| may_copy));
-                },
-            )
-        }
-        How::Plain { .. } => try_plain(sample, step, options, planned).map_err(RunError::from),
-        How::Afterwards => Ok(()),
-    };
-    settings::restore(&sample.conn, &statement)?;
-    match tried {
-        Err(RunError::Db(error)) => drop(planned.failure.get_or_insert(row_error(error)?)),
-        other => other?,
-    }
-    let is_skipped = options.sql.skip_errors && step.batched().is_some() && step.rebuild.is_none();
-    planned.stops_run = planned.failure.is_some() && is_faithful && !is_skipped;
-    sample.is_faithful &= planned.failure.is_none();
-    planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.clone());
-    let Some(batched) = step.batched() else { return Ok(computing) };
-    if step.rebuild.is_some() {
-        let grown = used_bytes(&sample.conn)?.saturating_sub(before);
-        (planned.undo_bytes, planned.copy_bytes) =
-            (0, scaled(grown, sample.scale(&batched.clauses.table)));
-        planned.evaluated_whole = None;
-    }
-    if replicated::written(conn, step)?.is_some() {
-        planned.fleet =
-            Some(replicated::cost(batched, planned.rows_matching, row_bytes(&planned.sample)));
-    }
-    Ok(computing)
-}
-
-/// Whether what `step` does to a row depends on rows that the sample does not have.
-fn misses_rows(sample: &Sample, step: &Step) -> bool {
-    let read = match &step.how {
-        How::Batched { batched, .. } if batched.query.is_ordered() => batched.reads(),
-        How::Batched { batched, .. } => batched.other_reads.clone(),
-        How::Plain { reads, .. } => reads.clone(),
-        How::Afterwards => return false,
-    };
-    read.keys().any(|table| sample.scale(table) > 1.0)
-}
-
 /// The writes of `step` that no undo log records. `conn` has the schema as it is before the step.
 fn not_undone(
     conn: &Connection,
@@ -370,14 +311,6 @@ fn warning(
         );
         warning(message, "see `dotfill guide rebuilds`")
     })
-}
-
-/// The mean bytes of a key and of the new values, among some rows.
-fn row_bytes(rows: &[SampleRow]) -> (u64, u64) {
-    let mean = |bytes: fn(&SampleRow) -> usize| {
-        (rows.iter().map(bytes).sum::<usize>() / rows.len().max(1)) as u64
-    };
-    (mean(|row| row.key.as_ref().map_or(0, String::len)), mean(|row| db::encoded(&row.after).len()))
 }
 
 fn describe(step: &Step) -> StatementPlan {

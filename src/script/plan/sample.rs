@@ -1,18 +1,26 @@
 //! A private database with the application's schema and some of its rows, on which `plan` really runs a file.
 
+mod large_rows;
+mod unseen;
+
 use std::collections::HashMap;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, params_from_iter};
 
+use self::unseen::Unseen;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
+use crate::db::{self, Datum, DbError, Doing, KeyKind, Splitter, Sql, Table};
 use crate::migration::script::ParsedSql;
 use crate::script::analyse::rehearse::{How, Step, copy_schema};
 use crate::script::connection::Equipment;
+use crate::script::key::Key;
 use crate::script::ledger::AddedColumn;
+use crate::script::locked::deadline;
 use crate::script::locked::estimate::ratio;
 
 /// The rows that are copied of a table, in so many runs of neighbours.
@@ -22,8 +30,72 @@ const RUNS: u64 = 100;
 const LOOKUP_ROWS: u64 = 50_000;
 /// The most that is copied of one table, in bytes.
 const BYTES_MAX: usize = 16 << 20;
+/// How long all tables are searched for large rows.
+const SEARCH_TIME: Duration = Duration::from_secs(2);
 
 const WHAT: &str = "copy a sample of rows";
+
+/// Which rows a sample has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// Runs of neighbours.
+    Quick,
+    /// Those, corrected by a search for large rows.
+    Balanced,
+    Whole,
+}
+
+/// The time that is left for queries which only improve an estimate.
+pub(super) struct TimeLimit(pub Duration);
+
+impl TimeLimit {
+    /// `None` if `query` fails, or takes too long.
+    pub fn run<T>(
+        &mut self,
+        conn: &Connection,
+        query: impl FnOnce(&Connection) -> Result<T, DbError>,
+    ) -> Option<T> {
+        let (began, left) = (Instant::now(), Some(self.0).filter(|left| !left.is_zero())?);
+        // The connections of a plan already listen for its cancellation.
+        let (found, _) =
+            deadline::within(conn, Some(left), &AtomicBool::new(false), || query(conn));
+        self.0 = left.saturating_sub(began.elapsed());
+        found.ok()
+    }
+}
+
+/// The `WHERE` clause at which a run of neighbours begins, with its parameters.
+#[derive(Default)]
+struct Run {
+    clause: String,
+    values: Vec<Datum>,
+}
+
+/// Runs that are spread over a table of so many `rows`. Without rowids that takes a `search`, or there is only one.
+fn runs(source: &Connection, table: &Table, rows: u64, search: Option<&mut TimeLimit>) -> Vec<Run> {
+    if table.key_kind != KeyKind::WithoutRowid {
+        let rowid = &table.scan.terms[0].sql;
+        let [first, last] =
+            ["min", "max"].map(|end| format!("(SELECT {end}({rowid}) FROM {})", table.sql()));
+        let clause =
+            |run| format!("WHERE {rowid} >= {first} + ({last} * 1.0 - {first}) * {run} / {RUNS}");
+        return (0..RUNS).map(|run| Run { clause: clause(run), values: Vec::new() }).collect();
+    }
+
+    let split = |conn: &Connection| {
+        let (mut splitter, mut runs) =
+            (Splitter::new(table, rows.div_ceil(RUNS), None), Vec::new());
+        while (runs.len() as u64) < RUNS
+            && let Some(range) = splitter.next_range(conn)?
+        {
+            let clause = format!("WHERE {}", table.scan.within(&range));
+            let values = range.after.into_iter().chain([range.through]).flat_map(|end| end.0);
+            runs.push(Run { clause, values: values.collect() });
+        }
+        Ok(runs)
+    };
+    search.and_then(|limit| limit.run(source, split)).unwrap_or_else(|| vec![Run::default()])
+}
 
 pub(crate) struct Sample {
     pub conn: Connection,
@@ -34,25 +106,28 @@ pub(crate) struct Sample {
     pub added_columns: Vec<AddedColumn>,
     /// The size of a page of the real database.
     pub page_bytes: f64,
+    pub(super) unseen: Unseen,
     /// By the name of a table in lower case: how many real rows one of its rows stands for.
     scales: HashMap<String, f64>,
 }
 
 impl Sample {
-    /// Copies what `steps` read and write; all rows if `is_exact`.
+    /// Copies what `steps` read and write.
     pub fn take(
         source: &Connection,
         db: &Path,
         steps: &[&Step],
         equipment: &Equipment,
-        is_exact: bool,
+        extent: Extent,
     ) -> Result<Self, DbError> {
+        let (is_exact, mut limit) = (extent == Extent::Whole, TimeLimit(SEARCH_TIME));
         let mut sample = Self {
             conn: copy_schema(source, equipment)?,
             is_whole: is_exact,
             is_faithful: true,
             added_columns: Vec::new(),
             page_bytes: source.setting("page_size")?,
+            unseen: Unseen::default(),
             scales: HashMap::new(),
         };
         crate::script::connection::enforce_foreign_keys(&sample.conn, false)?;
@@ -61,6 +136,11 @@ impl Sample {
         for step in steps {
             changed.extend(
                 step.effects().into_iter().flat_map(|effects| effects.direct.keys().cloned()),
+            );
+            let by_triggers =
+                step.effects().into_iter().flat_map(|effects| effects.triggers.values().flatten());
+            changed.extend(
+                by_triggers.filter(|_| extent != Extent::Quick).map(|(name, _)| name.clone()),
             );
             changed.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(str::to_owned));
             changed.extend(step.indexed_table());
@@ -101,12 +181,18 @@ impl Sample {
                     .doing(WHAT)
                     .map(|()| rows)?
             } else {
-                sample.copy(
-                    source,
-                    &table,
-                    (wanted, rows),
-                    if is_exact { usize::MAX } else { BYTES_MAX },
-                )?
+                let bytes_max = if is_exact { usize::MAX } else { BYTES_MAX };
+                let search = (extent == Extent::Balanced).then_some(&mut limit);
+                let runs = if wanted < rows {
+                    runs(source, &table, rows, search)
+                } else {
+                    vec![Run::default()]
+                };
+                let copied = sample.copy(source, &table, (&runs, wanted), bytes_max)?;
+                if copied < rows && extent == Extent::Balanced {
+                    large_rows::balance((source, &mut sample), &table, rows, &mut limit)?;
+                }
+                table.count_rows(&sample.conn)?
             };
             sample.set_scale(name, ratio(rows.max(1), copied.max(1)));
         }
@@ -132,47 +218,105 @@ impl Sample {
         self.conn.execute("ATTACH ?1 AS _dotfill_source", [db::file_uri(db, "mode=ro")]).is_ok()
     }
 
-    /// Copies about `wanted` of a table's `rows`; returns how many.
+    /// Copies about `wanted` rows of a table; returns how many.
     fn copy(
         &self,
         source: &Connection,
         table: &Table,
-        (wanted, rows): (u64, u64),
+        (runs, wanted): (&[Run], u64),
         bytes_max: usize,
     ) -> Result<u64, DbError> {
+        let (copying, mut copied) = (self.conn.unchecked_transaction().doing(WHAT)?, 0);
+        for Run { clause, values } in runs {
+            let clauses = format!("NOT INDEXED {clause} LIMIT {}", wanted / runs.len() as u64);
+            copied += self.copy_selected(
+                source,
+                table,
+                (&clauses, values),
+                &mut (bytes_max / runs.len()),
+            )?;
+        }
+        copying.commit().doing(WHAT).map(|()| copied)
+    }
+
+    /// Copies the rows that `clauses` select until they have used up `room` bytes; returns how many were new.
+    fn copy_selected(
+        &self,
+        source: &Connection,
+        table: &Table,
+        (clauses, values): (&str, &[Datum]),
+        room: &mut usize,
+    ) -> Result<u64, DbError> {
         let stored = table.stored_columns().map(|column| ident(&column.name));
-        let rowid = &table.scan.terms[0].sql;
-        let hidden = (table.key_kind == KeyKind::Rowid).then(|| rowid.clone());
+        let hidden = (table.key_kind == KeyKind::Rowid).then(|| table.scan.terms[0].sql.clone());
         let names: Vec<String> = stored.chain(hidden).take(db::COLUMNS_MAX).collect();
         let (columns, name) = (list(names.iter().cloned()), table.sql());
         let insert = format!(
             "INSERT OR IGNORE INTO {name} ({columns}) VALUES ({})",
             parameters(names.len())
         );
-        let runs = if wanted < rows && table.key_kind != KeyKind::WithoutRowid { RUNS } else { 1 };
-        let (first, last) = (
-            format!("(SELECT min({rowid}) FROM {name})"),
-            format!("(SELECT max({rowid}) FROM {name})"),
-        );
-        let (copying, mut copied) = (self.conn.unchecked_transaction().doing(WHAT)?, 0);
-        for run in 0..runs {
-            let from = if runs > 1 {
-                format!("WHERE {rowid} >= {first} + ({last} * 1.0 - {first}) * {run} / {runs}")
-            } else {
-                String::new()
-            };
-            let select =
-                format!("SELECT {columns} FROM {name} NOT INDEXED {from} LIMIT {}", wanted / runs);
-            let mut bytes = 0;
-            db::each_row(source, (WHAT, &select), [], &mut |row| {
-                let cells = db::cells(row)?;
-                bytes += db::encoded(&cells).len();
-                // A row that only the application's own functions accept is left out.
-                copied += copying.run(WHAT, &insert, params_from_iter(cells)).unwrap_or(0);
-                Ok(bytes < bytes_max / usize::try_from(runs).unwrap_or(1))
-            })?;
+        let (select, mut copied) = (format!("SELECT {columns} FROM {name} {clauses}"), 0);
+        db::each_row(source, (WHAT, &select), params_from_iter(values), &mut |row| {
+            let cells = db::cells(row)?;
+            *room = room.saturating_sub(db::encoded(&cells).len());
+            // A row that only the application's own functions accept is left out.
+            copied += self.conn.run(WHAT, &insert, params_from_iter(cells)).unwrap_or(0);
+            Ok(*room > 0)
+        })?;
+        Ok(copied)
+    }
+
+    /// Copies rows by their keys; returns the keys that were new.
+    fn add<'k>(
+        &self,
+        source: &Connection,
+        table: &Table,
+        keys: impl Iterator<Item = &'k Key>,
+    ) -> Result<Vec<&'k Key>, DbError> {
+        let (clause, mut room, mut added) =
+            (format!("WHERE {}", table.scan.is_at()), BYTES_MAX, Vec::new());
+        for key in keys {
+            if room > 0
+                && self.copy_selected(source, table, (&clause, &key.position().0), &mut room)? > 0
+            {
+                added.push(key);
+            }
         }
-        copying.commit().doing(WHAT).map(|()| copied)
+        Ok(added)
+    }
+
+    fn remove<'k>(
+        &self,
+        table: &Table,
+        mut keys: impl Iterator<Item = &'k Key>,
+    ) -> Result<(), DbError> {
+        let sql = format!("DELETE FROM {} WHERE {}", table.sql(), table.scan.is_at());
+        keys.try_for_each(|key| {
+            self.conn.run(WHAT, &sql, params_from_iter(key.position().0)).map(drop)
+        })
+    }
+
+    /// Does `work` while the sample also has these rows of a table. They do not stay, since each would stand for many.
+    pub fn with_rows<T>(
+        &mut self,
+        source: &Connection,
+        (name, keys): (&str, &[Key]),
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> Result<T, DbError> {
+        let (table, scale) = (Table::read_to_index(source, name)?, self.scale(name));
+        let rows = table.count_rows(&self.conn)?;
+        db::fire_triggers(&self.conn, false)?;
+        let added = self.add(source, &table, keys.iter())?;
+        db::fire_triggers(&self.conn, true)?;
+        self.set_scale(name, scale * ratio(rows, rows + added.len() as u64));
+
+        let done = work(self);
+
+        self.set_scale(name, scale);
+        db::fire_triggers(&self.conn, false)?;
+        self.remove(&table, added.into_iter())?;
+        db::fire_triggers(&self.conn, true)?;
+        Ok(done)
     }
 
     /// How many real rows one row of a table stands for.

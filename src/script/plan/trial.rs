@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, ErrorCode, params_from_iter};
 
 use super::advice::advise_indexes;
+use super::dependents::Dependent;
+use super::disk::Footprint;
 use super::sample::Sample;
 use super::written::{self, Layout, Trial, Written};
 use crate::db::expr::row_error;
@@ -21,6 +23,7 @@ use crate::script::analyse::query::Rows;
 use crate::script::analyse::rehearse::{Step, run_to_end};
 use crate::script::analyse::{Batched, Verb, attached, queries};
 use crate::script::conflicts::left::shown;
+use crate::script::in_place::cascade::Cascade;
 use crate::script::in_place::feed::Feed;
 use crate::script::in_place::proposal::{Proposal, Proposals};
 use crate::script::in_place::propose::Evaluation;
@@ -43,6 +46,7 @@ pub(super) fn try_plain(
     step: &Step,
     options: &RunOptions,
     planned: &mut StatementPlan,
+    footprint: &mut Footprint,
 ) -> Result<(), DbError> {
     match &step.statement.action {
         Action::Attach(attachment) => return attached::attach(&sample.conn, attachment),
@@ -95,6 +99,14 @@ pub(super) fn try_plain(
     };
     planned.bytes_written = written::at_once(sample, index_bytes, rewritten)?;
     planned.bytes_written_beside_writers = planned.bytes_written;
+    let dirtied = planned.bytes_written / 2;
+    *footprint = Footprint {
+        grown: index_bytes,
+        dirtied,
+        logged: dirtied,
+        indivisible: dirtied,
+        ..Footprint::default()
+    };
     if step.rebuild.is_some() {
         // In the swap it runs on an empty table.
         (planned.lock_seconds, planned.copy_bytes) = (seconds.min(0.01), index_bytes);
@@ -102,6 +114,7 @@ pub(super) fn try_plain(
         let ways = IndexWays::estimate(planned.seconds, index_bytes, options);
         if ways.is_online {
             (planned.seconds, planned.lock_seconds) = (ways.online_seconds, seconds.min(0.01));
+            *footprint = Footprint { dirtied, ..Footprint::of_copy(index_bytes, index_bytes) };
             // The sorted entries are written once more.
             planned.bytes_written += index_bytes;
             planned.bytes_written_beside_writers = planned.bytes_written;
@@ -121,10 +134,18 @@ pub(super) fn scaled(count: u64, scale: f64) -> u64 {
     (count as f64 * scale).round() as u64
 }
 
+/// What has been counted for a statement in the real tables.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counted<'c> {
+    pub rows: Option<u64>,
+    pub cascade: Option<&'c Cascade>,
+}
+
 /// Returns what the statement writes, and the seconds that computing its rows takes without storing them.
 pub(super) fn try_batched(
     sample: &mut Sample,
     (batched, create): (&Batched, Option<&str>),
+    counted: Counted<'_>,
     options: &RunOptions,
     planned: &mut StatementPlan,
 ) -> Result<(Written, f64)> {
@@ -152,29 +173,42 @@ pub(super) fn try_batched(
         scale *=
             ratio(sampled, conn.value("count rows", &sql, params_from_iter(range.parameters()))?);
     }
-    planned.is_exact = is_all && widest <= 1.0;
-    planned.rows_matching = proposals.rows.len() as u64;
+    let is_unscaled = |table: &String| (sample.scale(table) - 1.0).abs() < f64::EPSILON;
+    planned.is_exact = is_all && batched.reads().keys().all(is_unscaled);
+    let (proposed, scan_scale) = (proposals.rows.len() as u64, scale);
+    let matching = counted.rows.unwrap_or(scaled(proposed, scale));
+    let scale = counted.rows.map_or(scale, |rows| ratio(rows, proposed));
+    planned.rows_matching = proposed;
     planned.sample = shown_rows(conn, batched, &proposals)?;
-    let before = Layout::read(conn, batched)?;
+    let dependents =
+        &Dependent::all(sample, batched, counted.cascade, (matching, planned.rows_total))?;
+    let before = Layout::read(conn, batched, dependents)?;
     let (writing, blocks) = try_storing(sample, batched, &proposals, planned)?;
-    let trial =
-        Trial { batched, before, after: Layout::read(conn, batched)?, blocks: &blocks, scale };
-    let written = trial.estimate(sample, &options.tuning, !options.sql.no_undo);
+    let after = Layout::read(conn, batched, dependents)?;
+    let trial = Trial { batched, before, after, blocks: &blocks, dependents, scale };
+    let mut written = trial.estimate(sample, &options.tuning, !options.sql.no_undo);
+    if planned.evaluated_whole.is_some() {
+        // Its proposals are sorted and staged before its first write, which then reuses their pages.
+        let staged = scaled(proposals.size() as u64, scale);
+        written.footprint.temporary = staged.saturating_sub(written.footprint.grown);
+    }
+    planned.undo_bytes = trial.undo_bytes();
     (planned.bytes_written, planned.bytes_written_beside_writers) =
         (written.alone, written.beside_writers);
-    planned.rows_matching = scaled(planned.rows_matching, scale);
+    planned.rows_matching =
+        matching.saturating_sub(scaled(proposed - planned.rows_matching, scale));
     let readers = if planned.evaluated_whole.is_some() {
         1
     } else {
         crate::job::threads(options.tuning.threads)
     };
     let calling = resolver.work().seconds * ratio(1, options.functions.workers() as u64);
-    let computing = scale * (calling + evaluating * ratio(1, readers as u64));
+    let computing = scan_scale * (calling + evaluating * ratio(1, readers as u64));
     planned.seconds = scale * writing + computing;
-    planned.undo_bytes = scaled(blocks.iter().map(|block| block.len() as u64).sum(), scale);
     let hold = Duration::from_millis(options.tuning.hold_ms).as_secs_f64();
     planned.lock_seconds = hold.max(writing * ratio(1, proposals.rows.len() as u64));
     sample.is_faithful &= is_all;
+    dependents.iter().try_for_each(|dependent| dependent.rescale(sample, batched))?;
     if batched.verb == Verb::Insert {
         sample.set_scale(&batched.clauses.table, scale.max(sample.scale(&batched.clauses.table)));
     }

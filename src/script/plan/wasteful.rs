@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::sample::Sample;
-use super::trial::try_batched;
+use super::sample::{Extent, Sample};
+use super::trial::{Counted, try_batched};
 use super::written::indexes;
 use crate::db::{self, Access, Doing, KeyKind, threads};
 use crate::job::error::Result;
@@ -42,11 +42,16 @@ pub(crate) fn warning_if_wasteful(
     let estimate = || -> Result<()> {
         let (began, cancel) = (Instant::now(), Arc::clone(&options.cancel));
         let source = db::open(&db, Access::Read)?;
-        let mut sample = Sample::take(&source, &db, &[step], &equipment, false)?;
+        let mut sample = Sample::take(&source, &db, &[step], &equipment, Extent::Quick)?;
         let gives_up = move || began.elapsed() > TIME_MAX || cancel.load(Ordering::Relaxed);
         sample.conn.progress_handler(10_000, Some(gives_up)).doing("limit an estimate")?;
-        let (written, _) =
-            try_batched(&mut sample, (batched, None), options, &mut StatementPlan::default())?;
+        let (written, _) = try_batched(
+            &mut sample,
+            (batched, None),
+            Counted::default(),
+            options,
+            &mut StatementPlan::default(),
+        )?;
         if let Some(advice) = written.advice(step.statement.line, has_neighbour) {
             monitor.warn(&format!("{at}: {advice}. To change over, interrupt this run and use `dotfill rollback` first"));
         }

@@ -1,4 +1,4 @@
-//! Adds to a plan what follows from the way in which the file runs: the disk, the locks, and what the application sees.
+//! Adds to a plan what follows from the way in which the file runs: the locks, and what the application sees.
 
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ use crate::script::analyse::rehearse::{Step, place};
 use crate::script::check::intermediate_states;
 use crate::script::connection::Equipment;
 use crate::script::cutover::Survey;
-use crate::script::in_place::cascade::Cascade;
 use crate::script::in_place::rewrites;
 use crate::script::locked;
 use crate::script::locked::long::LongLock;
@@ -45,24 +44,6 @@ impl Tried<'_> {
     }
 
     fn in_place(&self, plan: &mut ScriptPlan) -> Result<()> {
-        let bytes = plan.statements.iter().map(|one| {
-            let index = one.index_ways.as_ref();
-            one.copy_bytes
-                + index.map_or(
-                    0,
-                    |ways| if ways.is_online { ways.online_bytes } else { ways.index_bytes },
-                )
-        });
-        let undo = if self.options.sql.no_undo { 0 } else { plan.undo_bytes };
-        plan.disk_bytes += undo + bytes.sum::<u64>();
-        if plan.bytes_written > 0 {
-            plan.disk_bytes += super::disk::of_wal(self.conn, plan.bytes_written, self.options)?;
-        }
-        for cascade in Cascade::all(self.conn, self.steps, self.options)? {
-            let planned = &mut plan.statements[cascade.at];
-            planned.lock_seconds = planned.lock_seconds.max(cascade.lock.as_secs_f64());
-            plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
-        }
         plan.warnings.extend(intermediate_states(self.steps));
         // The review warns of maintenance.
         let is_other = |at: usize| self.steps[at].upkeep().is_none();
@@ -81,7 +62,6 @@ impl Tried<'_> {
             let inside =
                 self.steps.iter().zip(&plan.statements).filter(|(step, _)| step.upkeep().is_none());
             let seconds = inside.map(|(_, one)| one.seconds).sum();
-            plan.disk_bytes = plan.undo_bytes;
             self.at_one_moment(plan, seconds, false);
             return;
         }
@@ -136,7 +116,6 @@ impl Tried<'_> {
             let at = place(self.migration, &step.statement);
             return Err(RunError::Blocked { at, problem: format!("{}; {allow}", choice.reason) });
         }
-        plan.disk_bytes = plan.undo_bytes + plan.bytes_written / 2;
         self.at_one_moment(plan, needed.as_secs_f64(), false);
         let message =
             format!("the whole file runs under the write lock, because {}", choice.reason);

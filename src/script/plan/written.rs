@@ -14,6 +14,8 @@ use std::collections::{HashMap, HashSet};
 
 use rusqlite::Connection;
 
+use super::dependents::Dependent;
+use super::disk::Footprint;
 use super::sample::Sample;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
@@ -39,6 +41,9 @@ const WASTEFUL: (u64, u64) = (10, 32 << 20);
 /// A b-tree with less [`scatter`] is in the order of the rows.
 const SCATTERED_MIN: f64 = 0.02;
 
+/// How much an index grows while all its entries move at random: the old pages become free only near the end.
+const MOVED_GROWTH: f64 = 0.7;
+
 /// How often an FTS5 index is written: to a private database as segments and then merged, to the WAL, and to the database.
 const SEARCH_WRITES: f64 = 4.0;
 
@@ -55,6 +60,7 @@ pub(super) struct Written {
     pub table: u64,
     /// By a copy of that table.
     pub by_copy: u64,
+    pub footprint: Footprint,
     /// Whether it changes a b-tree that is in another order than its rows.
     is_scattered: bool,
 }
@@ -116,11 +122,35 @@ struct Dirtied {
     scattered: f64,
 }
 
+impl Dirtied {
+    /// Those that a `batch` of the statement's `rows` dirties.
+    fn by_batch(&self, batch: f64, rows: f64) -> f64 {
+        let pages = self.pages.max(1.0);
+        let hit = pages * (1.0 - (-self.scattered * batch / pages).exp());
+        1.0 + hit.max(self.in_order * batch / rows)
+    }
+
+    /// Those that become free if this `share` of the entries is deleted. `SQLite` merges only pages that are mostly empty.
+    fn emptied(&self, share: f64) -> f64 {
+        (2.0 * share * self.pages - self.in_order).max(0.0)
+    }
+}
+
 impl Layout {
-    pub fn read(conn: &Connection, batched: &Batched) -> Result<Self, DbError> {
+    pub fn read(
+        conn: &Connection,
+        batched: &Batched,
+        dependents: &[Dependent],
+    ) -> Result<Self, DbError> {
         let is_target = |name: &str| name.eq_ignore_ascii_case(&batched.clauses.table);
         let mut tables = Vec::new();
-        for (name, writes) in &batched.effects.direct {
+        let mut written = batched.effects.direct.clone();
+        for (name, writes) in batched.writes() {
+            if dependents.iter().any(|one| one.table.name == *name) {
+                written.entry(name.clone()).or_insert_with(|| writes.clone());
+            }
+        }
+        for (name, writes) in &written {
             let Ok(table) = Table::read_to_index(conn, name) else { continue };
             let updated: Vec<String> = writes.updates.iter().cloned().collect();
             let updated = (!writes.inserts && !writes.deletes).then_some(updated.as_slice());
@@ -261,16 +291,25 @@ pub(super) struct Trial<'t> {
     pub after: Layout,
     /// The undo log of the trial.
     pub blocks: &'t [Vec<u8>],
+    pub dependents: &'t [Dependent],
     /// How many real rows one of its rows stands for.
     pub scale: f64,
 }
 
 impl Trial<'_> {
+    pub fn undo_bytes(&self) -> u64 {
+        let own = self.blocks.iter().map(Vec::len).sum::<usize>() as f64 * self.scale;
+        own.round() as u64 + self.dependents.iter().map(|one| one.undo_bytes).sum::<u64>()
+    }
+
     /// The scales of `sample` are still those from before the statement.
     pub fn estimate(&self, sample: &Sample, tuning: &Tuning, keeps_undo: bool) -> Written {
         let keys = self.written_keys();
         let rows = (keys.len() as f64 * self.scale).max(1.0);
-        let mut dirtied = Vec::new();
+        let mut dirtied: Vec<Dirtied> = Vec::new();
+        let mut split = 0.0;
+        let mut freed =
+            self.scale * self.before.used_bytes.saturating_sub(self.after.used_bytes) as f64;
         let mut written = Written::default();
         for (at, (before, after)) in self.before.tables.iter().zip(&self.after.tables).enumerate() {
             let real = |(old, new): (&Tree, &Tree)| {
@@ -279,22 +318,56 @@ impl Trial<'_> {
             };
             let sizes: Vec<(f64, f64)> = before.trees.iter().zip(&after.trees).map(real).collect();
             if at > 0 || self.batched.target.is_none() {
-                dirtied.extend(self.by_actions(sample, before, &sizes, (keys.len(), rows)));
+                let dependent =
+                    self.dependents.iter().find(|one| one.table.name == before.table.name);
+                let parents = self.before.tables[0].trees[0].order.len().max(1);
+                let share = dependent
+                    .map_or((keys.len() as f64 / parents as f64).min(1.0), |one| one.share);
+                let spread = dirtied.first().map_or(0.0, |own| own.in_order / own.pages.max(1.0));
+                let trees = by_actions(sample, before, &sizes, (share, spread), rows);
+                if dependent.is_some_and(|one| one.deletes) {
+                    freed += trees.iter().map(|tree| tree.emptied(share)).sum::<f64>()
+                        * sample.page_bytes;
+                }
+                dirtied.extend(trees);
                 continue;
             }
             dirtied.extend(self.in_target(sample, (before, after), &sizes, &keys));
+            if self.batched.verb == Verb::Update {
+                let share =
+                    (keys.len() as f64 / before.trees[0].order.len().max(1) as f64).min(1.0);
+                let moved =
+                    dirtied.iter().skip(1).map(|index| index.pages * index.scattered.min(1.0));
+                split = MOVED_GROWTH * share * moved.sum::<f64>() * sample.page_bytes;
+            }
+            // The table may be its own child.
+            let own = self
+                .dependents
+                .iter()
+                .find(|one| one.deletes && one.table.name == before.table.name);
+            freed += own.map_or(0.0, |one| one.share * sizes[0].0);
             written.table = sizes.iter().map(|(old, new)| old.max(*new)).sum::<f64>() as u64;
             let built = sizes.iter().zip(&before.trees).skip(1).filter(|(_, tree)| tree.is_changed);
             written.by_copy = copying(sizes[0].1, built.map(|(size, _)| size.1).sum());
         }
-        let undo = self.blocks.iter().map(Vec::len).sum::<usize>() as f64;
-        let grown = self.after.used_bytes.saturating_sub(self.before.used_bytes) as f64;
-        let appended = self.scale * (grown + if keeps_undo { undo } else { 0.0 });
+        let undo = if keeps_undo { self.undo_bytes() as f64 } else { 0.0 };
+        let grown =
+            self.scale * self.after.used_bytes.saturating_sub(self.before.used_bytes) as f64;
+        let appended = grown + undo;
+        let pages = dirtied.iter().map(|tree| tree.by_batch(rows, rows)).sum::<f64>();
+        written.footprint = Footprint {
+            grown: (grown.max(split) + undo) as u64,
+            freed: freed as u64,
+            dirtied: (pages * sample.page_bytes + appended) as u64,
+            ..Footprint::default()
+        };
         let [alone, beside_writers] = Politeness::holds(tuning).map(|hold| {
             let pages_max = (tuning.wal_bytes_max / 8) as f64 / sample.page_bytes;
             let pages = pages_of(&dirtied, rows, (hold.as_secs_f64(), pages_max), tuning);
             (2.0 * (pages * sample.page_bytes + appended)) as u64
         });
+        // Half of the bytes go to the WAL. Even alone, the first batches are small.
+        written.footprint.logged = (alone as f64 * beside_writers as f64).sqrt() as u64 / 2;
         let is_scattered = dirtied.iter().any(|tree| tree.scattered > SCATTERED_MIN);
         Written { alone, beside_writers, is_scattered, ..written }
     }
@@ -341,27 +414,31 @@ impl Trial<'_> {
         let trees = before.trees.iter().zip(&after.trees).enumerate();
         trees.filter(|(_, (old, _))| old.is_changed).map(dirtied).collect()
     }
+}
 
-    /// The sample enforces no foreign keys. Their actions are taken to reach the same share of a child's rows.
-    fn by_actions(
-        &self,
-        sample: &Sample,
-        child: &Trees,
-        sizes: &[(f64, f64)],
-        (sampled, rows): (usize, f64),
-    ) -> Vec<Dirtied> {
-        let parents = self.before.tables[0].trees[0].order.len().max(1);
-        let share = (sampled as f64 / parents as f64).min(1.0);
-        let walked = &child.trees[0].order;
-        let reached = share * walked.len() as f64 * sample.scale(&child.table.name);
-        let positions: HashMap<&Key, usize> = walked.iter().zip(0..).collect();
-        let dirtied = |(tree, (bytes, _)): (&Tree, &(f64, f64))| Dirtied {
-            pages: bytes / sample.page_bytes,
-            in_order: share * bytes / sample.page_bytes,
+/// The pages that actions dirty if `rows` parents, which are on the share `spread` of their table's pages, have this
+/// `share` of the child's rows.
+fn by_actions(
+    sample: &Sample,
+    child: &Trees,
+    sizes: &[(f64, f64)],
+    (share, spread): (f64, f64),
+    rows: f64,
+) -> Vec<Dirtied> {
+    let walked = &child.trees[0].order;
+    let reached = share * walked.len() as f64 * sample.scale(&child.table.name);
+    let positions: HashMap<&Key, usize> = walked.iter().zip(0..).collect();
+    let dirtied = |(tree, (bytes, _)): (&Tree, &(f64, f64))| {
+        let pages = bytes / sample.page_bytes;
+        Dirtied {
+            pages,
+            // The children of a parent share at most about one page with other rows.
+            in_order: share * pages
+                + ((spread.min(1.0) - share).max(0.0) * pages).min(rows.min(reached)),
             scattered: scatter(tree, &positions) * reached / rows,
-        };
-        child.trees.iter().zip(sizes).filter(|(tree, _)| tree.is_changed).map(dirtied).collect()
-    }
+        }
+    };
+    child.trees.iter().zip(sizes).filter(|(tree, _)| tree.is_changed).map(dirtied).collect()
 }
 
 /// The pages that `rows` rows dirty, in batches that take at most `seconds` and dirty at most `pages_max` each.
@@ -371,14 +448,8 @@ fn pages_of(
     (seconds, pages_max): (f64, f64),
     tuning: &Tuning,
 ) -> f64 {
-    let of_batch = |batch: f64| {
-        let of_tree = |tree: &Dirtied| {
-            let pages = tree.pages.max(1.0);
-            let hit = pages * (1.0 - (-tree.scattered * batch / pages).exp());
-            1.0 + hit.max(tree.in_order * batch / rows)
-        };
-        OWN_PAGES + trees.iter().map(of_tree).sum::<f64>()
-    };
+    let of_batch =
+        |batch: f64| OWN_PAGES + trees.iter().map(|tree| tree.by_batch(batch, rows)).sum::<f64>();
     let row_seconds: f64 =
         trees.iter().map(|tree| ROW_SECONDS + tree.scattered * SEARCH_SECONDS).sum();
     let is_too_large = |batch: f64| {

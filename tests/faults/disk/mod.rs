@@ -6,3 +6,4 @@ mod a_transaction_is_bounded_by_its_writes;
 mod random_file;
 mod raw_pages_are_parsed_and_audited;
 mod the_application_keeps_its_reserve;
+mod the_plan_predicts_the_disk;

@@ -15,7 +15,7 @@ fn folder(sql: &str) -> Folder {
 }
 
 /// Runs `commands` on a volume that has so many KiB free until they remove the file `filler`.
-fn on_volume(folder: &Folder, free_kib: u32, commands: &str) -> Output {
+pub fn on_volume(folder: &Folder, free_kib: u32, commands: &str) -> Output {
     let script = format!(
         "unset TMPDIR SQLITE_TMPDIR
         mkdir -p volume; mount -t tmpfs -o size=128m none volume; cp t.db m.* volume; cd volume

@@ -1,0 +1,115 @@
+//! Plans one statement: counts in the real tables what the sample cannot show, and judges its trial on the sample.
+
+use super::dependents::largest_transaction;
+use super::disk::Footprint;
+use super::matches::Live;
+use super::sample::Sample;
+use super::trial::{Counted, scaled, try_batched, try_plain};
+use crate::db::expr::row_error;
+use crate::db::{self, used_bytes};
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::migration::script::Statement;
+use crate::script::analyse::rehearse::{How, Step};
+use crate::script::analyse::{counts, settings};
+use crate::script::in_place::cascade::{Cascade, Search};
+use crate::script::planned::{SampleRow, StatementPlan, Warning};
+use crate::script::replicated;
+
+/// Tries step number `at`. Returns the seconds that computing its rows takes without storing them, and its disk in place.
+pub(super) fn try_step(
+    live: &mut Live<'_>,
+    sample: &mut Sample,
+    (steps, at): (&[Step], usize),
+    options: &RunOptions,
+    (planned, warnings): (&mut StatementPlan, &mut Vec<Warning>),
+) -> Result<(f64, Footprint)> {
+    let (conn, step) = (live.conn, &steps[at]);
+    // The sample lacks rows that triggers read, and enforces no foreign keys.
+    sample.is_faithful &=
+        planned.triggers.is_empty() && planned.cascades.is_empty() && !misses_rows(sample, step);
+    sample.is_faithful &= counts::first_call(&step.sql).is_none() && step.hides.is_empty();
+    let (is_faithful, before) = (sample.is_faithful, used_bytes(&sample.conn)?);
+    let statement = Statement { foreign_keys: false, ..step.statement.clone() };
+    settings::set_up(&sample.conn, &statement)?;
+    let (mut computing, mut footprint) = (0.0, Footprint::default());
+    let tried = match &step.how {
+        How::Batched { batched, create } => {
+            let may_copy = step.rebuild.is_none() && replicated::written(conn, step)?.is_none();
+            let (matches, cascade) = (
+                live.count(sample, step),
+                Cascade::count(conn, (steps, at), Search::Thorough, options)?,
+            );
+            let long = cascade.as_ref().filter(|cascade| cascade.is_long());
+            let transaction = cascade
+                .as_ref()
+                .map_or(Ok(0), |cascade| largest_transaction((conn, sample), cascade, options))?;
+            let counted = Counted {
+                rows: matches.as_ref().map(|found| found.rows),
+                cascade: cascade.as_ref(),
+            };
+            let mut trial = |sample: &mut Sample| {
+                try_batched(sample, (batched, create.as_deref()), counted, options, planned)
+            };
+            let tried = match matches.zip(batched.driver()) {
+                Some((matches, table)) => {
+                    sample.with_rows(conn, (&table.name, &matches.keys), trial)?
+                }
+                None => trial(sample),
+            };
+            planned.lock_seconds =
+                planned.lock_seconds.max(long.map_or(0.0, |long| long.lock.as_secs_f64()));
+            tried.map(|(written, seconds)| {
+                (computing, footprint) = (seconds, written.footprint);
+                footprint.add_transaction(transaction);
+                warnings.extend(written.advice(step.statement.line, true).filter(|_| may_copy));
+            })
+        }
+        How::Plain { .. } => {
+            try_plain(sample, step, options, planned, &mut footprint).map_err(RunError::from)
+        }
+        How::Afterwards => Ok(()),
+    };
+    live.pass(step);
+    planned.undo_bytes += sample.unseen.follow(step, &mut footprint);
+    settings::restore(&sample.conn, &statement)?;
+    match tried {
+        Err(RunError::Db(error)) => drop(planned.failure.get_or_insert(row_error(error)?)),
+        other => other?,
+    }
+    let is_skipped = options.sql.skip_errors && step.batched().is_some() && step.rebuild.is_none();
+    planned.stops_run = planned.failure.is_some() && is_faithful && !is_skipped;
+    sample.is_faithful &= planned.failure.is_none();
+    planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.clone());
+    let Some(batched) = step.batched() else { return Ok((computing, footprint)) };
+    if step.rebuild.is_some() {
+        let grown = used_bytes(&sample.conn)?.saturating_sub(before);
+        (planned.undo_bytes, planned.copy_bytes) =
+            (0, scaled(grown, sample.scale(&batched.clauses.table)));
+        planned.evaluated_whole = None;
+    }
+    if replicated::written(conn, step)?.is_some() {
+        planned.fleet =
+            Some(replicated::cost(batched, planned.rows_matching, row_bytes(&planned.sample)));
+    }
+    Ok((computing, footprint))
+}
+
+/// Whether what `step` does to a row depends on rows that the sample does not have.
+fn misses_rows(sample: &Sample, step: &Step) -> bool {
+    let read = match &step.how {
+        How::Batched { batched, .. } if batched.query.is_ordered() => batched.reads(),
+        How::Batched { batched, .. } => batched.other_reads.clone(),
+        How::Plain { reads, .. } => reads.clone(),
+        How::Afterwards => return false,
+    };
+    read.keys().any(|table| sample.scale(table) > 1.0)
+}
+
+/// The mean bytes of a key and of the new values, among some rows.
+fn row_bytes(rows: &[SampleRow]) -> (u64, u64) {
+    let mean = |bytes: fn(&SampleRow) -> usize| {
+        (rows.iter().map(bytes).sum::<usize>() / rows.len().max(1)) as u64
+    };
+    (mean(|row| row.key.as_ref().map_or(0, String::len)), mean(|row| db::encoded(&row.after).len()))
+}
