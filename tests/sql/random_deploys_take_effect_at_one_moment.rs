@@ -95,21 +95,65 @@ fn check(seed: u64) -> u64 {
     kills
 }
 
+fn killed_after(mut commits: u64) -> Options {
+    let killer = AfterCommit(parking_lot::Mutex::new(move || {
+        commits -= 1;
+        if commits == 0 {
+            std::process::abort();
+        }
+    }));
+    Options::new().monitor(Arc::new(killer))
+}
+
 #[test]
 fn with_kills_and_a_failing_member() {
-    if let Some((_, mut commits, folder)) = kill::orders() {
+    if let Some((_, commits, folder)) = kill::orders() {
         let seed = std::fs::read_to_string(folder.join("seed")).unwrap().parse().unwrap();
-        let killer = AfterCommit(parking_lot::Mutex::new(move || {
-            commits -= 1;
-            if commits == 0 {
-                std::process::abort();
-            }
-        }));
         // The parent repeats the deploy, and judges its result.
-        let _ = Deploy::new(seed).run(&folder, Options::new().monitor(Arc::new(killer)));
+        let _ = Deploy::new(seed).run(&folder, killed_after(commits));
         return;
     }
 
     let kills: u64 = seeds(if is_long_run() { 30 } else { 18 }).map(check).sum();
     assert!(kills > 0, "premise: some deploys are killed before their switch");
+}
+
+/// The deploy first discards a member that was prepared alone, and later the group that fails.
+#[test]
+fn a_kill_at_any_commit_of_a_failing_deploy_is_resumed() {
+    let deploy = Deploy {
+        schema: "CREATE TABLE a (k INTEGER PRIMARY KEY); INSERT INTO a
+            WITH n(k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM n LIMIT 110) SELECT k FROM n"
+            .to_owned(),
+        pragma: String::new(),
+        files: [FIRST, "CREATE TABLE switched (x); DROP TABLE early", FAILING]
+            .map(str::to_owned)
+            .into(),
+        is_together: false,
+    };
+    if let Some((_, commits, folder)) = kill::orders() {
+        let _ = deploy.run(&folder, killed_after(commits));
+        return;
+    }
+
+    let mut interrupted = std::collections::BTreeSet::new();
+    for commits in 1..200 {
+        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let [live, model] = ["live.db", "model.db"].map(|name| folder.path().join(name));
+        connect(&live).execute_batch(&deploy.schema).unwrap();
+        std::fs::copy(&live, &model).unwrap();
+        let first = Migration::parse(FIRST, "0.sql".as_ref()).unwrap();
+        let _prepared = dotfill::run(&live, &first, &Options::new().prepare(true));
+        if !kill::killed(commits, folder.path()) {
+            break;
+        }
+        let sql = "SELECT id FROM _dotfill_migrations WHERE phase GLOB 'rolling?back'";
+        interrupted.extend(connect(&live).query_row(sql, [], |row| row.get::<_, String>(0)));
+
+        let error = deploy.run(folder.path(), Options::new()).unwrap_err().to_string();
+        assert!(error.starts_with("2.sql"), "after {commits} commits: {error}");
+        assert_eq!(deploy.run_plain(&model), Some(2));
+        assert_eq!(visible(&live), visible(&model), "after {commits} commits");
+    }
+    assert_eq!(interrupted.len(), 2, "premise: both rollbacks are killed: {interrupted:?}");
 }

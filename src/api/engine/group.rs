@@ -39,6 +39,8 @@ pub(super) fn make_room(call: &Call<'_>) -> Result<()> {
                     Phase::of(&conn, shared)? != Some(Phase::Closed)
                 }
                 Phase::RolledBack => group.id != id,
+                // A deploy was killed while it gave this group up.
+                Phase::RollingBack => is_deploy && !has_taken_effect(&conn, &group.id)?,
                 _ => group.id != id && is_deploy && !has_taken_effect(&conn, &group.id)?,
             };
         }
@@ -49,8 +51,10 @@ pub(super) fn make_room(call: &Call<'_>) -> Result<()> {
 
     for member in joined.iter().map(|member| member.file.id.as_str()) {
         let phase = Phase::of(&conn, member)?;
-        if matches!(phase, Some(Phase::Filling | Phase::Failed | Phase::RolledBack))
-            && !has_taken_effect(&conn, member)?
+        if matches!(
+            phase,
+            Some(Phase::Filling | Phase::Failed | Phase::RollingBack | Phase::RolledBack)
+        ) && !has_taken_effect(&conn, member)?
         {
             remove(&conn, member, call)?;
         }
