@@ -9,9 +9,10 @@ use rusqlite::{Connection, ErrorCode, params_from_iter};
 use super::advice::advise_indexes;
 use super::dependents::Dependent;
 use super::disk::Footprint;
-use super::sample::Sample;
+use super::sample::{Sample, TimeLimit};
 use super::written::{self, Layout, Trial, Written};
 use crate::db::expr::row_error;
+use crate::db::quote::ident;
 use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
 use crate::function::AskOptions;
 use crate::job::error::Result;
@@ -163,6 +164,13 @@ pub(super) fn try_batched(
     planned.failure = failure;
     let widest = batched.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
     let mut scale = batched.driver().map_or(widest, |driver| sample.scale(&driver.name));
+    if !is_all
+        && batched.driver().is_none()
+        && planned.failure.is_none()
+        && batched.query.calls.is_empty()
+    {
+        scale *= ratio(result_rows(conn, batched), proposals.rows.len() as u64).max(1.0);
+    }
     let sampled = batched
         .driver()
         .map_or(Ok(proposals.rows.len() as u64), |driver| driver.count_rows(conn))?;
@@ -213,6 +221,16 @@ pub(super) fn try_batched(
         sample.set_scale(&batched.clauses.table, scale.max(sample.scale(&batched.clauses.table)));
     }
     Ok((written, computing))
+}
+
+/// The rows of a query that has taken too long to evaluate. If counting them does too, those of its largest table.
+fn result_rows(conn: &Connection, batched: &Batched) -> u64 {
+    let count =
+        |from: String| conn.value("count rows", &format!("SELECT count(*) FROM {from}"), []);
+    let query = format!("({}\n)", batched.query.sql(Rows::All, false));
+    let counted = TimeLimit(EVALUATION_TIME).run(conn, |_| count(query));
+    let largest = || batched.reads().keys().filter_map(|table| count(ident(table)).ok()).max();
+    counted.or_else(largest).unwrap_or(0)
 }
 
 /// What a statement proposes for the sample.

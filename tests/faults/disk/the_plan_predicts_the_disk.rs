@@ -164,3 +164,10 @@ fn rows_from_an_attached_database_count_in_the_file_and_in_the_wal() {
         "attached",
     );
 }
+
+#[test]
+fn a_slow_query_is_scaled_to_all_its_rows() {
+    let sql = "INSERT INTO u SELECT length(hex(zeroblob(1e6 + id))) FROM t GROUP BY id";
+    let plan = result(&folder("CREATE TABLE u (n)", sql), "plan");
+    assert_eq!(plan["statements"][0]["rows_matching"], 20_000);
+}
