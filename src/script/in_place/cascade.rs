@@ -90,6 +90,12 @@ impl Cascade {
         self.lock >= LOCK_MIN
     }
 
+    /// The slowest row's share of all counted dependent rows.
+    pub fn share_of_slowest(&self) -> f64 {
+        let sum = |rows: fn(&Branch) -> u64| self.branches.iter().map(rows).sum();
+        estimate::ratio(sum(|branch| branch.rows_of_slowest), sum(|branch| branch.rows))
+    }
+
     /// That of step number `at`, unless it has no dependent rows that can be counted now.
     pub fn count(
         conn: &Connection,

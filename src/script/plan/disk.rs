@@ -44,8 +44,9 @@ pub(super) struct Footprint {
 }
 
 impl Footprint {
-    /// Adds a transaction that changes so many bytes of existing pages.
-    pub fn add_transaction(&mut self, bytes: u64) {
+    /// Adds a transaction that changes so many bytes of existing pages, and takes this `share` of the work from the batches.
+    pub fn add_transaction(&mut self, bytes: u64, share: f64) {
+        self.logged = scaled(self.logged, 1.0 - share) + bytes;
         self.indivisible += bytes;
         self.temporary += spilled(bytes);
     }

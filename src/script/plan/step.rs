@@ -61,7 +61,9 @@ pub(super) fn try_step(
                 planned.lock_seconds.max(long.map_or(0.0, |long| long.lock.as_secs_f64()));
             tried.map(|(written, seconds)| {
                 (computing, footprint) = (seconds, written.footprint);
-                footprint.add_transaction(transaction);
+                if let Some(cascade) = cascade.as_ref().filter(|_| transaction > 0) {
+                    footprint.add_transaction(transaction, cascade.share_of_slowest());
+                }
                 warnings.extend(written.advice(step.statement.line, true).filter(|_| may_copy));
             })
         }
