@@ -225,12 +225,13 @@ pub(super) fn try_batched(
 
 /// The rows of a query that has taken too long to evaluate. If counting them does too, those of its largest table.
 fn result_rows(conn: &Connection, batched: &Batched) -> u64 {
-    let count =
-        |from: String| conn.value("count rows", &format!("SELECT count(*) FROM {from}"), []);
-    let query = format!("({}\n)", batched.query.sql(Rows::All, false));
-    let counted = TimeLimit(EVALUATION_TIME).run(conn, |_| count(query));
-    let largest = || batched.reads().keys().filter_map(|table| count(ident(table)).ok()).max();
-    counted.or_else(largest).unwrap_or(0)
+    // What it reads may be a view that is as slow as the query.
+    let count = |from: String| {
+        let sql = format!("SELECT count(*) FROM {from}");
+        TimeLimit(EVALUATION_TIME).run(conn, |conn| conn.value("count rows", &sql, []))
+    };
+    let largest = || batched.reads().keys().filter_map(|table| count(ident(table))).max();
+    count(format!("({}\n)", batched.query.sql(Rows::All, false))).or_else(largest).unwrap_or(0)
 }
 
 /// What a statement proposes for the sample.
