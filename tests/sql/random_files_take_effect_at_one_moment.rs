@@ -293,6 +293,6 @@ fn beside_a_random_application() {
     let cut_overs = ways.iter().filter(|way| *way == "cut-over").count();
     println!("{cut_overs} of {} files have cut over", ways.len());
     // A few chosen seeds need not have that share.
-    let is_sample = seeds(40).count() >= 40 && !crate::scene::is_emulated();
+    let is_sample = seeds(40).count() >= 40;
     assert!(!is_sample || cut_overs * 4 >= seeds(40).count() * 3, "{ways:?}");
 }
