@@ -70,6 +70,29 @@ pub(crate) fn detached<T: Send + 'static>(
     Builder::new().name(WORKER.to_owned()).spawn(work).map_err(|source| DbError::Thread { source })
 }
 
+/// Runs `work` while another thread calls `poll` after each `interval`.
+///
+/// # Errors
+/// [`DbError::Thread`]. `work` has not run then.
+#[cfg(feature = "cli")]
+pub(crate) fn poll_during<T>(
+    interval: Duration,
+    mut poll: impl FnMut() + Send,
+    work: impl FnOnce() -> T,
+) -> Result<T, DbError> {
+    use crossbeam::channel::{RecvTimeoutError, bounded};
+
+    std::thread::scope(|scope| {
+        let (_end, ended) = bounded::<()>(0);
+        spawn(scope, move || {
+            while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                poll();
+            }
+        })?;
+        Ok(work())
+    })
+}
+
 /// Sleeps so long, or until the flag is set.
 pub(crate) fn rest(time: Duration, flag: &AtomicBool) {
     let began = Instant::now();

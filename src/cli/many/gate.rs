@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::{RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
@@ -56,19 +55,14 @@ impl<'g> Gate<'g> {
         });
         let announced = announced.as_ref().ok();
         self.read_requests(announced);
-        std::thread::scope(|scope| {
-            let (_end, ended) = bounded::<()>(0);
-            threads::spawn(scope, move || {
-                let mut unpaused = Instant::now();
-                while ended.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
-                    if !self.read_requests(announced).paused {
-                        unpaused = Instant::now();
-                    }
-                    self.interrupt_jobs(unpaused.elapsed() >= PAUSE_DELAY);
-                }
-            })?;
-            work()
-        })
+        let mut unpaused = Instant::now();
+        let poll = || {
+            if !self.read_requests(announced).paused {
+                unpaused = Instant::now();
+            }
+            self.interrupt_jobs(unpaused.elapsed() >= PAUSE_DELAY);
+        };
+        threads::poll_during(POLL, poll, work)?
     }
 
     /// Waits while the run is paused, then runs `job` with the flag that interrupts it. Returns

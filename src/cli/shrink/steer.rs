@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::{RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -120,15 +119,7 @@ impl Steered {
         };
 
         exchange();
-        std::thread::scope(|scope| {
-            let (_end, ended) = bounded::<()>(0);
-            threads::spawn(scope, move || {
-                while ended.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
-                    exchange();
-                }
-            })?;
-            work()
-        })
+        threads::poll_during(POLL, exchange, work)?
     }
 }
 
