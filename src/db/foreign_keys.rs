@@ -75,12 +75,12 @@ pub(crate) fn references_to(conn: &Connection, parent: &str) -> Result<Vec<Refer
 }
 
 impl ForeignKey {
-    /// The condition that the row `c` refers to the row `p`.
-    pub fn refers(&self) -> String {
+    /// The condition that the row with the alias `child` refers to the one with the alias `parent`.
+    pub fn refers(&self, child: &str, parent: &str) -> String {
         all(self
             .columns
             .iter()
-            .map(|(child, parent)| format!("p.{} = c.{}", ident(parent), ident(child))))
+            .map(|(from, to)| format!("{parent}.{} = {child}.{}", ident(to), ident(from))))
     }
 
     /// The foreign keys of all tables, but for those whose parent key cannot be told.

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::unindexed::is_indexed;
 use crate::db::foreign_keys::{Action, ForeignKey};
-use crate::db::quote::{all, ident, list};
+use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::job::options::RunOptions;
@@ -199,15 +199,8 @@ impl std::fmt::Display for Cascade {
     }
 }
 
-/// The condition that the row `child` refers to the row `parent`.
-fn is_child(key: &ForeignKey, parent: &str, child: &str) -> String {
-    all(key
-        .columns
-        .iter()
-        .map(|(from, to)| format!("{parent}.{} = {child}.{}", ident(to), ident(from))))
-}
-
-/// The same through any number of levels of one table. `UNION` ends at a cycle.
+/// The condition that `row` refers to `ancestor` through any number of levels of one table.
+/// `UNION` ends at a cycle.
 fn is_descendant(key: &ForeignKey, ancestor: &str, row: &str) -> String {
     let referred =
         |row: &str| list(key.columns.iter().map(|(_, to)| format!("{row}.{0} AS {0}", ident(to))));
@@ -218,7 +211,7 @@ fn is_descendant(key: &ForeignKey, ancestor: &str, row: &str) -> String {
         referred(ancestor),
         referred("node"),
         ident(&key.child),
-        is_child(key, "_dotfill_tree", "node")
+        key.refers("node", "_dotfill_tree")
     )
 }
 
@@ -265,7 +258,7 @@ impl Dependents<'_> {
             let is_tree =
                 deletes && self.search == Search::Thorough && table.eq_ignore_ascii_case(parent);
             let condition =
-                if is_tree { is_descendant(key, row, &alias) } else { is_child(key, row, &alias) };
+                if is_tree { is_descendant(key, row, &alias) } else { key.refers(&alias, row) };
             let descends = deletes && depth + 1 < DEPTH_MAX;
             let mut branches = if descends {
                 self.by_keys(&table, &alias, depth + 1, is_tree.then_some(key))

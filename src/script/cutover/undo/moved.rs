@@ -113,7 +113,7 @@ impl Moved {
             list(names.iter().map(|name| format!("c.{}", ident(name)))),
             child.sql(),
             parent.sql(),
-            key.refers(),
+            key.refers("c", "p"),
             former.sql(),
             same((&former, "old"), (&parent, "p")),
             stored.sql(),

@@ -193,7 +193,7 @@ impl Pending<'_> {
                     parent.scan.qualified("p").columns(),
                     ident(&reference.child),
                     parent.sql(),
-                    reference.refers()
+                    reference.refers("c", "p")
                 );
                 let mut add = |key: Key, count: i64| {
                     if let Some(one) = rows.get_mut(&key) {

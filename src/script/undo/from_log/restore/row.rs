@@ -207,7 +207,7 @@ impl Row<'_> {
         for foreign_key in
             self.foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&self.table.name))
         {
-            let refers = foreign_key.refers();
+            let refers = foreign_key.refers("c", "p");
             let is_at = |row: &str| {
                 db::keys::given(
                     terms.iter().map(|term| format!("{row}.{}{}", term.sql, term.collate)),
