@@ -392,7 +392,8 @@ pub struct AckReport {
 }
 
 /// Records this replica's mode and digests, for the gates of the others. Takes no lease: it may run beside
-/// `run --follow`. Only reads the database, but for the name of a plain one.
+/// `run --follow`. Only reads the database, except that it stores the name of a plain one, with
+/// the triggers that a member of a fleet needs.
 ///
 /// # Errors
 /// [`RunError`]; nothing was written then.
@@ -440,6 +441,7 @@ pub fn acknowledge(
             let mut conn = connect(db)?;
             let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
             fleet.save(&tx, id)?;
+            sets.iter().try_for_each(|set| set.join_fleet(&tx))?;
             tx.commit().doing(what)?;
         }
         db::make_durable(db)?;

@@ -71,6 +71,37 @@ fn every_old_form_from_run_to_forget() {
 }
 
 #[test]
+fn a_first_ack_in_a_closed_epoch_neither_causes_nor_hides_lost_triggers() {
+    for loses_trigger in [false, true] {
+        let db =
+            plain_db(&format!("{PROJECTS}; INSERT INTO projects VALUES ('1', 'n', '[\"a\"]')"));
+        let source = "source = \"tags\"\nformat = \"json\"\nold_writes = \"reject\"";
+        let file = migration_file(db.folder(), &toml(source));
+        let command = |verb: &str, more: &[&str]| {
+            dotfill(&[&[verb, &file, "--db", db.db(), "--json"], more].concat())
+        };
+        command("run", &[]).expect_complete();
+        for mode in ["read-new-write-old", "read-new-write-both", "read-new-write-new"] {
+            command("advance", &["--alone", "--to", mode]).expect_code(0);
+        }
+        if loses_trigger {
+            db.execute_batch("DROP TRIGGER _dotfill_1_epoch_update").unwrap();
+        }
+
+        fs::write(db.folder().join("fleet.toml"), "[[replica]]\nid = \"app\"\n").unwrap();
+        let fleet = db.folder().to_str().unwrap();
+        command("ack", &["--fleet", fleet, "--replica", "app"]).expect_code(0);
+        let verdict = if loses_trigger { "inconclusive" } else { "equal" };
+        assert_eq!(command("verify", &[]).json["verdict"], verdict);
+
+        command("run", &[]).expect_complete();
+        let losses = db.texts("SELECT kind FROM _dotfill_events WHERE kind = 'triggers-lost'");
+        assert_eq!(losses.len(), usize::from(loses_trigger));
+        assert_eq!(command("verify", &[]).json["verdict"], "equal");
+    }
+}
+
+#[test]
 fn a_follower_translates_what_others_write() {
     let db = plain_db(&format!("{PROJECTS}; INSERT INTO projects VALUES ('1', 'n', '[\"a\"]')"));
     let file = migration_file(db.folder(), &toml("source = \"tags\"\nformat = \"json\""));

@@ -19,7 +19,7 @@ use crate::derived::pipeline::tracking::converted;
 use crate::job::error::RunError;
 use crate::job::standing;
 use crate::job::state::{
-    ChangeRow, ClosedObjects, IndexRow, Mode, Phase, Strategy, is_noted, rows_dirty,
+    ChangeRow, ClosedObjects, IndexRow, Phase, Strategy, is_noted, rows_dirty,
 };
 use crate::migration::{Change, ColumnChange, Migration};
 use crate::replica::epoch::{is_left, old_write_count};
@@ -293,7 +293,7 @@ impl Case<'_, '_> {
         }
         let is_closed = set.target.closed != ClosedObjects::None;
         if is_closed || !self.is_fed() {
-            self.lost(&set.schema(set.mode.mode == Mode::ReadNewWriteBoth))?;
+            self.lost(&set.current_schema())?;
         }
         if is_closed {
             self.epoch(&set)?;

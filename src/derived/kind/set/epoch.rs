@@ -52,9 +52,10 @@ use crate::db::{DbError, Doing, Sql};
 use crate::derived::kind::Kind;
 use crate::derived::kind::column::default_of;
 use crate::derived::kind::trigger::{not_ours, of};
+use crate::job::earlier::triggers::are_earlier;
 use crate::job::error::Result;
-use crate::job::standing::put_back;
-use crate::job::state::{self, ClosedObjects, ModeRow, side_table};
+use crate::job::standing::{lost, put_back};
+use crate::job::state::{self, ClosedObjects, Mode, ModeRow, side_table};
 use crate::job::track::NOTE_ID;
 use crate::job::track::{self, Triggers};
 use crate::migration::{OldWrites, SetFormat};
@@ -179,6 +180,25 @@ impl EpochSet {
             (false, true) => after.target.update_view(conn, ViewStage::Following),
             _ => Ok(()),
         }
+    }
+
+    /// The schema of the mode that the set is in.
+    pub fn current_schema(&self) -> String {
+        self.schema(self.mode.mode == Mode::ReadNewWriteBoth)
+    }
+
+    /// Adds the triggers that only a member of a fleet needs. The caller holds a write transaction.
+    ///
+    /// If triggers were lost, or an earlier release created them, this changes nothing: the next
+    /// job must find them so, because it also has to correct their notes.
+    pub fn join_fleet(&self, conn: &Connection) -> Result<(), DbError> {
+        let before = self.current_schema();
+        let after = Self { is_in_fleet: true, ..self.clone() }.current_schema();
+        let may_add = after != before
+            && ModeRow::read(conn, &self.migration)? == self.mode
+            && lost(conn, &before)?.is_empty()
+            && !are_earlier(conn, &before)?;
+        if may_add { put_back(conn, &after) } else { Ok(()) }
     }
 
     /// Leaves the triggers that refuse old writes, and nothing else. The caller holds a write

@@ -15,8 +15,7 @@ use crate::derived::kind::resolve::At;
 use crate::derived::kind::{Kind, May, Schema, Subject};
 use crate::job::error::{Result, RunError};
 use crate::job::state::{
-    ChangeRow, Dependency, Mode, ModeRow, Phase, SetRow, all_sides_drop, is_followed,
-    note_schema_drop,
+    ChangeRow, Dependency, ModeRow, Phase, SetRow, all_sides_drop, is_followed, note_schema_drop,
 };
 use crate::migration::Migration;
 
@@ -130,7 +129,7 @@ impl Schema for SetTarget {
             return Ok(set_note_tables(self));
         }
         let set = EpochSet::new(conn, migration, change.position, self.clone())?;
-        Ok(set.map(|set| set.schema(set.mode.mode == Mode::ReadNewWriteBoth)).unwrap_or_default())
+        Ok(set.map(|set| set.current_schema()).unwrap_or_default())
     }
 
     /// What was written meanwhile to an old form that is followed is found by verification; what a closed
