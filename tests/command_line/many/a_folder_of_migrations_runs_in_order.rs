@@ -86,6 +86,12 @@ fn an_id_is_not_taken_for_a_folder_of_the_same_name() {
 
 #[test]
 fn sql_files_of_other_tools_run_once_on_each_database() {
+    // With the default limit, the load of the machine decides whether the files fit one transaction.
+    check_files_of_other_tools("60s", false);
+    check_files_of_other_tools("0ms", true);
+}
+
+fn check_files_of_other_tools(max_lock: &str, cuts_over: bool) {
     let tenants = Tenants::new(2, 5);
     tenants.0.shell("mkdir -p steps/2_double steps/3_note").expect(0);
     for (name, text) in [
@@ -103,10 +109,21 @@ fn sql_files_of_other_tools_run_once_on_each_database() {
     };
     assert_eq!(summary(&tenants.call("plan steps --db tenants --json").expect(0))["rows"], 30.0);
     tenants.call("run steps/1_add.up.sql --db tenants/0.db").expect(0);
-    for command in ["run", "run --recheck", "status", "wait", "verify"] {
+    let run = format!("run --max-lock {max_lock}");
+    for command in [&run, "run --recheck", "status", "wait", "verify"] {
         tells(&tenants.call(&format!("{command} steps --db tenants")).expect(0), &["2 files"]);
         assert_eq!(sums(), [35, 35], "{command}");
     }
-    tenants.call("rollback steps/[23]* --db tenants").expect(0);
-    assert_eq!(sums(), [15, 15]);
+
+    let rollback = tenants.call("rollback steps/[23]* --db tenants");
+    if cuts_over {
+        // In the second database, the first file belongs to the same cut-over.
+        tells(&rollback.expect(2), &["cannot be rolled back alone"]);
+        assert_eq!(sums(), [15, 35]);
+    } else {
+        rollback.expect(0);
+        assert_eq!(sums(), [15, 15]);
+    }
+    tenants.call("rollback steps --db tenants").expect(0);
+    assert_eq!(sums(), [-1, -1], "the column is gone");
 }
