@@ -264,18 +264,12 @@ pub enum RunError {
         /// What it was doing.
         doing: &'static str,
     },
-    /// Internal: the rows show that the shortcut of a cut-over does not apply.
+    /// Internal: unwinds the transactions and threads of an attempt that its engine then begins
+    /// differently. The reason has a private type, and never leaves the library.
     #[doc(hidden)]
-    #[error("a table must be copied after all, because {0}")]
-    ShortcutAbandoned(&'static str),
-    /// Internal: the copies of a cut-over must build the indexes that they were to inherit.
-    #[doc(hidden)]
-    #[error("an index does not fit the copy of its table")]
-    IndexNotInherited,
-    /// Internal: the step with this number would treat a later write differently at the present time.
-    #[doc(hidden)]
-    #[error("the application has written rows that are newer than the file's 'now'")]
-    InstantOutdated(usize),
+    #[error("{0}")]
+    #[non_exhaustive]
+    Unwinding(Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// Separates a requested stop (the inner error) from a failure (the outer one).

@@ -17,7 +17,8 @@
 //! | [`tables`] | reads and writes the copies and the logs |
 //! | [`state`], [`pace`] | store how far the cut-over is, and obey the job's limits |
 //! | [`related`] | tells the check of a way back which source rows belong together |
-//! | [`shortcut`] | says when a table may be read instead of copied, and why that was given up |
+//! | [`shortcut`] | says when a table may be read instead of copied |
+//! | [`setback`] | says why the stages must begin again |
 //! | [`special`] | assigned ids, counters, inherited indexes, search indexes and UTF-16 |
 //!
 //! Until the switch no table of the application is written, and no constraint of the file can make its statements fail.
@@ -31,6 +32,7 @@ mod index_types;
 mod pace;
 mod related;
 mod run;
+mod setback;
 mod shortcut;
 mod slice;
 mod special;

@@ -6,7 +6,7 @@ use super::analyse::survey::Survey;
 use super::begin::{self, Begun};
 use super::catch_up::checking::Checker;
 use super::catch_up::{CatchUp, duplicates, repeat};
-use super::index_types::StepId;
+use super::setback::Setback;
 use super::shortcut::Shortcuts;
 use super::slice::SliceRunner;
 use super::slice::failure::advise_on_random_values;
@@ -43,12 +43,7 @@ pub(crate) enum Outcome {
 /// How one pass through the stages has ended.
 enum Attempt {
     Ended(Outcome),
-    /// The shortcut does not apply. The reason follows "because".
-    NeedsCopies(&'static str),
-    /// The copies cannot inherit their indexes.
-    NeedsIndexes,
-    /// This step needs a later `'now'` than the copies have.
-    NeedsInstant(StepId),
+    SetBack(Setback),
     /// Slices have failed, but the file succeeds on a snapshot.
     Unconfirmed(RunError),
 }
@@ -69,10 +64,10 @@ pub(crate) fn run(
             let survey = with_copies.as_ref().unwrap_or(survey);
             match attempt(runner, steps, survey, around)? {
                 Attempt::Ended(outcome) => return end(runner, outcome),
-                Attempt::NeedsInstant(step) if instants == ATTEMPTS_MAX => {
+                Attempt::SetBack(Setback::NeedsInstant(step)) if instants == ATTEMPTS_MAX => {
                     return end(runner, Outcome::Impossible((step, instant::OUTDATED.to_owned())));
                 }
-                Attempt::NeedsInstant(step) => {
+                Attempt::SetBack(Setback::NeedsInstant(step)) => {
                     instants += 1;
                     discard_outdated(runner, &steps[step])?;
                 }
@@ -83,14 +78,14 @@ pub(crate) fn run(
                 }
                 Attempt::Unconfirmed(error) if failures.len() == ATTEMPTS_MAX => return Err(error),
                 Attempt::Unconfirmed(error) => failures.push(error.to_string()),
-                Attempt::NeedsCopies(why) => {
+                Attempt::SetBack(Setback::NeedsCopies(why)) => {
                     let survey = plan_copies(runner, steps, why)?;
                     if let Some(obstacle) = survey.plan.obstacle {
                         return Ok(Outcome::Impossible(obstacle));
                     }
                     with_copies = Some(survey);
                 }
-                Attempt::NeedsIndexes => {
+                Attempt::SetBack(Setback::NeedsIndexes) => {
                     let file =
                         PlannedFile { plan: &survey.plan, steps, migration: runner.job.migration };
                     inherited_indexes::build_instead(runner, file)?;
@@ -159,21 +154,26 @@ fn attempt(
     runner.job.pace.store_progress_by(None);
     match outcome {
         Ok(outcome) => Ok(Attempt::Ended(outcome)),
-        Err(RunError::ShortcutAbandoned(why)) => Ok(Attempt::NeedsCopies(why)),
-        Err(RunError::IndexNotInherited) if file.plan.keeps_records() => {
-            Ok(Attempt::NeedsCopies("an index does not fit its rows"))
-        }
-        Err(RunError::IndexNotInherited) => Ok(Attempt::NeedsIndexes),
-        Err(RunError::Statement { .. }) if !file.plan.shortened_steps().is_empty() => {
-            Ok(Attempt::NeedsCopies("a statement fails, and only slices can name the row"))
-        }
-        Err(RunError::InstantOutdated(step)) => Ok(Attempt::NeedsInstant(step.into())),
+        Err(error) if let Some(setback) = setback_of(file, &error) => Ok(Attempt::SetBack(setback)),
         Err(error) if around.is_none() && confirm::is_refuted(runner, file, survey, &error)? => {
             Ok(Attempt::Unconfirmed(error))
         }
         Err(error) => {
             Err(advise_on_random_values(file, copy::name_failed_index(file, &tables, error)))
         }
+    }
+}
+
+/// How the plan must change after `error`, if another pass can succeed.
+fn setback_of(file: PlannedFile<'_>, error: &RunError) -> Option<Setback> {
+    match (Setback::carried_by(error), error) {
+        (Some(Setback::NeedsIndexes), _) if file.plan.keeps_records() => {
+            Some(Setback::NeedsCopies("an index does not fit its rows"))
+        }
+        (None, RunError::Statement { .. }) if !file.plan.shortened_steps().is_empty() => {
+            Some(Setback::NeedsCopies("a statement fails, and only slices can name the row"))
+        }
+        (setback, _) => setback,
     }
 }
 

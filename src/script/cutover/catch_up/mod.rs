@@ -30,8 +30,9 @@ use super::tables::write_log::Dirty;
 use super::tables::writer::{CopyWriter, Purpose, check_same};
 use super::{copy, pace};
 use crate::job::Job;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
+use crate::script::cutover::setback::Setback;
 use crate::script::runner::Runner;
 
 /// What one round has done.
@@ -151,7 +152,7 @@ impl<'c> CatchUp<'c> {
         copies: &[CopyId],
     ) -> Result<()> {
         if self.slices.plan.keeps_records() {
-            return Err(RunError::ShortcutAbandoned("a write affects all of its rows"));
+            return Err(Setback::NeedsCopies("a write affects all of its rows").unwind());
         }
         assigned_ids::while_renumbering(runner, self.slices.plan, copies, |runner| {
             copy::copy_whole(runner, self.slices, &mut self.writer, copies, Purpose::CatchUp)

@@ -19,6 +19,7 @@ use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::lineage::Use;
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::index_types::StepId;
+use crate::script::cutover::setback::Setback;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::input::SliceLimit;
 use crate::script::cutover::slice::partitions::compute_partitions;
@@ -57,7 +58,7 @@ pub(crate) fn check_switch(file: PlannedFile<'_>, images: &[Images<'_>]) -> Resu
             && shares_with_copies(file, at)
             && images.iter().any(|images| uses_table(step, &images.log.source.table.name))
         {
-            return Err(RunError::InstantOutdated(at.index()));
+            return Err(Setback::NeedsInstant(at).unwind());
         }
     }
     Ok(())
@@ -74,7 +75,7 @@ pub(crate) fn check_copy(
     let Some(step) = steps_of(file, copy).find(|at| file.steps[*at].compares_now) else {
         return Ok(());
     };
-    let outdated = || RunError::InstantOutdated(step.index());
+    let outdated = || Setback::NeedsInstant(step).unwind();
     let Dirty::Values(values) = dirty else { return Err(outdated()) };
     if values.is_empty() {
         return Ok(());

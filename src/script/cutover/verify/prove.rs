@@ -15,6 +15,7 @@ use crate::job::{Job, monitor};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::catch_up::CatchUp;
 use crate::script::cutover::index_types::{CopyId, StepId};
+use crate::script::cutover::setback::Setback;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::blame::find_failing_row;
 use crate::script::cutover::slice::failure::RowFailure;
@@ -230,7 +231,7 @@ fn prove_and_repair(
             }
             Attempt::Skipped(why) => (Outcome::Skipped, why),
             Attempt::Ended(Ok(Verdict::Equal { keeps_columns: false, .. })) => {
-                return Err(RunError::IndexNotInherited);
+                return Err(Setback::NeedsIndexes.unwind());
             }
             Attempt::Ended(Ok(Verdict::Equal { has_other_ids: true, .. }))
                 if !assigned_ids::may_differ(state::of(runner), catch_up.slices.plan) =>

@@ -22,6 +22,7 @@ use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::catch_up::{CatchUp, repeat};
 use crate::script::cutover::index_types::{SourceId, StepId};
 use crate::script::cutover::pace;
+use crate::script::cutover::setback::Setback;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::proof::{NarrowedStep, with_sorted_sets};
@@ -53,9 +54,10 @@ impl<'p> Candidates<'p> {
 
     /// Abandons the shortcut, because a narrowed statement does not do what the author's does.
     pub fn reject() -> RunError {
-        RunError::ShortcutAbandoned(
+        Setback::NeedsCopies(
             "the file changes other rows than were found, as after a write that no trigger saw",
         )
+        .unwind()
     }
 
     /// Searches all rows. The logs and the new indexes must exist.
@@ -81,7 +83,7 @@ impl<'p> Candidates<'p> {
                     found.extend(rows);
                 }
                 if found.len() as u64 > statement.rows_max {
-                    return Err(RunError::ShortcutAbandoned(TOO_MANY));
+                    return Err(Setback::NeedsCopies(TOO_MANY).unwind());
                 }
             }
         }
@@ -100,7 +102,7 @@ impl<'p> Candidates<'p> {
         let explain = format!("EXPLAIN QUERY PLAN {}", select(table, &condition));
         let loops = conn.all(WHAT, &explain, [], |row| row.get::<_, String>(3))?;
         if !rows.is_empty() && loops.iter().any(|line| line.starts_with("SCAN")) {
-            return Err(RunError::ShortcutAbandoned("SQLite would read all rows in the switch"));
+            return Err(Setback::NeedsCopies("SQLite would read all rows in the switch").unwind());
         }
         let sizes =
             table.columns.iter().map(|one| format!("total(octet_length({}))", ident(&one.name)));
@@ -111,7 +113,7 @@ impl<'p> Candidates<'p> {
             within(table, &rows)
         );
         if conn.value(WHAT, &weigh, [BYTES_MAX / self.statements.len() as u64])? {
-            return Err(RunError::ShortcutAbandoned(TOO_MANY));
+            return Err(Setback::NeedsCopies(TOO_MANY).unwind());
         }
         Ok(Some(Step { sql: ParsedSql::new(sql), ..step.clone() }))
     }
@@ -170,10 +172,10 @@ impl<'p> Candidates<'p> {
         let sql = format!("{sql} LIMIT {}", statement.rows_max + 1);
         match conn.all(WHAT, &sql, rusqlite::params_from_iter(id), |row| row.get(0)) {
             Ok(rows) if rows.len() as u64 > statement.rows_max => {
-                Err(RunError::ShortcutAbandoned(TOO_MANY))
+                Err(Setback::NeedsCopies(TOO_MANY).unwind())
             }
             Err(error) if error.is_row_error() => {
-                Err(RunError::ShortcutAbandoned("a condition fails for a row"))
+                Err(Setback::NeedsCopies("a condition fails for a row").unwind())
             }
             rows => Ok(BTreeSet::from_iter(rows?)),
         }

@@ -14,8 +14,9 @@ use rusqlite::Connection;
 
 pub(crate) use self::matching::find;
 use crate::db::DbError;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::script::cutover::index_types::StepId;
+use crate::script::cutover::setback::Setback;
 use crate::script::locked::deadline;
 
 /// The statements on large tables that the switch runs as they are written.
@@ -47,11 +48,11 @@ impl Budget {
         let (written, is_late) =
             deadline::within(conn, Some(self.time), &AtomicBool::new(false), statement);
         if is_late {
-            return Err(RunError::ShortcutAbandoned("the file takes too long for the switch"));
+            return Err(Setback::NeedsCopies("the file takes too long for the switch").unwind());
         }
         let written = written?;
         let too_many =
-            RunError::ShortcutAbandoned("the file changes more than fits into the switch");
+            Setback::NeedsCopies("the file changes more than fits into the switch").unwind();
         self.rows = self.rows.checked_sub(written).ok_or(too_many)?;
         self.time = self.time.saturating_sub(began.elapsed());
         Ok(written)

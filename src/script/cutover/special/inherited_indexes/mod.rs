@@ -22,6 +22,7 @@ use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::script::cutover::analyse::survey::{with_wal, without_wal};
 use crate::script::cutover::index_types::StepId;
+use crate::script::cutover::setback::Setback;
 use crate::script::cutover::state::{self, Stage, UnchangedIndexes, Verification};
 use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
 use crate::script::cutover::tables::rows;
@@ -112,7 +113,7 @@ impl<'p> InheritedIndexes<'p> {
         // An earlier run may have decided otherwise and built the index, as when a backup has a newer file format.
         for Transfer { becomes, .. } in &self.transfers {
             if db::definition(runner.job.conn(), "index", &becomes.name)?.is_some() {
-                return Err(RunError::IndexNotInherited);
+                return Err(Setback::NeedsIndexes.unwind());
             }
         }
         let mut due = Vec::new();
@@ -129,7 +130,11 @@ impl<'p> InheritedIndexes<'p> {
         if !due.is_empty() {
             state::enter(runner, Stage::Verifying)?;
         }
-        if btree::are_sound(runner.job, &due)? { Ok(()) } else { Err(RunError::IndexNotInherited) }
+        if btree::are_sound(runner.job, &due)? {
+            Ok(())
+        } else {
+            Err(Setback::NeedsIndexes.unwind())
+        }
     }
 
     /// The indexes that the switch hands over. It asks before it runs the file's statements.
@@ -170,7 +175,7 @@ impl SliceCheck {
         }
         for (one, hash) in inheriting(copies).zip(hashes) {
             if rows::hash(slice, &one.result_query)? != *hash {
-                return Err(RunError::IndexNotInherited);
+                return Err(Setback::NeedsIndexes.unwind());
             }
         }
         Ok(())

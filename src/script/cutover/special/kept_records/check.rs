@@ -8,11 +8,12 @@ use super::KeptRecords;
 use crate::db::crdt::reader;
 use crate::db::{Doing, Position, Range, Splitter, Sql, Table};
 use crate::job::btree::{self, schema::Object};
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::monitor;
 use crate::job::ordered::{HandOut, Ordered, ordered};
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::index_types::CopyId;
+use crate::script::cutover::setback::Setback;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::input::SliceLimit;
 use crate::script::cutover::slice::range::compute_range;
@@ -66,7 +67,7 @@ fn check_table(
         return Ok(());
     }
     let Some(kept) = copy.kept.as_ref().filter(|_| progress.by_ranges) else {
-        return Err(RunError::ShortcutAbandoned("its rows cannot be checked in slices"));
+        return Err(Setback::NeedsCopies("its rows cannot be checked in slices").unwind());
     };
     let (table, after) =
         (plan.root_table(copy), progress.checkpoint.as_deref().and_then(Position::from_text));
@@ -145,7 +146,7 @@ fn check_range(
     match compute_range(slices, copy_table, range, limit)?.failure {
         None => Ok(rows),
         Some(_) if slices.plan.may_fail_falsely(copy) => {
-            Err(RunError::ShortcutAbandoned("only all rows together show whether one fails"))
+            Err(Setback::NeedsCopies("only all rows together show whether one fails").unwind())
         }
         Some(failure) => Err(failure.into()),
     }
@@ -186,7 +187,7 @@ fn confirm(
     let table = slices.plan.root_table(copy);
     slices.readers.read(|conn| {
         if changes.map_or(Ok(false), |sql| has_row(conn, table, &table.sql(), picks, sql))? {
-            return Err(RunError::ShortcutAbandoned("the file changes a stored value"));
+            return Err(Setback::NeedsCopies("the file changes a stored value").unwind());
         }
         let Some((storage, differs)) = copy.kept.iter().flat_map(|kept| &kept.lengths).next()
         else {
@@ -198,9 +199,9 @@ fn confirm(
         let root_page = Object::existing(&own, &table.name)?.root_page;
         btree::create_imposter(&own, name, &storage.definition(name), root_page)?;
         if has_row(&own, table, name, picks, differs)? {
-            return Err(RunError::ShortcutAbandoned(
-                "a row is older than a column whose default changes",
-            ));
+            return Err(
+                Setback::NeedsCopies("a row is older than a column whose default changes").unwind()
+            );
         }
         Ok(())
     })

@@ -16,9 +16,10 @@ pub(crate) use self::exchange::{drop_copy, drop_exchanged, exchanged, retire, wh
 pub(crate) use self::finder::Finder;
 use crate::db::Sql;
 use crate::db::quote::ident;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::{Job, btree};
 use crate::script::cutover::analyse::plan::{CopyLayout, Plan};
+use crate::script::cutover::setback::Setback;
 use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::proof::Differences;
 
@@ -40,7 +41,7 @@ pub(crate) fn check_refills(job: &Job<'_>, plan: &Plan, differences: &Difference
             ident(difference.table),
             difference.summary()
         ));
-        Err(RunError::ShortcutAbandoned("a search index differs from its copy"))
+        Err(Setback::NeedsCopies("a search index differs from its copy").unwind())
     })
 }
 
@@ -52,7 +53,7 @@ pub(crate) fn refuse_unproven_refills(job: &Job<'_>, plan: &Plan, reason: &str) 
         "the copy of the search index {} is not proven, because {reason}; without a proof the file has no online way",
         ident(&copy.name)
     ));
-    Err(RunError::ShortcutAbandoned("the copy of a search index is not proven"))
+    Err(Setback::NeedsCopies("the copy of a search index is not proven").unwind())
 }
 
 /// Merges the segments that changes have added to the index of a copy, in short transactions.

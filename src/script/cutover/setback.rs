@@ -1,0 +1,31 @@
+//! Why one pass through the stages of a cut-over ends early, although nothing has failed.
+
+use super::index_types::StepId;
+use crate::job::error::RunError;
+
+/// The rows have contradicted the plan. [`super::run()`] corrects it, and begins another pass.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(super) enum Setback {
+    /// The shortcut does not apply. The reason follows "because".
+    #[error("a table must be copied after all, because {0}")]
+    NeedsCopies(&'static str),
+    /// The copies must build the indexes that they were to inherit.
+    #[error("an index does not fit the copy of its table")]
+    NeedsIndexes,
+    /// This step would treat a later write differently at the present time.
+    #[error("the application has written rows that are newer than the file's 'now'")]
+    NeedsInstant(StepId),
+}
+
+impl Setback {
+    /// The error that carries it out of open transactions and threads.
+    pub fn unwind(self) -> RunError {
+        RunError::Unwinding(Box::new(self))
+    }
+
+    /// The setback that `error` carries, if it is not a failure.
+    pub fn carried_by(error: &RunError) -> Option<Self> {
+        let RunError::Unwinding(reason) = error else { return None };
+        reason.downcast_ref().copied()
+    }
+}
