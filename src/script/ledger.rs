@@ -246,7 +246,13 @@ impl Ledger {
         }
         let what = "read the state of SQL files";
         let sql = format!("SELECT n, migration, state FROM _dotfill_scripts WHERE {condition}");
-        if conn.has(what, &format!("{sql} AND state ->> 'version' > {VERSION_MAX}"), [value])? {
+        let is_later = format!(
+            "state ->> 'version' > {VERSION_MAX} OR state ->> '$.cutover.version' > {} \
+             OR state ->> '$.way_back.version' > {}",
+            cutover::VERSION,
+            way_back::VERSION
+        );
+        if conn.has(what, &format!("{sql} AND ({is_later})"), [value])? {
             let problem = "a later release of dotfill has run a SQL file on it";
             return Err(DbError::unusable(
                 conn.path().unwrap_or_default(),

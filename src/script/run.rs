@@ -322,7 +322,7 @@ fn summarise(
         switch_seconds: ledger.cutover.as_ref().and_then(|state| state.switch_seconds),
         switched_at: ledger.cutover.as_ref().and_then(|state| state.switched_at.clone()),
         keeps_records: ledger.cutover.as_ref().is_some_and(|state| {
-            state.takes_shortcut && !state.copies.is_empty() && !cutover::has_refills(&state.sizes)
+            state.takes_shortcut && !state.copies.is_empty() && !state.facts.has_refills
         }),
         proof: super::status::copy_proof(conn, ledger)?,
         ..ScriptReport::default()

@@ -273,3 +273,22 @@ fn a_trigger_of_a_later_release_is_refused() {
         assert!(said.contains("a later release"), "{file}: {said}");
     }
 }
+
+#[test]
+fn a_state_of_a_later_release_is_refused() {
+    for (name, path) in [
+        ("cut-prepared", "$.version"),
+        ("cut-prepared", "$.cutover.version"),
+        ("back-kept", "$.way_back.version"),
+    ] {
+        let scene = Scene::stored("2026-12.5", name);
+        scene.sql(&format!("UPDATE _dotfill_scripts SET state = json_set(state, '{path}', 99)"));
+        let stored = || (scene.rows("SELECT state FROM _dotfill_scripts"), scene.rows(OURS));
+        let before = stored();
+        for command in ["run", "rollback", "close"] {
+            let (_, said) = scene.ends(2, &format!("{command} shout.sql"));
+            assert!(said.contains("a later release"), "{command} with {path}: {said}");
+        }
+        assert_eq!(stored(), before, "{path}");
+    }
+}

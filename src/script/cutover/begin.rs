@@ -49,7 +49,7 @@ pub(super) fn initial_state(
         version: VERSION,
         scope,
         digest: plan.digest(steps, equipment),
-        sizes: survey.sizes.clone(),
+        facts: survey.facts.clone(),
         small: plan.small,
         waits: survey.waits,
         takes_shortcut: plan.takes_shortcut(),

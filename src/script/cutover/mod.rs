@@ -42,7 +42,6 @@ mod tables;
 mod undo;
 mod verify;
 
-pub(crate) use analyse::refills::has_refills;
 pub(crate) use analyse::survey::Survey;
 pub(crate) use clean_up::{discard, forget, tidy};
 pub(crate) use run::{Outcome, run};

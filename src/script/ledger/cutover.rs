@@ -24,22 +24,22 @@
 //! | `old<k>` | after the switch, the former rows of a table |
 //! | `wrote<i>` | fingerprints of the rows of a copy, for a rollback |
 //!
-//! Until the switch, `sizes` also holds the seed of shared random values, as `_dotfill_seed1` to `_dotfill_seed3`. The hash in
-//! `connection/seeded.rs` is part of the format: a later run must compute the values that the copies have. `digest` covers the
-//! seed, so copies that were made without it, as in versions 1 and 2, begin again. The key `_dotfill_refills` in `sizes`
-//! says that an existing search index is among the copies: see `cutover/analyse/refills.rs`. A key `_dotfill_driver "a" for "b"`
-//! says that table `a` drives its joins with `b`, and `digest` covers it too: see `cutover/analyse/drivers.rs`.
+//! [`facts`] has the format of the member `sizes`. The hash in `connection/seeded.rs` is part of the
+//! format: a later run must compute the random values that the copies have. `digest` covers the seed
+//! and the driving tables, so copies that were made without a seed, as in versions 1 and 2, begin again.
 //!
 //! Version 1 has no `proof`, `open_ids` or `activity`. A run that continues such a cut-over adds the table, takes all ids
 //! for open, and proves the copies. Versions 1 and 2 have no `takes_shortcut`, and continue with their copies.
 //! Versions 1 to 3 have no trigger `log<s>_replace_rowid`; a run that continues adds it.
 
+mod facts;
 mod flags;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::facts::{DriverChoice, Facts};
 pub(crate) use self::flags::{Rollback, Scope, UnchangedIndexes, Verification, Work};
 use super::forms::{Inverse, Shape};
 
@@ -88,7 +88,8 @@ pub(crate) struct State {
     pub scope: Scope,
     /// The digest of the plan by which it copies.
     pub digest: String,
-    pub sizes: Sizes,
+    #[serde(rename = "sizes")]
+    pub facts: Facts,
     /// The most rows of a table that is changed in the switch, without a copy.
     pub small: u64,
     /// Whether `--prepare` has begun it, so that the switch may be long in coming.
@@ -209,9 +210,6 @@ pub(crate) fn prefix(n: i64) -> String {
 pub(crate) fn differences_table(n: i64) -> String {
     format!("{}differences", prefix(n))
 }
-
-/// The number of rows of each source or query, up to some limit. A run keeps them, so that the next one decides alike.
-pub(crate) type Sizes = BTreeMap<String, u64>;
 
 /// What is still to be turned into undo records. They are replayed from the last to the first.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

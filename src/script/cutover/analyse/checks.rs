@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::flow::Flow;
-use super::lineage::{Anchor, Cause, Node, Part, Reach, Risk, Role, Sizes, Use};
+use super::lineage::{Anchor, Cause, Facts, Node, Part, Reach, Risk, Role, Use};
 use super::plan::{CopyPlan, Plan};
 use crate::db::DbError;
 use crate::script::analyse::fallible::index_may_fail;
@@ -51,7 +51,7 @@ impl Plan {
     pub(crate) fn add_checks(
         &mut self,
         live: &Connection,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
         steps: &[Step],
         risks: Vec<Risk>,
     ) -> Result<(), DbError> {
@@ -70,7 +70,7 @@ impl Plan {
             risk.uses.insert(Use::Operation(risk.operation));
             let mut flows = Vec::new();
             for part in &risk.parts {
-                let mut flow = Flow::of_check(live, sizes, &self.sources, part)?;
+                let mut flow = Flow::of_check(live, facts, &self.sources, part)?;
                 // Only the slices of copies may give out ids.
                 if risk.uses.iter().any(|used| matches!(used, Use::Numbering(_))) {
                     flow.partition_key.clear();

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::flow::Flow;
-use super::lineage::{DriverChoice, Node, Reach, Sizes};
+use super::lineage::{DriverChoice, Facts, Node, Reach};
 use super::plan::{Plan, PlanInput};
 use crate::db::Sql;
 use crate::db::quote::list;
@@ -37,12 +37,12 @@ struct Candidate {
 }
 
 impl Plan {
-    /// The best of this plan and those with other drivers. `sizes` then records the choice.
+    /// The best of this plan and those with other drivers. `facts` then records the choice.
     pub(super) fn or_with_other_drivers(
         mut self,
         input: &PlanInput<'_>,
         is_begun: bool,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
     ) -> Result<Self> {
         // If it follows any choices, an earlier run has made them, and they stand.
         if self.other_drivers.is_empty() || !self.drivers.is_empty() || self.obstacle.is_some() {
@@ -50,7 +50,7 @@ impl Plan {
         }
         // A sample may differ by now, and copies that have begun must not begin again for that.
         let sampled = (!is_begun).then_some(input.live);
-        let (first_sizes, mut least) = (sizes.clone(), self.cost(sampled));
+        let (first_facts, mut least) = (facts.clone(), self.cost(sampled));
         let mut waiting: Vec<Candidate> = self.candidates(least).collect();
         let mut tried = BTreeSet::new();
         for _ in 0..TRIES_MAX {
@@ -58,18 +58,16 @@ impl Plan {
             let Some(Candidate { choices, .. }) = next.filter(|_| least != Cost::default()) else {
                 break;
             };
-            let mut own_sizes = first_sizes.clone();
-            for choice in &choices {
-                choice.store(&mut own_sizes);
-            }
+            let mut own_facts = first_facts.clone();
+            own_facts.drivers.extend(choices.iter().cloned());
             tried.insert(choices);
-            let plan = Self::best_variant(input, self.small, &mut own_sizes)?;
+            let plan = Self::best_variant(input, self.small, &mut own_facts)?;
             if plan.obstacle.is_none() {
                 let cost = plan.cost(sampled);
                 // Also after no gain: joins that fill one table, or read each other's rows, may only gain together.
                 waiting.extend(plan.candidates(cost));
                 if cost < least {
-                    (self, *sizes, least) = (plan, own_sizes, cost);
+                    (self, *facts, least) = (plan, own_facts, cost);
                 }
             }
             waiting.retain(|one| !tried.contains(&one.choices));

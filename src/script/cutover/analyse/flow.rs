@@ -5,7 +5,7 @@
 
 use rusqlite::Connection;
 
-use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Sizes, Sources, TableShape};
+use super::lineage::{Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape};
 use super::matching::{Direction, filter, matching, reached, transitive};
 use crate::db::quote::{ident, list};
 use crate::db::{COLLATIONS, DbError, KeyKind, Range, Sql};
@@ -75,7 +75,7 @@ impl Flow {
     /// The flow of a table that the file leaves.
     pub fn new(
         live: &Connection,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
         sources: &Sources,
         object: &Object,
         shape: &TableShape,
@@ -97,7 +97,7 @@ impl Flow {
         for part in &object.parts {
             flow.add(part, shape);
         }
-        flow.limit_shared_rows(live, sizes, sources)?;
+        flow.limit_shared_rows(live, facts, sources)?;
         flow.keeps_keys = matches!(&object.parts[..], [part] if flow.partition_key == shape.key() && keeps_keys(sources, part, shape));
         Ok(flow)
     }
@@ -105,7 +105,7 @@ impl Flow {
     /// The flow of a check, which stores nothing. Its slices are cut by the key of the root.
     pub fn of_check(
         live: &Connection,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
         sources: &Sources,
         part: &Part,
     ) -> Result<Self, DbError> {
@@ -128,7 +128,7 @@ impl Flow {
             root.keys = source.own_key().into_iter().enumerate().map(key).collect();
             root.filter.clone_from(&part.filter);
             flow.partition_key = (0..root.keys.len()).collect();
-            flow.limit_shared_rows(live, sizes, sources)?;
+            flow.limit_shared_rows(live, facts, sources)?;
         }
         let scans =
             |Lookup { source, terms, .. }: &Lookup| terms.is_empty() && sources[*source].is_large();
@@ -142,7 +142,7 @@ impl Flow {
     fn limit_shared_rows(
         &mut self,
         live: &Connection,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
         sources: &Sources,
     ) -> Result<(), DbError> {
         for node in self.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
@@ -152,13 +152,10 @@ impl Flow {
             }
             let rows =
                 format!("SELECT 1 FROM main.{} WHERE {}", source.table.sql(), filter(node, ""));
-            // The search may read the whole table, so later runs get its result from `sizes`.
             let sql = format!("{rows} LIMIT 1 OFFSET {}", thresholds().shared_rows);
-            let is_many = match sizes.get(&sql) {
-                Some(rows) => *rows > thresholds().shared_rows,
-                None => node.filter.is_empty() || live.has("count rows", &sql, [])?,
-            };
-            sizes.insert(sql, thresholds().shared_rows + u64::from(is_many));
+            let is_many = facts.finds_row(sql, |sql| {
+                if node.filter.is_empty() { Ok(true) } else { live.has("count rows", sql, []) }
+            })?;
             if is_many {
                 self.partition_key.clear();
             }

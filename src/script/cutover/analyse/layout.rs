@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::flow::{Flow, Slicing};
-use super::lineage::{Kind, Operation, Role, Sizes, TableShape, Use};
+use super::lineage::{Facts, Kind, Operation, Role, TableShape, Use};
 use super::plan::{CopyLayout, CopyPlan, Plan, Prebuilt};
 use crate::db::quote::ident;
 use crate::db::{self, Doing};
@@ -24,7 +24,7 @@ impl Plan {
     pub(crate) fn add_copies(
         &mut self,
         live: &Connection,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
         scratch: &Connection,
         mut shared: BTreeSet<usize>,
         unread: &BTreeSet<usize>,
@@ -52,7 +52,7 @@ impl Plan {
                 operations().next_back().map_or(StepId::FIRST, |at| self.operations[at].step);
             let is_shared = operations().any(|at| shared.contains(&at));
             let slicing = if is_shared { Slicing::Forbidden } else { Slicing::Allowed };
-            let flow = Flow::new(live, sizes, &self.sources, one, &shape, slicing)?;
+            let flow = Flow::new(live, facts, &self.sources, one, &shape, slicing)?;
             let keeps_stored =
                 one.source.is_some() && !assigned_ids::reach_generated_column(&shape, &flow);
             let layout = match &one.kind {

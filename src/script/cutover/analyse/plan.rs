@@ -11,7 +11,7 @@ use super::checks::Check;
 use super::flow::Flow;
 use super::groups::Groups;
 use super::lineage::{
-    self, Anchor, DriverChoice, Numbering, Object, Operation, Role, Search, Sizes, Sources,
+    self, Anchor, DriverChoice, Facts, Numbering, Object, Operation, Role, Search, Sources,
     TableShape, Trace, TraceOptions, Use,
 };
 use super::variant::Variant;
@@ -167,34 +167,34 @@ pub(crate) struct PlanInput<'i> {
 
 impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
-    pub(crate) fn new(input: &PlanInput<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
-        let is_begun = !sizes.is_empty();
-        Self::best_variant(input, small, sizes)?.or_with_other_drivers(input, is_begun, sizes)
+    pub(crate) fn new(input: &PlanInput<'_>, small: u64, facts: &mut Facts) -> Result<Self> {
+        let is_begun = *facts != Facts::default();
+        Self::best_variant(input, small, facts)?.or_with_other_drivers(input, is_begun, facts)
     }
 
     pub(super) fn best_variant(
         input: &PlanInput<'_>,
         small: u64,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
     ) -> Result<Self> {
-        let mut plan = Self::with(input, small, sizes, Variant::default())?;
+        let mut plan = Self::with(input, small, facts, Variant::default())?;
         if !assigned_ids::can_be_kept(&plan) {
-            plan = Self::with(input, small, sizes, Variant::without_kept_ids())?;
+            plan = Self::with(input, small, facts, Variant::without_kept_ids())?;
         }
-        let may_narrow = !super::refills::has_refills(sizes);
+        let may_narrow = !facts.has_refills;
         let mut replan =
-            |narrowed| Self::with(input, small, sizes, Variant { narrowed, ..Variant::default() });
+            |narrowed| Self::with(input, small, facts, Variant { narrowed, ..Variant::default() });
         if may_narrow && let Some(narrowed) = few_changes::narrow(&plan, input, &mut replan)? {
             return Ok(narrowed);
         }
-        let plan = plan.or_with_refills(input, sizes)?;
-        Ok(plan.find_online_variant(input, sizes)?.unwrap_or(plan))
+        let plan = plan.or_with_refills(input, facts)?;
+        Ok(plan.find_online_variant(input, facts)?.unwrap_or(plan))
     }
 
     pub(super) fn with(
         input: &PlanInput<'_>,
         small: u64,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
         Variant { ids, seed, refills, narrowed, indexed }: Variant,
     ) -> Result<Self> {
         let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
@@ -223,7 +223,7 @@ impl Plan {
             empty,
             input.steps,
             input.functions,
-            sizes,
+            facts,
             TraceOptions { ids, seed, refills },
         )?;
         let is_source =
@@ -239,7 +239,7 @@ impl Plan {
             operations,
             volatile,
             numberings,
-            drivers: DriverChoice::stored(sizes),
+            drivers: facts.drivers.iter().cloned().collect(),
             other_drivers,
             computed,
             copies,
@@ -261,8 +261,8 @@ impl Plan {
         let real = db::open_private(":memory:").doing(what)?;
         input.equipment.equip(&real)?;
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
-        plan.add_copies(input.live, sizes, &scratch, shared, &unread)?;
-        plan.add_checks(input.live, sizes, input.steps, risks)?;
+        plan.add_copies(input.live, facts, &scratch, shared, &unread)?;
+        plan.add_checks(input.live, facts, input.steps, risks)?;
         for at in plan.copies.keys() {
             plan.copies[at].inheritance =
                 Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;

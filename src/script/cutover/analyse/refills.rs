@@ -2,7 +2,7 @@
 //!
 //! It counts as a shortcut: unless the proof shows that the index was current, the file has no online way after all.
 
-use super::lineage::{Kind, Object, Operation, Role, Sizes, why_not_copied};
+use super::lineage::{Facts, Kind, Object, Operation, Role, why_not_copied};
 use super::plan::{Obstacle, Plan, PlanInput};
 use super::variant::Variant;
 use crate::job::error::Result;
@@ -10,18 +10,10 @@ use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::shortcut::Shortcuts;
 
-/// The entry in the sizes of such a plan. It is too large to be counted again.
-const MARKER: (&str, u64) = ("_dotfill_refills", 1 << 32);
-
-/// Whether the plan with these sizes is that variant.
-pub(crate) fn has_refills(sizes: &Sizes) -> bool {
-    sizes.contains_key(MARKER.0)
-}
-
 impl Plan {
     /// That variant, if it removes the obstacle of this plan. Otherwise this plan, with the obstacle that remains.
-    pub(super) fn or_with_refills(self, input: &PlanInput<'_>, sizes: &mut Sizes) -> Result<Self> {
-        let is_begun = sizes.remove(MARKER.0).is_some();
+    pub(super) fn or_with_refills(self, input: &PlanInput<'_>, facts: &mut Facts) -> Result<Self> {
+        let is_begun = std::mem::take(&mut facts.has_refills);
         // `--prepare` may have proven the copies already.
         let can_be_proven = is_begun || !input.skips_proof;
         let rows = self.sources.iter().map(|source| source.rows).max().unwrap_or(0);
@@ -34,14 +26,14 @@ impl Plan {
             return Ok(self);
         }
         let variant = Variant { refills: true, ..Variant::without_kept_ids() };
-        let plan = Self::with(input, self.small, sizes, variant)?;
+        let plan = Self::with(input, self.small, facts, variant)?;
         let of_index = |at: &ObjectId| plan.obstacle_of_refill(*at, input.steps, can_be_proven);
         if let Some(obstacle) =
             plan.obstacle.clone().or_else(|| plan.computed.iter().find_map(of_index))
         {
             return Ok(Self { obstacle: Some(obstacle), ..self });
         }
-        sizes.insert(MARKER.0.to_owned(), MARKER.1);
+        facts.has_refills = true;
         Ok(plan)
     }
 

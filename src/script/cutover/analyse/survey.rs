@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rusqlite::Connection;
 
-use super::lineage::{Role, Sizes};
+use super::lineage::{Facts, Role};
 use super::plan::{Plan, PlanInput, SMALL_ROWS_MAX};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
@@ -42,7 +42,7 @@ pub(crate) fn without_wal(disk_bytes: u64) -> u64 {
 /// The plan of a cut-over, with what decides it.
 pub(crate) struct Survey {
     pub plan: Plan,
-    pub(crate) sizes: Sizes,
+    pub(crate) facts: Facts,
     pub(crate) waits: bool,
     indexes: UnchangedIndexes,
     pub(crate) functions: Remembered,
@@ -65,8 +65,8 @@ struct Basis {
 #[derive(Clone, PartialEq)]
 struct Choices {
     small: u64,
-    /// The sizes that an earlier run has recorded.
-    sizes: Sizes,
+    /// The facts that an earlier run has recorded.
+    facts: Facts,
     shortcuts: Shortcuts,
 }
 
@@ -83,7 +83,7 @@ impl Survey {
         earlier: Option<Self>,
     ) -> Result<Self> {
         let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
-        let mut sizes = begun.map(|state| state.sizes.clone()).unwrap_or_default();
+        let mut facts = begun.map(|state| state.facts.clone()).unwrap_or_default();
         let small = begun
             .map_or(thresholds().small_rows.min(options.tuning.batch_rows_max), |state| {
                 state.small
@@ -94,8 +94,8 @@ impl Survey {
                 format!("SELECT 1 FROM {} LIMIT 1 OFFSET {}", ident(table), 10 * SMALL_ROWS_MAX);
             rows > small || live.has("count rows", &sql, []).is_ok_and(|has_grown| !has_grown)
         };
-        sizes.retain(|table, rows| is_current(table, *rows));
-        let choices = Choices { small, sizes, shortcuts };
+        facts.sizes.retain(|table, rows| is_current(table, *rows));
+        let choices = Choices { small, facts, shortcuts };
         let basis = Some(Basis {
             schema: Definition::all(schema.unwrap_or(live))?,
             statements: steps.iter().map(|step| step.sql.to_string()).collect(),
@@ -103,7 +103,7 @@ impl Survey {
         });
         let holds = |earlier: &Self| {
             earlier.basis == basis
-                && earlier.sizes.iter().all(|(name, rows)| is_current(name, *rows))
+                && earlier.facts.sizes.iter().all(|(name, rows)| is_current(name, *rows))
         };
         Ok(match earlier.filter(holds) {
             Some(earlier) => earlier,
@@ -136,7 +136,8 @@ impl Survey {
         steps: &[Step],
         options: &RunOptions,
     ) -> Result<Self> {
-        let choices = Choices { small: 0, sizes: Sizes::new(), shortcuts: Shortcuts::Forbidden };
+        let choices =
+            Choices { small: 0, facts: Facts::default(), shortcuts: Shortcuts::Forbidden };
         Self::with(live, None, ledger, steps, options, choices)
     }
 
@@ -146,7 +147,7 @@ impl Survey {
         ledger: &Ledger,
         steps: &[Step],
         options: &RunOptions,
-        Choices { small, mut sizes, shortcuts }: Choices,
+        Choices { small, mut facts, shortcuts }: Choices,
     ) -> Result<Self> {
         let asking = AskOptions {
             skip_errors: options.sql.skip_errors,
@@ -175,11 +176,11 @@ impl Survey {
             max_lock: options.sql.effective_max_lock(),
             shortcuts,
         };
-        let plan = Plan::new(&input, small, &mut sizes)?;
+        let plan = Plan::new(&input, small, &mut facts)?;
         let indexes = inherited_indexes::choose(ledger, options);
         Ok(Self {
             plan,
-            sizes,
+            facts,
             waits,
             indexes,
             functions,

@@ -1,6 +1,6 @@
 //! The variants in which a file can be planned, and the search for one that catches up.
 
-use super::lineage::{IdPolicy, Node, Seed, Sizes};
+use super::lineage::{Facts, IdPolicy, Node, Seed};
 use super::plan::{Plan, PlanInput};
 use crate::job::error::Result;
 use crate::script::analyse::rehearse::Step;
@@ -39,18 +39,18 @@ impl Plan {
     pub(super) fn find_online_variant(
         &self,
         input: &PlanInput<'_>,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
     ) -> Result<Option<Self>> {
         if self.obstacle.is_some() || self.whole() == Whole::Nothing {
             return Ok(None);
         }
         for variant in [Self::with_seed, Self::with_row_counts, Self::with_indexed_writes] {
-            let mut own_sizes = sizes.clone();
-            if let Some(plan) = variant(self, input, &mut own_sizes)?
+            let mut own_facts = facts.clone();
+            if let Some(plan) = variant(self, input, &mut own_facts)?
                 && plan.obstacle.is_none()
                 && plan.whole() < self.whole()
             {
-                *sizes = own_sizes;
+                *facts = own_facts;
                 return Ok(Some(plan));
             }
         }
@@ -74,16 +74,16 @@ impl Plan {
         input.shortcuts != Shortcuts::Forbidden && self.whole() == Whole::LargeTables
     }
 
-    fn with_seed(&self, input: &PlanInput<'_>, sizes: &mut Sizes) -> Result<Option<Self>> {
+    fn with_seed(&self, input: &PlanInput<'_>, facts: &mut Facts) -> Result<Option<Self>> {
         if !input.steps.iter().any(|step| step.sql.is_random()) {
             return Ok(None);
         }
-        let seed = Some(Seed::read_or_draw(input.live, sizes)?);
-        Self::with(input, self.small, sizes, Variant { seed, ..Variant::without_kept_ids() })
+        let seed = Some(Seed::read_or_draw(input.live, facts)?);
+        Self::with(input, self.small, facts, Variant { seed, ..Variant::without_kept_ids() })
             .map(Some)
     }
 
-    fn with_row_counts(&self, input: &PlanInput<'_>, sizes: &mut Sizes) -> Result<Option<Self>> {
+    fn with_row_counts(&self, input: &PlanInput<'_>, facts: &mut Facts) -> Result<Option<Self>> {
         let queries = row_counts::find_queries(self, input.steps);
         if queries.is_empty() || !self.wants_shortcut(input) {
             return Ok(None);
@@ -92,7 +92,7 @@ impl Plan {
         let mut plan = Self::with(
             &PlanInput { steps, ..*input },
             self.small,
-            sizes,
+            facts,
             Variant::without_kept_ids(),
         )?;
         // Each plan numbers its own sources.
@@ -103,16 +103,16 @@ impl Plan {
     fn with_indexed_writes(
         &self,
         input: &PlanInput<'_>,
-        sizes: &mut Sizes,
+        facts: &mut Facts,
     ) -> Result<Option<Self>> {
         if !self.wants_shortcut(input) || input.transaction_rows_max == 0 {
             return Ok(None);
         }
-        let Some(indexed) = indexed_writes::find(self, input, sizes) else { return Ok(None) };
+        let Some(indexed) = indexed_writes::find(self, input, facts) else { return Ok(None) };
         let plan = Self::with(
             input,
             self.small,
-            sizes,
+            facts,
             Variant { indexed, ..Variant::without_kept_ids() },
         )?;
         // Any other index that is built beforehand could change the query plans.

@@ -24,7 +24,7 @@ use crate::script::analyse::rehearse::{Step, run_to_end, statements};
 use crate::script::analyse::settings;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::layout::stored_index;
-use crate::script::cutover::analyse::lineage::{Kind, Operation, Role, Seed};
+use crate::script::cutover::analyse::lineage::{Kind, Operation, Role};
 use crate::script::cutover::analyse::plan::CopyLayout;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::instant;
@@ -133,7 +133,7 @@ impl<'s> Switch<'s> {
         if let Some(state) = &mut ledger.cutover {
             (state.stage, state.undo, state.is_falling_behind) =
                 (Stage::Switched, undo.flatten(), false);
-            Seed::forget(&mut state.sizes);
+            state.facts.seed = None;
             let caught_up = self.tables.activity.caught_up(conn)?;
             if let Some(proof) = &mut state.proof {
                 proof.rows_after = Some(caught_up.saturating_sub(proof.rows_before));

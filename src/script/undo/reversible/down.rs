@@ -369,9 +369,6 @@ pub(super) fn rehearse_plainly(
 /// The logs of a file, unless one of them may lack a write.
 pub(super) fn intact_logs(conn: &Connection, id: &str, ledger: &Ledger) -> Result<Vec<Log>> {
     let (kept, mut logs) = (kept_of(ledger), Vec::new());
-    if kept.version > crate::script::ledger::way_back::VERSION {
-        return Err(blocked(id, "a later release of dotfill has run it; upgrade dotfill"));
-    }
     for (number, table) in kept.logged.iter().enumerate() {
         let log = match Log::read(conn, Names(ledger.n), number, table) {
             Err(DbError::Unusable { .. }) => return Err(altered(id, table)),

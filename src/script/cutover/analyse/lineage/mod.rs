@@ -35,7 +35,6 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
-pub(crate) use self::context::DriverChoice;
 pub(crate) use self::file::trace;
 pub(crate) use self::ids::{IdPolicy, Numbering};
 pub(crate) use self::model::{
@@ -47,7 +46,7 @@ pub(crate) use self::search::{Search, why_not_copied};
 pub(crate) use self::seed::Seed;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 
-pub(crate) use crate::script::ledger::cutover::Sizes;
+pub(crate) use crate::script::ledger::cutover::{DriverChoice, Facts};
 
 /// The choices with which a file is traced.
 #[derive(Default)]

@@ -14,31 +14,23 @@ use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Sql};
 use crate::migration::script::ParsedSql;
 use crate::script::connection::seeded::Seeding;
-use crate::script::ledger::cutover::Sizes;
-
-/// The entries of the stored sizes that hold the seed. Each has 52 random bits below a set one, so it is never taken for the
-/// size of a small table.
-const ENTRIES: [&str; 3] = ["_dotfill_seed1", "_dotfill_seed2", "_dotfill_seed3"];
+use crate::script::ledger::cutover::Facts;
 
 /// The secret of one cut-over from which its random values derive, as a list of SQL values.
 #[derive(Clone)]
 pub(crate) struct Seed(String);
 
 impl Seed {
-    /// The seed in `sizes`, which get a new one if they have none.
-    pub fn read_or_draw(conn: &Connection, sizes: &mut Sizes) -> Result<Self, DbError> {
-        let mut words = Vec::new();
-        for entry in ENTRIES {
-            let sql = "SELECT (random() & ((1 << 52) - 1)) | (1 << 52)";
-            let drawn = conn.value("draw a seed", sql, [])?;
-            words.push(sizes.entry(entry.to_owned()).or_insert(drawn).to_string());
-        }
-        Ok(Self(words.join(", ")))
-    }
-
-    /// Removes the seed, with which anybody could compute the values again.
-    pub fn forget(sizes: &mut Sizes) {
-        sizes.retain(|name, _| !ENTRIES.contains(&name.as_str()));
+    /// The seed in `facts`, which get a new one if they have none.
+    pub fn read_or_draw(conn: &Connection, facts: &mut Facts) -> Result<Self, DbError> {
+        // The stored format needs large numbers, so each word has 52 random bits below a set one.
+        let sql = "SELECT (random() & ((1 << 52) - 1)) | (1 << 52)";
+        let draw = || conn.value::<u64>("draw a seed", sql, []);
+        let words = match facts.seed {
+            Some(words) => words,
+            None => *facts.seed.insert([draw()?, draw()?, draw()?]),
+        };
+        Ok(Self(words.map(|word| word.to_string()).join(", ")))
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::{Anchor, Cause, Object, Reach, Role, RowAccess, Sizes, Trace, TraceOptions, trace};
+use super::{Anchor, Cause, Facts, Object, Reach, Role, RowAccess, Trace, TraceOptions, trace};
 use crate::function::AskOptions;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -28,7 +28,7 @@ fn traced(sql: &str) -> Trace {
     let (ledger, steps, _) = judge(&conn, &mut None, &migration, &options).expect(sql);
     let scratch = copy_schema(&conn, &ledger.equipment(&options)).expect("a copy");
     let functions = options.functions.remembering(AskOptions::default());
-    trace(&conn, scratch, &steps, &functions, &mut Sizes::new(), TraceOptions::default())
+    trace(&conn, scratch, &steps, &functions, &mut Facts::default(), TraceOptions::default())
         .expect(sql)
 }
 

@@ -15,7 +15,7 @@ use crate::migration::script::ParsedSql;
 use crate::script::analyse::lookups::Compiled;
 use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::analyse::{counts, settings};
-use crate::script::cutover::analyse::lineage::{Column, Operation, Role, RowAccess, Sizes, Source};
+use crate::script::cutover::analyse::lineage::{Column, Facts, Operation, Role, RowAccess, Source};
 use crate::script::cutover::analyse::plan::{Plan, PlanInput};
 
 /// The most rows that one constant selects, and that all statements write.
@@ -29,7 +29,7 @@ struct Constant<'p> {
 }
 
 /// The statements that `plan` computes, if all of them seem quick. A statement that does not compile before the file is not.
-pub(crate) fn find(plan: &Plan, input: &PlanInput<'_>, sizes: &mut Sizes) -> Option<IndexedWrites> {
+pub(crate) fn find(plan: &Plan, input: &PlanInput<'_>, facts: &mut Facts) -> Option<IndexedWrites> {
     let is_plain = |step: &Step| !step.calls_functions && counts::first_call(&step.sql).is_none();
     let last = plan.operations.iter().rposition(|one| plan.is_computed(one))?;
     let keeps_plans = |one: &Operation| matches!(one.role, Role::Rows(_));
@@ -55,7 +55,7 @@ pub(crate) fn find(plan: &Plan, input: &PlanInput<'_>, sizes: &mut Sizes) -> Opt
     for (step, constants) in &statements {
         let searched = compile(&scratch, step)?.searched_columns()?;
         let mut used = constants.iter().filter(|one| one.is_among(&searched)).peekable();
-        if used.peek().is_none() || !used.all(|one| one.selects_few(input.live, sizes)) {
+        if used.peek().is_none() || !used.all(|one| one.selects_few(input.live, facts)) {
             return None;
         }
     }
@@ -123,16 +123,14 @@ impl Constant<'_> {
         searched.contains(&self.column.name) || is_rowid && searched.contains("rowid")
     }
 
-    /// The search may read the whole table, so later runs get its result from `sizes`.
-    fn selects_few(&self, live: &Connection, sizes: &mut Sizes) -> bool {
+    /// The search may read the whole table, so later runs get its result from `facts`.
+    fn selects_few(&self, live: &Connection, facts: &mut Facts) -> bool {
         let sql = format!(
             "SELECT 1 FROM main.{} WHERE {} = {} LIMIT 1 OFFSET {ROWS_MAX}",
             self.source.table.sql(),
             ident(&self.column.name),
             self.literal
         );
-        let count =
-            |sql: &String| ROWS_MAX + u64::from(live.has("count rows", sql, []).unwrap_or(true));
-        *sizes.entry(sql).or_insert_with_key(count) <= ROWS_MAX
+        !facts.may_find_row(sql, |sql| live.has("count rows", sql, []))
     }
 }

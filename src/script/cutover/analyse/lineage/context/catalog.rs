@@ -12,12 +12,11 @@ use typed_index_collections::TiVec;
 use super::super::error::{Opaque, TraceError};
 use super::super::model::{Class, IdOf, Kind, Object, Part, Source, Sources, TableShape, Value};
 use super::super::seed::Seed;
-use super::drivers::DriverChoice;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::ParsedSql;
 use crate::script::cutover::index_types::{ObjectId, SourceId};
-use crate::script::ledger::cutover::Sizes;
+use crate::script::ledger::cutover::{DriverChoice, Facts};
 
 /// Rows are counted up to this number.
 const COUNTED_MAX: u64 = 100_000;
@@ -29,8 +28,8 @@ pub(crate) struct Catalog<'a> {
     pub live: &'a Connection,
     /// An empty database on which the file's changes of the schema are replayed.
     pub scratch: Connection,
-    /// What has been counted in `live`. It is stored, so that a later run makes the same plan.
-    pub sizes: &'a mut Sizes,
+    /// What has been learnt from `live`. It is stored, so that a later run makes the same plan.
+    pub facts: &'a mut Facts,
     pub sources: Sources,
     pub objects: TiVec<ObjectId, Object>,
     /// The sources of which a query has read only the first or the last row, as `max(id)` does.
@@ -103,13 +102,13 @@ impl<'a> Catalog<'a> {
     /// Counts the rows of an existing table, and registers it as a source. Returns its object, which has all of those rows.
     fn add_source(&mut self, shape: TableShape) -> Result<Object, DbError> {
         let TableShape { table, columns, unique_keys } = shape.clone();
-        let rows = match self.sizes.get(&table.name) {
+        let rows = match self.facts.sizes.get(&table.name) {
             Some(rows) => *rows,
             // An earlier file of the same plan would create it.
             None if db::relation(self.live, &table.name)?.is_none() => 0,
             None => table.count_rows_up_to(self.live, COUNTED_MAX)?,
         };
-        self.sizes.insert(table.name.clone(), rows);
+        self.facts.sizes.insert(table.name.clone(), rows);
         let expressions = "SELECT 1 FROM pragma_index_list(?1, 'main') AS i, pragma_index_info(i.name, 'main') \
                            WHERE cid = -2 AND i.name NOT GLOB '_dotfill*'";
         let has_expression_index = self.live.has("list indexes", expressions, [&table.name])?;

@@ -12,7 +12,6 @@ pub(super) use self::catalog::{Catalog, StoredTrigger};
 pub(super) use self::combining::{
     min_max_argument, partition_terms, terms_of_window, window_terms,
 };
-pub(crate) use self::drivers::DriverChoice;
 pub(super) use self::functions::{Functions, list_functions};
 pub(super) use self::nesting::{Descend, Nesting};
 pub(super) use self::order::{FiringTable, READS_OTHER_ROWS, SetColumns, changing_columns};

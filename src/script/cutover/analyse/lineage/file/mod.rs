@@ -35,7 +35,7 @@ use crate::migration::script::{Action, ParsedSql};
 use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::settings;
 use crate::script::cutover::index_types::{ObjectId, StepId};
-use crate::script::ledger::cutover::Sizes;
+use crate::script::ledger::cutover::Facts;
 
 struct FileTracer<'a> {
     steps: &'a [Step],
@@ -64,7 +64,7 @@ pub(crate) fn trace(
     scratch: Connection,
     steps: &[Step],
     remembered: &Remembered,
-    sizes: &mut Sizes,
+    facts: &mut Facts,
     TraceOptions { ids: policy, seed, refills }: TraceOptions,
 ) -> Result<Trace, RunError> {
     let arena = &Bump::new();
@@ -85,7 +85,7 @@ pub(crate) fn trace(
             arena,
             live,
             scratch,
-            sizes,
+            facts,
             sources,
             objects,
             sought,

@@ -22,9 +22,6 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{ROWID, Sql};
 use crate::script::cutover::index_types::ObjectId;
 
-/// The entry in the sizes for an index that has the values of its table. No table is so small that it is counted again.
-const IS_CURRENT: u64 = 1 << 32;
-
 /// Columns of an index in lower case, each with an expression over the source row. They are sorted.
 pub(super) type Values = Vec<(String, String)>;
 
@@ -338,7 +335,7 @@ fn is_content(
 }
 
 /// Whether the `wanted` entries for the `key` of each row have its `values`. The comparison reads both tables, so later
-/// runs get its result from the stored sizes.
+/// runs get its result from the stored facts.
 fn is_current(
     catalog: &mut Catalog<'_>,
     update: &Update<'_>,
@@ -376,10 +373,6 @@ fn is_current(
 
 /// Whether a query for the differences between an index and its table has found none, now or in an earlier run.
 pub(super) fn finds_nothing(catalog: &mut Catalog<'_>, sql: String) -> bool {
-    // A query that fails proves nothing.
-    let differs = || catalog.live.has("compare a search index", &sql, []).unwrap_or(true);
-    let known =
-        catalog.sizes.get(&sql).copied().unwrap_or_else(|| IS_CURRENT + u64::from(differs()));
-    catalog.sizes.insert(sql, known);
-    known == IS_CURRENT
+    let live = catalog.live;
+    !catalog.facts.may_find_row(sql, |sql| live.has("compare a search index", sql, []))
 }
