@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use super::analyse::rehearse::{Step, place, refused};
 use super::analyse::{Refusal, nested_json};
 use super::warning::Concern;
-use super::way::{Choice, Way};
+use super::way::{Decision, Way};
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
 use crate::db::effects::TableWrites;
@@ -26,7 +26,7 @@ pub(super) fn check(
     live: &Connection,
     (before, scratch): (&[Definition], &Connection),
     migration: &Migration,
-    (steps, choice): (&mut [Step], &Choice),
+    (steps, decision): (&mut [Step], &Decision),
     options: &RunOptions,
 ) -> Result<()> {
     let after = Definition::all(scratch)?;
@@ -35,11 +35,10 @@ pub(super) fn check(
             return Err(refused(migration, &step.statement, refusal));
         }
     }
-    let survey = choice.survey.iter().filter(|_| choice.way == Way::CutOver);
+    let survey = decision.survey().into_iter().filter(|_| decision.way() == Way::CutOver);
     let copied: Vec<&str> =
         survey.flat_map(|survey| &survey.plan.copies).map(|copy| copy.name.as_str()).collect();
-    let decisive = steps.iter().position(|step| Some(step.statement.line) == choice.line);
-    let decisive = decisive.unwrap_or_default();
+    let decisive = decision.reason().position_in(steps);
     for table in &copied {
         if let (Some(refusal), Some(step)) = (uncopyable(scratch, table)?, steps.get(decisive)) {
             return Err(refused(migration, &step.statement, refusal));

@@ -15,6 +15,7 @@ use super::in_place::follow;
 use super::ledger::Ledger;
 use super::locked::deadline::until_cancelled;
 use super::warning::Concern;
+use super::way::{Decision, Occasion, Pending};
 use crate::db::Doing;
 use crate::db::application::Definition;
 use crate::db::crdt::reader;
@@ -41,7 +42,7 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
     let conn = reader(db)?;
     until_cancelled(&conn, &options.cancel, "checking the file", || {
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-        let (_, steps, choice) = judge(&snapshot, &mut None, migration, options)?;
+        let (_, steps, decision) = judge(&snapshot, &mut None, migration, options)?;
         let mut warnings = super::application::warnings(migration, &steps);
         let allowed = super::warning::allowed(migration);
         let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
@@ -52,7 +53,7 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
             }
         }
         warnings.extend(crate::job::application::litestream_warning(&snapshot)?);
-        Ok(Checked { warnings, survey: choice.survey })
+        Ok(Checked { warnings, survey: decision.into_survey() })
     })
 }
 
@@ -101,7 +102,7 @@ pub(super) fn judge(
     schema: &mut Option<Connection>,
     migration: &Migration,
     options: &RunOptions,
-) -> Result<(Ledger, Vec<Step>, super::way::Choice)> {
+) -> Result<(Ledger, Vec<Step>, Decision)> {
     crate::db::marker::check_triggers(conn)?;
     let migration = &*super::replicated::local_share(conn, migration, options)?;
     let ledger = continued(conn, migration, options)?;
@@ -126,25 +127,33 @@ pub(super) fn judge(
     if options.follows_rows() || ledger.follows {
         follow::check(migration)?;
     }
-    let mut choice =
-        super::way::choose((conn, found.as_ref()), migration, &ledger, &steps, options, None)?;
-    if choice.way == super::way::Way::InPlace && found.is_none() {
-        super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
-        let cascades = super::in_place::cascade::Cascade::all(conn, &steps, options)?;
-        match super::way::avoiding_cascades(conn, migration, &ledger, (&steps, &cascades), options)?
-        {
-            Some(cut_over) => choice = cut_over,
-            None => super::in_place::fan_out::check(&cascades, migration, &mut steps, options)?,
+    let pending = Pending {
+        conn,
+        schema: found.as_ref(),
+        migration,
+        ledger: &ledger,
+        steps: &steps,
+        options,
+    };
+    let decision = pending.decide(Occasion::Check)?;
+    if let Decision::InPlace { cascades, .. } = &decision {
+        if found.is_none() {
+            super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
         }
-    }
-    if choice.way == super::way::Way::InPlace {
+        super::in_place::fan_out::check(cascades, migration, &mut steps, options)?;
         super::in_place::virtual_rows::mark(conn, &ledger, &mut steps, options)?;
         super::in_place::unindexed::warn(conn, &mut steps, options)?;
     }
-    super::way::check_long_locks(conn, migration, (&mut steps, &choice), options)?;
-    super::application::check(conn, (&before, schema), migration, (&mut steps, &choice), options)?;
-    ledger.way = Some(choice.recorded());
-    Ok((ledger, steps, choice))
+    super::way::check_long_locks(conn, migration, &mut steps, &decision, options)?;
+    super::application::check(
+        conn,
+        (&before, schema),
+        migration,
+        (&mut steps, &decision),
+        options,
+    )?;
+    ledger.way = Some(decision.recorded());
+    Ok((ledger, steps, decision))
 }
 
 /// The ids of the files in the folder of this run, and of their groups.

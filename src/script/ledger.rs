@@ -222,6 +222,11 @@ impl Ledger {
             && self.way.as_ref().is_some_and(|recorded| recorded.line.is_none())
     }
 
+    /// Whether a statement has made an earlier run choose a cut-over that has not switched.
+    pub fn awaits_cut_over_for_statement(&self) -> bool {
+        self.done.is_empty() && self.cuts_over() && !self.awaits_requested_cut_over()
+    }
+
     /// The ledgers of all files, with their ids.
     pub fn all(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
         Self::select(conn, "?1 IS NULL", None)

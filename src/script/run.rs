@@ -13,7 +13,6 @@ use super::conflicts::rules::RowStates;
 use super::conflicts::virtual_tables;
 use super::conflicts::write_log;
 use super::history::members;
-use super::in_place::cascade::Cascade;
 use super::in_place::{batches, follow, overtaken, rebuild};
 use super::in_place::{plain, virtual_rows};
 use super::ledger::Ledger;
@@ -21,7 +20,7 @@ use super::plan::warning_if_wasteful;
 use super::replicated;
 use super::runner::Runner;
 use super::undo::log::schema_undo::Inverse;
-use super::way;
+use super::way::{self, Decision, Fallback, Occasion, Pending};
 use super::{cutover, end};
 use crate::db::{self, DbError, Sql};
 use crate::job::error::{Result, RunError};
@@ -44,32 +43,12 @@ impl Runner<'_, '_> {
         check_intact(self.job.conn(), migration, ledger)?;
         super::undo::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
         let (conn, options) = (self.job.conn(), self.job.options);
-        let was_cut_over = surveyed.is_some();
-        let mut choice = way::choose((conn, None), migration, ledger, &steps, options, surveyed)?;
-        // Counting takes time, so it is repeated only if it has decided the check's way.
-        if was_cut_over && choice.way == way::Way::InPlace {
-            let cascades = Cascade::all(conn, &steps, options)?;
-            choice = way::avoiding_cascades(conn, migration, ledger, (&steps, &cascades), options)?
-                .unwrap_or(choice);
-        }
-        if choice.way == way::Way::InPlace {
+        let pending = Pending { conn, schema: None, migration, ledger, steps: &steps, options };
+        let decision = pending.decide(Occasion::Run(surveyed.map(Box::new)))?;
+        if matches!(decision, Decision::InPlace { .. }) {
             virtual_rows::mark(conn, ledger, &mut steps, options)?;
         }
-        // Maintenance at the end of a file says nothing about the way that the file has taken.
-        let is_only_rest =
-            !self.ledger.done.is_empty() && steps.iter().all(|step| step.upkeep().is_some());
-        // A lock may be refused. It replaces a requested cut-over in the ledger only when it commits.
-        let keeps_request = self.ledger.awaits_requested_cut_over()
-            && choice.survey.is_none()
-            && !choice.is_in_turn;
-        if !steps.is_empty() && !is_only_rest && !keeps_request {
-            self.ledger.way = self
-                .ledger
-                .way
-                .take()
-                .filter(|old| old.way == choice.way.as_str())
-                .or(Some(choice.recorded()));
-        }
+        self.note_way(&steps, &decision);
         if steps.is_empty() || self.ledger.cutover.as_ref().is_some_and(cutover::State::is_open) {
             cutover::tidy(self)?;
         } else {
@@ -77,18 +56,45 @@ impl Runner<'_, '_> {
             cutover::complete_log(self)?;
         }
         btree::finish_drops(self.job)?;
-        if choice.is_in_turn {
-            self.run_in_place(&steps)?;
-        } else if let Some(survey) = way::optional_cut_over(self, &steps, &choice) {
-            if !way::try_cut_over(self, &steps, survey)? {
-                self.run_in_place(&steps)?;
-            }
-        } else {
-            way::run_at_one_moment(self, &steps, choice)?;
-        }
+        self.carry_out(&steps, decision)?;
         crate::job::earlier::rebuilds::discard(self.job)?;
         btree::abandon(self.job)?;
         self.record_proof()
+    }
+
+    /// Puts the way of `steps` into the ledger, which keeps the first reason for that way.
+    fn note_way(&mut self, steps: &[Step], decision: &Decision) {
+        // Maintenance at the end of a file says nothing about the way that the file has taken.
+        let is_only_rest =
+            !self.ledger.done.is_empty() && steps.iter().all(|step| step.upkeep().is_some());
+        // A lock may be refused. It replaces a requested cut-over in the ledger only when it commits.
+        let keeps_request = self.ledger.awaits_requested_cut_over()
+            && matches!(decision, Decision::Locked { .. } | Decision::Unplanned { .. });
+        if !steps.is_empty() && !is_only_rest && !keeps_request {
+            let same = self.ledger.way.take().filter(|old| old.way == decision.way().as_str());
+            self.ledger.way = same.or(Some(decision.recorded()));
+        }
+    }
+
+    fn carry_out(&mut self, steps: &[Step], decision: Decision) -> Result<()> {
+        match decision {
+            Decision::InPlace { .. } | Decision::Maintenance { .. } => self.run_in_place(steps),
+            Decision::CutOver { survey, fallback: Fallback::InPlace, .. } => {
+                let has_switched = way::try_cut_over(self, steps, &survey)?;
+                if has_switched { Ok(()) } else { self.run_in_place(steps) }
+            }
+            Decision::CutOver { survey, fallback: Fallback::Locked, .. }
+            | Decision::LongSwitch { survey, .. } => way::cut_over_or_lock(self, steps, *survey),
+            Decision::Locked { reason } => way::run_locked(self, steps, &reason, None),
+            Decision::Unplanned { reason } => {
+                let warning = format!(
+                    "{}, so the file needs the write lock. If the schema needs an extension, pass \
+                     --load-extension PATH; otherwise please report this with the file and the schema",
+                    reason.text
+                );
+                way::run_locked(self, steps, &reason, Some(&warning))
+            }
+        }
     }
 
     fn run_in_place(&mut self, steps: &[Step]) -> Result<()> {

@@ -19,7 +19,7 @@ use crate::script::in_place::rebuild;
 use crate::script::ledger::Ledger;
 use crate::script::locked::estimate::{self, ratio};
 use crate::script::planned::StatementPlan;
-use crate::script::way::{Choice, Way};
+use crate::script::way::Decision;
 
 /// What dotfill's own tables add to the WAL of a short run in batches, and what a cut-over adds to that.
 const BOOKKEEPING_BYTES: u64 = 400 << 10;
@@ -158,7 +158,7 @@ pub(super) struct Stages<'s> {
     live: &'s Connection,
     ledger: Ledger,
     steps: &'s [Step],
-    choice: &'s Choice,
+    decision: &'s Decision,
     options: &'s RunOptions,
     footprints: Vec<Footprint>,
 }
@@ -167,10 +167,10 @@ impl<'s> Stages<'s> {
     pub fn new(
         live: &'s Connection,
         ledger: &Ledger,
-        (steps, choice): (&'s [Step], &'s Choice),
+        (steps, decision): (&'s [Step], &'s Decision),
         options: &'s RunOptions,
     ) -> Self {
-        Self { live, ledger: ledger.clone(), steps, choice, options, footprints: Vec::new() }
+        Self { live, ledger: ledger.clone(), steps, decision, options, footprints: Vec::new() }
     }
 
     /// Adds the next statement, which has just run on `sample`.
@@ -183,7 +183,8 @@ impl<'s> Stages<'s> {
         let (tried_steps, later) = self.steps.split_at(self.footprints.len() + 1);
         let step = &tried_steps[self.footprints.len()];
         let rebuild_of = |step: &Step| step.rebuild.as_ref().map(|part| part.first);
-        let rebuild = rebuild_of(step).filter(|_| self.choice.is_in_turn);
+        let rebuild =
+            rebuild_of(step).filter(|_| matches!(self.decision, Decision::InPlace { .. }));
         self.footprints.push(match () {
             () if step.walks_virtual_table => {
                 Footprint::of_virtual_rows(self.live, step, planned.rows_matching)?
@@ -217,9 +218,9 @@ impl<'s> Stages<'s> {
         planned: &[StatementPlan],
         fingerprint_bytes: u64,
     ) -> Result<u64, DbError> {
-        let mut stages = match (self.choice.way, &self.choice.survey) {
-            _ if self.choice.is_in_turn => self.footprints,
-            (Way::CutOver, Some(survey)) if !survey.plan.is_trivial() => {
+        let mut stages = match self.decision {
+            Decision::InPlace { .. } | Decision::Maintenance { .. } => self.footprints,
+            Decision::CutOver { survey, .. } if !survey.plan.is_trivial() => {
                 vec![Footprint::of_cut_over(sample, survey, planned, fingerprint_bytes)?]
             }
             _ => vec![Footprint::at_once(self.live, &self.footprints)?],

@@ -31,7 +31,7 @@ use super::locked::deadline::{is_cancelled, until_cancelled};
 use super::locked::estimate;
 use super::plan::sample::{Extent, Sample};
 use super::warning::Concern;
-use super::way::{Choice, Way};
+use super::way::{Decision, Way};
 use crate::db::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::expr::row_error;
@@ -105,14 +105,14 @@ fn plan_each(
         let mut schema = copy_schema(conn, &first.equipment(options))?;
         listen(&mut sample.conn, Some(&options.cancel))?;
         listen(&mut schema, Some(&options.cancel))?;
-        for ((ledger, steps, choice), migration) in files.into_iter().zip(migrations) {
+        for ((ledger, steps, decision), migration) in files.into_iter().zip(migrations) {
             let (reviewed, on_empty_tables) = review::review(&schema, &steps)?;
             let equipment = &ledger.equipment(options);
-            let planned = plan_file(&mut live, &mut sample, (ledger, &steps, &choice), options);
+            let planned = plan_file(&mut live, &mut sample, (ledger, &steps, &decision), options);
             let tried =
                 way::Tried { conn, migration, steps: &steps, options, equipment, on_empty_tables };
             plans.push(planned.and_then(|mut plan| {
-                tried.describe(&choice, &mut plan)?;
+                tried.describe(&decision, &mut plan)?;
                 plan.warnings.extend(reviewed);
                 plan.warnings.extend(super::warning::unclosed_comment(migration));
                 // One statement can give the same warning for each table that it writes.
@@ -136,13 +136,13 @@ fn plan_each(
 fn plan_file(
     live: &mut Live<'_>,
     sample: &mut Sample,
-    (mut ledger, steps, choice): (Ledger, &[Step], &Choice),
+    (mut ledger, steps, decision): (Ledger, &[Step], &Decision),
     options: &RunOptions,
 ) -> Result<ScriptPlan> {
     let mut plan = ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() };
     let conn = live.conn;
-    let mut stages = Stages::new(conn, &ledger, (steps, choice), options);
-    let (way, locks) = (choice.way, estimated_locks(conn, steps)?);
+    let mut stages = Stages::new(conn, &ledger, (steps, decision), options);
+    let (way, locks) = (decision.way(), estimated_locks(conn, steps)?);
     let (mut edits, mut computing) = (SchemaEdits::default(), Vec::new());
     for (at, (step, lock)) in steps.iter().zip(locks).enumerate() {
         if is_cancelled(&options.cancel) {
@@ -195,7 +195,7 @@ fn plan_file(
         plan.statements.push(planned);
     }
     edits.finish(&sample.conn)?;
-    let survey = choice.survey.as_ref();
+    let survey = decision.survey();
     copies::charge_copies(sample, (steps, &computing), &mut plan.statements, survey)?;
     let undoable = survey.filter(|_| ledger.can_roll_back() && !options.sql.no_undo);
     let fingerprints = undoable.map_or(Ok(0), |survey| {

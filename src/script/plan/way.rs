@@ -17,7 +17,7 @@ use crate::script::locked::long::LongLock;
 use crate::script::planned::ScriptPlan;
 use crate::script::replicated;
 use crate::script::warning::Concern;
-use crate::script::way::{Choice, Way};
+use crate::script::way::{Decision, Reason};
 
 /// A file whose statements have been tried on the sample.
 pub(super) struct Tried<'t> {
@@ -31,14 +31,17 @@ pub(super) struct Tried<'t> {
 }
 
 impl Tried<'_> {
-    /// Corrects `plan`, which describes a run in place, for `choice`. Fails if `run` would refuse the lock.
-    pub fn describe(&self, choice: &Choice, plan: &mut ScriptPlan) -> Result<()> {
-        (plan.way, plan.way_line) = (choice.way.to_string(), choice.line);
-        plan.way_reason.clone_from(&choice.reason);
-        match (choice.way, &choice.survey) {
-            _ if choice.is_in_turn => self.in_place(plan)?,
-            (Way::CutOver, Some(survey)) => self.cut_over(survey, plan),
-            _ => self.locked(choice, plan)?,
+    /// Corrects `plan`, which describes a run in place, for `decision`. Fails if `run` would refuse the lock.
+    pub fn describe(&self, decision: &Decision, plan: &mut ScriptPlan) -> Result<()> {
+        plan.way = decision.way().to_string();
+        plan.way_line = decision.reason().line;
+        plan.way_reason.clone_from(&decision.reason().text);
+        match decision {
+            Decision::InPlace { .. } | Decision::Maintenance { .. } => self.in_place(plan)?,
+            Decision::CutOver { survey, .. } => self.cut_over(survey, plan),
+            Decision::LongSwitch { reason, .. }
+            | Decision::Locked { reason }
+            | Decision::Unplanned { reason } => self.locked(reason, plan)?,
         }
         Ok(())
     }
@@ -99,9 +102,8 @@ impl Tried<'_> {
         }
     }
 
-    fn locked(&self, choice: &Choice, plan: &mut ScriptPlan) -> Result<()> {
-        let deciding = self.steps.iter().find(|step| Some(step.statement.line) == choice.line);
-        let Some(step) = deciding.or(self.steps.first()) else { return Ok(()) };
+    fn locked(&self, reason: &Reason, plan: &mut ScriptPlan) -> Result<()> {
+        let Some(step) = self.steps.get(reason.position_in(self.steps)) else { return Ok(()) };
         let needed = locked::estimate(self.conn, self.steps)?;
         let allow = format!(
             "allow a pause of the application's writes with --max-lock {}",
@@ -114,11 +116,10 @@ impl Tried<'_> {
             .is_some_and(|limit| !locked::is_worth_trying(self.steps, needed, limit))
         {
             let at = place(self.migration, &step.statement);
-            return Err(RunError::Blocked { at, problem: format!("{}; {allow}", choice.reason) });
+            return Err(RunError::Blocked { at, problem: format!("{}; {allow}", reason.text) });
         }
         self.at_one_moment(plan, needed.as_secs_f64(), false);
-        let message =
-            format!("the whole file runs under the write lock, because {}", choice.reason);
+        let message = format!("the whole file runs under the write lock, because {}", reason.text);
         let remedy = format!("{allow}, or run it while the application is stopped");
         plan.warnings.push(Concern::BlocksWriters.warning(step.statement.line, message, remedy));
         Ok(())

@@ -1,0 +1,176 @@
+//! Runs a file so that it takes effect at one moment: by a cut-over and its fallback, or locked.
+
+use std::time::Duration;
+
+use super::{Reason, Way, has_run_locked};
+use crate::db;
+use crate::job::error::{Result, RunError, Stop};
+use crate::migration::script::Action;
+use crate::script::analyse::counts;
+use crate::script::analyse::rehearse::{Step, place};
+use crate::script::cutover::{self, Outcome, Survey};
+use crate::script::locked::{self, Limit, Locked, long};
+use crate::script::runner::Runner;
+
+/// Runs `steps`, which have no online way, under the lock. `warning` is given before that.
+pub(crate) fn run_locked(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    reason: &Reason,
+    warning: Option<&str>,
+) -> Result<()> {
+    if runner.job.pace.is_staged() {
+        return Err(RunError::Stopped(Stop::Stage(
+            "--stage stops before a file that runs locked".to_owned(),
+        )));
+    }
+    if let Some(warning) = warning {
+        runner.job.monitor.warn(warning);
+    }
+    // An earlier run with other options may have begun a shortcut.
+    if runner.ledger.cutover.as_ref().is_some_and(|state| state.is_open() && state.takes_shortcut) {
+        cutover::discard(runner)?;
+    }
+    try_lock(runner, steps, reason)
+}
+
+/// Runs `steps` as `survey` plans them, or under the lock if the copies cannot catch up.
+pub(crate) fn cut_over_or_lock(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    mut survey: Survey,
+) -> Result<()> {
+    let options = runner.job.options;
+    let is_staged = runner.job.pace.is_staged();
+    let has_begun = runner.ledger.cutover.as_ref().is_some_and(cutover::State::is_open);
+    // Whether the copies are too small to be worth keeping after a failure.
+    let mut is_cheap = false;
+    let needs_switch = options.sql.prepare || runner.ledger.needs_way_back();
+    if survey.plan.is_trivial() && !needs_switch && !is_staged && !has_begun {
+        let error = match run_trivial(runner, steps) {
+            Err(error @ RunError::Statement { .. })
+                if runner.ledger.done.len() == steps[0].position =>
+            {
+                error
+            }
+            done => return done,
+        };
+        // Slices can name the row, and skip it.
+        survey = Survey::copying_all(runner.job.conn(), &runner.ledger, steps, options)?;
+        if survey.plan.obstacle.is_some()
+            || survey.plan.is_trivial()
+            || steps.iter().any(|step| counts::first_call(&step.sql).is_some())
+        {
+            return Err(error);
+        }
+        is_cheap = true;
+    }
+    let rows_written = runner.rows_written;
+    let outcome = cutover::run(runner, steps, &survey, None);
+    if is_cheap && matches!(outcome, Err(RunError::Statement { .. } | RunError::Blocked { .. })) {
+        cutover::discard(runner)?;
+    }
+    match outcome? {
+        Outcome::Switched => locked::afterwards::run(runner, steps),
+        Outcome::Impossible((step, why)) if options.sql.prepare => Err(RunError::Blocked {
+            at: place(runner.job.migration, &steps[step].statement),
+            problem: format!(
+                "the file cannot be prepared, because {why}; nothing has changed: leave out --prepare"
+            ),
+        }),
+        Outcome::Impossible((step, why)) => {
+            runner.rows_written = rows_written;
+            try_lock(runner, steps, &Reason::not_online(&steps[step], &why))
+        }
+        Outcome::Overtaken => {
+            let (step, why) = survey.why_overtaken();
+            let why = format!("cannot catch up with the application's writes: {why}");
+            try_lock(runner, steps, &Reason::of_step(&steps[step], &why))
+        }
+    }
+}
+
+/// Runs a cut-over that is not essential. Returns false if the file must run in place after all, as
+/// when the application keeps writing parents, whose children are each time computed again.
+pub(crate) fn try_cut_over(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    survey: &Survey,
+) -> Result<bool> {
+    let rows_written = runner.rows_written;
+    runner.has_fallback = true;
+    if matches!(cutover::run(runner, steps, survey, None)?, Outcome::Switched) {
+        return locked::afterwards::run(runner, steps).map(|()| true);
+    }
+
+    let reason = Reason::of_file("its cut-over could not catch up");
+    runner.job.monitor.warn(&format!(
+        "the file runs in place, because {}; a row then shares its transaction with its cascades",
+        reason.text
+    ));
+    runner.rows_written = rows_written;
+    runner.ledger.way = Some(reason.recorded(Way::InPlace));
+    Ok(false)
+}
+
+/// Runs a cut-over that needs no copy in one transaction.
+fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
+    let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
+    // The survey has measured ordinary tables, but cannot tell the size of a virtual one.
+    let mut writes_virtual_table = false;
+    for step in steps.iter().filter(|step| step.statement.action == Action::Rows) {
+        let target = db::relation(runner.job.conn(), &step.sql.clauses().table)?;
+        writes_virtual_table |= target.is_some_and(|[kind, ..]| kind == "virtual");
+    }
+    if !writes_virtual_table {
+        return locked::run(runner, steps, Limit::None).map(drop);
+    }
+    long::run(runner, &steps[..inside], "nothing has changed", &mut |runner, limit| {
+        locked::run(runner, steps, limit)
+    })
+}
+
+/// Runs `steps` under the lock if that is short enough, or for as long as nobody notices.
+fn try_lock(runner: &mut Runner<'_, '_>, steps: &[Step], reason: &Reason) -> Result<()> {
+    // Until its first turn, a job assumes that others write.
+    runner.job.turn()?;
+    let (options, conn) = (&runner.job.options.sql, runner.job.conn());
+    let (most, mut needed) = (options.effective_max_lock(), locked::estimate(conn, steps)?);
+    let can_run = locked::can_run(conn, &runner.ledger, steps)? && !runner.ledger.needs_way_back();
+    let step = &steps[reason.position_in(steps)];
+    let limit = long::limit_of_file(runner);
+    let runs_anyway = options.max_lock.is_none() && has_run_locked(steps);
+    let may_fit = limit != Limit::Total(most) || locked::is_worth_trying(steps, needed, most);
+    if can_run && (runs_anyway || may_fit) {
+        runner.ledger.way = Some(reason.recorded(Way::Locked));
+        if runs_anyway {
+            let expected = Some(needed).filter(|needed| *needed > most * 2);
+            return long::run_slow(
+                runner,
+                (step, expected),
+                "nothing has changed",
+                &mut |runner, limit| locked::run(runner, steps, limit),
+            );
+        }
+        if locked::run(runner, steps, limit)? == Locked::Done {
+            return Ok(());
+        }
+        needed = needed.max(most * 2);
+    }
+    let needed = locked::sufficient(needed.max(Duration::from_millis(1)));
+    let allow = if can_run {
+        format!("allow a pause of the application's writes with --max-lock {needed}, ")
+    } else {
+        String::new()
+    };
+    let reason = &reason.text;
+    let idle = "run the file while the application writes nothing";
+    let problem = if runner.ledger.is_reversible
+        || steps.iter().any(|step| step.not_in_place.is_some())
+    {
+        format!("{reason}; nothing has changed: {allow}{}{idle}", if can_run { "or " } else { "" })
+    } else {
+        format!("{reason}; nothing has changed: {allow}{idle}, or pass --in-place")
+    };
+    Err(RunError::Blocked { at: place(runner.job.migration, &step.statement), problem })
+}

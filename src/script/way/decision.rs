@@ -1,0 +1,126 @@
+//! How a file runs, as one value: `plan` describes it, and `run` carries it out.
+
+use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::Survey;
+use crate::script::in_place::cascade::Cascade;
+use crate::script::ledger::forms::Recorded;
+
+words! {
+    /// The name of a way, as users see it.
+    pub(crate) enum Way {
+        /// The application sees each batch.
+        InPlace = "in place",
+        /// The application sees nothing, and then everything.
+        CutOver = "cut-over",
+        /// Other writers wait for the whole file.
+        Locked = "locked",
+    }
+}
+
+/// The way of a file, with its plan and the reason for it.
+pub(crate) enum Decision {
+    /// The statements run one after another, in batches. `cascades` are the large ones, if they
+    /// were counted.
+    InPlace { reason: Reason, cascades: Vec<Cascade> },
+    /// The statements only maintain the database, each under a lock of its own.
+    Maintenance { reason: Reason },
+    /// The statements take effect at one moment, as `survey` plans it.
+    CutOver { reason: Reason, survey: Box<Survey>, fallback: Fallback },
+    /// A cut-over without copies, whose one transaction is so long that it counts as locked.
+    LongSwitch { reason: Reason, survey: Box<Survey> },
+    /// The file has no online way.
+    Locked { reason: Reason },
+    /// The file needs the lock only because planning its copies has failed.
+    Unplanned { reason: Reason },
+}
+
+/// How a file runs if its copies cannot catch up.
+#[derive(Clone, Copy)]
+pub(crate) enum Fallback {
+    /// Its statements must take effect together.
+    Locked,
+    /// The cut-over only served to divide a large cascade.
+    InPlace,
+}
+
+/// What has decided the way of a file.
+pub(crate) struct Reason {
+    /// The line of the deciding statement, unless an option or an earlier run has decided.
+    pub line: Option<usize>,
+    /// A clause that follows "because".
+    pub text: String,
+}
+
+impl Reason {
+    /// A reason that concerns the whole file.
+    pub(super) fn of_file(text: &str) -> Self {
+        Self { line: None, text: text.to_owned() }
+    }
+
+    /// `predicate` says what `step` does, as in "drops a column".
+    pub(super) fn of_step(step: &Step, predicate: &str) -> Self {
+        let line = step.statement.line;
+        Self { line: Some(line), text: format!("line {line} {predicate}") }
+    }
+
+    /// `step` has no online way, because of `why`.
+    pub(super) fn not_online(step: &Step, why: &str) -> Self {
+        Self::of_step(step, &format!("has no online way: {why}"))
+    }
+
+    /// The position of the deciding statement among `steps`; otherwise that of the first.
+    pub fn position_in(&self, steps: &[Step]) -> usize {
+        steps.iter().position(|step| Some(step.statement.line) == self.line).unwrap_or_default()
+    }
+
+    pub(super) fn recorded(&self, way: Way) -> Recorded {
+        Recorded { way: way.to_string(), line: self.line, reason: self.text.clone() }
+    }
+}
+
+impl Decision {
+    pub(super) fn in_place(reason: Reason) -> Self {
+        Self::InPlace { reason, cascades: Vec::new() }
+    }
+
+    pub fn way(&self) -> Way {
+        match self {
+            Self::InPlace { .. } => Way::InPlace,
+            Self::CutOver { .. } => Way::CutOver,
+            Self::Maintenance { .. }
+            | Self::LongSwitch { .. }
+            | Self::Locked { .. }
+            | Self::Unplanned { .. } => Way::Locked,
+        }
+    }
+
+    pub fn reason(&self) -> &Reason {
+        match self {
+            Self::InPlace { reason, .. }
+            | Self::Maintenance { reason }
+            | Self::CutOver { reason, .. }
+            | Self::LongSwitch { reason, .. }
+            | Self::Locked { reason }
+            | Self::Unplanned { reason } => reason,
+        }
+    }
+
+    /// The plan of its switch, if it has one.
+    pub fn survey(&self) -> Option<&Survey> {
+        match self {
+            Self::CutOver { survey, .. } | Self::LongSwitch { survey, .. } => Some(survey),
+            _ => None,
+        }
+    }
+
+    pub fn into_survey(self) -> Option<Survey> {
+        match self {
+            Self::CutOver { survey, .. } | Self::LongSwitch { survey, .. } => Some(*survey),
+            _ => None,
+        }
+    }
+
+    pub fn recorded(&self) -> Recorded {
+        self.reason().recorded(self.way())
+    }
+}
