@@ -20,13 +20,22 @@ pub(crate) enum Release {
     Fourth,
     /// 2026-12.4, the first with the proof.
     Fifth,
+    /// 2026-12.5, the first with groups.
+    Sixth,
     /// The release that this source builds.
     Current,
 }
 
 impl Release {
-    const ALL: [Self; 6] =
-        [Self::First, Self::Second, Self::Third, Self::Fourth, Self::Fifth, Self::Current];
+    const ALL: [Self; 7] = [
+        Self::First,
+        Self::Second,
+        Self::Third,
+        Self::Fourth,
+        Self::Fifth,
+        Self::Sixth,
+        Self::Current,
+    ];
 
     /// The name in `CHANGELOG.md`: the month, and a number if the month has several releases.
     pub(crate) const fn name(self) -> &'static str {
@@ -36,7 +45,8 @@ impl Release {
             Self::Third => "2026-12.2",
             Self::Fourth => "2026-12.3",
             Self::Fifth => "2026-12.4",
-            Self::Current => "2026-12.5",
+            Self::Sixth => "2026-12.5",
+            Self::Current => "2026-12.6",
         }
     }
 
@@ -48,6 +58,7 @@ impl Release {
             Self::Third => Some("30d5802"),
             Self::Fourth => Some("bcd8b598"),
             Self::Fifth => Some("ffefeacb"),
+            Self::Sixth => Some("057e0a7a"),
             Self::Current => None,
         }
     }
