@@ -62,6 +62,7 @@ pub mod function;
 pub mod guide;
 mod job;
 mod legacy_api;
+mod pages;
 mod replica;
 mod script;
 mod shrink;
@@ -166,4 +167,5 @@ pub mod stages {
     pub use crate::derived::kind::set::elements::Elements;
     pub use crate::derived::pipeline::verify::range::Verifier;
     pub use crate::job::state::Strategy;
+    pub use crate::pages::{Format, Keys, Leaves, Packer, place};
 }

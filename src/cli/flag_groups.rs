@@ -18,7 +18,7 @@ const TASKS: [(&str, &str); 13] = [
     ("The application's SQLite", "sqlite-version ignore-sqlite-version"),
     (
         "Speed and pauses",
-        "threads hold-ms batch-rows-max rows-per-second bytes-per-second pause-when window stage",
+        "threads hold-ms batch-rows-max rows-per-second bytes-per-second pause-when window stage no-pages",
     ),
     ("Disk", "shrink disk-reserve temp-dir wal-bytes-max bytes-written-max linked"),
     ("Monitoring", "listen on-event"),

@@ -37,6 +37,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         atomic: is_set("atomic") || is_set("together"),
         prepare: is_set("prepare"),
         no_proof: is_set("no-proof"),
+        no_pages: is_set("no-pages"),
         prove: is_set("prove"),
         reversible: is_set("reversible"),
         down: None,

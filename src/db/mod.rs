@@ -33,7 +33,7 @@ mod names;
 mod open;
 pub(crate) mod output;
 pub(crate) mod quote;
-mod raw_pages;
+pub(crate) mod raw_pages;
 pub(crate) mod replace;
 pub(crate) mod reserved;
 mod scan;
@@ -73,7 +73,6 @@ pub(crate) use names::{NamedFile, PinnedFile, check_single};
 pub use open::{Access, open};
 pub(crate) use open::{
     attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
-    open_with_raw_pages,
 };
 pub(crate) use raw_pages::{forget_pages, open_in_memory, without_raw_pages};
 pub(crate) use scan::{Cells, scan};

@@ -39,11 +39,6 @@ pub fn open(path: &Path, access: Access) -> Result<Connection, DbError> {
     open_unrestricted(path, access).map(super::without_raw_pages)
 }
 
-/// As [`open`], for a connection that can write raw pages. It must run no SQL of a user.
-pub(crate) fn open_with_raw_pages(path: &Path) -> Result<Connection, DbError> {
-    open_unrestricted(path, Access::Write)
-}
-
 fn open_unrestricted(path: &Path, access: Access) -> Result<Connection, DbError> {
     check_file(path, access)?;
     scratch::note_database(path);

@@ -62,10 +62,21 @@ pub(crate) fn check_file(path: &Path) -> Result<(), DbError> {
     judge(path, in_file(path).into(), |_| vfs::name().is_none())
 }
 
+/// Whether an extension may use the reserved bytes of the database of `conn`.
+pub(crate) fn may_be_used(conn: &Connection) -> Result<bool, DbError> {
+    let path = Path::new(conn.path().unwrap_or_default());
+    let bytes = of_connection(conn);
+    Ok(bytes > 0 && !are_unused(path, bytes).map_err(DbError::io(path, WHAT))?)
+}
+
 /// The bytes that the pages of an open connection reserve.
+pub(crate) fn of_connection(conn: &Connection) -> i32 {
+    reserve(conn, -1)
+}
+
+/// Has a database that is still empty reserve so many `bytes`. Returns how many it did before.
 #[expect(unsafe_code, reason = "SQLite tells the reserved bytes through its C interface only")]
-pub(super) fn of_connection(conn: &Connection) -> i32 {
-    let mut bytes: std::ffi::c_int = -1;
+pub(crate) fn reserve(conn: &Connection, mut bytes: std::ffi::c_int) -> i32 {
     // SAFETY: this operation takes an open connection, the name of a schema and a pointer to an int. A negative value
     // changes nothing.
     unsafe {

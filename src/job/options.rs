@@ -82,6 +82,9 @@ pub struct SqlOptions {
     pub prepare: bool,
     /// Switches without running the file in one go on a snapshot of all rows, and comparing the copies with that.
     pub no_proof: bool,
+    /// Writes copies and indexes row by row instead of placing finished pages, and deletes the rows
+    /// of former tables. Also for TOML files.
+    pub no_pages: bool,
     /// Proves the copies again although `prepare` has proven them. Excludes `no_proof`.
     pub prove: bool,
     /// Keeps the former tables and a log of the application's writes until `close`, so that a rollback loses nothing,
@@ -164,6 +167,7 @@ impl SqlOptions {
     pub(crate) fn for_toml_files(&self) -> Self {
         Self {
             online_indexes: self.online_indexes,
+            no_pages: self.no_pages,
             max_lock: self.max_lock,
             bytes_written_max: self.bytes_written_max,
             sqlite_version: self.sqlite_version,

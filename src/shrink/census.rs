@@ -1,11 +1,11 @@
 //! Checks the whole file in one snapshot: every page is either referred to once, or free.
 //!
 //! Unlike `PRAGMA quick_check`, this needs none of the application's functions, collations and
-//! virtual tables. It also shows that [`super::format`] finds every pointer of this file.
+//! virtual tables. It also shows that [`crate::pages::format`] finds every pointer of this file.
 
-use super::freelist::Freelist;
-use super::pages::{DEPTH_MAX, Header, Pages};
 use crate::job::error::Result;
+use crate::pages::access::{DEPTH_MAX, Header, Pages};
+use crate::pages::freelist::Freelist;
 
 /// The pages between two reports of progress.
 const REPORT_PAGES: u32 = 1024;

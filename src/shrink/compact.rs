@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use super::edit::{Edit, TRUNKS_MAX};
-use super::freelist::Freelist;
-use super::pages::{Header, Pages};
 use super::walk::Cursor;
 use super::{MOVING, in_snapshot, next_batch_pages};
 use crate::db::DbError;
 use crate::job::error::{Result, RunError};
 use crate::job::pace::Next;
 use crate::job::upkeep::Upkeep;
+use crate::pages::access::{Header, Pages, Purpose};
+use crate::pages::freelist::Freelist;
 
 /// How often the file is truncated, if the application keeps freeing or taking pages at its end.
 const ROUNDS_MAX: u32 = 4;
@@ -204,7 +204,7 @@ impl Compactor<'_, '_> {
             let (Upkeep { pace, session }, layout) = (&mut *self.job, &mut self.layout);
             let has_company = pace.has_neighbour() || session.has_seen_writer();
             let done = session.transact(|conn| {
-                let pages = Pages::open(conn)?;
+                let pages = Pages::open(conn, Purpose::Shrinking)?;
                 layout.refresh(&pages, has_company)?;
                 let mut edit = Edit::new(&pages, &mut layout.freelist, layout.target);
                 Ok((work(&mut edit, limit)?, edit.finish()?))

@@ -3,17 +3,15 @@
 //! A page is *low* if it lies at or before the target, and *high* otherwise. Free low pages return
 //! to the top of the freelist, where the application takes them, and high ones to its bottom.
 
-use super::audit::{Audit, Claims, Kind, Move};
-use super::freelist::{Freelist, Trunk};
-use super::pages::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT, Pages, write_u32};
 use crate::db::schema::Objects;
 use crate::db::{DbError, Sql};
 use crate::job::btree::schema;
+use crate::pages::access::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT, Pages, write_u32};
+use crate::pages::audit::{Audit, Claims, Kind, Move};
+use crate::pages::freelist::{Freelist, MEMBERS_MAX, Trunk};
 
 /// The trunks that one transaction rearranges.
 pub(super) const TRUNKS_MAX: usize = 8;
-/// The pages of a new trunk, however large a page is.
-const MEMBERS_MAX: usize = 1000;
 
 pub(super) struct Edit<'e> {
     pub pages: &'e Pages<'e>,
@@ -154,7 +152,7 @@ impl<'e> Edit<'e> {
         let written: Vec<u32> = self.writes.iter().map(|(page, _)| *page).collect();
         self.writes.into_iter().try_for_each(|(page, bytes)| pages.write(page, bytes))?;
         if let Some(problem) = audit.finish(&written, &read)? {
-            return Err(failed_audit(pages, problem));
+            return Err(pages.failed_audit(problem));
         }
 
         update_roots(pages, &self.new_roots)?;
@@ -166,8 +164,7 @@ impl<'e> Edit<'e> {
 
     /// Puts the loose free pages into new trunks.
     fn form_trunks(&mut self) -> Result<(), DbError> {
-        // SQLite leaves the last six entries of a trunk empty, for its earliest versions.
-        let capacity = (self.pages.header.usable_bytes as usize / 4 - 8).min(MEMBERS_MAX);
+        let capacity = Trunk::capacity(&self.pages.header);
         let is_short = |trunk: &Trunk| trunk.members.len() < capacity / 2;
         if !self.high.is_empty() && self.freelist.trunks.last().is_some_and(is_short) {
             self.dissolve(self.freelist.trunks.len() - 1)?;
@@ -232,15 +229,8 @@ fn update_roots(pages: &Pages<'_>, roots: &[(i64, u32)]) -> Result<(), DbError> 
     let sql = format!("SELECT 1 FROM {trees} WHERE rowid = ?1 AND rootpage = ?2");
     for root in roots {
         if !pages.conn.has("read the schema", &sql, *root)? {
-            return Err(failed_audit(pages, "the schema does not name a moved root"));
+            return Err(pages.failed_audit("the schema does not name a moved root"));
         }
     }
     Ok(())
-}
-
-fn failed_audit(pages: &Pages<'_>, problem: &str) -> DbError {
-    pages.refusal(
-        &format!("a transaction has failed its audit, and was rolled back: {problem}"),
-        "if `PRAGMA integrity_check` finds nothing, this is a defect of dotfill; please report it",
-    )
 }

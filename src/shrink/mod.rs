@@ -8,13 +8,9 @@
 //! Each leaves a sound database, and no state is stored: after a kill, the next call starts from
 //! the file as it is. A file with `auto_vacuum` uses `SQLite`'s own steps instead.
 
-mod audit;
 mod census;
 mod compact;
 mod edit;
-mod format;
-mod freelist;
-mod pages;
 mod walk;
 
 use std::fs::{File, TryLockError};
@@ -27,8 +23,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use serde::Serialize;
 
-pub(crate) use self::pages::check_available;
-use self::pages::{Header, Pages};
+use crate::db::raw_pages::RawPages;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::application::litestream_warning;
 use crate::job::error::{Result, RunError, Stop};
@@ -36,6 +31,7 @@ use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::job::options::RunOptions;
 use crate::job::throttle::Limits;
 use crate::job::upkeep::Upkeep;
+use crate::pages::access::{Header, Pages, Purpose};
 
 /// The stages that a [`Monitor`] hears of. Their rows are pages.
 pub(crate) const CHECKING: Stage = Stage::Scanning;
@@ -68,6 +64,20 @@ pub struct ShrinkReport {
     pub seconds: f64,
 }
 
+/// Refuses a build whose `SQLite` lacks the virtual table for pages.
+pub(crate) fn check_available(db: &Path) -> Result<(), DbError> {
+    if RawPages::are_available() { Ok(()) } else { Err(unavailable(db)) }
+}
+
+fn unavailable(db: &Path) -> DbError {
+    DbError::unusable(
+        db,
+        "this build of dotfill cannot shrink files, because its SQLite lacks sqlite_dbpage",
+        "build it with LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_DBPAGE_VTAB, as `dotfill guide install` \
+         shows",
+    )
+}
+
 /// The free bytes of a database, if they are enough to suggest shrinking it.
 pub(crate) fn worthwhile_bytes(conn: &Connection) -> Result<Option<u64>, DbError> {
     let (all, free) = measure(conn)?;
@@ -90,7 +100,7 @@ pub(crate) fn run(
     let started = Instant::now();
     options.tuning.validate()?;
     check_available(db)?;
-    let conn = db::open_with_raw_pages(db)?;
+    let conn = db::open(db, db::Access::Write)?;
     let (bytes_before, bytes_free) = measure(&conn)?;
     let mut report = ShrinkReport { bytes_before, bytes_after: bytes_before, ..Default::default() };
 
@@ -123,7 +133,7 @@ pub(crate) fn run(
 
 fn in_snapshot<T>(conn: &Connection, work: impl FnOnce(&Pages<'_>) -> Result<T>) -> Result<T> {
     let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-    work(&Pages::open(&snapshot)?)
+    work(&Pages::open(&snapshot, Purpose::Shrinking)?)
 }
 
 /// Refuses a file that is damaged, or that this module does not understand.
@@ -148,7 +158,7 @@ fn check(conn: &Connection, options: &RunOptions, monitor: &dyn Monitor) -> Resu
 
 /// Returns a lock that excludes other processes which shrink `db`: they would not treat the
 /// freelist as a stack. It is a lock on the WAL, because closing any other file of the database
-/// would release `SQLite`'s own locks.
+/// would release `SQLite`'s own locks. A job that frees a b-tree by its pages shares that lock.
 fn wait_for_other_shrinks(db: &Path, job: &mut Upkeep<'_>, monitor: &dyn Monitor) -> Result<File> {
     let path = db::beside(db, "-wal");
     let failed = DbError::io(&path, "lock it");
@@ -203,4 +213,22 @@ fn wait_until_shortened(db: &Path, job: &mut Upkeep<'_>) -> Result<bool> {
         job.pace.idle(&mut job.session, POLL)?;
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_build_without_the_virtual_table_says_how_to_get_it() {
+        let db = Path::new("app.db");
+        check_available(db).expect("this build has it");
+
+        let error = unavailable(db);
+        assert!(matches!(error, DbError::Unusable { .. }));
+        assert!(
+            error.to_string().contains("LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_DBPAGE_VTAB"),
+            "{error}"
+        );
+    }
 }

@@ -3,11 +3,11 @@
 //! Each transaction descends from the root again, so a [`Cursor`] is only a hint. If the
 //! application has changed a b-tree, the walk may miss pages, which the next pass finds.
 
-use super::audit::{Kind, Move};
 use super::edit::Edit;
-use super::freelist::Freelist;
-use super::pages::{DEPTH_MAX, Pages, write_u32};
 use crate::db::DbError;
+use crate::pages::access::{DEPTH_MAX, Pages, write_u32};
+use crate::pages::audit::{Kind, Move};
+use crate::pages::freelist::Freelist;
 
 /// Reading so many pages takes about as long as writing one.
 const READS_PER_WRITE: u64 = 8;

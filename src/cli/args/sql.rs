@@ -17,13 +17,14 @@ pub(super) fn left() -> Arg {
 }
 
 /// How a SQL file is read, and which way it runs.
-pub(super) fn ways() -> [Arg; 10] {
+pub(super) fn ways() -> [Arg; 11] {
     [
         arg!(--atomic "Make the file take effect at one moment, even if it could run in place"),
         arg!(--together "Make all pending files take effect at one moment, or none").conflicts_with("in-place"),
         arg!(--prepare "Do everything but the switch, and exit with 4; the next `run` switches"),
         arg!(--"no-proof" "Switch without comparing the copies with the file in one go"),
         arg!(--prove "Prove the copies again, although --prepare has proven them").conflicts_with("no-proof"),
+        arg!(--"no-pages" "Write copies and indexes row by row, not as finished pages"),
         arg!(--reversible "Keep the former tables and a log of writes until `close`, so that `rollback` also undoes drops"),
         arg!(--"in-place" "Run statement by statement; the application sees each batch")
             .conflicts_with_all(["atomic", "prepare"]),

@@ -2,9 +2,9 @@
 #![no_main]
 #![allow(dead_code)]
 
-#[path = "../../../src/shrink/audit.rs"]
+#[path = "../../../src/pages/audit.rs"]
 mod audit;
-#[path = "../../../src/shrink/format.rs"]
+#[path = "../../../src/pages/format.rs"]
 mod format;
 
 libfuzzer_sys::fuzz_target!(|page: &[u8]| {

@@ -7,14 +7,16 @@
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::access::{Header, Pages};
 use super::format;
-use super::pages::{Header, Pages};
 use crate::db::DbError;
 
 /// A trunk with fewer pages could be emptied and then filled with the same ones by chance.
 const WITNESS_PAGES_MIN: usize = 32;
+/// The pages of a new trunk, however large a page is.
+pub(crate) const MEMBERS_MAX: usize = 1000;
 
-pub(super) struct Trunk {
+pub(crate) struct Trunk {
     pub page: u32,
     /// The successor that the file has; 0 for none.
     pub next: u32,
@@ -28,6 +30,12 @@ impl Trunk {
     /// A new trunk for `members`, which are sorted. Low pages are used first, so it is the highest.
     pub fn new(members: &[u32]) -> Self {
         Self { page: members[members.len() - 1], next: 0, members: members.to_vec(), digest: None }
+    }
+
+    /// How many members a new trunk may have. `SQLite` leaves the last six entries of a trunk
+    /// empty, for its earliest versions.
+    pub fn capacity(header: &Header) -> usize {
+        (header.usable_bytes as usize / 4 - 8).min(MEMBERS_MAX)
     }
 
     fn parse(pages: &Pages<'_>, page: u32, bytes: &[u8]) -> Result<Self, DbError> {
@@ -88,7 +96,7 @@ impl Trunk {
 }
 
 #[derive(Default)]
-pub(super) struct Freelist {
+pub(crate) struct Freelist {
     /// The top of the stack comes first.
     pub trunks: Vec<Trunk>,
 }

@@ -1,4 +1,5 @@
-//! Confirms a transaction before it commits, from the pages as `SQLite` has them before and after.
+//! Confirms a transaction that moves pages before it commits, from the pages as `SQLite` has them
+//! before and after.
 //!
 //! The census has shown that each page is referred to once or is free. The audit shows that the
 //! transaction preserves this, and changes nothing but pointers. It decodes pages by itself, so
@@ -154,7 +155,7 @@ fn sorted(parts: &[&[u32]]) -> Vec<u32> {
 }
 
 /// Whether both sides have the same pages, each of them once.
-fn is_same_set(left: &[&[u32]], right: &[&[u32]]) -> bool {
+pub fn is_same_set(left: &[&[u32]], right: &[&[u32]]) -> bool {
     let left = sorted(left);
     left.is_sorted_by(|a, b| a < b) && left == sorted(right)
 }
@@ -179,6 +180,11 @@ fn redirect(page: &mut [u8], moved: Move, place_of: &BTreeMap<u32, u32>) -> Opti
 
 /// Where b-tree page `number` has pointers, in the order of their keys.
 pub fn pointer_offsets(number: u32, page: &[u8]) -> Option<Vec<usize>> {
+    Some(pointers(number, page)?.into_iter().map(|(offset, _)| offset).collect())
+}
+
+/// As [`pointer_offsets`], each with the kind of the page that it names.
+pub fn pointers(number: u32, page: &[u8]) -> Option<Vec<(usize, Kind)>> {
     let base = if number == 1 { 100 } else { 0 };
     let header: &[u8; 8] = page.get(base..)?.first_chunk()?;
     let (is_table, is_interior) = (header[0] & 1 != 0, header[0] & 8 == 0);
@@ -189,7 +195,7 @@ pub fn pointer_offsets(number: u32, page: &[u8]) -> Option<Vec<usize>> {
     for cell in page.get(base + 8 + child_bytes..)?.as_chunks().0.get(..cell_count)? {
         let cell = usize::from(u16::from_be_bytes(*cell));
         if is_interior {
-            offsets.push(cell);
+            offsets.push((cell, Kind::Node));
         }
         if is_table && is_interior {
             continue;
@@ -197,10 +203,10 @@ pub fn pointer_offsets(number: u32, page: &[u8]) -> Option<Vec<usize>> {
         let (payload, rest) = split_varint(page.get(cell + child_bytes..)?)?;
         if let Some(local) = bytes_before_overflow(payload, page.len(), is_table) {
             let rest = if is_table { split_varint(rest)?.1 } else { rest };
-            offsets.push(page.len() - rest.len() + local);
+            offsets.push((page.len() - rest.len() + local, Kind::Overflow));
         }
     }
-    offsets.extend(is_interior.then_some(base + 8));
+    offsets.extend(is_interior.then_some((base + 8, Kind::Node)));
     Some(offsets)
 }
 

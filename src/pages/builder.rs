@@ -1,0 +1,183 @@
+//! A b-tree page in memory whose cells are added and removed at its end. It has no free blocks:
+//! the last cell lies at the start of the content.
+
+use super::Format;
+use super::access::write_u32;
+use super::format::{CELL_BYTES_MIN, Cell, Node, Shape, read_u16, read_u32};
+
+const RIGHT_CHILD: usize = 8;
+
+pub(super) struct Builder {
+    pub shape: Shape,
+    usable_bytes: usize,
+    /// The whole page, which is valid at all times.
+    bytes: Vec<u8>,
+    count: usize,
+    content: usize,
+}
+
+impl Builder {
+    pub fn new(format: Format, shape: Shape) -> Self {
+        let Format { page_bytes, usable_bytes } = format;
+        let bytes = vec![0; page_bytes];
+        let mut page = Self { shape, usable_bytes, bytes, count: 0, content: usable_bytes };
+        page.write_header();
+        page
+    }
+
+    /// Continues a page with cells that another builder has made.
+    pub fn resume(format: Format, shape: Shape, bytes: &[u8]) -> Self {
+        let field = |at| read_u16(bytes, at).expect("a page has a header");
+        let usable_bytes = format.usable_bytes;
+        Self { shape, usable_bytes, bytes: bytes.to_vec(), count: field(3), content: field(5) }
+    }
+
+    /// Copies the cells of any page but the first. Returns `None` if it is damaged.
+    pub fn rebuild(format: Format, number: u32, bytes: &[u8]) -> Option<Self> {
+        let bytes = bytes.get(..format.usable_bytes).filter(|_| number > 1)?;
+        let Node { is_leaf, has_rowids, .. } = Node::parse(number, bytes)?;
+        let shape = Shape { is_leaf, has_rowids };
+        let mut page = Self::new(format, shape);
+        for index in 0..read_u16(bytes, 3)? {
+            let start = read_u16(bytes, shape.header_bytes() + 2 * index)?;
+            let cell = &bytes[start..shape.cell(bytes, start, bytes.len())?.end];
+            page.fits(cell.len()).then(|| page.push(cell))?;
+        }
+        if !is_leaf {
+            page.set_right_child(read_u32(bytes, RIGHT_CHILD)?);
+        }
+        Some(page)
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    pub fn clear(&mut self) {
+        self.bytes.fill(0);
+        self.count = 0;
+        self.content = self.usable_bytes;
+        self.write_header();
+    }
+
+    #[inline]
+    fn free_bytes(&self) -> usize {
+        self.content - self.shape.header_bytes() - 2 * self.count
+    }
+
+    #[inline]
+    pub fn fits(&self, cell_bytes: usize) -> bool {
+        cell_bytes.max(CELL_BYTES_MIN) + 2 <= self.free_bytes()
+    }
+
+    pub fn fits_cells_of(&self, other: &Self) -> bool {
+        other.usable_bytes - other.content + 2 * other.count <= self.free_bytes()
+    }
+
+    /// Adds a cell, which the caller fills.
+    #[inline]
+    pub fn add(&mut self, cell_bytes: usize) -> &mut [u8] {
+        assert!(self.fits(cell_bytes), "a cell fits its page");
+        self.content -= cell_bytes.max(CELL_BYTES_MIN);
+        self.write_u16(self.shape.header_bytes() + 2 * self.count, self.content);
+        self.count += 1;
+        self.write_header();
+        &mut self.bytes[self.content..self.content + cell_bytes]
+    }
+
+    pub fn push(&mut self, cell: &[u8]) {
+        self.add(cell.len()).copy_from_slice(cell);
+    }
+
+    /// Removes the last cell, and returns it.
+    pub fn pop(&mut self) -> Vec<u8> {
+        assert!(self.count > 1, "a page keeps a cell");
+        let cell = self.cell_bytes(self.count - 1).to_vec();
+        self.bytes[self.content..self.content + cell.len()].fill(0);
+        self.content += cell.len().max(CELL_BYTES_MIN);
+        self.count -= 1;
+        self.write_u16(self.shape.header_bytes() + 2 * self.count, 0);
+        self.write_header();
+        cell
+    }
+
+    /// Removes the last child of an interior page. Returns the divider that was before it.
+    pub fn pop_child(&mut self) -> Vec<u8> {
+        self.set_right_child(self.cell(self.count - 1).child);
+        self.pop().split_off(4)
+    }
+
+    /// Adds a last child to an interior page, after `divider`.
+    pub fn push_child(&mut self, divider: &[u8], child: u32) {
+        let left = self.right_child().to_be_bytes();
+        let (pointer, body) = self.add(4 + divider.len()).split_at_mut(4);
+        pointer.copy_from_slice(&left);
+        body.copy_from_slice(divider);
+        self.set_right_child(child);
+    }
+
+    fn start_of(&self, index: usize) -> usize {
+        assert!(index < self.count, "the page has that cell");
+        read_u16(&self.bytes, self.shape.header_bytes() + 2 * index).expect("within the page")
+    }
+
+    pub fn cell(&self, index: usize) -> Cell {
+        let cell = self.shape.cell(&self.bytes, self.start_of(index), self.usable_bytes);
+        cell.expect("only valid cells are added")
+    }
+
+    pub fn cell_bytes(&self, index: usize) -> &[u8] {
+        &self.bytes[self.start_of(index)..self.cell(index).end]
+    }
+
+    pub fn right_child(&self) -> u32 {
+        read_u32(&self.bytes, RIGHT_CHILD).expect("a page has a header")
+    }
+
+    pub fn set_right_child(&mut self, child: u32) {
+        assert!(!self.shape.is_leaf, "a leaf has no child");
+        self.set_pointer(RIGHT_CHILD, child);
+    }
+
+    pub fn set_pointer(&mut self, offset: usize, page: u32) {
+        write_u32(&mut self.bytes, offset, page);
+    }
+
+    #[inline]
+    fn write_header(&mut self) {
+        self.bytes[0] = self.shape.byte();
+        self.write_u16(3, self.count);
+        self.write_u16(5, self.content);
+    }
+
+    #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "the format stores 65,536 as 0")]
+    fn write_u16(&mut self, at: usize, value: usize) {
+        self.bytes[at..at + 2].copy_from_slice(&(value as u16).to_be_bytes());
+    }
+}
+
+/// The length of `value` as a varint.
+#[inline]
+pub(super) fn varint_bytes(value: u64) -> usize {
+    ((value | 1).ilog2() as usize / 7 + 1).min(9)
+}
+
+/// Writes a varint at the start of `to`, and returns the bytes after it.
+#[inline]
+pub(super) fn write_varint(mut value: u64, to: &mut [u8]) -> &mut [u8] {
+    let (varint, rest) = to.split_at_mut(varint_bytes(value));
+    let last_bits = if varint.len() == 9 { 8 } else { 7 };
+    let (last, leading) = varint.split_last_mut().expect("a varint has a byte");
+    *last = (value & ((1 << last_bits) - 1)).to_le_bytes()[0];
+    value >>= last_bits;
+    for byte in leading.iter_mut().rev() {
+        *byte = value.to_le_bytes()[0] | 0x80;
+        value >>= 7;
+    }
+    rest
+}

@@ -1,0 +1,152 @@
+//! Confirms, before the commit, that placing or freeing has written only pages that are dotfill's
+//! to write, and that each page is still referred to once or is free.
+//!
+//! It reads the pages as `SQLite` has them before and after, with the decoder of [`super::audit`].
+//! So it shares no mistake with the code that has written them.
+
+use std::collections::BTreeMap;
+
+use super::access::{Header, Pages};
+use super::audit::{self, Kind, is_same_set};
+use super::format::{parse_trunk, read_u32};
+use crate::db::DbError;
+
+/// The pages to which `page` refers, each with its kind.
+fn references(pages: &Pages<'_>, page: u32, kind: Kind) -> Result<Vec<(u32, Kind)>, DbError> {
+    let found = pages.inspect(page, |bytes| match kind {
+        Kind::Node => audit::pointers(page, bytes)?
+            .into_iter()
+            .map(|(offset, kind)| Some((read_u32(bytes, offset)?, kind)))
+            .collect(),
+        Kind::Overflow => {
+            read_u32(bytes, 0).map(|next| (next != 0).then_some((next, kind)).into_iter().collect())
+        }
+    })?;
+    found.ok_or_else(|| pages.failed_audit("a page cannot be decoded"))
+}
+
+fn targets(references: &[(u32, Kind)]) -> impl Iterator<Item = u32> {
+    references.iter().map(|(page, _)| *page)
+}
+
+/// The state before leaves are placed.
+pub(super) struct Placement {
+    header: Header,
+    roots: Vec<u32>,
+    /// The right edges of the trees.
+    edges: Vec<u32>,
+    /// The pages to which the edges refer.
+    referred: Vec<u32>,
+}
+
+impl Placement {
+    pub fn begin(pages: &Pages<'_>, roots: &[u32]) -> Result<Self, DbError> {
+        let mut edges = Vec::new();
+        let mut referred = Vec::new();
+        let mut unread = roots.to_vec();
+        while let Some(page) = unread.pop() {
+            if edges.contains(&page) {
+                return Err(pages.damaged(page, "is referred to twice"));
+            }
+            edges.push(page);
+            let found = references(pages, page, Kind::Node)?;
+            unread.extend(found.last().filter(|last| last.1 == Kind::Node).map(|last| last.0));
+            referred.extend(targets(&found));
+        }
+        Ok(Self { header: pages.header, roots: roots.to_vec(), edges, referred })
+    }
+
+    /// `lent` are the pages that `SQLite` has handed over, in ascending order.
+    pub fn finish(self, pages: &Pages<'_>, lent: &[u32], written: &[u32]) -> Result<(), DbError> {
+        if pages.header.used_count() as usize != self.header.used_count() as usize + lent.len() {
+            return Err(pages.failed_audit("the header has a wrong count"));
+        }
+        let changed: Vec<u32> =
+            self.edges.iter().copied().filter(|page| written.contains(page)).collect();
+        if !is_same_set(&[written], &[lent, &changed]) {
+            return Err(pages.failed_audit("a page is written twice, or without a reason"));
+        }
+
+        let is_ours = |page: &u32| lent.binary_search(page).is_ok() || self.edges.contains(page);
+        let mut unread: Vec<_> = self.roots.iter().map(|root| (*root, Kind::Node)).collect();
+        let mut referred = Vec::new();
+        while referred.len() <= self.referred.len() + lent.len()
+            && let Some((page, kind)) = unread.pop()
+        {
+            let found = references(pages, page, kind)?;
+            referred.extend(targets(&found));
+            unread.extend(found.into_iter().filter(|(page, _)| is_ours(page)));
+        }
+        if is_same_set(&[&referred], &[&self.referred, lent]) {
+            Ok(())
+        } else {
+            Err(pages.failed_audit("a page is not referred to exactly once"))
+        }
+    }
+}
+
+/// The state before pages of a b-tree are freed.
+pub(super) struct Release {
+    header: Header,
+    root: u32,
+    /// Some b-tree pages, with those to which each refers.
+    parents: BTreeMap<u32, Vec<(u32, Kind)>>,
+}
+
+impl Release {
+    /// `parents` include each b-tree page with pointers that is freed or lies above such a page.
+    pub fn begin(
+        pages: &Pages<'_>,
+        root: u32,
+        parents: impl Iterator<Item = u32>,
+    ) -> Result<Self, DbError> {
+        let parents = parents.map(|page| Ok((page, references(pages, page, Kind::Node)?)));
+        Ok(Self { header: pages.header, root, parents: parents.collect::<Result<_, DbError>>()? })
+    }
+
+    /// `freed` is in ascending order. Overflow chains are not followed again, which would take as
+    /// long as the plan did.
+    pub fn finish(self, pages: &Pages<'_>, freed: &[u32], written: &[u32]) -> Result<(), DbError> {
+        let is_freed = |page: u32| freed.binary_search(&page).is_ok();
+        let mut reached = vec![self.root];
+        let mut has_chains = false;
+        for (page, before) in &self.parents {
+            reached.extend(targets(before));
+            has_chains |= before.iter().any(|(_, kind)| *kind == Kind::Overflow);
+            let kept = targets(before).filter(|page| !is_freed(*page));
+            let after =
+                if is_freed(*page) { Vec::new() } else { references(pages, *page, Kind::Node)? };
+            if !kept.eq(targets(&after)) {
+                return Err(pages.failed_audit("a page is lost, or is both in use and free"));
+            }
+        }
+
+        reached.sort_unstable();
+        let is_reached = |page: &u32| reached.binary_search(page).is_ok();
+        if is_freed(self.root)
+            || !self.parents.keys().all(is_reached)
+            || !written.iter().all(|page| self.parents.contains_key(page))
+            || !has_chains && !freed.iter().all(is_reached)
+        {
+            return Err(pages.failed_audit("a page does not belong to the b-tree"));
+        }
+        self.check_freelist(pages, freed)
+    }
+
+    fn check_freelist(&self, pages: &Pages<'_>, freed: &[u32]) -> Result<(), DbError> {
+        let mut listed = Vec::new();
+        let mut trunk = pages.header.first_trunk;
+        while listed.len() < freed.len()
+            && let Some((next, leaves)) = pages.inspect(trunk, parse_trunk)?
+        {
+            listed.push(trunk);
+            listed.extend(leaves);
+            trunk = next;
+        }
+        let is_sound = trunk == self.header.first_trunk
+            && is_same_set(&[&listed], &[freed])
+            && pages.header.page_count == self.header.page_count
+            && pages.header.free_count as usize == self.header.free_count as usize + freed.len();
+        if is_sound { Ok(()) } else { Err(pages.failed_audit("the freelist is broken")) }
+    }
+}

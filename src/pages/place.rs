@@ -1,0 +1,149 @@
+//! Places finished leaves in the application's database, within a write transaction of a job.
+//!
+//! `SQLite` allocates the pages, so it minds the freelist, the lock-byte page and
+//! `max_page_count`: a *lender* table gets a row with a large BLOB, whose overflow pages are taken.
+//! The lender is a state table that every job has. Its root is replaced by an empty leaf for that
+//! moment, and restored at once, so that placing needs no table and no change of the schema.
+
+use rusqlite::Connection;
+
+use super::access::{Pages, Purpose};
+use super::builder::Builder;
+use super::custody::Placement;
+use super::format::{Pointer, Shape, parse_overflow};
+use super::{Leaves, PageSource, PageStore, append};
+use crate::db::{DbError, Sql};
+
+/// It has rowids, and neither an index nor a constraint. `SQLite` does not expand a `zeroblob` in
+/// the last column.
+const LENDER: &str = "_dotfill_changes";
+const LEND: &str = "INSERT INTO main._dotfill_changes (was_plain) VALUES (zeroblob(?1))";
+/// The largest BLOB that is inserted, well within the limit of `SQLite`.
+const LOAN_BYTES_MAX: usize = 64 << 20;
+
+/// Appends leaves to dotfill's own b-trees of those names, each of which is named once.
+///
+/// Any SQL may follow in the transaction, also on those trees. After an error, the caller must
+/// roll back. A transaction that is larger than the connection's cache writes its pages twice.
+pub fn place(conn: &Connection, trees: &[(&str, &[&Leaves])]) -> Result<(), DbError> {
+    let mut all_leaves = trees.iter().flat_map(|(_, leaves)| leaves.iter());
+    if all_leaves.clone().all(|leaves| leaves.is_empty()) {
+        return Ok(());
+    }
+    let before = Pages::open(conn, Purpose::Migrating)?;
+    if all_leaves.any(|leaves| leaves.format != before.header.format()) {
+        return Err(before.refusal("its page size has changed meanwhile", "repeat the command"));
+    }
+    let roots = trees.iter().map(|(name, _)| before.own_root(name));
+    let roots = roots.collect::<Result<Vec<u32>, _>>()?;
+    let append_all = |store: &mut dyn PageStore| {
+        trees.iter().zip(&roots).try_for_each(|((_, leaves), root)| append(store, *root, leaves))
+    };
+
+    let placement = Placement::begin(&before, &roots)?;
+    let mut counter = Counter { pages: &before, allocated: 0 };
+    append_all(&mut counter)?;
+    let lent = borrow(&before, counter.allocated)?;
+
+    let pages = Pages::open(conn, Purpose::Migrating)?;
+    let mut writer = Writer { pages: &pages, unused: lent.iter(), written: Vec::new() };
+    append_all(&mut writer)?;
+    placement.finish(&pages, &lent, &writer.written)?;
+    // SQLite has marked the pages that it handed over as not parsed.
+    pages.reparse(writer.written.into_iter().filter(|page| lent.binary_search(page).is_err()))
+}
+
+/// Has `SQLite` allocate `count` pages to which nothing refers. Returns them in ascending order.
+fn borrow(before: &Pages<'_>, count: usize) -> Result<Vec<u32>, DbError> {
+    let format = before.header.format();
+    let root = before.own_root(LENDER)?;
+    let original = before.read(root)?;
+    let empty = Builder::new(format, Shape { is_leaf: true, has_rowids: true });
+
+    let mut lent = Vec::with_capacity(count);
+    while lent.len() < count {
+        let wanted = (count - lent.len()).min(LOAN_BYTES_MAX / format.page_bytes);
+        before.write_whole(root, empty.bytes())?;
+        before.reparse([root])?;
+        // The rest of the row stays in its cell.
+        before.conn.run("allocate pages", LEND, [wanted * format.overflow_bytes()])?;
+
+        let pages = Pages::open(before.conn, Purpose::Migrating)?;
+        match pages.read_node(root)?.0.pointers[..] {
+            [Pointer { page, chain_pages: Some(length), .. }] if length as usize == wanted => {
+                collect_chain(&pages, page, length, &mut lent)?;
+            }
+            _ => return Err(pages.failed_audit("SQLite has allocated other pages than expected")),
+        }
+        pages.write(root, original.clone())?;
+        pages.reparse([root])?;
+    }
+    lent.sort_unstable();
+    Ok(lent)
+}
+
+/// Adds the pages of the overflow chain that begins at `page` to `found`.
+pub(super) fn collect_chain(
+    pages: &Pages<'_>,
+    mut page: u32,
+    length: u32,
+    found: &mut Vec<u32>,
+) -> Result<(), DbError> {
+    for pages_after in (0..length).rev() {
+        found.push(page);
+        let next = pages.inspect(page, |bytes| parse_overflow(bytes, pages_after))?;
+        page = next.ok_or_else(|| pages.damaged(page, "does not fit its overflow chain"))?;
+    }
+    Ok(())
+}
+
+fn read(pages: &Pages<'_>, page: u32, to: &mut [u8]) -> Result<(), DbError> {
+    pages.inspect(page, |bytes| to[..bytes.len()].copy_from_slice(bytes))
+}
+
+/// Counts the pages that appending needs, and writes none.
+struct Counter<'p> {
+    pages: &'p Pages<'p>,
+    allocated: usize,
+}
+
+impl PageSource for Counter<'_> {
+    fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
+        read(self.pages, page, to)
+    }
+}
+
+impl PageStore for Counter<'_> {
+    fn write(&mut self, _: u32, _: &[u8]) -> Result<(), DbError> {
+        Ok(())
+    }
+
+    fn allocate(&mut self) -> Result<u32, DbError> {
+        self.allocated += 1;
+        Ok(u32::MAX)
+    }
+}
+
+struct Writer<'p> {
+    pages: &'p Pages<'p>,
+    unused: std::slice::Iter<'p, u32>,
+    written: Vec<u32>,
+}
+
+impl PageSource for Writer<'_> {
+    fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
+        read(self.pages, page, to)
+    }
+}
+
+impl PageStore for Writer<'_> {
+    fn write(&mut self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
+        self.written.push(page);
+        self.pages.write_whole(page, bytes)
+    }
+
+    fn allocate(&mut self) -> Result<u32, DbError> {
+        let page = self.unused.next().copied();
+        page.ok_or_else(|| self.pages.failed_audit("it needs more pages than it has counted"))
+    }
+}

@@ -1,0 +1,182 @@
+//! Moves the pages of a former b-tree to the freelist without writing them.
+//!
+//! Each step cuts subtrees off the right of the tree, which stays valid. It writes the interior
+//! pages that lose children, and new trunks. What remains in the end has two children in each
+//! interior page, and is left to `DROP TABLE`.
+//!
+//! Only a leaf tells where its overflow pages are, so a step is planned in a snapshot, outside the
+//! write lock. The caller keeps `shrink` from moving pages meanwhile, and plans again after a
+//! change of the schema.
+
+use rusqlite::Connection;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::access::{DEPTH_MAX, FIRST_TRUNK, FREE_COUNT, Pages, Purpose, write_u32};
+use super::builder::Builder;
+use super::custody::Release;
+use super::format::{Node, Pointer};
+use super::freelist::Trunk;
+use super::place::collect_chain;
+use crate::db::DbError;
+
+/// One step of freeing a b-tree.
+pub(crate) struct Pruning {
+    tree: String,
+    root: u32,
+    /// In ascending order, once the plan is complete.
+    freed: Vec<u32>,
+    /// The interior pages that lose children, and stay.
+    rewritten: Vec<(u32, Builder)>,
+    /// The hash of each b-tree page that was read and has pointers.
+    witnesses: Vec<(u32, u128)>,
+}
+
+/// What is left of a subtree.
+#[derive(Default)]
+struct Remains {
+    /// All its pages, if it is thin.
+    pages: Vec<u32>,
+    rewritten: Vec<(u32, Builder)>,
+    /// Whether none of its interior pages can lose a child.
+    is_thin: bool,
+}
+
+impl Pruning {
+    /// Plans to free about `pages_max` pages of dotfill's own b-tree of that name, within the open
+    /// transaction of `conn`. Returns `None` if the tree cannot become smaller.
+    pub fn plan(conn: &Connection, tree: &str, pages_max: usize) -> Result<Option<Self>, DbError> {
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        let root = pages.own_root(tree)?;
+        let mut planner =
+            Planner { pages: &pages, pages_max, freed: Vec::new(), witnesses: Vec::new() };
+        let rewritten = planner.thin(root, 1)?.rewritten;
+
+        let Planner { mut freed, witnesses, .. } = planner;
+        freed.sort_unstable();
+        if let Some(pair) = freed.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(pages.damaged(pair[0], "is referred to twice"));
+        }
+        let tree = tree.to_owned();
+        Ok((!freed.is_empty()).then_some(Self { tree, root, freed, rewritten, witnesses }))
+    }
+
+    /// Frees the pages within a write transaction. Returns false, and writes nothing, if the tree
+    /// has changed since the plan. After an error, the caller must roll back.
+    pub fn apply(&self, conn: &Connection) -> Result<bool, DbError> {
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        if pages.own_root(&self.tree)? != self.root {
+            return Ok(false);
+        }
+        for (page, hash) in &self.witnesses {
+            if !pages.exists(*page) || pages.inspect(*page, xxh3_128)? != *hash {
+                return Ok(false);
+            }
+        }
+
+        let parents = self.witnesses.iter().map(|(page, _)| *page);
+        let release = Release::begin(&pages, self.root, parents)?;
+        for (number, page) in &self.rewritten {
+            pages.write_whole(*number, page.bytes())?;
+        }
+        self.push_trunks(&pages)?;
+        let rewritten: Vec<u32> = self.rewritten.iter().map(|(number, _)| *number).collect();
+        release.finish(&Pages::open(conn, Purpose::Migrating)?, &self.freed, &rewritten)?;
+        pages.reparse(rewritten).map(|()| true)
+    }
+
+    /// Puts the freed pages on top of the freelist, the lowest ones first.
+    fn push_trunks(&self, pages: &Pages<'_>) -> Result<(), DbError> {
+        let mut next = pages.header.first_trunk;
+        for members in self.freed.rchunks(Trunk::capacity(&pages.header)) {
+            let mut trunk = Trunk::new(members);
+            pages.write(trunk.page, trunk.link(next, &pages.header))?;
+            next = trunk.page;
+        }
+
+        let count = u32::try_from(self.freed.len()).expect("the pages are distinct");
+        let mut first = pages.read(1)?;
+        write_u32(&mut first, FIRST_TRUNK, next);
+        write_u32(&mut first, FREE_COUNT, pages.header.free_count.saturating_add(count));
+        pages.write(1, first)
+    }
+}
+
+struct Planner<'p> {
+    pages: &'p Pages<'p>,
+    pages_max: usize,
+    freed: Vec<u32>,
+    witnesses: Vec<(u32, u128)>,
+}
+
+impl Planner<'_> {
+    /// Cuts children off the subtree at `number` until it is thin, or the step is large enough.
+    fn thin(&mut self, number: u32, depth: usize) -> Result<Remains, DbError> {
+        let pages = self.pages;
+        let invalid = || pages.damaged(number, "does not fit its b-tree");
+        // A damaged tree could name the same pages again and again.
+        if depth > DEPTH_MAX || self.witnesses.len() > pages.header.page_count as usize {
+            return Err(invalid());
+        }
+        let (node, builder) = pages.inspect(number, |bytes| {
+            let node = Node::parse(number, bytes);
+            if node.as_ref().is_some_and(|node| !node.pointers.is_empty()) {
+                self.witnesses.push((number, xxh3_128(bytes)));
+            }
+            let is_interior = node.as_ref().is_some_and(|node| !node.is_leaf);
+            let format = pages.header.format();
+            (node, is_interior.then(|| Builder::rebuild(format, number, bytes)).flatten())
+        })?;
+        let node = node.ok_or_else(invalid)?;
+        if !node.is_leaf {
+            let page = builder.filter(|page| page.count() > 0).ok_or_else(invalid)?;
+            return self.thin_interior(number, page, depth);
+        }
+        let mut remains = Remains { pages: vec![number], is_thin: true, ..Remains::default() };
+        self.collect_chains(node.pointers, &mut remains.pages)?;
+        Ok(remains)
+    }
+
+    fn thin_interior(
+        &mut self,
+        number: u32,
+        mut page: Builder,
+        depth: usize,
+    ) -> Result<Remains, DbError> {
+        let usable = self.pages.header.usable_bytes as usize;
+        let count = page.count();
+        let mut remains = Remains::default();
+        while self.freed.len() < self.pages_max {
+            remains = self.thin(page.right_child(), depth + 1)?;
+            if !remains.is_thin {
+                break;
+            }
+            let divider = page.cell(page.count() - 1);
+            self.collect_chains(divider.chain(page.bytes(), usable), &mut remains.pages)?;
+            if page.count() == 1 {
+                let left = self.thin(divider.child, depth + 1)?;
+                remains.pages.extend(left.pages);
+                remains.rewritten.extend(left.rewritten);
+                remains.is_thin = left.is_thin;
+                break;
+            }
+            self.freed.extend(std::mem::take(&mut remains).pages);
+            page.pop_child();
+        }
+
+        remains.pages.push(number);
+        if page.count() < count {
+            remains.rewritten.push((number, page));
+        }
+        Ok(remains)
+    }
+
+    fn collect_chains(
+        &self,
+        chains: impl IntoIterator<Item = Pointer>,
+        found: &mut Vec<u32>,
+    ) -> Result<(), DbError> {
+        chains.into_iter().try_for_each(|chain| {
+            collect_chain(self.pages, chain.page, chain.chain_pages.unwrap_or(0), found)
+        })
+    }
+}

@@ -1,0 +1,347 @@
+//! `SQLite` is the oracle: it encodes the records, reads the placed trees, and checks the file.
+
+use std::collections::BTreeMap;
+
+use rusqlite::Connection;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::access::{Pages, Purpose};
+use super::custody::{Placement, Release};
+use super::*;
+use crate::db::schema::Object;
+use crate::db::{self, Access, Datum};
+
+const TREE: &str = "_dotfill_tree";
+const ALL: std::ops::RangeInclusive<i64> = i64::MIN..=i64::MAX;
+
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, bound: usize) -> usize {
+        self.0 = xxh3_64(&self.0.to_le_bytes());
+        usize::try_from(self.0 % bound as u64).expect("below the bound")
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
+    }
+}
+
+/// A database with an empty tree, and a private one with the rows that the tree is to get.
+struct Scene {
+    _folder: tempfile::TempDir,
+    conn: Connection,
+    source: PageReader,
+    format: Format,
+    keys: Keys,
+    records: Vec<(i64, Vec<u8>)>,
+    rows: Vec<Vec<Datum>>,
+}
+
+impl Scene {
+    fn random(dice: &mut Dice) -> Self {
+        let page_bytes = dice.pick(&[512, 512, 512, 1024, 4096, 8192, 65_536]);
+        let format = Format { page_bytes, usable_bytes: page_bytes - dice.pick(&[0, 0, 12, 32]) };
+        let encoding = dice.pick(&["UTF-8", "UTF-16le", "UTF-16be"]);
+        let keys = dice.pick(&[Keys::Rowids, Keys::Records]);
+        let create = match keys {
+            Keys::Rowids => format!("CREATE TABLE {TREE} (k INTEGER PRIMARY KEY, v)"),
+            Keys::Records => format!("CREATE TABLE {TREE} (k PRIMARY KEY, v) WITHOUT ROWID"),
+        };
+
+        let source = PageReader::private(format, encoding).expect("a database");
+        source.conn().execute_batch(&create).expect("a table");
+        let longest = dice.pick(&[1, 30, page_bytes / 5, page_bytes / 2, page_bytes * 3]);
+        let step = dice.pick(&[1, 1000, 1 << 50]);
+        let mut key: i64 = dice.pick(&[i64::MIN, -300, 0, 1 << 56]);
+        for _ in 0..dice.pick(&[0, 1, 2, 300, 3000]).min(1_500_000 / longest) {
+            let insert = format!("INSERT INTO {TREE} VALUES (?1, ?2)");
+            source.conn().run("", &insert, (key, "x".repeat(dice.below(longest)))).expect("a row");
+            key += 1 + i64::try_from(dice.below(step)).expect("a small step");
+        }
+
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("a.db");
+        source.conn().execute("VACUUM INTO ?1", [path.to_str()]).expect("a file");
+        let conn = db::open(&path, Access::Write).expect("a database");
+        conn.execute_batch(&format!(
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; PRAGMA cache_size = {}; \
+             DELETE FROM {TREE}; CREATE TABLE other (a); \
+             CREATE TABLE _dotfill_changes (n INTEGER PRIMARY KEY, migration, was_plain); \
+             INSERT INTO _dotfill_changes VALUES (1, zeroblob(700), 0), (2, zeroblob(400), 1); {}",
+            dice.pick(&[10, 2000]),
+            dice.pick(&["", "VACUUM"]),
+        ))
+        .expect("a schema");
+        assert_eq!(Format::of(&conn).expect("a format"), format);
+        let records = records(source.conn(), format, ALL);
+        let rows = rows(source.conn());
+        assert_eq!(records.len(), rows.len());
+        Self { _folder: folder, conn, source, format, keys, records, rows }
+    }
+
+    /// The first scene from `seed` on with a tree of several levels.
+    fn large(seed: u64) -> Self {
+        let mut scenes = (seed * 100..).map(|seed| Self::random(&mut Dice(seed)));
+        scenes.find(|it| it.rows.len() >= 300 && it.format.page_bytes == 512).expect("endless")
+    }
+
+    fn pack(&self, rows: std::ops::Range<usize>) -> Leaves {
+        let mut packer = Packer::new(self.format, self.keys);
+        self.records[rows].iter().for_each(|(rowid, record)| packer.push(*rowid, record));
+        packer.finish()
+    }
+
+    fn sql(&self, sql: &str) {
+        self.conn.execute_batch(sql).expect(sql);
+    }
+
+    fn insert(&self, rows: std::ops::Range<usize>) {
+        for row in &self.rows[rows] {
+            let insert = format!("INSERT INTO {TREE} VALUES (?1, ?2)");
+            self.conn.run("", &insert, rusqlite::params_from_iter(row)).expect("a row");
+        }
+    }
+
+    /// Asks the writing connection, with its cache, and a new one.
+    fn check_file(&self) {
+        let fresh = Connection::open(self.conn.path().expect("a file")).expect("a connection");
+        for conn in [&self.conn, &fresh] {
+            assert_eq!(conn.setting::<String>("integrity_check").expect("a verdict"), "ok");
+            let lender = "SELECT sum(length(migration)) FROM _dotfill_changes";
+            assert_eq!(conn.value::<i64>("", lender, []).expect("a sum"), 1100);
+        }
+    }
+}
+
+fn root(conn: &Connection) -> u32 {
+    Object::existing(conn, TREE).expect("the tree").root_page.try_into().expect("a page")
+}
+
+fn rows(conn: &Connection) -> Vec<Vec<Datum>> {
+    conn.all("", &format!("SELECT * FROM {TREE}"), [], db::cells).expect("rows")
+}
+
+fn records(
+    conn: &Connection,
+    format: Format,
+    rowids: std::ops::RangeInclusive<i64>,
+) -> Vec<(i64, Vec<u8>)> {
+    let mut found = Vec::new();
+    walk(&mut pages_of(conn).expect("pages"), format, root(conn), rowids, &mut |rowid, record| {
+        found.push((rowid, record.to_vec()));
+        Ok(())
+    })
+    .expect("a sound tree");
+    found
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    0..if std::env::var_os("DOTFILL_TEST_LONG").is_some() { 600 } else { 60 }
+}
+
+#[test]
+fn every_commit_of_placing_and_freeing_leaves_a_sound_file() {
+    let mut prunings = 0;
+    for seed in seeds() {
+        let mut dice = Dice(seed);
+        let scene = Scene::random(&mut dice);
+        assert_eq!(obstacle(&scene.conn).expect("an answer"), None, "seed {seed}");
+        fill(&scene, &mut dice);
+        assert_eq!(records(&scene.conn, scene.format, ALL), scene.records, "seed {seed}");
+        if scene.keys == Keys::Rowids && !scene.records.is_empty() {
+            let part = &scene.records[dice.below(scene.records.len())..];
+            let part = &part[..=dice.below(part.len())];
+            let rowids = part[0].0..=part[part.len() - 1].0;
+            assert_eq!(records(&scene.conn, scene.format, rowids), part, "seed {seed}");
+        }
+        prunings += free(&scene, &mut dice);
+    }
+    assert!(prunings > 20, "{prunings}");
+}
+
+/// Places all rows, with SQL on the same tree before and after in a transaction, and rollbacks.
+fn fill(scene: &Scene, dice: &mut Dice) {
+    let total = scene.rows.len();
+    let mut committed = 0;
+    while committed < total {
+        let mut done = committed;
+        let mut take = |dice: &mut Dice| {
+            let most = dice.pick(&[1, 2, 5, total / 6 + 2]);
+            let start = done;
+            done = total.min(done + dice.below(most));
+            start..done
+        };
+        scene.sql("BEGIN IMMEDIATE; INSERT INTO other VALUES (zeroblob(3000))");
+        for _ in 0..=dice.below(3) {
+            scene.insert(take(dice));
+            let leaves: Vec<Leaves> = (0..dice.below(5)).map(|_| scene.pack(take(dice))).collect();
+            place(&scene.conn, &[(TREE, &leaves.iter().collect::<Vec<_>>())]).expect("placed");
+        }
+        scene.insert(take(dice));
+        scene.sql("DELETE FROM other WHERE rowid % 3 = 0");
+
+        if dice.below(6) == 0 {
+            scene.sql("ROLLBACK");
+        } else {
+            scene.sql("COMMIT");
+            committed = done;
+        }
+        scene.check_file();
+        assert!(rows(&scene.conn) == scene.rows[..committed]);
+    }
+}
+
+/// Returns the number of steps.
+fn free(scene: &Scene, dice: &mut Dice) -> usize {
+    let page_count: usize = scene.conn.setting("page_count").expect("a count");
+    let mut steps = 0;
+    loop {
+        scene.sql("BEGIN");
+        let pruning = Pruning::plan(&scene.conn, TREE, 1 + dice.below(page_count / 3));
+        scene.sql("COMMIT; INSERT INTO other VALUES (zeroblob(3000))");
+        let Some(pruning) = pruning.expect("a plan") else { break };
+
+        scene.sql("BEGIN IMMEDIATE");
+        assert!(pruning.apply(&scene.conn).expect("freed"));
+        assert!(!pruning.apply(&scene.conn).expect("an answer"), "the plan is outdated");
+        scene.sql("INSERT INTO other VALUES (zeroblob(3000)); COMMIT");
+        scene.check_file();
+        steps += 1;
+    }
+    let widest =
+        "SELECT ifnull(max(ncell), 1) FROM dbstat WHERE name = ?1 AND pagetype = 'internal'";
+    assert_eq!(scene.conn.value::<i64>("", widest, [TREE]).expect("a count"), 1);
+    scene.sql(&format!("DROP TABLE {TREE}"));
+    scene.check_file();
+    steps
+}
+
+#[derive(Clone, Default)]
+struct Memory(BTreeMap<u32, Vec<u8>>);
+
+impl PageSource for Memory {
+    fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
+        to.copy_from_slice(self.0.get(&page).ok_or_else(|| damaged(page, "does not exist"))?);
+        Ok(())
+    }
+}
+
+impl PageStore for Memory {
+    fn write(&mut self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
+        self.0.insert(page, bytes.to_vec());
+        Ok(())
+    }
+
+    fn allocate(&mut self) -> Result<u32, DbError> {
+        let page = self.0.last_key_value().map_or(2, |(last, _)| last + 1);
+        self.write(page, &[0; 512]).map(|()| page)
+    }
+}
+
+#[test]
+fn a_damaged_page_is_an_error_and_never_a_panic() {
+    let mut refused = 0;
+    for seed in 0..6 {
+        let mut scene = Scene::large(seed);
+        let mut sound = Memory::default();
+        for page in 1..=scene.source.conn().setting("page_count").expect("a count") {
+            let bytes = sound.0.entry(page).or_insert_with(|| vec![0; 512]);
+            scene.source.read(page, bytes).expect("a page");
+        }
+        let root = root(scene.source.conn());
+        let mut packer = Packer::new(scene.format, scene.keys);
+        packer.push(i64::MAX, &[7; 900]);
+        let leaves = packer.finish();
+
+        let mut dice = Dice(seed);
+        for _ in 0..100 {
+            let mut store = sound.clone();
+            let any = 1 + u32::try_from(dice.below(store.0.len())).expect("a page");
+            let page = store.0.get_mut(&dice.pick(&[root, any])).expect("a page");
+            let reach = dice.pick(&[16, 512]);
+            page[dice.below(reach)] ^= 1 << dice.below(8);
+            let walked = walk(&mut store, scene.format, root, ALL, &mut |_, _| Ok(()));
+            for error in
+                [walked, append(&mut store, root, &[&leaves])].into_iter().filter_map(Result::err)
+            {
+                assert!(is_damage(&error), "{error}");
+                refused += 1;
+            }
+        }
+    }
+    assert!(refused > 100, "{refused}");
+}
+
+#[test]
+fn a_rowid_that_is_not_above_the_last_is_refused() {
+    let scene = (0..).map(Scene::large).find(|it| it.keys == Keys::Rowids).expect("endless");
+    scene.insert(0..100);
+    scene.sql("BEGIN IMMEDIATE");
+    let error = place(&scene.conn, &[(TREE, &[&scene.pack(99..200)])]).expect_err("a duplicate");
+    assert!(error.to_string().contains("not below"), "{error}");
+}
+
+#[test]
+#[should_panic(expected = "does not belong to dotfill")]
+fn a_tree_of_the_application_is_never_written() {
+    let scene = Scene::large(0);
+    scene.sql("BEGIN IMMEDIATE");
+    let _ = place(&scene.conn, &[("other", &[&scene.pack(0..1)])]);
+}
+
+#[test]
+fn the_audits_find_foreign_and_lost_pages() {
+    let scene = Scene::large(0);
+    scene.insert(0..300);
+    scene.sql("BEGIN IMMEDIATE");
+    let pages = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
+    let root = root(&scene.conn);
+    let begin = || Placement::begin(&pages, &[root]).expect("an edge");
+    let problem = |audit: Result<(), DbError>| audit.expect_err("a defect").to_string();
+    begin().finish(&pages, &[], &[root]).expect("nothing has changed");
+    assert!(problem(begin().finish(&pages, &[], &[1])).contains("without a reason"));
+    assert!(problem(begin().finish(&pages, &[1], &[1])).contains("wrong count"));
+
+    let release = || Release::begin(&pages, root, [root].into_iter()).expect("a root");
+    let (node, mut bytes) = pages.read_node(root).expect("a root");
+    assert!(problem(release().finish(&pages, &[node.pointers[0].page], &[])).contains("both in"));
+    assert!(problem(release().finish(&pages, &[], &[1])).contains("does not belong"));
+
+    let placement = begin();
+    access::write_u32(&mut bytes, 8, node.pointers[0].page);
+    pages.write(root, bytes).expect("written");
+    assert!(problem(placement.finish(&pages, &[], &[root])).contains("exactly once"));
+}
+
+#[test]
+fn the_lock_byte_page_is_left_out() {
+    let scene = Scene::large(0);
+    scene.sql("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)");
+    // A sparse file that ends just before that page. Its new pages belong to nothing.
+    let path = std::path::PathBuf::from(scene.conn.path().expect("a file"));
+    let leaves = scene.pack(0..300);
+    drop(scene.conn);
+    let file = std::fs::OpenOptions::new().write(true).open(&path).expect("the file");
+    let page_count: u32 = (1 << 30) / 512 - 1;
+    file.set_len(u64::from(page_count) * 512).expect("a sparse file");
+    std::os::unix::fs::FileExt::write_all_at(&file, &page_count.to_be_bytes(), 28).expect("a size");
+
+    let conn = db::open(&path, Access::Write).expect("a database");
+    conn.execute_batch("BEGIN IMMEDIATE").expect("a transaction");
+    place(&conn, &[(TREE, &[&leaves])]).expect("placed");
+    conn.execute_batch("COMMIT").expect("committed");
+    assert!(conn.setting::<u32>("page_count").expect("a count") > page_count + 2);
+    assert!(rows(&conn) == scene.rows[..300]);
+}
+
+#[test]
+fn auto_vacuum_is_an_obstacle_and_a_rollback_journal_is_refused_when_placing() {
+    let scene = Scene::large(0);
+    scene.sql("PRAGMA journal_mode = DELETE; BEGIN IMMEDIATE");
+    assert_eq!(obstacle(&scene.conn).expect("an answer"), None);
+    let error = place(&scene.conn, &[(TREE, &[&scene.pack(0..1)])]).expect_err("no WAL");
+    assert!(error.to_string().contains("--no-pages"), "{error}");
+    scene.sql("ROLLBACK; PRAGMA auto_vacuum = FULL; VACUUM");
+    assert_eq!(obstacle(&scene.conn).expect("an answer"), Some("the database has auto_vacuum"));
+}

@@ -1,0 +1,172 @@
+//! Reads the records of a b-tree from its pages, in the order of their keys.
+
+use std::collections::HashSet;
+use std::ops::RangeInclusive;
+
+use super::access::DEPTH_MAX;
+use super::format::{Cell, FILE_HEADER_BYTES, Shape, parse_overflow, read_u16, read_u32};
+use super::{Format, PageSource, damaged};
+use crate::db::DbError;
+
+type Visit<'v> = &'v mut dyn FnMut(i64, &[u8]) -> Result<(), DbError>;
+
+/// Shows `visit` the rowid and the whole record of each row in `rowids`, and reads only the pages
+/// that these need. A tree without rowids is read whole, and each rowid is 0.
+///
+/// # Errors
+/// If leaves differ in depth, or a rowid is out of order or outside the dividers above it.
+pub(crate) fn walk(
+    source: &mut dyn PageSource,
+    format: Format,
+    root: u32,
+    rowids: RangeInclusive<i64>,
+    visit: Visit<'_>,
+) -> Result<(), DbError> {
+    let mut walk = Walk {
+        source,
+        format,
+        rowids,
+        visit,
+        buffers: Vec::new(),
+        record: Vec::new(),
+        has_rowids: None,
+        leaf_depth: None,
+        interior_pages: HashSet::new(),
+    };
+    walk.visit_page(root, 0, Bounds { after: None, through: i64::MAX })
+}
+
+/// The rowids that the dividers above a page allow.
+#[derive(Clone, Copy)]
+struct Bounds {
+    after: Option<i64>,
+    through: i64,
+}
+
+struct Walk<'w> {
+    source: &'w mut dyn PageSource,
+    format: Format,
+    rowids: RangeInclusive<i64>,
+    visit: Visit<'w>,
+    /// Buffers for a page that are not in use.
+    buffers: Vec<Vec<u8>>,
+    /// A record with overflow pages.
+    record: Vec<u8>,
+    has_rowids: Option<bool>,
+    leaf_depth: Option<usize>,
+    /// Those that were visited in a tree without rowids, where no order of keys ends a cycle.
+    interior_pages: HashSet<u32>,
+}
+
+impl Walk<'_> {
+    fn take_buffer(&mut self) -> Vec<u8> {
+        self.buffers.pop().unwrap_or_else(|| vec![0; self.format.page_bytes])
+    }
+
+    fn visit_page(&mut self, number: u32, depth: usize, bounds: Bounds) -> Result<(), DbError> {
+        let mut page = self.take_buffer();
+        self.source.read(number, &mut page)?;
+        self.visit_cells(number, &page[..self.format.usable_bytes], depth, bounds)?;
+        self.buffers.push(page);
+        Ok(())
+    }
+
+    fn visit_cells(
+        &mut self,
+        number: u32,
+        page: &[u8],
+        depth: usize,
+        mut bounds: Bounds,
+    ) -> Result<(), DbError> {
+        let invalid = || damaged(number, "is not a valid b-tree page");
+        let header = &page[if number == 1 { FILE_HEADER_BYTES } else { 0 }..];
+        let shape = Shape::of(header[0]).ok_or_else(invalid)?;
+        let count = read_u16(header, 3).ok_or_else(invalid)?;
+        let offsets = header[shape.header_bytes()..].as_chunks().0.get(..count);
+        if !self.admits(number, shape, depth) || count == 0 && depth > 0 {
+            return Err(damaged(number, "does not fit its b-tree"));
+        }
+
+        for offset in offsets.ok_or_else(invalid)? {
+            let offset = usize::from(u16::from_be_bytes(*offset));
+            let cell = shape.cell(page, offset, page.len()).ok_or_else(invalid)?;
+            if !shape.has_rowids {
+                if !shape.is_leaf {
+                    self.visit_page(cell.child, depth + 1, bounds)?;
+                }
+                self.visit_record(page, &cell)?;
+                continue;
+            }
+
+            if bounds.after >= Some(cell.rowid) || cell.rowid > bounds.through {
+                return Err(damaged(number, "has a rowid that is out of order"));
+            }
+            if shape.is_leaf {
+                if self.rowids.contains(&cell.rowid) {
+                    self.visit_record(page, &cell)?;
+                }
+            } else {
+                self.visit_child(cell.child, depth, Bounds { through: cell.rowid, ..bounds })?;
+            }
+            bounds.after = Some(cell.rowid);
+        }
+        if shape.is_leaf {
+            return Ok(());
+        }
+        let right = read_u32(header, 8).ok_or_else(invalid)?;
+        if shape.has_rowids {
+            self.visit_child(right, depth, bounds)
+        } else {
+            self.visit_page(right, depth + 1, bounds)
+        }
+    }
+
+    /// Skips a child that has none of the wanted rowids.
+    fn visit_child(&mut self, child: u32, depth: usize, bounds: Bounds) -> Result<(), DbError> {
+        let is_wanted =
+            bounds.through >= *self.rowids.start() && bounds.after < Some(*self.rowids.end());
+        if is_wanted { self.visit_page(child, depth + 1, bounds) } else { Ok(()) }
+    }
+
+    /// Whether a page of that shape may come next.
+    fn admits(&mut self, number: u32, shape: Shape, depth: usize) -> bool {
+        let fits_level = if shape.is_leaf {
+            *self.leaf_depth.get_or_insert(depth) == depth
+        } else {
+            depth + 1 < DEPTH_MAX && (shape.has_rowids || self.interior_pages.insert(number))
+        };
+        fits_level && *self.has_rowids.get_or_insert(shape.has_rowids) == shape.has_rowids
+    }
+
+    #[inline]
+    fn visit_record(&mut self, page: &[u8], cell: &Cell) -> Result<(), DbError> {
+        if cell.spilled_bytes == 0 {
+            return (self.visit)(cell.rowid, &page[cell.local.clone()]);
+        }
+        self.join_record(page, cell)?;
+        (self.visit)(cell.rowid, &self.record)
+    }
+
+    fn join_record(&mut self, page: &[u8], cell: &Cell) -> Result<(), DbError> {
+        let chain = cell.chain(page, page.len()).expect("the cell has overflow pages");
+        self.record.clear();
+        self.record.extend_from_slice(&page[cell.local.clone()]);
+        let mut buffer = self.take_buffer();
+        let mut number = chain.page;
+        // A cycle returns to the page that was marked last, once the marks are far enough apart.
+        let mut marked = 0;
+        for (read, pages_after) in (1_u32..).zip((0..chain.chain_pages.unwrap_or(0)).rev()) {
+            self.source.read(number, &mut buffer)?;
+            self.record.extend_from_slice(&buffer[4..self.format.usable_bytes]);
+            if read.is_power_of_two() {
+                marked = number;
+            }
+            number = parse_overflow(&buffer, pages_after)
+                .filter(|next| *next != marked)
+                .ok_or_else(|| damaged(number, "does not fit its overflow chain"))?;
+        }
+        self.record.truncate(cell.local.len() + cell.spilled_bytes);
+        self.buffers.push(buffer);
+        Ok(())
+    }
+}
