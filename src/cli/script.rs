@@ -64,6 +64,14 @@ fn rows(count: u64) -> String {
     units::several(count, "row")
 }
 
+/// How copies are written, given the reason for rows if there is one.
+fn copy_method(why_rows: Option<&str>) -> String {
+    why_rows.map_or_else(
+        || "all threads make finished pages, and the writer places them".to_owned(),
+        |why| format!("row by row, because {}", shown(why)),
+    )
+}
+
 /// The label and the result of each statement.
 fn statement_lines(script: &ScriptReport) -> Vec<(String, String)> {
     let line = |one: &StatementReport| (format!("line {}", one.line), statement(one, script));
@@ -87,9 +95,15 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     if let Some((way, reason)) = script.way.as_ref().zip(script.way_reason.as_ref()) {
         lines.push(("way", format!("{way}, because {}", shown(reason))));
     }
+    if script.copy_method.is_some() {
+        lines.push(("method", copy_method(script.copy_method_reason.as_deref())));
+    }
     let cost = script.proof.seconds.zip(script.proof.scratch_bytes);
     let method = match (script.proof.method, &script.proof.why_whole) {
-        (Some("parts"), _) => "; computed in parts".to_owned(),
+        (Some("parts"), _) => script.proof.rows_repeated.map_or_else(
+            || "; computed in parts".to_owned(),
+            |count| format!("; computed in parts, and {} again", rows(count)),
+        ),
         (_, Some(why)) => format!("; not in parts, because {}", shown(why)),
         _ => String::new(),
     };

@@ -60,7 +60,10 @@ pub(super) fn proof(proof: &CopyProof) -> Option<String> {
     };
     // A proof without a scratch database has not run the file.
     let claim = proof.reason.as_deref().filter(|_| proof.scratch_bytes.is_none());
-    let claim = claim.unwrap_or("SQLite gives the same rows when it runs the file in one go");
+    let claim = claim.unwrap_or(match proof.rows_repeated {
+        Some(_) => "the copy has the rows that SQLite gives when it runs the file",
+        None => "SQLite gives the same rows when it runs the file in one go",
+    });
     let mut parts = vec![format!("{outcome}: {}", shown(claim))];
     parts.extend(
         (!proof.left_out.is_empty())

@@ -34,6 +34,7 @@ mod open;
 pub(crate) mod output;
 pub(crate) mod quote;
 pub(crate) mod raw_pages;
+pub(crate) mod record;
 pub(crate) mod replace;
 pub(crate) mod reserved;
 mod scan;
@@ -85,4 +86,4 @@ pub(crate) use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition,
     has_table, relation, rows_of,
 };
-pub(crate) use vfs::{Overlay, Piece, ShiftedClock, Snapshot, keep_checkpoint_lock};
+pub(crate) use vfs::{Overlay, Piece, ReadShared, ShiftedClock, Snapshot, keep_checkpoint_lock};

@@ -62,6 +62,11 @@ impl Object {
         found.doing(format!("find {name} in the schema"))
     }
 
+    /// The root page of its b-tree; 0, which is no page, if it has none.
+    pub fn root(&self) -> u32 {
+        u32::try_from(self.root_page).unwrap_or(0)
+    }
+
     /// A table and then its indexes.
     pub fn of_table(conn: &Connection, table: &str) -> Result<Vec<Self>, DbError> {
         Objects::of(conn).kinds(&["table", "index"]).on_table(table).all()

@@ -2,6 +2,8 @@
 //! range, no values loaded, no snapshot held between ranges. Works for every key that the table's
 //! b-tree may have, whatever its distribution.
 
+use std::ops::RangeInclusive;
+
 use crate::db::cells;
 use crate::db::datum::unhex;
 use rusqlite::types::ToSql;
@@ -189,6 +191,26 @@ impl Range {
         let left = self.rows.saturating_sub(rows);
         let rest = Self { after: Some(through.clone()), through: self.through, rows: left };
         (Self { after: self.after, through, rows: rows.min(self.rows) }, rest)
+    }
+
+    /// The rows of a table that have these rowids.
+    pub(crate) fn of_rowids(rowids: &RangeInclusive<i64>) -> Self {
+        let at = |rowid: i64| Position(vec![Datum::Integer(rowid)]);
+        Self { after: rowids.start().checked_sub(1).map(at), through: at(*rowids.end()), rows: 0 }
+    }
+
+    /// Its rowids, if its positions are integers.
+    pub(crate) fn rowids(&self) -> Option<RangeInclusive<i64>> {
+        let first = match self.after.as_ref().map(|after| &after.0[..]) {
+            None => i64::MIN,
+            Some([Datum::Integer(after)]) => after.checked_add(1)?,
+            Some(_) => return None,
+        };
+        match self.through.0[..] {
+            [] => Some(first..=i64::MAX),
+            [Datum::Integer(last)] => Some(first..=last),
+            _ => None,
+        }
     }
 
     /// Its bounds, if each is one integer.

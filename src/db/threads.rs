@@ -1,6 +1,7 @@
 //! Starting threads. Where the system allows no more of them, that is an error with its remedy and not
 //! a panic.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -91,6 +92,20 @@ pub(crate) fn poll_during<T>(
         })?;
         Ok(work())
     })
+}
+
+/// Whether [`yield_to_others`] has an effect. Elsewhere a priority belongs to the whole process.
+pub(crate) const CAN_YIELD: bool = cfg!(target_os = "linux");
+
+/// Lowers the priority of this thread permanently, so that the application gets a core at once.
+pub(crate) fn yield_to_others() {
+    thread_local! {
+        static HAS_YIELDED: Cell<bool> = const { Cell::new(false) };
+    }
+    if CAN_YIELD && !HAS_YIELDED.replace(true) {
+        // A sandbox may refuse that, which costs only latency.
+        let _ = rustix::process::nice(10);
+    }
 }
 
 /// Sleeps so long, or until the flag is set.

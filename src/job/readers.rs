@@ -35,6 +35,15 @@ impl Readers {
         })
     }
 
+    /// Counts a snapshot on another connection as a short piece of work, until the result is dropped.
+    pub fn begin_short_read(&self) -> impl Sized + '_ {
+        self.snapshots.begin()
+    }
+
+    pub fn db(&self) -> &Path {
+        &self.db
+    }
+
     /// Does work of any length. If that fails, its connection is not used again.
     pub fn read_long<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
         let idle = self.idle.lock().pop();

@@ -10,6 +10,8 @@ pub(crate) struct Thresholds {
     pub small_rows: u64,
     /// The most rows of a table that is copied even if a shortcut applies.
     pub copied_rows: u64,
+    /// The most rows of a copy that is written as rows because it is small.
+    pub paged_rows: u64,
     /// Whether the proof may read its snapshot without copying it.
     pub shares_snapshot: bool,
     /// The size of the rows of one part of a proof, about.
@@ -41,6 +43,7 @@ impl Thresholds {
         small_rows: 100,
         shares_snapshot: true,
         copied_rows: 4096,
+        paged_rows: 4096,
         part_bytes: 2 << 20,
         shared_rows: 2000,
         slice_rows: 8192,
@@ -59,6 +62,7 @@ impl Thresholds {
         small_rows: 5,
         shares_snapshot: false,
         copied_rows: 4096,
+        paged_rows: 20,
         part_bytes: 16 << 10,
         shared_rows: 20,
         slice_rows: 64,

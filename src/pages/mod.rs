@@ -12,7 +12,6 @@
 //! between two transactions. `shrink` uses [`access`], [`freelist`] and [`audit`] to move pages.
 //!
 //! Any bytes are valid input: a damaged page is an error.
-#![allow(dead_code, unused_imports, reason = "the copies of tables do not use all of it yet")]
 
 pub(crate) mod access;
 mod append;

@@ -27,6 +27,10 @@ pub struct ScriptPlan {
     pub way_reason: String,
     /// The tables that a cut-over builds beside the application's, by the names that they will have.
     pub copies: Vec<String>,
+    /// How those are written: as `pages` or as `rows`; `None` without copies.
+    pub copy_method: Option<&'static str>,
+    /// Why as rows: a clause that follows "because".
+    pub copy_method_reason: Option<&'static str>,
     /// The rebuilt tables that keep their stored rows, which are only checked. If a row would change, they are copied.
     pub kept_tables: Vec<String>,
     /// The large tables in which the switch itself changes a few rows. If those turn out to be many, they are copied.

@@ -327,6 +327,8 @@ fn summarise(
             .is_some_and(|state| state.stage == cutover::Stage::Prepared),
         switch_seconds: ledger.cutover.as_ref().and_then(|state| state.switch_seconds),
         switched_at: ledger.cutover.as_ref().and_then(|state| state.switched_at.clone()),
+        copy_method: ledger.cutover.as_ref().and_then(cutover::State::copy_method),
+        copy_method_reason: ledger.cutover.as_ref().and_then(|state| state.why_rows.clone()),
         keeps_records: ledger.cutover.as_ref().is_some_and(|state| {
             state.takes_shortcut && !state.copies.is_empty() && !state.facts.has_refills
         }),

@@ -111,11 +111,18 @@ pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof
         rows => rows,
     };
     let has_run = record.scratch_bytes > 0 || record.is_in_parts;
-    let method = if record.is_in_parts { "parts" } else { "whole" };
+    let (method, scope) = match (record.is_in_parts, record.rows_repeated) {
+        (false, _) => ("whole", "whole file"),
+        (true, None) => ("parts", "all parts"),
+        (true, Some(_)) => ("parts", "changed parts"),
+    };
+    let has_method = has_run && record.outcome != Outcome::Skipped;
     Ok(CopyProof {
         outcome: Some(record.outcome.as_str()),
         reason: Some(record.reason),
-        method: (has_run && record.outcome != Outcome::Skipped).then_some(method),
+        method: has_method.then_some(method),
+        scope: has_method.then_some(scope),
+        rows_repeated: record.rows_repeated,
         why_whole: record.why_whole,
         left_out: record.left_out,
         seconds: has_run.then_some(record.seconds),

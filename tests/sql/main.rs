@@ -5,6 +5,7 @@
 #[allow(dead_code, unused_imports, reason = "each test program uses a part of it")]
 mod common;
 
+mod a_copy_is_made_of_pages;
 mod a_copy_takes_indexes_over;
 mod a_cut_over_checks_and_counts;
 mod a_cut_over_fails_as_in_one_go;

@@ -200,6 +200,9 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
     if !plan.copies.is_empty() {
         lines.push(("copies", shown(&plan.copies.join(", "))));
     }
+    if plan.copy_method.is_some() {
+        lines.push(("method", super::copy_method(plan.copy_method_reason)));
+    }
     if !plan.kept_tables.is_empty() {
         let tables = shown(&plan.kept_tables.join(", "));
         lines.push((

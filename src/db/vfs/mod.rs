@@ -42,7 +42,7 @@ pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
 pub(crate) use self::clock::ShiftedClock;
 use self::data_sync::DataSync;
 use self::gather::Gather;
-pub(crate) use self::overlay::{Overlay, Piece, Snapshot};
+pub(crate) use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
 use self::own_pages::OwnPages;
 use self::wal_growth::WalGrowth;
 use self::write_lock::WriteLock;

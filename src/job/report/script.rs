@@ -37,6 +37,10 @@ pub struct ScriptReport {
     /// The id of the group of files with which it takes effect, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
+    /// How its copies were written: as `pages` or as `rows`; `None` if it has none.
+    pub copy_method: Option<&'static str>,
+    /// Why as rows: a clause that follows "because".
+    pub copy_method_reason: Option<String>,
     /// Whether only the switch of its cut-over is left.
     pub prepared: bool,
     /// For how long the switch has held the write lock; while it is prepared, its rehearsal.
@@ -74,6 +78,12 @@ pub struct CopyProof {
     /// Why not in parts: a clause that follows "because".
     #[serde(rename = "copy_proof_method_reason")]
     pub why_whole: Option<String>,
+    /// On which rows it has run the file: the `whole file`, `all parts`, or the `changed parts` of copies that parts have made.
+    #[serde(rename = "copy_proof_scope")]
+    pub scope: Option<&'static str>,
+    /// For changed parts, the source rows on which it has run the file again.
+    #[serde(rename = "copy_proof_rows_repeated")]
+    pub rows_repeated: Option<u64>,
     /// The columns that `SQLite` leaves open and that were not compared, as `table.column`.
     #[serde(rename = "copy_proof_left_out")]
     pub left_out: Vec<String>,

@@ -25,6 +25,7 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::ledger::proof::{self, Record};
+use crate::script::proof::Memory;
 use crate::script::runner::Runner;
 
 /// How often the stages run for a later instant, and how often after a failure that has vanished.
@@ -190,10 +191,11 @@ fn run_stages<'c>(
 
     assigned_ids::keep(runner.job, slices)?;
     let mut writer = CopyWriter::new(tables, begun.counters);
+    let mut memory = Memory::default();
     if slices.plan.keeps_records() {
         kept_records::check_all(runner, slices, &mut writer)?;
     } else {
-        writer = copy::fill(runner, slices, writer)?;
+        memory = copy::fill(runner, slices, &mut writer)?;
     }
     let checker = Checker::start(runner, slices)?;
     copy::build_indexes(runner, tables)?;
@@ -214,7 +216,7 @@ fn run_stages<'c>(
         verify::verify_rows(runner, &mut catch_up)?;
     }
     let answers = Answers::new(slices, &tables.prefix, begun.origin);
-    finish(runner, catch_up, answers, around)
+    finish(runner, catch_up, answers, memory, around)
 }
 
 /// Catches up and proves the copies. Then it switches; or, for `--prepare`, stops where only the switch is left.
@@ -222,6 +224,7 @@ fn finish(
     runner: &mut Runner<'_, '_>,
     mut catch_up: CatchUp<'_>,
     mut answers: Answers<'_>,
+    memory: Memory,
     around: Option<Around<'_>>,
 ) -> Result<Outcome> {
     let prepares = runner.job.options.sql.prepare && around.is_none();
@@ -237,10 +240,11 @@ fn finish(
     }
     let mut has_caught_up = duplicates::search(runner, &mut catch_up)?;
     if has_caught_up && !catch_up.slices.plan.keeps_records() {
-        has_caught_up = prove::prove(runner, &mut catch_up, &mut answers)?;
+        has_caught_up = prove::prove(runner, &mut catch_up, &mut answers, &memory)?;
     } else if prepares {
         verify::verify_rows(runner, &mut catch_up)?;
     }
+    drop(memory);
     if state::of(runner).stage == Stage::Verifying {
         state::enter(runner, Stage::CatchingUp)?;
     }

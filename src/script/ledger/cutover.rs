@@ -1,6 +1,6 @@
 //! What a database keeps of a cut-over.
 //!
-//! # Format (version 4)
+//! # Format (version 5)
 //! [`State`] is the member `cutover` of the file's ledger. Everything else has a name that begins with
 //! `_dotfill_cut_<n>_`, where `n` is the ledger's number:
 //!
@@ -31,6 +31,8 @@
 //! Version 1 has no `proof`, `open_ids` or `activity`. A run that continues such a cut-over adds the table, takes all ids
 //! for open, and proves the copies. Versions 1 and 2 have no `takes_shortcut`, and continue with their copies.
 //! Versions 1 to 3 have no trigger `log<s>_replace_rowid`; a run that continues adds it.
+//! Versions 1 to 4 have no `has_pages`, `why_rows` or `rows_repeated`. Their copies have only rows, to which a run
+//! that continues may add pages.
 
 mod facts;
 mod flags;
@@ -43,7 +45,7 @@ pub(crate) use self::facts::{DriverChoice, Facts};
 pub(crate) use self::flags::{Rollback, Scope, UnchangedIndexes, Verification, Work};
 use super::forms::{Inverse, Shape};
 
-pub(crate) const VERSION: u32 = 4;
+pub(crate) const VERSION: u32 = 5;
 
 /// How far a cut-over is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,6 +119,9 @@ pub(crate) struct State {
     pub rollback: Rollback,
     #[serde(default, rename = "inherits")]
     pub indexes: UnchangedIndexes,
+    /// Why its copies are written as rows, and not as pages: a clause that follows "because".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why_rows: Option<String>,
     /// Whether the application has lately written faster than the copies catch up.
     pub is_falling_behind: bool,
     #[serde(default)]
@@ -155,6 +160,9 @@ pub(crate) struct CopyProgress {
     /// The position up to which it is copied, as text.
     pub checkpoint: Option<String>,
     pub is_copied: bool,
+    /// Whether it has got finished pages. Its b-tree is then checked before it counts as copied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_pages: bool,
     pub rows_done: u64,
     pub rows_total: u64,
     /// The highest id that `AUTOINCREMENT` has counted for a row which the copy does not have.
@@ -186,6 +194,14 @@ impl State {
     /// The size of the former rows that it keeps for a rollback, about.
     pub fn kept_bytes(&self) -> u64 {
         self.undo.as_ref().map_or(0, |undo| undo.bytes)
+    }
+
+    /// How its copies are written; `None` before the first row, and for an earlier release's.
+    pub fn copy_method(&self) -> Option<&'static str> {
+        if self.copies.iter().any(|copy| copy.has_pages) {
+            return Some("pages");
+        }
+        self.why_rows.as_ref().map(|_| "rows")
     }
 
     /// Whether it still has tables of its own.

@@ -34,6 +34,9 @@ pub(crate) struct Record {
     pub is_in_parts: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why_whole: Option<String>,
+    /// If parts have made the copies, the source rows on which it has run the file again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rows_repeated: Option<u64>,
     /// Whether it is the result of `--prepare`, on which the run that switches may rely.
     pub is_prepared: bool,
     /// The value of `--bytes-written-max` that it has exceeded, if it has.

@@ -80,6 +80,13 @@ impl Tried<'_> {
             plan.bytes_written += cost.bytes_written();
             plan.bytes_written_beside_writers += cost.bytes_written();
         }
+        // The tables may not exist before earlier files have run.
+        if survey.plan.copies.iter().any(|copy| copy.kept.is_none())
+            && let Ok(why) = survey.why_rows(self.conn, self.steps, self.migration, self.options)
+        {
+            plan.copy_method = Some(if why.is_some() { "rows" } else { "pages" });
+            plan.copy_method_reason = why;
+        }
         plan.tables_changed_in_switch =
             survey.plan.narrowed_tables().into_iter().map(str::to_owned).collect();
         for copy in &survey.plan.copies {

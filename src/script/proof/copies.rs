@@ -1,5 +1,7 @@
 //! Computes the digests of what the switch would leave, on several threads.
 
+use std::collections::BTreeMap;
+
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
@@ -49,9 +51,21 @@ pub(super) struct CopyReader<'c> {
 impl CopyReader<'_> {
     /// The digests of all `subjects`, and from the same pass those of their kept columns.
     pub fn digest(&self, subjects: &[Subject], threads: usize) -> Result<Digests> {
+        self.digest_ranges(subjects, &BTreeMap::new(), threads)
+    }
+
+    /// The same with `only` some ranges of some subjects, by their places. Each has at least one.
+    pub fn digest_ranges(
+        &self,
+        subjects: &[Subject],
+        only: &BTreeMap<usize, Vec<Range>>,
+        threads: usize,
+    ) -> Result<Digests> {
         let mut tasks = Vec::new();
         for (at, subject) in subjects.iter().enumerate() {
-            tasks.extend(self.divide(subject, threads)?.into_iter().map(|range| (at, range)));
+            let ranges =
+                only.get(&at).cloned().map_or_else(|| self.divide(subject, threads), Ok)?;
+            tasks.extend(ranges.into_iter().map(|range| (at, range)));
         }
         // Each connection reads the schema, which takes longer than a small table.
         let threads = threads.min(tasks.len() - subjects.len() + 1);

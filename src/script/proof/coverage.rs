@@ -18,7 +18,7 @@ use super::subject::{Stored, Subject, name_value};
 use super::usage::{TableId, Usage};
 use super::{Candidate, WHAT};
 use crate::db::quote::{ident, list};
-use crate::db::{self, Cells, DbError, ScanKey, ScanTerm, Table};
+use crate::db::{self, Cells, DbError, KeyKind, ScanKey, ScanTerm, Table};
 
 /// The most that is read of one table under the write lock.
 const SMALL_ROWS_MAX: usize = 2000;
@@ -57,6 +57,10 @@ impl Results {
             }
         }
         Ok(Self { layouts, contents, has_counters: db::has_table(conn, COUNTERS)? })
+    }
+
+    pub fn key_kind(&self, id: TableId) -> Option<KeyKind> {
+        self.layouts.get(&id).map(|layout| layout.key_kind)
     }
 }
 

@@ -13,7 +13,7 @@ use super::coverage::{Contents, Coverage};
 use super::differences::Differences;
 use super::digest::Digest;
 use super::judge::{Finding, Judge};
-use super::parts::{Division, PartRunner};
+use super::parts::{Division, OverlayPages, PartRunner, Recall};
 use super::plain::{Run, Runner};
 use super::subject::{PlainRows, References, Source, Subject, SwitchedRows};
 use super::usage::TableId;
@@ -22,6 +22,7 @@ use crate::db::quote::ident;
 use crate::db::{Doing, Overlay, threads};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
+use crate::pages::Format;
 
 /// The instructions for each row that is read, besides one for each column.
 const READ_INSTRUCTIONS: u64 = 2;
@@ -39,6 +40,8 @@ pub(crate) struct Resources<'r> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Method {
     Parts,
+    /// Parts have made the copies, and the file runs again on only so many source rows.
+    ChangedParts(u64),
     /// With the reason, as a clause that follows "because".
     Whole(String),
 }
@@ -52,12 +55,12 @@ impl Proof<'_> {
         method: &mut Method,
     ) -> Result<Verdict, Halt> {
         let [of_pages, of_reader] = self.attach(resources.room_bytes)?;
-        if *method == Method::Parts {
+        if !matches!(method, Method::Whole(_)) {
             match self.divide() {
                 Ok(division) => {
                     self.reader.execute_batch("COMMIT").doing(WHAT)?;
                     drop(of_reader);
-                    let verdict = self.compare_parts(&division, resources, of_pages);
+                    let verdict = self.compare_parts(&division, resources, of_pages, method);
                     return verdict.map_err(|halt| Halt::NotInParts(why_not_in_parts(halt)));
                 }
                 Err(halt) => *method = Method::Whole(why_not_in_parts(halt)),
@@ -74,11 +77,11 @@ impl Proof<'_> {
     }
 
     /// Gives the snapshot to the overlay. Returns the guards of its pages and of the reader.
-    fn attach(&mut self, room_bytes: u64) -> Result<[SnapshotGuard; 2], Halt> {
+    pub(super) fn attach(&mut self, room_bytes: u64) -> Result<[SnapshotGuard; 2], Halt> {
         let Some(SnapshotState::Begun { pages, of_pages, of_reader }) = self.snapshot.take() else {
             return Err(Halt::Undecided("its snapshot has not begun".to_owned()));
         };
-        self.overlay.attach(&self.scratch, pages, std::mem::take(&mut self.trees))?;
+        self.overlay.attach(&self.scratch, pages, self.trees.clone())?;
         // A copy of the snapshot that cannot fit must fail before it has filled the disk.
         self.overlay.limit(if self.cost.snapshot_bytes > room_bytes { 0 } else { room_bytes });
         Ok([of_pages, of_reader])
@@ -97,14 +100,29 @@ impl Proof<'_> {
         division: &Division<'_>,
         Resources { readers, threads, .. }: Resources<'_>,
         of_pages: SnapshotGuard,
+        method: &mut Method,
     ) -> Result<Verdict, Halt> {
         let subjects = &self.take_subjects(readers)?;
         let (file, candidate, watch) = (self.file, self.candidate, &self.watch);
         let runner = PartRunner { division, file, usage: &self.usage, candidate, subjects, watch };
-        let run = || runner.run_all(threads, self.cost.rows).inspect(|_| self.overlay.abandon());
-        let plain = with_snapshot(&self.overlay, watch, of_pages, run)?;
-
-        let copies = CopyReader { file, candidate, readers, watch }.digest(subjects, threads)?;
+        let remembered = self.memory.map(|memory| self.remembered(&runner, memory));
+        let (plain, copies) = if let Some(copies) = remembered.transpose()?.flatten() {
+            let format = Format::of(&self.scratch)?;
+            let snapshot = OverlayPages(self.overlay.clone());
+            let recall = Recall { runner: &runner, copies, readers, threads, format, snapshot };
+            let repeated = with_snapshot(&self.overlay, watch, of_pages, || {
+                let source_rows = self.count_sources(&recall.copies)?;
+                recall.repeat(&source_rows, self.cost.rows).inspect(|_| self.overlay.abandon())
+            })?;
+            *method = Method::ChangedParts(repeated.rows);
+            let copies = recall.read_copies(&repeated)?;
+            (repeated.digests, copies)
+        } else {
+            let run =
+                || runner.run_all(threads, self.cost.rows).inspect(|_| self.overlay.abandon());
+            let plain = with_snapshot(&self.overlay, watch, of_pages, run)?;
+            (plain, CopyReader { file, candidate, readers, watch }.digest(subjects, threads)?)
+        };
         if plain != copies {
             return Err(Halt::NotInParts("the parts differed from the copies".to_owned()));
         }

@@ -20,7 +20,7 @@ fn claims(candidate: &Candidate) -> impl Iterator<Item = (&str, &KeptColumns)> {
     candidate.copies.iter().filter_map(|copy| Some((copy.table.as_str(), copy.kept.as_ref()?)))
 }
 
-/// The digests of those columns in the sources in `schema` that are `wanted`, by their names.
+/// The digests of those columns in the sources in `schema`, for the copies that are `wanted`.
 pub(super) fn of_sources(
     conn: &Connection,
     schema: &str,
@@ -28,7 +28,7 @@ pub(super) fn of_sources(
     wanted: &dyn Fn(&str) -> bool,
 ) -> Result<KeptDigests, DbError> {
     let mut digests = KeptDigests::new();
-    for (table, kept) in claims(candidate).filter(|(_, kept)| wanted(&kept.source)) {
+    for (table, kept) in claims(candidate).filter(|(table, _)| wanted(table)) {
         let columns = list(kept.columns.iter().map(|(source, _)| ident(source)));
         let (sql, mut digest) = (
             format!("SELECT {columns} FROM {schema}.{} NOT INDEXED", ident(&kept.source)),

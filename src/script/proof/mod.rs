@@ -4,6 +4,8 @@
 //! It shares nothing with the slices: no lineage, no pruned columns and no write log. All that it hears of a cut-over is a
 //! [`Candidate`], its [`NarrowedStep`]s, and whether the application has added or removed rows.
 //!
+//! Its parts can also make the copies: see [`Proof::into_maker`]. It then runs the file again only on what has changed.
+//!
 //! | step | file | what it does |
 //! |---|---|---|
 //! | [`Proof::prepare`] | [`usage`], [`scratch`], [`cost`] | asks `SQLite` what the file uses, and makes an empty scratch database |
@@ -51,6 +53,7 @@ use self::coverage::{Coverage, Results};
 pub(crate) use self::decide::{Method, Resources};
 pub(crate) use self::differences::{Difference, Differences};
 pub(crate) use self::narrowed::{NarrowedStep, with_sorted_sets};
+pub(crate) use self::parts::{CopyMaker, Memory, PartMaker, Rewrites};
 use self::scratch::Source;
 use self::usage::{TableId, Usage};
 use self::watch::SnapshotGuard;
@@ -208,6 +211,8 @@ pub(crate) struct Proof<'p> {
     pub narrowed: BTreeMap<usize, NarrowedStep>,
     /// The steps that the switch runs with another text. The caller sets them before [`Self::begin`].
     pub rewritten: BTreeSet<usize>,
+    /// What the parts that have made the copies remember. The caller sets it.
+    pub memory: Option<&'p Memory>,
     pub cost: Cost,
     watch: Arc<Watch>,
 }
@@ -284,6 +289,7 @@ impl<'p> Proof<'p> {
             coverage: Coverage::default(),
             narrowed: BTreeMap::new(),
             rewritten: BTreeSet::new(),
+            memory: None,
             cost: Cost::default(),
             watch: Arc::clone(watch),
         };

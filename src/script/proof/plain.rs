@@ -25,7 +25,7 @@ use crate::script::analyse::settings;
 pub(super) const CACHE_KIB: u32 = 56 << 10;
 
 /// What a step does to the schema, and then to rows. `CREATE TABLE .. AS` does both.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Parts {
     pub schema: Option<ParsedSql>,
     pub rows: Option<ParsedSql>,

@@ -133,6 +133,11 @@ impl Usage {
                         catalog.note_index_missing_from(&after, &mut used.outline);
                         after.note_index_missing_from(&catalog, &mut used.outline);
                     }
+                    if let Some(Ddl::Create { name, .. }) = step.ddl() {
+                        let place = after.named(None, name).map(|entry| entry.place);
+                        let place = place.filter(|place| !catalog.ids.contains_key(place));
+                        used.outline.created = place.and_then(|at| after.ids.get(&at).copied());
+                    }
                     catalog = after;
                 }
             }

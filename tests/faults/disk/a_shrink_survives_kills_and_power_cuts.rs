@@ -9,7 +9,7 @@ use crate::common::job::assert_sound;
 use crate::power_cut::{Kept, after_cut};
 use crate::shim::{self, Fault};
 
-fn restore(folder: &Path, db: &[u8], wal: &[u8]) {
+pub fn restore(folder: &Path, db: &[u8], wal: &[u8]) {
     fs::remove_dir_all(folder).unwrap();
     fs::create_dir(folder).unwrap();
     fs::write(folder.join("a.db"), db).unwrap();

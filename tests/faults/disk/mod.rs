@@ -1,5 +1,6 @@
 //! The reserve of disk, the size of transactions, and `shrink`.
 
+mod a_copy_of_pages_survives_kills_and_power_cuts;
 mod a_file_shrinks_beside_its_application;
 mod a_shrink_survives_kills_and_power_cuts;
 mod a_transaction_is_bounded_by_its_writes;

@@ -8,7 +8,7 @@ use rusqlite::{Connection, ffi};
 
 use super::snapshot::Snapshot;
 use super::store::PageStore;
-use super::{Overlay, WHAT, error};
+use super::{Overlay, ReadShared, WHAT, error};
 use crate::db::vfs::nameless::Content;
 use crate::db::{self, DbError, Doing, Sql, reserved};
 
@@ -16,6 +16,7 @@ use crate::db::{self, DbError, Doing, Sql, reserved};
 const PAGE_SIZE: Range<usize> = 16..18;
 const RESERVED_BYTES: Range<usize> = 20..21;
 const CHANGE_COUNTER: usize = 24;
+const PAGE_COUNT: Range<usize> = 28..32;
 const SCHEMA_FORMAT: Range<usize> = 44..48;
 const ENCODING: Range<usize> = 56..60;
 /// Fields of the b-tree page that follows it.
@@ -32,6 +33,8 @@ pub(super) struct OverlayFile {
     pub usable_bytes: usize,
     /// A fork reads the pages that it has not written from this overlay.
     parent: Option<Overlay>,
+    /// If set, it reads the pages of the other database by this, and not from the snapshot.
+    pub read_shared: Option<ReadShared>,
     /// The last page that the snapshot may have, and the last page of all.
     shared_pages: u64,
     pages: u64,
@@ -69,6 +72,7 @@ impl OverlayFile {
             page_bytes,
             usable_bytes: page_bytes - usize::from(reserved),
             parent: None,
+            read_shared: None,
             shared_pages: pages,
             pages,
             store,
@@ -79,7 +83,24 @@ impl OverlayFile {
 
     /// The file of a fork of `parent`, whose file this is.
     pub fn fork(&self, parent: Overlay, store: PageStore) -> Self {
-        Self { parent: Some(parent), store, base: None, ..*self }
+        Self { parent: Some(parent), store, base: None, read_shared: None, ..*self }
+    }
+
+    /// Whether a database of so many pages has none whose number this one uses for its own.
+    pub fn can_share(&self, pages: u64) -> bool {
+        pages <= self.shared_pages
+    }
+
+    /// Adds a page to a file that has no connection yet, and returns its number.
+    pub fn add_page(&mut self) -> Result<u64, c_int> {
+        if !self.store.has(1) {
+            // `SQLite` then takes the number of pages from the size of the file.
+            let mut first = self.page(1)?;
+            first[PAGE_COUNT].fill(0);
+            self.store.write(1, &first)?;
+        }
+        self.pages += 1;
+        Ok(self.pages)
     }
 
     pub fn page(&mut self, page: u64) -> Result<Vec<u8>, c_int> {
@@ -128,9 +149,15 @@ impl OverlayFile {
         self.base = None;
     }
 
-    fn read_page(&mut self, page: u64, to: &mut [u8]) -> Result<(), c_int> {
+    pub fn read_page(&mut self, page: u64, to: &mut [u8]) -> Result<(), c_int> {
         if self.store.read(page, to)? {
             return Ok(());
+        }
+        if let Some(read) = &mut self.read_shared
+            && (2..=self.shared_pages).contains(&page)
+        {
+            let is_read = u32::try_from(page).is_ok_and(|page| read(page, to));
+            return if is_read { Ok(()) } else { Err(ffi::SQLITE_IOERR_READ) };
         }
         if let Some(parent) = &self.parent {
             return parent.0.lock().read_page(page, to);

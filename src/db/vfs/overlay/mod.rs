@@ -37,6 +37,9 @@ thread_local! {
     static OPENING: Cell<Option<nameless::Shared>> = const { Cell::new(None) };
 }
 
+/// Reads a whole page of the other database. Returns whether it could.
+pub(crate) type ReadShared = Box<dyn FnMut(u32, &mut [u8]) -> bool + Send>;
+
 /// Controls the file of such a database, from any thread.
 #[derive(Clone)]
 pub(crate) struct Overlay(Arc<Mutex<OverlayFile>>);
@@ -63,6 +66,33 @@ impl Overlay {
     /// Leaves only `piece` in the table at `root`, in a fork that has no connection yet.
     pub fn restrict(&self, root: u64, piece: &Piece) -> Result<(), DbError> {
         self.0.lock().restrict(root, piece).map_err(error).doing(WHAT)
+    }
+
+    /// Has a fork read the pages of the other database by `read`, or from the snapshot again.
+    pub fn read_shared_by(&self, read: Option<ReadShared>) {
+        self.0.lock().read_shared = read;
+    }
+
+    /// Whether the other database can still be read if it has so many `pages`.
+    pub fn can_share(&self, pages: u64) -> bool {
+        self.0.lock().can_share(pages)
+    }
+
+    /// Reads a page as its connection has last committed it.
+    pub fn read_page(&self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
+        self.0.lock().read_page(page.into(), to).map_err(error).doing(WHAT)
+    }
+
+    /// Replaces a page of a fork that has no connection yet.
+    pub fn write_page(&self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
+        self.0.lock().store.write(page.into(), bytes).map_err(error).doing(WHAT)
+    }
+
+    /// Adds a page to such a fork, and returns its number.
+    pub fn add_page(&self) -> Result<u32, DbError> {
+        let page = self.0.lock().add_page();
+        let page = page.and_then(|page| page.try_into().or(Err(ffi::SQLITE_FULL)));
+        page.map_err(error).doing(WHAT)
     }
 
     /// Opens its only connection.

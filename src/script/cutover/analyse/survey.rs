@@ -16,8 +16,11 @@ use crate::function::{AskOptions, Remembered};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
+use crate::migration::Migration;
 use crate::script::analyse::rehearse::Step;
 use crate::script::connection::Equipment;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::copy;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::shortcut::{self, Shortcuts};
 use crate::script::cutover::special::inherited_indexes;
@@ -109,6 +112,20 @@ impl Survey {
             Some(earlier) => earlier,
             None => Self { basis, ..Self::with(live, schema, ledger, steps, options, choices)? },
         })
+    }
+
+    /// Why the copies would be written as rows, as a clause that follows "because".
+    pub fn why_rows(
+        &self,
+        live: &Connection,
+        steps: &[Step],
+        migration: &Migration,
+        options: &RunOptions,
+    ) -> Result<Option<&'static str>> {
+        let file = PlannedFile { plan: &self.plan, steps, migration };
+        let copies =
+            self.plan.copies.iter().map(|one| copy::initial_progress(live, &self.plan, one));
+        copy::why_rows(live, file, &copies.collect::<Result<Vec<_>>>()?, options, &options.tuning)
     }
 
     /// What the proof costs; `None` if none is needed, or if that cannot be told before earlier files have run.

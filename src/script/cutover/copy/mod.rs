@@ -2,41 +2,57 @@
 //!
 //! A copy whose rows keep their keys is computed range by range, on all cores. Any other is computed whole, and then
 //! stored in key order.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`method`] | decides between finished pages and rows |
+//! | [`ranges`], [`sizing`] | join the threads and the writer of a copy by ranges |
+//! | [`parts`] | computes a range once, for the copy and its proof; otherwise a slice does |
+//! | [`pack`], [`placed`] | make the pages of a range; check a b-tree that has got pages |
+//! | [`whole`], [`indexes`] | compute a copy from all rows; build the indexes |
 
 mod indexes;
+mod method;
+mod pack;
+mod parts;
+mod placed;
 mod ranges;
 mod sizing;
 mod whole;
 
+use std::sync::Arc;
+
 pub(super) use self::indexes::{build_indexes, name_failed_index};
+pub(super) use self::method::why_rows;
+use self::parts::CopyParts;
+use self::ranges::Means;
 pub(super) use self::sizing::{initial_progress, root_rows};
 pub(super) use self::whole::copy_whole;
 use super::index_types::CopyId;
 use super::slice::SliceRunner;
 use super::state;
 use super::tables::writer::{CopyWriter, Purpose};
+use super::verify::prove;
+use crate::job::btree::schema::Object;
 use crate::job::error::Result;
 use crate::job::monitor;
+use crate::pages::Format;
+use crate::script::proof::{File, Memory, Watch};
 use crate::script::runner::Runner;
 
-/// Fills every copy, from its checkpoint on. Returns the writer with the counts of those rows.
-pub(super) fn fill<'c>(
+/// Fills every copy, from its checkpoint on. Returns what the proof need not compute again.
+pub(super) fn fill(
     runner: &mut Runner<'_, '_>,
     slices: &SliceRunner<'_>,
-    mut writer: CopyWriter<'c>,
-) -> Result<CopyWriter<'c>> {
+    writer: &mut CopyWriter<'_>,
+) -> Result<Memory> {
     show_progress(runner);
-    for at in slices.plan.copies.keys() {
-        let progress = &state::of(runner).copies[at];
-        if !progress.is_copied && progress.by_ranges {
-            ranges::copy_ranges(runner, slices, &mut writer, at)?;
-        }
-    }
+    let memory = fill_by_ranges(runner, slices, writer)?;
     // This includes the copies for which a range has failed in a way that only all rows can confirm.
     let is_left = |at: &CopyId| !state::of(runner).copies[*at].is_copied;
     let left: Vec<CopyId> = slices.plan.copies.keys().filter(is_left).collect();
     if !left.is_empty() {
-        copy_whole(runner, slices, &mut writer, &left, Purpose::FirstCopy)?;
+        copy_whole(runner, slices, writer, &left, Purpose::FirstCopy)?;
         state::update(runner, |state| {
             for at in left {
                 state.copies[at].is_copied = true;
@@ -44,7 +60,61 @@ pub(super) fn fill<'c>(
         })?;
     }
     writer.counters.count_emptied_tables(runner)?;
-    Ok(writer)
+    Ok(memory)
+}
+
+fn fill_by_ranges(
+    runner: &mut Runner<'_, '_>,
+    slices: &SliceRunner<'_>,
+    writer: &mut CopyWriter<'_>,
+) -> Result<Memory> {
+    let (plan, tables, progress) = (slices.plan, writer.tables, state::of(runner).copies.clone());
+    if progress.iter().all(|one| one.is_copied) {
+        return Ok(Memory::default());
+    }
+    let job = &*runner.job;
+    let why = why_rows(job.conn(), slices.file(), &progress, job.options, job.pace.tuning())?;
+    let format = why.is_none().then(|| Format::of(job.conn())).transpose()?;
+    state::update(runner, |state| {
+        let has_pages = state.copies.iter().any(|copy| copy.has_pages);
+        state.why_rows = why.filter(|_| !has_pages).map(str::to_owned);
+    })?;
+
+    let file =
+        File { steps: slices.steps, equipment: slices.equipment, functions: slices.functions };
+    let candidate = prove::candidate(plan, Some(tables));
+    let watch = Arc::<Watch>::default();
+    let maker = match format {
+        Some(_) => parts::prepare(runner.job, slices, &file, &candidate, &watch)?,
+        None => None,
+    };
+    let mut memory = maker.as_ref().map(|maker| maker.new_memory()).unwrap_or_default();
+    for (at, copy_table) in tables.copies.iter_enumerated() {
+        let (conn, progress) = (runner.job.conn(), &progress[at]);
+        if progress.is_copied || !progress.by_ranges {
+            continue;
+        }
+        // Placing pages maintains no index.
+        let mut has_pages =
+            method::why_copy_has_rows(slices.file(), copy_table.copy, progress).is_none();
+        for name in copy_table.fingerprints.iter().map(|one| &one.name).chain([&copy_table.name]) {
+            has_pages &= Object::of_table(conn, name)?.len() == 1;
+        }
+        let parts = maker.as_ref().filter(|_| has_pages);
+        let parts =
+            parts.map(|maker| CopyParts::new(conn, slices, maker, copy_table, progress.rows_total));
+        let parts = parts.transpose()?.flatten();
+        let means = Means {
+            format: format.filter(|_| has_pages),
+            parts: parts.as_ref(),
+            leave: Some(&watch.leave),
+        };
+        ranges::copy_ranges(runner, slices, writer, at, means)?;
+        if let Some(parts) = parts {
+            parts.finish(&mut memory);
+        }
+    }
+    Ok(memory)
 }
 
 fn show_progress(runner: &mut Runner<'_, '_>) {

@@ -1,30 +1,54 @@
-//! Copies range by range: threads compute the slices, and the job stores them in key order, each with its checkpoint.
+//! Copies range by range: threads compute the ranges, and the job stores them in key order, each with its checkpoint.
 
+use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use crossbeam::channel::Sender;
 
-use super::sizing;
-use crate::db::{Position, Range, Splitter};
+use super::pack::{Batch, Batcher, Covered};
+use super::parts::CopyParts;
+use super::{placed, sizing};
+use crate::db::{Position, Range, Splitter, threads};
 use crate::job::budget::rows_within;
 use crate::job::error::Result;
 use crate::job::ordered::{HandOut, Ordered, ordered};
 use crate::job::verifiers::Verifiers;
+use crate::pages::{self, Format, Leaves};
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::cutover::slice::input::SliceLimit;
 use crate::script::cutover::slice::range::{RangeResult, compute_range};
+use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::cutover::tables::rows;
 use crate::script::cutover::tables::skipped::check_may_skip;
 use crate::script::cutover::tables::writer::{CopyWriter, read_back};
 use crate::script::cutover::{pace, state};
 use crate::script::runner::Runner;
 
+/// Larger results stay rows, because pages would hold them in memory twice more.
+const PACKED_BYTES_MAX: usize = 4 << 20;
+
+/// How the ranges of one copy are computed and written.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Means<'m> {
+    /// Set if the threads make pages.
+    pub format: Option<Format>,
+    pub parts: Option<&'m CopyParts<'m>>,
+    /// Ends the parts that are running.
+    pub leave: Option<&'m AtomicBool>,
+}
+
 /// All that a thread can prepare for the writer.
-struct Computed {
+enum Computed {
+    Rows(Box<ComputedRows>),
+    Pages(Batch),
+}
+
+struct ComputedRows {
     result: RangeResult,
     fingerprints: rows::RowBuffer,
 }
@@ -37,22 +61,30 @@ pub(super) fn copy_ranges(
     slices: &SliceRunner<'_>,
     writer: &mut CopyWriter<'_>,
     at: CopyId,
+    means: Means<'_>,
 ) -> Result<()> {
     let (plan, copy_table) = (slices.plan, &writer.tables.copies[at]);
     let (copy, after) = (copy_table.copy, checkpoint(runner, at));
     let (slices, limit) = (slices.for_first_copy(copy)?, SliceLimit::default());
-    let rows = sizing::root_rows(runner.job, &slices, copy)?;
+    let rows = match means.parts {
+        Some(_) => sizing::slice_rows(runner.job),
+        None => sizing::root_rows(runner.job, &slices, copy)?,
+    };
     let rows_total = state::of(runner).copies[at].rows_total;
     let cut = |hand_out: HandOut<'_, Range>| {
         let splitter = Splitter::new(plan.root_table(copy), rows, after.clone()).weighing(8);
         let splitter = slices.readers.read(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
         slices.readers.split(splitter, hand_out).map(drop)
     };
+    // The writer of pages is mostly idle, and the application comes before workers that yield.
+    let yields = means.format.is_some() && runner.job.pace.has_neighbour() && threads::CAN_YIELD;
+    let threads = if yields { runner.job.threads() } else { runner.job.threads_while_writing() };
     let work = |range: Range| {
-        let result = compute_range(&slices, copy_table, &range, &limit)?;
-        Ok(Computed { fingerprints: copy_table.fingerprints_of(result.rows.iter()), result })
+        if yields {
+            threads::yield_to_others();
+        }
+        compute(&slices, copy_table, means, &range, &limit)
     };
-    let threads = runner.job.threads_while_writing();
     let id = runner.job.id();
     let verify = |(range, rows): Stored, (): &mut ()| {
         slices.readers.read(|conn| read_back(conn, id, copy_table, &range, &rows))
@@ -62,13 +94,19 @@ pub(super) fn copy_ranges(
     // Batches that are committed are also read back if the writer stops.
     let (stored, _) = verifiers.run(&verify, |to_verify| {
         std::thread::scope(|scope| {
-            let mut results = ordered(scope, (threads, threads + 2), &cut, &work)?;
+            let mut results = ordered(scope, (threads, threads + 4), &cut, &work)?;
             let stored = store_ranges(runner, slices.file(), writer, at, &mut results, &to_verify);
             limit.leave.store(true, Relaxed);
+            means.leave.filter(|_| stored.is_err()).inspect(|leave| leave.store(true, Relaxed));
             Ok(stored)
         })
     })?;
     let failure = stored?;
+    if state::of(runner).copies[at].has_pages {
+        let fingerprints = copy_table.fingerprints.iter().map(|one| &one.name);
+        let mut names = fingerprints.chain([&copy_table.name]);
+        names.try_for_each(|name| placed::check(runner.job, name))?;
+    }
     match failure {
         None => writer.counters.update_progress(runner, at, |progress| {
             (progress.is_copied, progress.rows_total) = (true, progress.rows_done);
@@ -78,6 +116,37 @@ pub(super) fn copy_ranges(
         }
         Some(failure) => Err(failure.into()),
     }
+}
+
+/// Computes one range, on a worker's thread.
+fn compute(
+    slices: &SliceRunner<'_>,
+    copy_table: &CopyTable<'_>,
+    means: Means<'_>,
+    range: &Range,
+    limit: &SliceLimit,
+) -> Result<Vec<Computed>> {
+    let as_pages = |batches: Vec<Batch>| Ok(batches.into_iter().map(Computed::Pages).collect());
+    if let Some(batches) = means.parts.and_then(|parts| parts.compute(slices, range)) {
+        return as_pages(batches);
+    }
+    let result = compute_range(slices, copy_table, range, limit)?;
+    let is_plain = result.failure.is_none()
+        && result.skipped.is_empty()
+        && result.rows.bytes() <= PACKED_BYTES_MAX;
+    if let Some(format) = means.format.filter(|_| is_plain) {
+        let mut batcher = Batcher::new(copy_table, format);
+        let covered =
+            Covered { through: &range.through, passed: result.passed, counts: &result.counts };
+        let encoded = batcher.encode(slices, &result.rows);
+        match encoded.and_then(|()| batcher.finish(slices, &result.rows, &covered)) {
+            // A private database may lack a function or a collation that the job's own has.
+            Err(error) if error.is_row_error() => {}
+            batches => return as_pages(batches?),
+        }
+    }
+    let fingerprints = copy_table.fingerprints_of(result.rows.iter());
+    Ok(vec![Computed::Rows(Box::new(ComputedRows { result, fingerprints }))])
 }
 
 fn checkpoint(runner: &Runner<'_, '_>, at: CopyId) -> Option<Position> {
@@ -90,18 +159,81 @@ fn store_ranges(
     file: PlannedFile<'_>,
     writer: &mut CopyWriter<'_>,
     at: CopyId,
-    results: &mut Ordered<Computed>,
+    results: &mut Ordered<Vec<Computed>>,
     to_verify: &Sender<Stored>,
 ) -> Result<Option<RowFailure>> {
+    let mut waiting = VecDeque::new();
     loop {
-        pace::await_next(runner.job, results)?;
-        let Some(computed) = results.next().transpose()? else { return Ok(None) };
-        check_may_skip(file, &computed.result.skipped)?;
-        store_range(runner, file, writer, at, &computed, to_verify)?;
-        if computed.result.failure.is_some() {
-            return Ok(computed.result.failure);
+        match waiting.pop_front() {
+            None => {
+                pace::await_next(runner.job, results)?;
+                let Some(computed) = results.next().transpose()? else { return Ok(None) };
+                waiting.extend(computed);
+            }
+            Some(Computed::Rows(computed)) => {
+                check_may_skip(file, &computed.result.skipped)?;
+                store_range(runner, file, writer, at, &computed, to_verify)?;
+                if computed.result.failure.is_some() {
+                    return Ok(computed.result.failure);
+                }
+            }
+            Some(Computed::Pages(first)) => {
+                writer.prepare(runner.job)?;
+                let granted = runner.job.turn()?;
+                let batches = take_batches(first, granted, &mut waiting, results)?;
+                place(runner, writer, at, &batches)?;
+            }
         }
     }
+}
+
+/// `first` and the batches after it that are ready, with about `granted` rows in all.
+fn take_batches(
+    first: Batch,
+    granted: u64,
+    waiting: &mut VecDeque<Computed>,
+    results: &mut Ordered<Vec<Computed>>,
+) -> Result<Vec<Batch>> {
+    let mut rows = first.rows.rows();
+    let mut batches = vec![first];
+    loop {
+        if waiting.is_empty() && results.is_ready_within(Duration::ZERO) {
+            waiting.extend(results.next().transpose()?.into_iter().flatten());
+        }
+        let fits = |next: &mut Computed| matches!(next, Computed::Pages(batch) if rows + batch.rows.rows() / 2 < granted);
+        let Some(Computed::Pages(batch)) = waiting.pop_front_if(fits) else { return Ok(batches) };
+        rows += batch.rows.rows().max(1);
+        batches.push(batch);
+    }
+}
+
+/// Places `batches` in one transaction, with their checkpoint.
+fn place(
+    runner: &mut Runner<'_, '_>,
+    writer: &mut CopyWriter<'_>,
+    at: CopyId,
+    batches: &[Batch],
+) -> Result<()> {
+    let copy_table = &writer.tables.copies[at];
+    let leaves: Vec<&Leaves> = batches.iter().map(|batch| &batch.rows).collect();
+    let fingerprints: Vec<&Leaves> = batches.iter().flat_map(|batch| &batch.fingerprints).collect();
+    let mut trees = vec![(copy_table.name.as_str(), &leaves[..])];
+    trees.extend(copy_table.fingerprints.iter().map(|one| (one.name.as_str(), &fingerprints[..])));
+    let passed = batches.iter().map(|batch| batch.passed).sum();
+    let done = writer.counters.transact(runner, at, |conn, _, tally| {
+        pages::place(conn, &trees)?;
+        for batch in batches {
+            tally.add(&batch.counts);
+        }
+        tally.progress.checkpoint = batches.last().map(|batch| batch.through.to_text());
+        tally.progress.rows_done += passed;
+        tally.progress.has_pages = true;
+        Ok(())
+    })?;
+    runner.job.pace.after_tight_batch(done, leaves.iter().map(|one| one.rows()).sum(), 0);
+    runner.job.pace.wal.expect_batch(done.pages);
+    super::count_passed(runner, passed);
+    Ok(())
 }
 
 /// Stores the result of a range in as many transactions as the pace asks for, each with its checkpoint.
@@ -110,7 +242,7 @@ fn store_range(
     file: PlannedFile<'_>,
     writer: &mut CopyWriter<'_>,
     at: CopyId,
-    Computed { result, fingerprints }: &Computed,
+    ComputedRows { result, fingerprints }: &ComputedRows,
     to_verify: &Sender<Stored>,
 ) -> Result<()> {
     let (copy_table, total, mut first, mut credited) =
@@ -137,7 +269,7 @@ fn store_range(
             copy_table.append(conn, rows.clone(), (first..end).map(|row| fingerprints.get(row)))?;
             tally.progress.checkpoint = Some(checkpoint.to_text());
             tally.progress.rows_done += passed;
-            tally.add_share(&result.counts, first..end, total);
+            tally.add(&result.counts.share(first as u64..end as u64, total as u64));
             if is_last {
                 skipped.add(conn, ledger, at, tally.heading, &result.skipped)?;
             }

@@ -109,7 +109,7 @@ fn execute(slices: &SliceRunner<'_>, conn: &Connection, operation: &Operation) -
     settings::set_up(conn, statement)?;
     let run = |sql: &str| db::absent::naming_functions(conn, || run_to_end(conn, sql)).doing(WHAT);
     let Role::Rows(_) = operation.role else {
-        return Ok(run(slices.keyless.replace(&operation.sql)).map(|()| 0)?);
+        return Ok(run(&operation.sql).map(|()| 0)?);
     };
     let indexes = LookupIndexes::create(conn, &operation.sql)?;
     let written = slices.functions.run(conn, &operation.sql, |sql| {

@@ -120,7 +120,7 @@ fn open(
     let conn = slices.open_empty(capacity, limit)?;
     conn.execute_batch("BEGIN").doing(WHAT)?;
     for table in definitions(slices, groups).filter(|one| one.kind == "table") {
-        let sql = slices.keyless.replace(&table.sql);
+        let sql = table.sql.as_str();
         db::absent::naming_functions(&conn, || conn.execute_batch(sql)).doing(WHAT)?;
     }
     conn.execute_batch("COMMIT").doing(WHAT)?;

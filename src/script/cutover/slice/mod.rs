@@ -7,7 +7,6 @@ mod execute;
 pub(super) mod failure;
 mod in_source;
 pub(super) mod input;
-mod keyless;
 mod load;
 mod orphans;
 pub(super) mod partitions;
@@ -26,7 +25,6 @@ use typed_index_collections::TiVec;
 
 use self::failure::{OnFailure, name_statement};
 use self::input::{SliceInput, SliceLimit};
-use self::keyless::Keyless;
 use super::analyse::file::PlannedFile;
 use super::analyse::groups::Group;
 use super::analyse::plan::{CopyPlan, Plan};
@@ -56,7 +54,7 @@ pub(crate) struct SliceRunner<'w> {
     migration: &'w Migration,
     /// The application's database.
     pub db: PathBuf,
-    encoding: String,
+    pub encoding: String,
     pub equipment: &'w Equipment,
     pub functions: &'w Remembered,
     pub readers: Arc<Readers>,
@@ -69,7 +67,6 @@ pub(crate) struct SliceRunner<'w> {
     index_check: SliceCheck,
     /// The tables that slices do not load: see [`in_source`]. Their snapshot lasts until their statements have run.
     pub searched_in_source: BTreeSet<SourceId>,
-    keyless: Keyless,
 }
 
 /// A private database with some source rows, in which the file runs.
@@ -126,7 +123,6 @@ impl<'w> SliceRunner<'w> {
             adds_values: "",
             loads_all: false,
             searched_in_source: BTreeSet::new(),
-            keyless: Keyless::default(),
             index_check: tables.inherited.slice_check(),
         })
     }
@@ -140,12 +136,7 @@ impl<'w> SliceRunner<'w> {
         let is_verified_later = !self.file().calls_functions(copy);
         let index_check = if is_verified_later { SliceCheck::NONE } else { self.index_check };
         let searched_in_source = in_source::searched_tables(self, copy)?;
-        Ok(Self {
-            index_check,
-            searched_in_source,
-            keyless: Keyless::find(self, copy),
-            ..self.clone()
-        })
+        Ok(Self { index_check, searched_in_source, ..self.clone() })
     }
 
     /// A runner whose slices also load the columns that seem to be unused.
@@ -168,9 +159,7 @@ impl<'w> SliceRunner<'w> {
     /// # Errors
     /// [`crate::job::error::RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
     pub fn compute(&self, input: SliceInput<'_>, limit: &SliceLimit) -> Result<Slice> {
-        let run = |slices: &Self| slices.compute_with(input, Statements::All, limit);
-        self.keyless
-            .compute(|| run(self), || run(&Self { keyless: Keyless::default(), ..self.clone() }))
+        self.compute_with(input, Statements::All, limit)
     }
 
     fn compute_with(

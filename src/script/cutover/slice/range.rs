@@ -7,7 +7,7 @@ use super::{SliceRunner, Statements};
 use crate::db::{Position, Range, Table};
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::analyse::flow::Selection;
-use crate::script::cutover::special::counters::Counts;
+use crate::script::cutover::special::counters::{Counts, Passed};
 use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::cutover::tables::skipped::Skipped;
@@ -74,13 +74,9 @@ pub(crate) fn compute_range(
             slice => slice?,
         };
         let rows = copy_table.read_range(&slice.conn, &copy_table.in_slice(), &range)?;
-        result.counts.add_range(
-            slices.file(),
-            copy_table.copy,
-            &slice,
-            range.rows,
-            rows.len() as u64,
-        )?;
+        let passed = Passed { source: range.rows, kept: rows.len() as u64 };
+        let (file, written) = (slices.file(), &slice.written.raw);
+        result.counts.add_range(file, copy_table.copy, &slice.conn, written, passed)?;
         if result.rows.is_empty() {
             result.rows = rows;
         } else {

@@ -1,6 +1,5 @@
 //! Which shortcuts the slices of a first copy take. The SQL tests compare their rows with those of `SQLite`.
 
-use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,6 @@ use rusqlite::Connection;
 use super::SliceRunner;
 use super::input::{SliceInput, SliceLimit};
 use crate::job::claim::Claiming;
-use crate::job::error::RunError;
 use crate::job::monitor::Quiet;
 use crate::job::options::RunOptions;
 use crate::job::throttle::SimulatedClock;
@@ -63,50 +61,6 @@ fn a_slice_ends_when_its_time_has_passed_on_the_given_clock() {
         let error = compute().expect_err("the time has passed");
         assert!(limit.has_caused(&error), "{error}");
     });
-}
-
-#[test]
-fn only_keys_that_decide_nothing_are_left_out() {
-    let copy = format!(
-        "CREATE TABLE r {TABLE}; CREATE INDEX r_n ON r (n); INSERT INTO r SELECT id, n / 100.0, note FROM t"
-    );
-    let convert =
-        format!("{copy}; DROP TABLE t; ALTER TABLE r RENAME TO t; CREATE INDEX i ON t (note)");
-    for (table, more, sql, is_keyless) in [
-        (TABLE, "", UPDATE, true),
-        (TABLE, "", "DELETE FROM t WHERE n % 2", true),
-        (TABLE, "", "ALTER TABLE t DROP COLUMN note", true),
-        (TABLE, "", &copy, true),
-        (TABLE, "", &convert, true),
-        (TABLE, "DELETE FROM t WHERE n = 1", UPDATE, false),
-        (TABLE, "", "UPDATE t SET id = 'x' || id", false),
-        (TABLE, "", &copy.replace("INSERT", "REPLACE"), false),
-        (TABLE, "", &format!("{copy} WHERE n ON CONFLICT DO NOTHING"), false),
-        (&format!("{TABLE} STRICT"), "", UPDATE, false),
-        ("(id TEXT PRIMARY KEY, n TEXT REFERENCES t, note)", "", UPDATE, false),
-        ("(id TEXT, n, note, UNIQUE (id) ON CONFLICT IGNORE)", "", UPDATE, false),
-    ] {
-        let found = first_copy(table, more, sql, |slices| !slices.keyless.is_empty());
-        assert_eq!(found, is_keyless, "{table}; {more}; {sql}");
-    }
-}
-
-#[test]
-fn slices_run_once_after_one_has_needed_its_keys() {
-    let keyless = first_copy(TABLE, "", UPDATE, |slices| slices.keyless.clone());
-    for (without_keys, with_keys, wanted) in
-        [(true, false, 1), (false, false, 2), (false, true, 2), (false, true, 1)]
-    {
-        let runs = Cell::new(0);
-        let run = |succeeds: bool| {
-            runs.set(runs.get() + 1);
-            succeeds
-                .then_some(())
-                .ok_or(RunError::Statement { at: String::new(), problem: String::new() })
-        };
-        let slice = keyless.clone().compute(|| run(without_keys), || run(with_keys));
-        assert_eq!((slice.is_ok(), runs.get()), (without_keys || with_keys, wanted));
-    }
 }
 
 #[test]

@@ -181,9 +181,18 @@ impl<'p> CopyTable<'p> {
         mut rows: impl Iterator<Item = &'r [u8]> + Clone,
         fingerprints: impl Iterator<Item = &'r [u8]> + Clone,
     ) -> Result<(), DbError> {
-        self.appends.run(conn, rows.clone()).doing(WHAT)?;
+        self.append_alone(conn, rows.clone())?;
         rows.try_for_each(|row| self.note_partition(conn, row))?;
         self.fingerprints.as_ref().map_or(Ok(()), |one| one.store(conn, fingerprints))
+    }
+
+    /// Appends rows to its own table, and to no other.
+    pub fn append_alone<'r>(
+        &self,
+        conn: &Connection,
+        rows: impl Iterator<Item = &'r [u8]> + Clone,
+    ) -> Result<(), DbError> {
+        self.appends.run(conn, rows).doing(WHAT)
     }
 
     /// Applies one change.

@@ -44,16 +44,22 @@ pub(super) fn expected_rows_sql(file: PlannedFile<'_>, copy: &CopyPlan) -> Optio
 }
 
 /// The keys of the rows that differ. `query` is the result of [`expected_rows_sql`]; without it, slices compute the rows.
+/// It compares `only` some ranges, if those are given.
 pub(super) fn find_differing_keys(
     job: &mut Job<'_>,
     slices: &SliceRunner<'_>,
     copy_table: &CopyTable<'_>,
     query: Option<&str>,
+    only: Option<&[Range]>,
 ) -> Result<HashSet<Vec<u8>>> {
     // Other bounds than those of the first copy reveal a slice that has lacked rows.
     let rows = copy::root_rows(job, slices, copy_table.copy)? * 3 / 2 + 1;
     let (threads, limit) = (job.threads_beside_writers(), SliceLimit::default());
     let cut = |hand_out: HandOut<'_, Range>| {
+        if let Some(ranges) = only {
+            let _ = ranges.iter().cloned().all(hand_out);
+            return Ok(());
+        }
         let end = slices.readers.split(
             Splitter::new(slices.plan.root_table(copy_table.copy), rows, None).weighing(8),
             hand_out,

@@ -14,7 +14,10 @@ pub(super) mod confirm;
 pub(super) mod drift;
 pub(super) mod prove;
 mod repair;
+mod sample;
 mod supervisor;
+
+use std::collections::HashSet;
 
 use super::catch_up::CatchUp;
 use super::copy;
@@ -91,7 +94,7 @@ fn find_mismatched_keys(
     let (slices, copy_table) = (catch_up.slices, &catch_up.tables.copies[at]);
     let rows_total = state::of(runner).copies[at].rows_total;
     runner.job.pace.stage(monitor::Stage::Verifying, 0, rows_total);
-    let mut keys = match compare::find_differing_keys(runner.job, slices, copy_table, query) {
+    let keys = match compare::find_differing_keys(runner.job, slices, copy_table, query, None) {
         // Only all rows together can tell whether that row fails.
         Err(RunError::Statement { .. }) if slices.plan.may_fail_falsely(copy_table.copy) => {
             copy::copy_whole(runner, slices, &mut catch_up.writer, &[at], Purpose::CatchUp)?;
@@ -99,6 +102,17 @@ fn find_mismatched_keys(
         }
         keys => keys?,
     };
+    without_logged(runner, catch_up, at, keys)
+}
+
+/// Those of the `keys` of a copy that no recorded write affects.
+fn without_logged(
+    runner: &mut Runner<'_, '_>,
+    catch_up: &mut CatchUp<'_>,
+    at: CopyId,
+    mut keys: HashSet<Vec<u8>>,
+) -> Result<RowBuffer> {
+    let (slices, copy_table) = (catch_up.slices, &catch_up.tables.copies[at]);
     if keys.is_empty() {
         return Ok(RowBuffer::default());
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::answers::Answers;
-use super::repair;
 use super::supervisor::{Supervisor, WAL_IS_FULL};
+use super::{repair, sample};
 use crate::db;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError, Stop};
@@ -26,7 +26,7 @@ use crate::script::cutover::tables::activity::ProgressOf;
 use crate::script::cutover::{pace, switch};
 use crate::script::ledger::proof::{NO_PROOF, Outcome, Record};
 use crate::script::proof::{
-    Candidate, CopiedTable, File, Halt, Ids, Method, Proof, Resources, Verdict, Watch,
+    Candidate, CopiedTable, File, Halt, Ids, Memory, Method, Proof, Resources, Verdict, Watch,
 };
 use crate::script::runner::Runner;
 use crate::script::runner::wal_limit::SNAPSHOTS_MAX;
@@ -77,6 +77,7 @@ pub(crate) fn prove(
     runner: &mut Runner<'_, '_>,
     catch_up: &mut CatchUp<'_>,
     answers: &mut Answers<'_>,
+    memory: &Memory,
 ) -> Result<bool> {
     let (options, began) = (&runner.job.options.sql, Instant::now());
     let earlier = state::of(runner).proof.clone().unwrap_or_default();
@@ -91,7 +92,7 @@ pub(crate) fn prove(
         state::announce(runner, ProgressOf::Proof)?;
         answers.restore(runner.job)?;
         let written = runner.job.pace.bytes_written();
-        match prove_and_repair(runner, catch_up, &mut record) {
+        match prove_and_repair(runner, catch_up, memory, &mut record) {
             Err(RunError::Stopped(stop @ Stop::Budget(_))) => {
                 return Err(note_budget(runner, stop, written)?);
             }
@@ -187,6 +188,7 @@ fn note_budget(runner: &mut Runner<'_, '_>, stop: Stop, written_before: u64) -> 
 fn prove_and_repair(
     runner: &mut Runner<'_, '_>,
     catch_up: &mut CatchUp<'_>,
+    memory: &Memory,
     record: &mut Record,
 ) -> Result<bool> {
     let (mut is_repaired, mut snapshots) = (false, 0);
@@ -194,6 +196,8 @@ fn prove_and_repair(
         record.why_whole = Some("--prove asks for that".to_owned());
     } else if state::of(runner).proof.as_ref().is_some_and(|last| last.outcome == Outcome::Failed) {
         record.why_whole = Some("an earlier proof has failed".to_owned());
+    } else if !sample::agrees(runner, catch_up, memory)? {
+        record.why_whole = Some("slices differed from the parts".to_owned());
     }
     loop {
         // Ids that still differ after their copy was computed whole follow an order that the SQL leaves open.
@@ -202,7 +206,7 @@ fn prove_and_repair(
         if snapshots > 0 || !thresholds().shares_snapshot {
             watch.ask_to_release();
         }
-        let attempt = match attempt(runner, catch_up, &watch, ids, record) {
+        let attempt = match attempt(runner, catch_up, &watch, ids, memory, record) {
             Err(RunError::Stopped(stop)) if stop == WAL_IS_FULL => {
                 snapshots += 1;
                 if snapshots < SNAPSHOTS_MAX {
@@ -320,6 +324,7 @@ fn attempt(
     catch_up: &mut CatchUp<'_>,
     watch: &Arc<Watch>,
     ids: Ids,
+    memory: &Memory,
     record: &mut Record,
 ) -> Result<Attempt> {
     let (tables, slices) = (catch_up.tables, catch_up.slices);
@@ -334,6 +339,7 @@ fn attempt(
         Ok(proof) => proof,
         Err(halt) => return Ok(Attempt::Ended(Err(halt))),
     };
+    proof.memory = Some(memory).filter(|memory| !memory.is_empty());
     let cost = proof.cost;
     record.scratch_bytes = cost.scratch_bytes;
     // The application's database and its WAL may be on the same disk.
@@ -342,7 +348,7 @@ fn attempt(
     let mut method = record.why_whole.clone().map_or(Method::Parts, Method::Whole);
     let lacks_disk = |method: &Method| {
         let bytes = cost.scratch_bytes;
-        (*method != Method::Parts && bytes > room).then(|| {
+        (matches!(method, Method::Whole(_)) && bytes > room).then(|| {
             let [bytes, free] = [bytes, free].map(db::free_space::in_mib);
             format!("the proof needs about {bytes} of disk, and {free} are free")
         })
@@ -371,6 +377,9 @@ fn attempt(
         record.why_whole = Some(why.clone());
     } else if verdict.is_ok() {
         record.is_in_parts = true;
+        if let Method::ChangedParts(rows) = method {
+            record.rows_repeated = Some(rows);
+        }
         record.scratch_bytes = if watch.must_release() { cost.snapshot_bytes } else { 0 };
     }
     Ok(lacks_disk(&method).map_or(Attempt::Ended(verdict), Attempt::Skipped))

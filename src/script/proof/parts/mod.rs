@@ -11,9 +11,14 @@
 //! | [`rehearsal`] | checks the file, statement by statement |
 //! | [`row_wise`], [`program`], [`opcodes`] | check the bytecode of one statement |
 //! | [`run`] | runs the parts, and adds their digests |
+//! | [`maker`], [`memory`] | run a part whose result goes into a copy, and remember what it has seen |
+//! | [`changed`] | proves such a copy, by running only the parts whose input has changed |
 //!
 //! Parts can only pass. After a refusal, an error or a difference, the whole proof decides.
 
+mod changed;
+mod maker;
+mod memory;
 mod opcodes;
 mod outline;
 mod program;
@@ -24,15 +29,23 @@ mod template;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) use self::changed::Recall;
+pub(crate) use self::maker::{CopyMaker, PartMaker};
+pub(crate) use self::memory::Memory;
 pub(super) use self::outline::Outline;
-use self::rehearsal::{PartStep, Rehearsal};
+use self::rehearsal::{Origin, PartStep, Rehearsal};
 pub(super) use self::run::PartRunner;
+pub(super) use self::template::OverlayPages;
 use self::template::{Part, Template};
+use super::plain::Parts;
 use super::usage::{StepUsage, TableId};
 use super::{Halt, Proof};
+use crate::db::KeyKind;
 use crate::job::thresholds::thresholds;
+use crate::migration::script::ParsedSql;
+use crate::script::analyse::keyless::without_keys;
 use crate::script::analyse::rehearse::Step;
 
 /// Each `ALTER TABLE` parses the schema several times. Beyond this product of statements and bytes
@@ -47,26 +60,31 @@ fn require(holds: bool, otherwise: &str) -> Checked<()> {
     if holds { Ok(()) } else { Err(otherwise.to_owned()) }
 }
 
+/// By the number of a step, the statement that writes its rows in place of the author's.
+pub(crate) type Rewrites = BTreeMap<usize, ParsedSql>;
+
 /// How a file runs in parts.
 pub(super) struct Division<'d> {
     template: Template<'d>,
-    parts: Vec<Part>,
     steps: Vec<PartStep>,
     /// The tables that are split when the file ends.
     split: BTreeSet<TableId>,
+    origins: BTreeMap<TableId, Origin>,
 }
 
 impl<'p> Proof<'p> {
     /// Divides the snapshot. Before the overlay has that, the result only serves an estimate.
     pub(super) fn divide(&self) -> Result<Division<'p>, Halt> {
-        let steps = self.file.steps.iter().zip(&self.usage.steps);
-        for (step, used) in steps.clone() {
+        self.divide_with(&Rewrites::new())
+    }
+
+    fn divide_with(&self, rewrites: &Rewrites) -> Result<Division<'p>, Halt> {
+        for (step, used) in self.file.steps.iter().zip(&self.usage.steps) {
             self.check_outline(step, used)
                 .map_err(|why| Halt::NotInParts(format!("line {} {why}", step.statement.line)))?;
         }
         let split = self.choose_split_tables().map_err(Halt::NotInParts)?;
         let template = Template::create(self, &split)?;
-        let parts = template.divide()?;
 
         let alters = self.file.steps.iter().filter(|step| step.begins_with("alter")).count();
         let bytes: u64 = split.iter().map(|id| self.sources[id].bytes).sum();
@@ -75,12 +93,47 @@ impl<'p> Proof<'p> {
         require(is_cheap, "each part would repeat too many changes of the schema")
             .map_err(Halt::NotInParts)?;
 
-        let mut conn = template.open(&Part::default())?;
-        self.watch.end_with(&mut conn)?;
-        let mut rehearsal = Rehearsal::new(self, conn, split)?;
-        let steps = steps.map(|(step, used)| rehearsal.check_step(step, used));
-        let steps = steps.collect::<Result<_, _>>()?;
-        Ok(Division { template, parts, steps, split: rehearsal.split })
+        let rehearse = |statements: Vec<Parts>| -> Result<_, Halt> {
+            let mut conn = template.open(&Part::default())?;
+            self.watch.end_with(&mut conn)?;
+            let mut rehearsal = Rehearsal::new(self, conn, split.clone())?;
+            let steps = self.file.steps.iter().zip(&self.usage.steps).zip(statements);
+            let steps = steps.map(|((step, used), own)| rehearsal.check_step(step, used, own));
+            Ok((steps.collect::<Result<Vec<_>, _>>()?, rehearsal))
+        };
+        let mut statements: Vec<Parts> = self.file.steps.iter().map(Parts::of).collect();
+        for (at, sql) in rewrites {
+            statements[*at].rows = Some(sql.clone());
+        }
+        let mut rehearsed = rehearse(statements.clone())?;
+        if self.leave_out_keys(&mut statements, &rehearsed.1.split) {
+            // A foreign key that refers to such a table does not compile without its key.
+            rehearsed = rehearse(statements).unwrap_or(rehearsed);
+        }
+        let (steps, Rehearsal { split, origins, .. }) = rehearsed;
+        Ok(Division { template, steps, split, origins })
+    }
+
+    /// Has the parts create the `split` tables that have copies without their unique keys, whose
+    /// indexes would take half of their time. The copies check those keys in any case. Returns
+    /// whether it has changed a statement.
+    fn leave_out_keys(&self, statements: &mut [Parts], split: &BTreeSet<TableId>) -> bool {
+        let keyless = |sql: &ParsedSql, id: TableId| {
+            self.candidate.copy_of(self.usage.table(id).after.as_ref()?)?;
+            let key = self.results.key_kind(id).filter(|key| *key != KeyKind::WithoutRowid)?;
+            // The key of a STRICT table also refuses NULL.
+            let is_plain = split.contains(&id) && !sql.mentions(&["strict"]);
+            without_keys(sql, key).filter(|own| is_plain && **own != **sql)
+        };
+        let mut has_changed = false;
+        for (own, used) in statements.iter_mut().zip(&self.usage.steps) {
+            let created = own.schema.as_ref().zip(used.outline.created);
+            if let Some(sql) = created.and_then(|(sql, id)| keyless(sql, id)) {
+                own.schema = Some(ParsedSql::new(sql));
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     fn check_outline(&self, step: &Step, used: &StepUsage) -> Checked<()> {

@@ -30,6 +30,8 @@ pub(in crate::script::proof) struct Outline {
     /// The table that it alters or drops, or whose index it creates or drops.
     pub redefined: Option<TableId>,
     pub is_unique_index: bool,
+    /// The table that it creates.
+    pub created: Option<TableId>,
 }
 
 impl Outline {

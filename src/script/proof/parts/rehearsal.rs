@@ -5,7 +5,7 @@
 //! whose b-tree and unique indexes have their own check. That holds only if the rows and the key
 //! last to the end of the file, so the rehearsal refuses whatever could remove either.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use rusqlite::Connection;
 
@@ -35,11 +35,20 @@ pub(super) struct PartStep {
     pub commits: bool,
 }
 
+/// The one existing table from which all rows of a split table derive.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Origin {
+    pub source: TableId,
+    /// Whether each row has the rowid of the row from which it derives.
+    pub keeps_rowids: bool,
+}
+
 pub(super) struct Rehearsal<'r> {
     proof: &'r Proof<'r>,
     conn: Connection,
     /// The tables of which each part has other rows.
     pub split: BTreeSet<TableId>,
+    pub origins: BTreeMap<TableId, Origin>,
     written: BTreeSet<TableId>,
     /// The split tables in which two parts may have the same key.
     unchecked_keys: BTreeSet<TableId>,
@@ -59,13 +68,30 @@ impl<'r> Rehearsal<'r> {
                    AND name NOT IN ('current_date', 'current_time', 'current_timestamp')";
         let impure = conn.all(WHAT, sql, [], |row| row.get(0))?;
         let (written, unchecked_keys, defers_foreign_keys) = Default::default();
-        Ok(Self { proof, conn, split, written, unchecked_keys, impure, defers_foreign_keys })
+        let origins = split.iter().map(|id| (*id, Origin { source: *id, keeps_rowids: true }));
+        let origins = origins.collect();
+        Ok(Self {
+            proof,
+            conn,
+            split,
+            origins,
+            written,
+            unchecked_keys,
+            impure,
+            defers_foreign_keys,
+        })
     }
 
-    pub fn check_step(&mut self, step: &Step, used: &StepUsage) -> Result<PartStep, Halt> {
+    /// Checks the `statements` that a part is to run for `step`.
+    pub fn check_step(
+        &mut self,
+        step: &Step,
+        used: &StepUsage,
+        statements: Parts,
+    ) -> Result<PartStep, Halt> {
         let refuse = |why: String| Halt::NotInParts(format!("line {} {why}", step.statement.line));
         let mut part = PartStep {
-            statements: Parts::of(step),
+            statements,
             watched: BTreeSet::new(),
             commits: step.statement.settings.ends_member,
         };
@@ -200,7 +226,13 @@ impl<'r> Rehearsal<'r> {
         match row_wise::check(&program, target)? {
             Change::Update => require(used.outline.key_checks == KeyChecks::None, "changes a key")?,
             Change::Delete => require(!self.unchecked_keys.contains(&target), MAY_HIDE_DUPLICATE)?,
-            Change::Insert(rowids) => {
+            Change::Insert { from, rowids } => {
+                let origin = self.origins.get(&from).copied().filter(|_| is_empty);
+                self.origins.remove(&target);
+                self.origins.extend(origin.map(|origin| {
+                    let keeps_rowids = origin.keeps_rowids && rowids == NewRowids::Kept;
+                    (target, Origin { keeps_rowids, ..origin })
+                }));
                 let is_declared = trees
                     .values()
                     .any(|owner| owner.declares_rowid && id_of(owner) == Some(target));

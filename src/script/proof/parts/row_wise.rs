@@ -26,7 +26,11 @@ const SEES_OTHER_ROWS: &str = "reads other rows of a table that is split";
 pub(super) enum Change {
     Update,
     Delete,
-    Insert(NewRowids),
+    /// It inserts rows for those of the table `from`.
+    Insert {
+        from: TableId,
+        rowids: NewRowids,
+    },
 }
 
 /// Where the rowids of inserted rows come from.
@@ -249,16 +253,18 @@ impl<'s> Statement<'s> {
             return Ok(if find("Insert").is_some() { Change::Update } else { Change::Delete });
         }
 
+        let from = self.scan.split_table().expect("the scan is one of a split table");
+        let insert = |rowids| Ok(Change::Insert { from, rowids });
         let Some(new) = find("NewRowid").map(|op| op.operands[1]) else {
             // REPLACE into a table without rowids overwrites a row without looking for it.
             require(find("NoConflict").is_some(), SEES_OTHER_ROWS)?;
-            return Ok(Change::Insert(NewRowids::None));
+            return insert(NewRowids::None);
         };
         if self.writers(&self.loops[0], new).is_empty() {
-            return Ok(Change::Insert(NewRowids::Assigned));
+            return insert(NewRowids::Assigned);
         }
         require(find("NotExists").is_some(), SEES_OTHER_ROWS)?;
         let is_kept = self.holds_rowid(&self.loops[0], new);
-        Ok(Change::Insert(if is_kept { NewRowids::Kept } else { NewRowids::Computed }))
+        insert(if is_kept { NewRowids::Kept } else { NewRowids::Computed })
     }
 }

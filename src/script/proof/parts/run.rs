@@ -32,68 +32,111 @@ pub(in crate::script::proof) struct PartRunner<'r> {
 /// For each encoded name of a table, its highest counter of `AUTOINCREMENT` and that encoded row.
 type Counters = BTreeMap<Vec<u8>, (i64, Vec<u8>)>;
 
+/// The sums of all parts so far.
+pub(super) struct Totals {
+    digests: Mutex<Digests>,
+    counters: Mutex<Counters>,
+}
+
+impl Totals {
+    pub fn new(subjects: &[Subject]) -> Self {
+        Self { digests: Mutex::new(Digests::empty(subjects)), counters: Mutex::default() }
+    }
+
+    /// Whether a part has left the table with this encoded `name` at least that `counter`.
+    pub fn has_reached(&self, name: &[u8], counter: i64) -> bool {
+        self.counters.lock().get(name).is_some_and(|(highest, _)| *highest >= counter)
+    }
+
+    pub fn into_digests(self, subjects: &[Subject]) -> Digests {
+        let mut all = self.digests.into_inner();
+        if let Some(at) = subjects.iter().position(|subject| subject.table.is_none()) {
+            for (_, row) in self.counters.into_inner().values() {
+                all.subjects[at].add(row);
+            }
+        }
+        all
+    }
+}
+
 impl PartRunner<'_> {
     /// The digests of the subjects after the file, and of the kept columns before it. All parts
     /// together count as `rows` of progress.
     pub fn run_all(&self, threads: usize, rows: u64) -> Result<Digests, Halt> {
-        let (all, counters) = (Mutex::new(Digests::empty(self.subjects)), Mutex::default());
-        let parts: Vec<(usize, &Part)> = self.division.parts.iter().enumerate().collect();
+        let totals = Totals::new(self.subjects);
+        let parts: Vec<(usize, Part)> =
+            self.division.template.divide()?.into_iter().enumerate().collect();
+        let is_split =
+            |at: usize| self.subjects[at].table.is_some_and(|id| self.division.split.contains(&id));
         share::<_, _, Halt>(vec![(); threads], &parts, &|(), (number, part)| {
             let mut conn = self.division.template.open(part)?;
-            self.watch.follow(&mut conn)?;
-            let counts = |source: &str| *number == 0 || self.is_split_source(source);
-            let kept = kept::of_sources(&conn, "main", self.candidate, &counts)?;
-            self.run_file(&conn)?;
-
-            let mut own = Digests { kept, ..Digests::empty(self.subjects) };
-            for (subject, digest) in self.subjects.iter().zip(&mut own.subjects) {
-                match subject.table {
-                    None => raise_counters(&conn, subject, &mut counters.lock())?,
-                    // A table that is not split is the same in every part.
-                    Some(id) if *number > 0 && !self.division.split.contains(&id) => {}
-                    Some(_) => *digest = PlainRows(&conn).digest(subject, &References::new())?,
-                }
-            }
-            all.lock().merge(own);
+            // A table that is not split is the same in every part.
+            self.run_part(&mut conn, &|at| *number == 0 || is_split(at), &totals)?;
             self.watch.pass(rows / parts.len() as u64);
             Ok(())
         })?;
+        Ok(totals.into_digests(self.subjects))
+    }
 
-        let mut all = all.into_inner();
-        if let Some(at) = self.subjects.iter().position(|subject| subject.table.is_none()) {
-            for (_, row) in counters.into_inner().values() {
-                all.subjects[at].add(row);
+    /// Runs the file in one part. Adds its counters to `totals`, and the subjects that `counts`
+    /// selects by their place.
+    pub(super) fn run_part(
+        &self,
+        conn: &mut Connection,
+        counts: &dyn Fn(usize) -> bool,
+        totals: &Totals,
+    ) -> Result<(), Halt> {
+        self.watch.follow(conn)?;
+        let is_counted = |table: &str| {
+            let at = self.subjects.iter().position(|one| one.name.eq_ignore_ascii_case(table));
+            at.is_some_and(counts)
+        };
+        let kept = kept::of_sources(conn, "main", self.candidate, &is_counted)?;
+        self.division.run_file(conn, self.file, self.usage)?;
+
+        let mut own = Digests { kept, ..Digests::empty(self.subjects) };
+        for (at, subject) in self.subjects.iter().enumerate() {
+            if subject.table.is_none() {
+                raise_counters(conn, subject, &mut totals.counters.lock())?;
+            } else if counts(at) {
+                own.subjects[at] = PlainRows(conn).digest(subject, &References::new())?;
             }
         }
-        Ok(all)
+        totals.digests.lock().merge(own);
+        Ok(())
     }
+}
 
-    fn is_split_source(&self, name: &str) -> bool {
-        let split = self.division.split.iter();
-        split.flat_map(|id| &self.usage.table(*id).before).any(|own| own.eq_ignore_ascii_case(name))
-    }
-
-    fn run_file(&self, conn: &Connection) -> Result<(), Halt> {
+impl Division<'_> {
+    /// Runs the file in a part. Returns how many rows each step has written.
+    pub(super) fn run_file(
+        &self,
+        conn: &Connection,
+        file: &File<'_>,
+        usage: &Usage,
+    ) -> Result<Vec<u64>, Halt> {
         let (clock, mut assigned) = (ShiftedClock::by(Duration::ZERO), BTreeSet::new());
+        let mut written = Vec::new();
         let _ = db::absent::has_compared();
-        let steps = self.file.steps.iter().zip(&self.usage.steps).zip(&self.division.steps);
-        for ((step, used), part) in steps {
+        for ((step, used), part) in file.steps.iter().zip(&usage.steps).zip(&self.steps) {
             let mut statements = part.statements.schema.iter().chain(&part.statements.rows);
             noting_ids(conn, used, &part.watched, &mut assigned, || {
                 let run = || statements.try_for_each(|sql| execute(conn, sql));
-                Ok(settings::with(conn, &step.statement, run)?)
+                settings::with(conn, &step.statement, run)?;
+                written.push(if part.statements.rows.is_some() { conn.changes() } else { 0 });
+                Ok(())
             })?;
             part.end(conn)?;
 
             let why = match () {
                 () if !assigned.is_empty() => "leaves ids to SQLite",
-                () if self.usage.draws && clock.may_have_been_read() => "reads the clock",
+                () if usage.draws && clock.may_have_been_read() => "reads the clock",
                 () if db::absent::has_compared() => "needs a collation of the application",
                 () => continue,
             };
             return Err(Halt::NotInParts(format!("line {} {why}", step.statement.line)));
         }
-        Ok(())
+        Ok(written)
     }
 }
 

@@ -9,9 +9,10 @@ use rusqlite::Connection;
 
 use crate::db::crdt::crsqlite;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, KeyKind, Overlay, Piece, Sql};
+use crate::db::{self, DbError, Doing, KeyKind, Overlay, Piece, ReadShared, Sql};
 use crate::job::btree::schema::{self, Object};
 use crate::job::thresholds::thresholds;
+use crate::pages::{self, Format, Leaves, PageSource, PageStore};
 use crate::script::analyse::keyless::without_keys;
 use crate::script::connection::Equipment;
 use crate::script::proof::layout::Layout;
@@ -22,6 +23,8 @@ use crate::script::proof::{Halt, Proof, WHAT};
 /// fails as if its disk were full.
 const CACHE_KIB: u32 = 6 << 10;
 const STORE_BYTES: u64 = 6 << 20;
+/// The most that the rows of a part may take if they are among those pages.
+pub(super) const ROWS_BYTES_MAX: usize = 5 << 19;
 
 /// The rows of one part, by the root pages of their tables. Other split tables are empty there.
 #[derive(Default)]
@@ -34,7 +37,7 @@ pub(super) struct Template<'t> {
     overlay: Overlay,
     equipment: &'t Equipment,
     /// The root page and the size of each split table.
-    tables: Vec<(u64, u64)>,
+    tables: BTreeMap<TableId, (u64, u64)>,
     /// The length of its definitions.
     pub schema_bytes: usize,
 }
@@ -42,16 +45,16 @@ pub(super) struct Template<'t> {
 impl<'t> Template<'t> {
     pub fn create(proof: &Proof<'t>, split: &BTreeSet<TableId>) -> Result<Self, Halt> {
         let (overlay, equipment) = (proof.overlay.fork(STORE_BYTES), proof.file.equipment);
-        let (conn, mut tables) = (connect(&overlay, equipment)?, Vec::new());
+        let (conn, mut tables) = (connect(&overlay, equipment)?, BTreeMap::new());
         let (mut old, mut new) = (Vec::new(), Vec::new());
-        for source in split.iter().map(|id| &proof.sources[id]) {
+        for (id, source) in split.iter().map(|id| (*id, &proof.sources[id])) {
             let objects = Object::of_table(&conn, &source.name)?;
             let key = Layout::of_table(&conn, &source.name)?.key_kind;
             let bare = without_indexes(&objects, key).ok_or_else(|| {
                 let table = ident(&source.name);
                 Halt::NotInParts(format!("table {table} has no rowids, or has a conflict clause"))
             })?;
-            tables.push((bare.root_page.cast_unsigned(), source.bytes));
+            tables.insert(id, (bare.root_page.cast_unsigned(), source.bytes));
             new.push(bare);
             old.extend(objects);
         }
@@ -66,7 +69,7 @@ impl<'t> Template<'t> {
     /// Gives each row of the split tables to one part. A part has at most one piece of a table.
     pub fn divide(&self) -> Result<Vec<Part>, DbError> {
         let (mut parts, part_bytes) = (Vec::<Part>::new(), thresholds().part_bytes);
-        for (root, table_bytes) in self.tables.iter().copied() {
+        for (root, table_bytes) in self.tables.values().copied() {
             let wanted = usize::try_from(table_bytes.div_ceil(part_bytes)).unwrap_or(usize::MAX);
             let pieces = self.overlay.divide(root, wanted.max(2))?;
             let (bytes, mut next) = (table_bytes / pieces.len() as u64, 0);
@@ -86,14 +89,96 @@ impl<'t> Template<'t> {
 
     /// A database with the rows of `part`, inside a transaction.
     pub fn open(&self, part: &Part) -> Result<Connection, DbError> {
+        self.connect(&self.fork(part)?)
+    }
+
+    /// The same with `rows` as the only rows of the split tables, in table `source`. With
+    /// `look_up` it reads the other tables by that, and not from the snapshot.
+    pub fn open_with_rows(
+        &self,
+        format: Format,
+        source: TableId,
+        rows: &Leaves,
+        look_up: Option<ReadShared>,
+    ) -> Result<OpenPart, DbError> {
+        let mut pages = OverlayPages(self.fork(&Part::default())?);
+        pages::append(&mut pages, self.root_of(source), &[rows])?;
+        pages.0.read_shared_by(look_up);
+        Ok(OpenPart { conn: self.connect(&pages.0)?, pages, format })
+    }
+
+    /// The root page of a split table that exists before the file.
+    pub fn root_of(&self, source: TableId) -> u32 {
+        u32::try_from(self.tables[&source].0).expect("a page number has 32 bits")
+    }
+
+    /// See [`Overlay::can_share`].
+    pub fn can_share(&self, pages: u64) -> bool {
+        self.overlay.can_share(pages)
+    }
+
+    fn fork(&self, part: &Part) -> Result<Overlay, DbError> {
         let overlay = self.overlay.fork(STORE_BYTES);
-        for (root, _) in &self.tables {
+        for (root, _) in self.tables.values() {
             overlay.restrict(*root, part.pieces.get(root).unwrap_or(&Piece::Empty))?;
         }
-        let conn = connect(&overlay, self.equipment)?;
+        Ok(overlay)
+    }
+
+    fn connect(&self, overlay: &Overlay) -> Result<Connection, DbError> {
+        let conn = connect(overlay, self.equipment)?;
         // This keeps SQLite from copying whole records, for which it would skip their checks.
         conn.execute_batch("PRAGMA count_changes = ON").doing(WHAT)?;
         Ok(conn)
+    }
+}
+
+/// A part whose pages can be read.
+pub(super) struct OpenPart {
+    pub conn: Connection,
+    pages: OverlayPages,
+    format: Format,
+}
+
+impl OpenPart {
+    /// Ends its use of the reader that [`Template::open_with_rows`] was given.
+    pub fn stop_looking_up(&self) {
+        self.pages.0.read_shared_by(None);
+    }
+
+    /// Shows the committed records of a table with rowids, in their order.
+    pub fn walk(&mut self, table: &str, visit: &mut dyn FnMut(i64, &[u8])) -> Result<(), DbError> {
+        let root = Object::existing(&self.conn, table)?.root();
+        pages::walk(
+            &mut self.pages,
+            self.format,
+            root,
+            i64::MIN..=i64::MAX,
+            &mut |rowid, record| {
+                visit(rowid, record);
+                Ok(())
+            },
+        )
+    }
+}
+
+/// The pages of a private database.
+#[derive(Clone)]
+pub(in crate::script::proof) struct OverlayPages(pub Overlay);
+
+impl PageSource for OverlayPages {
+    fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
+        self.0.read_page(page, to)
+    }
+}
+
+impl PageStore for OverlayPages {
+    fn write(&mut self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
+        self.0.write_page(page, bytes)
+    }
+
+    fn allocate(&mut self) -> Result<u32, DbError> {
+        self.0.add_page()
     }
 }
 

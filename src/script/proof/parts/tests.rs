@@ -16,7 +16,7 @@ use crate::script::analyse::rehearse::{copy_schema, rehearse};
 use crate::script::ledger::Ledger;
 use crate::script::proof::layout::Layout;
 use crate::script::proof::{
-    Candidate, CopiedTable, File, Halt, Ids, Method, Proof, Resources, Verdict,
+    Candidate, CopiedTable, File, Halt, Ids, Memory, Method, Proof, Resources, Rewrites, Verdict,
 };
 
 const SCHEMA: &str = "PRAGMA page_size = 512; PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL;
@@ -54,6 +54,11 @@ fn store_plain_result(path: &Path, sql: &str) -> Connection {
 
 /// Proves `sql` against the result of `copied`. Returns why the parts have not passed.
 fn prove_against(sql: &str, copied: &str) -> Result<(), String> {
+    prove_with(sql, copied, None).map(drop)
+}
+
+/// With `harm`, parts first compute the result, and `harm` changes what they remember.
+fn prove_with(sql: &str, copied: &str, harm: Option<fn(&mut Memory)>) -> Result<Method, String> {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     let live = Connection::open(&path).expect("a database");
@@ -71,16 +76,31 @@ fn prove_against(sql: &str, copied: &str) -> Result<(), String> {
     let copies = vec![CopiedTable { table, stored_in, kept: None }];
     let candidate = Candidate { copies, left_out_steps: (0..steps.len()).collect() };
     let file = File { steps, equipment, functions };
-    let Ok(mut proof) = Proof::prepare(&live, &file, &candidate, &Arc::default()) else {
-        panic!("no proof of {sql}")
+    let readers = &Readers::new(&path);
+    let begin = || {
+        let mut proof = Proof::prepare(&live, &file, &candidate, &Arc::default()).ok().expect(sql);
+        proof.begin(&plain).expect(sql);
+        proof
     };
-    proof.begin(&plain).expect(sql);
+    let memory = harm.map(|harm| {
+        let maker = begin().into_maker(&Rewrites::new()).ok().expect(sql);
+        let copy = maker.for_copy(&live, "t", "t", 150).expect(sql).expect(sql);
+        for rowids in [i64::MIN..=200, 201..=450] {
+            copy.remember(copy.make(readers, &rowids, &mut |_, _| ()).ok().expect(sql));
+        }
+        let mut memory = maker.new_memory();
+        memory.keep("t", copy.into_memory());
+        harm(&mut memory);
+        memory
+    });
+    let mut proof = begin();
+    proof.memory = memory.as_ref();
 
     // Without disk, a whole proof does not begin.
-    let resources = Resources { readers: &Readers::new(&path), threads: 2, room_bytes: 0 };
+    let resources = Resources { readers, threads: 2, room_bytes: 0 };
     let mut method = Method::Parts;
     match (proof.decide(resources, Ids::Exact, &mut method), method) {
-        (Ok(Verdict::Equal { .. }), Method::Parts) => Ok(()),
+        (Ok(Verdict::Equal { .. }), own @ (Method::Parts | Method::ChangedParts(_))) => Ok(own),
         (Err(Halt::NotInParts(why)), _) | (Err(Halt::DiskFull), Method::Whole(why)) => Err(why),
         _ => panic!("parts have decided against {sql}"),
     }
@@ -182,6 +202,27 @@ fn a_wrong_copy_or_a_violated_constraint_does_not_pass() {
             [constraint, ""].map(|it| fill(&format!("(n {it})"), "SELECT n FROM t"));
         let why = prove_against(&sql, &copied).expect_err(constraint);
         assert!(why.contains("constraint failed"), "{why}");
+    }
+}
+
+#[test]
+fn a_damaged_memory_has_its_rows_computed_again() {
+    fn span(memory: &mut Memory) -> &mut super::memory::Span {
+        memory.copies.get_mut("t").and_then(|copy| copy.spans.get_mut(&201)).expect("a span")
+    }
+    let sql = "UPDATE t SET n = n + 1";
+    let wrong = format!("{sql}; UPDATE t SET n = 9 WHERE id = 252");
+    // The first chunk of 16 rows is the sample.
+    let cases: [(fn(&mut Memory), u64); 4] = [
+        (|_| (), 16),
+        (|memory| span(memory).chunks[1].result ^= 1, 32),
+        (|memory| span(memory).chunks[1].source ^= 1, 32),
+        (|memory| span(memory).is_unproven = true, 100),
+    ];
+    for (harm, rows) in cases {
+        assert_eq!(prove_with(sql, sql, Some(harm)), Ok(Method::ChangedParts(rows)));
+        let why = prove_with(sql, &wrong, Some(harm)).expect_err("a row is wrong");
+        assert_eq!(why, "the parts differed from the copies");
     }
 }
 

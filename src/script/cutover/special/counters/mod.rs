@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
 use self::statements::emptied_table;
-pub(crate) use self::tally::{Counts, Tally};
+pub(crate) use self::tally::{Counts, Passed, Tally};
 use super::autoincrement;
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;

@@ -1,5 +1,6 @@
 //! Carries what slices have counted to the transaction that stores their rows.
 
+use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
 use crate::db::{DbError, Range};
@@ -21,17 +22,24 @@ pub(crate) struct Counts {
     lost_id: Option<i64>,
 }
 
+/// How many source rows a range has, and how many rows of the copy they have given.
+#[derive(Clone, Copy)]
+pub(crate) struct Passed {
+    pub source: u64,
+    pub kept: u64,
+}
+
 impl Counts {
-    /// Adds a slice whose `passed` source rows have given `kept` rows of `copy`.
+    /// Adds a range of `copy`, for which each step has `written` so many rows in the database `conn`.
     pub fn add_range(
         &mut self,
         file: PlannedFile<'_>,
         copy: &CopyPlan,
-        slice: &Slice,
-        passed: u64,
-        kept: u64,
+        conn: &Connection,
+        written: &[u64],
+        Passed { source: passed, kept }: Passed,
     ) -> Result<(), DbError> {
-        self.lost_id = self.lost_id.max(autoincrement::lost_id(file.plan, copy, &slice.conn)?);
+        self.lost_id = self.lost_id.max(autoincrement::lost_id(file.plan, copy, conn)?);
         self.written.resize(file.steps.len(), 0);
         // The slice has also written rows that it has only looked up. Their own ranges count those.
         for (id, step) in StepId::enumerate(file.steps) {
@@ -40,9 +48,18 @@ impl Counts {
                 Some(Verb::Insert) if file.plan.may_fail_falsely(copy) => kept,
                 _ => passed,
             };
-            self.written[id] += slice.written[id].min(most);
+            self.written[id] += written[id.index()].min(most);
         }
         Ok(())
+    }
+
+    /// The share of the `stored` ones of `total` rows. A run that continues begins after those rows.
+    pub fn share(&self, stored: std::ops::Range<u64>, total: u64) -> Self {
+        let share = |rows: u64, up_to: u64| rows * up_to / total.max(1);
+        let up_to_end =
+            |rows: u64| if stored.end == total { rows } else { share(rows, stored.end) };
+        let written = self.written.iter().map(|&rows| up_to_end(rows) - share(rows, stored.start));
+        Self { written: written.collect(), lost_id: self.lost_id }
     }
 }
 
@@ -57,17 +74,12 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Counts the share of `counts` for the `stored` ones of `total` rows. A run that continues begins after those rows.
-    pub fn add_share(&mut self, counts: &Counts, stored: std::ops::Range<usize>, total: usize) {
+    pub fn add(&mut self, counts: &Counts) {
         self.progress.lost_id = self.progress.lost_id.max(counts.lost_id);
-        let share = |rows: u64, up_to: usize| rows * up_to as u64 / total.max(1) as u64;
-        let up_to_end =
-            |rows: u64| if stored.end == total { rows } else { share(rows, stored.end) };
-        self.written = counts
-            .written
-            .iter()
-            .map(|&rows| up_to_end(rows) - share(rows, stored.start))
-            .collect();
+        self.written.resize(self.written.len().max(counts.written.len()), 0);
+        for (sum, rows) in self.written.iter_mut().zip(&counts.written) {
+            *sum += rows;
+        }
     }
 
     /// Moves the checkpoint past a range whose rows each of the `steps` of a rebuild passes on unchanged.

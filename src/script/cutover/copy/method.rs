@@ -1,0 +1,61 @@
+//! Decides whether the copies are written as finished pages, or row by row.
+
+use rusqlite::Connection;
+
+use crate::job::error::Result;
+use crate::job::options::RunOptions;
+use crate::job::thresholds::thresholds;
+use crate::job::throttle::Tuning;
+use crate::pages;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::analyse::plan::CopyPlan;
+use crate::script::cutover::state::CopyProgress;
+
+/// A transaction of pages has whole leaves, so it cannot keep to a lower `--batch-rows-max`.
+const BATCH_ROWS_MIN: u64 = 8192;
+
+/// Why no copy of a file is written as pages, as a clause that follows "because"; `None` if those
+/// are for which [`why_copy_has_rows`] has no reason. `copies` has the progress of each.
+pub(crate) fn why_rows(
+    conn: &Connection,
+    file: PlannedFile<'_>,
+    copies: &[CopyProgress],
+    options: &RunOptions,
+    tuning: &Tuning,
+) -> Result<Option<&'static str>> {
+    if options.sql.no_pages {
+        return Ok(Some("--no-pages asks for that"));
+    }
+    let pairs = file.plan.copies.iter().zip(copies);
+    let large = pairs.filter(|(_, progress)| progress.rows_total > thresholds().paged_rows);
+    let reasons: Vec<_> =
+        large.map(|(copy, progress)| why_copy_has_rows(file, copy, progress)).collect();
+    if !reasons.contains(&None) {
+        return Ok(reasons.first().copied().unwrap_or(Some("the tables are small")));
+    }
+    let is_limited = tuning.rows_per_second.is_some()
+        || tuning.bytes_per_second.is_some()
+        || tuning.stage_percent.is_some_and(|percent| percent < 100.0)
+        || tuning.batch_rows_max < BATCH_ROWS_MIN;
+    if is_limited {
+        return Ok(Some("a rate, --stage or --batch-rows-max needs small batches"));
+    }
+    Ok(pages::obstacle(conn)?)
+}
+
+/// The same for one copy.
+pub(super) fn why_copy_has_rows(
+    file: PlannedFile<'_>,
+    copy: &CopyPlan,
+    progress: &CopyProgress,
+) -> Option<&'static str> {
+    match () {
+        () if copy.storage().is_none() => Some("the copy is a search index"),
+        () if !progress.by_ranges => Some("the copy is computed from all rows at once"),
+        // No second computation can check such rows, so each batch of them is read back.
+        () if !file.is_repeatable(copy) => {
+            Some("the copy has random values, or calls your functions")
+        }
+        () => None,
+    }
+}

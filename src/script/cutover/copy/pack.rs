@@ -1,0 +1,168 @@
+//! Turns the result of a range into batches of finished pages. Any thread may do that.
+//!
+//! `SQLite` has encoded every record: in the part that ran the file, or in a private twin of the
+//! copy into which the rows of a slice are inserted. This module only packs records into leaves.
+
+use rusqlite::Connection;
+
+use crate::db::{Datum, DbError, Doing, KeyKind, Position};
+use crate::job::btree::schema::Object;
+use crate::pages::{self, Format, Keys, Leaves, Packer, PageReader};
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::special::counters::Counts;
+use crate::script::cutover::tables::copy_table::{CopyTable, WHAT};
+use crate::script::cutover::tables::rows::{self, RowBuffer};
+use crate::script::cutover::tables::storage::Twin;
+
+/// About the size of one batch. Beside an application, a transaction has a few of them.
+const BATCH_BYTES: usize = 60 << 10;
+
+/// Consecutive rows of a copy, which one transaction places together with their checkpoint.
+pub(super) struct Batch {
+    pub rows: Leaves,
+    pub fingerprints: Option<Leaves>,
+    pub through: Position,
+    /// The source rows that it stands for, and what the statements have done with those.
+    pub passed: u64,
+    pub counts: Counts,
+}
+
+/// The range of the source that has given some rows.
+pub(super) struct Covered<'c> {
+    pub through: &'c Position,
+    pub passed: u64,
+    pub counts: &'c Counts,
+}
+
+/// Packs the records of one range, and ends each batch with a full leaf.
+pub(super) struct Batcher<'b> {
+    copy_table: &'b CopyTable<'b>,
+    format: Format,
+    keys: Keys,
+    packer: Packer,
+    last_rowid: i64,
+    /// The leaves of each earlier batch, with its last rowid.
+    packed: Vec<(Leaves, i64)>,
+}
+
+impl<'b> Batcher<'b> {
+    pub fn new(copy_table: &'b CopyTable<'b>, format: Format) -> Self {
+        let has_rowids = copy_table.copy.shape.table.key_kind != KeyKind::WithoutRowid;
+        let keys = if has_rowids { Keys::Rowids } else { Keys::Records };
+        let packer = Packer::new(format, keys);
+        Self { copy_table, format, keys, packer, last_rowid: 0, packed: Vec::new() }
+    }
+
+    #[inline]
+    pub fn push(&mut self, rowid: i64, record: &[u8]) {
+        if self.packer.bytes() >= BATCH_BYTES && !self.packer.fits(rowid, record) {
+            self.end_batch();
+        }
+        self.packer.push(rowid, record);
+        self.last_rowid = rowid;
+    }
+
+    fn end_batch(&mut self) {
+        let full = std::mem::replace(&mut self.packer, Packer::new(self.format, self.keys));
+        self.packed.push((full.finish(), self.last_rowid));
+    }
+
+    /// Has `SQLite` encode `rows`, which are in the order of their keys, and packs the records.
+    pub fn encode(&mut self, slices: &SliceRunner<'_>, rows: &RowBuffer) -> Result<(), DbError> {
+        let copy_table = self.copy_table;
+        let storage = copy_table.copy.storage().expect("only a table is written as pages");
+        let fill = |conn: &Connection| {
+            storage.create(conn, &copy_table.name, Twin::TableOnly)?;
+            copy_table.append_alone(conn, rows.iter())
+        };
+        encode(slices, self.format, &copy_table.name, &fill, &mut |rowid, record| {
+            self.push(rowid, record);
+        })
+    }
+
+    /// Returns at least one batch. `rows` has the values of all records, unless the copy has
+    /// rowids and no fingerprints.
+    pub fn finish(
+        mut self,
+        slices: &SliceRunner<'_>,
+        rows: &RowBuffer,
+        covered: &Covered<'_>,
+    ) -> Result<Vec<Batch>, DbError> {
+        self.end_batch();
+        let mut fingerprints = self.pack_fingerprints(slices, rows)?.into_iter();
+        let total: u64 = self.packed.iter().map(|(leaves, _)| leaves.rows()).sum();
+        let share =
+            |end: u64| if end == total { covered.passed } else { covered.passed * end / total };
+        let mut batches = Vec::new();
+        let mut first = 0;
+        for (leaves, last_rowid) in self.packed {
+            let end = first + leaves.rows();
+            let through = match self.keys {
+                _ if end == total => covered.through.clone(),
+                Keys::Rowids => Position(vec![Datum::Integer(last_rowid)]),
+                Keys::Records => {
+                    let last = rows.get(usize::try_from(end - 1).expect("the rows are in memory"));
+                    rows::position(rows::split(last, self.copy_table.key).0)
+                }
+            };
+            batches.push(Batch {
+                rows: leaves,
+                fingerprints: fingerprints.next(),
+                through,
+                passed: share(end) - if first == 0 { 0 } else { share(first) },
+                counts: covered.counts.share(first..end, total),
+            });
+            first = end;
+        }
+        Ok(batches)
+    }
+
+    /// The leaves of the fingerprints of each batch; none if the copy keeps no fingerprints.
+    fn pack_fingerprints(
+        &self,
+        slices: &SliceRunner<'_>,
+        rows: &RowBuffer,
+    ) -> Result<Vec<Leaves>, DbError> {
+        let Some(fingerprints) = &self.copy_table.fingerprints else { return Ok(Vec::new()) };
+        let fill = |conn: &Connection| {
+            fingerprints.create(conn, &self.copy_table.copy.shape.table)?;
+            fingerprints.store(conn, fingerprints.compute(rows.iter()).iter())
+        };
+        let mut packers: Vec<Packer> =
+            self.packed.iter().map(|_| Packer::new(self.format, self.keys)).collect();
+        let mut at = 0;
+        let mut taken = 0;
+        encode(slices, self.format, &fingerprints.name, &fill, &mut |rowid, record| {
+            if taken == self.packed[at].0.rows() && at + 1 < packers.len() {
+                at += 1;
+                taken = 0;
+            }
+            packers[at].push(rowid, record);
+            taken += 1;
+        })?;
+        let all: Vec<Leaves> = packers.into_iter().map(Packer::finish).collect();
+        let is_paired = all.iter().zip(&self.packed).all(|(own, (of, _))| own.rows() == of.rows());
+        assert!(is_paired, "each row of a copy has one fingerprint");
+        Ok(all)
+    }
+}
+
+/// Shows the records of `table`, which `fill` creates and fills in a private database.
+fn encode(
+    slices: &SliceRunner<'_>,
+    format: Format,
+    table: &str,
+    fill: &dyn Fn(&Connection) -> Result<(), DbError>,
+    visit: &mut dyn FnMut(i64, &[u8]),
+) -> Result<(), DbError> {
+    let private = PageReader::private(format, &slices.encoding)?;
+    let conn = private.conn();
+    slices.equipment.equip(conn)?;
+    conn.execute_batch("BEGIN").doing(WHAT)?;
+    fill(conn)?;
+    let root = Object::existing(conn, table)?.root();
+    pages::walk(&mut private.pages()?, format, root, i64::MIN..=i64::MAX, &mut |rowid, record| {
+        visit(rowid, record);
+        Ok(())
+    })
+}

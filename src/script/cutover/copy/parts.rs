@@ -1,0 +1,150 @@
+//! Computes the ranges of a copy by the parts of its [proof](crate::script::proof), so that each
+//! row is computed once.
+//!
+//! That needs two independent findings: the lineage says that each row of the copy has the key of
+//! its one source row, and so does the bytecode of the statements. Where a part fails, for
+//! whatever reason, slices compute its range.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+
+use rusqlite::Connection;
+
+use super::pack::{Batch, Batcher, Covered};
+use crate::db::record::RecordReader;
+use crate::db::{KeyKind, Range};
+use crate::job::Job;
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::Result;
+use crate::pages::Format;
+use crate::script::cutover::analyse::lineage::Role;
+use crate::script::cutover::analyse::plan::Plan;
+use crate::script::cutover::index_types::ObjectId;
+use crate::script::cutover::pace;
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::special::counters::{Counts, Passed};
+use crate::script::cutover::special::utf16;
+use crate::script::cutover::tables::copy_table::CopyTable;
+use crate::script::cutover::tables::rows::RowBuffer;
+use crate::script::proof::{Candidate, CopyMaker, File, Memory, PartMaker, Proof, Rewrites, Watch};
+
+/// After so many failed parts, slices compute all further ranges.
+const FAILURES_MAX: u32 = 4;
+
+/// Returns `None` if the file cannot run in parts. Its proof will say why.
+pub(super) fn prepare<'p>(
+    job: &mut Job<'_>,
+    slices: &SliceRunner<'_>,
+    file: &'p File<'p>,
+    candidate: &'p Candidate,
+    watch: &Arc<Watch>,
+) -> Result<Option<PartMaker<'p>>> {
+    let prepared = run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| {
+        slices.readers.read_long(|live| Ok(Proof::prepare(live, file, candidate, watch).ok()))
+    })?;
+    let Some(mut proof) = prepared else { return Ok(None) };
+    pace::transact(job, |_| Ok(proof.begin_snapshot()?))?;
+    Ok(proof.into_maker(&keep_hidden_rowids(slices.plan)).ok())
+}
+
+/// The statements by which a new table gets the hidden rowids of its source, as in the slices.
+/// The proof runs the author's own text on a sample.
+fn keep_hidden_rowids(plan: &Plan) -> Rewrites {
+    let has_hidden_rowids = |object: ObjectId| {
+        let shape = plan.objects[object].shape.as_ref();
+        shape.is_some_and(|shape| shape.table.key_kind == KeyKind::Rowid)
+    };
+    let fills = plan.operations.iter().filter(|one| match &one.role {
+        Role::Rows(rows) => {
+            plan.is_computed(one)
+                && !rows.is_refill
+                && rows.inserted.iter().any(|table| has_hidden_rowids(table.object))
+        }
+        _ => false,
+    });
+    fills.map(|one| (one.step.index(), one.sql.clone())).collect()
+}
+
+/// The parts of one copy.
+pub(super) struct CopyParts<'c> {
+    maker: CopyMaker<'c>,
+    copy_table: &'c CopyTable<'c>,
+    format: Format,
+    /// Reads the values of its fingerprints, where that needs no query.
+    values: Option<RecordReader>,
+    failures: AtomicU32,
+}
+
+impl<'c> CopyParts<'c> {
+    /// `None` unless the bytecode agrees with the lineage. The source has about so many `rows`.
+    pub fn new(
+        conn: &Connection,
+        slices: &SliceRunner<'_>,
+        maker: &'c PartMaker<'c>,
+        copy_table: &'c CopyTable<'c>,
+        rows: u64,
+    ) -> Result<Option<Self>> {
+        let copy = copy_table.copy;
+        let source = &slices.plan.root_table(copy).name;
+        let Some(maker) = maker.for_copy(conn, &copy.name, source, rows)? else { return Ok(None) };
+        let mut values = None;
+        if copy_table.fingerprints.is_some() && slices.encoding == "UTF-8" {
+            let names = copy.columns.iter().map(|at| copy.shape.columns[*at].name.as_str());
+            values = RecordReader::new(conn, &copy_table.name, &names.collect::<Vec<_>>())?;
+        }
+        let format = Format::of(conn)?;
+        Ok(Some(Self { maker, copy_table, format, values, failures: AtomicU32::new(0) }))
+    }
+
+    /// The batches of a range; `None` if slices must compute it.
+    pub fn compute(&self, slices: &SliceRunner<'_>, range: &Range) -> Option<Vec<Batch>> {
+        if self.failures.load(Relaxed) >= FAILURES_MAX {
+            return None;
+        }
+        let batches = self.try_compute(slices, range);
+        self.failures.fetch_add(batches.is_none().into(), Relaxed);
+        batches
+    }
+
+    /// An error needs no report here: slices meet it again, and name its row.
+    fn try_compute(&self, slices: &SliceRunner<'_>, range: &Range) -> Option<Vec<Batch>> {
+        let (copy_table, file) = (self.copy_table, slices.file());
+        let mut batcher = Batcher::new(copy_table, self.format);
+        let mut reader = self.values.clone();
+        let mut rows = RowBuffer::default();
+        let mut kept = 0;
+        let mut take = |rowid: i64, record: &[u8]| {
+            batcher.push(rowid, record);
+            kept += 1;
+            reader
+                .take_if(|reader| rows.push_with(|out| reader.read(rowid, record, out)).is_none());
+        };
+        let part = self.maker.make(&slices.readers, &range.rowids()?, &mut take).ok()?;
+        utf16::check_texts(file, &part.conn, copy_table.copy).ok()?;
+        if copy_table.fingerprints.is_some() && reader.is_none() {
+            rows = copy_table.read_range(&part.conn, &copy_table.in_slice(), range).ok()?;
+        }
+
+        let mut counts = Counts::default();
+        let passed = part.source_rows;
+        counts
+            .add_range(
+                file,
+                copy_table.copy,
+                &part.conn,
+                &part.written,
+                Passed { source: passed, kept },
+            )
+            .ok()?;
+        let covered = Covered { through: &range.through, passed, counts: &counts };
+        let batches = batcher.finish(slices, &rows, &covered).ok()?;
+        self.maker.remember(part);
+        Some(batches)
+    }
+
+    /// Hands what its parts remember to the proof.
+    pub fn finish(self, memory: &mut Memory) {
+        memory.keep(&self.copy_table.copy.name, self.maker.into_memory());
+    }
+}

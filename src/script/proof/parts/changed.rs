@@ -1,0 +1,290 @@
+//! The proof of copies that parts have made: it runs the file again only where that may give
+//! another result than the one which the [`Memory`] has.
+//!
+//! Every stored byte of the source and of the copy is read. A chunk counts as proven if both are
+//! what its part has seen and made, and no page that the part has looked up has changed. The file
+//! runs, as it is written, on all other chunks and on a sample of the proven ones, and `SQLite`
+//! reads both results. So bytes that differ cost time, and only values that differ fail.
+
+use std::collections::{BTreeMap, HashSet};
+use std::ops::RangeInclusive;
+
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::memory::{ChunkSums, CopyMemory, Memory, Span};
+use super::run::{PartRunner, Totals};
+use super::template::{OverlayPages, Part};
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Range, Sql};
+use crate::job::btree::schema::Object;
+use crate::job::readers::Readers;
+use crate::job::thresholds::thresholds;
+use crate::job::unordered::share;
+use crate::pages::{self, Format, Keys, Packer, PageSource};
+use crate::script::proof::copies::{CopyReader, Digests};
+use crate::script::proof::usage::TableId;
+use crate::script::proof::{Halt, Proof, WHAT};
+
+/// The file runs again on the first chunk of one of so many spans, whether it has changed or not.
+const SAMPLED_SPAN_EVERY: usize = 8;
+/// About so many ranges of rowids go into one part.
+const RANGES_PER_TASK: usize = 128;
+
+type Rowids = RangeInclusive<i64>;
+
+/// A copy that has a memory.
+pub(in crate::script::proof) struct Remembered<'r> {
+    /// Its place among the subjects.
+    subject: usize,
+    source: TableId,
+    stored_in: &'r str,
+    memory: &'r CopyMemory,
+}
+
+/// What the threads share.
+pub(in crate::script::proof) struct Recall<'r> {
+    pub runner: &'r PartRunner<'r>,
+    pub copies: Vec<Remembered<'r>>,
+    pub readers: &'r Readers,
+    pub threads: usize,
+    pub format: Format,
+    pub snapshot: OverlayPages,
+}
+
+/// The results of the parts that ran again.
+pub(in crate::script::proof) struct Repeated {
+    pub digests: Digests,
+    /// For each subject that has a memory, the rowids that those parts had.
+    pub ranges: BTreeMap<usize, Vec<Range>>,
+    pub rows: u64,
+}
+
+impl Proof<'_> {
+    /// The copies in `memory`; `None` unless they account for every table that is split.
+    pub(in crate::script::proof) fn remembered<'r>(
+        &'r self,
+        runner: &PartRunner<'_>,
+        memory: &'r Memory,
+    ) -> Result<Option<Vec<Remembered<'r>>>, DbError> {
+        let (division, trees) = (runner.division, self.shared_trees()?);
+        let is_split = |(_, id): &(usize, TableId)| division.split.contains(id);
+        let tables =
+            runner.subjects.iter().enumerate().filter_map(|(at, one)| Some((at, one.table?)));
+        let copies = tables.filter(is_split).map(|(subject, id)| {
+            let name = &runner.subjects[subject].name;
+            let (_, memory) =
+                memory.copies.iter().find(|(own, _)| own.eq_ignore_ascii_case(name))?;
+            let source = division.origins.get(&id)?.source;
+            let is_same = self.sources.get(&source)?.name.eq_ignore_ascii_case(&memory.source);
+            let stored_in = self.candidate.copy_of(name)?;
+            is_same.then_some(Remembered { subject, source, stored_in, memory })
+        });
+        // The file may fail for a row of any source, so each must have passed through it.
+        let has_all_sources = |copies: &Vec<Remembered<'_>>| {
+            let mut sources = division.split.iter().filter(|id| self.sources.contains_key(id));
+            sources.all(|id| copies.iter().any(|copy| copy.source == *id))
+        };
+        let has_same_trees = memory.trees.iter().all(|tree| trees.contains(tree));
+        Ok(copies.collect::<Option<_>>().filter(has_all_sources).filter(|_| has_same_trees))
+    }
+
+    /// How many rows each remembered source has in the snapshot, as `SQLite` counts them.
+    pub(in crate::script::proof) fn count_sources(
+        &self,
+        copies: &[Remembered<'_>],
+    ) -> Result<Vec<u64>, DbError> {
+        let count = |copy: &Remembered<'_>| {
+            let sql = format!("SELECT count(*) FROM main.{}", ident(&copy.memory.source));
+            self.scratch.value(WHAT, &sql, [])
+        };
+        copies.iter().map(count).collect()
+    }
+}
+
+impl Recall<'_> {
+    /// Runs the file where it must. `source_rows` has the rows of each source, and all together
+    /// count as `progress` rows.
+    pub fn repeat(&self, source_rows: &[u64], progress: u64) -> Result<Repeated, Halt> {
+        let runner = self.runner;
+        let totals = Totals::new(runner.subjects);
+        let mut part = runner.division.template.open(&Part::default())?;
+        runner.run_part(
+            &mut part,
+            &|at| self.copies.iter().all(|copy| copy.subject != at),
+            &totals,
+        )?;
+
+        let mut ranges = BTreeMap::new();
+        let mut rows = 0;
+        for (copy, wanted) in self.copies.iter().zip(source_rows) {
+            let (due, unchanged) = self.find_due(copy, progress / self.copies.len() as u64)?;
+            let tasks: Vec<&[Rowids]> =
+                due.chunks(due.len().div_ceil(self.threads).clamp(1, RANGES_PER_TASK)).collect();
+            let repeated = Mutex::new(0);
+            share::<_, _, Halt>(vec![(); self.threads], &tasks, &|(), ranges| {
+                let rows = self.run_again(copy, ranges, &totals)?;
+                *repeated.lock() += rows;
+                Ok(())
+            })?;
+            let repeated = repeated.into_inner();
+            if unchanged + repeated != *wanted {
+                return Err(Halt::NotInParts("the parts did not have all rows".to_owned()));
+            }
+            rows += repeated;
+            ranges.insert(copy.subject, due.iter().map(Range::of_rowids).collect());
+        }
+
+        let spans = self.copies.iter().flat_map(|copy| copy.memory.spans.values());
+        if !spans.flat_map(|span| &span.counters).all(|(name, own)| totals.has_reached(name, *own))
+        {
+            return Err(Halt::NotInParts("the rows with the highest ids have changed".to_owned()));
+        }
+        Ok(Repeated { digests: totals.into_digests(runner.subjects), ranges, rows })
+    }
+
+    /// The rowids on which the file must run again, and how many other rows the source has.
+    fn find_due(&self, copy: &Remembered<'_>, progress: u64) -> Result<(Vec<Rowids>, u64), Halt> {
+        let changed_pages = self.find_changed_pages(copy.memory);
+        let spans: Vec<_> = copy.memory.spans.iter().enumerate().collect();
+        // Rowids ascend, so the last span that has raised a counter decides it.
+        let deciding: BTreeMap<&[u8], usize> = spans
+            .iter()
+            .flat_map(|(at, (_, span))| span.counters.iter().map(|(name, _)| (&name[..], *at)))
+            .collect();
+
+        let found = Mutex::new((Vec::new(), 0));
+        share::<_, _, Halt>(vec![(); self.threads], &spans, &|(), task| {
+            let (at, (first, span)) = *task;
+            let is_due = span.is_unproven
+                || span.looked_up.iter().any(|page| changed_pages.contains(page))
+                || deciding.values().any(|own| *own == at);
+            let (due, unchanged) = if is_due {
+                (vec![*first..=span.through()], 0)
+            } else {
+                self.compare_span(copy, *first, span, at % SAMPLED_SPAN_EVERY == 0)?
+            };
+            self.runner.watch.pass(progress / spans.len() as u64);
+            let mut found = found.lock();
+            found.0.extend(due);
+            found.1 += unchanged;
+            Ok(())
+        })?;
+
+        let (mut due, unchanged) = found.into_inner();
+        let end = spans.last().and_then(|(_, (_, span))| span.through().checked_add(1));
+        due.extend(end.map(|first| first..=i64::MAX));
+        due.sort_by_key(|rowids| *rowids.start());
+        Ok((due, unchanged))
+    }
+
+    fn find_changed_pages(&self, memory: &CopyMemory) -> HashSet<u32> {
+        let mut snapshot = self.snapshot.clone();
+        let mut bytes = vec![0; self.format.page_bytes];
+        // A page that can no longer be read has changed too.
+        let mut is_same = |page: u32, hash: Option<u128>| {
+            snapshot.read(page, &mut bytes).is_ok() && hash == Some(xxh3_128(&bytes))
+        };
+        let changed = memory.pages.iter().filter(|(page, hash)| !is_same(**page, **hash));
+        changed.map(|(page, _)| *page).collect()
+    }
+
+    /// The chunks of a span that are due, and how many source rows the others have.
+    fn compare_span(
+        &self,
+        copy: &Remembered<'_>,
+        first: i64,
+        span: &Span,
+        is_sampled: bool,
+    ) -> Result<(Vec<Rowids>, u64), Halt> {
+        if self.runner.watch.wait() {
+            return Err(Halt::NotInParts("it was interrupted".to_owned()));
+        }
+        let rowids = first..=span.through();
+        let mut source = ChunkSums::new(&span.chunks);
+        self.walk_source(copy, rowids.clone(), &mut |rowid, record| {
+            source.add(rowid, record);
+            Ok(())
+        })?;
+
+        let mut stored = ChunkSums::new(&span.chunks);
+        self.readers.read(|conn| {
+            let snapshot = conn.unchecked_transaction().doing(WHAT)?;
+            let root = Object::existing(&snapshot, copy.stored_in)?.root();
+            let mut add = |rowid: i64, record: &[u8]| {
+                stored.add(rowid, record);
+                Ok(())
+            };
+            Ok(pages::walk(&mut pages::pages_of(&snapshot)?, self.format, root, rowids, &mut add)?)
+        })?;
+
+        let mut due: Vec<Rowids> = Vec::new();
+        let mut unchanged = 0;
+        let mut from = first;
+        for (at, chunk) in span.chunks.iter().enumerate() {
+            let is_same = (source.sums[at], stored.sums[at]) == (chunk.source, chunk.result);
+            if is_same && (at > 0 || !is_sampled) {
+                unchanged += source.rows[at];
+            } else {
+                let joined = due.pop_if(|last| last.end().checked_add(1) == Some(from));
+                due.push(joined.map_or(from, |last| *last.start())..=chunk.through);
+            }
+            from = chunk.through.saturating_add(1);
+        }
+        Ok((due, unchanged))
+    }
+
+    fn walk_source(
+        &self,
+        copy: &Remembered<'_>,
+        rowids: Rowids,
+        visit: &mut dyn FnMut(i64, &[u8]) -> Result<(), DbError>,
+    ) -> Result<(), DbError> {
+        let root = self.runner.division.template.root_of(copy.source);
+        pages::walk(&mut self.snapshot.clone(), self.format, root, rowids, visit)
+    }
+
+    /// Runs the file on the source rows in `ranges`, in as many parts as they need. Returns how
+    /// many rows those were.
+    fn run_again(
+        &self,
+        copy: &Remembered<'_>,
+        ranges: &[Rowids],
+        totals: &Totals,
+    ) -> Result<u64, Halt> {
+        let run = |packer: Packer| {
+            let rows = packer.finish();
+            let template = &self.runner.division.template;
+            let mut part = template.open_with_rows(self.format, copy.source, &rows, None)?;
+            self.runner.run_part(&mut part.conn, &|at| at == copy.subject, totals)
+        };
+        let new_packer = || Packer::new(self.format, Keys::Rowids);
+        let mut packer = new_packer();
+        let mut rows = 0;
+        let mut halt = None;
+        for rowids in ranges {
+            let walked = self.walk_source(copy, rowids.clone(), &mut |rowid, record| {
+                if (packer.bytes() + record.len()) as u64 > thresholds().part_bytes {
+                    halt = run(std::mem::replace(&mut packer, new_packer())).err();
+                }
+                packer.push(rowid, record);
+                rows += 1;
+                if halt.is_some() {
+                    Err(db::DbError::unusable("", "a part failed", ""))
+                } else {
+                    Ok(())
+                }
+            });
+            halt.take().map_or(Ok(()), Err)?;
+            walked?;
+        }
+        run(packer).map(|()| rows)
+    }
+
+    /// The digests of the copies that correspond to those of `repeated`.
+    pub fn read_copies(&self, repeated: &Repeated) -> Result<Digests, Halt> {
+        let PartRunner { file, candidate, watch, subjects, .. } = *self.runner;
+        let reader = CopyReader { file, candidate, readers: self.readers, watch };
+        Ok(reader.digest_ranges(subjects, &repeated.ranges, self.threads)?)
+    }
+}
