@@ -1,9 +1,10 @@
 //! Drops tables and indexes without a long lock.
 //!
 //! Deleting a table's rows dirties a page of each index for each row. So one short transaction turns every b-tree into a
-//! holder of its own, and each of those is emptied from its first key on. `DROP` frees pages without writing them, and is
-//! used as soon as it delays nobody.
+//! holder of its own. Its pages then go to the freelist without being written; where that is not possible, it is emptied
+//! from its first key on. `DROP` frees pages without writing them too, and is used as soon as it delays nobody.
 
+use std::fs::File;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ use crate::db::{self, Datum, DbError, Doing, Sql};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
+use crate::pages::{self, Pruning};
 
 const WHAT: &str = "drop a table or an index";
 
@@ -34,6 +36,9 @@ const WRITING_DROP_BYTES: u64 = 256 << 10;
 /// some time, to see whether an application connects.
 const LARGE_DATABASE_BYTES: u64 = 256 << 20;
 const WATCH: Duration = Duration::from_secs(1);
+/// The pages that one transaction moves to the freelist. A snapshot reads them first, and keeps the
+/// WAL from restarting meanwhile.
+const PRUNE_BYTES: u64 = 8 << 20;
 
 /// Drops a table that only we use, if it exists. It may have indexes, but neither triggers nor foreign keys.
 pub(crate) fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
@@ -228,13 +233,45 @@ pub(super) fn discard(job: &mut Job<'_>, chosen: &dyn Fn(&Holder) -> bool) -> Re
     discarded
 }
 
-/// Deletes the first records of the b-tree of `owner` until one transaction may drop the rest.
+/// Moves nearly all pages of the b-tree of `owner` to the freelist, unless its rows must be deleted.
+fn free_pages(job: &mut Job<'_>, owner: &str) -> Result<()> {
+    if job.options.sql.no_pages
+        || job.conn().setting::<i64>("secure_delete")? != 0
+        || pages::obstacle(job.conn())?.is_some()
+    {
+        return Ok(());
+    }
+    let pages_max = usize::try_from(PRUNE_BYTES / job.pace.wal.bytes(1)).unwrap_or(usize::MAX);
+    // `dotfill shrink` holds this lock while it moves pages, which would outdate a plan unnoticed.
+    let path = db::beside(&job.db, "-wal");
+    let wal = File::open(&path).map_err(DbError::io(&path, "lock it"))?;
+    if wal.try_lock_shared().is_err() {
+        return Ok(());
+    }
+    loop {
+        let snapshot = job.conn().unchecked_transaction().doing("begin a snapshot")?;
+        if job.session.schema_changed()? {
+            return Err(RunError::SchemaChanged);
+        }
+        let Some(pruning) = Pruning::plan(&snapshot, owner, pages_max)? else { return Ok(()) };
+        drop(snapshot);
+        if !batch::transact(job, |conn, _| Ok(pruning.apply(conn)?))? {
+            return Ok(());
+        }
+    }
+}
+
+/// Makes the b-tree of `owner` smaller until one transaction may drop the rest.
 fn shrink(
     job: &mut Job<'_>,
     owner: &str,
     layout: &Layout,
     open: &dyn Fn(&Connection) -> Result<String, DbError>,
 ) -> Result<()> {
+    if fit_one_drop(job, [owner])?.is_none() {
+        return Ok(());
+    }
+    free_pages(job, owner)?;
     let (page_bytes, mut step) = (job.pace.wal.bytes(1), 1_u64);
     while let Some(limit) = fit_one_drop(job, [owner])? {
         // Counting pages costs about as much as emptying them. So they are counted again only when
