@@ -199,7 +199,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// The bytes that [`hex`] was given; `None` if `digits` are not hexadecimal.
-pub(super) fn unhex(digits: &str) -> Option<Vec<u8>> {
+pub(crate) fn unhex(digits: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let pair = |pair: &[u8]| u8::try_from(digit(pair[0])? * 16 + digit(*pair.get(1)?)?).ok();
     digits.as_bytes().chunks(2).map(pair).collect()

@@ -17,6 +17,7 @@ static RAW_PAGES: LazyLock<Option<RawPages>> = LazyLock::new(|| {
     Some(RawPages {
         module,
         read: format!("SELECT data FROM {name} WHERE pgno = ?1"),
+        read_temporary: format!("SELECT data FROM {name} WHERE pgno = ?1 AND schema = 'temp'"),
         write: format!("INSERT INTO {name} (pgno, data) VALUES (?1, ?2)"),
         name: std::ffi::CString::new(name).ok()?,
     })
@@ -28,6 +29,8 @@ pub(crate) struct RawPages {
     name: std::ffi::CString,
     pub read: String,
     pub write: String,
+    /// Reads a page of the connection's temporary tables instead.
+    pub read_temporary: String,
 }
 
 impl RawPages {

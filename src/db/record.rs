@@ -140,3 +140,18 @@ fn read_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
     *at += 1;
     Some(value << 8 | u64::from(*bytes.get(*at - 1)?))
 }
+
+/// The values of any record, as they are stored. They end early if it is damaged.
+#[inline]
+pub(crate) fn values(record: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
+    let mut at = 0;
+    let header = read_varint(record, &mut at).and_then(|bytes| usize::try_from(bytes).ok());
+    let (kinds, mut rest) =
+        header.and_then(|bytes| record.split_at_checked(bytes)).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let kind = read_varint(kinds, &mut at)?;
+        let value = read_value(kind, rest, false)?;
+        rest = &rest[size_of_value(kind)?..];
+        Some(value)
+    })
+}

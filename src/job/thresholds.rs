@@ -34,6 +34,8 @@ pub(crate) struct Thresholds {
     pub reindexed_rows: u64,
     /// The most memory of one sorted run of index entries. Beyond it the run is written to a file.
     pub run_bytes: usize,
+    /// The most sampled keys in one bucket of an index. Each stands for up to 16 KiB of entries.
+    pub bucket_marks: usize,
     /// The renamed tables from which the switch hides its own tables from the statements.
     pub hiding_renames: usize,
 }
@@ -55,6 +57,7 @@ impl Thresholds {
         null_index_rows: 8192,
         reindexed_rows: 2000,
         run_bytes: 8 << 20,
+        bucket_marks: 128,
         hiding_renames: 4,
     };
 
@@ -74,6 +77,7 @@ impl Thresholds {
         null_index_rows: 50,
         reindexed_rows: 5,
         run_bytes: 1 << 10,
+        bucket_marks: 2,
         hiding_renames: 1,
     };
 }

@@ -34,7 +34,7 @@ pub(crate) use self::append::append;
 pub use self::pack::{Leaves, Packer};
 pub use self::place::place;
 pub(crate) use self::prune::Pruning;
-pub(crate) use self::reader::{PageReader, pages_of};
+pub(crate) use self::reader::{PageReader, pages_of, temporary_pages_of};
 pub(crate) use self::walk::walk;
 use crate::db::raw_pages::RawPages;
 use crate::db::{DbError, Sql, reserved};

@@ -7,7 +7,7 @@ use rusqlite::{CachedStatement, Connection, OptionalExtension};
 use super::{Format, PageSource, damaged};
 use crate::db::quote::text;
 use crate::db::raw_pages::RawPages;
-use crate::db::{self, DbError, Doing, reserved};
+use crate::db::{self, DbError, Doing, Sql, reserved};
 
 const WHAT: &str = "read a page";
 
@@ -56,6 +56,15 @@ impl PageSource for PageReader {
 /// The pages of the main database of any connection, as its open transaction sees them.
 pub(crate) fn pages_of(conn: &Connection) -> Result<impl PageSource + '_, DbError> {
     conn.prepare_cached(&RawPages::grant(conn)?.read).map(Select).doing(WHAT)
+}
+
+/// The same for its temporary tables, whose pages have a format of their own.
+pub(crate) fn temporary_pages_of(
+    conn: &Connection,
+) -> Result<(impl PageSource + '_, Format), DbError> {
+    let page_bytes = conn.setting("temp.page_size")?;
+    let select = conn.prepare_cached(&RawPages::grant(conn)?.read_temporary).doing(WHAT)?;
+    Ok((Select(select), Format { page_bytes, usable_bytes: page_bytes }))
 }
 
 struct Select<'c>(CachedStatement<'c>);

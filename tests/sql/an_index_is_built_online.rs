@@ -112,6 +112,7 @@ const DAMAGE: &str = "SELECT coalesce(group_concat(integrity_check), 'ok') FROM 
 /// Runs the file of `folder`, and aborts at the `kill_at`-th commit.
 fn run_beside_a_writer(folder: &Path, seed: u64, mut kill_at: u64) {
     let (db, mut dice) = (folder.join("a.db"), Dice(seed + kill_at));
+    let is_by_rows = dice.below(4) == 0;
     let mut older = Older::open(&db);
     let writer = AfterCommit(parking_lot::Mutex::new(|| {
         let writes: Vec<String> = (0..4).map(|_| random_write(&mut dice, seed % 4 < 2)).collect();
@@ -125,7 +126,10 @@ fn run_beside_a_writer(folder: &Path, seed: u64, mut kill_at: u64) {
         }
     }));
     let (migration, notes) = (Migration::load(&folder.join("m.sql")).unwrap(), Notes(&writer));
-    engine::run(&db, &migration, &options(), &notes)
+    let mut options = options();
+    // The run after a kill may continue in the other way.
+    options.sql.no_pages = is_by_rows;
+    engine::run(&db, &migration, &options, &notes)
         .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
 }
 
@@ -318,12 +322,15 @@ fn only_a_large_index_with_nulls_is_ever_half_built() {
 fn a_large_index_is_dropped_in_batches() {
     let rows = "CREATE TABLE t (a, b); WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 12000)
                 INSERT INTO t SELECT nullif(x % 5, 0), iif(x % 7, x * 7919 % 12000, NULL) FROM c";
-    for terms in ["a, b DESC", "a DESC, b", "coalesce(b, 0)"] {
+    let all_terms = ["a, b DESC", "a DESC, b", "coalesce(b, 0)"];
+    for (terms, no_pages) in all_terms.into_iter().flat_map(|terms| [(terms, false), (terms, true)])
+    {
         let index = format!(
             "{rows}; CREATE INDEX i ON t ({terms}, coalesce(a, 0) || zeroblob(300)); ANALYZE"
         );
         let mut scene = Scene::new(&index, "DROP INDEX i");
         scene.options.sql.max_lock = Some(std::time::Duration::ZERO);
+        scene.options.sql.no_pages = no_pages;
         let (mut older, mut batches) = (Older::open(&scene.db), 0);
         let writer = AfterCommit(parking_lot::Mutex::new(|| {
             let holders = older.ask("DELETE FROM t WHERE rowid = (SELECT min(rowid) FROM t); SELECT count(*) FROM sqlite_schema WHERE name = '_dotfill_btree_1'");

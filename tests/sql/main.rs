@@ -32,6 +32,7 @@ mod a_slice_has_what_its_rows_read;
 mod a_table_is_rebuilt_online;
 mod an_index_is_built_online;
 mod assigned_ids_keep_their_order;
+mod b_trees_are_placed_and_freed_as_pages;
 mod bad_files_are_refused;
 mod bytes_written_are_counted_and_limited;
 mod catching_up_keeps_ids_apart;

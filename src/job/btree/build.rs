@@ -11,9 +11,10 @@ use super::compare::{Expected, compare, compare_existing};
 use super::definition::Definition;
 use super::holder::{Holder, Stage, is_building};
 use super::layout::{Layout, close_imposters};
-use super::load::{Inserter, load};
+use super::load::{Inserter, last_key, load};
+use super::merge::MERGERS_MAX;
 use super::schema::{self, Object};
-use super::sort::{Sorted, Sorter, Turn};
+use super::sort::{Sorted, Sorter, Task, Turn};
 use super::write_log::{self, Stride, WriteLog};
 use super::{NewIndex, Writers, batch, remove};
 use crate::compat::Release;
@@ -24,6 +25,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::SqlOptions;
 use crate::job::panics::caught;
 use crate::job::thresholds::thresholds;
+use crate::pages::{self, Format};
 
 const WHAT: &str = "build an index";
 
@@ -36,9 +38,8 @@ const NULL_INDEX_LOCK: Duration = Duration::from_millis(100);
 const ENTRY_TIME_MIN: Duration = Duration::from_micros(1);
 /// Threads that sort or compare, at most. Each opens files of its own.
 pub(super) const THREADS_MAX: usize = 32;
-/// Chunks that wait for the writer.
-const CHUNKS_AHEAD: usize = 64;
-/// How often an index is built that turns out to differ from its table.
+/// How often an index is built that turns out to differ from its table. The last time it is
+/// built from rows, which `SQLite` orders itself.
 const TRIES: u32 = 3;
 /// Transactions in a row after which the log has grown, before the user hears of it.
 const LOSSES_BEFORE_WARNING: u32 = 20;
@@ -105,9 +106,11 @@ fn build_until_equal(
             pending.extend(begin(job, index, writers, record)?);
         }
         let (definitions, mut holders): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
-        let Some(differing) = build_all(job, (&definitions, &mut holders), writers, record)? else {
-            break;
-        };
+        let uses_pages =
+            attempt < TRIES && !job.options.sql.no_pages && pages::obstacle(job.conn())?.is_none();
+        let format = uses_pages.then(|| Format::of(job.conn())).transpose()?;
+        let built = build_all(job, (&definitions, &mut holders), format, writers, record)?;
+        let Some(differing) = built else { break };
         let index = &definitions[differing];
         if attempt == TRIES {
             return Err(index.problem(
@@ -289,9 +292,12 @@ fn is_intact(
 }
 
 /// Builds the indexes in turn, while the next ones are sorted. Stops at one that differs from its table, and returns it.
+///
+/// With a `format`, the entries are placed as finished pages.
 fn build_all(
     job: &mut Job<'_>,
     (indexes, holders): (&[Definition], &mut [Holder]),
+    format: Option<Format>,
     writers: Writers,
     record: Record<'_>,
 ) -> Result<Option<usize>> {
@@ -301,14 +307,18 @@ fn build_all(
     let threads = job.threads_while_writing().min(THREADS_MAX);
     // One worker scans an index while the other merges the one before.
     let (workers, mut last_scan) = (threads.min(2), None);
-    let sorter = Sorter { readers: &readers, folder, threads, leave: &leave };
+    let first_scanners = job.threads_in_snapshot().min(THREADS_MAX).max(threads);
+    let sorter =
+        Sorter { readers: &readers, folder, threads, first_scanners, format, leave: &leave };
+    let data_version = job.session.data_version()?;
     let (mut tasks, mut receivers) = ([Vec::new(), Vec::new()], Vec::new());
     for (at, (index, holder)) in indexes.iter().zip(holders.iter()).enumerate() {
-        let (out, sorted) = bounded(CHUNKS_AHEAD);
+        let (out, sorted) = bounded(threads.min(MERGERS_MAX) + 1);
         if holder.stage == Stage::Loading {
             let (ends, scan) = bounded(0);
             let turn = Turn { previous: last_scan.replace(scan), ends };
-            tasks[at % workers].push((index, holder.loaded.clone(), turn, out));
+            let loaded = last_key(job.conn(), index, holder)?;
+            tasks[at % workers].push((Task { index, loaded, out }, turn));
         }
         receivers.push(sorted);
     }
@@ -316,18 +326,17 @@ fn build_all(
         let work = || {
             for tasks in tasks.into_iter().filter(|tasks| !tasks.is_empty()) {
                 threads::spawn(scope, move || {
-                    for (index, loaded, turn, out) in tasks {
-                        if let Err(error) =
-                            caught("sorting", || sorter.sort(index, &loaded, turn, &out))
-                        {
+                    for (task, turn) in tasks {
+                        if let Err(error) = caught("sorting", || sorter.sort(&task, turn)) {
                             // Nobody listens if the writer has failed first.
-                            let _ = out.send(Err(error));
+                            let _ = sorter.send(&task.out, Err(error));
                         }
                     }
                 })?;
             }
             for (at, (holder, sorted)) in holders.iter_mut().zip(receivers).enumerate() {
-                if !build_one(job, (&indexes[at], holder), &sorted, writers, record)? {
+                let sort = Sort { sorted, data_version };
+                if !build_one(job, (&indexes[at], holder), &sort, writers, record)? {
                     return Ok(Some(at));
                 }
             }
@@ -339,21 +348,25 @@ fn build_all(
     })
 }
 
+/// The entries of an index, as they arrive.
+struct Sort {
+    sorted: Receiver<Result<Sorted>>,
+    /// That of the session before the table was read.
+    data_version: i64,
+}
+
 /// Returns false, and has published nothing, if the entries differ from the table.
 fn build_one(
     job: &mut Job<'_>,
     (index, holder): (&Definition, &mut Holder),
-    sorted: &Receiver<Result<Sorted>>,
+    sort: &Sort,
     writers: Writers,
     record: Record<'_>,
 ) -> Result<bool> {
     let log = (writers == Writers::Application).then(|| WriteLog::new(index, holder));
-    let mut expected = Expected::Table(log.as_ref());
+    let mut scanned = None;
     if holder.stage == Stage::Loading {
-        let scanned = load(job, index, holder, sorted, log.is_some())?;
-        if log.is_none() {
-            expected = Expected::Scanned(scanned);
-        }
+        scanned = Some(load(job, index, holder, &sort.sorted, log.is_some())?);
     }
     let mut inserter = Inserter::new(index);
     let mut stride = Stride::new(job.options.sql.effective_max_lock());
@@ -365,6 +378,11 @@ fn build_one(
             warn_if_outpaced(job, index, &stride);
         }
     }
+    let is_unwritten = log.is_none() || job.session.data_version()? == sort.data_version;
+    let expected = match scanned {
+        Some(scanned) if is_unwritten => Expected::Scanned(scanned),
+        _ => Expected::Table(log.as_ref()),
+    };
     let Some(entries) = compare(job, index, holder, expected)? else { return Ok(false) };
     let mut had_entries = entries > 0;
     loop {
@@ -404,6 +422,8 @@ fn warn_if_outpaced(job: &Job<'_>, index: &Definition, stride: &Stride) {
 
 /// Makes the holder's b-tree the index, inside the caller's transaction.
 fn publish(conn: &Connection, index: &Definition, holder: &mut Holder) -> Result<()> {
+    assert!(!conn.is_autocommit(), "the index appears as the holder disappears");
+    assert_eq!(holder.stage, Stage::Loaded, "only a complete index is published");
     if let Some(other) = Object::named(conn, &index.name)? {
         return Err(index.problem(format!(
             "there is already a {} of that name; rename one of the two",

@@ -1,5 +1,9 @@
 //! Compares a holder or an index with its table, by the checksums of their entries in one snapshot. Several threads share
 //! the reading.
+//!
+//! `SQLite` itself reads a holder, whose pages dotfill may have placed. In an index, the dividers
+//! are entries too, so ascending entries show that every search finds its way. What `SQLite` has
+//! written is read from its pages where that is possible, which is several times faster.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,12 +15,13 @@ use rusqlite::Connection;
 use super::batch;
 use super::build::THREADS_MAX;
 use super::definition::Definition;
-use super::entry::Checksum;
+use super::entry::{Checksum, Form};
 use super::holder::Holder;
 use super::schema::Object;
 use super::write_log::WriteLog;
 use crate::db::crdt::reader;
-use crate::db::{self, Range};
+use crate::db::raw_pages::RawPages;
+use crate::db::{self, Datum, DbError, Doing, Position, Range};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
@@ -24,6 +29,7 @@ use crate::job::monitor::Stage;
 use crate::job::progress::{ReadProgress, listen};
 use crate::job::thresholds::thresholds;
 use crate::job::unordered::share;
+use crate::pages::{self, Format};
 
 const WHAT: &str = "compare an index with its table";
 
@@ -70,17 +76,24 @@ enum Part {
 struct Sums {
     held: Checksum,
     expected: Checksum,
+    is_misordered: bool,
 }
 
-/// Returns the number of entries if they are those of the table, and `None` if they differ.
+impl Sums {
+    fn agree(self) -> bool {
+        self.held == self.expected && !self.is_misordered
+    }
+}
+
+/// Returns the number of entries if they are those of the table in ascending order, and else `None`.
 pub(super) fn compare(
     job: &mut Job<'_>,
     index: &Definition,
     holder: &Holder,
     expected: Expected<'_>,
 ) -> Result<Option<u64>> {
-    let Sums { held, expected } = sum(job, &[(index, Held::By(holder))], expected)?[0];
-    Ok((held == expected).then_some(held.entries))
+    let sums = sum(job, &[(index, Held::By(holder))], expected)?[0];
+    Ok(sums.agree().then_some(sums.held.entries))
 }
 
 /// Whether each of the named indexes has the entries of its definition. Neighbours share a scan of their table.
@@ -89,7 +102,7 @@ pub(super) fn compare_existing(job: &mut Job<'_>, indexes: &[(&str, Definition)]
     let alike = indexes.chunk_by(|(one, _), (next, _)| one.has_rows_of(next));
     for group in alike.flat_map(|group| group.chunks(INDEXES_MAX)) {
         match sum(job, group, Expected::Table(None)) {
-            Ok(sums) if sums.iter().all(|one| one.held == one.expected) => {}
+            Ok(sums) if sums.iter().all(|one| one.agree()) => {}
             // Building the index names the row for which an expression fails.
             Err(RunError::Db(error))
                 if error.is_row_error() && !job.session.schema_changed()? =>
@@ -129,12 +142,16 @@ fn sum(
     // Under the write lock, all get the same snapshot.
     batch::transact(job, |_, _| Ok(readers.iter().try_for_each(db::begin_snapshot)?))?;
     job.pace.stage(Stage::Verifying, 0, 0);
+    let reads_pages = !job.options.sql.no_pages && RawPages::are_available();
+    let format = reads_pages.then(|| Format::of(&readers[0])).transpose()?;
     run_cancellable(job, &leave, &mut |_| Ok(()), move |progress| {
         let pending = log.map(|log| read_log(&readers[0], log)).transpose()?.unwrap_or_default();
-        let reading = Reading { indexes, pending, progress, sums: Mutex::new(sums) };
+        let reading = Reading { indexes, format, pending, progress, sums: Mutex::new(sums) };
         if let Some(threads) = (readers.len() / 2).checked_div(unlisted) {
             // The table takes about half of the threads.
-            let rows = if threads > 1 { first.table.count_rows(&readers[0])? } else { 0 };
+            let is_walked = reads_pages && matches!(indexes[0].1, Held::In(_));
+            let rows =
+                if threads > 1 && !is_walked { first.table.count_rows(&readers[0])? } else { 0 };
             // The long parts begin first. The first range may be the whole table.
             parts.splice(1..1, (0..unlisted).flat_map(|at| entry_parts(at, rows, threads)));
         }
@@ -162,6 +179,7 @@ fn entry_parts(at: usize, entries: u64, threads: usize) -> impl Iterator<Item = 
 fn open(job: &Job<'_>, index: &Definition, leave: &Arc<AtomicBool>) -> Result<Connection> {
     let mut conn = reader(&job.db)?;
     index.equip(&conn)?;
+    conn.execute_batch("PRAGMA cell_size_check = ON").doing(WHAT)?;
     listen(&mut conn, Some(leave))?;
     Ok(conn)
 }
@@ -179,6 +197,8 @@ fn read_log(conn: &Connection, log: &WriteLog<'_>) -> Result<HashSet<u128>> {
 /// What the threads share.
 struct Reading<'r> {
     indexes: &'r [(&'r Definition, Held<'r>)],
+    /// That of the database, if its pages may be read.
+    format: Option<Format>,
     pending: HashSet<u128>,
     progress: &'r ReadProgress<'r>,
     sums: Mutex<Vec<Sums>>,
@@ -193,14 +213,68 @@ impl Reading<'_> {
     }
 
     fn read_rows(&self, conn: &Connection, range: &Range) -> Result<()> {
+        let found = match self.walk_rows(conn, range)? {
+            Some(found) => found,
+            None => self.select_rows(conn, range)?,
+        };
+        self.sums.lock().iter_mut().zip(found).for_each(|(sums, more)| sums.expected.add(more));
+        Ok(())
+    }
+
+    fn select_rows(&self, conn: &Connection, range: &Range) -> Result<Vec<Checksum>> {
         let mut found = vec![Checksum::default(); self.indexes.len()];
         let mut add = |at: usize, entry: &[u8]| self.add(&mut found[at], entry);
         match self.indexes {
-            [(index, Held::By(_))] => index.scan(conn, range, &mut |entry| add(0, entry))?,
+            [(index, Held::By(_))] => {
+                index.scan_as(Form::Values, conn, range, &mut |entry| add(0, entry))?;
+            }
             all => all[0].0.scan_together(conn, range, all.iter().map(|one| one.0), &mut add)?,
         }
-        self.sums.lock().iter_mut().zip(found).for_each(|(sums, more)| sums.expected.add(more));
-        Ok(())
+        Ok(found)
+    }
+
+    /// Returns `None` if an entry needs more than the record of its row.
+    fn walk_rows(&self, conn: &Connection, range: &Range) -> Result<Option<Vec<Checksum>>> {
+        let readers = self.indexes.iter().map(|(index, _)| index.stored.clone());
+        let Some(mut readers) = readers.collect::<Option<Vec<_>>>() else { return Ok(None) };
+        let Some(format) = self.format else { return Ok(None) };
+        let rowid = |position: &Position| match position.0[..] {
+            [Datum::Integer(rowid)] => Some(rowid),
+            _ => None,
+        };
+        let Some(first) =
+            range.after.as_ref().map_or(Some(i64::MIN), |at| rowid(at)?.checked_add(1))
+        else {
+            return Ok(None);
+        };
+        let rowids = first..=rowid(&range.through).unwrap_or(i64::MAX);
+
+        let mut found = vec![Checksum::default(); readers.len()];
+        let mut entry = Vec::new();
+        let mut is_complete = true;
+        Self::walk(conn, format, &self.indexes[0].0.table.name, rowids, |rowid, record| {
+            for (reader, checksum) in readers.iter_mut().zip(&mut found) {
+                entry.clear();
+                is_complete = is_complete && reader.read(rowid, record, &mut entry).is_some();
+                self.add(checksum, &entry);
+            }
+        })?;
+        Ok(is_complete.then_some(found))
+    }
+
+    fn walk(
+        conn: &Connection,
+        format: Format,
+        tree: &str,
+        rowids: std::ops::RangeInclusive<i64>,
+        mut visit: impl FnMut(i64, &[u8]),
+    ) -> Result<(), DbError> {
+        let root = u32::try_from(Object::existing(conn, tree)?.root_page).unwrap_or(0);
+        // The statement that reads the pages notices when the job is cancelled.
+        pages::walk(&mut pages::pages_of(conn)?, format, root, rowids, &mut |rowid, record| {
+            visit(rowid, record);
+            Ok(())
+        })
     }
 
     fn read_entries(
@@ -211,21 +285,65 @@ impl Reading<'_> {
         limit: Option<u64>,
     ) -> Result<()> {
         let (index, held) = self.indexes[at];
-        let all = index.select_held(&match held {
-            Held::By(holder) => holder.open(conn, &index.layout),
-            Held::In(name) => index.layout.open(conn, Object::existing(conn, name)?.root_page),
-        }?);
-        let sql = format!("{all} LIMIT ifnull(?1, -1) OFFSET ?2");
-        let (mut checksum, mut read) = (Checksum::default(), 0);
-        db::scan(conn, (WHAT, &sql), (limit, offset), &mut |row| {
-            self.add(&mut checksum, row.span(&(0..index.layout.fields)));
+        let mut checksum = Checksum::default();
+        let mut read = 0;
+        let mut add = |entry: &[u8]| {
+            self.add(&mut checksum, entry);
             read += 1;
             if read % REPORT_EVERY == 0 {
                 self.progress.passed(REPORT_EVERY);
             }
-            Ok(true)
-        })?;
-        self.sums.lock()[at].held.add(checksum);
+        };
+        let is_ordered = match (held, self.format) {
+            (Held::In(name), Some(format)) => {
+                assert!(offset == 0 && limit.is_none(), "pages are walked by one thread");
+                let mut entry = Vec::new();
+                let visit = |_, record: &[u8]| add(index.read_held(record, &mut entry));
+                Self::walk(conn, format, name, i64::MIN..=i64::MAX, visit).map(|()| true)?
+            }
+            (Held::In(name), None) => {
+                let imposter = index.layout.open(conn, Object::existing(conn, name)?.root_page)?;
+                select_entries(conn, index, &imposter, offset, limit, &mut add)?
+            }
+            (Held::By(holder), _) => {
+                let imposter = holder.open(conn, &index.layout)?;
+                select_entries(conn, index, &imposter, offset, limit, &mut add)?
+            }
+        };
+        let sums = &mut self.sums.lock()[at];
+        sums.held.add(checksum);
+        sums.is_misordered |= !is_ordered;
         Ok(())
     }
+}
+
+/// Hands some entries of an imposter to `take`. Returns whether each follows the one before it.
+fn select_entries(
+    conn: &Connection,
+    index: &Definition,
+    imposter: &str,
+    offset: u64,
+    limit: Option<u64>,
+    take: &mut dyn FnMut(&[u8]),
+) -> Result<bool, DbError> {
+    let sql = format!("{} LIMIT ifnull(?1, -1) OFFSET ?2", index.select_held(imposter));
+    // The last entry of the part before is read for its key only.
+    let overlap = offset.min(1);
+    let bounds = (limit.map(|limit| limit + overlap), offset - overlap);
+    let mut is_own = overlap == 0;
+    let mut is_ordered = true;
+    let mut key = Vec::new();
+    let mut previous = Vec::new();
+    db::scan(conn, (WHAT, &sql), bounds, &mut |row| {
+        let entry = row.span(&(0..index.layout.fields));
+        key.clear();
+        index.encoding.push_key(&index.layout.key, 0, Form::Values, entry, &mut key);
+        is_ordered &= previous < key;
+        std::mem::swap(&mut previous, &mut key);
+        if std::mem::replace(&mut is_own, true) {
+            take(entry);
+        }
+        Ok(true)
+    })?;
+    Ok(is_ordered)
 }

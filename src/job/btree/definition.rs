@@ -4,14 +4,17 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Params, params_from_iter};
 
 use super::NewIndex;
-use super::entry::{self, Encoding};
+use super::entry::{self, Encoding, Form};
 use super::layout::Layout;
 use crate::db::application::settings::{real_digits, set_real_digits};
 use crate::db::quote::{all, ident, list, shown};
+use crate::db::record::{self, RecordReader};
 use crate::db::replace::{over_stand_ins, stand_in};
+use crate::db::schema::Objects;
 use crate::db::sql_tokens::{Token, items, tokens};
 use crate::db::{self, Affinity, DbError, Doing, Position, Range, Sql, Table, clock};
 use crate::job::error::{Result, RunError};
+use crate::pages;
 
 const WHAT: &str = "read the entries of an index";
 
@@ -33,6 +36,8 @@ pub(super) struct Definition {
     /// For each field, whether it is a REAL column. `SQLite` stores a whole value of such a column as an integer.
     reals: Vec<bool>,
     filter: String,
+    /// Reads the entries from the table's records, if each row has one that consists of columns.
+    pub stored: Option<RecordReader>,
     /// For each term of the table's order, the field that holds it.
     row_key: Vec<usize>,
     /// The digits of a REAL as text on the job's connection, which are those of the application.
@@ -94,9 +99,16 @@ impl Definition {
         let Some(row_key) = row_key.collect() else { return Ok(None) };
         let unique =
             if words.get(1).is_some_and(|(word, _)| word == "unique") { terms.len() } else { 0 };
+        let encoding = Encoding::of(conn)?;
+        let reader = if rest.is_empty() && encoding == Encoding::Utf8 {
+            record_reader(conn, &table, &fields)?
+        } else {
+            None
+        };
         Ok(Some(Self {
             name: stored.name,
-            encoding: Encoding::of(conn)?,
+            encoding,
+            stored: reader,
             reads,
             table,
             sql,
@@ -170,23 +182,45 @@ impl Definition {
         format!("SELECT {} FROM {imposter}", list(values))
     }
 
+    /// As [`Self::select_held`], for one `record` of the index.
+    pub fn read_held<'e>(&self, record: &[u8], entry: &'e mut Vec<u8>) -> &'e [u8] {
+        entry.clear();
+        for (at, value) in record::values(record).enumerate() {
+            #[expect(clippy::cast_precision_loss, reason = "SQLite converts in the same way")]
+            let value = match value {
+                ValueRef::Integer(whole) if self.reals.get(at) == Some(&true) => {
+                    ValueRef::Real(whole as f64)
+                }
+                value => value,
+            };
+            self.encoding.push_stored(value, entry);
+        }
+        entry
+    }
+
+    /// An entry of that `form` as [`Form::Values`].
+    #[inline]
+    pub fn values_of<'e>(&self, form: Form, entry: &'e [u8], buffer: &'e mut Vec<u8>) -> &'e [u8] {
+        if form == Form::Record { self.read_held(entry, buffer) } else { entry }
+    }
+
     /// Hands the entry of each row in `range` to `take`.
     ///
     /// # Errors
     /// [`RunError::Index`] naming the row for which an expression fails.
-    pub fn scan(
+    pub fn scan_as(
         &self,
+        form: Form,
         conn: &Connection,
         range: &Range,
         take: &mut dyn FnMut(&[u8]),
     ) -> Result<()> {
-        let from = format!("{} NOT INDEXED", self.table.sql());
-        let sql = self.select(&from, &self.table.scan.within(range));
-        let scanned =
-            db::scan(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
-                take(row.span(&(0..self.layout.fields)));
-                Ok(true)
-            });
+        let scanned = match form {
+            Form::Record => self.scan_records(conn, range, take),
+            Form::Values => {
+                self.scan_together(conn, range, [self].into_iter(), &mut |_, entry| take(entry))
+            }
+        };
         if scanned.as_ref().is_err_and(DbError::is_row_error) {
             let mut ranges = db::Splitter::new(&self.table, 1, range.after.clone());
             while let Some(row) = ranges.next_range(conn)? {
@@ -196,6 +230,37 @@ impl Definition {
             }
         }
         Ok(scanned?)
+    }
+
+    /// A row of a table without affinities has the record that an index has for the same values.
+    /// So `SQLite` encodes the entries in a temporary table, whose pages are then read.
+    fn scan_records(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        take: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), DbError> {
+        let name = format!("_dotfill_entries_{}", self.layout.fields);
+        let columns = list(self.layout.columns());
+        conn.run(WHAT, &format!("CREATE TEMP TABLE IF NOT EXISTS {name} ({columns})"), [])?;
+
+        let _rolled_back = conn.unchecked_transaction().doing(WHAT)?;
+        let sql = format!(
+            "INSERT INTO temp.{name} SELECT {} FROM {} NOT INDEXED WHERE {} AND {}",
+            self.values.join(", "),
+            self.table.sql(),
+            self.table.scan.within(range),
+            self.filter
+        );
+        conn.run(WHAT, &sql, params_from_iter(range.parameters()))?;
+
+        let root = Objects::temporary(conn).named(&name).first()?;
+        let root = root.and_then(|table| u32::try_from(table.root_page).ok()).unwrap_or(0);
+        let (mut source, format) = pages::temporary_pages_of(conn)?;
+        pages::walk(&mut source, format, root, i64::MIN..=i64::MAX, &mut |_, record| {
+            take(record);
+            Ok(())
+        })
     }
 
     /// Whether both have an entry for the same rows of one table.
@@ -307,6 +372,19 @@ impl Definition {
     pub fn problem(&self, problem: String) -> RunError {
         RunError::Index { index: self.name.clone(), table: self.table.name.clone(), problem }
     }
+}
+
+/// `fields` are the column number and the name of each field, as `index_xinfo` has them.
+fn record_reader(
+    conn: &Connection,
+    table: &Table,
+    fields: &[(i64, Option<String>)],
+) -> Result<Option<RecordReader>, DbError> {
+    let rowid = db::ROWID.into_iter().find(|name| table.column(name).is_none());
+    let columns =
+        fields.iter().map(|(number, name)| name.as_deref().or(rowid.filter(|_| *number == -1)));
+    let Some(columns) = columns.collect::<Option<Vec<&str>>>() else { return Ok(None) };
+    RecordReader::new(conn, &table.name, &columns)
 }
 
 /// Whether `parts` call a function that may differ between `conn` and a reader: one of `SQLite` that an extension has

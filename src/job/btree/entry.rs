@@ -1,17 +1,30 @@
-//! One entry of an index outside `SQLite`: its values as [`db::encode`] writes them, and a key whose bytes sort as the entry
-//! does.
+//! One entry of an index outside `SQLite`, and a key whose bytes sort exactly as the entry does.
 //!
-//! `SQLite` places each entry itself, so the order of keys only affects speed. Their equality decides uniqueness.
+//! An entry is its values as [`db::encode`] writes them, except where a [`Form`] says otherwise.
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::layout::{Collation, Field};
-use crate::db::{self, Datum, DbError, Sql};
+use crate::db::{self, Datum, DbError, Sql, record};
 
-/// The bytes of a text or a BLOB that a key has. A hash stands for the rest.
-const VALUE_BYTES_MAX: usize = 512;
+/// How entries are encoded while they are sorted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// For statements that insert them.
+    Values,
+    /// As `SQLite` stores them, for pages.
+    Record,
+}
+
+/// What making the key of an entry shows about it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct KeyFacts {
+    /// How many bytes at the start of the key no other row may have; 0 if it may have all.
+    pub unique_bytes: usize,
+    pub has_null: bool,
+}
 
 /// The encoding of a database. In an entry, UTF-16 text is hexadecimal: a conversion to UTF-8 and back changes some texts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,22 +71,99 @@ impl Encoding {
         Datum::Text(String::from_utf16_lossy(&units).into_bytes())
     }
 
-    /// Appends the key of the first values of `entry`, one for each of `fields`.
-    pub fn push_key(self, fields: &[Field], entry: &[u8], key: &mut Vec<u8>) {
-        for (field, value) in fields.iter().zip(values(entry)) {
+    /// Appends a value to an entry, from the way the database stores it.
+    #[inline]
+    pub fn push_stored(self, value: ValueRef<'_>, entry: &mut Vec<u8>) {
+        match value {
+            ValueRef::Text(text) if self != Self::Utf8 => {
+                db::encode(ValueRef::Text(db::hex(text).to_ascii_uppercase().as_bytes()), entry);
+            }
+            _ => db::encode(value, entry),
+        }
+    }
+
+    /// Appends the key of `entry`, whose first `unique` fields must differ between rows.
+    #[inline]
+    pub fn push_key(
+        self,
+        fields: &[Field],
+        unique: usize,
+        form: Form,
+        entry: &[u8],
+        key: &mut Vec<u8>,
+    ) -> KeyFacts {
+        match form {
+            Form::Record => self.push_fields(fields, unique, record::values(entry), key),
+            Form::Values if self == Self::Utf8 => {
+                self.push_fields(fields, unique, values(entry), key)
+            }
+            Form::Values => {
+                let stored = values(entry).map(|value| match value.as_str().map(db::unhex) {
+                    Ok(Some(text)) => Datum::Text(text),
+                    _ => value.into(),
+                });
+                let stored: Vec<Datum> = stored.collect();
+                self.push_fields(fields, unique, stored.iter().map(Datum::as_ref), key)
+            }
+        }
+    }
+
+    /// The `stored` texts have the encoding of the database.
+    #[inline]
+    fn push_fields<'v>(
+        self,
+        fields: &[Field],
+        unique: usize,
+        stored: impl Iterator<Item = ValueRef<'v>>,
+        key: &mut Vec<u8>,
+    ) -> KeyFacts {
+        let key_start = key.len();
+        let mut facts = KeyFacts::default();
+        for (at, (field, value)) in fields.iter().zip(stored).enumerate() {
             let start = key.len();
-            if self == Self::Utf8 || field.collation == Collation::Binary {
-                push_value(value, field.collation, key);
-            } else {
-                push_value(self.restore(value).as_ref(), field.collation, key);
+            match (self, value) {
+                // Only BINARY compares the stored bytes.
+                (Self::Utf16 { is_big_endian }, ValueRef::Text(text))
+                    if field.collation != Collation::Binary =>
+                {
+                    push_value(ValueRef::Text(&to_utf8(text, is_big_endian)), field.collation, key);
+                }
+                _ => push_value(value, field.collation, key),
             }
             if field.descending {
                 key[start..].iter_mut().for_each(|byte| *byte = !*byte);
             }
+            facts.has_null |= matches!(value, ValueRef::Null);
+            if at + 1 == unique && !facts.has_null {
+                facts.unique_bytes = key.len() - key_start;
+            }
         }
+        facts
     }
 }
 
+/// Converts as `SQLite` does for a collation: any surrogate forms a pair with the next unit.
+fn to_utf8(text: &[u8], is_big_endian: bool) -> Vec<u8> {
+    let read = if is_big_endian { u16::from_be_bytes } else { u16::from_le_bytes };
+    let mut units = text.as_chunks().0.iter().map(|unit| u32::from(read(*unit)));
+    let mut converted = Vec::with_capacity(text.len());
+    while let Some(mut code) = units.next() {
+        if (0xd800..0xe000).contains(&code)
+            && let Some(low) = units.next()
+        {
+            code = 0x1_0000 + ((code & 0x3ff) << 10) + (low & 0x3ff);
+        }
+        if let Some(letter) = char::from_u32(code) {
+            converted.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+        } else {
+            let bytes = [0xe0 | code >> 12, 0x80 | code >> 6 & 0x3f, 0x80 | code & 0x3f];
+            converted.extend(bytes.map(|byte| byte.to_le_bytes()[0]));
+        }
+    }
+    converted
+}
+
+#[inline]
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
@@ -97,6 +187,11 @@ fn push_value(value: ValueRef<'_>, collation: Collation, key: &mut Vec<u8>) {
                 let spaces = text.iter().rev().take_while(|byte| **byte == b' ').count();
                 push_bytes(2, &text[..text.len() - spaces], key);
             }
+            Collation::NoCase if !text.contains(&0) => {
+                let start = key.len();
+                push_bytes(2, text, key);
+                key[start..].make_ascii_lowercase();
+            }
             Collation::NoCase => {
                 // NOCASE compares up to the first NUL, and then the lengths.
                 let mut folded = text.to_ascii_lowercase();
@@ -111,6 +206,7 @@ fn push_value(value: ValueRef<'_>, collation: Collation, key: &mut Vec<u8>) {
 }
 
 /// Appends the number `real + rest`, where `real` is the nearest double.
+#[inline]
 fn push_number(real: f64, rest: i16, key: &mut Vec<u8>) {
     let bits = if real.is_sign_negative() { !real.to_bits() } else { real.to_bits() | 1 << 63 };
     let rest = rest.cast_unsigned() ^ 1 << 15;
@@ -118,21 +214,18 @@ fn push_number(real: f64, rest: i16, key: &mut Vec<u8>) {
     key.extend_from_slice(&all.to_be_bytes()[5..]);
 }
 
+#[inline]
 fn push_bytes(tag: u8, bytes: &[u8], key: &mut Vec<u8>) {
-    let (first, rest) = bytes.split_at(bytes.len().min(VALUE_BYTES_MAX));
     key.push(tag);
-    if first.contains(&0) {
-        for byte in first {
+    if bytes.contains(&0) {
+        for byte in bytes {
             key.push(*byte);
             key.extend((*byte == 0).then_some(0xff));
         }
     } else {
-        key.extend_from_slice(first);
+        key.extend_from_slice(bytes);
     }
-    key.extend_from_slice(&[0, u8::from(!rest.is_empty())]);
-    if !rest.is_empty() {
-        key.extend_from_slice(&xxh3_128(rest).to_be_bytes());
-    }
+    key.extend_from_slice(&[0, 0]);
 }
 
 /// The values of one entry, or of several in a row.

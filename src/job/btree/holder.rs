@@ -34,7 +34,6 @@ pub(super) struct Holder {
     pub name: String,
     pub digest: String,
     pub stage: Stage,
-    pub loaded: Vec<u8>,
     pub has_nulls: bool,
 }
 
@@ -44,10 +43,11 @@ impl Holder {
         if !db::has_table(conn, STATE)? {
             return Ok(Vec::new());
         }
-        let sql = "SELECT n, name, digest, stage, loaded, has_nulls FROM _dotfill_btrees WHERE migration = ?1";
+        let sql =
+            "SELECT n, name, digest, stage, has_nulls FROM _dotfill_btrees WHERE migration = ?1";
         conn.all(WHAT, sql, [id], |row| {
-            let (n, name, digest, stage, loaded, has_nulls) = row.try_into()?;
-            Ok(Self { n, name, digest, stage, loaded, has_nulls })
+            let (n, name, digest, stage, has_nulls) = row.try_into()?;
+            Ok(Self { n, name, digest, stage, has_nulls })
         })
     }
 
@@ -65,19 +65,13 @@ impl Holder {
         let insert = "INSERT INTO _dotfill_btrees VALUES (NULL, ?1, ?2, ?3, ?4, x'', 0)";
         conn.run(WHAT, insert, (id, name, digest, stage))?;
         let (name, digest) = (name.to_owned(), digest.to_owned());
-        Ok(Self {
-            n: conn.last_insert_rowid(),
-            name,
-            digest,
-            stage,
-            loaded: Vec::new(),
-            has_nulls: false,
-        })
+        Ok(Self { n: conn.last_insert_rowid(), name, digest, stage, has_nulls: false })
     }
 
     pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
-        let sql = "UPDATE _dotfill_btrees SET stage = ?2, loaded = ?3, has_nulls = ?4 WHERE n = ?1";
-        conn.run(WHAT, sql, (self.n, self.stage, &self.loaded, self.has_nulls)).map(drop)
+        assert!(!conn.is_autocommit(), "the state changes together with the b-tree");
+        let sql = "UPDATE _dotfill_btrees SET stage = ?2, has_nulls = ?3 WHERE n = ?1";
+        conn.run(WHAT, sql, (self.n, self.stage, self.has_nulls)).map(drop)
     }
 
     pub fn table(&self) -> String {
@@ -112,6 +106,7 @@ impl Holder {
 
     /// Prepares for an entry with a NULL. The b-tree has to be opened again afterwards.
     pub fn admit_nulls(&mut self, conn: &Connection) -> Result<(), DbError> {
+        assert!(!self.has_nulls, "the b-tree moves to the index once");
         schema::write(conn, &self.with_entries_in_index(conn)?)?;
         self.has_nulls = true;
         self.save(conn)

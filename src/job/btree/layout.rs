@@ -77,6 +77,12 @@ impl Layout {
         list(terms.map(|(name, field)| name + if field.descending { " DESC" } else { "" }))
     }
 
+    /// The same with the opposite order.
+    pub fn reversed(&self) -> Self {
+        let key = self.key.iter().map(|field| Field { descending: !field.descending, ..*field });
+        Self { key: key.collect(), fields: self.fields }
+    }
+
     /// The statement that creates a table with this layout.
     pub fn table(&self, name: &str) -> String {
         let columns = list((0..self.fields).map(|at| match self.key.get(at) {

@@ -1,19 +1,27 @@
-//! The writer's side of a sort: appends the entries to the holder, many with one statement.
+//! The writer's side of a sort: appends the entries to the holder, as finished pages or many with
+//! one statement.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use rusqlite::Connection;
 
 use super::batch;
 use super::definition::Definition;
-use super::entry::{self, Checksum};
+use super::entry::{self, Checksum, Form};
 use super::holder::{Holder, Stage};
-use super::sort::{Chunk, Sorted};
+use super::merge::Chunk;
+use super::sort::Sorted;
 use crate::db::{DbError, Doing, Inserts};
 use crate::job::error::{Result, RunError};
 use crate::job::{Job, monitor};
+use crate::pages::{self, Leaves};
 
+/// The bounds of the pages that one transaction places. Fewer would be mostly its fixed cost, and
+/// more would leave the checkpointer idle for long.
+const PLACED_BYTES: (u64, u64) = (96 << 10, 2 << 20);
+/// How long a transaction of pages waits to become full, before it takes the lock.
+const GATHER_TIME: Duration = Duration::from_millis(20);
 /// The entries of one statement.
 const STATEMENT_ENTRIES: usize = 128;
 /// How often the job listens to the operator while it waits for entries.
@@ -60,6 +68,69 @@ impl<'i> Inserter<'i> {
     }
 }
 
+/// The key of the last entry that `holder` has; empty if it has none.
+pub(super) fn last_key(
+    conn: &Connection,
+    index: &Definition,
+    holder: &Holder,
+) -> Result<Vec<u8>, DbError> {
+    let what = "find the last entry of an index";
+    let snapshot = conn.unchecked_transaction().doing(what)?;
+    let all = index.select_held(&holder.open(conn, &index.layout)?);
+    let sql = format!("{all} ORDER BY {} LIMIT 1", index.layout.reversed().order());
+    let mut key = Vec::new();
+    if let Some(entry) = index.first(conn, &sql, [])? {
+        index.encoding.push_key(&index.layout.key, 0, Form::Values, &entry, &mut key);
+    }
+    snapshot.commit().doing(what).map(|()| key)
+}
+
+/// The chunks of all buckets, in order.
+struct Feed<'f> {
+    sorted: &'f Receiver<Result<Sorted>>,
+    bucket: Option<Receiver<Result<Chunk>>>,
+    checksum: Checksum,
+    has_ended: bool,
+}
+
+impl Feed<'_> {
+    /// Returns `None` at the end, or if no chunk comes in time.
+    fn next(&mut self, deadline: Instant) -> Result<Option<Chunk>> {
+        while !self.has_ended {
+            if let Some(bucket) = &self.bucket {
+                match bucket.recv_deadline(deadline) {
+                    Ok(chunk) => return chunk.map(Some),
+                    Err(RecvTimeoutError::Timeout) => break,
+                    Err(RecvTimeoutError::Disconnected) => self.bucket = None,
+                }
+            }
+            match self.sorted.recv_deadline(deadline) {
+                Ok(message) => match message? {
+                    Sorted::Scanned(checksum) => self.checksum = checksum,
+                    Sorted::Bucket(chunks) => self.bucket = Some(chunks),
+                    Sorted::End => self.has_ended = true,
+                },
+                Err(RecvTimeoutError::Timeout) => break,
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(RunError::Panicked { doing: "sorting" });
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Loads one holder.
+struct Loader<'l> {
+    holder: &'l mut Holder,
+    feed: Feed<'l>,
+    inserter: Inserter<'l>,
+    /// Whether each entry counts as a row for the job's limits.
+    counts_rows: bool,
+    /// The bytes of pages that fit into the time of a transaction.
+    room_bytes: u64,
+}
+
 /// Loads all that `sorted` delivers. Returns the checksum of the entries that were read from the table.
 ///
 /// With `counts_rows`, each entry counts as a row for the job's limits.
@@ -71,54 +142,102 @@ pub(super) fn load(
     counts_rows: bool,
 ) -> Result<Checksum> {
     job.pace.stage(monitor::Stage::Building, 0, 0);
-    let (mut inserter, mut checksum, mut done) = (Inserter::new(index), Checksum::default(), 0);
-    while holder.stage == Stage::Loading {
-        let mut next = match sorted.recv_timeout(LISTEN_EVERY) {
-            Ok(Ok(Sorted::Scanned(all))) => {
-                checksum = all;
-                job.pace.total(all.entries);
-                continue;
-            }
-            Ok(message) => Some(message?),
-            Err(RecvTimeoutError::Timeout) => {
+    let feed = Feed { sorted, bucket: None, checksum: Checksum::default(), has_ended: false };
+    let inserter = Inserter::new(index);
+    let mut loader = Loader { holder, feed, inserter, counts_rows, room_bytes: PLACED_BYTES.0 };
+    let mut done = 0;
+    while loader.holder.stage == Stage::Loading {
+        let first = loader.feed.next(Instant::now() + LISTEN_EVERY)?;
+        let total = loader.feed.checksum.entries;
+        job.pace.total(total);
+        let passed = match first {
+            Some(Chunk { count: 0, skipped, .. }) => skipped,
+            Some(chunk) if chunk.leaves.is_some() => loader.place(job, chunk)?,
+            None if !loader.feed.has_ended => {
                 job.pace.idle(&mut job.session, Duration::from_micros(1))?;
                 continue;
             }
-            Err(RecvTimeoutError::Disconnected) => {
-                return Err(RunError::Panicked { doing: "sorting" });
-            }
+            first => loader.insert(job, first)?,
         };
-        let passed = batch::transact(job, |conn, budget| {
-            inserter.open(conn, holder)?;
-            let mut passed = 0;
-            while let Some(message) = next.take() {
-                let Sorted::Chunk(Chunk { entries, count, skipped, last_key, has_null }) = message
-                else {
-                    holder.stage = Stage::Loaded;
-                    break;
-                };
-                inserter.insert(conn, holder, (&entries, count, has_null))?;
-                passed += skipped + count as u64;
-                if count > 0 {
-                    holder.loaded = last_key;
-                }
-                if budget.spend(if counts_rows { count as u64 } else { 0 }, entries.len() as u64) {
-                    next = sorted.recv_timeout(budget.time / 16).ok().transpose()?;
-                }
-            }
-            holder.save(conn)?;
-            Ok(passed)
-        })?;
         job.pace.passed(passed);
         done += passed;
         // Only an index that was asked to be built online is a stage of its own.
         if counts_rows
             && job.options.sql.online_indexes
-            && holder.stage == Stage::Loading
-            && done < checksum.entries
+            && loader.holder.stage == Stage::Loading
+            && done < total
         {
-            job.pace.end_after_stage(done, checksum.entries);
+            job.pace.end_after_stage(done, total);
         }
     }
-    Ok(checksum)
+    Ok(loader.feed.checksum)
+}
+
+impl Loader<'_> {
+    fn rows_of(&self, chunk: &Chunk) -> u64 {
+        if self.counts_rows { chunk.count as u64 } else { 0 }
+    }
+
+    /// Inserts `next` and further chunks in one transaction. Returns how many entries have passed.
+    fn insert(&mut self, job: &mut Job<'_>, mut next: Option<Chunk>) -> Result<u64> {
+        batch::transact(job, |conn, budget| {
+            self.inserter.open(conn, self.holder)?;
+            let mut passed = 0;
+            while let Some(chunk) = next.take() {
+                let entries = (&chunk.entries[..], chunk.count, chunk.has_null);
+                self.inserter.insert(conn, self.holder, entries)?;
+                passed += chunk.skipped + chunk.count as u64;
+                if budget.spend(self.rows_of(&chunk), chunk.bytes() as u64) {
+                    next = self.feed.next(Instant::now() + budget.time / 16)?;
+                }
+            }
+            self.save_end(conn)?;
+            Ok(passed)
+        })
+    }
+
+    /// As [`Self::insert`], for chunks of pages.
+    fn place(&mut self, job: &mut Job<'_>, first: Chunk) -> Result<u64> {
+        job.turn()?;
+        let budget = job.pace.budget();
+        let bytes_max = self.room_bytes.min(job.pace.next_batch_bytes());
+        let deadline = Instant::now() + GATHER_TIME;
+        let mut bytes = first.bytes() as u64;
+        let mut rows = self.rows_of(&first);
+        let mut chunks = vec![first];
+        while bytes + bytes / chunks.len() as u64 / 2 < bytes_max
+            && rows < budget.rows
+            && let Some(chunk) = self.feed.next(deadline)?
+        {
+            bytes += chunk.bytes() as u64;
+            rows += self.rows_of(&chunk);
+            chunks.push(chunk);
+        }
+
+        let leaves: Vec<&Leaves> =
+            chunks.iter().filter_map(|chunk| chunk.leaves.as_ref()).collect();
+        let done = job.session.transact_interruptible(|conn| {
+            if !self.holder.has_nulls && chunks.iter().any(|chunk| chunk.has_null) {
+                self.holder.admit_nulls(conn)?;
+            }
+            pages::place(conn, &[(&self.holder.owner(), &leaves)])?;
+            Ok(self.save_end(conn)?)
+        });
+        let done = done.map_err(|error| job.explain_interruption(error))?;
+        let fitting = u128::from(bytes) * budget.time.as_nanos() / done.hold.as_nanos().max(1);
+        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX);
+        self.room_bytes = self.room_bytes.midpoint(fitting).clamp(PLACED_BYTES.0, PLACED_BYTES.1);
+        job.pace.after_transaction(done, rows);
+        job.pace.wal.expect_batch(done.pages);
+        Ok(chunks.iter().map(|chunk| chunk.skipped + chunk.count as u64).sum())
+    }
+
+    /// Records that the holder is loaded, if no chunk follows.
+    fn save_end(&mut self, conn: &Connection) -> Result<(), DbError> {
+        if !self.feed.has_ended {
+            return Ok(());
+        }
+        self.holder.stage = Stage::Loaded;
+        self.holder.save(conn)
+    }
 }

@@ -1,17 +1,19 @@
 //! Builds and drops whole b-trees without a long lock. It knows the job, but none of its engines.
 //!
 //! ```text
-//! table --scan, sort--> runs --merge--> holder      other threads; the writer appends in small transactions
-//!       --triggers--> old values -----> holder      only if the application writes the table
-//!       <-----------compare-----------> holder      in one snapshot
-//!                                       holder ---> index, by an edit of `sqlite_schema`
+//! table --scan, sort--> runs
+//!       runs --merge buckets, pack--> holder     other threads; the writer appends in small transactions
+//!       --triggers--> old values ---> holder     only if the application writes the table
+//!       <----------compare----------> holder     in one snapshot
+//!                                     holder ---> index, by an edit of `sqlite_schema`
 //! ```
-//! A drop goes the other way: the b-tree becomes a [`holder`], which is emptied in key order.
+//! A drop goes the other way: the b-tree becomes a [`holder`], whose pages are freed.
 //!
 //! # State (version 1)
 //! `_dotfill_btrees(n, migration, name, digest, stage, loaded, has_nulls)` has one row for each holder, and exists only
 //! while there is one. `name` is the index that is built, and `digest` covers its definition, its table's and the triggers.
-//! `stage` is `loading`, `loaded` or `dropping`, and `loaded` is the sort key of the last entry that was loaded. `n` names the
+//! `stage` is `loading`, `loaded` or `dropping`. Only earlier releases use `loaded`: a
+//! load continues after the last entry of the b-tree. `n` names the
 //! table `_dotfill_btree_<n>`, its index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
 
 mod batch;
@@ -22,6 +24,7 @@ mod entry;
 mod holder;
 mod layout;
 mod load;
+mod merge;
 mod remove;
 mod runs;
 pub(crate) mod schema;

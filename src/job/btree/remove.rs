@@ -36,9 +36,6 @@ const WRITING_DROP_BYTES: u64 = 256 << 10;
 /// some time, to see whether an application connects.
 const LARGE_DATABASE_BYTES: u64 = 256 << 20;
 const WATCH: Duration = Duration::from_secs(1);
-/// The pages that one transaction moves to the freelist. A snapshot reads them first, and keeps the
-/// WAL from restarting meanwhile.
-const PRUNE_BYTES: u64 = 8 << 20;
 
 /// Drops a table that only we use, if it exists. It may have indexes, but neither triggers nor foreign keys.
 pub(crate) fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
@@ -233,15 +230,15 @@ pub(super) fn discard(job: &mut Job<'_>, chosen: &dyn Fn(&Holder) -> bool) -> Re
     discarded
 }
 
-/// Moves nearly all pages of the b-tree of `owner` to the freelist, unless its rows must be deleted.
-fn free_pages(job: &mut Job<'_>, owner: &str) -> Result<()> {
+/// Moves nearly all pages of the b-tree of `owner` to the freelist, `pages_max` at a time.
+/// Does nothing if its rows must be deleted instead.
+fn free_pages(job: &mut Job<'_>, owner: &str, pages_max: usize) -> Result<()> {
     if job.options.sql.no_pages
         || job.conn().setting::<i64>("secure_delete")? != 0
         || pages::obstacle(job.conn())?.is_some()
     {
         return Ok(());
     }
-    let pages_max = usize::try_from(PRUNE_BYTES / job.pace.wal.bytes(1)).unwrap_or(usize::MAX);
     // `dotfill shrink` holds this lock while it moves pages, which would outdate a plan unnoticed.
     let path = db::beside(&job.db, "-wal");
     let wal = File::open(&path).map_err(DbError::io(&path, "lock it"))?;
@@ -268,10 +265,8 @@ fn shrink(
     layout: &Layout,
     open: &dyn Fn(&Connection) -> Result<String, DbError>,
 ) -> Result<()> {
-    if fit_one_drop(job, [owner])?.is_none() {
-        return Ok(());
-    }
-    free_pages(job, owner)?;
+    let Some(pages_max) = fit_one_drop(job, [owner])? else { return Ok(()) };
+    free_pages(job, owner, usize::try_from(pages_max).unwrap_or(usize::MAX))?;
     let (page_bytes, mut step) = (job.pace.wal.bytes(1), 1_u64);
     while let Some(limit) = fit_one_drop(job, [owner])? {
         // Counting pages costs about as much as emptying them. So they are counted again only when

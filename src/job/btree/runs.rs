@@ -1,50 +1,120 @@
-//! An external sort of entries: runs that fit into memory are sorted and written to a file without a name, and then merged.
+//! An external sort of entries. Runs that fit into memory are sorted and written to a file without
+//! a name. Keys that are sampled from the runs divide them into buckets, which threads merge
+//! independently.
 //!
-//! A run holds each entry after its length in 8 bytes. Keys are not written, but computed again.
+//! A run holds each entry after its length in 4 bytes. Keys are not written, but computed again.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use super::entry::KeyFacts;
 use crate::db::temporary::TemporaryFile;
 
 /// The bytes that a merge reads ahead: of all runs together, and the bounds for one run.
-const MERGE_BYTES: usize = 4 << 20;
+const MERGE_BYTES: usize = 2 << 20;
 const READ_BYTES: (usize, usize) = (4 << 10, 64 << 10);
+/// A run has a [`Mark`] after so many entries or bytes, whichever come first.
+const MARK_ENTRIES: usize = 512;
+const MARK_BYTES: u64 = 16 << 10;
+/// The bytes of a key that a mark keeps. Keys that share more fall into one bucket.
+const MARK_KEY_BYTES: usize = 128;
+const LENGTH_BYTES: usize = 4;
 
-/// Appends the key of an entry.
-pub(super) type PushKey<'k> = &'k (dyn Fn(&[u8], &mut Vec<u8>) + Sync);
+/// Appends the key of an entry. No key is the beginning of another.
+pub(super) type PushKey<'k> = &'k (dyn Fn(&[u8], &mut Vec<u8>) -> KeyFacts + Sync);
 
-/// An entry in memory: the first bytes of its key, and where the key begins, the entry begins and the entry ends.
+/// An entry in memory, which follows its key.
+#[derive(Clone, Copy)]
 struct Slot {
-    prefix: (u64, u64),
-    key: usize,
-    entry: usize,
-    end: usize,
+    /// Those bytes of the key by which it is being sorted.
+    digit: u64,
+    key_start: u32,
+    key_end: u32,
 }
 
-/// The first bytes of a key, which decide most comparisons.
-#[expect(clippy::cast_possible_truncation, reason = "the two halves")]
-fn prefix(key: &[u8]) -> (u64, u64) {
-    let padded = || std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
-    let prefix = u128::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded));
-    ((prefix >> 64) as u64, prefix as u64)
+impl Slot {
+    #[inline]
+    fn key(self, bytes: &[u8]) -> &[u8] {
+        &bytes[self.key_start as usize..self.key_end as usize]
+    }
+}
+
+/// The first bytes of `key`, padded with zeros.
+#[inline]
+fn leading<const N: usize>(key: &[u8]) -> [u8; N] {
+    key.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; N];
+        padded[..key.len()].copy_from_slice(key);
+        padded
+    })
+}
+
+/// Sorts by eight bytes of the keys at a time, so that most comparisons read only the slots.
+fn sort(slots: &mut [Slot], bytes: &[u8]) {
+    const FEW: usize = 6;
+    let mut unsorted = vec![(slots, 0)];
+    while let Some((slots, depth)) = unsorted.pop() {
+        let mut has_more = false;
+        for slot in &mut *slots {
+            let rest = slot.key(bytes).get(depth..).unwrap_or_default();
+            slot.digit = u64::from_be_bytes(leading(rest));
+            has_more |= rest.len() > 8;
+        }
+        slots.sort_unstable_by_key(|slot| slot.digit);
+        for tied in slots.chunk_by_mut(|a, b| a.digit == b.digit).filter(|tied| tied.len() > 1) {
+            if tied.len() <= FEW {
+                tied.sort_unstable_by_key(|slot| slot.key(bytes));
+            } else if has_more {
+                unsorted.push((tied, depth + 8));
+            }
+        }
+    }
+}
+
+/// The length of the entry that follows the start of `bytes`.
+#[inline]
+fn length_at(bytes: &[u8]) -> usize {
+    u32::from_le_bytes(leading(bytes)) as usize
+}
+
+/// The beginning of the key of one entry of a run, and where that entry is.
+struct Mark {
+    key: Box<[u8]>,
+    offset: u64,
+}
+
+struct Run {
+    bytes: Range<u64>,
+    marks: Vec<Mark>,
+}
+
+impl Run {
+    /// A part of the run that includes all entries of `bucket`.
+    fn section(&self, bucket: &Bucket<'_>) -> Range<u64> {
+        let marks_below = |key: &[u8]| self.marks.partition_point(|mark| *mark.key < *key);
+        let first = self.marks[..marks_below(bucket.first)].last();
+        let end = bucket.end.and_then(|end| self.marks.get(marks_below(end)));
+        first.map_or(self.bytes.start, |mark| mark.offset)
+            ..end.map_or(self.bytes.end, |mark| mark.offset)
+    }
 }
 
 /// The runs of one thread.
 pub(super) struct Runs<'r> {
     folder: &'r Path,
     push_key: PushKey<'r>,
-    /// The entries that are in no run yet.
+    /// The entries that are in no run yet, each after its key and its length.
     bytes: Vec<u8>,
     slots: Vec<Slot>,
     file: Option<TemporaryFile>,
-    written: Vec<Range<u64>>,
+    written: Vec<Run>,
 }
 
 impl<'r> Runs<'r> {
@@ -60,12 +130,12 @@ impl<'r> Runs<'r> {
     }
 
     pub fn push(&mut self, entry: &[u8]) {
-        let key = self.bytes.len();
+        let narrow = |bytes: usize| u32::try_from(bytes).expect("SQLite limits a record to 1 GB");
+        let key_start = narrow(self.bytes.len());
         (self.push_key)(entry, &mut self.bytes);
-        let prefix = prefix(&self.bytes[key..]);
-        let start = self.bytes.len();
+        self.slots.push(Slot { digit: 0, key_start, key_end: narrow(self.bytes.len()) });
+        self.bytes.extend_from_slice(&narrow(entry.len()).to_le_bytes());
         self.bytes.extend_from_slice(entry);
-        self.slots.push(Slot { prefix, key, entry: start, end: self.bytes.len() });
     }
 
     /// The memory of the entries that are in no run yet.
@@ -77,127 +147,208 @@ impl<'r> Runs<'r> {
     pub fn spill(&mut self) -> io::Result<()> {
         let file = self.file.take().map_or_else(|| TemporaryFile::create(self.folder), Ok)?;
         let mut out = BufWriter::with_capacity(READ_BYTES.1, file);
-        let start = self.written.last().map_or(0, |run| run.end);
-        let length = self.drain(&mut out)?;
-        crate::db::written::add_temporary(usize::try_from(length).unwrap_or(usize::MAX));
-        self.written.push(start..start + length);
+        let run = self.drain(&mut out, self.written.last().map_or(0, |run| run.bytes.end))?;
+        let length = usize::try_from(run.bytes.end - run.bytes.start).unwrap_or(usize::MAX);
+        crate::db::written::add_temporary(length);
+        self.written.push(run);
         self.file = Some(out.into_inner().map_err(io::IntoInnerError::into_error)?);
         Ok(())
     }
 
-    fn drain(&mut self, out: &mut impl Write) -> io::Result<u64> {
-        let key = |slot: &Slot| &self.bytes[slot.key..slot.entry];
-        self.slots
-            .sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix).then_with(|| key(a).cmp(key(b))));
-        let mut written = 0;
-        for slot in self.slots.drain(..) {
-            let length = (slot.end - slot.entry) as u64;
-            out.write_all(&length.to_le_bytes())?;
-            out.write_all(&self.bytes[slot.entry..slot.end])?;
-            written += 8 + length;
+    fn drain(&mut self, out: &mut impl Write, start: u64) -> io::Result<Run> {
+        sort(&mut self.slots, &self.bytes);
+        let mut marks = Vec::new();
+        let mut offset = start;
+        let mut due_entry = 0;
+        let mut due_offset = start;
+        for (number, slot) in self.slots.drain(..).enumerate() {
+            if number >= due_entry || offset >= due_offset {
+                let key = slot.key(&self.bytes);
+                marks.push(Mark { key: key[..key.len().min(MARK_KEY_BYTES)].into(), offset });
+                due_entry = number + MARK_ENTRIES;
+                due_offset = offset + MARK_BYTES;
+            }
+            let rest = &self.bytes[slot.key_end as usize..];
+            let stored = &rest[..LENGTH_BYTES + length_at(rest)];
+            out.write_all(stored)?;
+            offset += stored.len() as u64;
         }
         self.bytes.clear();
-        Ok(written)
+        Ok(Run { bytes: start..offset, marks })
     }
 
     /// Sorts the last run, which stays in memory.
     pub fn finish(mut self) -> io::Result<SortedRuns> {
-        let mut last = Vec::new();
-        self.drain(&mut last)?;
-        Ok(SortedRuns { file: self.file, written: self.written, last })
+        let mut memory = Vec::new();
+        let last = self.drain(&mut memory, 0)?;
+        Ok(SortedRuns { file: self.file, written: self.written, memory, last })
     }
 }
 
 pub(super) struct SortedRuns {
     file: Option<TemporaryFile>,
-    written: Vec<Range<u64>>,
-    last: Vec<u8>,
+    written: Vec<Run>,
+    memory: Vec<u8>,
+    last: Run,
 }
 
-/// A part of a file.
-struct Section<'f>(&'f File, Range<u64>);
-
-impl Read for Section<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left =
-            usize::try_from(self.1.end - self.1.start).unwrap_or(usize::MAX).min(buffer.len());
-        self.0.read_exact_at(&mut buffer[..left], self.1.start)?;
-        self.1.start += left as u64;
-        Ok(left)
-    }
+/// The keys from `first` on that are below `end`.
+pub(super) struct Bucket<'b> {
+    first: &'b [u8],
+    end: Option<&'b [u8]>,
 }
 
-/// The next entry of one run.
-#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Head {
-    prefix: (u64, u64),
-    key: Vec<u8>,
-    entry: Vec<u8>,
-    run: usize,
+/// Divides all keys into buckets with about `marks_max` marks at most, in ascending order.
+pub(super) fn divide(sorted: &[SortedRuns], marks_max: usize) -> Vec<Bucket<'_>> {
+    let runs = sorted.iter().flat_map(|runs| runs.written.iter().chain([&runs.last]));
+    // A merge reads beyond its bucket up to the next mark of each run.
+    let marks = (8 * runs.clone().count()).clamp(marks_max.div_ceil(4), marks_max);
+    let mut keys: Vec<&[u8]> = runs.flat_map(|run| &run.marks).map(|mark| &*mark.key).collect();
+    keys.sort_unstable();
+
+    let mut bounds: Vec<&[u8]> = vec![&[]];
+    bounds.extend(keys.into_iter().step_by(marks).skip(1));
+    bounds.dedup();
+    let bucket = |at: usize| Bucket { first: bounds[at], end: bounds.get(at + 1).copied() };
+    (0..bounds.len()).map(bucket).collect()
 }
 
-/// The entries of several runs, in the order of their keys.
-pub(super) struct Merge<'m> {
-    runs: Vec<BufReader<Box<dyn Read + 'm>>>,
-    heads: BinaryHeap<Reverse<Head>>,
-    push_key: PushKey<'m>,
+/// Reads the entries of a section of one run.
+struct Cursor<'c> {
+    buffer: Cow<'c, [u8]>,
+    /// The present entry, within the buffer.
+    entry: Range<usize>,
+    facts: KeyFacts,
+    file: Option<&'c File>,
+    unread: Range<u64>,
 }
 
-impl<'m> Merge<'m> {
-    pub fn new(sorted: &'m [SortedRuns], push_key: PushKey<'m>) -> io::Result<Self> {
-        let mut runs: Vec<Box<dyn Read>> = Vec::new();
-        for one in sorted {
-            runs.push(Box::new(one.last.as_slice()));
-            if let Some(file) = &one.file {
-                runs.extend(
-                    one.written
-                        .iter()
-                        .map(|run| Box::new(Section(file, run.clone())) as Box<dyn Read>),
-                );
-            }
+impl Cursor<'_> {
+    /// Moves to the next entry. Returns false at the end of the section.
+    #[inline]
+    fn advance(&mut self, read_bytes: usize) -> io::Result<bool> {
+        if self.entry.end == self.buffer.len() && self.unread.is_empty() {
+            return Ok(false);
         }
-        let capacity = (MERGE_BYTES / runs.len().max(1)).clamp(READ_BYTES.0, READ_BYTES.1);
-        let mut runs: Vec<_> =
-            runs.into_iter().map(|run| BufReader::with_capacity(capacity, run)).collect();
-        let mut heads = BinaryHeap::new();
-        for (run, reader) in runs.iter_mut().enumerate() {
-            let mut head = Head { run, ..Head::default() };
-            if head.read(reader, push_key)? {
-                heads.push(Reverse(head));
-            }
+        if self.buffer.len() < self.entry.end + LENGTH_BYTES {
+            self.refill(read_bytes)?;
         }
-        Ok(Self { runs, heads, push_key })
+        let length = length_at(&self.buffer[self.entry.end..]);
+        if self.buffer.len() < self.entry.end + LENGTH_BYTES + length {
+            self.refill(read_bytes.max(length))?;
+        }
+        let start = self.entry.end + LENGTH_BYTES;
+        self.entry = start..start + length;
+        Ok(true)
     }
 
-    /// The smallest key that is left, and its entry.
-    pub fn peek(&self) -> Option<(&[u8], &[u8])> {
-        self.heads.peek().map(|Reverse(head)| (head.key.as_slice(), head.entry.as_slice()))
-    }
-
-    pub fn advance(&mut self) -> io::Result<()> {
-        let Some(mut first) = self.heads.peek_mut() else { return Ok(()) };
-        let run = &mut self.runs[first.0.run];
-        if !first.0.read(run, self.push_key)? {
-            PeekMut::pop(first);
-        }
+    /// Discards the present entry and those before it, and reads up to so many more bytes.
+    fn refill(&mut self, bytes: usize) -> io::Result<()> {
+        let file = self.file.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let buffer = self.buffer.to_mut();
+        buffer.drain(..std::mem::take(&mut self.entry).end);
+        let kept = buffer.len();
+        let left = usize::try_from(self.unread.end - self.unread.start).unwrap_or(usize::MAX);
+        buffer.resize(kept + bytes.min(left), 0);
+        file.read_exact_at(&mut buffer[kept..], self.unread.start)?;
+        self.unread.start += bytes.min(left) as u64;
         Ok(())
     }
 }
 
+/// The key of the present entry of one cursor.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Head {
+    /// The first bytes of the key, which decide most comparisons.
+    prefix: u128,
+    key: Vec<u8>,
+    cursor: usize,
+}
+
 impl Head {
-    /// Returns false at the end of the run.
-    fn read(&mut self, run: &mut impl io::BufRead, push_key: PushKey<'_>) -> io::Result<bool> {
-        if run.fill_buf()?.is_empty() {
+    /// Returns false at the end of the cursor's section.
+    #[inline]
+    fn advance(
+        &mut self,
+        cursor: &mut Cursor<'_>,
+        read_bytes: usize,
+        push_key: PushKey<'_>,
+    ) -> io::Result<bool> {
+        if !cursor.advance(read_bytes)? {
             return Ok(false);
         }
-        let mut length = [0; 8];
-        run.read_exact(&mut length)?;
-        self.entry
-            .resize(usize::try_from(u64::from_le_bytes(length)).map_err(io::Error::other)?, 0);
-        run.read_exact(&mut self.entry)?;
         self.key.clear();
-        push_key(&self.entry, &mut self.key);
-        self.prefix = prefix(&self.key);
+        cursor.facts = push_key(&cursor.buffer[cursor.entry.clone()], &mut self.key);
+        self.prefix = u128::from_be_bytes(leading(&self.key));
         Ok(true)
+    }
+}
+
+/// An entry, as [`Merge::peek`] shows it.
+pub(super) struct Merged<'m> {
+    pub key: &'m [u8],
+    pub entry: &'m [u8],
+    pub facts: KeyFacts,
+}
+
+/// The entries of one bucket, in the order of their keys.
+pub(super) struct Merge<'m> {
+    cursors: Vec<Cursor<'m>>,
+    heads: BinaryHeap<Reverse<Head>>,
+    end: Option<&'m [u8]>,
+    read_bytes: usize,
+    push_key: PushKey<'m>,
+}
+
+impl<'m> Merge<'m> {
+    pub fn new(
+        sorted: &'m [SortedRuns],
+        bucket: &Bucket<'m>,
+        push_key: PushKey<'m>,
+    ) -> io::Result<Self> {
+        let mut cursors = Vec::new();
+        let mut open = |buffer, file, unread| {
+            cursors.push(Cursor { buffer, entry: 0..0, facts: KeyFacts::default(), file, unread });
+        };
+        for runs in sorted {
+            let offset = |offset| usize::try_from(offset).map_err(io::Error::other);
+            let Range { start, end } = runs.last.section(bucket);
+            open(Cow::Borrowed(&runs.memory[offset(start)?..offset(end)?]), None, 0..0);
+            for run in &runs.written {
+                open(Cow::default(), runs.file.as_deref(), run.section(bucket));
+            }
+        }
+
+        let read_bytes = (MERGE_BYTES / cursors.len().max(1)).clamp(READ_BYTES.0, READ_BYTES.1);
+        let mut heads = BinaryHeap::new();
+        for (number, cursor) in cursors.iter_mut().enumerate() {
+            let mut head = Head { cursor: number, ..Head::default() };
+            while head.advance(cursor, read_bytes, push_key)? {
+                if *head.key >= *bucket.first {
+                    heads.push(Reverse(head));
+                    break;
+                }
+            }
+        }
+        Ok(Self { cursors, heads, end: bucket.end, read_bytes, push_key })
+    }
+
+    /// The entry with the smallest key that is left.
+    #[inline]
+    pub fn peek(&self) -> Option<Merged<'_>> {
+        let Reverse(Head { key, cursor, .. }) = self.heads.peek()?;
+        let Cursor { buffer, entry, facts, .. } = &self.cursors[*cursor];
+        let is_within = self.end.is_none_or(|end| **key < *end);
+        is_within.then(|| Merged { key, entry: &buffer[entry.clone()], facts: *facts })
+    }
+
+    #[inline]
+    pub fn advance(&mut self) -> io::Result<()> {
+        let Some(mut first) = self.heads.peek_mut() else { return Ok(()) };
+        let cursor = &mut self.cursors[first.0.cursor];
+        if !first.0.advance(cursor, self.read_bytes, self.push_key)? {
+            PeekMut::pop(first);
+        }
+        Ok(())
     }
 }

@@ -4,12 +4,12 @@ use rusqlite::Connection;
 
 use super::NewIndex;
 use super::definition::Definition;
-use super::entry::{self, Checksum, Encoding};
+use super::entry::{self, Checksum, Form, KeyFacts};
 use super::holder::{Holder, Stage};
 use super::layout::{Collation, Field, Layout, close_imposters};
 use super::load::Inserter;
 use super::remove::delete_first;
-use super::runs::{Merge, Runs};
+use super::runs::{Merge, Runs, divide};
 use super::schema::Object;
 use super::write_log::{self, WriteLog};
 use crate::db::{self, Datum, Range, Sql};
@@ -31,12 +31,16 @@ fn define(conn: &Connection, terms: &str) -> Option<Definition> {
         .expect(terms)
 }
 
-fn scanned(conn: &Connection, index: &Definition) -> Vec<Vec<u8>> {
+fn scanned_as(form: Form, conn: &Connection, index: &Definition) -> Vec<Vec<u8>> {
     let mut entries = Vec::new();
     index
-        .scan(conn, &Range::beyond(None), &mut |entry| entries.push(entry.to_vec()))
+        .scan_as(form, conn, &Range::beyond(None), &mut |entry| entries.push(entry.to_vec()))
         .expect("a scan");
     entries
+}
+
+fn scanned(conn: &Connection, index: &Definition) -> Vec<Vec<u8>> {
+    scanned_as(Form::Values, conn, index)
 }
 
 fn shown(entry: &[u8]) -> String {
@@ -45,44 +49,42 @@ fn shown(entry: &[u8]) -> String {
 
 #[test]
 fn keys_compare_as_sqlite_compares_values() {
-    let conn = database(&format!("CREATE TABLE t (v); INSERT INTO t VALUES {VALUES}"));
-    for collation in [Collation::Binary, Collation::NoCase, Collation::RTrim] {
-        let sql = format!(
-            "SELECT a.v, b.v, CASE WHEN a.v IS b.v COLLATE {collation} THEN 0 \
-             WHEN a.v IS NULL OR a.v < b.v COLLATE {collation} THEN -1 ELSE 1 END FROM t AS a, t AS b"
-        );
-        let pairs: Vec<(Datum, Datum, i8)> =
-            conn.all("", &sql, [], |row| row.try_into()).expect("pairs");
-        for ((a, b, order), descending) in
-            pairs.iter().flat_map(|pair| [(pair, false), (pair, true)])
-        {
-            let [one, other] = [a, b].map(|value| {
-                let (entry, mut key) = (db::encoded(std::slice::from_ref(value)), Vec::new());
-                Encoding::Utf8.push_key(&[Field { collation, descending }], &entry, &mut key);
-                key
-            });
-            assert_eq!(
-                one.cmp(&other) as i8,
-                if descending { -order } else { *order },
-                "{a} {b} {collation}"
+    // Long values, and texts that are invalid in one of the encodings.
+    let more = "(hex(zeroblob(400)) || 'b'), (hex(zeroblob(400)) || 'A'), (char(128512)), (char(65533)),
+        (CAST(x'd8d8' AS TEXT)), (CAST(x'd8d84141' AS TEXT)), (CAST(x'dcdcd8d8' AS TEXT)), (CAST(x'feff' AS TEXT))";
+    for encoding in ["UTF-8", "UTF-16le", "UTF-16be"] {
+        let conn = database(&format!(
+            "PRAGMA encoding = '{encoding}'; CREATE TABLE t (v); INSERT INTO t VALUES {VALUES}, {more}"
+        ));
+        let index = define(&conn, "(v)").expect("a definition");
+        for collation in [Collation::Binary, Collation::NoCase, Collation::RTrim] {
+            let sql = format!(
+                "SELECT a.rowid - 1, b.rowid - 1, CASE WHEN a.v IS b.v COLLATE {collation} THEN 0 \
+                 WHEN a.v IS NULL OR a.v < b.v COLLATE {collation} THEN -1 ELSE 1 END FROM t AS a, t AS b"
             );
+            let pairs: Vec<(usize, usize, i8)> =
+                conn.all("", &sql, [], |row| row.try_into()).expect("pairs");
+            for descending in [false, true] {
+                let [keys, of_records] = [Form::Values, Form::Record].map(|form| {
+                    let key = |entry: &Vec<u8>| {
+                        let fields = [Field { collation, descending }];
+                        let mut key = Vec::new();
+                        index.encoding.push_key(&fields, 0, form, entry, &mut key);
+                        key
+                    };
+                    scanned_as(form, &conn, &index).iter().map(key).collect::<Vec<_>>()
+                });
+                assert_eq!(keys, of_records);
+                for (a, b, order) in &pairs {
+                    assert_eq!(
+                        keys[*a].cmp(&keys[*b]) as i8,
+                        if descending { -order } else { *order },
+                        "{a} {b} {collation} {encoding}"
+                    );
+                }
+            }
         }
     }
-}
-
-#[test]
-fn long_values_have_short_keys_that_still_differ() {
-    let key = |last: u8| {
-        let (entry, mut key) =
-            (db::encoded(&[Datum::Blob([vec![7; 5000], vec![last]].concat())]), Vec::new());
-        Encoding::Utf8.push_key(
-            &[Field { collation: Collation::Binary, descending: false }],
-            &entry,
-            &mut key,
-        );
-        key
-    };
-    assert!(key(1).len() < 600 && key(1) != key(2));
 }
 
 #[test]
@@ -112,30 +114,45 @@ fn a_checksum_ignores_the_order_and_counts_duplicates() {
 }
 
 #[test]
-fn runs_on_disk_and_in_memory_merge_in_order() {
+fn buckets_of_runs_on_disk_and_in_memory_merge_in_order() {
     let folder = tempfile::tempdir().expect("a folder");
-    let push_key = |entry: &[u8], key: &mut Vec<u8>| key.extend_from_slice(entry);
-    // The keys differ only after the prefix that a slot has.
-    let mut entries: Vec<Vec<u8>> =
-        (0..5000).map(|n| format!("{:020}", n * 7919 % 3001).into_bytes()).collect();
-    let sort = |some: &[Vec<u8>]| {
-        let mut runs = Runs::new(folder.path(), &push_key);
-        for (at, entry) in some.iter().enumerate() {
-            runs.push(entry);
-            if at % 700 == 699 {
-                runs.spill().expect("a run");
+    let push_key = |entry: &[u8], key: &mut Vec<u8>| {
+        key.extend_from_slice(entry);
+        KeyFacts::default()
+    };
+    // The keys differ only after the prefix that a slot, a head or a mark has. Some entries are
+    // larger than what a merge reads at once.
+    for (width, is_divided) in [(4, true), (20, true), (130, true), (200, false)] {
+        let entry = |n: usize| {
+            let padding = " ".repeat(if n % 900 == 1 { 70_000 } else { 0 });
+            format!("{:0width$}{padding}.", n * 7919 % 3001).into_bytes()
+        };
+        let mut entries: Vec<Vec<u8>> = (0..5000).map(entry).collect();
+        let sort = |some: &[Vec<u8>]| {
+            let mut runs = Runs::new(folder.path(), &push_key);
+            for (at, entry) in some.iter().enumerate() {
+                runs.push(entry);
+                if at % 700 == 699 {
+                    runs.spill().expect("a run");
+                }
+            }
+            runs.finish().expect("runs")
+        };
+        let sorted = [sort(&entries[..1400]), sort(&entries[1400..]), sort(&[])];
+        let buckets = divide(&sorted, 2);
+        assert_eq!(buckets.len() > 3, is_divided, "{width}");
+
+        let mut merged = Vec::new();
+        for bucket in &buckets {
+            let mut merge = Merge::new(&sorted, bucket, &push_key).expect("a merge");
+            while let Some(next) = merge.peek() {
+                merged.push(next.entry.to_vec());
+                merge.advance().expect("an entry");
             }
         }
-        runs.finish().expect("runs")
-    };
-    let sorted = [sort(&entries[..1400]), sort(&entries[1400..]), sort(&[])];
-    let (mut merge, mut merged) = (Merge::new(&sorted, &push_key).expect("a merge"), Vec::new());
-    while let Some((_, entry)) = merge.peek() {
-        merged.push(entry.to_vec());
-        merge.advance().expect("an entry");
+        entries.sort();
+        assert!(merged == entries, "{width}");
     }
-    entries.sort();
-    assert!(merged == entries);
 }
 
 #[test]
@@ -153,7 +170,7 @@ fn a_definition_gives_the_entries_of_the_real_index() {
             let mut entries = scanned(&conn, &index);
             entries.sort_by_cached_key(|entry| {
                 let mut key = Vec::new();
-                index.encoding.push_key(&index.layout.key, entry, &mut key);
+                index.encoding.push_key(&index.layout.key, 0, Form::Values, entry, &mut key);
                 key
             });
             conn.execute_batch(&index.sql).expect(terms);
