@@ -37,7 +37,7 @@ fn first_copy<T>(table: &str, more: &str, sql: &str, look: impl Fn(&SliceRunner<
     let mut options = RunOptions::default();
     options.sql.atomic = true;
     let (ledger, steps, choice) = judge(&conn, &mut None, migration, &options).expect(sql);
-    let (survey, equipment) = (choice.survey.expect(sql), ledger.equipment(&options));
+    let (survey, equipment) = (choice.into_survey().expect(sql), ledger.equipment(&options));
     let unclaimed =
         Unclaimed::with_connection(session::open(&db).expect(sql), &db, migration, &options);
     let job =
