@@ -49,6 +49,25 @@ pub(crate) fn fts5_tables(
     Ok(used.map(|ending| (ending, format!("{name}_{ending}"))).collect())
 }
 
+/// Where a full-text table has the values that it indexes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Content {
+    Stored,
+    /// In another table, or nowhere.
+    Elsewhere,
+}
+
+/// `None` unless `name` is a full-text table.
+pub(crate) fn content(conn: &Connection, name: &str) -> Result<Option<Content>, DbError> {
+    let is_full_text = |module: &str| ["fts3", "fts4", "fts5"].contains(&module);
+    let table = read(conn, name)?.filter(|(module, _)| is_full_text(module));
+    Ok(table.map(
+        |(_, unused)| {
+            if unused.contains(&"content") { Content::Elsewhere } else { Content::Stored }
+        },
+    ))
+}
+
 /// Whether a table that `SQLite` calls a shadow table is the application's own.
 pub(crate) fn is_namesake(conn: &Connection, table: &str) -> Result<bool, DbError> {
     let Some((owner, ending)) = table.rsplit_once('_') else { return Ok(false) };

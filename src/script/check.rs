@@ -33,8 +33,8 @@ use crate::script::planned::Warning;
 #[derive(Default)]
 pub(crate) struct Checked {
     pub warnings: Vec<String>,
-    /// The plan of a cut-over, which the run need not make again.
-    pub(super) survey: Option<super::cutover::Survey>,
+    /// The way, whose slow parts the run need not find out again.
+    pub(super) decision: Option<Decision>,
 }
 
 /// Refuses a file that cannot run on this database, or cannot continue there. Writes nothing.
@@ -53,7 +53,7 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
             }
         }
         warnings.extend(crate::job::application::litestream_warning(&snapshot)?);
-        Ok(Checked { warnings, survey: decision.into_survey() })
+        Ok(Checked { warnings, decision: Some(decision) })
     })
 }
 

@@ -36,7 +36,7 @@ use crate::migration::script::Action;
 
 impl Runner<'_, '_> {
     /// Runs the statements that are left, and records that the file is verified.
-    fn run_statements(&mut self, surveyed: Option<cutover::Survey>) -> Result<()> {
+    fn run_statements(&mut self, checked: Option<Decision>) -> Result<()> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
         let mut steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
@@ -44,7 +44,7 @@ impl Runner<'_, '_> {
         super::undo::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
         let (conn, options) = (self.job.conn(), self.job.options);
         let pending = Pending { conn, schema: None, migration, ledger, steps: &steps, options };
-        let decision = pending.decide(Occasion::Run(surveyed.map(Box::new)))?;
+        let decision = pending.decide(Occasion::Run(checked))?;
         if matches!(decision, Decision::InPlace { .. }) {
             virtual_rows::mark(conn, ledger, &mut steps, options)?;
         }
@@ -250,7 +250,7 @@ pub(crate) fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u6
     let Some(ledger) = start(job)? else { return Ok(()) };
     let mut runner = Runner::new(job, ledger)?;
     let done = runner.retry_on_schema_change(|runner| {
-        runner.run_statements(checked.survey.take())?;
+        runner.run_statements(checked.decision.take())?;
         follow::catch_up(runner, runner.job.options.follow && runner.ledger.follows)?;
         match runner.job.options {
             options if options.close => end::close_verified(runner),

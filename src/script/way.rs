@@ -46,19 +46,23 @@ pub(crate) struct Pending<'p> {
 pub(crate) enum Occasion {
     /// `plan`, or the check before a run.
     Check,
-    /// A run, with the survey that its check has made.
-    Run(Option<Box<Survey>>),
+    /// A run, with the decision of its check unless the schema has changed during the run.
+    Run(Option<Decision>),
 }
 
 impl Pending<'_> {
     /// Decides the way. Refuses one that cannot be taken now.
     pub fn decide(&self, occasion: Occasion) -> Result<Decision> {
         // Counting takes time, so a run repeats it only if it has decided the check's way.
-        let (counts_cascades, earlier) = match occasion {
+        let (counts_cascades, checked) = match occasion {
             Occasion::Check => (self.schema.is_none(), None),
-            Occasion::Run(survey) => (survey.is_some(), survey.map(|survey| *survey)),
+            Occasion::Run(checked) => {
+                let has_counted =
+                    matches!(checked, Some(Decision::CutOver { fallback: Fallback::InPlace, .. }));
+                (has_counted, checked)
+            }
         };
-        match self.decide_by_statements(earlier)? {
+        match self.decide_by_statements(checked)? {
             Decision::InPlace { reason, .. } if counts_cascades => {
                 let cascades = Cascade::all(self.conn, self.steps, self.options)?;
                 let cut_over = self.cut_over_for_cascades(&cascades)?;
@@ -68,8 +72,8 @@ impl Pending<'_> {
         }
     }
 
-    /// `earlier` is a survey that this run has already made.
-    fn decide_by_statements(&self, earlier: Option<Survey>) -> Result<Decision> {
+    /// `checked` is the decision that this run has already made.
+    fn decide_by_statements(&self, checked: Option<Decision>) -> Result<Decision> {
         let Self { ledger, steps, options, .. } = *self;
         if steps.is_empty() {
             return Ok(Decision::in_place(Reason::of_file("nothing is left to run")));
@@ -85,10 +89,16 @@ impl Pending<'_> {
             }
         }
 
-        let needed = steps.iter().enumerate().find_map(|(at, step)| {
-            Some(Reason::of_step(step, &why_not_in_place(step, &steps[..at])?))
-        });
-        let (reason, fallback) = match (needed, self.request_for_cut_over()) {
+        let request = self.request_for_cut_over();
+        let may_run_in_place = matches!(
+            checked,
+            Some(Decision::InPlace { .. } | Decision::CutOver { fallback: Fallback::InPlace, .. })
+        );
+        let is_open = request.is_none() && !ledger.awaits_requested_cut_over() && !may_run_in_place;
+        let needed = self
+            .first_not_in_place()
+            .or_else(|| is_open.then(|| self.first_with_related_rows())?);
+        let (reason, fallback) = match (needed, request) {
             (Some(reason), _) => (reason, Fallback::Locked),
             (None, request) if has_begun || ledger.awaits_requested_cut_over() => {
                 // Every statement could run in place, so one that has decided had a large cascade.
@@ -102,7 +112,7 @@ impl Pending<'_> {
                 return Ok(Decision::in_place(Reason::of_file(reason)));
             }
         };
-        self.cut_over_if_possible(reason, fallback, earlier)
+        self.cut_over_if_possible(reason, fallback, checked.and_then(Decision::into_survey))
     }
 
     /// Why the file takes effect at one moment whatever its statements are, if it does.
@@ -166,7 +176,8 @@ impl Pending<'_> {
         }
     }
 
-    /// A cut-over for `reason`; or the locked way, if the statements have no online way.
+    /// A cut-over for `reason`; or the locked way, if the statements have no online way. `earlier` is
+    /// a survey that this run has already made.
     fn cut_over_if_possible(
         &self,
         reason: Reason,

@@ -141,6 +141,17 @@ impl ParsedSql {
             && ["rebuild", "optimize", "integrity-check"].contains(&command.as_str())
     }
 
+    /// Whether it inserts the word `command` into the column that has its table's name, which is
+    /// how a full-text index takes commands.
+    pub fn is_command(&self, command: &str) -> bool {
+        let tokens = self.tokens();
+        let Some(into) = tokens.find(tokens.all(), "into") else { return false };
+        let (table, open) = tokens.qualified_name(into + 1);
+        tokens.is(open, "(")
+            && tokens.inside(open).any(|at| tokens.name(at).eq_ignore_ascii_case(&table))
+            && self.has_any(&format!("'{command}'"))
+    }
+
     /// The table that the `content` option of a `CREATE VIRTUAL TABLE` names.
     pub fn content_table(&self) -> Option<String> {
         let tokens = Some(self.tokens()).filter(|tokens| tokens.is(1, "virtual"))?;

@@ -7,6 +7,7 @@ pub(crate) mod constants;
 pub(crate) mod counts;
 pub(crate) mod creation;
 pub(crate) mod crsql;
+pub(crate) mod doubts;
 pub(crate) mod explain;
 pub(crate) mod fallible;
 mod hidden;

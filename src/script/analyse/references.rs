@@ -3,10 +3,12 @@
 use rusqlite::Connection;
 
 use super::Refusal;
+use super::doubts::includes_any;
+use super::query::Rows;
 use super::rehearse::Step;
 use crate::db::effects::TableWrites;
 use crate::db::foreign_keys::{self, ForeignKey, references_to};
-use crate::db::quote::{all, ident};
+use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary};
@@ -185,4 +187,79 @@ pub(super) fn may_repair(step: &Step, keys: &[ForeignKey]) -> bool {
         let is = |name: &str| name.eq_ignore_ascii_case(table);
         keys.iter().any(|key| is(&key.child) || is(&key.parent))
     })
+}
+
+/// Whether `step` may delete a parent of `key`, and whether it may change a parent's key: itself, or
+/// by triggers and cascades.
+pub(crate) fn changes_parents(step: &Step, key: &ForeignKey) -> ParentChanges {
+    let is_parent = |table: &str| table.eq_ignore_ascii_case(&key.parent);
+    let columns: Vec<&str> = key.columns.iter().map(|(_, to)| to.as_str()).collect();
+    let effects = step.effects().into_iter();
+    let written = effects.flat_map(|all| all.triggers.values().chain([&all.direct])).flatten();
+    let mut changes = ParentChanges::default();
+    for (_, writes) in written.filter(|(table, _)| is_parent(table)) {
+        let clauses = step.sql.clauses();
+        changes.deletes |= writes.deletes || clauses.replaces() && is_parent(&clauses.table);
+        changes.updates |= includes_any(writes.updates.iter(), &columns);
+    }
+    changes
+}
+
+/// See [`changes_parents`].
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ParentChanges {
+    pub deletes: bool,
+    pub updates: bool,
+}
+
+/// Whether a row refers by `key` to a parent that step number `at` deletes or updates. `None` if the
+/// rows of `conn` cannot tell, as when an earlier step changes them.
+pub(crate) fn has_affected_children(
+    conn: &Connection,
+    steps: &[Step],
+    at: usize,
+    key: &ForeignKey,
+) -> Option<bool> {
+    let what = "look for rows that refer to others";
+    let is_current = |table: &str| {
+        let only_adds = |step: &Step| matches!(step.ddl(), Some(Ddl::AddColumn { .. }));
+        steps[..at].iter().all(|step| !step.changes(table) || only_adds(step))
+    };
+    if !is_current(&key.child) {
+        return None;
+    }
+    let child = ident(&key.child);
+    let columns: Vec<String> = key.columns.iter().map(|(from, _)| from.clone()).collect();
+    let any_child = format!("SELECT 1 FROM main.{child} AS c WHERE {}", refers(&columns, "c."));
+    if !conn.has(what, &any_child, []).ok()? {
+        return Some(false);
+    }
+
+    // Only the statement's own rows can be selected beforehand.
+    let step = &steps[at];
+    let batched = step.batched().filter(|batched| batched.verb != super::Verb::Insert)?;
+    let parent = batched.driver().filter(|table| table.name.eq_ignore_ascii_case(&key.parent))?;
+    let mut by_triggers = batched.effects.triggers.values().filter_map(|all| all.get(&parent.name));
+    let cascades_back = |other: &ForeignKey| {
+        other.child == parent.name
+            && other.on_delete == foreign_keys::Action::Cascade
+            && step.changes(&other.parent)
+    };
+    if by_triggers.any(|writes| writes.deletes)
+        || ForeignKey::all(conn).ok()?.iter().any(cascades_back)
+        || batched.may_replace()
+        || !batched.is_repeatable
+        || batched.query.condition_has_calls()
+        || !batched.reads().keys().all(|table| is_current(table))
+    {
+        return None;
+    }
+    let position = list(parent.scan.qualified("p").terms.iter().map(|term| term.sql.clone()));
+    let sql = format!(
+        "SELECT 1 FROM main.{} AS p JOIN main.{child} AS c ON {} WHERE ({position}) IN ({})",
+        parent.sql(),
+        key.refers("c", "p"),
+        batched.query.keys_only().sql(Rows::All, false)
+    );
+    conn.has(what, &sql, []).ok()
 }

@@ -9,6 +9,7 @@ use super::calls;
 use super::constants::with_one_instant;
 use super::counts;
 use super::creation::Creation;
+use super::doubts::Doubts;
 use super::explain::{explained, faulty_line};
 use super::schema_edits::SchemaEdits;
 pub(crate) use super::step::{How, Step};
@@ -154,6 +155,7 @@ pub(crate) fn rehearse(
     };
     let (mut cascades, missing) = (Vec::new(), super::explain::missing_tables(scratch)?);
     let (mut has_temporary, mut attached) = (false, Attached::default());
+    let mut doubts = Doubts::default();
     for position in first..all.len() {
         let statement = prepared(scratch, (all, position), ledger, options)?;
         if !statement.settings.writable_schema {
@@ -192,6 +194,7 @@ pub(crate) fn rehearse(
             step.hides = super::hidden::hidden_names(scratch)?;
         }
         step.prefers_one_transaction = references::may_repair(&step, &deferred);
+        step.doubts = doubts.about(scratch, &step)?;
         deferred.extend(references::deferred_keys(scratch, &step)?);
         edits.note(&step);
         steps.push(step);

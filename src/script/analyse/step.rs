@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use super::creation::Creation;
+use super::doubts::Doubt;
 use super::query::Rows;
 use super::rebuild::{Part, REBUILD};
 use super::references::Dangling;
@@ -32,6 +33,8 @@ pub(crate) struct Step {
     pub not_in_place: Option<Refusal>,
     /// It may repair a deferred foreign key that an earlier statement violates; in place, that one would fail.
     pub prefers_one_transaction: bool,
+    /// Why its batches may not give the result of the whole statement.
+    pub doubts: Vec<Doubt>,
     /// Whether it calls the user's functions.
     pub calls_functions: bool,
     /// Whether it compares values with the present time: see [`super::present`].
@@ -79,6 +82,7 @@ impl Step {
             is_effective: true,
             not_in_place: None,
             prefers_one_transaction: false,
+            doubts: Vec::new(),
             calls_functions: false,
             compares_now: false,
             reads_attached: false,
@@ -93,6 +97,14 @@ impl Step {
 
     pub fn batched(&self) -> Option<&Batched> {
         if let How::Batched { batched, .. } = &self.how { Some(batched) } else { None }
+    }
+
+    /// The table that it fills, if the application must not see that table half filled.
+    pub fn refilled_table(&self) -> Option<&str> {
+        self.doubts.iter().find_map(|doubt| match doubt {
+            Doubt::Refills(table) => Some(table.as_str()),
+            Doubt::AddsParents(_) | Doubt::RemovesParents(_) => None,
+        })
     }
 
     /// The step that runs for it: itself, unless the file rolls it back.

@@ -6,6 +6,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError};
 use crate::job::options::RunOptions;
+use crate::script::analyse::references::changes_parents;
 use crate::script::analyse::rehearse::Step;
 use crate::script::locked::estimate;
 use crate::script::warning::Concern;
@@ -59,16 +60,8 @@ pub(crate) fn warn(
 
 /// Whether `step` may delete a parent of `key` or change its key, itself or by triggers and cascades.
 fn removes_parents(step: &Step, key: &ForeignKey) -> bool {
-    let is_parent = |table: &str| table.eq_ignore_ascii_case(&key.parent);
-    let is_key = |column: &String| {
-        column == "ROWID" || key.columns.iter().any(|(_, to)| to.eq_ignore_ascii_case(column))
-    };
-    let effects = step.effects().into_iter().filter(|_| step.statement.foreign_keys);
-    let mut written = effects.flat_map(|all| all.triggers.values().chain([&all.direct])).flatten();
-    written.any(|(table, writes)| {
-        let replaces = || step.sql.clauses().replaces() && is_parent(&step.sql.clauses().table);
-        is_parent(table) && (writes.deletes || writes.updates.iter().any(is_key) || replaces())
-    })
+    let changes = changes_parents(step, key);
+    step.statement.foreign_keys && (changes.deletes || changes.updates)
 }
 
 pub(super) fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {

@@ -18,7 +18,7 @@ use crate::job::options::RunOptions;
 use crate::job::state::{self, ChangeRow, Phase};
 use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, ParsedSql, Temporary};
-use crate::script::analyse::rehearse::Step;
+use crate::script::analyse::rehearse::{How, Step};
 use crate::script::analyse::{Verb, counts, settings};
 use crate::script::ledger::{Current, Ledger};
 use crate::script::locked::deadline;
@@ -34,15 +34,28 @@ const BYTES_PER_MS: u64 = 16 << 10;
 const ROW_BYTES: usize = 128;
 
 /// Marks those `steps` of a file in place that are slow, and whose rows do not depend on each other.
+/// A step that refills a virtual table loses its batches instead.
 pub(crate) fn mark(
     conn: &Connection,
     ledger: &Ledger,
     steps: &mut [Step],
     options: &RunOptions,
 ) -> Result<(), DbError> {
+    for step in steps.iter_mut().skip(ledger.current.is_some().into()) {
+        let is_refill = step.refilled_table().is_some() && !step.calls_functions;
+        if let Some(batched) =
+            step.batched().filter(|batched| is_refill && batched.target.is_none())
+        {
+            step.how = How::Plain { effects: batched.effects.clone(), reads: batched.reads() };
+        }
+    }
+
     // These statements rely on sharing a transaction with their neighbours.
-    let needs_neighbours =
-        |step: &Step| step.dropped_table().is_some() || counts::first_call(&step.sql).is_some();
+    let needs_neighbours = |step: &Step| {
+        step.dropped_table().is_some()
+            || counts::first_call(&step.sql).is_some()
+            || step.refilled_table().is_some() && step.batched().is_none()
+    };
     for at in 0..steps.len() {
         let Some(walk) = Walk::of(&steps[at]) else { continue };
         // `conflicts::virtual_tables` compares such a table in the transaction that empties it.

@@ -464,10 +464,14 @@ impl<'w> Writer<'w> {
             Ok(())
         })?;
         let is_editable = self.source != Source::Staged || self.change.counters.rows_written == 0;
-        let later = if self.batched.defers_foreign_keys && message.starts_with("FOREIGN KEY") {
+        let may_be_repaired = self.batched.defers_foreign_keys || !self.step.doubts.is_empty();
+        let later = if !may_be_repaired || !message.starts_with("FOREIGN KEY") {
+            ""
+        } else if runner.ledger.can_roll_back() {
             "; if a later row repairs the reference, run `dotfill rollback`, then the file with --atomic"
         } else {
-            ""
+            "; if a later row repairs the reference, end this run with `dotfill forget`, and do what is \
+             left of the file with --atomic"
         };
         Ok(RunError::Statement {
             at: place(runner.job.migration, &self.step.statement),

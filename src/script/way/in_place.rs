@@ -1,7 +1,43 @@
 //! Which statements are known to be safe in place.
 
+use super::{Pending, Reason};
+use crate::db::quote::ident;
 use crate::migration::script::{Action, Ddl, Temporary};
+use crate::script::analyse::doubts::Doubt;
+use crate::script::analyse::references::has_affected_children;
 use crate::script::analyse::rehearse::Step;
+
+impl Pending<'_> {
+    /// The first statement that is not known to be safe in place, by its text and the schema.
+    pub(super) fn first_not_in_place(&self) -> Option<Reason> {
+        self.steps.iter().enumerate().find_map(|(at, step)| {
+            Some(Reason::of_step(step, &why_not_in_place(step, &self.steps[..at])?))
+        })
+    }
+
+    /// The first statement whose foreign keys may only hold at its end. This may read whole tables.
+    pub(super) fn first_with_related_rows(&self) -> Option<Reason> {
+        // That flag asks to judge each row by itself.
+        if self.options.sql.skip_errors {
+            return None;
+        }
+        self.steps.iter().enumerate().find_map(|(at, step)| {
+            let key = step.doubts.iter().find_map(|doubt| match doubt {
+                Doubt::Refills(_) => None,
+                Doubt::AddsParents(key) => Some(key),
+                Doubt::RemovesParents(key) => {
+                    let has_children = has_affected_children(self.conn, self.steps, at, key);
+                    (has_children != Some(false)).then_some(key)
+                }
+            })?;
+            let predicate = format!(
+                "writes rows that depend on each other by a foreign key of table {}",
+                ident(&key.child)
+            );
+            Some(Reason::of_step(step, &predicate))
+        })
+    }
+}
 
 /// Why a statement is not known to be safe in place, beside an application. `earlier` are the statements before it.
 pub(crate) fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> {
@@ -19,6 +55,9 @@ pub(crate) fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> 
         }
         (Action::Rows, _) if has("'rebuild'") && step.sql.is_search_command() => {
             "builds a search index anew"
+        }
+        _ if let Some(table) = step.refilled_table() => {
+            return Some(format!("fills table {} again", ident(table)));
         }
         (Action::Rows | Action::Header(_) | Action::Afterwards(_) | Action::Other, _) => {
             return None;

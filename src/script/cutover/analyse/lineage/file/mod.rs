@@ -175,7 +175,11 @@ impl<'a> FileTracer<'a> {
             return Ok(vec![ParsedSql::new(format!("INSERT INTO {} {select}", ident(table)))]);
         }
         let Some(object) = self.catalog.find_object(table)? else { return Ok(vec![sql]) };
-        if let Some(sql) = adopt_rebuilt_index(&mut self.catalog, object, &sql)? {
+        let is_filled_later = self.steps[step.index() + 1..].iter().any(|later| {
+            later.refilled_table().is_some_and(|name| name.eq_ignore_ascii_case(table))
+                && later.sql.clauses().table.eq_ignore_ascii_case(table)
+        });
+        if let Some(sql) = adopt_rebuilt_index(&mut self.catalog, object, &sql, is_filled_later)? {
             self.operations.push(Operation { step, sql, role: Role::StandIn { object } });
         }
         Ok(translate_command(&mut self.catalog.objects[object], sql))

@@ -19,6 +19,7 @@ use super::context::Catalog;
 use super::model::{Kind, Object, TableShape};
 use crate::db::{DbError, Doing};
 use crate::migration::script::ParsedSql;
+use crate::migration::script::clauses::{Body, Filter};
 use crate::script::cutover::index_types::ObjectId;
 
 const WHAT: &str = "rehearse a change of the schema";
@@ -30,18 +31,24 @@ pub(crate) fn stand_in(search: &Search, name: &str) -> Result<(ParsedSql, TableS
     Ok((ParsedSql::new(sql), TableShape::read(&apart, name)?))
 }
 
-/// Treats an existing FTS5 table as a new one if `sql` rebuilds it from another table. Then returns the `CREATE TABLE` of
-/// its stand-in.
+/// Treats an existing FTS5 table as a new one if `sql` rebuilds it from another table, or empties it
+/// and `is_filled_later`. Then returns the `CREATE TABLE` of its stand-in.
 pub(crate) fn adopt_rebuilt_index(
     catalog: &mut Catalog<'_>,
     at: ObjectId,
     sql: &ParsedSql,
+    is_filled_later: bool,
 ) -> Result<Option<ParsedSql>, DbError> {
     let definition = catalog.definition("table", &catalog.objects[at].name)?.unwrap_or_default();
     let object = &catalog.objects[at];
     let is_rebuilt = |search: &Search| matches!(search.command(&object.name, sql), Some(Command::Rows(all)) if all.len() == 2);
+    let is_emptied = |search: &Search| match &sql.clauses().body {
+        Body::Delete(filter) => search.has_content && *filter == Filter::default(),
+        Body::Values => !search.has_content && sql.is_command("delete-all"),
+        Body::Update { .. } | Body::Insert { .. } => false,
+    };
     Search::read(&definition)
-        .filter(is_rebuilt)
+        .filter(|search| is_rebuilt(search) || is_filled_later && is_emptied(search))
         .map_or(Ok(None), |search| adopt_index(catalog, at, search))
 }
 
