@@ -313,6 +313,7 @@ pub(super) fn check_long_locks(
     if let Some(long) = LongLock::find(conn, steps, options, &has_own_lock)? {
         long.check(migration, steps, options)?;
     }
+    locked::long::check_searches(conn, migration, steps, options)?;
     let Some(survey) = decision.survey() else { return Ok(()) };
     if let Some(long) = LongLock::find(conn, steps, options, &|at| is_in_switch(survey, steps, at))?
     {

@@ -4,7 +4,7 @@
 //! finds the rowids, and each transaction runs the statement itself on some of them: every row is
 //! judged once, by the values that it has at that moment.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
@@ -268,6 +268,8 @@ impl<'s> Walk<'s> {
         runner.job.pace.stage(Stage::Filling, change.counters.rows_passed, change.rows_total);
 
         let (mut found, mut next) = (Vec::new(), 0);
+        // The size of a row says nothing about the time of its subqueries, so that is measured.
+        let mut rows_max = if self.step.sql.has_subquery() { 1 } else { usize::MAX };
         loop {
             if let Some(rowids) = rest.filter(|_| next == found.len()) {
                 (found, next) = (
@@ -279,8 +281,9 @@ impl<'s> Walk<'s> {
             // Fewer rows would not shorten a transaction that merges the index, so only their size counts.
             runner.job.turn()?;
             let pace = &runner.job.pace;
-            let granted = usize::try_from(pace.budget().rows).unwrap_or(usize::MAX);
-            let bytes_max = bytes_within(pace.budget().time).min(pace.next_batch_bytes() / 4);
+            let granted = usize::try_from(pace.budget().rows).unwrap_or(usize::MAX).min(rows_max);
+            let time = pace.budget().time;
+            let bytes_max = bytes_within(time).min(pace.next_batch_bytes() / 4);
             let sizes = found[next..].iter().take(granted).map(|(_, bytes)| *bytes);
             let rows = &found[next..next + rows_within(bytes_max, sizes)];
             next += rows.len();
@@ -289,7 +292,12 @@ impl<'s> Walk<'s> {
                 .and_then(|((_, last), (done, _))| (*done < last).then(|| (done + 1, last)));
 
             let done = runner.transact(|conn, ledger| {
+                let began = Instant::now();
                 let written = if rows.is_empty() { 0 } else { self.write(conn, rows)? };
+                if self.step.sql.has_subquery() {
+                    let is_quick = began.elapsed() < time;
+                    rows_max = if is_quick { rows.len() * 2 } else { rows.len() / 2 }.max(1);
+                }
                 change.counters.rows_passed += rows.len() as u64;
                 change.counters.rows_written += written;
                 self.save(conn, ledger, &mut change, rest)?;

@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::{Limit, Locked, estimate, sufficient};
+use super::{Limit, Locked, deadline, estimate, sufficient};
 use crate::compat::Release;
-use crate::db::DbError;
-use crate::db::busy_handler;
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, busy_handler};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, Ddl, Temporary, Upkeep};
+use crate::script::analyse::Verb;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::planned::Warning;
 use crate::script::runner::Runner;
@@ -91,6 +92,74 @@ fn may_visit_many_rows(step: &Step) -> bool {
         || step.statement.action == Action::Rows && !step.sql.inserts_values()
 }
 
+/// Whether the estimate of `step` is no upper bound: it updates or deletes rows of a view or a virtual
+/// table, and may go through other rows for each of them.
+fn may_exceed_estimate(step: &Step) -> bool {
+    if step.statement.action != Action::Rows || step.batched().is_some() {
+        return false;
+    }
+    let fires_triggers = step.effects().is_some_and(|effects| !effects.triggers.is_empty());
+    match &step.sql.clauses().body {
+        Body::Update { from: Some(_), .. } => true,
+        Body::Update { .. } | Body::Delete(_) => fires_triggers || step.sql.has_subquery(),
+        Body::Insert { .. } | Body::Values => false,
+    }
+}
+
+/// Refuses the file before its first write if only finding the rows of such a step, without the lock,
+/// takes twice the user's `--max-lock`.
+pub(crate) fn check_searches(
+    conn: &Connection,
+    migration: &Migration,
+    steps: &[Step],
+    options: &RunOptions,
+) -> Result<()> {
+    let limit = options.sql.statement_lock() * 2;
+    for (at, step) in steps.iter().enumerate().filter(|_| options.sql.binds_every_lock()) {
+        if !may_exceed_estimate(step) || step.walks_virtual_table {
+            continue;
+        }
+        // An earlier index, or fewer rows, may make it quick. Then only its lock is measured.
+        let helps = |earlier: &Step| {
+            let deletes = earlier.batched().is_some_and(|batched| batched.verb == Verb::Delete);
+            step.reads().keys().any(|table| {
+                earlier.indexed_table().is_some_and(|name| name.eq_ignore_ascii_case(table))
+                    || earlier.changes(table) && (deletes || earlier.batched().is_none())
+            })
+        };
+        let Some(sql) = search_of(step).filter(|_| !steps[..at].iter().any(helps)) else {
+            continue;
+        };
+        // A query that fails needs an earlier statement.
+        let search = || db::each_row(conn, ("try a statement", &sql), [], &mut |_| Ok(true));
+        if deadline::within(conn, Some(limit), &options.cancel, search).1 {
+            return Err(refusal(migration, step, limit * 2, "nothing has changed"));
+        }
+    }
+    Ok(())
+}
+
+/// A query that finds the rows of an `UPDATE` or a `DELETE`, and computes their values.
+fn search_of(step: &Step) -> Option<String> {
+    let clauses = step.sql.clauses();
+    let (sets, from, filter) = match &clauses.body {
+        Body::Update { sets, from, filter } => (&sets[..], from.as_deref(), filter),
+        Body::Delete(filter) => (&[][..], None, filter),
+        Body::Insert { .. } | Body::Values => return None,
+    };
+    let values = sets.iter().filter(|set| set.columns.len() == 1);
+    let values = values.map(|set| format!("({}\n)", set.value)).chain(["1".to_owned()]);
+    Some(format!(
+        "{} SELECT {} FROM main.{} AS {}{}\nWHERE ({}\n)",
+        clauses.with,
+        list(values),
+        ident(&clauses.table),
+        ident(clauses.alias.as_ref().unwrap_or(&clauses.table)),
+        from.map(|from| format!(", {from}")).unwrap_or_default(),
+        filter.condition.as_deref().unwrap_or("1")
+    ))
+}
+
 /// One try of a transaction.
 pub(crate) type Attempt<'f, 'r, 'a> =
     &'f mut dyn FnMut(&mut Runner<'r, 'a>, Limit) -> Result<Locked>;
@@ -106,10 +175,20 @@ pub(crate) fn run<'r, 'a>(
     let limit = options.sql.statement_lock();
     let suspects: Vec<usize> =
         (0..steps.len()).filter(|at| may_visit_many_rows(&steps[*at])).collect();
-    let times = if suspects.is_empty() { Vec::new() } else { estimate::each(conn, steps)? };
+    if suspects.is_empty() {
+        return attempt(runner, Limit::None).map(drop);
+    }
+    let times = estimate::each(conn, steps)?;
     // The estimates ignore conditions, so they are upper bounds. A busy machine is no reason to refuse a short statement.
     let at_most: Duration = suspects.iter().map(|at| times[*at]).sum();
     let slowest = suspects.into_iter().max_by_key(|at| times[*at]).filter(|_| at_most > limit / 4);
+    // Slow subqueries of an `INSERT` are usually evaluated beforehand, so only a user's limit counts.
+    let is_unbounded = |step: &Step| {
+        let inserts = step.statement.action == Action::Rows && step.sql.inserts_values();
+        may_exceed_estimate(step)
+            || inserts && step.sql.has_subquery() && options.sql.binds_every_lock()
+    };
+    let slowest = slowest.or_else(|| steps.iter().position(is_unbounded));
     let Some(at) = slowest else { return attempt(runner, Limit::None).map(drop) };
     let expected = Some(times[at]).filter(|time| *time > limit && visits_all_rows(&steps[at]));
     run_slow(runner, (&steps[at], expected), state, attempt)
