@@ -267,6 +267,7 @@ fn rehearse_one(
             let written = quoted_text::with_strict_names(scratch, &step.sql);
             step.sql = with_one_instant(&written);
             rehearse_rows(scratch, functions, (&mut step, &written), has_begun)?;
+            counts::check_definitions(scratch, &step)?;
         }
     }
     step.is_effective = scratch.setting::<i64>(version)? != before;
