@@ -9,8 +9,8 @@ use crate::script::analyse::rebuild::REBUILD;
 use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::lineage::{Role, RowAccess, Use};
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::index_types::{ObjectId, StepId};
+use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::script::cutover::index_types::{CopyId, ObjectId, StepId};
 use crate::script::cutover::state::State;
 
 /// A row of counters for each statement that a copy computes.
@@ -19,16 +19,17 @@ pub(super) fn list_counters(file: PlannedFile<'_>, state: &State) -> Vec<Stateme
     // A statement counts the rows of its table, and not the entries of a search index on that.
     let mut copies: Vec<_> = plan.copies.iter_enumerated().collect();
     copies.sort_by_key(|(_, copy)| copy.is_refilled());
-    for (at, copy) in copies {
+    for &(at, copy) in &copies {
         let object = &plan.objects[copy.object];
-        let writing = object.uses.iter().filter_map(|used| match used {
-            Use::Operation(at) if plan.is_computed(&plan.operations[*at]) => {
-                Some(plan.operations[*at].step)
-            }
-            _ => None,
-        });
-        for id in writing.chain([plan.last_step(copy)]) {
+        for id in writers_of(plan, copy) {
             let step = &file.steps[id];
+            // Nor does it count the rows that its triggers and cascades write in other tables.
+            let has_own_copy = |(_, other): &(CopyId, &CopyPlan)| {
+                is_target(step, other) && writers_of(plan, other).any(|writer| writer == id)
+            };
+            if !is_target(step, copy) && copies.iter().any(has_own_copy) {
+                continue;
+            }
             let replaces = object.source.is_none()
                 && plan.roots_of(copy).iter().any(|root| root.eq_ignore_ascii_case(&copy.name));
             let verb = step
@@ -55,6 +56,24 @@ pub(super) fn list_counters(file: PlannedFile<'_>, state: &State) -> Vec<Stateme
         }
     }
     all
+}
+
+/// The steps that compute `copy`; the last one may occur twice.
+fn writers_of<'p>(plan: &'p Plan, copy: &CopyPlan) -> impl Iterator<Item = StepId> + use<'p> {
+    let writing = plan.objects[copy.object].uses.iter().filter_map(|used| match used {
+        Use::Operation(at) if plan.is_computed(&plan.operations[*at]) => {
+            Some(plan.operations[*at].step)
+        }
+        _ => None,
+    });
+    writing.chain([plan.last_step(copy)])
+}
+
+/// Whether `step` names the table of `copy` as the one that it writes, before or after a rename.
+fn is_target(step: &Step, copy: &CopyPlan) -> bool {
+    let mut names = copy.former_name.iter().chain([&copy.name]);
+    let target = step.batched().map(|batched| &batched.clauses.table);
+    target.is_some_and(|target| names.any(|name| name.eq_ignore_ascii_case(target)))
 }
 
 /// Whether the statement at `position` writes as many rows as the file leaves in `object`: it updates all of them, or is
