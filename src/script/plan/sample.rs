@@ -103,6 +103,8 @@ pub(crate) struct Sample {
     pub is_whole: bool,
     /// Whether its rows hold what they would hold in a run, after the statements so far.
     pub is_faithful: bool,
+    /// Whether a change of the schema has failed on it, so that later statements may not compile.
+    pub lacks_a_change: bool,
     pub added_columns: Vec<AddedColumn>,
     /// The size of a page of the real database.
     pub page_bytes: f64,
@@ -125,6 +127,7 @@ impl Sample {
             conn: copy_schema(source, equipment)?,
             is_whole: is_exact,
             is_faithful: true,
+            lacks_a_change: false,
             added_columns: Vec::new(),
             page_bytes: source.setting("page_size")?,
             unseen: Unseen::default(),

@@ -6,7 +6,7 @@ use super::matches::Live;
 use super::sample::Sample;
 use super::trial::{Counted, scaled, try_batched, try_plain};
 use crate::db::expr::row_error;
-use crate::db::{self, used_bytes};
+use crate::db::{self, DbError, used_bytes};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::script::Statement;
@@ -76,12 +76,15 @@ pub(super) fn try_step(
     planned.undo_bytes += sample.unseen.follow(step, &mut footprint);
     settings::restore(&sample.conn, &statement)?;
     match tried {
+        // The earlier failure is the one to report.
+        Err(RunError::Db(DbError::Sql { .. })) if sample.lacks_a_change => planned.is_exact = false,
         Err(RunError::Db(error)) => drop(planned.failure.get_or_insert(row_error(error)?)),
         other => other?,
     }
     let is_skipped = options.sql.skip_errors && step.batched().is_some() && step.rebuild.is_none();
     planned.stops_run = planned.failure.is_some() && is_faithful && !is_skipped;
     sample.is_faithful &= planned.failure.is_none();
+    sample.lacks_a_change |= planned.failure.is_some() && step.ddl().is_some();
     planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.clone());
     let Some(batched) = step.batched() else { return Ok((computing, footprint)) };
     if step.rebuild.is_some() {
