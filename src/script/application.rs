@@ -127,8 +127,8 @@ pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<String> {
     let placed = |step: &Step| {
         let place = place(migration, &step.statement);
         let shown = |warning: &super::planned::Warning| match &warning.name {
-            // Every run on a replica prints these, so it gives the name by which a file allows them.
-            name if name.starts_with("replicated-") => {
+            // These may be intended, so it gives the name by which a file allows them.
+            name if name.starts_with("replicated-") || name.starts_with("lost-") => {
                 format!("{place}: warning {name}: {warning}")
             }
             _ => format!("{place}: {warning}"),

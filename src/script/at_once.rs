@@ -13,12 +13,12 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 
 use super::analyse::rehearse::Step;
 use super::analyse::settings;
-use super::check::judge;
+use super::check::{judge, judge_with_losses};
 use super::ledger::Ledger;
 use super::locked::statement;
 use super::undo::log::capture;
 use super::way::{Recorded, Way};
-use super::{application, history, locked};
+use super::{application, history, locked, review};
 use crate::db::locks::LockWatch;
 use crate::db::schema::Objects;
 use crate::db::written::WriteMeter;
@@ -191,6 +191,13 @@ fn judge_new(
     }
     history::members::check_runs_once(conn, migration)?;
 
+    // A new database has nothing to lose, and its history may rebuild hundreds of tables.
+    let has_rows = |table: &String| {
+        let sql = format!("SELECT 1 FROM main.{}", db::quote::ident(table));
+        conn.has("look for a row", &sql, []).unwrap_or(false)
+    };
+    let judge =
+        if review::replaced_tables(migration).any(has_rows) { judge_with_losses } else { judge };
     let (ledger, steps, _) = judge(conn, scratch, migration, options)?;
     let fits = locked::can_run(conn, &ledger, &steps)?
         && !steps.iter().any(|step| step.upkeep().is_some() || step.attaches());

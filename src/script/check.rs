@@ -14,6 +14,7 @@ use super::history::members::StoredGroup;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use super::locked::deadline::until_cancelled;
+use super::review;
 use super::warning::Concern;
 use super::way::{Decision, Occasion, Pending};
 use crate::db::Doing;
@@ -42,7 +43,7 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
     let conn = reader(db)?;
     until_cancelled(&conn, &options.cancel, "checking the file", || {
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-        let (_, steps, decision) = judge(&snapshot, &mut None, migration, options)?;
+        let (_, steps, decision) = judge_with_losses(&snapshot, &mut None, migration, options)?;
         let mut warnings = super::application::warnings(migration, &steps);
         let allowed = super::warning::allowed(migration);
         let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
@@ -93,6 +94,31 @@ pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
         Some(Concern::IntermediateState.warning(step.statement.line, message, remedy))
     };
     single.filter_map(warning).collect()
+}
+
+/// As [`judge`], and adds the warnings of `plan` about what the file may lose to its steps.
+pub(super) fn judge_with_losses(
+    conn: &Connection,
+    schema: &mut Option<Connection>,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<(Ledger, Vec<Step>, Decision)> {
+    if review::replaced_tables(migration).next().is_none() {
+        return judge(conn, schema, migration, options);
+    }
+    let equipment = Ledger::new(conn)?.equipment(options);
+    let earlier = schema.as_ref().map(|schema| copy_schema(schema, &equipment)).transpose()?;
+    let (ledger, mut steps, decision) = judge(conn, schema, migration, options)?;
+    let mut before = earlier.map_or_else(|| copy_schema(conn, &equipment), Ok)?;
+    listen(&mut before, Some(&options.cancel))?;
+
+    let losses = review::losses(&before, &steps)?;
+    for warning in losses.into_iter().filter(super::warning::is_not_allowed(migration)) {
+        if let Some(step) = steps.iter_mut().find(|step| step.statement.line == warning.line) {
+            step.warnings.push(warning);
+        }
+    }
+    Ok((ledger, steps, decision))
 }
 
 /// Where a file stands, the statements that are left, and their way. `schema` is an empty database with the schema that earlier files

@@ -23,6 +23,7 @@ mod plan;
 pub(crate) mod planned;
 mod proof;
 mod replicated;
+mod review;
 mod run;
 mod runner;
 mod status;

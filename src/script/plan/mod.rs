@@ -5,7 +5,6 @@ mod copies;
 mod dependents;
 mod disk;
 mod matches;
-mod review;
 pub(crate) mod sample;
 mod step;
 mod trial;
@@ -30,13 +29,14 @@ use super::ledger::Ledger;
 use super::locked::deadline::{is_cancelled, until_cancelled};
 use super::locked::estimate;
 use super::plan::sample::{Extent, Sample};
+use super::review;
 use super::warning::Concern;
 use super::way::{Decision, Way};
 use crate::db::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::expr::row_error;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Table};
+use crate::db::{self, DbError};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
@@ -288,15 +288,8 @@ fn warning(
 ) -> Option<Warning> {
     let warning =
         |message, remedy| Concern::ConcurrentWrite.warning(step.statement.line, message, remedy);
-    if let Some(part) = &step.rebuild {
-        let table = Table::read_to_index(conn, &part.table).ok().filter(|_| part.copies)?;
-        return table.has_blobs().then(|| {
-            warning(
-                "a write through a BLOB handle (sqlite3_blob_write) during the copy can be lost"
-                    .to_owned(),
-                "see `dotfill guide rebuilds`",
-            )
-        });
+    if step.rebuild.is_some() {
+        return review::lost_blob_writes(conn, step);
     }
     let table = step
         .dropped_table()

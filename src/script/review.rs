@@ -10,10 +10,11 @@ use rusqlite::Connection;
 use self::shape::{Shape, children, dependents};
 use self::table::{Change, Finding, subject};
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError, Doing, Table};
+use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Upkeep};
 use crate::script::analyse::creation::Creation;
-use crate::script::analyse::rehearse::{How, Step, run_to_end};
+use crate::script::analyse::rehearse::{How, Step, run_to_end, statements};
 use crate::script::analyse::schema_edits::SchemaEdits;
 use crate::script::analyse::{attached, settings};
 use crate::script::connection::enforce_foreign_keys;
@@ -22,6 +23,39 @@ use crate::script::planned::Warning;
 use crate::script::warning::Concern;
 
 const WHAT: &str = "review the file";
+
+/// The warnings of [`review`] that `run` gives too: the result lacks rows, or what protects them.
+const LOSSES: [Concern; 4] =
+    [Concern::LostChildren, Concern::LostForeignKey, Concern::LostIndex, Concern::LostTrigger];
+
+/// The tables that the statements of `migration` drop or rename. Without one, it has no [`losses`].
+pub(super) fn replaced_tables(migration: &Migration) -> impl Iterator<Item = &String> {
+    statements(migration).iter().filter_map(|statement| match &statement.action {
+        Action::Schema(Ddl::Drop { kind, name }) if kind == "table" => Some(name),
+        Action::Schema(Ddl::RenameTable { from, .. }) => Some(from),
+        _ => None,
+    })
+}
+
+/// The warnings about what `steps` may lose. `schema` is as for [`review`].
+pub(super) fn losses(schema: &Connection, steps: &[Step]) -> Result<Vec<Warning>, DbError> {
+    let mut all: Vec<_> = steps.iter().filter_map(|step| lost_blob_writes(schema, step)).collect();
+    let is_loss = |warning: &Warning| LOSSES.iter().any(|loss| warning.name == loss.as_str());
+    all.extend(review(schema, steps)?.0.into_iter().filter(is_loss));
+    all.dedup_by_key(|warning| (warning.line, warning.to_string()));
+    Ok(all)
+}
+
+/// The warning for a step that copies a table with BLOB columns. `schema` has that table.
+pub(super) fn lost_blob_writes(schema: &Connection, step: &Step) -> Option<Warning> {
+    let part = step.rebuild.as_ref().filter(|part| part.copies)?;
+    Table::read_to_index(schema, &part.table).ok()?.has_blobs().then(|| {
+        let message =
+            "a write through a BLOB handle (sqlite3_blob_write) during the copy can be lost";
+        let remedy = "see `dotfill guide rebuilds`";
+        Concern::ConcurrentWrite.warning(step.statement.line, message.to_owned(), remedy)
+    })
+}
 
 /// The warnings about `steps`, and how long their changes of the schema took. `schema` is an empty database with the schema that
 /// they find, and afterwards has the one that they leave.
