@@ -19,6 +19,7 @@ const HEADING: &str = "Your migration tool";
 pub(super) struct InFolder {
     pub history: Option<HistoryRow>,
     pub foreign_keys: Option<bool>,
+    pub foreign_keys_doubt: Option<&'static str>,
     pub double_quoted_text: bool,
     /// The ids of all its files.
     pub ids: Arc<[String]>,
@@ -57,6 +58,8 @@ pub(super) fn add_to(mut options: SqlOptions, context: &Context) -> SqlOptions {
     options.history = context.get("record").map(|insert| HistoryRow { insert, delete, exists });
     if let Some(folder) = context.part.in_folder.clone() {
         options.history = folder.history;
+        let is_assumed = options.foreign_keys.is_none() && folder.foreign_keys.is_some();
+        options.foreign_keys_doubt = folder.foreign_keys_doubt.filter(|_| is_assumed);
         options.foreign_keys = options.foreign_keys.or(folder.foreign_keys);
         options.double_quoted_text |= folder.double_quoted_text;
         options.folder = Some(folder.ids);

@@ -48,6 +48,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         in_place: is_set("in-place"),
         max_lock: context.get("max-lock"),
         foreign_keys: context.get::<String>("foreign-keys").map(|setting| setting == "on"),
+        foreign_keys_doubt: None,
         double_quoted_text: is_set("double-quoted-text"),
         allow_attach: true,
         bytes_written_max: context.get("bytes-written-max"),

@@ -110,6 +110,8 @@ pub struct SqlOptions {
     pub max_lock: Option<Duration>,
     /// Whether foreign keys are enforced until the file says otherwise. `None` is what the file began with, or on.
     pub foreign_keys: Option<bool>,
+    /// Why it is only assumed that the file's own tool has foreign keys off, if it is.
+    pub(crate) foreign_keys_doubt: Option<&'static str>,
     /// Reads a word in double quotes as a text if no column has that name, as most of `SQLite`'s drivers do.
     pub double_quoted_text: bool,
     /// Lets the file `ATTACH` and read any database that this process can read. The command line always allows that.

@@ -6,7 +6,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::analyse::attached::check_is_other;
-use super::analyse::references::check_dangling;
+use super::analyse::references::{check_dangling, check_independent_of_keys};
 use super::analyse::rehearse::{Step, copy_schema, place, refused, rehearse, statements};
 use super::conflicts::checks::{check_is_free, lost};
 use super::connection::Equipment;
@@ -20,6 +20,7 @@ use super::way::{Decision, Occasion, Pending};
 use crate::db::Doing;
 use crate::db::application::Definition;
 use crate::db::crdt::reader;
+use crate::db::foreign_keys::ForeignKey;
 use crate::db::schema::Objects;
 use crate::function::Functions;
 use crate::job::error::{Result, RunError};
@@ -148,6 +149,7 @@ pub(super) fn judge(
     super::undo::reversible::check_is_free(conn, migration, &steps, &closable)?;
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
+    check_assumed_keys(conn, schema, migration, &steps, options)?;
     super::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
     super::in_place::crsql::check_locks(conn, migration, &mut steps, options)?;
     if options.follows_rows() || ledger.follows {
@@ -226,6 +228,33 @@ fn check_statements(
         }
     }
     super::locked::afterwards::check(conn, migration, steps, options)
+}
+
+/// Refuses a file whose result depends on foreign keys, if it is unknown whether its tool has them on.
+/// `schema` has the schema that the file leaves.
+fn check_assumed_keys(
+    conn: &Connection,
+    schema: &Connection,
+    migration: &Migration,
+    steps: &[Step],
+    options: &RunOptions,
+) -> Result<()> {
+    let Some(doubt) = options.sql.foreign_keys_doubt else { return Ok(()) };
+    let mut keys = ForeignKey::all(conn)?;
+    keys.extend(ForeignKey::all(schema)?);
+    // A table that neither exists nor is filled by the file has no rows to lose.
+    for key in std::mem::take(&mut keys) {
+        let is_filled = |step: &Step| step.ddl().is_none() && step.changes(&key.child);
+        if crate::db::has_table(conn, &key.child)? || steps.iter().any(is_filled) {
+            keys.push(key);
+        }
+    }
+    for (at, step) in steps.iter().enumerate() {
+        if let Some(refusal) = check_independent_of_keys(conn, steps, at, &keys, doubt) {
+            return Err(refused(migration, &step.statement, refusal));
+        }
+    }
+    Ok(())
 }
 
 /// The ledger from which the file continues; `None` if it begins, also after a rollback.

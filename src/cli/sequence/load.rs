@@ -11,7 +11,7 @@ use crate::cli::{Context, Failure};
 use crate::compat::Release;
 use crate::db::{self, Access};
 use crate::migration::tools::folder::{self, Folder};
-use crate::migration::tools::{Entry, TOOLS, Tool, order};
+use crate::migration::tools::{Entry, ForeignKeys, TOOLS, Tool, order};
 use crate::migration::{Migration, MigrationError, MigrationId, script};
 
 /// Migrations in the order in which they run.
@@ -27,6 +27,8 @@ pub(in crate::cli) struct Sequence {
     pub entries: Vec<Entry>,
     /// Whether that tool enforces foreign keys.
     pub foreign_keys: Option<bool>,
+    /// Why that is only an assumption, if it is.
+    pub foreign_keys_doubt: Option<&'static str>,
     /// Why the folder or its tool's settings allow no run.
     pub problem: Option<String>,
 }
@@ -99,7 +101,11 @@ impl Sequence {
                 conn.as_ref().is_some_and(|conn| tool.has_table(conn).unwrap_or(true))
             };
             return match tool.filter(has_history) {
-                Some(tool) => Ok(Self { foreign_keys: None, ..Self::of_tool(tool, folder)? }),
+                Some(tool) => Ok(Self {
+                    foreign_keys: None,
+                    foreign_keys_doubt: None,
+                    ..Self::of_tool(tool, folder)?
+                }),
                 None => Self::of_files(paths),
             };
         }
@@ -120,6 +126,7 @@ impl Sequence {
             tool: None,
             entries: Vec::new(),
             foreign_keys: None,
+            foreign_keys_doubt: None,
             problem: None,
         })
     }
@@ -144,7 +151,7 @@ impl Sequence {
                 log::warn!("{} is skipped: it is no migration of {}", path.display(), tool.name);
             }
         }
-        let foreign_keys = Some((tool.foreign_keys)(folder));
+        let keys = (tool.foreign_keys)(folder);
         let problem = tool.check_settings(folder).err().filter(|_| !Release::Fourth.is_selected());
         Ok(Self {
             items,
@@ -152,7 +159,8 @@ impl Sequence {
             digest: String::new(),
             tool: Some(tool),
             entries,
-            foreign_keys,
+            foreign_keys: Some(keys == ForeignKeys::On),
+            foreign_keys_doubt: keys.doubt().filter(|_| !Release::Sixth.is_selected()),
             problem,
         })
     }

@@ -40,6 +40,7 @@ impl<'s> Step<'s> {
             history: sequence.entry(at).map(|entry| entry.row.clone()),
             // A file that has begun keeps its setting.
             foreign_keys: sequence.foreign_keys.filter(|_| !survey.continues(at)),
+            foreign_keys_doubt: sequence.foreign_keys_doubt,
             double_quoted_text: sequence.tool.is_some_and(|tool| tool.double_quoted_text),
             ids: std::sync::Arc::clone(&sequence.ids),
             digest: sequence.digest.clone(),

@@ -111,6 +111,7 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
         let problem = "the file has a NUL byte; save it as UTF-8".to_owned();
         return Err(refused(Some(line_of(&text, offset)), problem));
     }
+    check_is_up(path).map_err(|problem| refused(None, problem))?;
     let id = id(path).map_err(|problem| refused(None, problem))?;
     // A stored text keeps the meaning that it had when it ran.
     let text = if is_stored { Ok(text) } else { saved::clean(&text) };
@@ -202,10 +203,7 @@ fn read_statements(sql: &str, tokens: &Tokens<'_>) -> Result<Vec<Statement>, (us
     transactions.finish(&statements).map(|()| statements)
 }
 
-/// The file's name, or its folder's for `up.sql` and `migration.sql`: in lower case, other characters as `-`.
-pub(crate) fn id(path: &Path) -> Result<MigrationId, String> {
-    let lower = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-    let mut name = lower(path);
+fn check_is_up(path: &Path) -> Result<(), String> {
     if down::is_down(path) {
         return Err(
             "this file is the way down of another migration tool, which dotfill never runs; \
@@ -213,6 +211,13 @@ pub(crate) fn id(path: &Path) -> Result<MigrationId, String> {
                 .to_owned(),
         );
     }
+    Ok(())
+}
+
+/// The file's name, or its folder's for `up.sql` and `migration.sql`: in lower case, other characters as `-`.
+pub(crate) fn id(path: &Path) -> Result<MigrationId, String> {
+    let lower = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let mut name = lower(path);
     if name == "up.sql" || name == "migration.sql" {
         let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         name = real.parent().map(lower).filter(|folder| !folder.is_empty()).unwrap_or(name);

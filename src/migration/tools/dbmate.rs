@@ -5,14 +5,14 @@ use std::path::Path;
 
 use super::folder::{self, Folder, file_name, has_comment};
 use super::settings::{check_variable, variable};
-use super::{Claim, Entry, Tool, down};
+use super::{Claim, Entry, ForeignKeys, Tool, down};
 
 pub(super) const TOOL: Tool = Tool {
     name: "dbmate",
     table: "schema_migrations",
     columns: &["version"],
     create: "CREATE TABLE IF NOT EXISTS \"schema_migrations\" (version varchar(128) primary key)",
-    foreign_keys: |_| false,
+    foreign_keys: |folder| ForeignKeys::unless_named(variable(folder, "DATABASE_URL")),
     double_quoted_text: true,
     has_checksums: false,
     claim,

@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use super::folder::{self, Folder, file_name, title};
-use super::{Claim, Entry, Tool};
+use super::{Claim, Entry, ForeignKeys, Tool};
+use crate::compat::Release;
 use crate::db::quote::text;
 use crate::migration::script::tokens::Tokens;
 
@@ -16,7 +17,7 @@ pub(super) const TOOL: Tool = Tool {
        version VARCHAR(50) PRIMARY KEY NOT NULL,
        run_on TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP
 )",
-    foreign_keys: |_| false,
+    foreign_keys,
     double_quoted_text: true,
     has_checksums: false,
     claim,
@@ -25,6 +26,30 @@ pub(super) const TOOL: Tool = Tool {
     review: |_, _, _| Ok(()),
     failed: None,
 };
+
+/// Diesel sets no pragma. The `SQLite` that libsqlite3-sys bundles is built to enforce foreign keys,
+/// and that of most systems is not.
+fn foreign_keys(folder: &Folder) -> ForeignKeys {
+    let manifest: toml::Table = folder.project_file("Cargo.toml").parse().unwrap_or_default();
+    let bundles = |name: &str| {
+        let dependency = manifest.get("dependencies")?.get(name)?;
+        let mut features =
+            dependency.get("features")?.as_array()?.iter().filter_map(toml::Value::as_str);
+        let is_bundled =
+            |feature: &str| feature == "bundled" || feature.starts_with("bundled-sqlcipher");
+        Some(features.any(is_bundled) && dependency.get("optional").is_none())
+    };
+    if Release::Sixth.is_selected() {
+        ForeignKeys::Off
+    } else if ["libsqlite3-sys", "rusqlite"].into_iter().any(|name| bundles(name) == Some(true)) {
+        ForeignKeys::On
+    } else {
+        ForeignKeys::Unknown(
+            "Diesel enforces them with a bundled SQLite, as its prebuilt command has, but not with \
+             that of most systems",
+        )
+    }
+}
 
 fn claim(folder: &Folder) -> Claim {
     let is_own = |path: &Path| is_up(path) && title(path).starts_with(|c: char| c.is_ascii_digit());

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::migration::input::{file_name, has_extension};
+use crate::migration::input::{self, file_name, has_extension};
 use crate::migration::lexer::{self, Malformed};
 use crate::migration::script::tokens::Tokens;
 
@@ -12,8 +12,16 @@ const DOWN: [&str; 6] = ["down", "downs", "downgrade", "undo", "rollback", "reve
 /// The same for a way up.
 const UP: [&str; 4] = ["up", "ups", "upgrade", "do"];
 
-/// Whether a SQL file is the way down of another one.
+/// Whether a SQL file is the way down of another one. A tool's marker of a way up outweighs its name.
 pub(crate) fn is_down(path: &Path) -> bool {
+    let is_marked_up = || {
+        let text = input::open(path).and_then(input::read_settings).unwrap_or_default();
+        text.split(['\n', '\r']).any(|line| marker(line) == Some(Mark::Up))
+    };
+    is_named_down(path) && !is_marked_up()
+}
+
+fn is_named_down(path: &Path) -> bool {
     if !has_extension(path, "sql") {
         return false;
     }

@@ -2,13 +2,14 @@
 //! Drizzle runs only entries that are newer than the newest row. Entries of one time are told apart by their order.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 
 use rusqlite::Connection;
 use serde::Deserialize;
 
 use super::folder::{self, Folder};
 use super::settings::SettingsFile;
-use super::{Claim, Entry, READ, State, Tool, checksums, refused};
+use super::{Claim, Entry, ForeignKeys, READ, State, Tool, checksums, down, refused};
 use crate::db::{DbError, Sql};
 use crate::migration::{MigrationError, input};
 
@@ -47,15 +48,46 @@ struct JournalEntry {
 }
 
 /// drizzle-kit prefers libSQL, which turns foreign keys off to migrate. better-sqlite3 enforces them.
-fn foreign_keys(folder: &Folder) -> bool {
+fn foreign_keys(folder: &Folder) -> ForeignKeys {
     let package = folder.project_file("package.json");
-    package.contains("\"better-sqlite3\"") && !package.contains("\"@libsql/client\"")
+    if package.contains("\"@libsql/client\"") {
+        ForeignKeys::Off
+    } else if package.contains("\"better-sqlite3\"") {
+        ForeignKeys::On
+    } else {
+        ForeignKeys::Unknown(
+            "that depends on Drizzle's driver, and no package.json names better-sqlite3 or libSQL",
+        )
+    }
 }
 
+/// Drizzle 1.0 has no journal. It only needs `NAME/migration.sql`, as Prisma does.
 fn claim(folder: &Folder) -> Claim {
-    let has_snapshot = |path: &std::path::PathBuf| path.with_file_name("snapshot.json").exists();
-    let is_own = folder.path.join(JOURNAL).exists() || folder.scripts().any(has_snapshot);
-    if is_own { Claim::Likely } else { Claim::No }
+    let has_snapshot = |path: &PathBuf| path.with_file_name("snapshot.json").exists();
+    if folder.path.join(JOURNAL).exists() || folder.scripts().any(has_snapshot) {
+        return Claim::Likely;
+    }
+    let is_own = |path: &&PathBuf| folder::file_name(path) == "migration.sql";
+    let mut own = folder.scripts().filter(is_own).peekable();
+    if own.peek().is_none() || folder.names.iter().any(|name| name == "migration_lock.toml") {
+        Claim::No
+    } else if own.any(|path| folder::text(path).contains("--> statement-breakpoint"))
+        || folder.project_file("package.json").contains("\"drizzle-orm\"")
+    {
+        Claim::Likely
+    } else {
+        Claim::Possible
+    }
+}
+
+/// Whether Drizzle's history has the checksum of a file of the folder.
+pub(super) fn has_applied_any(conn: &Connection, folder: &Folder) -> bool {
+    let sql = "SELECT hash FROM __drizzle_migrations";
+    let Ok(applied) = conn.all(READ, sql, [], |row| row.get::<_, String>(0)) else { return false };
+    let files = folder.scripts().filter_map(|path| folder::read(path).ok());
+    // An empty file is anybody's.
+    let files = files.filter(|bytes| down::has_statement(&String::from_utf8_lossy(bytes)));
+    files.flat_map(|bytes| checksums::<sha2::Sha256>(&bytes)).any(|own| applied.contains(&own))
 }
 
 /// The configuration is code, so only the text of its `migrations: { .. }` can be read.
@@ -80,8 +112,9 @@ fn settings(folder: &Folder) -> Result<(), String> {
 fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
     let path = folder.path.join(JOURNAL);
     if !path.exists() {
-        let problem = "it is missing; dotfill does not know the history of Drizzle 1.0, whose folders \
-                       have no journal: use `drizzle-kit migrate`, or pass --tool none";
+        let problem = "it is missing; restore it. dotfill does not know the history of Drizzle 1.0, \
+                       whose folders have no journal: use `drizzle-kit migrate`, or pass --tool none \
+                       to run every file that dotfill has not run";
         return Err(refused(&path, problem.to_owned()));
     }
     let journal: Journal = serde_json::from_slice(input::without_bom(&folder::read(&path)?))

@@ -7,7 +7,9 @@ use rusqlite::Connection;
 
 use super::flyway_settings::{self, Settings};
 use super::folder::{self, Folder, file_name, has_extension};
-use super::{Claim, Entry, READ, State, Tool, refuse_missing, refuse_out_of_order, refused};
+use super::{
+    Claim, Entry, ForeignKeys, READ, State, Tool, refuse_missing, refuse_out_of_order, refused,
+};
 use crate::compat::Release;
 use crate::db::quote::text;
 use crate::db::schema::other_table_condition;
@@ -31,7 +33,9 @@ pub(super) const TOOL: Tool = Tool {
     "success" BOOLEAN NOT NULL
 );
 CREATE INDEX IF NOT EXISTS "flyway_schema_history_s_idx" ON "flyway_schema_history" ("success")"#,
-    foreign_keys: |_| false,
+    foreign_keys: |folder| {
+        ForeignKeys::unless_named(Settings::read(folder).unwrap_or_default().connection)
+    },
     double_quoted_text: true,
     has_checksums: true,
     claim,

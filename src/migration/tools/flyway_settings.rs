@@ -1,10 +1,10 @@
-//! Flyway's settings, of the project and of single scripts. Only those are accepted that are known to change neither
-//! what runs nor what is recorded.
+//! Flyway's settings, of the project, the environment and single scripts. Only those are accepted that
+//! are known to change neither what runs nor what is recorded.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::folder::{self, Folder};
-use super::settings::{SettingsFile, check_variable};
+use super::settings::{SettingsFile, unsupported_variable, variables};
 use crate::migration::input;
 
 /// Settings that may have any value. The last two are judged with the migrations.
@@ -17,7 +17,7 @@ const HARMLESS: &str = "url user password driver locations schemas defaultSchema
     baselineOnMigrate baselineVersion";
 
 /// Settings that must have their default value.
-const DEFAULTS: [(&str, &str); 14] = [
+const DEFAULTS: [(&str, &str); 18] = [
     ("table", "flyway_schema_history"),
     ("target", "latest"),
     ("encoding", "UTF-8"),
@@ -32,6 +32,25 @@ const DEFAULTS: [(&str, &str); 14] = [
     ("placeholderSuffix", "}"),
     ("skipExecutingMigrations", "false"),
     ("skipDefaultCallbacks", "false"),
+    ("skipDefaultResolvers", "false"),
+    ("cleanOnValidationError", "false"),
+    ("detectEncoding", "false"),
+    ("configFileEncoding", "UTF-8"),
+];
+
+/// The other settings that Flyway takes from the environment. It ignores variables that name none,
+/// such as the `FLYWAY_VERSION` of a container.
+const OTHERS: &str = "callbacks callbackLocations cherryPick dryrunOutput errorOverrides initSql \
+    placeholderSeparator resolvers scriptPlaceholderPrefix scriptPlaceholderSuffix";
+
+/// The files of settings in the project, and in the user's home.
+const FILES: [&str; 6] = [
+    "conf/flyway.conf",
+    "conf/flyway.toml",
+    "conf/flyway.user.toml",
+    "flyway.conf",
+    "flyway.toml",
+    "flyway.user.toml",
 ];
 
 /// What the project's settings change.
@@ -39,27 +58,77 @@ const DEFAULTS: [(&str, &str); 14] = [
 pub(super) struct Settings {
     /// With `baselineOnMigrate`, the version up to which Flyway skips the scripts on a database that has tables.
     pub baseline: Option<String>,
+    /// The URL and the properties of its connection, each as `key=value`.
+    pub connection: Vec<String>,
 }
 
 impl Settings {
     /// Fails for a setting that dotfill does not follow.
     pub fn read(folder: &Folder) -> Result<Self, String> {
-        check_variable(folder, "FLYWAY_TABLE", "flyway_schema_history")?;
-        check_variable(folder, "FLYWAY_TARGET", "latest")?;
-        let (mut baselines, mut version) = (false, "1".to_owned());
-        for name in ["flyway.conf", "flyway.toml", "conf/flyway.conf", "conf/flyway.toml"] {
-            let Some(file) = SettingsFile::find(folder, name)? else { continue };
+        let mut variables = variables(folder, "FLYWAY_");
+        // Each setting with its value and the problem that it is otherwise. A later one overrides.
+        let mut all = Vec::new();
+        for file in files(folder, variables.remove("FLYWAY_CONFIG_FILES").as_deref())? {
             for (key, value) in pairs(&file)? {
-                match key.as_str() {
-                    "baselineOnMigrate" => baselines |= value.eq_ignore_ascii_case("true"),
-                    "baselineVersion" => version = value,
-                    _ if is_harmless(&key, &value) => {}
-                    _ => return Err(file.unsupported(&key)),
-                }
+                all.push((file.unsupported(&key), key, value));
             }
         }
-        Ok(Self { baseline: baselines.then_some(version) })
+        let of_files = all.len();
+        for (name, value) in variables {
+            all.extend(setting_of(&name).map(|key| (unsupported_variable(&name), key, value)));
+        }
+
+        let mut settings = Self::default();
+        let mut baselines = false;
+        let mut version = "1".to_owned();
+        for (at, (problem, key, value)) in all.into_iter().enumerate() {
+            match key.as_str() {
+                // Files may have several environments, of which any may be the one in use.
+                "baselineOnMigrate" => {
+                    baselines = value.eq_ignore_ascii_case("true") || baselines && at < of_files;
+                }
+                "baselineVersion" => version = value,
+                _ if key == "url" || key.starts_with("jdbcProperties") => {
+                    settings.connection.push(format!("{key}={value}"));
+                }
+                _ if is_harmless(&key, &value) => {}
+                _ => return Err(problem),
+            }
+        }
+        Ok(Self { baseline: baselines.then_some(version), ..settings })
     }
+}
+
+/// The files of settings that Flyway reads, the weakest first. `named` are further ones, with commas
+/// between them.
+fn files(folder: &Folder, named: Option<&str>) -> Result<Vec<SettingsFile>, String> {
+    let mut all = Vec::new();
+    if let Some(home) = std::env::home_dir() {
+        let own = FILES.iter().filter(|name| !name.contains('/')).map(|name| home.join(name));
+        for path in own.filter(|path| path.is_file()) {
+            all.push(SettingsFile::read(path)?);
+        }
+    }
+    for name in FILES {
+        all.extend(SettingsFile::find(folder, name)?);
+    }
+    for path in named.into_iter().flat_map(|named| named.split(',')) {
+        let file = SettingsFile::read(PathBuf::from(path.trim()));
+        all.push(file.map_err(|problem| format!("of FLYWAY_CONFIG_FILES, {problem}"))?);
+    }
+    Ok(all)
+}
+
+/// The setting that Flyway takes from a variable, such as `initSql` from `FLYWAY_INIT_SQL`.
+fn setting_of(variable: &str) -> Option<String> {
+    let name = variable.strip_prefix("FLYWAY_")?;
+    if let Some(property) = name.strip_prefix("JDBC_PROPERTIES_") {
+        return Some(format!("jdbcProperties.{property}"));
+    }
+    let name = name.replace('_', "");
+    let listed = [HARMLESS, OTHERS].into_iter().flat_map(str::split_whitespace);
+    let mut known = listed.chain(DEFAULTS.map(|(key, _)| key));
+    known.find(|key| key.eq_ignore_ascii_case(&name)).map(str::to_owned)
 }
 
 /// Why the `.conf` file beside a script leaves that script to Flyway, if it does.
@@ -92,7 +161,9 @@ fn pairs(file: &SettingsFile) -> Result<Vec<(String, String)>, String> {
     let mut found = Vec::new();
     for table in environments.filter_map(toml::Value::as_table).chain([&all]) {
         let own = table.get("flyway").and_then(toml::Value::as_table).into_iter().flatten();
-        let first = table.iter().filter(|(key, _)| *key == "initSql");
+        let first = table
+            .iter()
+            .filter(|(key, _)| ["initSql", "url", "jdbcProperties"].contains(&key.as_str()));
         found.extend(own.chain(first).map(|(key, value)| (key.clone(), plain(value))));
     }
     Ok(found)

@@ -6,7 +6,8 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::folder::{Folder, file_name, has_extension};
-use super::{Claim, Entry, READ, State, Tool, numbered};
+use super::settings::variable;
+use super::{Claim, Entry, ForeignKeys, READ, State, Tool, numbered};
 use crate::db::{DbError, Sql};
 
 pub(super) const TOOL: Tool = Tool {
@@ -15,7 +16,8 @@ pub(super) const TOOL: Tool = Tool {
     columns: &["version", "dirty"],
     create: "CREATE TABLE IF NOT EXISTS schema_migrations (version uint64,dirty bool);
              CREATE UNIQUE INDEX IF NOT EXISTS version_unique ON schema_migrations (version)",
-    foreign_keys: |_| false,
+    // The tool takes its URL as a flag, which projects fill from this variable.
+    foreign_keys: |folder| ForeignKeys::unless_named(variable(folder, "DATABASE_URL")),
     double_quoted_text: true,
     has_checksums: false,
     claim: |folder| Claim::by_files(folder, |path| version(path).is_some()),

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use super::folder::{self, Folder, file_name, has_comment, has_extension};
-use super::settings::check_variable;
-use super::{Claim, Entry, Tool, down, numbered, refuse_out_of_order};
+use super::settings::{check_variable, variable};
+use super::{Claim, Entry, ForeignKeys, Tool, down, numbered, refuse_out_of_order};
 
 pub(super) const TOOL: Tool = Tool {
     name: "goose",
@@ -19,7 +19,7 @@ pub(super) const TOOL: Tool = Tool {
              \t);
              INSERT INTO goose_db_version (version_id, is_applied) \
              SELECT 0, 1 WHERE NOT EXISTS (SELECT 1 FROM goose_db_version)",
-    foreign_keys: |_| false,
+    foreign_keys: |folder| ForeignKeys::unless_named(variable(folder, "GOOSE_DBSTRING")),
     double_quoted_text: true,
     has_checksums: false,
     claim,

@@ -83,8 +83,7 @@ pub(crate) struct Tool {
     columns: &'static [&'static str],
     /// Statements that create the table as the tool does, unless it exists.
     pub create: &'static str,
-    /// Whether its connection enforces foreign keys.
-    pub foreign_keys: fn(&Folder) -> bool,
+    pub foreign_keys: fn(&Folder) -> ForeignKeys,
     /// Whether its `SQLite` reads an unknown name in double quotes as text.
     pub double_quoted_text: bool,
     /// Whether its history has checksums.
@@ -98,6 +97,37 @@ pub(crate) struct Tool {
     review: Review,
     /// A query for a migration that the tool has begun and not finished, and the remedy.
     failed: Option<(&'static str, &'static str)>,
+}
+
+/// Whether a tool's connection enforces foreign keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ForeignKeys {
+    On,
+    Off,
+    /// The project does not say, for this reason. A file for which that makes no difference runs
+    /// without them.
+    Unknown(&'static str),
+}
+
+impl ForeignKeys {
+    /// Those of a tool that has them off, unless one of its `settings` for the connection names them.
+    /// Each driver takes other words there, and ignores the rest.
+    fn unless_named(settings: impl IntoIterator<Item = String>) -> Self {
+        let names_them = |text: String| {
+            let text = text.to_ascii_lowercase();
+            text.contains("foreign_keys") || text.contains("_fk=")
+        };
+        if settings.into_iter().any(names_them) {
+            Self::Unknown("the tool's settings for the connection name foreign keys")
+        } else {
+            Self::Off
+        }
+    }
+
+    /// Why they are unknown, if they are.
+    pub fn doubt(self) -> Option<&'static str> {
+        if let Self::Unknown(why) = self { Some(why) } else { None }
+    }
 }
 
 type Review = fn(&Connection, &[Entry], &mut [State]) -> Result<(), DbError>;
@@ -222,7 +252,10 @@ impl Tool {
             (has_history || claim == Claim::Likely).then_some(((has_history, claim), tool))
         };
         let ranked = claims.into_iter().rev().filter_map(rank);
-        ranked.max_by_key(|(rank, _)| *rank).map(|(_, tool)| tool)
+        // Without its journal, only the checksums in the history show a folder of Drizzle.
+        let by_checksum = || conn.filter(|conn| drizzle::has_applied_any(conn, folder));
+        let best = ranked.max_by_key(|(rank, _)| *rank).map(|(_, tool)| tool);
+        best.or_else(|| by_checksum().map(|_| &drizzle::TOOL))
     }
 
     /// Whether its history has, or may have, a migration of the folder.
@@ -265,6 +298,13 @@ impl Tool {
         }
         for entry in &mut entries {
             entry.row.insert = format!("{};\n{}", self.create, entry.row.insert);
+            if entry.obstacle.is_none() && down::is_down(&entry.path) {
+                entry.obstacle = Some(format!(
+                    "dotfill takes its name for that of a way down, but {0} runs it like any other; \
+                     rename it, or apply it with {0}",
+                    self.name
+                ));
+            }
         }
         Ok(entries)
     }

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::folder::{self, Folder, file_name, title};
 use super::settings::SettingsFile;
-use super::{Claim, Entry, READ, State, Tool, checksums};
+use super::{Claim, Entry, ForeignKeys, READ, State, Tool, checksums};
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
 use crate::migration::MigrationError;
@@ -25,7 +25,7 @@ pub(super) const TOOL: Tool = Tool {
     "started_at"            DATETIME NOT NULL DEFAULT current_timestamp,
     "applied_steps_count"   INTEGER UNSIGNED NOT NULL DEFAULT 0
 )"#,
-    foreign_keys: |_| true,
+    foreign_keys: |_| ForeignKeys::On,
     double_quoted_text: true,
     has_checksums: true,
     claim,

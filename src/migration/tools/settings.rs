@@ -1,5 +1,6 @@
 //! Where tools keep their settings: files of the project, the environment and `.env`. Each tool judges its own.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::folder::Folder;
@@ -19,8 +20,12 @@ impl SettingsFile {
         else {
             return Ok(None);
         };
+        Self::read(path).map(Some)
+    }
+
+    pub fn read(path: PathBuf) -> Result<Self, String> {
         match input::open(&path).and_then(input::read_settings) {
-            Ok(text) => Ok(Some(Self { path, text })),
+            Ok(text) => Ok(Self { path, text }),
             Err(error) => Err(format!("{} cannot be read ({error})", path.display())),
         }
     }
@@ -47,24 +52,39 @@ impl SettingsFile {
     }
 }
 
-/// A variable of the environment, or else of the project's `.env`. A `.env` that this user cannot read sets nothing,
-/// because the tool could not read it either.
+/// The variables whose names begin with `prefix`: those of the environment, or else of the project's
+/// `.env`. A `.env` that this user cannot read sets nothing, because the tool could not read it either.
+pub(super) fn variables(folder: &Folder, prefix: &str) -> BTreeMap<String, String> {
+    let mut all = BTreeMap::new();
+    if let Ok(Some(file)) = SettingsFile::find(folder, ".env") {
+        for (key, value) in file.pairs() {
+            let value = value.split(" #").next().unwrap_or(value).trim().trim_matches(['"', '\'']);
+            all.insert(
+                key.strip_prefix("export ").unwrap_or(key).trim().to_owned(),
+                value.to_owned(),
+            );
+        }
+    }
+    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    all.extend(std::env::vars_os().map(|(name, value)| (text(name), text(value))));
+    all.retain(|name, value| name.starts_with(prefix) && !value.is_empty());
+    all
+}
+
+/// One of those.
 pub(super) fn variable(folder: &Folder, name: &str) -> Option<String> {
-    let from_file = || {
-        let file = SettingsFile::find(folder, ".env").ok()??;
-        let is_named = |key: &str| key.strip_prefix("export ").unwrap_or(key).trim() == name;
-        let (_, value) = file.pairs().filter(|(key, _)| is_named(key)).last()?;
-        Some(value.split(" #").next()?.trim().trim_matches(['"', '\'']).to_owned())
-    };
-    std::env::var(name).ok().or_else(from_file).filter(|value| !value.is_empty())
+    variables(folder, name).remove(name)
+}
+
+/// The problem of a variable that dotfill does not follow.
+pub(super) fn unsupported_variable(name: &str) -> String {
+    format!("the environment or .env sets {name}, which dotfill does not support")
 }
 
 /// Fails if the variable is set to anything but its default.
 pub(super) fn check_variable(folder: &Folder, name: &str, default: &str) -> Result<(), String> {
     match variable(folder, name) {
-        Some(value) if value != default => {
-            Err(format!("the environment or .env sets {name}, which dotfill does not support"))
-        }
+        Some(value) if value != default => Err(unsupported_variable(name)),
         _ => Ok(()),
     }
 }

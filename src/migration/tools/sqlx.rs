@@ -1,10 +1,12 @@
 //! sqlx: `VERSION_name.sql` or `VERSION_name.up.sql`, in the order of the versions. The checksum is SHA-384.
 
+use std::path::PathBuf;
+
 use rusqlite::Connection;
 
-use super::folder::{self, Folder, file_name};
+use super::folder::{self, Folder, file_name, has_extension};
 use super::settings::SettingsFile;
-use super::{Claim, Entry, READ, State, Tool, checksums, numbered, refuse_missing};
+use super::{Claim, Entry, ForeignKeys, READ, State, Tool, checksums, numbered, refuse_missing};
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
 use crate::migration::MigrationError;
@@ -21,7 +23,7 @@ pub(super) const TOOL: Tool = Tool {
     checksum BLOB NOT NULL,
     execution_time BIGINT NOT NULL
 )",
-    foreign_keys: |_| true,
+    foreign_keys: |_| ForeignKeys::On,
     double_quoted_text: true,
     has_checksums: true,
     claim,
@@ -63,7 +65,11 @@ fn ignored_characters(folder: &Folder) -> Result<String, String> {
 
 fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
     let (mut entries, ignored) = (Vec::new(), ignored_characters(folder).unwrap_or_default());
-    for path in folder.scripts() {
+    // Only this ending makes a way down for sqlx.
+    let is_up = |path: &PathBuf| {
+        has_extension(path, "sql") && !path.is_dir() && !file_name(path).ends_with(".down.sql")
+    };
+    for path in &folder.paths().filter(is_up).collect::<Vec<_>>() {
         let name = file_name(path);
         let Some((version, rest)) = numbered(&name) else { continue };
         let description =

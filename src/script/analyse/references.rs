@@ -263,3 +263,34 @@ pub(crate) fn has_affected_children(
     );
     conn.has(what, &sql, []).ok()
 }
+
+/// Refuses step number `at` if foreign keys, which are assumed to be off because of `doubt`, may change
+/// its result: by an action, or by refusing to leave rows without their parent.
+pub(crate) fn check_independent_of_keys(
+    conn: &Connection,
+    steps: &[Step],
+    at: usize,
+    keys: &[ForeignKey],
+    doubt: &str,
+) -> Option<Refusal> {
+    let step = &steps[at];
+    let matters = |key: &&ForeignKey| {
+        let changes = changes_parents(step, key);
+        let acts = |action| action != foreign_keys::Action::Check;
+        if changes.deletes && acts(key.on_delete) || changes.updates && acts(key.on_update) {
+            has_affected_children(conn, steps, at, key) != Some(false)
+        } else {
+            // A file that is written for keys that are off may repair the references later.
+            let is_repaired = steps[at..].iter().any(|later| later.changes(&key.child));
+            changes.deletes
+                && !is_repaired
+                && has_affected_children(conn, steps, at, key) == Some(true)
+        }
+    };
+    let key = keys.iter().filter(|_| !step.statement.settings.sets_foreign_keys).find(matters)?;
+    Some(Refusal(format!(
+        "rows of table {} refer to rows that this changes, and dotfill cannot tell whether your tool \
+         enforces foreign keys: {doubt}; pass --foreign-keys on or --foreign-keys off",
+        ident(&key.child)
+    )))
+}
