@@ -18,13 +18,16 @@ pub(crate) const NEGLIGIBLE_BYTES: u64 = 256 << 10;
 /// Nor is work that leaves so many times its own size free, so that `close` and `shrink` still run
 /// on a disk that others have filled.
 const NEGLIGIBLE_FACTOR: u64 = 16;
+/// Nor does the default reserve stop work that leaves so many times its own size free.
+const SMALL_FACTOR: u64 = 2;
 
 static CHOSEN_RESERVE: Mutex<Option<u64>> = Mutex::new(None);
 /// `SQLite` reports only a code, and may report it on another thread.
 static LAST_REFUSAL: Mutex<Option<String>> = Mutex::new(None);
 
 /// Sets how many bytes all jobs of this process leave free on a disk, as `--disk-reserve` does.
-/// `None` is the default: 64 MiB, or 1/32 of a file system that is smaller than 2 GiB.
+/// `None` is the default: 64 MiB, or 1/32 of a file system that is smaller than 2 GiB. The default
+/// does not stop work that needs at most a third of the free space.
 pub fn set_disk_reserve(bytes: Option<u64>) {
     *CHOSEN_RESERVE.lock() = bytes;
 }
@@ -33,6 +36,8 @@ pub fn set_disk_reserve(bytes: Option<u64>) {
 pub(crate) struct FreeSpace {
     pub free: u64,
     pub reserve: u64,
+    /// Whether the user has chosen no reserve.
+    pub is_default: bool,
 }
 
 impl FreeSpace {
@@ -47,9 +52,12 @@ impl FreeSpace {
 
     fn new(disk: &StatVfs) -> Option<Self> {
         let size = disk.f_blocks.saturating_mul(disk.f_frsize);
-        let reserve =
-            CHOSEN_RESERVE.lock().unwrap_or(RESERVE_BYTES_MAX.min(size / RESERVE_DIVISOR));
-        (size > 0).then(|| Self { free: disk.f_bavail.saturating_mul(disk.f_frsize), reserve })
+        let chosen = *CHOSEN_RESERVE.lock();
+        (size > 0).then(|| Self {
+            free: disk.f_bavail.saturating_mul(disk.f_frsize),
+            reserve: chosen.unwrap_or(RESERVE_BYTES_MAX.min(size / RESERVE_DIVISOR)),
+            is_default: chosen.is_none(),
+        })
     }
 
     /// What is left once `bytes` more are taken.
@@ -62,8 +70,14 @@ impl FreeSpace {
         self.free.saturating_sub(self.reserve)
     }
 
+    /// The most that a whole job may take in spite of the reserve, because it leaves most of the
+    /// free space to the application.
+    pub fn small_job_bytes(self) -> u64 {
+        if self.is_default { self.free / (SMALL_FACTOR + 1) } else { 0 }
+    }
+
     pub fn lacks(self, bytes: u64) -> bool {
-        bytes > self.free || bytes > self.room().max(NEGLIGIBLE_BYTES)
+        bytes > self.free || bytes > self.room().max(NEGLIGIBLE_BYTES).max(self.small_job_bytes())
     }
 }
 
@@ -95,7 +109,8 @@ impl Growth {
         if total > self.checked_bytes + NEGLIGIBLE_BYTES {
             let is_short = |space: &FreeSpace| {
                 let left = space.without(bytes as u64 + 2 * NEGLIGIBLE_BYTES).free;
-                left < space.reserve.min(total.saturating_mul(NEGLIGIBLE_FACTOR))
+                let factor = if space.is_default { SMALL_FACTOR } else { NEGLIGIBLE_FACTOR };
+                left < space.reserve.min(total.saturating_mul(factor))
             };
             if let Some(space) = measure().filter(is_short) {
                 *LAST_REFUSAL.lock() =

@@ -20,6 +20,8 @@ pub(super) struct Disk {
     /// The size of the database at the start of the job, and at its last turn.
     first_bytes: u64,
     last_bytes: u64,
+    /// How much it may grow in spite of the reserve, by the free space at the start of the job.
+    small_job_bytes: u64,
     /// Whether an earlier run had done some of the rows; `None` until the job has any.
     is_resumed: Option<bool>,
     /// A stage, with its rows and the bytes in use at an earlier turn.
@@ -33,6 +35,7 @@ impl Disk {
             db: db.to_owned(),
             first_bytes: bytes,
             last_bytes: bytes,
+            small_job_bytes: FreeSpace::at(db).map_or(0, FreeSpace::small_job_bytes),
             is_resumed: None,
             earlier: None,
         })
@@ -60,7 +63,14 @@ impl Disk {
         let is_negligible = bytes < self.first_bytes + NEGLIGIBLE_BYTES
             && space.free > BATCH_ROOM_BYTES
             && !(self.is_resumed == Some(true) && rest > Some(NEGLIGIBLE_BYTES));
-        if is_growing && !is_negligible && space.reserve > 0 && space.room() < BATCH_ROOM_BYTES {
+        // Nor a small job's share. The first run needs no forecast, which its first rows may distort.
+        let expected = if self.is_resumed == Some(true) { rest } else { Some(0) };
+        let is_small = expected.is_some_and(|rest| {
+            bytes.saturating_add(rest) <= self.first_bytes + self.small_job_bytes
+                && space.free > self.small_job_bytes.max(BATCH_ROOM_BYTES)
+        });
+        let is_exempt = is_negligible || is_small;
+        if is_growing && !is_exempt && space.reserve > 0 && space.room() < BATCH_ROOM_BYTES {
             return Err(self.shortage(space, rest));
         }
         Ok(Some(space))
@@ -102,6 +112,9 @@ pub(crate) fn space_for_rows(conn: &Connection) -> Result<Option<FreeSpace>, DbE
     let unused = unused_bytes(conn)?;
     let space = FreeSpace::at(Path::new(conn.path().unwrap_or_default()));
     // Those pages can be used even if the disk is below its reserve.
-    Ok(space
-        .map(|disk| FreeSpace { free: disk.free + unused, reserve: disk.reserve.min(disk.free) }))
+    Ok(space.map(|disk| FreeSpace {
+        free: disk.free + unused,
+        reserve: disk.reserve.min(disk.free),
+        ..disk
+    }))
 }

@@ -56,6 +56,19 @@ fn repeating_a_stopped_run_does_not_use_up_the_reserve() {
 }
 
 #[test]
+fn the_default_reserve_stops_only_a_job_that_would_take_much_of_the_rest() {
+    // The volume's default reserve is 4 MiB.
+    let small = "CREATE TABLE u AS SELECT a FROM t WHERE id <= 300; CREATE INDEX t_a ON t (substr(a, 1, 9))";
+    let written = folder(small);
+    on_volume(&written, 3900, "dotfill run m.sql --db t.db --no-undo; test $(free) -ge 2000");
+    assert_eq!(written.number("SELECT count(*) FROM u"), 300);
+
+    let run = "dotfill run m.sql --db t.db";
+    let commands = format!("for try in $(seq 6); do {run} && exit 9; done; test $(free) -ge 2000");
+    on_volume(&folder("UPDATE t SET a = a || 'x'"), 3900, &commands).says(&["keeps 4.0 MiB"]);
+}
+
+#[test]
 fn an_export_stops_and_continues() {
     let folder = folder("");
     folder.run("run", &[]).expect(0);
