@@ -273,6 +273,109 @@ fn a_file_that_has_begun_keeps_its_foreign_keys() {
     }
 }
 
+#[test]
+fn foreign_keys_are_those_of_the_tool_or_are_asked_for() {
+    let diesel = ("1_purge/up.sql", PURGE.1);
+    let bundled = "[dependencies]\nlibsqlite3-sys = { version = '0.35', features = ['bundled'] }";
+    let known = project(&[diesel, ("../Cargo.toml", bundled)]);
+    known.sql(FAMILY);
+    known.call("run m").expect(0);
+    assert_eq!(known.0.number("SELECT count(*) FROM c"), 100);
+
+    let dbmate = format!("-- migrate:up\n{}", PURGE.1);
+    let flyway = ("V1__a.sql", PURGE.1);
+    let unknown: [Files<'_>; 6] = [
+        &[diesel],
+        &[diesel, ("../Cargo.toml", "[dependencies]\ndiesel = '2'")],
+        &[("a.sql", PURGE.1), ONE_ENTRY],
+        &[("1_a.sql", &dbmate), ("../.env", "DATABASE_URL=sqlite:t.db?_fk=1")],
+        &[flyway, ("../flyway.conf", "flyway.url=jdbc:sqlite:t.db?foreign_keys=on")],
+        &[flyway, ("../.env", "FLYWAY_JDBC_PROPERTIES_FOREIGN_KEYS=true")],
+    ];
+    for (files, (keys, children)) in unknown.iter().zip([("on", 100), ("off", 200)].iter().cycle())
+    {
+        let project = project(files);
+        project.sql(FAMILY);
+        project.call("run m").expect(2).says(&["--foreign-keys on", "table \"c\""]);
+        project.call(&format!("run m --foreign-keys {keys}")).expect(0);
+        assert_eq!(project.0.number("SELECT count(*) FROM c"), *children, "{files:?}");
+    }
+
+    let without_children = project(&[diesel]);
+    without_children.sql(&format!("{FAMILY} WHERE id % 2"));
+    without_children.call("run m").expect(0);
+    let earlier = project(&[diesel, ("../Cargo.toml", bundled)]);
+    earlier.sql(FAMILY);
+    earlier.0.shell("DOTFILL_COMPAT=2026-12.5 dotfill run m --db t.db").expect(0);
+    assert_eq!(earlier.0.number("SELECT count(*) FROM c"), 200);
+}
+
+#[test]
+fn flyway_reads_its_settings_from_the_environment() {
+    let files = [("V1__a.sql", ADD), ("../other.conf", "flyway.target=0")];
+    let run = |variables: &str| {
+        let project = project(&files);
+        (project.0.shell(&format!("{variables} dotfill run m --db t.db")), project.value())
+    };
+    for (variables, cause) in [
+        ("FLYWAY_SKIP_EXECUTING_MIGRATIONS=true", "FLYWAY_SKIP_EXECUTING_MIGRATIONS"),
+        ("FLYWAY_INIT_SQL=x", "FLYWAY_INIT_SQL"),
+        ("FLYWAY_SQL_MIGRATION_PREFIX=M", "FLYWAY_SQL_MIGRATION_PREFIX"),
+        ("FLYWAY_BASELINE_ON_MIGRATE=true", "--baseline"),
+        ("FLYWAY_CONFIG_FILES=other.conf", "sets target"),
+        ("FLYWAY_CONFIG_FILES=missing.conf", "cannot be read"),
+        ("mkdir home; cp other.conf home/flyway.conf; HOME=$PWD/home", "sets target"),
+    ] {
+        let (output, value) = run(variables);
+        output.expect(2).says(&[cause]);
+        assert_eq!(value, 5, "{variables}");
+    }
+    let harmless = "FLYWAY_VERSION=11 FLYWAY_USER=me FLYWAY_SKIP_EXECUTING_MIGRATIONS=false \
+                    FLYWAY_PLACEHOLDERS_TABLE=x FLYWAY_BASELINE_ON_MIGRATE=true FLYWAY_BASELINE_VERSION=0";
+    assert_eq!(run(harmless).1, 6);
+}
+
+#[test]
+fn a_folder_of_drizzle_is_known_without_its_journal_and_snapshots() {
+    let own = ("1_a/migration.sql", ADD);
+    is_refused(
+        &[own, ("../package.json", r#"{"dependencies": {"drizzle-orm": "1"}}"#)],
+        &["Drizzle"],
+    );
+    is_refused(&[(own.0, &format!("{ADD}--> statement-breakpoint\n{ADD}"))], &["Drizzle"]);
+    adds_one(&[own]);
+
+    let applied = adds_one(&[("a.sql", ADD), ONE_ENTRY]);
+    applied.call("close m").expect(0);
+    applied.call("forget m").expect(0);
+    std::fs::remove_dir_all(applied.0.path("m/meta")).unwrap();
+    applied.write("../n/1_a/migration.sql", &format!("{ADD}\n"));
+    for folder in ["m", "n"] {
+        applied.call(&format!("run {folder}")).expect(2).says(&["_journal.json"]);
+    }
+    applied.write("../other/1_b.sql", SCALE);
+    applied.call("run other").expect(0);
+    assert_eq!(applied.value(), 60);
+}
+
+#[test]
+fn no_file_that_its_tool_runs_is_skipped_for_its_name() {
+    for text in [DBMATE, GOOSE] {
+        let other = text.replace("+ 1", "* 10");
+        for name in ["2_a.revert.sql", "2_a.down.sql"] {
+            let project = project(&[("1_a.sql", text), (name, &other)]);
+            project.call("run m").expect(0);
+            assert_eq!(project.value(), 60, "{name}");
+        }
+    }
+    let sqlx = project(&[("1_a.sql", ADD), ("1_a.down.sql", ADD), ("2_a.undo.sql", SCALE), CARGO]);
+    sqlx.call("run m").expect(2).says(&["2_a.undo.sql", "sqlx runs it"]);
+    assert_eq!(sqlx.value(), 6);
+    rename(&sqlx, "2_a.undo.sql", "2_b.sql");
+    sqlx.call("run m").expect(0);
+    assert_eq!(sqlx.value(), 60);
+}
+
 fn as_third(project: &Project, command: &str) -> String {
     project
         .0

@@ -34,6 +34,7 @@ mod an_index_is_built_online;
 mod assigned_ids_keep_their_order;
 mod b_trees_are_placed_and_freed_as_pages;
 mod bad_files_are_refused;
+mod batches_give_the_plain_result;
 mod bytes_written_are_counted_and_limited;
 mod catching_up_keeps_ids_apart;
 mod copies_are_verified_again;
