@@ -219,3 +219,20 @@ fn a_key_digest_is_that_of_the_old_release_and_an_export_accepts_it() {
         scene.done("export wide --deltas out --keys-of keys.json")["rows"].as_u64() > Some(1000)
     );
 }
+
+#[test]
+fn release_2026_12_4_does_not_stop_for_a_large_cascade() {
+    let mut scene = Scene::with("app.sql");
+    scene.sql(
+        "CREATE TABLE visits (person REFERENCES people ON DELETE CASCADE);
+         CREATE INDEX visits_person ON visits (person);
+         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20000)
+         INSERT INTO visits SELECT 1 FROM n",
+    );
+    scene.write("purge.sql", "DELETE FROM people WHERE id = 1");
+    let run = "run purge.sql --in-place --max-lock 25ms";
+    scene.ends(6, run);
+    scene.compat = "2026-12.4";
+    scene.done(run);
+    assert_eq!(scene.rows("SELECT count(*) FROM visits"), "0");
+}
