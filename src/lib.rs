@@ -68,9 +68,11 @@ mod script;
 mod shrink;
 
 #[doc(inline)]
-pub use api::engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
+pub use api::engine::{
+    CloseReport, ForgetReport, PublishReport, RollbackReport, RunReport, VerifyReport,
+};
 pub use api::facade::{
-    Options, close, derive, forget, plan, rollback, run, run_all, shrink, status, verify,
+    Options, close, derive, forget, plan, publish, rollback, run, run_all, shrink, status, verify,
 };
 pub use api::inspect::status::MigrationStatus;
 #[doc(inline)]

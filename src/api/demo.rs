@@ -197,9 +197,15 @@ impl Replica {
 
     /// Merges the change records that this replica has made into `other`.
     pub(crate) fn send(&self, other: &Self) -> Result<(), DbError> {
+        self.send_where(other, "1")
+    }
+
+    /// As [`Self::send`], for the records that meet a condition.
+    pub(crate) fn send_where(&self, other: &Self, condition: &str) -> Result<(), DbError> {
         let what = "merge change records";
         let own = format!(
-            "SELECT {FIELDS} FROM crsql_changes WHERE site_id = crsql_site_id() AND db_version > 0"
+            "SELECT {FIELDS} FROM crsql_changes WHERE site_id = crsql_site_id() AND db_version > 0 \
+             AND {condition}"
         );
         let records = self.with(|conn| conn.all(what, &own, [], crate::db::cells))?;
 

@@ -40,7 +40,8 @@ fn closed(report: &CloseReport, migration: &Migration, context: &Context) -> Str
         lines.push(("stays", format!("{names}: old writes are refused as before")));
     }
     let forget = context.command("forget");
-    lines.extend(output::next(forget, what));
+    let publish = super::publish::after_close(context, id);
+    lines.extend(publish.unwrap_or_else(|| output::next(forget, what).to_vec()));
     format!("{id}: closed\n{}", output::aligned(&lines))
 }
 

@@ -9,7 +9,7 @@ use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
 use crate::api::fleet::{self, End, Fleet, Hints, ModeRequest, Order, Request, Rows, Standing};
-use crate::db::cluster::{Cluster, Report};
+use crate::db::cluster::{Cluster, Milestone, Report};
 use crate::job::error::Result;
 use crate::job::state::Mode;
 use crate::job::throttle::{Limits, Tuning};
@@ -84,7 +84,8 @@ fn request(verb: &str, id: &str, context: &Context) -> Result<Option<Request>, F
                 readiness,
             })
         }
-        "close" => Request::Close,
+        "close" => Request::Close { anyway: context.flag("anyway") },
+        "publish" => Request::Publish(Limits(settings::asked(context))),
         "remove" => Request::Remove,
         _ => return Ok(None),
     }))
@@ -286,7 +287,10 @@ fn table(id: &str, fleet: &Fleet) -> String {
     let wanted = &fleet.order.wanted;
     let share = wanted.percent.filter(|n| *n < 100).map(|n| format!(" for {n} % of the objects"));
     let what = match (wanted.end, wanted.mode) {
-        (Some(End::Close), _) => "closed".to_owned(),
+        (Some(End::Close), _) => match &wanted.publisher {
+            Some(node) => format!("published from {node}"),
+            None => "closed".to_owned(),
+        },
         (Some(End::Remove), _) => "removed".to_owned(),
         (None, Some(mode)) if wanted.keep_guards => {
             format!("verified, in {mode}, with guards (`dotfill object {id}` lists them)")
@@ -334,6 +338,11 @@ fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(Str
             hints.drop_node(node),
             format!("only if {node} is gone permanently; otherwise start its service"),
         ));
+    }
+    let can_publish = fleet.reports.iter().all(|report| Milestone::Closed.is_reached_by(report));
+    if outcome == Outcome::Done && can_publish && wanted.publisher.is_none() {
+        let what = "optional, before `dotfill forget`: sends one change record for each row";
+        return Some((hints.command("publish", &[]), what.to_owned()));
     }
     if outcome != Outcome::Done || !fleet.is_done() || wanted.end.is_some() || wanted.keep_guards {
         return None;

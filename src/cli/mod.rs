@@ -30,6 +30,7 @@ pub(crate) mod output;
 mod part;
 mod plan;
 pub(crate) mod progress;
+mod publish;
 mod quarantine;
 mod ramp;
 mod run;
@@ -152,6 +153,7 @@ fn dispatch(context: &Context) -> Result<Outcome, Failure> {
         "tune" => settings::tune(context),
         "wait" => wait::run(context),
         "close" => end::close(context),
+        "publish" => publish::run(context),
         "rollback" => end::rollback(context),
         "forget" => end::forget(context),
         "shrink" => shrink::run(context),

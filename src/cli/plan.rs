@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::front::front_of;
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, output, units};
+use super::{Context, Failure, output, publish, units};
 use crate::api::engine;
 use crate::api::fleet::Traffic;
 use crate::db::quote::{ident, list, shown};
@@ -36,21 +36,26 @@ pub(super) fn plan_derived(
     migration: &Migration,
     run: &RunOptions,
 ) -> Result<Outcome, Failure> {
+    if let Some(outcome) = publish::plan_closed(context, migration)? {
+        return Ok(outcome);
+    }
     for warning in engine::check_runnable(&context.db, migration, run)? {
         log::warn!("{warning}");
     }
     let (replicas, exact) = (context.get("replicas").unwrap_or(1), context.flag("exact"));
     let options = PlanOptions { replicas, exact, ..PlanOptions::default() };
-    let mut plan = plan::plan(&context.db, migration, &options)?;
+    let (mut plan, records) = plan::plan_with_publication(&context.db, migration, &options)?;
+    let publication = records.map(|records| publish::Estimate::new(records, replicas));
     if run.user_triggers_skipped {
         plan.changes.iter_mut().for_each(|change| change.triggers.clear());
     }
     let is_fleet = replicas > 1 && plan.changes.iter().any(|change| change.replicated);
     let fleet_reports = is_fleet.then(|| Traffic::estimate(migration, replicas));
-    let about = PlanForFleet { plan: &plan, fleet_reports };
+    let about = PlanForFleet { plan: &plan, fleet_reports, publication };
     context.tell(&Ending::done(&plan.migration), &about, || {
         render(&plan)
             + &online_indexes(&plan, run)
+            + &publication.map(publish::Estimate::render).unwrap_or_default()
             + &fleet_reports.map(traffic).unwrap_or_default()
     })
 }
@@ -62,6 +67,8 @@ struct PlanForFleet<'p> {
     plan: &'p Plan,
     #[serde(skip_serializing_if = "Option::is_none")]
     fleet_reports: Option<Traffic>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    publication: Option<publish::Estimate>,
 }
 
 /// What controlling the migration with `dotfill fleet` adds to its cost.
@@ -388,7 +395,7 @@ fn trigger(trigger: &UserTrigger) -> String {
     format!("{what}; {replicated} is replicated: run refuses without --user-triggers allow")
 }
 
-fn section(title: &str, items: &[String]) -> String {
+pub(super) fn section(title: &str, items: &[String]) -> String {
     if items.is_empty() {
         return String::new();
     }

@@ -140,7 +140,9 @@ fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -
         ),
         Some(folder) => (ship(context.name(), folder, &context.db), "continues both"),
     };
-    lines.extend(output::next(next, what));
+    let is_closed = outcome == Outcome::Done && report.phase == "closed";
+    let publish = is_closed.then(|| super::publish::after_close(context, &report.migration));
+    lines.extend(publish.flatten().unwrap_or_else(|| output::next(next, what).to_vec()));
     let state = match outcome {
         Outcome::Done if report.phase == "closed" => "done and verified, closed",
         Outcome::Done if indexes_only => "done and verified, following",

@@ -24,6 +24,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
     let options = SqlOptions {
         rollback: None,
         preconditions: Vec::new(),
+        anyway: is_set("anyway"),
         no_undo: is_set("no-undo"),
         skip_errors: is_set("skip-errors"),
         run_again: is_set("run-again"),

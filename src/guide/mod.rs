@@ -113,6 +113,7 @@ pages! {
     indexes: "build and verify an index, online if it is large",
     fleets: "replicated tables on cr-sqlite and Corrosion",
     clusters: "start, control and finish a migration on every node of a cluster",
+    publishing: "finish a derived column: send its values once, so that subscribers and new replicas get them",
     deltas: "copy derived values to replicas that join late or cannot derive",
     sets: "convert a list column into a replicated set: a complete example",
     modes: "the five rollout stages of a set, and late writes from old clients",

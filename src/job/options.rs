@@ -124,6 +124,9 @@ pub struct SqlOptions {
     pub sqlite_version: Option<SqliteVersion>,
     /// Only warns of a definition or an index that this version cannot use. Also for TOML files.
     pub ignore_sqlite_version: bool,
+    /// Closes or publishes derived columns although this or another replica is known to be behind, so
+    /// that replicas may end with different values. Only for TOML files and `--derive`.
+    pub anyway: bool,
     /// The ids of all files of the folder that it belongs to.
     pub(crate) folder: Option<Arc<[String]>>,
     /// A digest of all files of the command, which has joined those that depend on each other.
@@ -168,6 +171,7 @@ impl SqlOptions {
     /// Only the choices that a TOML file has too.
     pub(crate) fn for_toml_files(&self) -> Self {
         Self {
+            anyway: self.anyway,
             online_indexes: self.online_indexes,
             no_pages: self.no_pages,
             max_lock: self.max_lock,

@@ -72,6 +72,11 @@ impl Triggers {
         self.list.append(&mut other.list);
     }
 
+    /// Whether one of them has this name.
+    pub fn has(&self, name: &str) -> bool {
+        self.list.iter().any(|(own, _)| own == name)
+    }
+
     /// The statements that create the triggers.
     pub fn sql(&self) -> String {
         self.list.iter().flat_map(|(_, sql)| [sql, ";\n"]).collect()

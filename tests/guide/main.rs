@@ -56,7 +56,7 @@ macro_rules! pages {
 pages! {
     adapters alembic application backups clusters columns commands constructs costs cutover decisions
     deltas deploy design development differences disk django files fleets functions glossary guarantees
-    indexes inplace install limits lineage loops measurements modes node operations proof purging python rails rebuilds
+    indexes inplace install limits lineage loops measurements modes node operations proof publishing purging python rails rebuilds
     recipes replicas results review rollback rolling search servers sets sql state tools
     troubleshooting trust tuning upgrading versions
 }

@@ -65,6 +65,23 @@ fn a_derived_sql_file_continues() {
 }
 
 #[test]
+fn a_replicated_column_gets_the_rule_of_ownership() {
+    let rule = "SELECT substr(name, 12) FROM sqlite_schema WHERE type = 'trigger' \
+                AND name GLOB '_dotfill*' AND sql LIKE '%crsql_clock%' ORDER BY 1";
+    let open = "raise_insert raise_update reset_move reset_moved reset_replace";
+    each(&["crsqlite"], |scene| {
+        scene.done("run upper");
+        assert_eq!(scene.rows(rule), open);
+    });
+
+    let scene = Scene::stored("2026-12.5", "derived-file");
+    assert_eq!(scene.rows(rule), "move reset");
+    scene.done("close loud");
+    assert_eq!(scene.rows(rule), "carry_move raise_insert raise_update");
+    assert_eq!(scene.rows(LOUD), DERIVED);
+}
+
+#[test]
 fn triggers_are_replaced_even_if_no_row_has_changed() {
     each(&["following"], |scene| {
         scene.sql("DELETE FROM people WHERE id IN (1, 2, 7); DELETE FROM _dotfill_dirty_1");

@@ -31,10 +31,11 @@ old_writes = "reject"
 const PROJECTS: &str = "CREATE TABLE projects (id INTEGER NOT NULL PRIMARY KEY, tags TEXT);
     SELECT crsql_as_crr('projects');";
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "a.db",
     "b.db",
     "c.db",
+    "new.db",
     "plain-a.db",
     "plain-b.db",
     "owner.sql",
@@ -81,7 +82,19 @@ pub(crate) fn make(
     Ok([a, b, c])
 }
 
+/// Adds the column with cr-sqlite alone.
+fn alter() -> String {
+    format!("SELECT crsql_begin_alter('machines'); {ADD} SELECT crsql_commit_alter('machines');")
+}
+
 impl Replica {
+    /// Copies this replica before its migration, and adds the empty column, as on a replica that never runs dotfill.
+    pub(crate) fn copy_as_newcomer(&self) -> Result<Self, DbError> {
+        let newcomer = self.copy_as("new.db")?;
+        newcomer.execute(&alter())?;
+        Ok(newcomer)
+    }
+
     /// Runs statements as the application.
     pub(crate) fn execute(&self, sql: &str) -> Result<(), DbError> {
         let what = "write as a user of the demo";
@@ -106,9 +119,7 @@ impl Replica {
     /// Runs the migration with cr-sqlite alone, on two copies of this replica.
     pub(crate) fn migrate_plainly(&self) -> Result<PlainCost, DbError> {
         let (first, other) = (self.copy_as("plain-a.db")?, self.copy_as("plain-b.db")?);
-        let alter = format!(
-            "SELECT crsql_begin_alter('machines'); {ADD} SELECT crsql_commit_alter('machines');"
-        );
+        let alter = alter();
 
         let began = Instant::now();
         first.execute(&format!("{alter}{FILL}"))?;

@@ -10,6 +10,7 @@ mod forget;
 pub(crate) mod group;
 mod history;
 mod member_names;
+mod publish;
 #[cfg(feature = "cli")]
 mod revert;
 mod rollback;
@@ -39,11 +40,13 @@ pub use choice::verify;
 pub(crate) use choice::{check_options, check_runnable, plan};
 pub use close::{CloseReport, close};
 pub(crate) use derived::at_once::may_run_at_once;
+pub(crate) use derived::derive_dirty_rows;
 pub use derived::revert::failure;
 pub use derived::run::run_with_deltas;
 pub use forget::{ForgetReport, forget, forget_with};
 pub(crate) use history::record_as_applied;
 pub(crate) use member_names::member_reports;
+pub use publish::{PublishReport, publish};
 #[cfg(feature = "cli")]
 pub(crate) use revert::{is_being_undone, revert};
 pub use rollback::{KeptColumn, RollbackReport, rollback};

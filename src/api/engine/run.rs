@@ -10,6 +10,7 @@ use super::attest;
 use super::choice::{Call, Findings, engine_of};
 use super::member_names::{self, NamingMonitor};
 use crate::db::{self, Access, DbError};
+use crate::derived::pipeline::rule;
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::known::{check_same, rolled_back};
@@ -191,6 +192,9 @@ fn settled(
             engine_of(migration).check_may_resume(conn, &row, migration).map(|()| None)
         }
         Phase::Closed if options.close => {
+            if !conn.is_readonly("main").unwrap_or(true) {
+                rule::restore(conn, db, options)?;
+            }
             let mut report = told(attest(db, migration, &looking(options), monitor)?);
             engine_of(migration).report_earlier_run(conn, migration, &mut report)?;
             Ok(Some(report))

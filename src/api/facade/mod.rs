@@ -109,6 +109,21 @@ pub fn close(
     Ok(report)
 }
 
+/// Gives every derived value of a closed migration one change record, so that it becomes ordinary
+/// replicated data; see the guide's page on [publishing](crate::guide::publishing).
+///
+/// # Errors
+/// If this fails or is cancelled, the same call continues, on any replica.
+pub fn publish(
+    db: impl AsRef<Path>,
+    migration: &Migration,
+    options: &Options,
+) -> Result<engine::PublishReport> {
+    let report = engine::publish(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
+    require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref())?;
+    Ok(report)
+}
+
 /// Undoes a migration that is not closed. Values that the application has written are kept.
 ///
 /// # Errors

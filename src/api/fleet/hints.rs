@@ -61,6 +61,7 @@ impl Hints {
     /// The command that gives an order.
     pub fn repeat(&self, wanted: &Wanted) -> String {
         match (wanted.end, wanted.mode) {
+            (Some(End::Close), _) if wanted.publisher.is_some() => self.command("publish", &[]),
             (Some(End::Close), _) => self.command("close", &[]),
             (Some(End::Remove), _) => self.command("remove", &[]),
             (None, Some(to)) => {

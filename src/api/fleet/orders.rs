@@ -43,6 +43,9 @@ pub struct Wanted {
     /// Nodes that are no longer waited for. One that returns takes part again.
     pub dropped: Vec<String>,
     pub end: Option<End>,
+    /// The node that publishes the closed migration. Earlier releases refuse this key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publisher: Option<String>,
     /// The mode that the sets are to reach, step by step.
     pub mode: Option<Mode>,
     /// The share of the objects, in percent, whose old writes are refused first.

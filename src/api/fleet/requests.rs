@@ -1,6 +1,8 @@
 //! Turning an operator's request into an order. A request that cannot be carried out is refused here, before any
 //! node sees it.
 
+mod ending;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
@@ -11,6 +13,7 @@ use crate::compat::Release;
 use crate::db::cluster::{Cluster, Report};
 use crate::job::error::{Result, RunError};
 use crate::job::state::{ClosedObjects, MigrationRow, Mode, ModeRow, Phase};
+use crate::job::throttle::Limits;
 use crate::migration::Migration;
 use crate::replica::epoch::{
     Readiness, add_names, blocks_going_back, check_may_keep_guards, check_may_name, find_objects,
@@ -22,7 +25,8 @@ use crate::replica::epoch::{
 pub enum Request {
     Start { file: Box<Migration>, nodes: Vec<String> },
     Mode(ModeRequest),
-    Close,
+    Close { anyway: bool },
+    Publish(Limits),
     Remove,
 }
 
@@ -60,7 +64,8 @@ pub fn give(
     let wanted = match request {
         Request::Start { file, nodes } => judge.start(&file, nodes)?,
         Request::Mode(request) => judge.mode(request)?,
-        Request::Close => judge.close()?,
+        Request::Close { anyway } => judge.close(anyway)?,
+        Request::Publish(limits) => judge.publish(limits)?,
         Request::Remove => judge.remove()?,
     };
     let is_repeat = wanted.has_goal_of(&before.wanted);
@@ -342,7 +347,7 @@ impl Judge<'_> {
         })
     }
 
-    fn close(&self) -> Result<Wanted> {
+    fn close(&self, anyway: bool) -> Result<Wanted> {
         let before = self.wanted();
         if before.end == Some(End::Remove) {
             let remedy = format!(
@@ -369,6 +374,9 @@ impl Judge<'_> {
                 ),
                 format!("first continue with `{onward}`, or go back with `{back}`"),
             );
+        }
+        if !anyway && before.end.is_none() {
+            self.check_covers_cluster()?;
         }
         Ok(Wanted { end: Some(End::Close), ..before.clone() })
     }

@@ -151,6 +151,7 @@ pub(super) fn end() -> Vec<Command> {
             .args(several())
             .arg(tool_arg())
             .arg(shrink_flag())
+            .arg(arg!(--anyway "Close derived columns although a replica is known to be behind"))
             .args(functions::args())
             .args(tuning()),
         Command::new("rollback")

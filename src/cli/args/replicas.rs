@@ -33,6 +33,11 @@ pub(super) fn replicas() -> Vec<Command> {
         Command::new("schema")
             .about("Print the SQL that a cluster's schema files need before a migration runs")
             .args(one()),
+        Command::new("publish")
+            .about("Send the derived values of a closed migration to all replicas, once")
+            .args(one())
+            .arg(arg!(--anyway "Publish although a replica is behind, or late rows lack a value"))
+            .args(tuning()),
         Command::new("export")
             .about("Export derived values for replicas that join late or cannot derive them")
             .args(one())
@@ -122,7 +127,10 @@ pub(super) fn fleet() -> Command {
             order("pause", "Pause the migration on every node until `fleet resume`"),
             order("resume", "Resume the migration on every node"),
             tune,
-            order("close", "Finish the migration permanently on every node"),
+            order("close", "Finish the migration permanently on every node")
+                .arg(arg!(--anyway "Close although the cluster has nodes that have not run it")),
+            order("publish", "Send the derived values of a closed migration from this node, once")
+                .args(limits()),
             order("remove", "Roll the migration back on every node"),
             drop.arg(arg!(node: <NODE> "The node")),
         ])

@@ -71,11 +71,13 @@ impl Demo<'_> {
         let replicas = fleet::make(folder, rows, library, &self.context.cancel)?;
         let scene = Scene { folder, library, replicas, rows };
 
+        let newcomer = scene.replicas[0].copy_as_newcomer()?;
         let mut about = self.compare_with_plain(&scene)?;
         self.start_two_migrators(&scene)?;
         about["deltas"] = self.feed_late_replica(&scene)?;
         self.convert_tags(&scene)?;
         self.remove_tag(&scene)?;
+        about["publication"] = self.publish(&scene, &newcomer)?;
 
         let seconds = self.began.elapsed().as_secs_f64();
         (about["checks"], about["seconds"]) = (checks_json(&self.checks), json!(seconds));
@@ -153,6 +155,37 @@ impl Demo<'_> {
         Ok(exported)
     }
 
+    fn publish(&mut self, scene: &Scene<'_>, newcomer: &Replica) -> Result<Value, Failure> {
+        self.say(
+            "\n== After `close`, a publishes the values, while a user's write is on its way\n",
+        )?;
+        for db in ["a.db", "b.db", "c.db"] {
+            self.command(scene, &format!("close owner --db {db}"))?;
+        }
+        let [a, b, _] = &scene.replicas;
+        b.execute("UPDATE machines SET owner = 'ann' WHERE id = 1")?;
+        let published = self.command(scene, "publish owner --db a.db")?;
+        let records = a.owner_records()?;
+        self.say(&format!(
+            "  {} change records, with {} for each replica, in {} transactions\n",
+            units::count(records.count),
+            units::bytes(records.bytes),
+            published["batches"],
+        ))?;
+
+        for (from, to) in [(b, newcomer), (a, newcomer), (b, a)] {
+            from.send_where(to, "cid = 'owner'")?;
+        }
+        let derived = "SELECT CAST(count(*) AS TEXT) FROM machines WHERE owner = 'o-' || app";
+        let has_all = records.count == scene.rows
+            && newcomer.text(derived)? == scene.rows.saturating_sub(1).to_string();
+        self.check("a replica that never ran dotfill has every value by replication", has_all)?;
+        let is_kept =
+            [a.owner(1)?, newcomer.owner(1)?].iter().all(|one| one.as_deref() == Some("ann"));
+        self.check("the user's write has won over the published value", is_kept)?;
+        Ok(published)
+    }
+
     fn convert_tags(&self, scene: &Scene<'_>) -> Result<(), Failure> {
         self.say(
             "\n== The list [\"urgent\",\"vip\"] becomes a set, while c keeps an old client\n",
@@ -206,8 +239,8 @@ impl Demo<'_> {
         let mut command = Command::new(std::env::current_exe().map_err(io)?);
         command.args(line.split(' ')).args(more).args(["--json", "--quiet"]);
 
-        // A set has replicated tables of its own, which the extension creates.
-        let needs_extension = line.starts_with("run tags");
+        // The extension creates the replicated tables of a set, and writes the records of a publication.
+        let needs_extension = line.starts_with("run tags") || line.starts_with("publish");
         if needs_extension {
             command.arg("--crsqlite").arg(scene.library);
         }

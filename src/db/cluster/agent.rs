@@ -102,6 +102,11 @@ impl Agent {
 
     /// Executes statements in one transaction, which the agent sends to the other nodes.
     pub fn execute(&self, statements: &[String]) -> Result<(), DbError> {
+        self.execute_counting(statements).map(drop)
+    }
+
+    /// As [`Self::execute`]; returns the number of rows that the statements have changed.
+    pub fn execute_counting(&self, statements: &[String]) -> Result<u64, DbError> {
         let doing = "write through the API of the agent with this configuration";
         let failed = DbError::io(&self.config, doing);
         let said = self.post(statements).map_err(|error| failed(io::Error::other(error)))?;
@@ -109,7 +114,9 @@ impl Agent {
         let results = answer["results"].as_array();
         let error = results.into_iter().flatten().find_map(|result| result["error"].as_str());
         match (results, error) {
-            (Some(_), None) => Ok(()),
+            (Some(results), None) => {
+                Ok(results.iter().filter_map(|result| result["rows_affected"].as_u64()).sum())
+            }
             (_, error) => Err(failed(io::Error::other(error.unwrap_or(&said).to_owned()))),
         }
     }

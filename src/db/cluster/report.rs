@@ -40,6 +40,7 @@ pub struct Report {
 /// A node's answer to one order. It is one cell, because the cells of a row can arrive at different times.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, each a key of the JSON")]
 pub struct Answer {
     /// The format number. Of a later format, nothing else is read.
     pub format: u32,
@@ -62,6 +63,16 @@ pub struct Answer {
     /// Its position when it agreed to close; once it is closed, its position after closing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closing: Option<Position>,
+    /// Set from the order to close on, by a node whose derived columns have the triggers of the rule
+    /// of ownership. Such a node also reports the next two facts; earlier releases ignore all three.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub rule: bool,
+    /// Whether it has derived every row that any node had when it agreed to close.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub derived: bool,
+    /// Whether it has the whole publication.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub published: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rows: Option<RowDigests>,
     /// The flags that an order needs on this node, such as ` --crsqlite PATH`.

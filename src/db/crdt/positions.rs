@@ -42,6 +42,26 @@ impl Position {
         Ok(position)
     }
 
+    /// The last version of each site that this replica has heard of, whether or not it has arrived.
+    pub fn announced(conn: &Connection) -> Result<Self, DbError> {
+        let mut position = Self::received(conn)?;
+        let missing = corrosion::first_missing(conn)?;
+        if !missing.is_empty() && environment(conn)?.site_versions {
+            let sql = "SELECT lower(hex(site_id)), db_version FROM crsql_db_versions";
+            position.extend(&Self::query(conn, sql)?);
+        }
+        for (site, version) in missing {
+            position.extend(&Self(BTreeMap::from([(site, version)])));
+        }
+        Ok(position)
+    }
+
+    /// Whether the Corrosion agent still waits for a version within this position.
+    pub fn is_incomplete(&self, conn: &Connection) -> Result<bool, DbError> {
+        let missing = corrosion::first_missing(conn)?;
+        Ok(missing.iter().any(|(site, version)| *version <= self.of(site)))
+    }
+
     /// The last version of each site that still has a change record in one of `tables`.
     pub fn written(conn: &Connection, tables: &[String]) -> Result<Self, DbError> {
         let has_site_versions = environment(conn)?.site_versions;

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::check::{Purpose, check};
 use super::order::Order;
 use super::verify::again::Touched;
-use super::{application, tracking, user_triggers};
+use super::{application, rule, tracking, user_triggers};
 use crate::db::DbError;
 use crate::derived::kind::Subject;
 use crate::derived::kind::resolve::ResolvedChange;
@@ -82,7 +82,10 @@ impl<'a> Planned<'a> {
     pub fn claim(self, claiming: Claiming, monitor: &'a dyn Monitor) -> Result<DerivedJob<'a>> {
         let Self { job, resolved, order, phase, warnings } = self;
         let start = Start { phase, fires_own_triggers: order.fires_triggers };
-        let job = job.claim(claiming, start, monitor)?;
+        let mut job = job.claim(claiming, start, monitor)?;
+        if let Err(error) = rule::restore_for(&mut job) {
+            return job.end(Err(error));
+        }
         for warning in &warnings {
             monitor.warn(warning);
         }

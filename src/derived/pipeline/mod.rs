@@ -19,6 +19,7 @@ pub(crate) mod prepare;
 pub(crate) mod read_ahead;
 mod report;
 pub(crate) mod rollback;
+pub(crate) mod rule;
 pub(crate) mod seed;
 mod space;
 pub(crate) mod together;

@@ -47,23 +47,13 @@ pub(crate) fn lost(
     let schema = subject.tracking_schema(conn, migration, change)?;
     let lost = standing::lost(conn, &schema)?;
     let names = lost.into_iter().map(|(name, _)| name.to_owned());
-    Ok(names.filter(|name| !is_added_quietly(name)).collect())
+    Ok(names.filter(|name| !follows_indexes(name)).collect())
 }
 
 /// Whether a trigger notes the rows that REPLACE removes. Its text depends on the table's unique indexes,
 /// which the application may change at any time; such a change has every row verified again anyway.
 fn follows_indexes(name: &str) -> bool {
     name.contains("_replace_")
-}
-
-/// Whether releases up to 2026-12.4 did not create this trigger. The next job adds it.
-pub(crate) fn is_newer_trigger(name: &str) -> bool {
-    name.ends_with("_reset")
-}
-
-/// Whether no write has gone unnoticed if only this trigger is missing.
-fn is_added_quietly(name: &str) -> bool {
-    follows_indexes(name) || is_newer_trigger(name)
 }
 
 /// Makes the triggers that depend on unique indexes match `schema`.
@@ -74,12 +64,12 @@ fn update_for_indexes(job: &mut Job<'_>, schema: &str, n: i64) -> Result<()> {
         follows_indexes(name) && schema.contains("CREATE TRIGGER") && !schema.contains(&ident(name))
     });
     let lost = standing::lost(job.conn(), schema)?;
-    if stale.is_empty() && lost.is_empty() || lost.iter().any(|(name, _)| !is_added_quietly(name)) {
+    if stale.is_empty() && lost.is_empty() || lost.iter().any(|(name, _)| !follows_indexes(name)) {
         return Ok(());
     }
     job.session.transact_again(|conn| {
         track::drop_named(conn, &stale)?;
-        if standing::lost(conn, schema)?.iter().all(|(name, _)| is_added_quietly(name)) {
+        if standing::lost(conn, schema)?.iter().all(|(name, _)| follows_indexes(name)) {
             standing::put_back(conn, schema)?;
         }
         Ok(())

@@ -69,8 +69,8 @@ pub(super) fn to_do(resolved: &Resolved) -> Vec<String> {
                     "if a user writes the value that is already there, no change record is made",
                     // Subscriptions follow change records, and one that is restored keeps what it had.
                     "Corrosion's subscriptions and update streams do not report derived values: a \
-                     subscription that reads the column shows them when the row changes next, or \
-                     when the subscription is made again",
+                     subscription that reads the column shows them when the row changes next, when \
+                     the subscription is made again, or after `dotfill publish`",
                     "the values get no clock rows, which saves about 40 bytes and a microsecond \
                      each: Corrosion's own schema change needs none, but a full \
                      crsql_commit_alter by hand would stamp the values as if a user had written \

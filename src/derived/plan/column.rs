@@ -9,7 +9,8 @@ use super::estimate::{BATCH_ROWS, free_bytes};
 use super::scratch::{Scratch, copy_rows};
 use super::{Cells, ChangePlan, Cost, PlanOptions, Way, advice, preview};
 use crate::db::crdt::Layout;
-use crate::db::crdt::crsqlite::record::record_bytes;
+use crate::db::crdt::crsqlite::publication::Publication;
+use crate::db::crdt::crsqlite::record::{Records, record_bytes};
 use crate::db::crdt::crsqlite::{CrTable, Publisher};
 use crate::db::quote::shown;
 use crate::db::{Doing, Splitter, used_bytes};
@@ -23,14 +24,14 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::{self, ChangeRow, Strategy};
 use crate::migration::ColumnChange;
 
-/// Plans one column.
+/// Plans one column. Also returns what `publish` would write, if the column can be published.
 pub(super) fn plan_column(
     conn: &Connection,
     migration: &str,
     change: &ColumnChange,
     resolved: Resolved,
     options: &PlanOptions,
-) -> Result<ChangePlan> {
+) -> Result<(ChangePlan, Option<Records>)> {
     let (target, column_exists) = (&resolved.target, resolved.column_exists);
     let rows = target.table.count_rows(conn)?;
     let sample = Sample::take(conn, migration, &resolved, rows, options.sample_rows_max)?;
@@ -94,7 +95,13 @@ pub(super) fn plan_column(
     } else {
         preview::examples(&sample.scratch.conn, target)?
     };
-    Ok(ChangePlan {
+    let can_publish =
+        replicated && target.strategy == Strategy::Derive && resolved.environment.site_versions;
+    let publication = can_publish.then(|| Records {
+        count: scaled(derive.unpublished.count, rows, sample.rows),
+        bytes: scaled(derive.unpublished.bytes, rows, sample.rows),
+    });
+    let plan = ChangePlan {
         examples,
         table: target.table.name.clone(),
         column: target.column.clone(),
@@ -114,7 +121,8 @@ pub(super) fn plan_column(
         set: None,
         why: resolved.why,
         triggers: target.triggers.clone(),
-    })
+    };
+    Ok((plan, publication))
 }
 
 /// A sample of the table with our own tables beside it, ready to be filled.
@@ -185,7 +193,8 @@ impl Sample {
             before = used_bytes(own)?;
         }
         if !is_generated {
-            own.execute_batch(&note_schema(target)).doing(what)?;
+            let schema = note_schema(target) + &target.rule_triggers(true).sql();
+            own.execute_batch(&schema).doing(what)?;
         }
         let state_bytes = used_bytes(own)?.saturating_sub(before);
         own.execute("INSERT INTO _dotfill_lease (migration, token) VALUES (?1, 1)", [migration])
@@ -270,9 +279,14 @@ impl Sample {
                 first.ordinal,
                 first.db_version,
             )?,
-            None => crate::db::crdt::crsqlite::record::Records::default(),
+            None => Records::default(),
         };
-        Ok(Trial { measured, written, records, failure })
+        let unpublished = match target.layout.crsqlite().filter(|_| !is_published) {
+            Some(cr) => Publication { cr, table: &target.table, column: &target.column }
+                .count(&copy.conn)?,
+            None => Records::default(),
+        };
+        Ok(Trial { measured, written, records, unpublished, failure })
     }
 
     /// Makes the publisher, at a version as large as the middle of the whole job's.

@@ -96,6 +96,8 @@ pub(super) struct Trial {
     pub written: u64,
     /// The change records that belong to them.
     pub records: Records,
+    /// The records that `publish` would write afterwards.
+    pub unpublished: Records,
     /// What the first row said whose expression or constraint failed.
     pub failure: Option<String>,
 }

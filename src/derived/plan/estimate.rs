@@ -9,6 +9,7 @@ use super::column::plan_column;
 use super::index::plan_index;
 use super::set::plan_set;
 use super::{Cells, Cost, Example, IndexPlan, SetPlan, application};
+use crate::db::crdt::crsqlite::record::Records;
 use crate::db::crdt::reader;
 use crate::db::{DbError, Sql};
 use crate::derived::kind::column::resolve::resolve_column;
@@ -134,10 +135,24 @@ pub fn predicted_growth(path: &Path, migration: &Migration) -> Result<u64> {
 
 /// Plans `migration` for the database at `path`, which is only read.
 pub fn plan(path: &Path, migration: &Migration, options: &PlanOptions) -> Result<Plan> {
+    Ok(plan_with_publication(path, migration, options)?.0)
+}
+
+/// As [`plan`], with the records that `publish` would write afterwards, if it applies.
+pub(crate) fn plan_with_publication(
+    path: &Path,
+    migration: &Migration,
+    options: &PlanOptions,
+) -> Result<(Plan, Option<Records>)> {
     crate::db::unlocked::repeat_if_changed(path, || plan_once(path, migration, options))
 }
 
-fn plan_once(path: &Path, migration: &Migration, options: &PlanOptions) -> Result<Plan> {
+fn plan_once(
+    path: &Path,
+    migration: &Migration,
+    options: &PlanOptions,
+) -> Result<(Plan, Option<Records>)> {
+    let mut publication: Option<Records> = None;
     let mut conn = reader(path)?;
     let (mut changes, mut indexes) = (Vec::new(), Vec::new());
     for (n, change) in migration.changes.iter().enumerate() {
@@ -146,7 +161,11 @@ fn plan_once(path: &Path, migration: &Migration, options: &PlanOptions) -> Resul
                 let resolved = resolve_column(&mut conn, At(migration, n), change, Origin::Rows)?
                     .before_others();
                 let id = migration.id.as_str();
-                changes.push(plan_column(&conn, id, change, resolved, options)?);
+                let (column, records) = plan_column(&conn, id, change, resolved, options)?;
+                changes.push(column);
+                if let Some(records) = records {
+                    *publication.get_or_insert_default() += records;
+                }
             }
             Change::OrSet(change) => {
                 let set = resolve_set(&conn, At(migration, n), change, Origin::Rows)?;
@@ -159,7 +178,7 @@ fn plan_once(path: &Path, migration: &Migration, options: &PlanOptions) -> Resul
     let adds = |one: &ChangePlan| {
         one.set.is_none() && !one.column_exists && one.strategy != Strategy::Generated
     };
-    Ok(Plan {
+    let plan = Plan {
         application: application::needs(path, changes.iter().any(adds)),
         migration: migration.id.as_str().to_owned(),
         database: path.display().to_string(),
@@ -167,7 +186,8 @@ fn plan_once(path: &Path, migration: &Migration, options: &PlanOptions) -> Resul
         changes,
         indexes,
         script: None,
-    })
+    };
+    Ok((plan, publication))
 }
 
 pub(super) fn free_bytes(conn: &Connection) -> Result<u64, DbError> {

@@ -17,6 +17,8 @@ mod set;
 pub use crate::derived::kind::column::triggers::UserTrigger;
 pub use cells::{Cells, Estimate};
 pub use cost::{Cost, DIGEST_BYTES_MAX, Way};
+#[cfg(feature = "cli")]
+pub(crate) use estimate::plan_with_publication;
 pub use estimate::{ChangePlan, Plan, PlanOptions, plan, predicted_growth};
 pub(crate) use index::rough_build_cost;
 pub use index::{BuildCost, IndexPlan, build_cost};

@@ -262,7 +262,7 @@ fn write(mut scratch: Scratch, target: &SetTarget, found: &Found, recorded: bool
         }
         Ok(())
     })?;
-    Ok(Trial { measured, written: found.missing.count, records: found.missing, failure: None })
+    Ok(Trial { measured, written: found.missing.count, records: found.missing, ..Trial::default() })
 }
 
 /// Bytes of an object as it is stored, on average.

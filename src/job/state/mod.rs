@@ -69,7 +69,7 @@
 //!
 //! # A replica that is fed by deltas
 //! `applying` -> `applied`. Nothing is derived there, so sources are not followed. In a table of
-//! cr-sqlite the clock rows tell whose a cell is: triggers and the tables of keys stand only while
+//! cr-sqlite the clock rows tell whose a cell is: the notes and the tables of keys exist only while
 //! rows are written. In a plain table they stay, as the only memory of what users write. `apply`
 //! continues from both phases, `run` makes the replica derive for itself from then on, `rollback` sets
 //! our cells back to NULL, `close` ends it where nothing is pending, `forget` ends it in any case.
@@ -120,8 +120,8 @@ pub use schema::{
     tables_in_use,
 };
 pub(crate) use sides::{
-    all_sides_drop, any_dirty, is_followed, is_noted, note_schema_drop, orphans, rows_dirty,
-    side_drop, side_table,
+    RULE_TRIGGERS, all_sides_drop, any_dirty, is_followed, is_noted, note_schema_drop, orphans,
+    rows_dirty, side_drop, side_table,
 };
 
 /// Events of one kind that a migration keeps.

@@ -6,6 +6,19 @@ use rusqlite::Connection;
 use super::{ChangeRow, MigrationRow, Phase};
 use crate::db::{DbError, Sql, has_table, rows_of};
 
+/// How the names of the triggers end that keep the rule of ownership in a table of cr-sqlite. The
+/// last two are those of earlier releases.
+pub(crate) const RULE_TRIGGERS: [&str; 8] = [
+    "raise_insert",
+    "raise_update",
+    "reset_replace",
+    "reset_move",
+    "reset_moved",
+    "carry_move",
+    "move",
+    "reset",
+];
+
 /// How many keys are noted and wait.
 pub fn rows_dirty(conn: &Connection, n: i64) -> Result<u64, DbError> {
     rows_of(conn, &format!("_dotfill_dirty_{n}"))
@@ -35,7 +48,7 @@ pub fn orphans(conn: &Connection, n: i64) -> Result<u64, DbError> {
 }
 
 /// The statements that drop the triggers of change `n`, of whatever kind, and what they note, whether or not they
-/// exist.
+/// exist. The [`RULE_TRIGGERS`] stay.
 pub fn note_schema_drop(n: i64) -> String {
     trigger_names(n).map(|name| format!("DROP TRIGGER IF EXISTS {name};\n")).concat()
         + &["dirty", "user", "frontier"].map(|what| side_drop(what, n)).concat()
@@ -43,7 +56,9 @@ pub fn note_schema_drop(n: i64) -> String {
 
 /// The statements that drop everything that dotfill has beside the table of change `n`, whether or not it exists.
 pub fn all_sides_drop(n: i64) -> String {
-    note_schema_drop(n) + &["pending", "reship", "refused"].map(|what| side_drop(what, n)).concat()
+    let rule = RULE_TRIGGERS.map(|what| format!("DROP TRIGGER IF EXISTS _dotfill_{n}_{what};\n"));
+    let tables = ["pending", "reship", "refused"].map(|what| side_drop(what, n));
+    note_schema_drop(n) + &rule.concat() + &tables.concat()
 }
 
 /// The statement that drops one side table, whether or not it exists.
@@ -52,14 +67,12 @@ pub fn side_drop(what: &str, n: i64) -> String {
 }
 
 /// The names of the triggers that change `n` may have: those of a column, and those of a set.
-fn trigger_names(n: i64) -> [String; 15] {
+fn trigger_names(n: i64) -> [String; 13] {
     [
         "insert",
         "source",
         "target",
         "key",
-        "move",
-        "reset",
         "delete",
         "rows_insert",
         "rows_update",

@@ -553,13 +553,14 @@ impl<'r, 'a> Apply<'r, 'a> {
 /// drops the table of what waits if nothing does.
 fn end_notes(conn: &Connection, replica: Replica, ready: &Prepared) -> Result<()> {
     let n = ready.change.n;
-    if ready.subject.as_column().is_some() {
+    if let Some(column) = ready.subject.as_column() {
         match replica {
             Replica::Closed => {}
             Replica::Fed if ready.subject.is_replicated() => {}
             Replica::Fed | Replica::Derives => return Ok(()),
         }
         conn.execute_batch(&note_schema_drop(n)).doing("drop dotfill's triggers")?;
+        column.install_rule(conn)?;
     }
     if orphans(conn, n)? == 0 {
         fed::drop_orphans(conn, n)?;

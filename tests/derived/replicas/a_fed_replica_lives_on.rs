@@ -97,9 +97,9 @@ fn it_is_applied_proven_and_healthy_and_has_the_digest_of_its_source() {
         let b = engine::verify(&fed.job.db, &migration(), &threads(1), &Quiet).unwrap();
         assert_eq!((a.verdict, b.verdict), (Verdict::Equal, Verdict::Equal));
         assert_eq!(a.digest, b.digest);
-        // Nothing of ours is left in the way of a replica's writes; a plain table keeps its marks.
+        // A replica keeps only the triggers of the rule of ownership; a plain table keeps its marks.
         let triggers = objects(&fed.client, "\\_dotfill\\_1\\_%");
-        assert_eq!(triggers.is_empty(), crsqlite, "{triggers:?}");
+        assert_eq!(triggers.len() == 3, crsqlite, "{triggers:?}");
     });
 }
 
@@ -130,7 +130,7 @@ fn it_is_closed_without_deriving_and_then_forgotten() {
         fed.job.close();
         assert_eq!(fed.status().phase, Phase::Closed);
         fed.assert_derived("0");
-        assert_eq!(objects(&fed.client, "\\_dotfill\\_1\\_%").len(), 0);
+        assert_eq!(objects(&fed.client, "\\_dotfill\\_1\\_%").len(), if crsqlite { 3 } else { 0 });
         engine::forget(&fed.job.db, "m").unwrap();
         assert_eq!(objects(&fed.client, "\\_dotfill\\_%").len(), 0);
         fed.assert_derived("0");

@@ -77,7 +77,7 @@ fn follow(crsqlite: bool) {
     assert_eq!((report.rows, report.rows_arrived, report.orphans), (400_000, 499, 500));
     assert_eq!(report.phase, "applied");
     assert_none(&b, "SELECT count(*) FROM t WHERE target IS NOT 'v-' || src AND id <> 399001");
-    assert_eq!(objects(&b, "\\_dotfill\\_1\\_%").is_empty(), crsqlite);
+    assert_eq!(objects(&b, "\\_dotfill\\_1\\_%").len() == 3, crsqlite, "only the rule's triggers");
     assert_sound(&b);
 }
 

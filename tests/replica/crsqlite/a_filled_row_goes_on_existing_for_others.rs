@@ -106,7 +106,9 @@ fn after_a_rollback_too() {
     fleet.run(0);
     crate::crsqlite::scenario::command("rollback", &fleet.migration, &fleet.replicas[0])
         .expect_code(0);
-    assert_eq!(Records::of(&fleet.replicas[0]), before, "every record is as it was");
+    let mut wanted = before;
+    wanted.changes.retain(|change| change.column == "zone");
+    assert_eq!(Records::of(&fleet.replicas[0]), wanted, "the row's last record is as it was");
     let late = Replica::with_tables(KEYS, &["k"]);
     merge_both_ways(&fleet.replicas[0], &late);
     assert_eq!(late.count("SELECT count(*) FROM k WHERE owner IS NULL AND zone IS NULL"), 1);

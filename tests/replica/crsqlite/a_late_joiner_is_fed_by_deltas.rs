@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::common::{Output, Records, Replica, corrosion_tables, dotfill, merge, merge_both_ways};
-use crate::crsqlite::scenario::{CRSQL_TRIGGERS, DERIVE, Pair, command, triggers};
+use crate::crsqlite::scenario::{CLOSED_TRIGGERS, CRSQL_TRIGGERS, DERIVE, Pair, command, triggers};
 
 /// `dotfill export ID --db FROM --deltas DIR --json`.
 #[track_caller]
@@ -85,7 +85,7 @@ fn and_is_equal_then() {
     assert_eq!(digest(&new), digest(&pair.a));
     assert_eq!(digest(&new), digest(&pair.b));
     command("verify", "machines-owner", &new).expect_code(0);
-    assert_eq!(triggers(&new), CRSQL_TRIGGERS, "nothing of ours is left in the way");
+    assert_eq!(triggers(&new), CLOSED_TRIGGERS, "nothing is noted any more");
     let status = dotfill(&["status", "--db", new.db(), "--json"]).expect_code(0);
     assert_eq!(status.json["migrations"][0]["phase"], "applied");
     dotfill(&["doctor", "--db", new.db(), "--json"]).expect_code(0);
@@ -198,7 +198,7 @@ fn and_gets_the_column_where_it_lacks_it() {
     apply(&new, &dir);
     assert_eq!(new.machines_rows(), pair.a.machines_rows());
     new.run("UPDATE machines SET owner = 'new' WHERE id = 1", []);
-    assert_eq!(new.owner_version(1), Some(1), "cr-sqlite records the column");
+    assert_eq!(new.owner_version(1), Some(2), "cr-sqlite records the column");
 }
 
 #[test]

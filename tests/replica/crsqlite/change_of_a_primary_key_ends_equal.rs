@@ -1,6 +1,6 @@
 //! A row that moves to another key.
 
-use crate::common::merge;
+use crate::common::{Clock, merge};
 use crate::crsqlite::scenario::{DERIVE, Pair};
 
 #[test]
@@ -8,7 +8,8 @@ fn of_a_filled_row_leaves_the_cell_managed_and_it_is_derived_on_the_other_replic
     let pair = Pair::filled(DERIVE);
     pair.a.run("UPDATE machines SET id = 101 WHERE id = 1", []);
     assert_eq!(pair.a.owner(101).as_deref(), Some("o-app-1"));
-    assert_eq!(pair.a.owner_clock(101), None, "premise: only clock rows that exist move along");
+    let unsent = Clock { col_version: 0, db_version: 0, site: 0 };
+    assert_eq!(pair.a.owner_clock(101), Some(unsent), "the cell gets no record");
     merge(&pair.a, &pair.b);
     assert_eq!(pair.b.owner(101), None, "premise: a clockless cell is not shipped");
     pair.assert_settles(&[]);
@@ -20,7 +21,7 @@ fn of_a_row_with_a_users_value_carries_it_along() {
     let pair = Pair::filled(DERIVE);
     pair.a.run("UPDATE machines SET owner = 'mine' WHERE id = 1", []);
     pair.a.run("UPDATE machines SET id = 101 WHERE id = 1", []);
-    assert_eq!(pair.a.owner_version(101), Some(2), "premise: a clock row moves one version up");
+    assert_eq!(pair.a.owner_version(101), Some(3), "premise: a clock row moves one version up");
     pair.assert_settles(&[(101, Some("mine"))]);
 }
 
@@ -38,4 +39,12 @@ fn of_a_null_at_version_1_is_at_version_2_and_stays() {
     pair.a.run("UPDATE machines SET id = 101 WHERE id = 1", []);
     assert_eq!(pair.a.owner_version(101), Some(2), "premise: no different from a user's NULL");
     pair.assert_settles(&[(101, None)]);
+}
+
+#[test]
+fn of_a_null_at_version_1_under_the_triggers_is_derived() {
+    let pair = Pair::filled(DERIVE);
+    pair.a.run("INSERT INTO machines (id, app) VALUES (100, 'new')", []);
+    pair.a.run("UPDATE machines SET id = 101 WHERE id = 100", []);
+    pair.assert_settles(&[]);
 }

@@ -23,12 +23,12 @@ fn before_the_run() {
 }
 
 #[test]
-fn and_the_filled_cell_keeps_its_clock_row_at_version_0() {
+fn and_the_filled_cell_keeps_its_clock_row_at_version_0_without_a_record() {
     let pair = Pair::with_nulls_at_version_1(DERIVE);
     let before = pair.both().map(|replica| replica.owner_clock(1).unwrap());
     pair.run();
     for (replica, before) in pair.both().iter().zip(before) {
-        assert_eq!(replica.owner_clock(1), Some(Clock { col_version: 0, ..before }));
+        assert_eq!(replica.owner_clock(1), Some(Clock { col_version: 0, db_version: 0, ..before }));
     }
 }
 

@@ -23,13 +23,13 @@ fn replace_with_the_column_is_a_users() {
 }
 
 #[test]
-fn replace_twice_before_a_drain_is_a_null_at_version_2() {
+fn replace_twice_before_a_drain_is_filled_too() {
     let pair = Pair::filled(DERIVE);
     for app in ["new", "newer"] {
         pair.a.run("INSERT OR REPLACE INTO machines(id, app) VALUES (1, ?1)", [app]);
     }
-    assert_eq!(pair.a.owner_version(1), Some(2), "premise: no different from a user's NULL");
-    pair.assert_settles(&[(1, None)]);
+    assert_eq!(pair.a.owner_version(1), Some(1), "a user's NULL would have version 2");
+    pair.assert_settles(&[]);
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn replace_of_a_row_whose_owner_is_a_users() {
     let pair = Pair::filled(DERIVE);
     pair.a.run("UPDATE machines SET owner = 'mine' WHERE id = 1", []);
     pair.a.run("INSERT OR REPLACE INTO machines(id, app) VALUES (1, 'new')", []);
-    assert_eq!(pair.a.owner_version(1), Some(2), "premise: the REPLACE unsets it at version 2");
+    assert_eq!(pair.a.owner_version(1), Some(3), "premise: the REPLACE unsets it at version 3");
     pair.assert_settles(&[(1, None)]);
 }
 

@@ -32,16 +32,17 @@ fn uses_the_column(client: &Client) {
     client.run("INSERT INTO machines(id, app, owner) VALUES (103, 'x', 'theirs')", []);
 }
 
-/// The changes of `application_across` are all on record, the new column's included.
-fn assert_recorded(replica: &Replica) {
+/// The changes of `application_across` are all on record, and its values of the new column have
+/// `owner_version`.
+fn assert_recorded(replica: &Replica, owner_version: i64) {
     for (id, column, version) in [
         (2, "app", 2),
         (3, "app", 2),
         (101, "app", 1),
         (102, "app", 1),
         (102, "owner", 1),
-        (4, "owner", 1),
-        (103, "owner", 1),
+        (4, "owner", owner_version),
+        (103, "owner", owner_version),
     ] {
         let clock = replica.clock("machines", id, column);
         assert_eq!(clock.map(|c| (c.col_version, c.site)), Some((version, 0)), "{id}.{column}");
@@ -57,7 +58,7 @@ fn when_dotfill_adds_it() {
     merge_both_ways(&a, &b);
     let migration = migration_file(a.folder(), DERIVE);
     application_across(&a, || drop(run(&migration, &a)));
-    assert_recorded(&a);
+    assert_recorded(&a, 2);
     run(&migration, &b);
     let pair = Pair { a, b, migration };
     pair.assert_settles(&[(4, Some("mine")), (103, Some("theirs"))]);
@@ -80,7 +81,7 @@ fn premise_new_triggers_are_enough() {
         transaction.execute_batch(&trigger).unwrap();
         transaction.commit().unwrap();
     });
-    assert_recorded(&replica);
+    assert_recorded(&replica, 1);
 }
 
 /// A limit of cr-sqlite 0.17, whoever adds the column, its own alter included: a connection that has

@@ -4,6 +4,7 @@ mod a_change_that_fails_for_good_is_taken_back;
 mod a_corrosion_agent_that_is_behind_pauses_the_job;
 mod a_corrosion_backup_of_a_filled_node_is_filled;
 mod a_filled_row_goes_on_existing_for_others;
+mod a_fleet_closes_in_order_and_publishes;
 mod a_fleet_ends_equal;
 mod a_fleet_steers_itself;
 mod a_large_fleet_sends_brief_reports;

@@ -22,11 +22,11 @@ fn at_version_2_after_the_run() {
 }
 
 #[test]
-fn at_version_1_over_a_migrated_value_without_fill_null() {
+fn over_a_migrated_value_without_fill_null() {
     let toml = format!("{DERIVE}fill_null = false\n");
     let pair = Pair::filled(&toml);
     pair.a.run("UPDATE machines SET owner = NULL WHERE id = 1", []);
-    assert_eq!(pair.a.owner_version(1), Some(1), "premise: no different from an INSERT's NULL");
+    assert_eq!(pair.a.owner_version(1), Some(2), "as every write of a user");
     pair.assert_settles(&[(1, None)]);
 }
 
@@ -41,7 +41,7 @@ fn over_a_migrated_value_it_gets_version_2() {
 #[test]
 fn a_migration_of_an_earlier_release_gets_that_trigger_without_a_warning() {
     let pair = Pair::filled(DERIVE);
-    pair.a.run("DROP TRIGGER _dotfill_1_reset", []);
+    pair.a.run("DROP TRIGGER _dotfill_1_raise_update", []);
     dotfill(&["doctor", "--db", pair.a.db()]).expect_code(0);
 
     let run = command("run", &pair.migration, &pair.a).expect_complete();

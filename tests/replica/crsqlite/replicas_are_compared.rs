@@ -69,8 +69,8 @@ fn changes_are_in_flight_until_they_are_merged_and_drained() {
     // Merged, and noted on one side only.
     merge_both_ways(&pair.a, &pair.b);
     let found = compare(&pair, 1, "inconclusive");
-    // What tells of the new row brings its value along.
-    assert_eq!(found["rows_in_flight"], 1, "a deleted row needs no drain: {found}");
+    // The new row has come without its derived value.
+    assert_eq!(found["rows_in_flight"], 2, "a deleted row needs no drain: {found}");
     settle(&pair);
     compare(&pair, 0, "equal");
 }

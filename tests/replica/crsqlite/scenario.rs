@@ -66,6 +66,16 @@ pub fn triggers(replica: &Replica) -> Vec<String> {
 pub const CRSQL_TRIGGERS: [&str; 3] =
     ["machines__crsql_dtrig", "machines__crsql_itrig", "machines__crsql_utrig"];
 
+/// The triggers on `machines` from `close` until `forget`.
+pub const CLOSED_TRIGGERS: [&str; 6] = [
+    "_dotfill_1_carry_move",
+    "_dotfill_1_raise_insert",
+    "_dotfill_1_raise_update",
+    CRSQL_TRIGGERS[0],
+    CRSQL_TRIGGERS[1],
+    CRSQL_TRIGGERS[2],
+];
+
 /// Two replicas with the same rows and one migration file.
 pub struct Pair {
     pub a: Replica,

@@ -8,7 +8,7 @@ fn on_the_same_and_on_the_other_replica() {
     let pair = Pair::filled(DERIVE);
     pair.a.run("UPDATE machines SET owner = 'mine' WHERE id = 1", []);
     pair.b.run("UPDATE machines SET owner = 'theirs' WHERE id = 2", []);
-    assert_eq!(pair.a.owner_version(1), Some(1), "premise: over a clockless cell, version 1");
+    assert_eq!(pair.a.owner_version(1), Some(2), "a user's write has version 2");
     pair.assert_settles(&[(1, Some("mine")), (2, Some("theirs"))]);
 }
 

@@ -69,7 +69,7 @@ fn between_two_runs() {
     run(&pair.migration, &pair.a);
     pair.a.run("UPDATE machines SET owner = 'mine' WHERE id = 1", []);
     pair.a.run("UPDATE machines SET app = 'moved' WHERE id = 2", []);
-    assert_eq!(pair.a.owner_version(1), Some(1), "premise: over a clockless cell, version 1");
+    assert_eq!(pair.a.owner_version(1), Some(2), "a user's write has version 2");
     assert_eq!(pair.a.owner_version(2), Some(0), "premise: a write of the source leaves it so");
 
     let records = Records::of(&pair.a);

@@ -1,9 +1,12 @@
 //! SQL files on real cr-sqlite replicas.
 
 mod a_file_is_derived;
+mod derived_values_are_published;
 mod half_a_row_waits;
 mod other_writes_run_once;
 mod random_derived_files_end_equal;
+mod random_writes_keep_their_owner;
 mod scene;
 mod schema_changes_keep_replication;
 mod the_fleet_demo_passes;
+mod the_version_names_the_writer;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rusqlite::types::Value;
 
-use super::scene::Scene;
+use super::scene::{Dice, Scene};
 use crate::common::{eventually, is_long_run, merge};
 
 const ROWS: u32 = 60;
@@ -20,19 +20,6 @@ const COLUMNS: [(&str, &str); 5] = [
 ];
 const VALUES: [&str; 5] = ["config ->> 'app'", "n * 2", "n % 3", "nullif(n % 2, 0)", "7"];
 const FILTERS: [&str; 4] = ["", "WHERE n % 2", "WHERE t.n BETWEEN 9 AND 40", "WHERE id > 20"];
-
-struct Dice(usize);
-
-impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.0 >> 33) % bound
-    }
-
-    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
-        all[self.below(all.len())]
-    }
-}
 
 /// The statements for each of the columns `c0`, `c1`, .., and its default.
 fn random_columns(dice: &mut Dice) -> Vec<(String, &'static str)> {

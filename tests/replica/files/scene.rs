@@ -8,6 +8,9 @@ use tempfile::TempDir;
 
 use crate::common::{Output, Replica, Running, dotfill, extension, merge, start};
 
+/// A file that adds and fills one column.
+pub const OWNER: &str = "ALTER TABLE t ADD COLUMN owner TEXT; UPDATE t SET owner = 'o' || n;";
+
 pub struct Scene {
     pub folder: TempDir,
     replicas: usize,
@@ -56,6 +59,23 @@ impl Scene {
 
     pub fn on_all(&self, sql: &str) {
         (0..self.replicas).for_each(|on| self.on(on, sql));
+    }
+
+    /// Gives every replica the table by which dotfill recognises a Corrosion node and its columns.
+    pub fn imitate_corrosion(&self) {
+        self.on_all(
+            "CREATE TABLE __corro_schema AS SELECT tbl_name, type, name, sql, 'api' AS source \
+             FROM sqlite_schema WHERE name = 't'",
+        );
+    }
+
+    /// Replaces the table by a copy, as a schema tool does.
+    pub fn rebuild(&self, on: usize) {
+        let sql: String =
+            self.replica(on).value("SELECT sql FROM sqlite_schema WHERE name = 't'", []);
+        let columns = &sql[sql.find('(').unwrap()..];
+        let copy = format!("CREATE TABLE copy {columns}; INSERT INTO copy SELECT * FROM t");
+        self.on(on, &alter(&format!("{copy}; DROP TABLE t; ALTER TABLE copy RENAME TO t")));
     }
 
     pub fn start(&self, verb: &str, on: usize, flags: &[&str]) -> Running {
@@ -110,4 +130,18 @@ impl Scene {
 /// `sql` between cr-sqlite's two calls.
 pub fn alter(sql: &str) -> String {
     format!("SELECT crsql_begin_alter('t'); {sql}; SELECT crsql_commit_alter('t');")
+}
+
+/// Numbers that depend only on a seed.
+pub struct Dice(pub usize);
+
+impl Dice {
+    pub fn below(&mut self, bound: usize) -> usize {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (self.0 >> 33) % bound
+    }
+
+    pub fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        all[self.below(all.len())]
+    }
 }

@@ -1,18 +1,26 @@
 //! Closes the changes of a TOML file: drains, verifies, drops our triggers and records that the migration is done here.
 
+use std::path::Path;
+
 use rusqlite::Connection;
 
+use super::others;
 use crate::db::Doing;
+use crate::db::cluster::Milestone;
 use crate::db::quote::list;
 use crate::derived::kind::Kind;
 use crate::derived::kind::rows::Then;
 use crate::derived::kind::set::view::ViewStage;
-use crate::derived::pipeline::DerivedJob;
 use crate::derived::pipeline::change::Ready;
+use crate::derived::pipeline::check::Purpose;
+use crate::derived::pipeline::{DerivedJob, Planned};
 use crate::exchange::digest::RangeDigest;
 use crate::job::error::{Result, RunError};
+use crate::job::monitor::Monitor;
+use crate::job::options::RunOptions;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, Phase, note_schema_drop, side_drop};
+use crate::migration::Migration;
 use crate::replica::epoch::{self, old_write_count, rows_waiting};
 use crate::replica::replicas::fed;
 use crate::replica::replicas::ship::drop_chain;
@@ -30,6 +38,7 @@ pub(super) fn close(job: &mut DerivedJob<'_>, rows: &mut u64) -> Result<()> {
         Some(Phase::Following) => {}
         Some(Phase::Closed) => return epoch::refuse_again(job),
         Some(Phase::Applied) => {
+            others::check(job, Milestone::Verified)?;
             *rows = fed::close(job)?;
             return Ok(());
         }
@@ -65,10 +74,26 @@ pub(super) fn close(job: &mut DerivedJob<'_>, rows: &mut u64) -> Result<()> {
     close_open(job, &mut prepared)
 }
 
+/// Derives the rows of an open migration that are dirty now, and verifies nothing. Every replica does
+/// this before the first one closes.
+pub(crate) fn derive_dirty_rows(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<()> {
+    let mut job = Planned::new(Purpose::Tend, db, migration, options)?.begin(monitor)?;
+    let order = job.order.changes.clone();
+    let mut derive = |index| Ready::prepare(&mut job, index)?.drain_all(&mut job).map(drop);
+    let result = order.into_iter().try_for_each(&mut derive);
+    job.end(result)
+}
+
 /// Closes changes that were verified while they are followed: what was noted since is drained, the
 /// last of it in the transaction that drops the triggers.
 pub(super) fn close_open(job: &mut DerivedJob<'_>, prepared: &mut [Ready]) -> Result<()> {
     epoch::check_may_end(job, epoch::Ending::Close)?;
+    others::check(job, Milestone::Verified)?;
     for _ in 0..TRIES {
         epoch::end_epochs(job)?;
         let mut left = 0;
@@ -171,6 +196,7 @@ fn close_change(conn: &Connection, ready: &Ready) -> Result<ChangeRow> {
         subject.as_set().map_or(Ok(()), |set| set.update_view(conn, ViewStage::Alone))?;
         let drop = note_schema_drop(change.n) + &side_drop("pending", change.n);
         conn.execute_batch(&drop).doing("drop dotfill's triggers")?;
+        subject.as_column().map_or(Ok(()), |column| column.install_rule(conn))?;
     }
     change.save(conn)?;
     Ok(change)

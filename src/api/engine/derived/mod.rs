@@ -2,6 +2,7 @@
 
 pub(super) mod at_once;
 mod close;
+pub(super) mod others;
 mod preflight;
 pub(super) mod revert;
 mod rollback;
@@ -11,6 +12,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+pub(crate) use self::close::derive_dirty_rows;
 use super::choice::{Call, Engine, Findings};
 use super::{CloseReport, RollbackReport};
 use crate::derived::pipeline::check::Purpose;

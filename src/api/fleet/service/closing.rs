@@ -3,9 +3,10 @@
 //! # Operations
 //! 1. Each node answers the order, and keeps following.
 //! 2. Once every node has answered with verified rows, each reports its replication position: it has *agreed*.
-//! 3. A node that has reached the positions of all others derives its dirty rows, verifies, and closes. It then
-//!    reports its position again.
-//! 4. Once it has reached those second positions, it checks its rows. Only then is it done.
+//! 3. A node that has reached the positions of all others derives its dirty rows. If it derives a column, it reports
+//!    that, and waits until all others have: until then they may send it the empty cell of an old client's insert.
+//! 4. It verifies and closes, and then reports its position again.
+//! 5. Once it has reached those second positions, it checks its rows. Only then is it done.
 //!
 //! # Invariants
 //! Every row that was written before the last node received the order is derived on every node. A row that an old
@@ -14,7 +15,7 @@
 
 use std::path::Path;
 
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::Connection;
 
 use super::Node;
 use super::job::{Job, State};
@@ -22,22 +23,19 @@ use super::plan::Next;
 use crate::api::engine::{self, LookOptions};
 use crate::api::fleet::orders::End;
 use crate::api::fleet::view::name_some;
+use crate::db::DbError;
 use crate::db::cluster::Report;
 use crate::db::crdt::positions::{Position, Present};
 use crate::db::crdt::reader;
-use crate::db::keys::has_row_key;
-use crate::db::{DbError, Range, Splitter, Sql, has_table};
 use crate::derived::kind::Schema;
-use crate::derived::kind::column::Target;
+use crate::derived::kind::column::late::Late;
 use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
-use crate::job::error::{Result, RunError, Stop};
+use crate::derived::pipeline::rule::{self, derived_columns};
+use crate::job::error::{Result, RunError};
 use crate::job::monitor::Quiet;
-use crate::job::state::{ChangeRow, Mode, Phase};
+use crate::job::state::{ChangeRow, Mode, Phase, rows_dirty};
 use crate::migration::Migration;
 use crate::replica::epoch::{is_left, sets_in, site};
-
-/// The rows that one snapshot of the check reads.
-const RANGE_ROWS: u64 = 8192;
 
 /// The names of the nodes whose report matches, if there are any.
 fn names(peers: &[Report], matches: impl Fn(&Report) -> bool) -> Option<String> {
@@ -51,7 +49,7 @@ fn is_closed(report: &Report) -> bool {
 }
 
 impl Node<'_> {
-    /// Operations 2 and 3, for a node that is following.
+    /// Operations 2 to 4, for a node that is following.
     pub(super) fn before_closing(
         &self,
         job: &Job,
@@ -70,10 +68,29 @@ impl Node<'_> {
             return Ok(Next::WaitFor(format!("waiting for {names} to be ready to close")));
         }
         Self::record_position(job, conn, state, Phase::Following)?;
-        Ok(missing_writes(conn, &job.id, state, &peers)?.map_or(Next::Act, Next::WaitFor))
+        if !state.attempt.has_derived {
+            if let Some(writes) = missing_writes(conn, &job.id, state, &peers)? {
+                return Ok(Next::WaitFor(writes));
+            }
+            for column in derived_columns(conn, &job.id)? {
+                if rows_dirty(conn, column.n)? > 0 {
+                    return Ok(Next::Act);
+                }
+            }
+            job.update(state, |attempt| attempt.has_derived = true);
+        }
+
+        // An earlier release does not report this step.
+        let is_deriving = |peer: &Report| {
+            let answer = peer.answer_to(&state.order.stamp.order);
+            !is_closed(peer) && answer.is_some_and(|answer| answer.rule && !answer.derived)
+        };
+        Ok(names(&peers, is_deriving).map_or(Next::Act, |names| {
+            Next::WaitFor(format!("waiting for {names} to derive the last rows"))
+        }))
     }
 
-    /// Operation 4, for a node that is closed. The inspector does the check.
+    /// Operation 5, for a node that is closed. The inspector does the check.
     pub(super) fn after_closing(
         &self,
         job: &Job,
@@ -87,14 +104,16 @@ impl Node<'_> {
         if state.order.wanted.end != Some(End::Close) {
             return Ok(Next::Nothing);
         }
+        if state.order.wanted.publisher.is_some() && state.attempt.closing.is_none() {
+            rule::restore(conn, self.db, self.options)?;
+        }
         Self::record_position(job, conn, state, Phase::Closed)?;
 
         let Some(awaited) = self.awaited_after_closing(conn, &job.id, state)? else {
-            return Ok(if state.attempt.has_checked_all() {
-                Next::Nothing
-            } else {
-                Next::WaitFor("checking for late rows".to_owned())
-            });
+            if state.attempt.has_checked_all() {
+                return self.plan_publication(job, conn, state);
+            }
+            return Ok(Next::WaitFor("checking for late rows".to_owned()));
         };
         // A node may have joined since the last check.
         job.update(state, |attempt| {
@@ -138,7 +157,7 @@ impl Node<'_> {
 }
 
 /// What this node lacks of the positions at which its peers agreed to close, or closed.
-fn missing_writes(
+pub(super) fn missing_writes(
     conn: &Connection,
     id: &str,
     state: &State,
@@ -205,7 +224,7 @@ impl LateRows {
                 subject.as_column().filter(|_| change.strategy.writes_cells()).cloned()
             {
                 column.load_state(&change);
-                late.stale += count_unfilled(&conn, &column, options)?;
+                late.stale += column.count_late(&conn, Late::Inserted, &options.cancel)?;
             }
         }
         for set in sets_in(&conn, migration)?.iter().filter(|set| set.mode.mode == Mode::CompactOld)
@@ -232,46 +251,4 @@ impl LateRows {
             )),
         }
     }
-}
-
-/// Counts the rows that were inserted without the column and derive a value. Verification of a closed migration
-/// takes their empty cells for a user's.
-fn count_unfilled(conn: &Connection, column: &Target, options: &LookOptions) -> Result<u64> {
-    let (table, Some(cr)) = (&column.table, column.layout.crsqlite()) else { return Ok(0) };
-    let refused = column.refused_table();
-    let is_not_refused = if has_table(conn, &refused)? {
-        format!("NOT EXISTS (SELECT 1 FROM {refused} WHERE {})", has_row_key(&refused, table))
-    } else {
-        "1".to_owned()
-    };
-    let condition = format!(
-        "CASE WHEN {} AND EXISTS (SELECT 1 FROM {} WHERE key = {} AND col_name = {} AND col_version = 1) \
-         AND {is_not_refused} THEN {} END",
-        column.is_unwritten(&column.column_sql()),
-        cr.clock,
-        cr.key_of_row(table),
-        crate::db::quote::text(&column.column),
-        column.differs_from(&column.derived())
-    );
-    let count = |range: &Range| {
-        let sql = format!("SELECT count(*) FROM {} AND {condition}", table.rows(range));
-        conn.value::<u64>("count rows without a value", &sql, params_from_iter(range.parameters()))
-    };
-    // A row whose expression fails derives no value.
-    let or_none = |error: DbError| if error.is_row_error() { Ok(0) } else { Err(error) };
-    let (mut splitter, mut rows) = (Splitter::new(table, RANGE_ROWS, None), 0);
-    while let Some(range) = splitter.next_range(conn)? {
-        if options.cancel.load(std::sync::atomic::Ordering::Relaxed) {
-            return Err(RunError::Stopped(Stop::Interrupted));
-        }
-        rows += match count(&range) {
-            Err(error) if error.is_row_error() => range
-                .one_by_one(conn, table)?
-                .iter()
-                .map(|row| count(row).or_else(or_none))
-                .sum::<Result<u64, _>>()?,
-            counted => counted?,
-        };
-    }
-    Ok(rows)
 }

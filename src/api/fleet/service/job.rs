@@ -82,6 +82,10 @@ pub(super) struct Attempt {
     pub has_released: bool,
     /// The position at which this node agreed to close, or closed; and which of the two.
     pub closing: Option<(Phase, Position)>,
+    /// Whether this node has reached the positions at which the others agreed to close, and derived those rows.
+    pub has_derived: bool,
+    /// Whether this node has made the order's publication, or received all of it.
+    pub is_published: bool,
     /// Whether the worker has yet to decide if late rows are to be derived.
     pub may_reopen: bool,
     /// The last check of the closed migration for late rows.
@@ -234,6 +238,7 @@ impl Job {
         if let Some(answer) = last.answer_to(&state.order.stamp.order).filter(|_| is_same_site) {
             state.attempt.may_reopen = false;
             state.attempt.was_done = answer.done;
+            state.attempt.is_published = answer.published;
             // The sites that an abridged position omits are lost. A later position is as safe.
             let closing = match &answer.closing {
                 Some(position) if position.is_abridged() => Some(Position::received(conn)?),

@@ -14,6 +14,7 @@ mod job;
 mod news;
 mod plan;
 mod positions;
+mod publishing;
 mod reporter;
 mod worker;
 

@@ -63,5 +63,6 @@ fn is_urgent(told: &Answer, now: &Answer) -> bool {
     (&told.run, &told.file, &told.flags) != (&now.run, &now.file, &now.flags)
         || (&told.failure, &told.closing) != (&now.failure, &now.closing)
         || told.reads_brief != now.reads_brief
+        || (told.rule, told.derived, told.published) != (now.rule, now.derived, now.published)
         || (now.refusing.is_some() && told.refusing != now.refusing)
 }

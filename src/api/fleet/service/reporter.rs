@@ -12,6 +12,7 @@ use super::positions::Audience;
 use crate::api::fleet::orders::{End, REMOVED, refusing};
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::db::cluster::{Answer, Brief, FORMAT, Report};
+use crate::derived::pipeline::rule::derived_columns;
 use crate::job::error::Result;
 use crate::job::state::{ClosedObjects, Phase};
 use crate::replica::epoch::{expand_ack, site};
@@ -79,6 +80,8 @@ impl Node<'_> {
             .unwrap_or_else(|| shorten(says(state, local.as_ref(), status.as_ref(), done)));
         let (updated_at, is_brief) = (jiff::Timestamp::now().as_second(), audience.reads_brief());
 
+        let is_ending = is_closed || state.order.wanted.end == Some(End::Close);
+        let rule = is_ending && local.is_some() && !derived_columns(conn, &job.id)?.is_empty();
         let answer = Answer {
             format: FORMAT,
             order: state.order.stamp.order.clone(),
@@ -89,6 +92,9 @@ impl Node<'_> {
             failure,
             refusing: refusing.transpose()?.flatten(),
             closing: audience.closing(phase)?,
+            rule,
+            derived: rule && state.attempt.has_derived && !is_closed,
+            published: state.attempt.is_published,
             rows: state.rows.clone().filter(|_| local.is_some()),
             flags: self.flags.clone(),
             brief: is_brief.then(|| Brief(updated_at, percent, says.clone())),
@@ -119,7 +125,9 @@ impl Node<'_> {
         };
         Ok(match (local.row.phase, wanted.end) {
             _ if state.removes() || attempt.may_reopen => false,
-            (Phase::Closed, Some(End::Close)) => attempt.has_checked_all(),
+            (Phase::Closed, Some(End::Close)) => {
+                attempt.has_checked_all() && (wanted.publisher.is_none() || attempt.is_published)
+            }
             (Phase::Closed, _) => true,
             (Phase::Following, None) => {
                 let has_sets =
@@ -200,6 +208,10 @@ fn says(
         local
             .filter(|_| state.is_outdated())
             .map(|_| "removing the earlier migration with this id".to_owned()),
+        local
+            .filter(|local| local.row.phase == Phase::Closed && state.attempt.is_due)
+            .filter(|_| state.order.wanted.publisher.is_some() && !state.attempt.may_reopen)
+            .map(|_| "publishing".to_owned()),
         share.filter(|share| Some(*share) == state.order.wanted.share()).map(refusing),
         status.filter(|status| status.phase == Phase::Filling).map(progress),
     ];

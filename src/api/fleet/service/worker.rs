@@ -15,6 +15,7 @@ use crate::api::inspect::doctor::shell::word;
 use crate::compat::Release;
 use crate::db::threads;
 use crate::db::{Datum, DbError};
+use crate::derived::pipeline::rule;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::panics::caught;
 use crate::job::state::{Mode, Phase};
@@ -120,6 +121,13 @@ impl Node<'_> {
         RunOptions { cancel: Arc::clone(&job.wake), asked, ..self.options.clone() }
     }
 
+    /// The same for a step whose order the nodes have agreed on. Their positions say more than a job can check.
+    pub(super) fn agreed_options(&self, job: &Job) -> RunOptions {
+        let mut options = self.run_options(job);
+        options.sql.anyway = true;
+        options
+    }
+
     /// Fills and follows the migration until the worker is woken. An action that fails never stops that.
     fn follow(&self, job: &Job, state: &State) -> Result<()> {
         if job.wake.load(Ordering::Relaxed) {
@@ -132,9 +140,11 @@ impl Node<'_> {
             Some(Local { row, .. }) if row.phase == Phase::Following => {
                 Migration::parse(&row.text, Path::new(id))?
             }
-            Some(Local { row, .. }) if row.phase == Phase::Closed || state.removes() => {
-                return Ok(());
+            Some(Local { row, .. }) if row.phase == Phase::Closed => {
+                let options = self.run_options(job);
+                return rule::restore(&self.cluster.reader()?, self.db, &options).map(drop);
             }
+            Some(_) if state.removes() => return Ok(()),
             Some(_) => state.order.wanted.migration(id)?,
             None if job.state.lock().stays_closed() => return Ok(()),
             None => {
@@ -168,6 +178,7 @@ impl Node<'_> {
         if now.order.stamp.order == state.order.stamp.order {
             (now.held, now.was_closed, now.refusing) = (state.ordered(), false, None);
             now.attempt.may_reopen = false;
+            now.attempt.has_derived = false;
         }
         Ok(())
     }
@@ -179,13 +190,23 @@ impl Node<'_> {
             return self.remove(job, &migration, &local);
         }
         if local.row.phase == Phase::Closed {
+            let is_publisher = state.order.wanted.publisher.as_deref() == Some(self.name);
+            if is_publisher && !state.attempt.may_reopen && state.attempt.has_checked_all() {
+                return self.publish(job, state, &migration).map(|()| None);
+            }
             return self.reopen(job, state, &migration).map(|()| None);
         }
         if let Some(step) = next_step(state, &local) {
             return self.step(job, state, &migration, step);
         }
         if state.order.wanted.end == Some(End::Close) && state.attempt.closing.is_some() {
-            engine::close(self.db, &migration, &self.run_options(job), self.monitor)?;
+            let options = self.agreed_options(job);
+            if !state.attempt.has_derived {
+                engine::derive_dirty_rows(self.db, &migration, &options, self.monitor)?;
+                job.update(state, |attempt| attempt.has_derived = true);
+                return Ok(None);
+            }
+            engine::close(self.db, &migration, &options, self.monitor)?;
             job.update(state, |attempt| attempt.may_reopen = false);
         }
         Ok(None)

@@ -357,7 +357,6 @@ impl Case<'_, '_> {
 /// What of a schema of ours does not stand.
 fn lost_names(doctor: &Doctor<'_>, schema: &str) -> Result<Option<String>, DbError> {
     let lost = standing::lost(&doctor.conn, schema)?;
-    let mut names: Vec<&str> = lost.iter().map(|(name, _)| *name).collect();
-    names.retain(|name| !crate::derived::pipeline::tracking::is_newer_trigger(name));
+    let names: Vec<&str> = lost.iter().map(|(name, _)| *name).collect();
     Ok((!names.is_empty()).then(|| names.join(", ")))
 }

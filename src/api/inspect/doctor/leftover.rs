@@ -7,6 +7,7 @@ use super::{Doctor, Finding, shell};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, has_table};
+use crate::derived::kind::column::rule::stored_triggers;
 use crate::derived::kind::set::epoch::MERGING_TABLE;
 use crate::job::state::{ChangeRow, Phase};
 
@@ -27,11 +28,19 @@ impl Doctor<'_> {
             let next = shell::sqlite(self.db, &sql);
             self.findings.push(Finding::wrong("triggers of dotfill", detail, next));
         }
-        let followed = changes.filter(|c| !matches!(c.phase, Phase::Closed | Phase::RolledBack));
-        let followed: Vec<i64> = followed.map(|change| change.n).collect();
+        let mut followed = Vec::new();
+        let mut staying = Vec::new();
+        for change in changes {
+            match change.phase {
+                Phase::RolledBack => {}
+                Phase::Closed => staying.extend(stored_triggers(&self.conn, change.n)?),
+                _ => followed.push(change.n),
+            }
+        }
         let mut ours = Vec::new();
         for kind in ["trigger", "table"] {
             let mut names = Objects::of(&self.conn).kinds(&[kind]).prefixed("_dotfill_").names()?;
+            names.retain(|name| !staying.contains(name));
             names.sort();
             ours.extend(names.into_iter().map(|name| (kind.to_ascii_uppercase(), name)));
         }

@@ -18,6 +18,7 @@ use rusqlite::types::ValueRef;
 use super::{Doctor, Finding};
 use crate::db::crdt::Layout;
 use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::publication::Publication;
 use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Doing, Sql, Table, has_table};
 use crate::derived::kind::Kind;
@@ -40,7 +41,12 @@ pub(super) fn cells(
     let (name, what) = (format!("{}.{}", change.table, change.column), "look for stamped cells");
     let [user, dirty] = ["user", "dirty"].map(|side| format!("_dotfill_{side}_{}", change.n));
     let (clock, column) = (&cr.clock, text(&change.column));
+    let publication = Publication { cr, table, column: &change.column };
     let stamped = if change.phase == Phase::Closed {
+        if change.rows_total > 0 && publication.count(&doctor.conn)?.count == 0 {
+            let detail = "every value has a change record, so replication carries them all";
+            return Ok(Finding::ok(format!("clock rows of {name}"), detail));
+        }
         let sql = format!(
             "SELECT coalesce(max(cells), 0) FROM (SELECT count(*) AS cells FROM {clock} \
              WHERE col_name = {column} AND coalesce(site_id, 0) = 0 AND col_version = 1 GROUP BY db_version)"

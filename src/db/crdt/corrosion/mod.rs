@@ -53,6 +53,20 @@ impl Known {
     }
 }
 
+const MEMBERS: Known =
+    Known { name: "__corro_members", columns: ["actor_id", "address", "foca_state"] };
+
+/// Returns the site id and the address of each node that the agent believes to be alive. An agent
+/// stores its members about once a minute.
+pub fn live_members(conn: &Connection) -> Result<Vec<(String, String)>, DbError> {
+    if !MEMBERS.is_here(conn)? {
+        return Ok(Vec::new());
+    }
+    let sql = "SELECT lower(hex(actor_id)), address FROM __corro_members \
+               WHERE iif(json_valid(foca_state), foca_state ->> 'state', NULL) = 'Alive' ORDER BY 2";
+    conn.all("read the agent's members", sql, [], |row| row.try_into())
+}
+
 /// What the agent has received and not applied, or knows that it lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {

@@ -10,7 +10,7 @@
 //!
 //! # Invariants of a direct writer
 //! - A key's number comes from `t__crsql_pks`; a missing one is created first.
-//! - What we publish belongs to a publisher site, never to the local site; one `db_version` of that
+//! - What we publish without the extension belongs to a publisher site, never to the local site; one `db_version` of that
 //!   site per transaction, advanced in `crsql_db_versions` in the same transaction, `seq` from 0.
 //! - Adding a column re-creates cr-sqlite's three triggers as its own alter would.
 //! - Our connection never runs cr-sqlite's triggers for writes of ours: the sync bit that they test
@@ -19,6 +19,7 @@
 pub(crate) mod column;
 pub(crate) mod damage;
 pub(crate) mod functions;
+pub(crate) mod publication;
 pub(crate) mod publisher;
 pub(crate) mod record;
 
@@ -81,6 +82,8 @@ pub struct CrTable {
     pub alter_stamps: bool,
     /// Whether the target's values were published, and nothing is noted any more: they are final.
     pub published: bool,
+    /// Whether each site numbers its own versions, as since 0.17.
+    pub(crate) has_site_versions: bool,
 }
 
 impl CrTable {
@@ -89,7 +92,12 @@ impl CrTable {
         if !Self::exists(conn, &table.name)? {
             return Ok(None);
         }
-        Ok(Some(Self { alter_stamps: !environment(conn)?.corrosion, ..Self::named(&table.name) }))
+        let Environment { corrosion, site_versions, .. } = environment(conn)?;
+        Ok(Some(Self {
+            alter_stamps: !corrosion,
+            has_site_versions: site_versions,
+            ..Self::named(&table.name)
+        }))
     }
 
     /// Whether cr-sqlite replicates the table of that name.
@@ -105,6 +113,7 @@ impl CrTable {
             pks: ident(&format!("{table}__crsql_pks")),
             alter_stamps: false,
             published: false,
+            has_site_versions: false,
         }
     }
 

@@ -9,8 +9,8 @@
 //! 8 each for `col_version`, `db_version`, `cl` and `seq`; 16 for the site. Framing, compression,
 //! retransmission and gossip are the transport's own and come on top.
 
-use rusqlite::Connection;
 use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Row};
 use serde::Serialize;
 
 use super::CrTable;
@@ -76,26 +76,28 @@ pub(crate) fn records_between(
         same.join(" AND "),
         text(column)
     );
-    let fixed = (FIXED_BYTES + table.name.len() + column.len() + 1) as u64;
     let what = format!("measure the change records of {}", table.sql());
     let mut statement = conn.prepare_cached(&sql).doing(&what)?;
     let mut rows = statement.query([ordinal, after, through]).doing(&what)?;
     while let Some(row) = rows.next().doing(&what)? {
-        let record = || {
-            let value = match row.get_ref(1)? {
-                ValueRef::Null => 0,
-                ValueRef::Integer(_) | ValueRef::Real(_) => 8,
-                ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.len() as u64,
-            };
-            let mut bytes = fixed + row.get::<_, u64>(0)? + value;
-            for i in 2..keys.len() + 2 {
-                bytes += packed_bytes(row.get_ref(i)?);
-            }
-            Ok(Records { count: 1, bytes })
-        };
-        records += record().doing(&what)?;
+        records += Records { count: 1, bytes: measure(row, table, column).doing(&what)? };
     }
     Ok(records)
+}
+
+/// The bytes of a record of `column`. `row` begins with the length of its timestamp, its value, and its key.
+pub(super) fn measure(row: &Row<'_>, table: &Table, column: &str) -> rusqlite::Result<u64> {
+    let value = match row.get_ref(1)? {
+        ValueRef::Null => 0,
+        ValueRef::Integer(_) | ValueRef::Real(_) => 8,
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.len() as u64,
+    };
+    let fixed = (FIXED_BYTES + table.name.len() + column.len() + 1) as u64;
+    let mut bytes = fixed + row.get::<_, u64>(0)? + value;
+    for i in 2..table.key.len() + 2 {
+        bytes += packed_bytes(row.get_ref(i)?);
+    }
+    Ok(bytes)
 }
 
 /// The bytes of one column of a packed key.

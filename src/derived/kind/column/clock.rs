@@ -16,6 +16,7 @@ pub struct ClockSql {
     target: Target,
     cr: CrTable,
     keep_managed: String,
+    lower: String,
     give_back: [String; 2],
     publish: String,
     create_key: String,
@@ -32,6 +33,7 @@ impl ClockSql {
             target: target.clone(),
             cr: cr.clone(),
             keep_managed: cr.keep_managed(&target.column, "__crsql_key", &row),
+            lower: cr.lower(&target.column, "__crsql_key", &row),
             give_back: cr.give_back(&target.column, "__crsql_key", &row),
             publish: format!(
                 "INSERT INTO {} (key, col_name, col_version, db_version, site_id, seq, ts) \
@@ -67,6 +69,12 @@ impl ClockSql {
     /// Has a cell that was filled stay managed.
     pub fn keep_managed(&self, conn: &Connection, key: &[Datum]) -> Result<(), DbError> {
         conn.run("keep the clock row of a filled cell", &self.keep_managed, params_from_iter(key))?;
+        Ok(())
+    }
+
+    /// Lowers the clock row of a cell whose derived value is empty. It needs none if it has none.
+    pub fn lower(&self, conn: &Connection, key: &[Datum]) -> Result<(), DbError> {
+        conn.run("lower the clock row of an empty cell", &self.lower, params_from_iter(key))?;
         Ok(())
     }
 
@@ -131,6 +139,7 @@ mod tests {
                 &sql.find(&[]),
                 &sql.find(&[3, 4]),
                 &sql.keep_managed,
+                &sql.lower,
                 removed,
                 restored,
                 &sql.publish,

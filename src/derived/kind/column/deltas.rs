@@ -141,7 +141,8 @@ impl Ship for Target {
             change.seeded = false;
             note_schema(self) + &note_indexes(self)
         };
-        Ok(put_back(conn, &schema)?)
+        put_back(conn, &schema)?;
+        Ok(self.install_rule(conn)?)
     }
 }
 

@@ -103,14 +103,12 @@ impl<'a> Cells<'a> {
             let row = NotedRow { key, position: &position, cell: &cell };
             match (owner, batch.then) {
                 (Cell::User, _) => {}
-                (owner, Then::Derive) => {
-                    match self.derive(batch, &row, owner, &mut drained.counters) {
-                        Err(RunError::Row { .. }) if self.postpone(batch, &row)? => {
-                            drained.postponed += 1;
-                        }
-                        derived => derived?,
+                (_, Then::Derive) => match self.derive(batch, &row, &mut drained.counters) {
+                    Err(RunError::Row { .. }) if self.postpone(batch, &row)? => {
+                        drained.postponed += 1;
                     }
-                }
+                    derived => derived?,
+                },
                 (_, Then::Clear) => {
                     self.set(conn, &position, &self.emptied(conn, &position)?)?;
                     if let (Some(clock), Strategy::Derive) = (&self.clock, self.target.strategy) {
@@ -150,7 +148,6 @@ impl<'a> Cells<'a> {
         &self,
         batch: &mut Batch<'_>,
         row: &NotedRow<'_>,
-        owner: Cell,
         counters: &mut Counters,
     ) -> Result<()> {
         let conn = batch.conn;
@@ -168,9 +165,7 @@ impl<'a> Cells<'a> {
             written => written?,
         };
         counters.rows_written += written;
-        let Some((clock, cr)) = self.clock.as_ref().zip(self.target.layout.crsqlite()) else {
-            return Ok(());
-        };
+        let Some(clock) = &self.clock else { return Ok(()) };
         if replicate && written > 0 {
             let to = match batch.publisher {
                 Some(to) => to,
@@ -178,10 +173,9 @@ impl<'a> Cells<'a> {
             };
             clock.publish(conn, row.key, to, counters.change_records_written.cast_signed())?;
             counters.change_records_written += 1;
-        } else if !replicate
-            && !self.target.is_unwritten_value(&value)
-            && (cr.alter_stamps || owner == Cell::Inserted)
-        {
+        } else if !replicate && self.target.is_unwritten_value(&value) {
+            clock.lower(conn, row.key)?;
+        } else if !replicate {
             clock.keep_managed(conn, row.key)?;
         }
         Ok(())

@@ -7,12 +7,14 @@ pub(crate) mod clock;
 pub(crate) mod cost;
 pub(crate) mod deltas;
 pub(crate) mod drain;
+pub(crate) mod late;
 pub(crate) mod notes;
 pub(crate) mod owner;
 #[cfg(test)]
 pub(crate) mod plans;
 pub(crate) mod read;
 pub(crate) mod resolve;
+pub(crate) mod rule;
 pub(crate) mod schema;
 pub(crate) mod seed;
 pub(crate) mod sql;

@@ -12,20 +12,15 @@
 //! A write that stores the value which the cell already holds claims nothing. ORMs do that when they
 //! save a whole row, with UPDATE or with REPLACE.
 //!
-//! One more, in a table of cr-sqlite, deletes the clock row of a managed cell before its row gets
-//! another key: cr-sqlite would move it along at version 1, and so make the cell a user's. Another one
-//! raises the version of a cell that a user empties: see [`reset_trigger`].
+//! A table of cr-sqlite also has the triggers of [`super::rule`].
 
 use super::Target;
-use crate::db::crdt::Layout;
-use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::{
     given, has_row_key, key_index, parameters, same, side_declarations, side_keys,
 };
-use crate::db::quote::{all, ident, list, text};
+use crate::db::quote::{ident, list};
 use crate::db::{KeyKind, Table};
-use crate::derived::kind::trigger::{not_ours, of};
-use crate::job::state::Strategy;
+use crate::derived::kind::trigger::not_ours;
 use crate::job::track::NOTE_ID;
 use crate::job::track::Triggers;
 
@@ -121,15 +116,11 @@ pub fn note_schema(target: &Target) -> String {
         triggers.add(what, &format!("AFTER {event}"), &table.sql(), &[when], &body);
     }
     triggers.append(source_trigger(target));
-    if let (Layout::CrSqlite(cr), Strategy::Derive) = (&target.layout, target.strategy) {
-        move_trigger(&mut triggers, target, cr);
-        reset_trigger(&mut triggers, target, cr);
-    }
     sql + &triggers.sql()
 }
 
 /// Returns the condition that the cell of `row` has the same type and bytes as that of `NEW`.
-fn holds_new_value(column: &str, row: &str) -> String {
+pub(super) fn holds_new_value(column: &str, row: &str) -> String {
     format!(
         "NEW.{column} COLLATE BINARY IS {row}.{column} AND typeof(NEW.{column}) = typeof({row}.{column})"
     )
@@ -261,42 +252,4 @@ pub(crate) fn source_trigger(target: &Target) -> Triggers {
 fn note(target: &Target, kind: &str) -> String {
     let (sides, keys) = (list(side_keys(&target.table)), list(target.table.keys_of("NEW")));
     format!("  INSERT INTO {} (kind, {sides}) VALUES ({kind}, {keys});\n", target.dirty_table())
-}
-
-fn move_trigger(triggers: &mut Triggers, target: &Target, CrTable { clock, pks, .. }: &CrTable) {
-    let (table, keys) = (&target.table, target.table.keys());
-    let stays = all(keys.iter().map(|key| format!("OLD.{key} COLLATE BINARY IS NEW.{key}")));
-    // Without the plus the column's affinity would keep the index of keys from being used.
-    let delete = format!(
-        "  DELETE FROM {clock} WHERE key = (SELECT __crsql_key FROM {pks} WHERE {}) \
-         AND col_name = {} AND col_version = 0;\n",
-        same(&keys, &of("+OLD", &keys)),
-        text(&target.column)
-    );
-    let event = format!("BEFORE {}", table.update_of_key());
-    triggers.add("move", &event, &table.sql(), &[&format!("NOT ({stays})")], &delete);
-}
-
-/// Adds the trigger that gives version 2 or more to a user's update which empties the cell. At
-/// version 1, no replica could tell it from an insert that omits the column.
-///
-/// cr-sqlite's own trigger adds 1 too, and stamps the record. Either may fire first. Merges and
-/// dotfill's writes set the sync bit, which that trigger calls as well.
-fn reset_trigger(triggers: &mut Triggers, target: &Target, CrTable { clock, pks, .. }: &CrTable) {
-    let (column, name, keys) = (target.column_sql(), text(&target.column), target.table.keys());
-    let row = format!("{pks} WHERE {}", same(&keys, &of("+NEW", &keys)));
-    let is_cell = format!("key = (SELECT __crsql_key FROM {row}) AND col_name = {name}");
-    let body = format!(
-        "  /* reset 1 */ UPDATE {clock} SET col_version = col_version + 1 \
-         WHERE {is_cell} AND col_version < 2;\n  \
-         INSERT INTO {clock} (key, col_name, col_version, db_version, site_id, seq) \
-         SELECT __crsql_key, {name}, 1, 0, 0, 0 FROM {row} \
-         AND NOT EXISTS (SELECT 1 FROM {clock} WHERE {is_cell});\n"
-    );
-
-    let keeps_key = all(keys.iter().map(|key| format!("OLD.{key} COLLATE BINARY IS NEW.{key}")));
-    let is_emptied = target.is_unwritten(&format!("NEW.{column}"));
-    let has_changed = format!("NOT ({})", holds_new_value(&column, "OLD"));
-    let when = ["crsql_internal_sync_bit() = 0", &is_emptied, &has_changed, &keeps_key];
-    triggers.add("reset", &format!("AFTER UPDATE OF {column}"), &target.table.sql(), &when, &body);
 }

@@ -10,11 +10,9 @@
 //! A cell without a clock row, or with one at version 0, is managed. So is one at version 1 that holds what an insert
 //! leaves that does not name the column ([`Target::is_unwritten`]). Every other is a user's.
 //!
-//! A user who empties a derived cell would write version 1 too, so a trigger raises that write to version 2
-//! ([`super::notes`]).
+//! The triggers of [`super::rule`] keep every write of a user above version 1, and managed cells at or below it.
 //!
-//! - A managed cell that is filled keeps its clock row, with site, `db_version` and `seq`, at version 0: it may be the
-//!   last record that the row exists, which replicas that were off still ask for.
+//! - A managed cell that is derived keeps its clock row, at version 0: see [`CrTable::lower`].
 //! - Where a full `crsql_commit_alter` may come, a filled cell without a clock row gets one at version, site and
 //!   `db_version` 0. Nobody asks for it, every write of a user beats it, and the alter passes the cell over, which it
 //!   would otherwise stamp at version 1, as if a user had written it.
@@ -224,13 +222,35 @@ impl CrTable {
     /// follows `FROM`, up to a condition.
     pub fn keep_managed(&self, column: &str, key: &str, rows: &str) -> String {
         if self.alter_stamps {
-            return self.add_managed(column, key, rows)
-                + " ON CONFLICT (key, col_name) DO UPDATE SET col_version = 0 WHERE col_version <> 0";
+            let insert = self.add_managed(column, key, rows);
+            return format!("{insert} ON CONFLICT (key, col_name) DO UPDATE {}", self.lowering());
         }
-        let (clock, column) = (&self.clock, text(column));
+        self.lower(column, key, rows)
+    }
+
+    /// The statement that sets the clock rows of some managed cells to version 0, if they have any.
+    ///
+    /// It also withdraws their records, by `db_version` 0. A record carries the cell's present value, so it could
+    /// bring a stale derived value to a replica that has closed. The row's last record stays, because a replica that
+    /// was offline learns from it that the row exists.
+    pub fn lower(&self, column: &str, key: &str, rows: &str) -> String {
         format!(
-            "UPDATE {clock} SET col_version = 0 WHERE col_name = {column} AND col_version <> 0 \
-             AND key IN (SELECT {key} FROM {rows})"
+            "UPDATE {} {} AND col_name = {} AND key IN (SELECT {key} FROM {rows})",
+            self.clock,
+            self.lowering(),
+            text(column)
+        )
+    }
+
+    fn lowering(&self) -> String {
+        let clock = &self.clock;
+        // 0.16 takes its next version from the highest one in the clock tables, which must not fall.
+        let least = if self.has_site_versions { "1" } else { &format!("{clock}.db_version") };
+        format!(
+            "SET col_version = 0, db_version = iif(EXISTS (SELECT 1 FROM {clock} AS other \
+             WHERE other.key = {clock}.key AND other.col_name <> {clock}.col_name \
+             AND other.db_version >= {least}), 0, db_version) \
+             WHERE (col_version <> 0 OR db_version <> 0)"
         )
     }
 
@@ -245,7 +265,7 @@ impl CrTable {
     }
 
     /// The statements that give back what [`Self::keep_managed`] took, once the cells of some rows are empty again:
-    /// rows that it added go, others are as their insert left them.
+    /// clock rows without a record go, others are as their insert left them.
     pub fn give_back(&self, column: &str, key: &str, rows: &str) -> [String; 2] {
         let (clock, column) = (&self.clock, text(column));
         let which = format!(

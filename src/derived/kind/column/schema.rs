@@ -14,8 +14,7 @@ use crate::derived::kind::resolve::At;
 use crate::derived::kind::{Kind, May, Schema, Subject};
 use crate::job::error::{Result, RunError};
 use crate::job::state::{
-    ChangeKind, ChangeRow, Dependency, Phase, Strategy, all_sides_drop, is_noted, note_schema_drop,
-    take_orphaned,
+    ChangeKind, ChangeRow, Dependency, Phase, Strategy, all_sides_drop, is_noted, take_orphaned,
 };
 use crate::migration::Migration;
 
@@ -102,9 +101,10 @@ impl Schema for Target {
             // A table that was copied from another database may have brought triggers along.
             let has_leftovers =
                 Objects::of(conn).matching(&format!("_dotfill*{}*", self.n)).exists()?;
-            let leftovers = if has_leftovers { note_schema_drop(self.n) } else { String::new() };
+            let leftovers = if has_leftovers { all_sides_drop(self.n) } else { String::new() };
             let schema = leftovers + &note_schema(self) + &refused_schema(self);
             conn.execute_batch(&schema).doing("create the triggers that mark dirty rows")?;
+            self.install_rule(conn)?;
         }
         if !derives {
             change.phase = Phase::Applying;
@@ -155,6 +155,7 @@ impl Schema for Target {
     /// Whose the cells are is read again, as [`super::seed`] says.
     fn after_triggers_restored(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()> {
         change.seeded = false;
+        self.install_rule(conn)?;
         let correct = if self.layout.is_plain() {
             correct_notes(self) + &forget_deleted(self)
         } else {

@@ -213,6 +213,13 @@ impl<'a> FillSql<'a> {
         cr.keep_managed(&self.target.column, &key, &self.filled_rows(filter))
     }
 
+    /// Lowers the clock rows of the range's managed cells whose derived value is empty.
+    pub(super) fn lower_empty(&self, cr: &CrTable, filter: Filter) -> String {
+        let is_empty = format!(" AND {}", self.target.is_unwritten(&self.target.column_sql()));
+        let key = cr.key_of_row(&self.target.table);
+        cr.lower(&self.target.column, &key, &self.managed_rows(filter, &is_empty))
+    }
+
     /// As [`Self::keep_managed`], as a [`Self::first_try`].
     pub(super) fn add_managed(&self, cr: &CrTable, filter: Filter) -> String {
         let insert = |key: &str, rows: &str| cr.add_managed(&self.target.column, key, rows);

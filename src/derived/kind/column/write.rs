@@ -178,6 +178,9 @@ impl Batch<'_> {
             return Ok(());
         }
         let sql = FillSql::new(self.target, range);
+        if self.change.null_clocks {
+            self.run(range, &sql.lower_empty(cr, filter), &[])?;
+        }
         let insert = cr.alter_stamps.then(|| sql.add_managed(cr, filter));
         self.write_clocks(cr, range, (insert, &sql.keep_managed(cr, filter)), &[]).map(drop)
     }

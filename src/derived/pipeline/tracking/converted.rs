@@ -76,6 +76,7 @@ pub(crate) fn resolve(
     job.monitor.warn(&detail);
     change.was_plain = false;
     job.session.transact_again(|conn| {
+        subject.as_column().map_or(Ok(()), |column| column.install_rule(conn))?;
         state::event(conn, &change.migration, "became-crr", &detail)?;
         Ok(change.save(conn)?)
     })?;

@@ -1,0 +1,63 @@
+//! Who executes a publication's statements: they must be versions of the replica's own site.
+
+use std::time::Instant;
+
+use crate::db::Doing;
+use crate::db::cluster::{Agent, agent_of};
+use crate::db::crdt::environment;
+use crate::job::error::{Result, RunError};
+use crate::job::session::Committed;
+use crate::job::state::lease::Fence;
+use crate::job::{Job, Unclaimed};
+
+pub(super) enum Route {
+    /// The job's connection, which has cr-sqlite's extension.
+    Extension,
+    /// The Corrosion agent, which sends only the versions that it has committed itself.
+    Agent(Agent),
+}
+
+impl Route {
+    pub fn of(job: &Unclaimed<'_>) -> Result<Self> {
+        let id = job.migration.id.as_str();
+        if environment(&job.conn)?.corrosion {
+            let agent = agent_of(job.db, job.options.agent.as_deref())?;
+            return agent.map(Self::Agent).ok_or_else(|| {
+                let problem = "its records are written by the Corrosion agent, which was not found";
+                RunError::refused(id, problem, "start it, or name its configuration with --agent")
+            });
+        }
+        if job.options.crsqlite.is_none() {
+            let problem = "its records are written by cr-sqlite's extension";
+            return Err(RunError::refused(id, problem, "name that with --crsqlite PATH"));
+        }
+        Ok(Self::Extension)
+    }
+
+    /// Executes one statement in a transaction of its own. Its value is the number of changed rows.
+    pub fn execute(&self, job: &mut Job<'_>, sql: &str) -> Result<Committed<u64>> {
+        let agent = match self {
+            Self::Agent(agent) => agent,
+            Self::Extension => {
+                return job.session.transact_again(|conn| {
+                    Ok(conn.execute(sql, []).doing("publish derived values")? as u64)
+                });
+            }
+        };
+
+        let fence = job.session.fence()?;
+        if fence == Fence::Replaced {
+            return Err(RunError::Replaced);
+        }
+        let began = Instant::now();
+        let value = agent.execute_counting(&[sql.to_owned()])?;
+        Ok(Committed {
+            value,
+            hold: began.elapsed(),
+            was_busy: false,
+            foreign: true,
+            pages: 0,
+            stop: fence == Fence::StopRequested,
+        })
+    }
+}

@@ -1,0 +1,108 @@
+//! What `fleet close` and `fleet publish` require of a migration that derives columns.
+
+use super::Judge;
+use crate::api::fleet::orders::{End, Wanted};
+use crate::api::fleet::view::name_some;
+use crate::db::cluster::{Milestone, Report};
+use crate::db::crdt::corrosion::live_members;
+use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
+use crate::db::crdt::environment;
+use crate::derived::pipeline::rule::derived_columns;
+use crate::job::error::Result;
+use crate::job::state::Phase;
+use crate::job::throttle::{Limits, Tuning};
+use crate::replica::epoch::site;
+
+impl Judge<'_> {
+    /// Refuses to close while the Corrosion agent knows a live node that takes no part, as after a
+    /// canary. That node would never get the values.
+    pub(super) fn check_covers_cluster(&self) -> Result<()> {
+        let conn = self.cluster.reader()?;
+        let wanted = self.wanted();
+        let is_derived_anywhere = match Phase::of(&conn, self.id)? {
+            Some(_) => !derived_columns(&conn, self.id)?.is_empty(),
+            None => !wanted.migration(self.id)?.has_sets(),
+        };
+        if !is_derived_anywhere {
+            return Ok(());
+        }
+
+        let names = [wanted.nodes.as_slice(), wanted.dropped.as_slice()].concat();
+        let reports = Report::of_nodes(Report::all(&conn, self.id)?, names);
+        let mut members = live_members(&conn)?;
+        if environment(&conn)?.corrosion {
+            members.extend(site(&conn, self.id)?.0.map(|own| (own, "this node".to_owned())));
+        }
+        members.retain(|(site, _)| reports.iter().all(|report| report.site != *site));
+        // The site of a node that has never reported is unknown.
+        if members.len() <= reports.iter().filter(|report| report.site.is_empty()).count() {
+            return Ok(());
+        }
+
+        let addresses: Vec<&str> = members.iter().map(|(_, address)| address.as_str()).collect();
+        self.refuse(
+            format!(
+                "the cluster has nodes that have not run it ({}), and would not get its values",
+                name_some(&addresses)
+            ),
+            format!(
+                "add them with `{}`; if they will run it later, `{}` closes without them",
+                self.hints.command("start", &["--nodes", "NAMES"]),
+                self.hints.command("close", &["--anyway"])
+            ),
+        )
+    }
+
+    /// Makes this node the publisher. That also moves an unfinished publication here.
+    pub(super) fn publish(&self, limits: Limits) -> Result<Wanted> {
+        let conn = self.cluster.reader()?;
+        let mut wanted = self.wanted().clone();
+        wanted.limits.0.extend(limits.0);
+        if let Some(sql) = wanted.limits.over(&Tuning::default())?.pause_when {
+            crate::job::ask::check(&conn, &sql)?;
+        }
+        if wanted.publisher.is_none() {
+            self.check_may_publish()?;
+        } else if self.fleet.is_done() {
+            return Ok(wanted);
+        }
+        if !environment(&conn)?.site_versions {
+            let remedy = "`dotfill export` and `dotfill apply` bring the values to a new node";
+            return self.refuse(format!("`fleet publish` {CANNOT_PUBLISH}"), remedy);
+        }
+
+        let own_site = site(&conn, self.id)?.0;
+        let Some(node) = self.find(|report| Some(&report.site) == own_site.as_ref()) else {
+            let remedy = format!("give the command on one of {}", wanted.nodes.join(", "));
+            return self.refuse("this node takes no part in it, and so cannot publish it", remedy);
+        };
+        wanted.publisher = Some(node.to_owned());
+        Ok(wanted)
+    }
+
+    fn check_may_publish(&self) -> Result<()> {
+        let is_open = |report: &Report| report.phase != Phase::Closed.as_str();
+        if self.wanted().end != Some(End::Close) || self.find(is_open).is_some() {
+            let remedy = format!("first run `{}`", self.hints.command("close", &[]));
+            return self.refuse("it is not closed on every node", remedy);
+        }
+
+        let Some(node) = self.find(|report| !Milestone::Closed.is_reached_by(report)) else {
+            return Ok(());
+        };
+        let conn = self.cluster.reader()?;
+        if Phase::of(&conn, self.id)?.is_some() && derived_columns(&conn, self.id)?.is_empty() {
+            return self.refuse(
+                "it derives no column of a replicated table, so there is nothing to publish",
+                "`dotfill forget` on each node ends it",
+            );
+        }
+        self.refuse(
+            format!(
+                "node {node} runs an earlier release or has forgotten the migration, so a \
+                 publication could overwrite what users write there"
+            ),
+            "upgrade dotfill on that node and restart its service, or run the migration there again",
+        )
+    }
+}

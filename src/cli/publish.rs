@@ -1,0 +1,135 @@
+//! `publish`, its estimate in `plan`, and its mention after `close`.
+
+use std::path::PathBuf;
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::outcome::{Ending, Outcome};
+use super::{Context, Failure, output, units};
+use crate::api::engine::{self, PublishReport};
+use crate::api::inspect::doctor::shell::word;
+use crate::db::DbError;
+use crate::db::crdt::crsqlite::record::Records;
+use crate::db::crdt::{environment, reader};
+use crate::derived::pipeline::rule::{DerivedColumn, count_unpublished, derived_columns};
+use crate::job::known::check_same;
+use crate::job::state::{MigrationRow, Phase};
+use crate::migration::Migration;
+
+/// Runs `publish`.
+pub fn run(context: &Context) -> Result<Outcome, Failure> {
+    let migration = context.migration()?;
+    let options = context.options()?;
+    let report =
+        context.with_progress(|show| engine::publish(&context.db, &migration, &options, show))?;
+    let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
+    context.tell(&ending, &report, || published(&report, context))
+}
+
+fn published(report: &PublishReport, context: &Context) -> String {
+    let records = format!(
+        "{} written, with {} for each other replica",
+        units::count(report.change_records_written),
+        units::bytes(report.wire_bytes)
+    );
+    let mut lines = vec![("records", records), ("time", units::seconds(report.seconds))];
+
+    let state = if Outcome::from(report.outcome) == Outcome::Done {
+        let what = "on every replica, once the records have reached all of them";
+        lines.extend(output::next(context.command("forget"), what));
+        "published".to_owned()
+    } else {
+        lines.push(("left", format!("{} values", units::count(report.rows_left))));
+        lines.extend(output::next(command(context), "continues, here or on any other replica"));
+        format!("not published yet: {}", report.reason.as_deref().unwrap_or_default())
+    };
+    format!("{}: {state}\n{}", report.migration, output::aligned(&lines))
+}
+
+/// `dotfill publish`, with the extension that it needs where there is no agent.
+fn command(context: &Context) -> String {
+    let command = context.command("publish");
+    let found = reader(&context.db).and_then(|conn| environment(&conn));
+    if command.contains(" --crsqlite ") || found.is_ok_and(|found| found.corrosion) {
+        return command;
+    }
+    let library = context.get::<PathBuf>("crsqlite").unwrap_or_else(|| "PATH".into());
+    format!("{command} --crsqlite {}", word(&library.display().to_string()))
+}
+
+/// Returns the lines that name `publish` and then `forget`, if the closed migration `id` has values
+/// that can be published.
+pub(super) fn after_close(context: &Context, id: &str) -> Option<Vec<(&'static str, String)>> {
+    let can_publish = || -> Result<bool, DbError> {
+        let conn = reader(&context.db)?;
+        Ok(environment(&conn)?.site_versions && !derived_columns(&conn, id)?.is_empty())
+    };
+    // The migration is closed, whether or not this advice can be read.
+    if !can_publish().unwrap_or(false) {
+        return None;
+    }
+
+    let what =
+        "optional, on one replica once all have closed: sends one change record for each row";
+    let mut lines = output::next(command(context), what).to_vec();
+    lines.push(("then", context.command("forget")));
+    lines.push(("", "removes dotfill's tables and triggers; the values stay".to_owned()));
+    Some(lines)
+}
+
+/// What a publication sends.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Estimate {
+    change_records: u64,
+    wire_bytes_per_replica: u64,
+    /// The sum over all replicas but the publisher.
+    wire_bytes: u64,
+}
+
+impl Estimate {
+    pub fn new(records: Records, replicas: u64) -> Self {
+        Self {
+            change_records: records.count,
+            wire_bytes_per_replica: records.bytes,
+            wire_bytes: records.bytes.saturating_mul(replicas.saturating_sub(1)),
+        }
+    }
+
+    pub fn render(self) -> String {
+        let total = match self.wire_bytes {
+            0 => String::new(),
+            bytes => format!(", and {} in all", units::bytes(bytes)),
+        };
+        let line = format!(
+            "{} change records, once, with {} for each other replica{total}",
+            units::count(self.change_records),
+            units::bytes(self.wire_bytes_per_replica),
+        );
+        super::plan::section("`dotfill publish`, which is optional after `close`:", &[line])
+    }
+}
+
+/// Runs `plan` for a closed migration that can still be published: counts what is left to send.
+/// Returns `None` for any other migration.
+pub(super) fn plan_closed(
+    context: &Context,
+    migration: &Migration,
+) -> Result<Option<Outcome>, Failure> {
+    let id = migration.id.as_str();
+    let conn = reader(&context.db)?;
+    let row = MigrationRow::read(&conn, id)?.filter(|row| row.phase == Phase::Closed);
+    let Some(row) = row.filter(|_| !context.flag("dry-run")) else { return Ok(None) };
+    let columns = DerivedColumn::all(&conn, id)?;
+    if columns.is_empty() || !environment(&conn)?.site_versions {
+        return Ok(None);
+    }
+
+    check_same(&row, migration)?;
+    let replicas = context.get("replicas").unwrap_or(1);
+    let estimate = Estimate::new(count_unpublished(&conn, &columns)?, replicas);
+    let database = context.db.display().to_string();
+    let about = json!({ "database": database, "replicas": replicas, "publication": estimate });
+    let text = || format!("{id} on {database}: closed\n{}", estimate.render());
+    context.tell(&Ending::done(id), &about, text).map(Some)
+}

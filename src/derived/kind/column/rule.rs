@@ -1,0 +1,206 @@
+//! The triggers that make the version of a cr-sqlite cell name its writer. [`super::owner`] reads it.
+//!
+//! A change record carries no other evidence of who wrote a cell, so every replica keeps to one rule:
+//!
+//! 1. Every write of a user gets version 2 or more, and so beats the default of any insert.
+//! 2. Nothing else raises a managed cell above version 1.
+//! 3. A fill sets the version to 0, and withdraws the cell's record ([`CrTable::lower`]).
+//! 4. The triggers of rule 1 stay until `forget`. After `close`, a value moves with its row's key.
+//! 5. Every replica derives what it has received before any replica closes.
+//!
+//! # Invariants
+//! - cr-sqlite's own triggers add 1 to the version and stamp the record. They may fire before or
+//!   after ours; the result is within the rule either way.
+//! - Merges and dotfill's own writes set the sync bit, so no trigger here acts on them.
+//! - No statement can violate a constraint: an upsert takes precedence over the conflict clause of
+//!   the application's statement.
+//! - The triggers name no source, so that a source can be dropped while they exist.
+//!
+//! # Format
+//! The marker is [`MARKER`]. Releases up to 2026-12.5 had the triggers `move` and `reset` instead.
+
+use rusqlite::Connection;
+
+use super::Target;
+use super::notes::holds_new_value;
+use crate::db::DbError;
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::keys::same;
+use crate::db::quote::{all, list, text};
+use crate::derived::kind::trigger::of;
+use crate::job::state::{RULE_TRIGGERS, Strategy, is_noted};
+use crate::job::track::{self, Triggers};
+
+const MARKER: &str = "  /* rule 1 */\n";
+
+/// The condition that the application makes the write on this replica.
+const IS_LOCAL: &str = "crsql_internal_sync_bit() = 0";
+
+impl Target {
+    /// Returns the rule's triggers: those of a change whose writes are noted (`is_open`), or those
+    /// that stay afterwards. Only a column that is derived in a table of cr-sqlite has any.
+    pub(crate) fn rule_triggers(&self, is_open: bool) -> Triggers {
+        let mut triggers = Triggers::new(format!("_dotfill_{}_", self.n));
+        let Some(cr) = self.ruled_table() else { return triggers };
+
+        let rule = Rule { target: self, cr };
+        rule.add_raises(&mut triggers);
+        if is_open {
+            rule.add_resets(&mut triggers);
+        } else {
+            rule.add_carry(&mut triggers);
+        }
+        triggers
+    }
+
+    /// Whether [`Self::install_rule`] would change anything.
+    pub(crate) fn lacks_rule(&self, conn: &Connection) -> Result<bool, DbError> {
+        let wanted = self.rule_triggers(is_noted(conn, self.n)?);
+        Ok(!wanted.lost(conn)?.is_empty() || !surplus(conn, self.n, &wanted)?.is_empty())
+    }
+
+    /// Creates the rule's triggers for the present state of the change, and drops those of another
+    /// state or release. The caller holds a write transaction.
+    pub(crate) fn install_rule(&self, conn: &Connection) -> Result<(), DbError> {
+        if self.ruled_table().is_none() {
+            return Ok(());
+        }
+        let wanted = self.rule_triggers(is_noted(conn, self.n)?);
+        track::drop_named(conn, surplus(conn, self.n, &wanted)?)?;
+        wanted.create(conn)
+    }
+
+    fn ruled_table(&self) -> Option<&CrTable> {
+        self.layout.crsqlite().filter(|_| self.strategy == Strategy::Derive)
+    }
+}
+
+/// Returns the names of the rule's triggers that change `n` has, of any release.
+pub(crate) fn stored_triggers(conn: &Connection, n: i64) -> Result<Vec<String>, DbError> {
+    let prefix = format!("_dotfill_{n}_");
+    let mut names = track::names(conn, &prefix)?;
+    names.retain(|name| name.strip_prefix(&prefix).is_some_and(|end| RULE_TRIGGERS.contains(&end)));
+    Ok(names)
+}
+
+fn surplus(conn: &Connection, n: i64, wanted: &Triggers) -> Result<Vec<String>, DbError> {
+    let mut names = stored_triggers(conn, n)?;
+    names.retain(|name| !wanted.has(name));
+    Ok(names)
+}
+
+/// Builds the text of the triggers.
+struct Rule<'r> {
+    target: &'r Target,
+    cr: &'r CrTable,
+}
+
+impl Rule<'_> {
+    /// Rule 1.
+    fn add_raises(&self, triggers: &mut Triggers) {
+        let column = self.target.column_sql();
+        let raise = "DO UPDATE SET col_version = col_version + 1 WHERE col_version < 2";
+        let body = format!("{}  {} {raise};\n", self.number_key(), self.upsert_clock("NEW", 1));
+
+        let brings_value = format!("NOT ({})", self.is_omitted());
+        self.add(triggers, "raise_insert", "AFTER INSERT", &brings_value, &body);
+        let has_changed = format!("NOT ({})", holds_new_value(&column, "OLD"));
+        let event = format!("AFTER UPDATE OF {column}");
+        self.add(triggers, "raise_update", &event, &has_changed, &body);
+    }
+
+    /// Rule 2. cr-sqlite adds 1 to every cell of a row that is replaced or gets another key.
+    fn add_resets(&self, triggers: &mut Triggers) {
+        let table = &self.target.table;
+        let clock = &self.cr.clock;
+        let is_unwritten =
+            |row: &str| self.target.is_unwritten(&format!("{row}.{}", self.target.column_sql()));
+
+        let lower = format!(
+            "  UPDATE {clock} SET col_version = 0 WHERE {} AND col_version = 1 \
+             AND EXISTS (SELECT 1 FROM {} AS stored WHERE {} AND {});\n",
+            self.is_cell("NEW"),
+            table.sql(),
+            table.has_key_of("stored", &table.keys_of("NEW")),
+            is_unwritten("stored"),
+        );
+        self.add(triggers, "reset_replace", "BEFORE INSERT", &self.is_omitted(), &lower);
+
+        let delete = format!(
+            "  DELETE FROM {clock} WHERE {} AND (col_version = 0 OR col_version = 1 AND {});\n",
+            self.is_cell("OLD"),
+            is_unwritten("OLD"),
+        );
+        self.add_on_move(triggers, "reset_move", "BEFORE", &delete);
+
+        // Without a clock row, `crsql_commit_alter` would stamp the moved value as a user's.
+        if self.cr.alter_stamps {
+            let insert = self.upsert_clock("NEW", 0);
+            let body = format!("{}  {insert} DO NOTHING;\n", self.number_key());
+            self.add_on_move(triggers, "reset_moved", "AFTER", &body);
+        }
+    }
+
+    /// Rule 4. cr-sqlite sends only those cells of a moved row that have a clock row.
+    fn add_carry(&self, triggers: &mut Triggers) {
+        let body = format!("  {} DO NOTHING;\n", self.upsert_clock("OLD", 0));
+        self.add_on_move(triggers, "carry_move", "BEFORE", &body);
+    }
+
+    fn add_on_move(&self, triggers: &mut Triggers, name: &str, time: &str, body: &str) {
+        let table = &self.target.table;
+        let keeps_key = all(table.keys().iter().map(|key| holds_new_value(key, "OLD")));
+        let event = format!("{time} {}", table.update_of_key());
+        self.add(triggers, name, &event, &format!("NOT ({keeps_key})"), body);
+    }
+
+    fn add(&self, triggers: &mut Triggers, name: &str, event: &str, when: &str, body: &str) {
+        let table = self.target.table.sql();
+        triggers.add(name, event, &table, &[IS_LOCAL, when], &format!("{MARKER}{body}"));
+    }
+
+    /// The condition that an insert may have come from a client that does not know the column.
+    fn is_omitted(&self) -> String {
+        let cell = format!("NEW.{}", self.target.column_sql());
+        match self.target.default {
+            Some(_) if self.target.fill_null => self.target.is_empty(&cell),
+            Some(_) => self.target.holds_default(&cell),
+            None => format!("{cell} IS NULL"),
+        }
+    }
+
+    /// The statement that gives `NEW`'s key a number. It has none if we fire before cr-sqlite.
+    fn number_key(&self) -> String {
+        let table = &self.target.table;
+        let keys = list(table.keys());
+        let values = list(table.keys_of("NEW"));
+        format!(
+            "  INSERT INTO {} ({keys}) VALUES ({values}) ON CONFLICT DO NOTHING;\n",
+            self.cr.pks
+        )
+    }
+
+    /// An insert of the clock row of `row`'s cell, without a record, up to its conflict action.
+    fn upsert_clock(&self, row: &str, version: u8) -> String {
+        format!(
+            "INSERT INTO {} (key, col_name, col_version, db_version, site_id, seq) \
+             SELECT __crsql_key, {}, {version}, 0, 0, 0 FROM {} ON CONFLICT (key, col_name)",
+            self.cr.clock,
+            text(&self.target.column),
+            self.key_row(row),
+        )
+    }
+
+    /// The condition that a clock row is that of `row`'s cell.
+    fn is_cell(&self, row: &str) -> String {
+        let name = text(&self.target.column);
+        format!("key = (SELECT __crsql_key FROM {}) AND col_name = {name}", self.key_row(row))
+    }
+
+    /// What follows `FROM` to select the number of `row`'s key. Without the plus, the column's
+    /// affinity would keep the index of keys from being used.
+    fn key_row(&self, row: &str) -> String {
+        let keys = self.target.table.keys();
+        format!("{} WHERE {}", self.cr.pks, same(&keys, &of(&format!("+{row}"), &keys)))
+    }
+}

@@ -1,0 +1,105 @@
+//! `fleet close` and `fleet publish` keep the order that derived columns need.
+
+use crate::common::{corrosion_tables, dotfill, extension, migration_file};
+use crate::crsqlite::fleet::{COLUMN, Scene, Service};
+
+const RECORDS: &str = "SELECT CAST(count(*) AS TEXT) FROM machines__crsql_clock \
+                       WHERE col_name = 'owner' AND col_version > 0";
+
+#[test]
+fn no_node_closes_before_all_have_derived_the_last_rows() {
+    let scene = Scene::new();
+    let _services = scene.start(COLUMN);
+    // The query holds back only the node that has the row, because that table is not replicated.
+    for node in &scene.nodes {
+        node.run("CREATE TABLE hold (it)", []);
+    }
+    scene.nodes[1].run("INSERT INTO hold VALUES (1)", []);
+    scene.order(0, &["tune", "owner", "--pause-when", "SELECT count(*) FROM hold"]);
+    let is_held = || dotfill(&["status", "--db", scene.nodes[1].db()]).stdout.contains("paused");
+    scene.until("the pause", is_held);
+
+    scene.nodes[1].run("INSERT INTO machines (id, app) VALUES (3, 'mail')", []);
+    scene.order(0, &["close", "owner"]);
+    let says = || scene.status(0, "owner").json["nodes"][0]["says"].to_string();
+    scene.until("the wait", || says().contains("waiting for b to derive"));
+    assert_eq!(scene.on_both("SELECT phase FROM _dotfill_migrations"), ["following"; 2]);
+
+    scene.nodes[1].run("DELETE FROM hold", []);
+    scene.until_done("owner");
+    assert_eq!(scene.on_both("SELECT owner FROM machines WHERE id = 3"), ["o-mail"; 2]);
+}
+
+#[test]
+fn a_publication_waits_for_every_node_and_moves_to_another_one() {
+    let scene = Scene::new();
+    let [a, b] = scene.start(COLUMN);
+    scene.command(0, &["publish", "owner"]).expect_code(2).expect_words(&["fleet close"]);
+    let closed = scene.command(0, &["close", "owner"]).expect_code(0);
+    assert!(closed.stdout.contains("dotfill fleet publish owner"), "{}", closed.stdout);
+
+    // This node writes without the triggers, as one does that an earlier release has closed.
+    drop(b);
+    scene.nodes[1].run("DROP TRIGGER _dotfill_1_raise_update", []);
+    scene.order(0, &["publish", "owner"]);
+    let says = || scene.status(0, "owner").json["nodes"][0]["says"].to_string();
+    scene.until("the wait", || says().contains("waiting for b"));
+    scene.nodes[1].run("UPDATE machines SET owner = 'ann' WHERE id = 1", []);
+    assert_eq!(scene.nodes[1].owner_version(1), Some(1), "premise: it would lose the tie");
+    assert_eq!(scene.on_both(RECORDS), ["0", "1"]);
+
+    drop(a);
+    let _services = [Service::of("b", &scene.nodes[1])];
+    scene.order(1, &["publish", "owner", "--rows-per-second", "50"]);
+    let _returned = Service::of("a", &scene.nodes[0]);
+    scene.until_done("owner");
+    assert_eq!(scene.status(0, "owner").json["wanted"]["publisher"], "b");
+    assert_eq!(scene.on_both(RECORDS), ["2"; 2]);
+    assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["ann,o-db"; 2]);
+
+    scene.nodes[1].run("UPDATE machines SET owner = 'bob' WHERE id = 2", []);
+    assert_eq!(scene.nodes[1].owner_version(2), Some(3), "the trigger is back");
+    scene.command(0, &["publish", "owner"]).expect_code(0);
+}
+
+#[test]
+fn commands_on_one_node_heed_the_reports_of_the_others() {
+    let scene = Scene::new();
+    let _service = Service::of("a", &scene.nodes[0]);
+    drop(Service::of("b", &scene.nodes[1]));
+    let file = migration_file(scene.folder.path(), COLUMN);
+    scene.nodes[1].alter("machines", "ALTER TABLE machines ADD COLUMN owner TEXT");
+    scene.order(0, &["start", &file, "--nodes", "a,b"]);
+    scene.until("the fill", || scene.status(0, "owner").json["nodes"][0]["done"] == true);
+    scene.replicate();
+
+    let library = extension().to_str().unwrap();
+    let on_b = |words: &[&str]| {
+        dotfill(&[words, &[&file, "--db", scene.nodes[1].db(), "--crsqlite", library]].concat())
+    };
+    on_b(&["run"]).expect_code(0);
+    // Without its service, this node cannot tell that it is the one that has not reported.
+    on_b(&["close"]).expect_code(2).expect_words(&["node b has not verified", "fleet close"]);
+    on_b(&["close", "--anyway"]).expect_code(0);
+    on_b(&["publish"]).expect_code(2).expect_words(&["node a", "has not closed"]);
+}
+
+#[test]
+fn a_canary_is_not_closed_while_the_agent_knows_other_nodes() {
+    let scene = Scene::new();
+    let service = Service::of("a", &scene.nodes[0]);
+    drop(Service::of("b", &scene.nodes[1]));
+    let file = migration_file(scene.folder.path(), COLUMN);
+    scene.command(0, &["start", &file, "--nodes", "a"]).expect_code(0);
+    drop(service);
+
+    corrosion_tables(&scene.nodes[0]);
+    let member = "INSERT INTO __corro_members (actor_id, address, foca_state) \
+                  VALUES (?1, '10.0.0.2:8787', '{\"state\":\"Alive\"}')";
+    scene.nodes[0].run(member, [scene.nodes[1].site_id()]);
+    let refused = scene.command(0, &["close", "owner"]).expect_code(2);
+    refused.expect_words(&["10.0.0.2:8787", "--nodes", "--anyway"]);
+
+    scene.nodes[0].run("UPDATE __corro_members SET foca_state = '{\"state\":\"Down\"}'", []);
+    scene.order(0, &["close", "owner"]);
+}
