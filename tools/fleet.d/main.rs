@@ -16,6 +16,7 @@ mod options;
 mod program;
 mod schema;
 mod storm;
+mod subscriber;
 #[path = "../compare.d/table.rs"]
 mod table;
 mod trials;

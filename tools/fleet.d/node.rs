@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::api::{API_PORT, Api, METRICS_PORT};
 use crate::failed::{Outcome, fail};
 use crate::network::{Host, Network};
+use crate::subscriber::Subscriber;
 
 /// How long an agent may take to end when it is asked to.
 const STOP_PATIENCE: Duration = Duration::from_secs(20);
@@ -48,6 +49,11 @@ impl Node {
     /// A client of its own.
     pub fn client(&self) -> Api {
         Api::new(self.host.clone())
+    }
+
+    /// Subscribes to a query.
+    pub fn subscribe(&self, sql: &str) -> Subscriber {
+        Subscriber::start(self.host.clone(), sql.to_owned())
     }
 
     /// The name by which people know it: `n1`, `n2`, ..

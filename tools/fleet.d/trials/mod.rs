@@ -9,6 +9,7 @@ mod fault;
 mod gate;
 mod joiner;
 mod proof;
+mod publication;
 mod random;
 mod scene;
 mod services;
@@ -46,6 +47,7 @@ const TRIALS: &[Trial] = &[
     ("a fleet ends equal under steady writes and random faults", random::column_and_set),
     ("a SQL file on one node reaches all, once, and is rolled back", statement::file),
     ("a SQL file is derived on every node, without change records", derived_file::file),
+    ("a column goes from a canary to its publication, under writes", publication::story),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];
 

@@ -36,7 +36,7 @@ fn command(fleet: &Fleet, node: &Node, what: &str, more: &[&str]) -> Command {
     command
 }
 
-fn order(fleet: &Fleet, node: &Node, what: &str, more: &[&str]) -> Outcome<Ended> {
+pub fn order(fleet: &Fleet, node: &Node, what: &str, more: &[&str]) -> Outcome<Ended> {
     Ok(command(fleet, node, what, more).output()?.into())
 }
 
