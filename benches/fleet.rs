@@ -2,6 +2,10 @@
 //!
 //! `CRSQLITE=$(tools/crsqlite) cargo bench --bench fleet`, on Linux. `DOTFILL` names another
 //! build of the program. Each simulated node has a site, and a copy of the real node's report.
+//! With `-- triggers` it measures what the triggers of a derived column cost instead.
+
+#[path = "fleet/triggers.rs"]
+mod triggers;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -101,6 +105,9 @@ fn measure(name: &str, change: &str, order: Option<&str>) {
 }
 
 fn main() {
+    if std::env::args().any(|word| word == "triggers") {
+        return triggers::measure();
+    }
     std::thread::scope(|scope| {
         scope.spawn(|| measure("open column", COLUMN, None));
         scope.spawn(|| measure("closed column", COLUMN, Some("fleet close m")));
