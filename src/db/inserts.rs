@@ -5,7 +5,7 @@ use std::ffi::c_int;
 use std::ptr::NonNull;
 
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, ffi};
+use rusqlite::{CachedStatement, Connection, ffi};
 
 use super::quote::list;
 use super::scan::find_handle;
@@ -47,20 +47,42 @@ impl Inserts {
             if rows < *count {
                 continue;
             }
-            let mut statement = conn.prepare_cached(sql)?;
-            let handle = if *count > 1 { find_handle(conn, sql, false) } else { None };
+            let mut statement = Lending::new(conn, sql, *count > 1)?;
             while rows >= *count {
-                for (at, value) in (1..=statement.parameter_count()).zip(&mut values) {
-                    // SAFETY: the handle is that of `statement`, whose bindings are cleared when it returns to the cache.
-                    if !handle.is_some_and(|handle| unsafe { lend(handle, at, value) }) {
-                        statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))?;
-                    }
-                }
-                statement.raw_execute()?;
+                statement.run(&mut values)?;
                 rows -= count;
             }
         }
         Ok(())
+    }
+}
+
+/// A statement that does not copy its parameters.
+pub(crate) struct Lending<'c> {
+    statement: CachedStatement<'c>,
+    handle: Option<NonNull<ffi::sqlite3_stmt>>,
+}
+
+impl<'c> Lending<'c> {
+    /// It copies them after all unless the search for its handle `pays`.
+    pub fn new(conn: &'c Connection, sql: &str, pays: bool) -> rusqlite::Result<Self> {
+        let statement = conn.prepare_cached(sql)?;
+        Ok(Self { statement, handle: if pays { find_handle(conn, sql, false) } else { None } })
+    }
+
+    /// Runs it once, with as many of `values` as it has parameters.
+    pub fn run<'v>(
+        &mut self,
+        mut values: impl Iterator<Item = ValueRef<'v>>,
+    ) -> rusqlite::Result<()> {
+        for at in 1..=self.statement.parameter_count() {
+            let value = values.next().unwrap_or(ValueRef::Null);
+            // SAFETY: the handle is that of `statement`, and each run binds all parameters anew.
+            if !self.handle.is_some_and(|handle| unsafe { lend(handle, at, value) }) {
+                self.statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))?;
+            }
+        }
+        self.statement.raw_execute().map(drop)
     }
 }
 

@@ -67,7 +67,7 @@ pub(crate) use file::{
     beside, file_uri, let_go, make_closed_durable, make_durable, sync_beside, sync_database,
     used_bytes,
 };
-pub(crate) use inserts::Inserts;
+pub(crate) use inserts::{Inserts, Lending};
 pub(crate) use memory::{JOURNAL_BYTES_MAX, PagesWritten, release_free_memory};
 pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, PinnedFile, check_single};

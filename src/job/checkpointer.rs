@@ -29,6 +29,19 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// For how long other processes must read before they count as holding the WAL back.
 const READS_LONG: Duration = Duration::from_millis(50);
 
+/// For how long [`Checkpointer::postpone`] has an effect, and how long a reader suspends it.
+const POSTPONES: Duration = Duration::from_millis(100);
+const READER_SUSPENDS: Duration = Duration::from_secs(1);
+
+/// A restart that may come later than usual, because the thread keeps the checkpoint lock until then.
+#[derive(Default)]
+struct Postponement {
+    /// The pages beyond [`NEIGHBOUR_PAGES`], and until when they are allowed.
+    extra: Option<(u64, Instant)>,
+    /// The thread gives the lock up to a long reader, and the application would then checkpoint.
+    suspended_until: Option<Instant>,
+}
+
 /// Shared by the job's writer and the thread.
 pub(crate) struct Checkpointer {
     db: PathBuf,
@@ -42,6 +55,7 @@ pub(crate) struct Checkpointer {
     has_committed: AtomicBool,
     /// The pages from which the WAL is so near `--wal-bytes-max` that a restart may hold the write lock.
     urgent_pages: AtomicU64,
+    postponement: Mutex<Postponement>,
 }
 
 impl Checkpointer {
@@ -57,11 +71,37 @@ impl Checkpointer {
             is_running,
             has_committed,
             urgent_pages: AtomicU64::new(u64::MAX),
+            postponement: Mutex::default(),
         }
     }
 
     pub fn set_urgent_pages(&self, pages: u64) {
         self.urgent_pages.store(pages, Relaxed);
+    }
+
+    /// Lets the WAL grow to so many `pages` beside others, for as long as the writer repeats this call.
+    pub fn postpone(&self, pages: u64) {
+        let extra = pages.saturating_sub(NEIGHBOUR_PAGES.1);
+        self.postponement.lock().extra = Some((extra, Instant::now() + POSTPONES));
+    }
+
+    /// [`NEIGHBOUR_PAGES`], or more while the restart is postponed.
+    pub fn neighbour_pages(&self) -> (u64, u64) {
+        let (own, now) = (self.postponement.lock(), Instant::now());
+        let is_allowed = self.is_running.load(Relaxed) && own.suspended_until < Some(now);
+        let extra = own.extra.filter(|(_, until)| is_allowed && now < *until);
+        let extra = extra.map_or(0, |(pages, _)| pages);
+        (NEIGHBOUR_PAGES.0 + extra, NEIGHBOUR_PAGES.1 + extra)
+    }
+
+    /// As [`Seen::is_ours`]. A WAL whose restart is postponed stays ours also when all of it is copied.
+    fn is_ours(&self, seen: &mut Seen, (pages, copied): (u64, u64), locks: &LockWatch) -> bool {
+        let is_postponed = self.neighbour_pages() != NEIGHBOUR_PAGES;
+        let is_ours = seen.is_ours((pages, if is_postponed { 0 } else { copied }), locks);
+        if seen.is_read_long() {
+            self.postponement.lock().suspended_until = Some(Instant::now() + READER_SUSPENDS);
+        }
+        is_ours
     }
 
     /// Does `work` while the thread runs, if one is to be had.
@@ -186,7 +226,10 @@ impl Checkpointer {
         self.conn.lock().iter().for_each(|conn| keep_checkpoint_lock(conn, keeps));
         let synced = sync();
         self.conn.lock().iter().for_each(|conn| {
-            keep_checkpoint_lock(conn, synced.is_ok() && seen.is_ours(count_pages(conn), locks));
+            keep_checkpoint_lock(
+                conn,
+                synced.is_ok() && self.is_ours(seen, count_pages(conn), locks),
+            );
         });
         synced
     }
@@ -199,8 +242,9 @@ impl Checkpointer {
         seen: &mut Seen,
         is_asked: bool,
     ) -> Result<bool, DbError> {
-        let ((pages, copied), (early, late)) = (count_pages(conn), NEIGHBOUR_PAGES);
-        let is_ours = seen.is_ours((pages, copied), locks);
+        let (pages, copied) = count_pages(conn);
+        let (early, late) = (NEIGHBOUR_PAGES.0, self.neighbour_pages().1);
+        let is_ours = self.is_ours(seen, (pages, copied), locks);
         keep_checkpoint_lock(conn, is_ours);
         let is_due = !self.has_committed.swap(false, Relaxed) || pages >= late;
         if is_ours && is_due {

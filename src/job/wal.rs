@@ -32,6 +32,11 @@ const READER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The size to which transactions shrink before a restart.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
 
+/// While finished pages are placed beside others, the WAL restarts at this share of them, and at
+/// so many pages at most. The writer waits for several syncs at each restart.
+const PLACED_SHARE: u64 = 3;
+const PLACING_PAGES_MAX: u64 = 4000;
+
 /// The writer's side.
 pub(crate) struct Wal {
     path: PathBuf,
@@ -47,6 +52,8 @@ pub(crate) struct Wal {
     seen_pages: u64,
     /// What the next transaction will write, if that is known.
     next_pages: Option<u64>,
+    /// The finished pages that the job has placed.
+    placed_pages: u64,
     checkpointer: Arc<Checkpointer>,
 }
 
@@ -71,6 +78,7 @@ impl Wal {
             peak_bytes: 0,
             seen_pages: 0,
             next_pages: None,
+            placed_pages: 0,
             checkpointer: Arc::new(Checkpointer::new(db, Arc::clone(readers))),
         })
     }
@@ -129,7 +137,7 @@ impl Wal {
     pub(crate) fn next_batch_bytes(&self, has_neighbour: bool) -> u64 {
         let before_restart = self.restart_bytes().saturating_sub(self.used_bytes());
         let bytes = self.batch_bytes().min((before_restart / 2).max(LAST_BATCH_BYTES));
-        let (early, late) = NEIGHBOUR_PAGES;
+        let (early, late) = self.checkpointer.neighbour_pages();
         // While a reader keeps the WAL from restarting, small batches spare the neighbour nothing.
         if !has_neighbour || self.is_held && wal_pages() >= late {
             return bytes;
@@ -160,6 +168,16 @@ impl Wal {
     /// Takes about how many pages the next transaction will write, which lets the WAL restart later.
     pub(crate) fn expect_batch(&mut self, pages: u64) {
         self.next_pages = Some(pages);
+    }
+
+    /// As [`Self::expect_batch`], after a transaction that has placed so many finished `pages`.
+    pub(crate) fn note_placed(&mut self, pages: u64) {
+        self.expect_batch(pages);
+        self.placed_pages += pages;
+        // Litestream checkpoints by itself.
+        if self.floor_bytes == 0 {
+            self.checkpointer.postpone((self.placed_pages / PLACED_SHARE).min(PLACING_PAGES_MAX));
+        }
     }
 
     /// After a commit: measures, and wakes the checkpointer when there is enough to copy.
@@ -193,7 +211,7 @@ impl Wal {
     ) -> Result<Option<Pause>, DbError> {
         let used = self.used_bytes();
         self.is_held = false;
-        let (early, late) = NEIGHBOUR_PAGES;
+        let (early, late) = self.checkpointer.neighbour_pages();
         let most = self.next_pages.map_or(early, |next| late.saturating_sub(2 * next).max(early));
         let crowded = wal_pages() >= most && locks.neighbour().is_some();
         if used < self.restart_bytes() && !crowded {

@@ -1,18 +1,22 @@
 //! The pages of a database within one transaction. The only code that writes `sqlite_dbpage`.
 
 use rusqlite::Connection;
+use rusqlite::types::ValueRef;
 
 use super::Format;
 use super::format::{self, Node};
 use crate::db::raw_pages::RawPages;
 use crate::db::schema::{Object, Objects};
-use crate::db::{DbError, Doing, Sql};
+use crate::db::{DbError, Doing, Lending, Sql};
 
 /// Offsets in the file's header.
 pub(crate) const PAGE_COUNT: usize = 28;
 pub(crate) const FIRST_TRUNK: usize = 32;
 pub(crate) const FREE_COUNT: usize = 36;
 const RESERVED_BYTES: usize = 20;
+const CHANGE_COUNTER: usize = 24;
+const SCHEMA_VERSION: usize = 40;
+const COUNT_VALID_FOR: usize = 92;
 pub(super) const SCHEMA_FORMAT: usize = 44;
 const LARGEST_ROOT: usize = 52;
 const EXPANSION: std::ops::Range<usize> = 72..92;
@@ -28,6 +32,7 @@ pub(crate) struct Header {
     pub page_bytes: u32,
     pub usable_bytes: u32,
     pub page_count: u32,
+    pub schema_version: u32,
     pub free_count: u32,
     pub first_trunk: u32,
     pub has_auto_vacuum: bool,
@@ -90,10 +95,16 @@ impl<'c> Pages<'c> {
         let first: Vec<u8> = conn.value("read the file's header", &sql.read, [1])?;
         let word = |at| format::read_u32(&first, at).expect("a page is longer than the header");
         let page_bytes = u32::try_from(first.len()).expect("a page has at most 64 KiB");
+        // `shrink` writes that field itself, and its audit compares the two.
+        let has_count = matches!(purpose, Purpose::Migrating)
+            && word(PAGE_COUNT) > 0
+            && word(CHANGE_COUNTER) == word(COUNT_VALID_FOR);
         let header = Header {
             page_bytes,
             usable_bytes: page_bytes - u32::from(first[RESERVED_BYTES]),
-            page_count: conn.setting("page_count")?,
+            // SQLite compiles a pragma anew each time.
+            page_count: if has_count { word(PAGE_COUNT) } else { conn.setting("page_count")? },
+            schema_version: word(SCHEMA_VERSION),
             free_count: word(FREE_COUNT),
             first_trunk: word(FIRST_TRUNK),
             has_auto_vacuum: word(LARGEST_ROOT) != 0,
@@ -154,9 +165,24 @@ impl<'c> Pages<'c> {
 
     /// Replaces a page, with its reserved bytes.
     pub fn write_whole(&self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
+        self.write_by(&mut self.writing(false)?, page, bytes)
+    }
+
+    /// The statement for [`Self::write_by`], which is to write `many` pages or few.
+    pub(super) fn writing(&self, many: bool) -> Result<Lending<'c>, DbError> {
+        Lending::new(self.conn, &self.sql.write, many).doing("write a page")
+    }
+
+    pub(super) fn write_by(
+        &self,
+        statement: &mut Lending<'_>,
+        page: u32,
+        bytes: &[u8],
+    ) -> Result<(), DbError> {
         assert!(self.exists(page), "page {page} is part of the file");
         assert_eq!(bytes.len(), self.header.page_bytes as usize, "a page is written whole");
-        self.conn.run("write a page", &self.sql.write, (page, bytes)).map(drop)
+        let values = [ValueRef::Integer(page.into()), ValueRef::Blob(bytes)];
+        statement.run(values.into_iter()).doing("write a page")
     }
 
     /// Has `SQLite` parse the `replaced` b-tree pages again, so that SQL may use them.

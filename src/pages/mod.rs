@@ -32,6 +32,7 @@ use rusqlite::{Connection, ffi};
 
 pub(crate) use self::append::append;
 pub use self::pack::{Leaves, Packer};
+pub(crate) use self::place::Placing;
 pub use self::place::place;
 pub(crate) use self::prune::Pruning;
 pub(crate) use self::reader::{PageReader, pages_of, temporary_pages_of};

@@ -90,6 +90,12 @@ impl Packer {
         Self { done, page: Builder::new(format, shape), leaf: Leaf::default(), last_rowid: None }
     }
 
+    /// Makes room for about so many `bytes` of leaves at once.
+    pub(crate) fn expecting(mut self, bytes: usize) -> Self {
+        self.done.pages.reserve(bytes + 2 * self.done.format.page_bytes);
+        self
+    }
+
     /// Whether the record would still go into the current leaf.
     #[inline]
     pub fn fits(&self, rowid: i64, record: &[u8]) -> bool {

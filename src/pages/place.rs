@@ -12,7 +12,7 @@ use super::builder::Builder;
 use super::custody::Placement;
 use super::format::{Pointer, Shape, parse_overflow};
 use super::{Leaves, PageSource, PageStore, append};
-use crate::db::{DbError, Sql};
+use crate::db::{DbError, Doing, Lending, Sql};
 
 /// It has rowids, and neither an index nor a constraint. `SQLite` does not expand a `zeroblob` in
 /// the last column.
@@ -26,37 +26,77 @@ const LOAN_BYTES_MAX: usize = 64 << 20;
 /// Any SQL may follow in the transaction, also on those trees. After an error, the caller must
 /// roll back. A transaction that is larger than the connection's cache writes its pages twice.
 pub fn place(conn: &Connection, trees: &[(&str, &[&Leaves])]) -> Result<(), DbError> {
-    let mut all_leaves = trees.iter().flat_map(|(_, leaves)| leaves.iter());
-    if all_leaves.clone().all(|leaves| leaves.is_empty()) {
-        return Ok(());
-    }
-    let before = Pages::open(conn, Purpose::Migrating)?;
-    if all_leaves.any(|leaves| leaves.format != before.header.format()) {
-        return Err(before.refusal("its page size has changed meanwhile", "repeat the command"));
-    }
-    let roots = trees.iter().map(|(name, _)| before.own_root(name));
-    let roots = roots.collect::<Result<Vec<u32>, _>>()?;
-    let append_all = |store: &mut dyn PageStore| {
-        trees.iter().zip(&roots).try_for_each(|((_, leaves), root)| append(store, *root, leaves))
-    };
+    Placing::prepare(conn, trees)?.apply(conn)
+}
 
-    let placement = Placement::begin(&before, &roots)?;
-    let mut counter = Counter { pages: &before, allocated: 0 };
-    append_all(&mut counter)?;
-    let lent = borrow(&before, counter.allocated)?;
+/// The two halves of [`place`]. The first needs no write lock, since only its caller changes the trees.
+pub(crate) struct Placing<'p> {
+    trees: &'p [(&'p str, &'p [&'p Leaves])],
+    /// The version of the schema that has these roots; `None` if there is nothing to place.
+    schema_version: Option<u32>,
+    roots: Vec<u32>,
+    lender: u32,
+    new_pages: usize,
+}
 
-    let pages = Pages::open(conn, Purpose::Migrating)?;
-    let mut writer = Writer { pages: &pages, unused: lent.iter(), written: Vec::new() };
-    append_all(&mut writer)?;
-    placement.finish(&pages, &lent, &writer.written)?;
-    // SQLite has marked the pages that it handed over as not parsed.
-    pages.reparse(writer.written.into_iter().filter(|page| lent.binary_search(page).is_err()))
+impl<'p> Placing<'p> {
+    /// Finds the trees, and counts the pages that they need.
+    pub fn prepare(
+        conn: &Connection,
+        trees: &'p [(&'p str, &'p [&'p Leaves])],
+    ) -> Result<Self, DbError> {
+        let mut placing =
+            Self { trees, schema_version: None, roots: Vec::new(), lender: 0, new_pages: 0 };
+        let mut all_leaves = trees.iter().flat_map(|(_, leaves)| leaves.iter());
+        if all_leaves.clone().all(|leaves| leaves.is_empty()) {
+            return Ok(placing);
+        }
+        let snapshot = conn.is_autocommit().then(|| conn.unchecked_transaction());
+        let _snapshot = snapshot.transpose().doing("begin a snapshot")?;
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        if all_leaves.any(|leaves| leaves.format != pages.header.format()) {
+            return Err(pages.refusal("its page size has changed meanwhile", "repeat the command"));
+        }
+        placing.roots =
+            trees.iter().map(|(name, _)| pages.own_root(name)).collect::<Result<_, _>>()?;
+        placing.lender = pages.own_root(LENDER)?;
+        placing.schema_version = Some(pages.header.schema_version);
+        let mut counter = Counter { pages: &pages, allocated: 0 };
+        placing.append_all(&mut counter)?;
+        Ok(Self { new_pages: counter.allocated, ..placing })
+    }
+
+    /// Places the leaves, within the caller's write transaction.
+    pub fn apply(&self, conn: &Connection) -> Result<(), DbError> {
+        let Some(schema_version) = self.schema_version else { return Ok(()) };
+        let before = Pages::open(conn, Purpose::Migrating)?;
+        if before.header.schema_version != schema_version {
+            return place(conn, self.trees);
+        }
+        let placement = Placement::begin(&before, &self.roots)?;
+        let lent = borrow(&before, self.lender, self.new_pages)?;
+
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        let statement = pages.writing(true)?;
+        let mut writer =
+            Writer { pages: &pages, statement, unused: lent.iter(), written: Vec::new() };
+        self.append_all(&mut writer)?;
+        let Writer { statement, written, .. } = writer;
+        drop(statement);
+        placement.finish(&pages, &lent, &written)?;
+        // SQLite has marked the pages that it handed over as not parsed.
+        pages.reparse(written.into_iter().filter(|page| lent.binary_search(page).is_err()))
+    }
+
+    fn append_all(&self, store: &mut dyn PageStore) -> Result<(), DbError> {
+        let mut trees = self.trees.iter().zip(&self.roots);
+        trees.try_for_each(|((_, leaves), root)| append(store, *root, leaves))
+    }
 }
 
 /// Has `SQLite` allocate `count` pages to which nothing refers. Returns them in ascending order.
-fn borrow(before: &Pages<'_>, count: usize) -> Result<Vec<u32>, DbError> {
+fn borrow(before: &Pages<'_>, root: u32, count: usize) -> Result<Vec<u32>, DbError> {
     let format = before.header.format();
-    let root = before.own_root(LENDER)?;
     let original = before.read(root)?;
     let empty = Builder::new(format, Shape { is_leaf: true, has_rowids: true });
 
@@ -126,6 +166,7 @@ impl PageStore for Counter<'_> {
 
 struct Writer<'p> {
     pages: &'p Pages<'p>,
+    statement: Lending<'p>,
     unused: std::slice::Iter<'p, u32>,
     written: Vec<u32>,
 }
@@ -139,7 +180,7 @@ impl PageSource for Writer<'_> {
 impl PageStore for Writer<'_> {
     fn write(&mut self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
         self.written.push(page);
-        self.pages.write_whole(page, bytes)
+        self.pages.write_by(&mut self.statement, page, bytes)
     }
 
     fn allocate(&mut self) -> Result<u32, DbError> {

@@ -57,6 +57,8 @@ pub struct ScriptPlan {
     pub bytes_written_beside_writers: u64,
     /// The line of the first statement that drops a column, or a table that the file has not created: it cannot be rolled back after it.
     pub point_of_no_return: Option<usize>,
+    /// Whether it runs in place, and would be faster beside a writer with `--atomic`.
+    pub is_faster_with_atomic: bool,
     /// Whether a run switches the database to WAL mode.
     pub switches_to_wal: bool,
     /// The warnings about all statements, without those that a comment in the file allows.

@@ -331,3 +331,25 @@ fn prove_runs_the_whole_file_on_copies_of_pages() {
     let report = script(scene.run());
     assert_eq!((report.copy_method, report.proof.scope), (Some("pages"), Some("whole file")));
 }
+
+#[test]
+fn the_plan_says_where_a_cut_over_is_faster_than_a_fill_in_place() {
+    let program = Program::new(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, n);
+         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 60000)
+         INSERT INTO t SELECT x, x FROM c",
+    );
+    for (sql, flags, is_faster) in [
+        ("UPDATE t SET n = 0 WHERE id % 3 = 0", "", false),
+        ("UPDATE t SET n = random()", "", false),
+        ("UPDATE t SET n = n + 1", "--no-pages", false),
+        ("UPDATE t SET n = n + 1", "--in-place", false),
+        ("UPDATE t SET n = n + 1", "--atomic", false),
+        ("UPDATE t SET n = n + 1", "", true),
+    ] {
+        program.write("m.sql", sql);
+        let plan = program.ends(0, &format!("plan m.sql --json {flags}")).json();
+        assert_eq!(plan["is_faster_with_atomic"], is_faster, "{sql} {flags}");
+    }
+    program.ends(0, "plan m.sql").says(&["in place", "--atomic is faster"]);
+}

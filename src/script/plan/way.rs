@@ -19,6 +19,10 @@ use crate::script::replicated;
 use crate::script::warning::Concern;
 use crate::script::way::{Decision, Reason};
 
+/// The time of a cut-over whose rows are computed once and placed as pages, as a share of the
+/// estimate for rows and their proof.
+const ONCE_SHARE: f64 = 0.6;
+
 /// A file whose statements have been tried on the sample.
 pub(super) struct Tried<'t> {
     pub conn: &'t Connection,
@@ -86,6 +90,13 @@ impl Tried<'_> {
         {
             plan.copy_method = Some(if why.is_some() { "rows" } else { "pages" });
             plan.copy_method_reason = why;
+            if why.is_none() && cost.flatten().is_some_and(|cost| cost.is_in_parts) {
+                let copied = plan.statements.iter_mut().filter(|one| !one.is_upkeep);
+                for seconds in copied.map(|one| &mut one.seconds).chain(&mut plan.proof_seconds) {
+                    plan.seconds -= *seconds * (1.0 - ONCE_SHARE);
+                    *seconds *= ONCE_SHARE;
+                }
+            }
         }
         plan.tables_changed_in_switch =
             survey.plan.narrowed_tables().into_iter().map(str::to_owned).collect();

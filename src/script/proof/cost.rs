@@ -20,6 +20,8 @@ pub(crate) struct Cost {
     pub scratch_bytes: u64,
     /// The part of that which the file writes. The rest is needed only if the snapshot must end early.
     changed_bytes: u64,
+    /// Whether the file is known to run in parts.
+    pub is_in_parts: bool,
 }
 
 impl Cost {
@@ -39,7 +41,11 @@ impl Proof<'_> {
     /// Its cost if it may run in parts, which write nothing. The disk remains that of the whole
     /// proof, which has to decide if they do not pass.
     pub fn cost_with_parts(&self) -> Cost {
-        if self.divide().is_ok() { Cost { changed_bytes: 0, ..self.cost } } else { self.cost }
+        if self.divide().is_ok() {
+            Cost { changed_bytes: 0, is_in_parts: true, ..self.cost }
+        } else {
+            self.cost
+        }
     }
 
     pub(super) fn estimate(
@@ -69,6 +75,7 @@ impl Proof<'_> {
             snapshot_bytes,
             scratch_bytes: snapshot_bytes * factor,
             changed_bytes: snapshot_bytes * factor * changed_percent / 100,
+            is_in_parts: false,
         })
     }
 

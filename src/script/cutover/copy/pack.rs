@@ -49,7 +49,7 @@ impl<'b> Batcher<'b> {
     pub fn new(copy_table: &'b CopyTable<'b>, format: Format) -> Self {
         let has_rowids = copy_table.copy.shape.table.key_kind != KeyKind::WithoutRowid;
         let keys = if has_rowids { Keys::Rowids } else { Keys::Records };
-        let packer = Packer::new(format, keys);
+        let packer = Packer::new(format, keys).expecting(BATCH_BYTES);
         Self { copy_table, format, keys, packer, last_rowid: 0, packed: Vec::new() }
     }
 
@@ -63,7 +63,8 @@ impl<'b> Batcher<'b> {
     }
 
     fn end_batch(&mut self) {
-        let full = std::mem::replace(&mut self.packer, Packer::new(self.format, self.keys));
+        let next = Packer::new(self.format, self.keys).expecting(BATCH_BYTES);
+        let full = std::mem::replace(&mut self.packer, next);
         self.packed.push((full.finish(), self.last_rowid));
     }
 
@@ -88,7 +89,8 @@ impl<'b> Batcher<'b> {
         rows: &RowBuffer,
         covered: &Covered<'_>,
     ) -> Result<Vec<Batch>, DbError> {
-        self.end_batch();
+        let last = std::mem::replace(&mut self.packer, Packer::new(self.format, self.keys));
+        self.packed.push((last.finish(), self.last_rowid));
         let mut fingerprints = self.pack_fingerprints(slices, rows)?.into_iter();
         let total: u64 = self.packed.iter().map(|(leaves, _)| leaves.rows()).sum();
         let share =

@@ -3,7 +3,8 @@
 //! `SQLite` reads every record, and counts the rows. With rowids, a walk of the pages also checks
 //! the order of the keys and the dividers above them. Without rowids, `SQLite` must find each row again by its key.
 
-use parking_lot::Mutex;
+use std::sync::Arc;
+
 use rusqlite::{Connection, params_from_iter};
 
 use crate::db::quote::{all, ident};
@@ -12,11 +13,12 @@ use crate::job::Job;
 use crate::job::btree::schema::Object;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::{HandOut, ordered};
-use crate::job::thresholds::thresholds;
 use crate::pages::{self, Format};
 use crate::script::cutover::pace;
 
 const WHAT: &str = "check the pages of a copy";
+/// The walk finds the pages of so many ordinary rows in the cache, after the query has read them.
+const RANGE_ROWS: u64 = 4096;
 
 /// Reads all of dotfill's table `name`, on several threads.
 ///
@@ -35,44 +37,43 @@ pub(super) fn check(job: &mut Job<'_>, name: &str) -> Result<()> {
              --no-pages"
         ),
     };
-    match count_twice(job, name) {
-        Ok([read, all]) if read == all => Ok(()),
-        Ok([read, all]) => Err(damaged(format!("{read} of its {all} rows are in order"))),
+    match read_all(job, name) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(damaged("its keys are out of order".to_owned())),
         Err(RunError::Db(error)) if pages::is_damage(&error) => Err(damaged(error.to_string())),
         Err(error) => Err(error),
     }
 }
 
-/// The rows that pass the checks of all ranges, and all rows of the b-tree.
-fn count_twice(job: &mut Job<'_>, name: &str) -> Result<[u64; 2]> {
-    let readers = &*std::sync::Arc::clone(&job.pace.readers);
+/// Whether the ranges, which together have all keys, pass their checks.
+fn read_all(job: &mut Job<'_>, name: &str) -> Result<bool> {
+    let readers = &*Arc::clone(&job.pace.readers);
     let table = Table::read_to_index(job.conn(), name)?;
+    let has_rowids = table.key_kind != KeyKind::WithoutRowid;
     let check = RangeCheck { table: &table, format: Format::of(job.conn())? };
-    let total = Mutex::new(0);
+    // Without rowids, only the count shows that the ranges have all rows.
+    let total = if has_rowids { None } else { Some(table.count_rows(job.conn())?) };
     let cut = |hand_out: HandOut<'_, Range>| {
-        let all = readers.read_long(|conn| Ok(table.count_rows(conn)?))?;
-        *total.lock() = all;
-        // Keys that are out of order could make the splitter go round in a circle.
-        let mut left = all.saturating_mul(2) + thresholds().snapshot_rows * 256;
-        let splitter = Splitter::new(&table, thresholds().snapshot_rows, None).estimating_rows();
-        let mut counted = |range: Range| {
-            left = left.saturating_sub(range.rows.max(1));
-            left > 0 && hand_out(range)
-        };
-        readers.split(splitter, &mut counted).map(drop)
+        let splitter = Splitter::new(&table, RANGE_ROWS, None).estimating_rows();
+        let end = readers.split(splitter, hand_out)?;
+        hand_out(Range::beyond(end));
+        Ok(())
     };
     let work = |range: Range| readers.read(|conn| Ok(check.run(conn, &range)?));
     let threads = job.threads_in_snapshot();
-    let read = std::thread::scope(|scope| {
+    std::thread::scope(|scope| {
         let mut results = ordered(scope, (threads, threads + 2), &cut, &work)?;
         let mut read = 0;
         loop {
             pace::await_next(job, &mut results)?;
-            let Some(rows) = results.next().transpose()? else { return Ok::<_, RunError>(read) };
-            read += rows;
+            match results.next().transpose()? {
+                None => return Ok(total.is_none_or(|total| total == read)),
+                // Keys that are out of order could make the splitter go round in a circle.
+                Some(Some(rows)) if total.is_none_or(|total| read + rows <= total) => read += rows,
+                Some(_) => return Ok(false),
+            }
         }
-    })?;
-    Ok([read, total.into_inner()])
+    })
 }
 
 struct RangeCheck<'r> {
@@ -81,13 +82,18 @@ struct RangeCheck<'r> {
 }
 
 impl RangeCheck<'_> {
-    /// How many rows of `range` are sound.
-    fn run(&self, conn: &Connection, range: &Range) -> Result<u64, DbError> {
+    /// How many rows `range` has; `None` if they are out of order.
+    fn run(&self, conn: &Connection, range: &Range) -> Result<Option<u64>, DbError> {
         let snapshot = conn.unchecked_transaction().doing(WHAT)?;
         let bounds = params_from_iter(range.parameters());
-        let read: u64 = snapshot.value(WHAT, &self.query(range), bounds)?;
+        let (read, found): (u64, u64) = snapshot
+            .first(WHAT, &self.query(range), bounds, |row| row.try_into())?
+            .unwrap_or_default();
         let rowids = range.rowids().filter(|_| self.table.key_kind != KeyKind::WithoutRowid);
-        let Some(rowids) = rowids else { return Ok(read) };
+        let Some(rowids) = rowids else { return Ok((read == found).then_some(read)) };
+        if rowids.is_empty() {
+            return Ok(None);
+        }
 
         let mut walked = 0;
         let root = Object::existing(&snapshot, &self.table.name)?.root();
@@ -95,7 +101,7 @@ impl RangeCheck<'_> {
             walked += 1;
             Ok(())
         })?;
-        Ok(if walked == read { read } else { 0 })
+        Ok((walked == read).then_some(read))
     }
 
     /// To reach the last column, `SQLite` reads the whole header of a record and its overflow pages.
@@ -106,17 +112,18 @@ impl RangeCheck<'_> {
         };
         let last = table.stored_columns().filter(is_field).last();
         let last = last.map_or("NULL".to_owned(), |column| ident(&column.name));
-        let mut condition = table.scan.within(range);
-        if table.key_kind == KeyKind::WithoutRowid {
+        let found = if table.key_kind == KeyKind::WithoutRowid {
             let terms = table.scan.terms.iter();
             let is_same =
                 all(terms.map(|term| format!("b.{0}{1} = a.{0}", term.sql, term.collate)));
-            condition =
-                format!("{condition} AND (SELECT 1 FROM {} AS b WHERE {is_same})", table.sql());
-        }
+            format!("count((SELECT 1 FROM {} AS b WHERE {is_same}))", table.sql())
+        } else {
+            "0".to_owned()
+        };
         format!(
-            "SELECT count({last} IS x'00' COLLATE BINARY) FROM {} AS a NOT INDEXED WHERE {condition}",
-            table.sql()
+            "SELECT count({last} IS x'00' COLLATE BINARY), {found} FROM {} AS a NOT INDEXED WHERE {}",
+            table.sql(),
+            table.scan.within(range)
         )
     }
 }

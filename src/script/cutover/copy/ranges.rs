@@ -15,7 +15,7 @@ use crate::job::budget::rows_within;
 use crate::job::error::Result;
 use crate::job::ordered::{HandOut, Ordered, ordered};
 use crate::job::verifiers::Verifiers;
-use crate::pages::{self, Format, Leaves};
+use crate::pages::{Format, Leaves, Placing};
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
@@ -101,6 +101,7 @@ pub(super) fn copy_ranges(
             Ok(stored)
         })
     })?;
+    runner.job.pace.finish_gap();
     let failure = stored?;
     if state::of(runner).copies[at].has_pages {
         let fingerprints = copy_table.fingerprints.iter().map(|one| &one.name);
@@ -179,7 +180,7 @@ fn store_ranges(
             }
             Some(Computed::Pages(first)) => {
                 writer.prepare(runner.job)?;
-                let granted = runner.job.turn()?;
+                let granted = runner.job.turn_without_gap()?;
                 let batches = take_batches(first, granted, &mut waiting, results)?;
                 place(runner, writer, at, &batches)?;
             }
@@ -220,8 +221,10 @@ fn place(
     let mut trees = vec![(copy_table.name.as_str(), &leaves[..])];
     trees.extend(copy_table.fingerprints.iter().map(|one| (one.name.as_str(), &fingerprints[..])));
     let passed = batches.iter().map(|batch| batch.passed).sum();
+    let placing = Placing::prepare(runner.job.conn(), &trees)?;
+    runner.job.pace.finish_gap();
     let done = writer.counters.transact(runner, at, |conn, _, tally| {
-        pages::place(conn, &trees)?;
+        placing.apply(conn)?;
         for batch in batches {
             tally.add(&batch.counts);
         }
@@ -231,7 +234,7 @@ fn place(
         Ok(())
     })?;
     runner.job.pace.after_tight_batch(done, leaves.iter().map(|one| one.rows()).sum(), 0);
-    runner.job.pace.wal.expect_batch(done.pages);
+    runner.job.pace.wal.note_placed(done.pages);
     super::count_passed(runner, passed);
     Ok(())
 }

@@ -276,7 +276,7 @@ impl CopyMaker<'_> {
     ) -> Result<SourceRows, Halt> {
         let format = self.maker.format;
         let root = self.maker.division.template.root_of(self.source);
-        let mut packer = Packer::new(format, Keys::Rowids);
+        let mut packer = Packer::new(format, Keys::Rowids).expecting(ROWS_BYTES_MAX / 2);
         let mut kept_values = (!matches!(kept, Kept::Unknown)).then(Vec::new);
         let mut chunks = Vec::new();
         let mut open = Chunk::default();
