@@ -145,6 +145,13 @@ impl Freelist {
         self.trunks.iter().any(|trunk| trunk.members.binary_search(&page).is_ok())
     }
 
+    /// The trunk that lists `page`, if that is free and no trunk itself.
+    pub fn listing(&self, page: u32) -> Option<&Trunk> {
+        let lists =
+            |trunk: &&Trunk| trunk.page != page && trunk.members.binary_search(&page).is_ok();
+        self.trunks.iter().find(lists)
+    }
+
     pub fn count_after(&self, page: u32) -> u32 {
         self.trunks.iter().map(|trunk| trunk.count_after(page)).sum()
     }

@@ -1,6 +1,7 @@
 //! Shrinks a file without `auto_vacuum`: chooses the target, and runs the transactions.
 
 use std::path::Path;
+use std::time::Instant;
 
 use super::edit::{Edit, TRUNKS_MAX};
 use super::walk::Cursor;
@@ -20,6 +21,11 @@ const PASSES_MAX: u32 = 8;
 const SEEK_BYTES: u32 = 512 << 10;
 /// The fewest roots that a transaction moves: each such transaction changes the schema's version.
 const ROOTS_MIN: u32 = 64;
+/// The most such transactions in one pass. `SQLite` gives up on a statement after 50 changes of the
+/// schema, and some builds after 25.
+const ROOT_TRANSACTIONS_MAX: u32 = 8;
+/// Each of them has parsed the schema. The application gets so many times as long to do that too.
+const SCHEMA_PAUSE_FACTOR: u32 = 3;
 /// How often one transaction starts again because the application has changed the schema.
 const SCHEMA_CHANGES_MAX: u32 = 1000;
 
@@ -99,7 +105,7 @@ pub(super) fn run(db: &Path, job: &mut Upkeep<'_>, header: Header) -> Result<()>
         }
         compactor.truncate()?;
     }
-    Ok(())
+    compactor.clear_free_pages()
 }
 
 impl Compactor<'_, '_> {
@@ -118,13 +124,47 @@ impl Compactor<'_, '_> {
         let roots =
             self.read(|pages, layout| pages.roots_after(layout.target, i64::MIN, u32::MAX))?;
         let mut left = roots.len();
+        let share = u32::try_from(left).unwrap_or(u32::MAX).div_ceil(ROOT_TRANSACTIONS_MAX);
         while left > 0 {
+            let mut began = Instant::now();
             self.write(&mut |edit, limit| {
-                let moved =
-                    edit.move_roots(u32::try_from(limit).unwrap_or(u32::MAX).max(ROOTS_MIN))?;
+                began = Instant::now();
+                let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+                let moved = edit.move_roots(limit.max(share).max(ROOTS_MIN))?;
                 left = if moved == 0 { 0 } else { left.saturating_sub(moved) };
                 Ok(0)
             })?;
+
+            let Upkeep { pace, session } = &mut *self.job;
+            if left > 0 && (pace.has_neighbour() || session.has_seen_writer()) {
+                pace.idle(session, began.elapsed() * SCHEMA_PAUSE_FACTOR)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Overwrites the free pages that stay in the file. They may have copies of moved pages, also
+    /// from an earlier call, which the application's `secure_delete` would never reach.
+    fn clear_free_pages(&mut self) -> Result<()> {
+        self.refresh()?;
+        let free: Vec<u32> = self.layout.freelist.pages().collect();
+        for some in free.chunks((SEEK_BYTES / self.layout.header.page_bytes) as usize) {
+            let mut filled = self.read(|pages, layout| {
+                let mut filled = Vec::new();
+                for page in some.iter().filter(|page| layout.freelist.listing(**page).is_some()) {
+                    if pages.inspect(*page, |bytes| bytes.iter().any(|byte| *byte != 0))? {
+                        filled.push(*page);
+                    }
+                }
+                Ok(filled)
+            })?;
+            while !filled.is_empty() {
+                self.write(&mut |edit, limit| {
+                    let count = filled.len().min(usize::try_from(limit).unwrap_or(usize::MAX));
+                    filled.drain(..count).try_for_each(|page| edit.clear(page))?;
+                    Ok(count as u64)
+                })?;
+            }
         }
         Ok(())
     }

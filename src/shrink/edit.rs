@@ -106,6 +106,13 @@ impl<'e> Edit<'e> {
         self.claims.moves.push(moved);
     }
 
+    /// Fills `page` with zeros at once, if it is still free. Nothing refers to its content.
+    pub fn clear(&self, page: u32) -> Result<(), DbError> {
+        let Some(trunk) = self.freelist.listing(page) else { return Ok(()) };
+        trunk.confirm(self.pages)?;
+        self.pages.write(page, Vec::new())
+    }
+
     /// Moves up to `limit` high roots, and returns how many. The transaction must move no other
     /// page, because `SQLite` has yet to write the schema.
     pub fn move_roots(&mut self, limit: u32) -> Result<usize, DbError> {

@@ -65,6 +65,43 @@ fn one_large_value_moves_in_many_transactions() {
 }
 
 #[test]
+fn the_free_pages_that_stay_have_no_copy_of_a_row() {
+    let folder = Folder::with_rows(10);
+    let app = folder.conn();
+    app.execute_batch(&format!(
+        "PRAGMA secure_delete = ON; {BALLAST}; CREATE TABLE cards (number);
+         WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < 20000)
+         INSERT INTO cards SELECT 'SECRET' || hex(zeroblob(100)) FROM n; DELETE FROM ballast"
+    ))
+    .unwrap();
+    folder.shell("dotfill shrink --db t.db --bytes-written-max 2MiB").expect(7);
+    // This process is the neighbour for which some pages stay free.
+    app.execute_batch("UPDATE t SET a = 'x' WHERE id = 1").unwrap();
+    folder.shell("dotfill shrink --db t.db").expect(0);
+    assert!(pragma(&app, "freelist_count") > 0, "premise");
+
+    app.execute_batch("DELETE FROM cards").unwrap();
+    let copies = "SELECT count(*) FROM sqlite_dbpage WHERE instr(data, CAST('SECRET' AS BLOB))";
+    assert_eq!(app.query_row(copies, [], |row| row.get(0)), Ok(0));
+    assert_sound(&app);
+}
+
+#[test]
+fn many_roots_move_in_few_changes_of_the_schema() {
+    let folder = Folder::with_rows(10);
+    let tables: String =
+        (0..300).map(|n| format!("CREATE TABLE t{n} (a UNIQUE, b UNIQUE);")).collect();
+    let app = folder.conn();
+    app.execute_batch(&format!("{BALLAST}; BEGIN; {tables} COMMIT; DROP TABLE ballast")).unwrap();
+    let before = pragma(&app, "schema_version");
+
+    dotfill::shrink(folder.path("t.db"), &Options::new().batch_rows_max(16)).unwrap();
+    let changes = pragma(&app, "schema_version") - before;
+    assert!((1..=8).contains(&changes), "{changes}");
+    assert_sound(&app);
+}
+
+#[test]
 fn a_replica_gets_no_change_record_and_continues_to_merge() {
     let (replica, other) = (Replica::machines_with_owner(), Replica::machines_with_owner());
     replica.run(BALLAST, []);
