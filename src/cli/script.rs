@@ -100,6 +100,9 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     if script.copy_method.is_some() {
         lines.push(("method", copy_method(script.copy_method_reason.as_deref())));
     }
+    if script.index_method.is_some() {
+        lines.push(("indexes", copy_method(script.index_method_reason)));
+    }
     let cost = script.proof.seconds.zip(script.proof.scratch_bytes);
     let method = match (script.proof.method, &script.proof.why_whole) {
         (Some("parts"), _) => script.proof.rows_repeated.map_or_else(

@@ -83,6 +83,8 @@ pub(crate) struct Job<'a> {
     /// Dropped after the two above: the last connection removes the WAL, if it can write.
     pub session: Session<'a>,
     pub started: Instant,
+    /// How it has written the last indexes that it has built in batches.
+    pub index_method: Option<btree::Method>,
 }
 
 impl<'a> Job<'a> {
@@ -141,6 +143,8 @@ impl<'a> Job<'a> {
     pub fn end_run(&mut self, result: Result<(RunReport, Option<Stop>)>) -> Result<RunReport> {
         let (mut report, stop) = self.end(result)?;
         if let Some(script) = &mut report.script {
+            script.index_method = self.index_method.map(btree::Method::name);
+            script.index_method_reason = self.index_method.and_then(btree::Method::reason);
             script.bytes_written = self.pace.bytes_written();
             script.lock_seconds = self.pace.longest_lock().map(|time| time.as_secs_f64());
         }

@@ -134,6 +134,7 @@ impl<'a> Unclaimed<'a> {
             pace,
             session,
             started,
+            index_method: None,
         })
     }
 }

@@ -31,6 +31,10 @@ pub struct ScriptPlan {
     pub copy_method: Option<&'static str>,
     /// Why as rows: a clause that follows "because".
     pub copy_method_reason: Option<&'static str>,
+    /// The same for large indexes; `None` without copies, unless an index is built online.
+    pub index_method: Option<&'static str>,
+    /// Why as rows: a clause that follows "because".
+    pub index_method_reason: Option<&'static str>,
     /// The rebuilt tables that keep their stored rows, which are only checked. If a row would change, they are copied.
     pub kept_tables: Vec<String>,
     /// The large tables in which the switch itself changes a few rows. If those turn out to be many, they are copied.

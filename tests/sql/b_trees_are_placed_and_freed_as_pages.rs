@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use crate::older::Older;
+use crate::program::Program;
 use crate::scene::{AfterCommit, Scene, connect, contents};
 
 fn numbers(rows: u32) -> String {
@@ -121,6 +122,27 @@ fn an_index_of_many_buckets_is_as_dense_as_that_of_sqlite() {
         };
         let is_dense = pages("i") <= pages("plain") * 11 / 10;
         assert!(is_dense || crate::scene::has_low_thresholds(), "{terms}: {}", pages("i"));
+    }
+}
+
+#[test]
+fn the_plan_and_the_result_say_how_an_index_is_written() {
+    for (setting, flag, method, reason) in [
+        ("", "", "pages", None),
+        ("", "--no-pages", "rows", Some("--no-pages asks for that")),
+        ("PRAGMA auto_vacuum = FULL; VACUUM", "", "rows", Some("the database has auto_vacuum")),
+    ] {
+        let program = Program::new(&format!(
+            "CREATE TABLE t (a); {} INSERT INTO t SELECT zeroblob(100) FROM n; {setting}",
+            numbers(2000)
+        ));
+        program.write("m.sql", "CREATE INDEX i ON t (a)");
+        for command in ["plan", "run"] {
+            let line = format!("{command} m.sql --online-indexes --json {flag}");
+            let result = program.ends(0, line.trim()).json();
+            assert_eq!(result["index_method"], method, "{line}");
+            assert_eq!(result["index_method_reason"].as_str(), reason, "{line}");
+        }
     }
 }
 

@@ -207,6 +207,9 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
     if plan.copy_method.is_some() {
         lines.push(("method", super::copy_method(plan.copy_method_reason)));
     }
+    if plan.index_method_reason.is_some() {
+        lines.push(("indexes", super::copy_method(plan.index_method_reason)));
+    }
     if !plan.kept_tables.is_empty() {
         let tables = shown(&plan.kept_tables.join(", "));
         lines.push((

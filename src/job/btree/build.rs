@@ -16,7 +16,7 @@ use super::merge::MERGERS_MAX;
 use super::schema::{self, Object};
 use super::sort::{Sorted, Sorter, Task, Turn};
 use super::write_log::{self, Stride, WriteLog};
-use super::{NewIndex, Writers, batch, remove};
+use super::{Method, NewIndex, Writers, batch, remove};
 use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, threads};
@@ -25,7 +25,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::SqlOptions;
 use crate::job::panics::caught;
 use crate::job::thresholds::thresholds;
-use crate::pages::{self, Format};
+use crate::pages::Format;
 
 const WHAT: &str = "build an index";
 
@@ -106,9 +106,19 @@ fn build_until_equal(
             pending.extend(begin(job, index, writers, record)?);
         }
         let (definitions, mut holders): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
-        let uses_pages =
-            attempt < TRIES && !job.options.sql.no_pages && pages::obstacle(job.conn())?.is_none();
-        let format = uses_pages.then(|| Format::of(job.conn())).transpose()?;
+        if definitions.is_empty() {
+            break;
+        }
+        let method = if attempt == TRIES {
+            Method::Rows("the index has differed from its table twice")
+        } else {
+            Method::choose(job.conn(), &job.options.sql)?
+        };
+        if let Method::Rows(why) = method {
+            job.monitor.note(&format!("entries of indexes are inserted row by row, because {why}"));
+        }
+        job.index_method = Some(method);
+        let format = (method == Method::Pages).then(|| Format::of(job.conn())).transpose()?;
         let built = build_all(job, (&definitions, &mut holders), format, writers, record)?;
         let Some(differing) = built else { break };
         let index = &definitions[differing];
@@ -304,12 +314,12 @@ fn build_all(
     let (readers, db, leave) =
         (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
     let folder = &crate::db::scratch::folder_for_rows(&db);
-    let threads = job.threads_while_writing().min(THREADS_MAX);
+    // The writer of pages is mostly idle, and the application comes before threads that yield.
+    let yields = format.is_some() && job.pace.has_neighbour() && threads::CAN_YIELD;
+    let threads = if yields { job.threads() } else { job.threads_while_writing() }.min(THREADS_MAX);
     // One worker scans an index while the other merges the one before.
     let (workers, mut last_scan) = (threads.min(2), None);
-    let first_scanners = job.threads_in_snapshot().min(THREADS_MAX).max(threads);
-    let sorter =
-        Sorter { readers: &readers, folder, threads, first_scanners, format, leave: &leave };
+    let sorter = Sorter { readers: &readers, folder, threads, format, leave: &leave };
     let data_version = job.session.data_version()?;
     let (mut tasks, mut receivers) = ([Vec::new(), Vec::new()], Vec::new());
     for (at, (index, holder)) in indexes.iter().zip(holders.iter()).enumerate() {
@@ -326,6 +336,10 @@ fn build_all(
         let work = || {
             for tasks in tasks.into_iter().filter(|tasks| !tasks.is_empty()) {
                 threads::spawn(scope, move || {
+                    // The threads that this one starts inherit its priority.
+                    if yields {
+                        threads::yield_to_others();
+                    }
                     for (task, turn) in tasks {
                         if let Err(error) = caught("sorting", || sorter.sort(&task, turn)) {
                             // Nobody listens if the writer has failed first.

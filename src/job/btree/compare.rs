@@ -269,7 +269,7 @@ impl Reading<'_> {
         rowids: std::ops::RangeInclusive<i64>,
         mut visit: impl FnMut(i64, &[u8]),
     ) -> Result<(), DbError> {
-        let root = u32::try_from(Object::existing(conn, tree)?.root_page).unwrap_or(0);
+        let root = Object::existing(conn, tree)?.root();
         // The statement that reads the pages notices when the job is cancelled.
         pages::walk(&mut pages::pages_of(conn)?, format, root, rowids, &mut |rowid, record| {
             visit(rowid, record);

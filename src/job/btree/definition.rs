@@ -255,7 +255,7 @@ impl Definition {
         conn.run(WHAT, &sql, params_from_iter(range.parameters()))?;
 
         let root = Objects::temporary(conn).named(&name).first()?;
-        let root = root.and_then(|table| u32::try_from(table.root_page).ok()).unwrap_or(0);
+        let root = root.map_or(0, |table| table.root());
         let (mut source, format) = pages::temporary_pages_of(conn)?;
         pages::walk(&mut source, format, root, i64::MIN..=i64::MAX, &mut |_, record| {
             take(record);

@@ -40,6 +40,39 @@ pub(crate) use holder::{forget, is_building, is_recording_writes};
 pub(crate) use layout::create_imposter;
 pub(crate) use remove::{LargeIndexes, abandon, drop_index, drop_table, finish_drops};
 
+use rusqlite::Connection;
+
+use super::options::SqlOptions;
+use crate::db::DbError;
+
+/// How b-trees are filled and freed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Method {
+    Pages,
+    /// With a clause that follows "because".
+    Rows(&'static str),
+}
+
+impl Method {
+    pub fn choose(conn: &Connection, options: &SqlOptions) -> Result<Self, DbError> {
+        if options.no_pages {
+            return Ok(Self::Rows("--no-pages asks for that"));
+        }
+        Ok(crate::pages::obstacle(conn)?.map_or(Self::Pages, Self::Rows))
+    }
+
+    pub fn name(self) -> &'static str {
+        if self == Self::Pages { "pages" } else { "rows" }
+    }
+
+    pub fn reason(self) -> Option<&'static str> {
+        match self {
+            Self::Pages => None,
+            Self::Rows(why) => Some(why),
+        }
+    }
+}
+
 /// An index to build.
 #[derive(Debug, Clone)]
 pub(crate) struct NewIndex {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::Method;
 use super::batch::{self, count_pages};
 use super::holder::{Holder, Stage, has_orphans, remove_orphans};
 use super::layout::{Field, Layout, close_imposters};
@@ -20,7 +21,7 @@ use crate::db::{self, Datum, DbError, Doing, Sql};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
-use crate::pages::{self, Pruning};
+use crate::pages::Pruning;
 
 const WHAT: &str = "drop a table or an index";
 
@@ -200,6 +201,7 @@ fn take_records(conn: &Connection, id: &str, trees: &[Large]) -> Result<(), DbEr
     for (tree, owner) in trees.iter().zip(owners) {
         let (mut full, mut empty) =
             (Object::existing(conn, &tree.name)?, Object::existing(conn, &owner)?);
+        assert!(full.root_page > 1 && empty.root_page > 1, "both have a b-tree of their own");
         std::mem::swap(&mut full.root_page, &mut empty.root_page);
         rows.extend([full, empty]);
     }
@@ -233,9 +235,8 @@ pub(super) fn discard(job: &mut Job<'_>, chosen: &dyn Fn(&Holder) -> bool) -> Re
 /// Moves nearly all pages of the b-tree of `owner` to the freelist, `pages_max` at a time.
 /// Does nothing if its rows must be deleted instead.
 fn free_pages(job: &mut Job<'_>, owner: &str, pages_max: usize) -> Result<()> {
-    if job.options.sql.no_pages
-        || job.conn().setting::<i64>("secure_delete")? != 0
-        || pages::obstacle(job.conn())?.is_some()
+    if job.conn().setting::<i64>("secure_delete")? != 0
+        || Method::choose(job.conn(), &job.options.sql)? != Method::Pages
     {
         return Ok(());
     }

@@ -55,9 +55,7 @@ pub(super) struct Sorter<'s> {
     pub readers: &'s Readers,
     /// Where runs are written. The temporary folder is often in memory.
     pub folder: &'s Path,
-    /// The threads that work beside the writer, and those that scan before it begins.
     pub threads: usize,
-    pub first_scanners: usize,
     /// That of the database, if the entries are packed into pages.
     pub format: Option<Format>,
     /// Set when the writer no longer listens.
@@ -75,12 +73,10 @@ impl Sorter<'_> {
         let push_key = &|entry: &[u8], key: &mut Vec<u8>| {
             index.encoding.push_key(&index.layout.key, index.unique, form, entry, key)
         };
-        let scanners = match turn.previous {
-            // The previous index is merged meanwhile.
-            Some(scan) => self.threads - usize::from(scan.recv().is_err()),
-            None => self.first_scanners,
-        };
-        let (sorted, checksum) = self.scan_in_parallel(index, scanners, push_key)?;
+        if let Some(previous) = turn.previous {
+            let _ended = previous.recv();
+        }
+        let (sorted, checksum) = self.scan_in_parallel(index, push_key)?;
         drop(turn.ends);
 
         self.send(&task.out, Ok(Sorted::Scanned(checksum)))?;
@@ -117,7 +113,6 @@ impl Sorter<'_> {
     fn scan_in_parallel(
         self,
         index: &Definition,
-        scanners: usize,
         push_key: PushKey<'_>,
     ) -> Result<(Vec<SortedRuns>, Checksum)> {
         let ranges = Mutex::new(Some(
@@ -126,7 +121,8 @@ impl Sorter<'_> {
         let scan = || self.scan(index, &ranges, push_key).inspect_err(|_| *ranges.lock() = None);
         std::thread::scope(|scope| {
             // Where the system allows no more threads, fewer do the work.
-            let others: Vec<_> = (1..scanners).flat_map(|_| threads::spawn(scope, scan)).collect();
+            let others: Vec<_> =
+                (1..self.threads).flat_map(|_| threads::spawn(scope, scan)).collect();
             let (own, mut checksum) = scan()?;
             let mut sorted = vec![own];
             for other in others {
@@ -146,8 +142,7 @@ impl Sorter<'_> {
         push_key: PushKey<'_>,
     ) -> Result<(SortedRuns, Checksum)> {
         let failed = DbError::io(self.folder, "write the sorted entries of an index");
-        let run_bytes =
-            (SORT_BYTES / self.first_scanners).max(RUN_BYTES_MIN).min(thresholds().run_bytes);
+        let run_bytes = (SORT_BYTES / self.threads).max(RUN_BYTES_MIN).min(thresholds().run_bytes);
         let (mut runs, mut checksum) = (Runs::new(self.folder, push_key), Checksum::default());
         let mut buffer = Vec::new();
         let mut has_more = true;

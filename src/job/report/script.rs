@@ -41,6 +41,10 @@ pub struct ScriptReport {
     pub copy_method: Option<&'static str>,
     /// Why as rows: a clause that follows "because".
     pub copy_method_reason: Option<String>,
+    /// How this run has written the indexes that it has built in batches: as `pages` or as `rows`.
+    pub index_method: Option<&'static str>,
+    /// Why as rows: a clause that follows "because".
+    pub index_method_reason: Option<&'static str>,
     /// Whether only the switch of its cut-over is left.
     pub prepared: bool,
     /// For how long the switch has held the write lock; while it is prepared, its rehearsal.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use crate::job::btree::Method;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -46,6 +47,12 @@ impl Tried<'_> {
             Decision::LongSwitch { reason, .. }
             | Decision::Locked { reason }
             | Decision::Unplanned { reason } => self.locked(reason, plan)?,
+        }
+        let mut indexes = plan.statements.iter().filter_map(|one| one.index_ways.as_ref());
+        if !plan.copies.is_empty() || indexes.any(|ways| ways.is_online) {
+            let method = Method::choose(self.conn, &self.options.sql)?;
+            plan.index_method = Some(method.name());
+            plan.index_method_reason = method.reason();
         }
         Ok(())
     }
