@@ -128,6 +128,7 @@ pub(super) fn rolled_back(
 pub fn forget(context: &Context) -> Result<Outcome, Failure> {
     let id = context.id()?;
     let options = RunOptions { cancel: Arc::clone(&context.cancel), ..RunOptions::default() };
+    super::adapter::before_forget(&context.db, &id)?;
     let report = engine::group::forget(&context.db, &id, &options)?;
     context.tell(&Ending::done(&id), &report, || forgotten(&report))
 }

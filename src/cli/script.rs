@@ -25,6 +25,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         rollback: None,
         preconditions: Vec::new(),
         anyway: is_set("anyway"),
+        awaited: None,
         no_undo: is_set("no-undo"),
         skip_errors: is_set("skip-errors"),
         run_again: is_set("run-again"),

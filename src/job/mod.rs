@@ -6,6 +6,7 @@
 pub(crate) mod alarm;
 pub(crate) mod application;
 pub(crate) mod ask;
+pub(crate) mod awaited;
 pub(crate) mod btree;
 pub(crate) mod budget;
 pub(crate) mod cancellable;

@@ -100,6 +100,8 @@ pub struct SqlOptions {
     pub(crate) rollback: Option<Arc<RunOptions>>,
     /// Query results that the switch compares.
     pub(crate) preconditions: Vec<super::precondition::Precondition>,
+    /// The loop whose noted rows the switch waits for.
+    pub(crate) awaited: Option<super::awaited::Awaited>,
     /// The one instant of a file that begins, in place of the present time.
     pub(crate) now: Option<String>,
     /// Runs the statements one after another on the application's tables, so the application sees each batch.

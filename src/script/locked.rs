@@ -90,6 +90,7 @@ fn transact(
     runner.job.turn()?;
     runner.job.pace.stage(Stage::Preparing, 0, 0);
     db::fire_triggers(runner.job.conn(), true)?;
+    runner.await_rows()?;
     let timer = Timer::new(limit, &runner.job.db);
     let (mut running, mut began) = (&steps[0], Instant::now());
     let done = runner.transact_drained(None, |conn, ledger| {
@@ -101,9 +102,11 @@ fn transact(
                 &options.sql.preconditions,
             )?;
         }
-        if !gate.admits(conn)? {
+        let awaited = options.sql.awaited.as_ref().filter(|_| ledger.done.is_empty());
+        if !gate.admits(conn)? || !awaited.map_or(Ok(true), |rows| rows.admits(conn))? {
             return Ok(None);
         }
+        awaited.iter().try_for_each(|rows| rows.end(conn))?;
         let back = SwitchBack::begin(conn, migration)?;
         let applied = timer.run(conn, &options.cancel, || {
             apply(conn, ledger, steps, &mut |step, ledger| {

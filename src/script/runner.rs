@@ -66,6 +66,13 @@ impl<'r, 'a> Runner<'r, 'a> {
         })
     }
 
+    /// Before the file takes effect: waits until a framework's loop has no row left to visit.
+    pub fn await_rows(&self) -> Result<()> {
+        let options = self.job.options;
+        let awaited = options.sql.awaited.as_ref().filter(|_| self.ledger.done.is_empty());
+        awaited.map_or(Ok(()), |rows| rows.wait(&self.job.db, &options.cancel))
+    }
+
     /// Chooses how the rows of the next statement are written.
     pub fn route(&mut self, is_replicated: bool) -> Result<()> {
         if is_replicated == matches!(self.route, Route::Local) {

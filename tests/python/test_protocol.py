@@ -55,6 +55,8 @@ class Protocol(Scene):
     def test_protocol_1_stops_before_it_drops_an_unconverted_value(self):
         self.assertEqual(self.fill_write_and_drop("UPDATE goods SET euros = 7")["exit_code"], 6)
         self.assertEqual(self.rows("SELECT DISTINCT euros FROM goods"), [(7,)])
+        self.hello(1)
+        self.assertEqual(self.begin("drop")["exit_code"], 6)
 
     def test_protocol_1_drops_a_source_that_is_unchanged(self):
         self.assertEqual(self.fill_write_and_drop("UPDATE goods SET name = 'x'")["answer"], "done")
@@ -81,8 +83,9 @@ class Protocol(Scene):
         self.assertEqual(self.begin("m", "CREATE TEMP TABLE copy (a)", query)["rows"], [["copy"]])
         self.assertEqual(self.begin("m", "CREATE TEMP TABLE copy (a)", "SELECT a FROM copy")["answer"], "direct")
 
-    def test_a_fill_takes_the_lock_only_if_later_code_seems_to_remove_its_source(self):
+    def test_a_fill_takes_the_lock_only_if_later_code_seems_to_change_its_table(self):
         removing = ["Remove field euros from good", "remove_column :goods, :euros", 'knex("goods").del()', DROP]
+        removing += ["UPDATE goods SET name = cents", "add_index :goods, :cents, unique: true"]
         keeping = ["Remove field euros from shop", "remove_index :goods, :euros", "REFERENCES goods ON DELETE CASCADE"]
         for number, code in enumerate(removing + keeping):
             self.hello(2, migrations=["", "", code])

@@ -46,7 +46,7 @@ fn each(ended: &Ended, key: &str) -> Value {
 fn only_dependent_files_and_those_between_them_are_a_group() {
     let copy = "CREATE TABLE new AS SELECT id, euros FROM goods";
     let trigger = "CREATE TRIGGER sold AFTER DELETE ON sales BEGIN SELECT 2; END";
-    let cases: [(&str, &[&str]); 15] = [
+    let cases: [(&str, &[&str]); 22] = [
         ("-ggg-", &["CREATE TABLE x (a)", FILL, "CREATE TABLE y (a)", DROP, "CREATE TABLE z (a)"]),
         ("gg", &[FILL, "UPDATE goods SET euros = NULL"]),
         ("gg", &[FILL, "UPDATE goods SET name = cents"]),
@@ -70,10 +70,17 @@ fn only_dependent_files_and_those_between_them_are_a_group() {
                 "INSERT INTO sales SELECT id FROM old",
             ],
         ),
-        ("--", &[FILL, "ALTER TABLE goods DROP name"]),
+        ("gg", &[FILL, "ALTER TABLE goods DROP name"]),
+        ("gg", &["CREATE TRIGGER t AFTER INSERT ON goods BEGIN SELECT 1; END", FILL]),
+        ("gg", &["ALTER TABLE sales RENAME TO old", "CREATE VIEW sales AS SELECT * FROM old"]),
+        ("gg", &[DROP, "ALTER TABLE goods ADD euros"]),
+        ("--", &[FILL, "DROP TRIGGER sold"]),
+        ("--", &[FILL, "CREATE VIEW v AS SELECT * FROM goods; ALTER TABLE goods ADD x; ANALYZE"]),
+        ("--", &["ALTER TABLE goods DROP name", FILL]),
+        ("--", &["INSERT INTO goods (euros) VALUES (1)", FILL]),
         ("--", &[FILL, "CREATE INDEX i ON goods (cents)"]),
-        ("--", &[FILL, "ALTER TABLE goods ADD x; UPDATE goods SET x = cents"]),
-        ("--", &["INSERT INTO goods (euros) VALUES (1)", DROP]),
+        ("gg", &[FILL, "ALTER TABLE goods ADD x; UPDATE goods SET x = cents"]),
+        ("gg", &["INSERT INTO goods (euros) VALUES (1)", DROP]),
         ("---", &[FILL, "CREATE TABLE x (a, b); UPDATE x SET b = a", "ALTER TABLE x DROP a"]),
     ];
     for (wanted, files) in cases {
@@ -256,7 +263,7 @@ fn ways_down_undo_the_newest_file_or_all_that_were_asked_for() {
 fn only_the_members_that_the_tool_has_reverted_run_again() {
     let program = folder(&[FILL, DOUBLE]);
     program.ends(0, RUN);
-    program.ends(2, "rollback f/2_m.sql").says(&["cannot be rolled back alone"]);
+    program.ends(2, "rollback f/1_m.sql").says(&["cannot be rolled back alone"]);
 
     for (kept, wanted) in [(0, "200"), (1, "6")] {
         program.ask(&format!(
@@ -301,11 +308,13 @@ fn reads_through_views_triggers_and_search_indexes_count() {
         BEGIN INSERT INTO s (rowid, name) VALUES (new.id, new.name); END";
     let archiver = "CREATE TABLE kept (euros); CREATE TRIGGER t AFTER DELETE ON sales
         BEGIN INSERT INTO kept SELECT euros FROM goods WHERE id = old.good; END";
+    let refill = "INSERT INTO s (rowid, name) SELECT id, name FROM goods";
     let clear = "UPDATE goods SET euros = NULL, name = NULL";
 
     for (schema, files, is_group) in [
         ("SELECT 1", [view, clear], true),
-        ("SELECT 1", [view, DOUBLE], false),
+        ("SELECT 1", [view, "DROP TRIGGER sold"], false),
+        (index, ["INSERT INTO s (s) VALUES ('delete-all')", refill], true),
         ("SELECT 1", [index, indexer], true),
         (index, ["CREATE TABLE kept AS SELECT name FROM s", clear], true),
         (archiver, ["DELETE FROM sales", clear], true),
@@ -324,12 +333,25 @@ fn form_a_group(schema: &str, files: &[&str]) -> bool {
 #[test]
 fn replaced_rows_and_unique_keys_count() {
     let replace_index = ["DROP INDEX old", "CREATE UNIQUE INDEX new ON sales (good)"];
-    let constrain = ["UPDATE goods SET cents = id", "CREATE UNIQUE INDEX new ON goods (code)"];
     let refill = "INSERT INTO sales VALUES (9000, 1)";
 
     for (schema, files, is_group) in [
         ("CREATE UNIQUE INDEX old ON sales (good)", replace_index, true),
         ("CREATE INDEX old ON sales (good)", replace_index, false),
+        ("SELECT 1", ["DELETE FROM sales", refill], true),
+        ("SELECT 1", [DOUBLE, refill], false),
+    ] {
+        assert_eq!(form_a_group(schema, &files), is_group, "{schema}: {files:?}");
+    }
+}
+
+#[test]
+fn only_files_that_lose_nothing_run_one_by_one_with_skip_errors() {
+    let constrain = ["UPDATE goods SET cents = id", "CREATE UNIQUE INDEX new ON goods (code)"];
+    let counter =
+        "CREATE TRIGGER t AFTER INSERT ON sales BEGIN UPDATE goods SET cents = cents + 1; END";
+
+    for (schema, files, is_group) in [
         ("ALTER TABLE goods ADD code AS (cents + 1)", constrain, true),
         (
             "ALTER TABLE goods ADD Mid AS (CENTS); ALTER TABLE goods ADD Code AS (mid)",
@@ -338,11 +360,64 @@ fn replaced_rows_and_unique_keys_count() {
         ),
         ("ALTER TABLE goods ADD code AS (nullif(euros, 1))", constrain, false),
         ("ALTER TABLE goods ADD code", constrain, false),
-        ("SELECT 1", ["DELETE FROM sales", refill], true),
-        ("SELECT 1", [DOUBLE, refill], false),
+        ("SELECT 1", [FILL, DROP], true),
+        ("SELECT 1", [FILL, "ALTER TABLE goods DROP name"], false),
+        ("SELECT 1", [FILL, "UPDATE goods SET euros = euros % 100"], true),
+        ("SELECT 1", [FILL, "UPDATE goods SET name = cents"], false),
+        ("SELECT 1", [counter, FILL], true),
+        ("SELECT 1", [counter, "UPDATE goods SET name = 'b'"], false),
     ] {
-        assert_eq!(form_a_group(schema, &files), is_group, "{schema}: {files:?}");
+        let program = folder(&files);
+        let application = crate::scene::connect(&program.path("a.db"));
+        application.execute_batch(&format!("{schema}; UPDATE goods SET name = name")).unwrap();
+        let ran = program.ends(0, &format!("{RUN} --skip-errors --json"));
+        assert_eq!(each(&ran, "group")[0].is_string(), is_group, "{schema}: {files:?}");
     }
+}
+
+#[test]
+fn a_skipped_row_never_misses_an_earlier_file() {
+    let failing = "UPDATE goods SET euros = euros + json(iif(id = 1, '{', 1))";
+    let program = folder(&[FILL, failing]);
+    let application = crate::scene::connect(&program.path("a.db"));
+    application.execute_batch(WRITES).unwrap();
+    program.ends(1, &format!("{RUN} --skip-errors")).says(&["skips no row", "--drop-anyway"]);
+    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["", ""]);
+
+    drop(application);
+    let program = folder(&[FILL, failing]);
+    program.ends(0, &format!("{RUN} --skip-errors"));
+    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["100", "1,2"]);
+}
+
+#[test]
+fn the_newest_file_of_a_group_is_rolled_back_alone_unless_its_tables_were_written() {
+    for (written, code, wanted) in [
+        ("SELECT 1", 0, ["100", "1"]),
+        ("UPDATE sales SET good = 1", 0, ["100", "1"]),
+        ("UPDATE goods SET cents = 5 WHERE id = 1", 2, ["5", "1,2,3"]),
+        ("INSERT INTO goods (id, cents) VALUES (9000, 5)", 2, ["400,5", "1,2,3"]),
+    ] {
+        let program = folder(&[FILL, DOUBLE, DOUBLE]);
+        program.ends(0, RUN).says(&["(1-m, 2-m, 3-m)"]);
+        program.ask(written);
+        program.ends(code, "rollback f/3_m.sql");
+        program.ends(code, "rollback f/2_m.sql");
+        assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], wanted, "{written}");
+        program.ends(0, RUN);
+        assert_eq!(program.ask(HISTORY), "1,2,3");
+    }
+}
+
+#[test]
+fn a_file_that_does_not_compile_does_not_separate_a_fill_from_its_drop() {
+    let program = folder(&[FILL, "DELETE FROM typo", DROP]);
+    program.ends(2, RUN).says(&["f/2_m.sql:2", "f/3_m.sql would lose"]);
+    assert_eq!(program.ask(HISTORY), "");
+
+    write(&program, 3, "CREATE TABLE x (a)");
+    program.ends(2, RUN);
+    assert_eq!(program.ask(HISTORY), "1");
 }
 
 #[test]

@@ -147,6 +147,8 @@ fn remove(
     let text = MigrationRow::read(&tx, id)?.map(|row| row.text).unwrap_or_default();
     let migration = Migration::parse(&text, Path::new(id)).ok();
     for change in changes {
+        // A framework's loop has these on the tables that it looks up.
+        track::drop_all(&tx, &format!("_dotfill_{}_mark_", change.n))?;
         gone::remove(&tx, migration.as_ref(), &change)?;
     }
     crate::script::forget(&tx, id)?;

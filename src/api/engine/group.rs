@@ -1,12 +1,13 @@
 //! Groups of SQL files among the other migrations of a database: what must end before one begins,
 //! and what a command means that names a member.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::ForgetReport;
 use super::choice::Call;
+use super::{ForgetReport, RollbackReport};
 use crate::db::{self, Access, Doing};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Monitor;
@@ -17,6 +18,9 @@ use crate::migration::Migration;
 use crate::migration::script::group::Joining;
 use crate::script;
 use crate::script::history::members::{self, StoredGroup, has_taken_effect};
+
+/// The event of a group whose rollback is only meant for the member that the event names.
+const SPLIT: &str = "split";
 
 /// Before a run: removes the records under which its files have begun, or have run and were undone.
 pub(super) fn make_room(call: &Call<'_>) -> Result<()> {
@@ -99,6 +103,19 @@ fn remove(conn: &Connection, id: &str, call: &Call<'_>) -> Result<()> {
     }
 }
 
+/// A cut-over can only skip a row for all of its files. The user has not asked for that if dotfill
+/// has joined them, so such a group skips none.
+pub(super) fn without_skipping<'o>(
+    migration: &Migration,
+    options: &'o RunOptions,
+) -> Cow<'o, RunOptions> {
+    let mut options = Cow::Borrowed(options);
+    if options.sql.skip_errors && !options.sql.in_place && migration.is_joined(Joining::Dependent) {
+        options.to_mut().sql.skip_errors = false;
+    }
+    options
+}
+
 /// After the member `failed` has failed with `message`: gives the group up, if the members before
 /// that one are to be applied without it. Returns whether they are.
 pub(crate) fn give_up(
@@ -113,6 +130,7 @@ pub(crate) fn give_up(
         options.sql.prepare || options.tuning.stage_percent.is_some_and(|at| at < 100.0);
     if failed == 0
         || stops_early
+        || options.sql.skip_errors && !options.sql.in_place
         || !group.is_joined(Joining::Dependent)
         || has_taken_effect(&conn, id)?
     {
@@ -137,18 +155,92 @@ pub(crate) fn of_member(db: &Path, id: &str) -> Result<Option<Migration>> {
     StoredGroup::of_member(&conn, id)?.map(|group| group.migration(&conn)).transpose()
 }
 
-/// As [`of_member`], for a rollback. Refuses to undo other migrations than the one that was named.
+/// As [`of_member`], for a rollback. `None` also for the newest member of a group, if it can be
+/// rolled back alone. Refuses to undo other migrations than the one that was named.
 pub(crate) fn to_roll_back(db: &Path, id: &str) -> Result<Option<Migration>> {
     let conn = db::open(db, Access::Read)?;
     let Some(group) = StoredGroup::of_member(&conn, id)? else { return Ok(None) };
-    if group.phase == Phase::Closed || !has_taken_effect(&conn, &group.id)? {
-        return group.migration(&conn).map(Some);
+    if is_being_split(&conn, &group, id)? {
+        return Ok(None);
     }
-    Err(RunError::refused(
+    let is_newest = group.phase == Phase::Following
+        && group.roster.joining == Joining::Dependent
+        && group.roster.members.last().is_some_and(|member| member.id == id);
+    match if is_newest { script::has_later_writes(&conn, &group.id)? } else { None } {
+        Some(false) => Ok(None),
+        Some(true) => Err(not_alone(&group, id, ", and their tables have been written since")),
+        None => check_is_whole(db, id).and_then(|()| group.migration(&conn).map(Some)),
+    }
+}
+
+/// Refuses the rollback of the migration `id` if that would undo the rest of its group too.
+pub(crate) fn check_is_whole(db: &Path, id: &str) -> Result<()> {
+    let conn = db::open(db, Access::Read)?;
+    match StoredGroup::of_member(&conn, id)? {
+        Some(group) if group.phase != Phase::Closed && has_taken_effect(&conn, &group.id)? => {
+            Err(not_alone(&group, id, ""))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn not_alone(group: &StoredGroup, id: &str, detail: &str) -> RunError {
+    let names = group.roster.names();
+    RunError::refused(
         id,
-        format!("it cannot be rolled back alone: {} took effect together", group.roster.names()),
+        format!("it cannot be rolled back alone: {names} took effect together{detail}"),
         format!("`dotfill rollback {} --db FILE` takes all of them", group.id),
-    ))
+    )
+}
+
+/// Whether an interrupted command has begun to roll `group` back for the sake of its member `id`.
+fn is_being_split(conn: &Connection, group: &StoredGroup, id: &str) -> Result<bool> {
+    let started = state::last_event(conn, &group.id, "started")?.unwrap_or_default().0;
+    let split = state::last_event(conn, &group.id, SPLIT)?;
+    Ok(matches!(group.phase, Phase::RollingBack | Phase::RolledBack)
+        && split.is_some_and(|(number, member)| number > started && member == id))
+}
+
+/// Rolls back the newest member of a group. The state before it has never existed, so this undoes
+/// the group, and runs the other members again. `None` if the migration is in no group.
+pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>> {
+    let Call { db, options, monitor, .. } = *call;
+    let id = call.migration.id.as_str();
+    let conn = db::open(db, Access::Read)?;
+    let Some(stored) = StoredGroup::of_member(&conn, id)? else { return Ok(None) };
+    if to_roll_back(db, id)?.is_some() {
+        return Ok(None);
+    }
+    let group = stored.migration(&conn)?;
+    let mut earlier: Vec<_> = group.members().iter().map(|member| &member.file).collect();
+    earlier.pop();
+    let again = members::options_to_repeat(&conn, &stored, &earlier, options)?;
+
+    super::history::write(db, options, |conn| Ok(state::event(conn, &stored.id, SPLIT, id)?))?;
+    let mut whole = options.clone();
+    whole.sql.history = None;
+    let report = super::rollback(db, &group, &whole, monitor)?;
+    let report = RollbackReport { migration: id.to_owned(), ..report };
+    if report.outcome != Outcome::Complete {
+        return Ok(Some(report));
+    }
+
+    let earlier = match earlier[..] {
+        [only] => only.clone(),
+        _ => Migration::recorded_group(&earlier, Joining::Dependent)?,
+    };
+    let name = earlier.id.as_str();
+    monitor.note(&format!("{id} took effect in a group, so the files before it run again"));
+    let unfinished = || {
+        monitor
+            .warn(&format!("the files before {id} are rolled back too; run them to finish {name}"));
+    };
+    let ran = super::run(db, &earlier, &again, monitor).inspect_err(|_| unfinished())?;
+    if ran.outcome != Outcome::Complete {
+        unfinished();
+        return Ok(Some(RollbackReport { outcome: ran.outcome, reason: ran.reason, ..report }));
+    }
+    Ok(Some(report))
 }
 
 /// Forgets the migration `id`, and its group if it has one. The other members keep their records.

@@ -42,6 +42,7 @@ pub fn run(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RunReport> {
+    let options = &*super::group::without_skipping(migration, options);
     let naming = NamingMonitor(migration, monitor);
     let monitor: &dyn Monitor = if migration.roster().is_some() { &naming } else { monitor };
     match caught("running a migration", || run_or_wait(db, migration, options, monitor)) {

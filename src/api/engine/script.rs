@@ -143,6 +143,9 @@ impl Engine for ScriptEngine {
     }
 
     fn roll_back(&self, call: Call<'_>) -> Result<RollbackReport> {
+        if let Some(report) = super::group::roll_back_newest(&call)? {
+            return Ok(report);
+        }
         let (mut job, mut cleared) = (claim_known(&call)?, Cleared::default());
         let result = way_back::roll_back(&mut job, &mut cleared);
         rollback::end(&mut job, result, cleared)

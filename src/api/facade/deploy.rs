@@ -44,7 +44,12 @@ fn run_pending(db: &Path, mut files: Vec<&Migration>, options: &Options) -> Resu
             return Ok(reports);
         }
 
-        let division = group::divide(db, &files, &options.run)?;
+        let division = crate::script::divide(db, &files, &options.run)?;
+        if let Some(error) = division.error_before_drop {
+            return Err(error);
+        }
+        division.warnings.iter().for_each(|warning| options.monitor.warn(warning));
+
         for (at, file) in files.iter().enumerate().take(division.judged) {
             match division.groups.iter().find(|group| group.files.contains(&at)) {
                 Some(group) if group.files.start == at => {

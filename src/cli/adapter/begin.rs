@@ -1,6 +1,6 @@
 //! `hello` and `begin`: what happens before the first statement of a command and of a migration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cause::Remedy;
 use super::connection::{Profile, describe};
@@ -12,6 +12,7 @@ use crate::cli::Failure;
 use crate::cli::earlier::adapters::{self as earlier, Earlier, FirstPart};
 use crate::cli::outcome::Outcome;
 use crate::db::schema::Objects;
+use crate::script::group::Tracker;
 
 impl Session<'_> {
     pub(super) fn greet(&mut self, hello: Hello) -> Result<Answer, Failure> {
@@ -41,12 +42,15 @@ impl Session<'_> {
                 earlier::tidy(&self.context.db)?;
                 self.tidy_loops()?;
             }
-            tables = Objects::tables(&self.attempts().reader()?).not_prefixed("sqlite_").names()?;
+            let conn = self.attempts().reader()?;
+            tables = Objects::tables(&conn).not_prefixed("sqlite_").names()?;
+            self.tracker = Tracker::new(&conn, &hello.history_tables)?;
         }
 
         tables.retain(|table| !hello.history_tables.contains(table));
         if !self.context.flag("drop-anyway") {
-            self.sources.tables = tables.iter().map(|name| name.to_ascii_lowercase()).collect();
+            let names = tables.iter().filter(|name| !name.starts_with("_dotfill"));
+            self.sources.tables = names.map(|name| name.to_ascii_lowercase()).collect();
         }
         self.hello = hello;
         Ok(Answer::Ready { protocol, describe: describe(protocol), is_new: tables.is_empty() })
@@ -59,6 +63,7 @@ impl Session<'_> {
         if previous.is_none() {
             // `abandon` has given these up.
             self.held.clear();
+            self.open = None;
         }
         self.check_no_other_loop(&migration, position)?;
 
@@ -90,7 +95,8 @@ impl Session<'_> {
             self.check_may_run_apart(&migration, "because the framework runs it itself")?;
         }
 
-        let mut rehearsal = Rehearsal::new(migration, scratch, profile, &self.context.db)?;
+        let mut rehearsal =
+            Rehearsal::new(migration, scratch, profile, &self.tracker, &self.context.db)?;
         rehearsal.unchanged_by_earlier = unchanged;
         self.current = Some(Current {
             rehearsal,
@@ -100,7 +106,8 @@ impl Session<'_> {
             state: State::Rehearsing,
             reads: Reads::None,
             limit: None,
-            loops: Vec::new(),
+            next_loops: BTreeMap::new(),
+            has_step_after_loop: false,
             after_loop: None,
         });
         let cause = cause.filter(|_| !offline && !is_recorded);

@@ -15,7 +15,8 @@ pub(super) enum Remedy {
     Subquery,
     /// As `Subquery`, for a result that has changed before the switch.
     OutdatedRead,
-    LaterCommand,
+    SharedTable,
+    Repeatable,
     OneStatement,
     TransactionControl,
     Function,
@@ -43,7 +44,10 @@ impl Cause {
         let why = &self.why;
         let remedy = match (self.remedy, each_example) {
             (Remedy::Loop, Some(example)) => {
-                return format!("because {why}; to run a loop in batches, write `{example}`");
+                return format!(
+                    "because {why}; to run a loop in batches, write `{example}`, and declare it \
+                     repeatable if later migrations change its table"
+                );
             }
             (Remedy::Loop, None) => "write the loop as one UPDATE",
             (Remedy::IgnoreResult, _) => {
@@ -53,9 +57,13 @@ impl Cause {
             (Remedy::Subquery | Remedy::OutdatedRead, _) => {
                 "make the query a subquery of the write, or remove it"
             }
-            (Remedy::LaterCommand, _) => {
-                "to stay online, remove the old data in a later deploy, when the application no \
-                 longer writes it"
+            (Remedy::SharedTable, _) => {
+                "to stay online, write their loops as UPDATE statements or as one repeatable `each`, or \
+                 apply the later step in another deploy"
+            }
+            (Remedy::Repeatable, _) => {
+                "to stay online, pass repeatable=True (repeatable: true) if a second call of the function \
+                 does no harm, or apply the later step in another deploy"
             }
             (Remedy::OneStatement, _) => "execute one statement at a time",
             (Remedy::TransactionControl, _) => {

@@ -6,13 +6,14 @@ use super::attempts::{Attempts, check_ended};
 use super::cause::{Cause, Remedy};
 use super::group::Group;
 use super::member::Member;
-use super::sources::Sources;
 use crate::api::engine::{RunError, RunOptions, RunReport};
 use crate::cli::outcome::Outcome;
 use crate::cli::{Context, Failure};
 use crate::db::{self, Access, DbError, Doing, Sql};
+use crate::job::awaited::Awaited;
 use crate::job::precondition::Precondition;
 use crate::migration::HistoryRow;
+use crate::script::group::Sources;
 
 /// How a commit has ended. Nothing has changed unless it is done.
 pub(super) enum Committed {
@@ -32,6 +33,7 @@ pub(super) fn commit(
     members: &[Member],
     sources: &mut Sources,
     is_followed: bool,
+    awaited: Option<Awaited>,
 ) -> Result<Committed, Failure> {
     let attempts = Attempts(context);
     check_not_recorded(&attempts, members)?;
@@ -42,6 +44,7 @@ pub(super) fn commit(
     };
 
     let mut options = options(context, members)?;
+    options.sql.awaited = awaited;
     if let Some(cause) = add_preconditions(&attempts.reader()?, members, sources, &mut options)? {
         return Ok(Committed::Direct(cause));
     }
@@ -78,9 +81,9 @@ fn add_preconditions(
     options: &mut RunOptions,
 ) -> Result<Option<Cause>, Failure> {
     for (at, member) in members.iter().enumerate() {
-        let watched = sources.preconditions(&member.footprint);
+        let watched = sources.preconditions(member.usage());
         options.sql.preconditions.extend(watched.into_iter().filter(|digest| digest.holds(conn)));
-        sources.check(&member.name, &member.footprint)?;
+        sources.check(&member.name, member.usage())?;
 
         for result in member.relies_on(&members[at + 1..]) {
             let Some(result) = result.clone().filter(|_| options.sql.is_atomic()) else {
@@ -125,7 +128,7 @@ fn recover(
 
     let undone = attempts.roll_back(group.id());
     check_not_recorded(attempts, members)?;
-    members.iter().try_for_each(|member| sources.check(&member.name, &member.footprint))?;
+    members.iter().try_for_each(|member| sources.check(&member.name, member.usage()))?;
     let is_outdated =
         |member: &&Member| member.results.iter().flatten().any(Precondition::has_failed);
     if let Err(other) = undone {
@@ -160,14 +163,19 @@ fn unproven(problem: &str) -> String {
 }
 
 fn history_sql(members: &[Member]) -> String {
-    members.iter().map(Member::history_sql).collect::<Vec<_>>().join(";\n")
+    members.iter().flat_map(Member::history).collect::<Vec<_>>().join(";\n")
+}
+
+/// Whether the migrations take effect in one switch. Some options ask for batches in place.
+pub(super) fn has_switch(options: &RunOptions) -> bool {
+    let is_replicated = options.crsqlite.is_some() || options.agent.is_some();
+    !(options.sql.in_place || options.sql.drop_anyway || is_replicated)
 }
 
 fn options(context: &Context, members: &[Member]) -> Result<RunOptions, RunError> {
     let mut options = context.options()?;
-    let is_replicated = options.crsqlite.is_some() || options.agent.is_some();
+    options.sql.atomic |= has_switch(&options);
     let sql = &mut options.sql;
-    sql.atomic |= !(sql.in_place || sql.drop_anyway || is_replicated);
     // Only a file that keeps its undo log can be abandoned. A cut-over frees it when it is closed.
     sql.no_undo &= !sql.atomic;
     sql.sqlite_version = sql.sqlite_version.or(members[0].sqlite);
@@ -176,7 +184,10 @@ fn options(context: &Context, members: &[Member]) -> Result<RunOptions, RunError
     Ok(options)
 }
 
-fn check_not_recorded(attempts: &Attempts<'_>, members: &[Member]) -> Result<(), Failure> {
+pub(super) fn check_not_recorded(
+    attempts: &Attempts<'_>,
+    members: &[Member],
+) -> Result<(), Failure> {
     let Member { name, request, .. } = &members[0];
     if !attempts.reader()?.has("read the framework's history", &request.recorded_if, [])? {
         return Ok(());

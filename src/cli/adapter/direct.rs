@@ -1,5 +1,6 @@
 //! Leaves a migration to the framework, and follows the statements that it runs there.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::cause::{Cause, Remedy};
@@ -7,16 +8,20 @@ use super::footprint::Footprint;
 use super::foresight::Code;
 use super::protocol::{Answer, Fallback, Leave, LockLimit};
 use super::queries::observe;
-use super::sources::Since;
 use super::{Flow, Interruption, Session, State, not_begun};
 use crate::cli::outcome::Outcome;
 use crate::cli::{Failure, units};
 use crate::db::quote::ident;
 use crate::db::{self, Sql};
+use crate::job::precondition::Precondition;
+use crate::script::group::{Risk, Sources, Usage};
 
 /// A statement that rewrites or indexes more rows than this per millisecond of `max_lock` is not
 /// started, because some drivers cannot interrupt it. It is a bound, not an estimate.
 const ROWS_PER_MS_MAX: u64 = 10_000;
+
+/// Statements on tables of at most so many rows need the lock about as long as a switch does.
+const BRIEF_ROWS: u64 = 4096;
 
 impl Session<'_> {
     pub(super) fn direct(&mut self, cause: Option<Cause>) -> Flow<Answer> {
@@ -57,15 +62,29 @@ impl Session<'_> {
         self.forced.remove(&name);
         self.current()?.state = State::Direct;
         self.note_unreported(cause.is_some())?;
+        if let Some(open) = self.open.take() {
+            self.end_loop_locked(open, Answer::Revisit)?;
+            self.current()?.after_loop.take_if(|_| cause.is_some());
+        }
 
         let limit = cause.as_ref().and_then(|cause| self.lock_limit(&name, cause));
+        let limit = limit.or(self.limit_after_loop()?);
         self.current()?.limit.clone_from(&limit);
-        // A migration that was held without a statement takes no lock worth a warning.
         let warning =
-            cause.filter(|_| !self.empty.contains(&name)).map(|cause| self.warning(&name, &cause));
+            cause.filter(|_| !self.brief.contains(&name)).map(|cause| self.warning(&name, &cause));
         let may_stop =
             (limit.is_some() || !self.sources.is_empty()) && !self.bypassing.contains(&name);
         Ok(Fallback { warning, limit, may_stop })
+    }
+
+    /// Sets the limit for the statements after a loop that has ended under the lock.
+    pub(super) fn limit_after_loop(&mut self) -> Flow<Option<LockLimit>> {
+        let current = self.current.as_ref().ok_or_else(not_begun)?;
+        let cause = current.after_loop.as_ref();
+        let limit = cause.and_then(|cause| self.lock_limit(&current.rehearsal.migration, cause));
+        let limit = limit.filter(|limit| limit.ms > 0);
+        self.current()?.limit.clone_from(&limit);
+        Ok(limit)
     }
 
     /// Accounts for the statements of a direct migration that the adapter will not report.
@@ -74,7 +93,7 @@ impl Session<'_> {
         if self.bypassing.contains(&rehearsal.migration) {
             rehearsal.footprint.note_unseen(&rehearsal.scratch, &self.sources.tables);
         } else if self.hello.protocol == 1 && has_work {
-            rehearsal.footprint.assume_writes();
+            rehearsal.footprint.usage.assume_writes();
         }
         if self.hello.protocol == 1 {
             self.watch("", true)?;
@@ -88,7 +107,7 @@ impl Session<'_> {
     }
 
     /// Ends the wait of the held migrations, because the current one needs their result. They run
-    /// online, unless that would let the application write a column that is about to be removed.
+    /// online, unless that would let the application write a table that this or a later one uses too.
     pub(super) fn settle_held(&mut self) -> Flow<()> {
         if self.held.is_empty() {
             return Ok(());
@@ -96,22 +115,59 @@ impl Session<'_> {
         let current = self.current.as_ref().ok_or_else(not_begun)?;
         let name = &current.rehearsal.migration;
         self.check_may_run_apart(name, "because it needs the result of the migrations before it")?;
+        if self.open.is_some() {
+            return Err(self.repeat_loop());
+        }
 
+        let usage = &current.rehearsal.footprint.usage;
         let ahead = self.hello.migrations.iter().skip(current.position);
         let ahead: Vec<_> = ahead.map(|text| Code::new(text)).collect();
-        let held = self.held.iter().flat_map(|member| self.sources.exposed_by(&member.footprint));
-        let locked = self.sources.locked().map(|(_, column)| column.clone());
-        let endangered = held.chain(locked).find(|column| {
-            current.rehearsal.footprint.removed.contains(column)
-                || ahead.iter().any(|code| code.may_remove(column))
+        let is_unknown = self.bypassing.contains(name);
+        let held = self.held.iter().flat_map(|member| self.sources.exposed_by(member.usage()));
+        let shared = held.chain(self.sources.locked().map(|(_, table)| table)).find(|table| {
+            is_unknown
+                || usage.tables.contains(*table)
+                || ahead.iter().any(|code| code.may_change(table))
         });
-        let Some(column) = endangered else { return self.apply_earlier() };
+        let Some(table) = shared else { return self.apply_earlier() };
 
-        let why = format!(
-            "this command reads {column} and then seems to remove it, and {name} cannot share a \
-             cut-over with the migrations before it"
-        );
-        Err(self.start_again(self.held.len(), &Remedy::LaterCommand.because(why)))
+        let cause = Remedy::SharedTable.because(format!(
+            "several migrations of this command use {table}, and {name} cannot share a cut-over with \
+             those before it"
+        ));
+        let drops = self.sources.is_removed_by(usage)
+            || self.held.iter().any(|member| usage.risk_after(member.usage()) == Risk::Dropped);
+        if !drops && !self.can_lock_all(&self.held, &cause) {
+            return self.apply_earlier();
+        }
+        Err(self.start_again(self.held.len(), &cause))
+    }
+
+    /// Whether the options and the size of its tables let a migration run under the lock, although it
+    /// has an online way. Otherwise it takes that way, and [`Sources`] stops before a loss.
+    pub(super) fn can_lock(
+        &self,
+        name: &str,
+        cause: &Cause,
+        footprint: &Footprint,
+        rows_per_ms: u64,
+    ) -> bool {
+        let limit = self.lock_limit(name, cause);
+        !self.context.flag("prepare")
+            && self.check_fallback(name, cause, footprint).is_ok()
+            && limit.is_none_or(|limit| self.fits(footprint, limit.ms.saturating_mul(rows_per_ms)))
+    }
+
+    pub(super) fn is_brief(&self, footprint: &Footprint) -> bool {
+        self.fits(footprint, BRIEF_ROWS)
+    }
+
+    /// Whether no table of the application that a migration uses has more than `rows` rows.
+    fn fits(&self, footprint: &Footprint, rows: u64) -> bool {
+        let mut tables = footprint.usage.tables.union(&footprint.rewritten);
+        tables.all(|table| {
+            !self.sources.tables.contains(table) || self.has_rows(table, rows) == Some(false)
+        })
     }
 
     /// Refuses a migration that takes effect by itself and at once, if the options exclude that.
@@ -146,7 +202,7 @@ impl Session<'_> {
         }
 
         // These migrations would keep the children if they ran alone, or at a quieter moment.
-        let protects_writes = matches!(cause.remedy, Remedy::LaterCommand | Remedy::OutdatedRead);
+        let protects_writes = matches!(cause.remedy, Remedy::SharedTable | Remedy::OutdatedRead);
         let mut children = footprint.cascades.intersection(&self.sources.tables);
         match children.find(|child| protects_writes && self.has_rows(child, 0) != Some(false)) {
             None => Ok(()),
@@ -190,12 +246,11 @@ impl Session<'_> {
         let (name, footprint) = (&current.rehearsal.migration, &mut current.rehearsal.footprint);
 
         // Without a WAL, the framework's writes may lock readers out. Protocol 1 reports none.
-        let is_last_chance = self.hello.protocol == 1 || !db::is_in_wal_mode(&self.context.db);
-        self.sources.stop_watching(
-            |table| is_last_chance || footprint.changed.contains(table),
-            |digest| observe(&self.context.db).is_some_and(|conn| digest.holds(&conn)),
-        );
-        self.sources.check(name, footprint)?;
+        if self.hello.protocol == 1 || !db::is_in_wal_mode(&self.context.db) {
+            let holds = |digest: &Precondition| holds_now(digest, &self.context.db);
+            self.sources.stop_watching(|_| true, holds);
+        }
+        guard_sources(&mut self.sources, &self.context.db, name, &footprint.usage)?;
 
         for child in std::mem::take(&mut footprint.cascades) {
             log::warn!(
@@ -218,7 +273,8 @@ impl Session<'_> {
     pub(super) fn end_direct(&mut self) -> Result<(), Failure> {
         if let Some(current) = self.current.take_if(|current| current.state == State::Direct) {
             let rehearsal = current.rehearsal;
-            self.sources.add(&rehearsal.migration, &rehearsal.footprint, |_| Since::Locked);
+            self.sources.add(&rehearsal.migration, &rehearsal.footprint.usage);
+            self.tracker = rehearsal.footprint.tracker;
         }
         if self.hello.protocol == 1 {
             self.sources.watch(&self.attempts().reader()?);
@@ -230,11 +286,26 @@ impl Session<'_> {
     pub(super) fn keeps_lock(&self) -> bool {
         let direct = self.current.iter().filter(|current| current.state == State::Direct);
         let mut exposed =
-            direct.flat_map(|current| self.sources.exposed_by(&current.rehearsal.footprint));
+            direct.flat_map(|current| self.sources.exposed_by(&current.rehearsal.footprint.usage));
         !self.forced.is_empty()
             || self.sources.locked().next().is_some()
             || exposed.next().is_some()
     }
+}
+
+/// Precedes a statement on the framework's connection, which `usage` includes.
+pub(super) fn guard_sources(
+    sources: &mut Sources,
+    db: &Path,
+    name: &str,
+    usage: &Usage,
+) -> Result<(), Failure> {
+    sources.stop_watching(|table| usage.tables.contains(table), |digest| holds_now(digest, db));
+    Ok(sources.check(name, usage)?)
+}
+
+fn holds_now(digest: &Precondition, db: &Path) -> bool {
+    observe(db).is_some_and(|conn| digest.holds(&conn))
 }
 
 pub(super) fn blocked(message: String) -> Failure {

@@ -1,48 +1,54 @@
-//! Guesses from the code of a migration that has not run yet what it removes.
+//! Guesses from the code of a migration that has not run yet whether it changes a table.
 //!
-//! The guess only chooses between two safe ways. After a wrong yes, earlier migrations run under
-//! the lock. After a wrong no, the command may stop before the removal.
+//! Rehearsing that code would run it before a loop that precedes it, with all its effects outside the
+//! database. The guess only chooses between two ways that lose no value. After a wrong yes, earlier
+//! migrations run under the lock. After a wrong no, the command may stop before a removal.
 
-use super::scratch::ColumnName;
-
-/// How many words may lie between a verb and its object.
-const DISTANCE_MAX: usize = 6;
-const COLUMN_VERBS: [&str; 3] = ["drop", "remove", "rename"];
+/// How the words begin with which code changes a definition.
+const SCHEMA_VERBS: &str = "drop remove rename alter changecolumn changetable unique trigger view";
+/// The same for rows, and for a loop or a model that may write them.
 const ROW_VERBS: &str =
-    "delete del deleteall destroyall truncate droptable droptableifexists renametable";
+    "del destroy truncate update save insert replace constraint each findeach inbatches getmodel";
 
 /// The words of a migration's code, in lower case and without underscores.
-pub(super) struct Code(Vec<String>);
+pub(super) struct Code {
+    words: Vec<String>,
+    /// The index of the first word that may be a verb.
+    start: usize,
+    counts_rows: bool,
+}
 
 impl Code {
     pub fn new(text: &str) -> Self {
         let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
-        Self(words.filter(|word| !word.is_empty()).map(normalise).collect())
+        let words = words.filter(|word| !word.is_empty()).map(normalise).collect();
+        Self { words, start: 0, counts_rows: true }
     }
 
-    pub fn may_remove(&self, name: &ColumnName) -> bool {
-        let words = &self.0;
-        // A model's name lacks the prefix and the plural ending of its table.
-        let endings = name.table.match_indices('_').map(|(at, _)| &name.table[at..]);
-        let models: Vec<_> = endings.chain([name.table.as_str()]).map(normalise).collect();
-        let is_table = |word: &String| models.iter().any(|model| stem(model) == stem(word));
-        let fields = [name.column.as_str(), name.column.trim_end_matches("_id")].map(normalise);
+    /// Only the changes of the schema after the first `each`, whose function writes rows itself.
+    pub fn after_each(text: &str) -> Self {
+        let code = Self::new(text);
+        let start = code.words.iter().position(|word| word == "each").unwrap_or(code.words.len());
+        Self { start, counts_rows: false, ..code }
+    }
 
-        let removes = |(at, verb): (usize, &String)| {
-            let before = &words[at.saturating_sub(DISTANCE_MAX)..at];
-            let after = &words[at + 1..words.len().min(at + 1 + DISTANCE_MAX)];
-            let object = after.first().map_or("", String::as_str);
-            if COLUMN_VERBS.contains(&verb.as_str()) && ["table", "model"].contains(&object)
-                || ROW_VERBS.split(' ').any(|known| known == verb)
-            {
-                return before.last().is_none_or(|word| word != "on")
-                    && before.iter().chain(after).any(is_table);
-            }
-            COLUMN_VERBS.iter().any(|known| verb.starts_with(known))
-                && !verb.ends_with("index")
-                && after.iter().any(|word| fields.contains(word))
-        };
-        words.iter().any(is_table) && words.iter().enumerate().any(removes)
+    pub fn may_change(&self, table: &str) -> bool {
+        // A model's name lacks the prefix and the plural ending of its table.
+        let endings = table.match_indices('_').map(|(at, _)| &table[at..]);
+        let models: Vec<_> = endings.chain([table]).map(normalise).collect();
+        let is_table = |word: &String| models.iter().any(|model| stem(model) == stem(word));
+        self.words.iter().any(is_table) && (self.start..self.words.len()).any(|at| self.is_verb(at))
+    }
+
+    fn is_verb(&self, at: usize) -> bool {
+        let word = |at: usize| self.words.get(at).map_or("", String::as_str);
+        let is_harmless = word(at.wrapping_sub(1)) == "on"
+            || word(at) == "altertable"
+            || word(at).ends_with("index")
+            || word(at + 1) == "index" && word(at) != "unique";
+        let mut verbs =
+            SCHEMA_VERBS.split(' ').chain(ROW_VERBS.split(' ').filter(|_| self.counts_rows));
+        !is_harmless && verbs.any(|verb| word(at).starts_with(verb))
     }
 }
 

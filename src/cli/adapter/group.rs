@@ -6,12 +6,12 @@ use rusqlite::Connection;
 use super::attempts::Attempts;
 use super::file::id_for;
 use super::member::Member;
-use super::sources::{Since, Sources};
 use crate::api::engine::{self, RunError, RunOptions, RunReport};
 use crate::cli::{Context, Failure, watch};
 use crate::job::monitor::{Monitor, Progress};
 use crate::migration::script::group::Joining;
 use crate::migration::{Migration, MigrationId};
+use crate::script::group::Sources;
 use crate::script::history;
 
 pub(super) struct Group<'m> {
@@ -54,7 +54,7 @@ impl<'m> Group<'m> {
                 || self
                     .members
                     .iter()
-                    .any(|member| !sources.exposed_by(&member.footprint).is_empty())
+                    .any(|member| sources.exposed_by(member.usage()).next().is_some())
         });
         let reader = sources.is_some().then(|| Attempts(context).reader()).transpose()?;
         let sources = reader.zip(sources);
@@ -145,10 +145,10 @@ impl Monitor for Observer<'_> {
 
         for Member { name, footprint, .. } in self.group.members {
             sources.stop_watching(
-                |table| footprint.changed.contains(table),
+                |table| footprint.usage.tables.contains(table),
                 |digest| !digest.has_failed(),
             );
-            sources.add(name, footprint, |_| Since::Locked);
+            sources.add(name, &footprint.usage);
         }
         sources.watch(&conn);
     }

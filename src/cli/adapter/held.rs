@@ -1,7 +1,5 @@
 //! Migrations that are rehearsed and wait for later ones, and the groups in which they take effect.
 
-use std::ops::Range;
-
 use super::cause::{Cause, Remedy};
 use super::commit::{self, Committed};
 use super::member::Member;
@@ -9,7 +7,10 @@ use super::protocol::{Answer, Commit};
 use super::{Flow, Interruption, Reads, Session, State, edited, not_begun};
 use crate::cli::Failure;
 use crate::cli::outcome::Outcome;
-use crate::script::group::Dependencies;
+use crate::script::group::{Risk, find_groups, worst_risk};
+
+/// Statements are taken to fit `max_lock` up to so many rows for each millisecond.
+const ROWS_PER_MS: u64 = 200;
 
 impl Session<'_> {
     /// Ends the rehearsal of a migration. With `may_hold`, the command has further migrations.
@@ -23,34 +24,35 @@ impl Session<'_> {
         }
 
         let rehearsal = &mut current.rehearsal;
-        rehearsal.footprint.note_end(&rehearsal.scratch);
-        let is_needed = rehearsal.footprint.writes_rows()
+        let own_loop = self.open.as_mut().filter(|_| self.held.is_empty());
+        let is_needed = !rehearsal.footprint.usage.is_settled()
             || rehearsal.queries.is_some()
             || is_together
             || self.held.len() + 1 < self.resumed_members
             || rehearsal.has_work() && self.sources.locked().next().is_some();
-        let waits = may_hold && (is_needed || !self.held.is_empty());
-        if !rehearsal.has_work() && self.held.is_empty() && !waits {
+        let waits = may_hold
+            && own_loop
+                .as_ref()
+                .map_or(is_needed || !self.held.is_empty(), |own| own.is_repeatable());
+        if let Some(own) = own_loop {
+            own.first_held = Some(current.position);
+            rehearsal.unchanged.retain(|table| !own.usage().tables.contains(table));
+        } else if !rehearsal.has_work() && self.held.is_empty() && !waits {
             return self.direct(None);
         }
 
         request.history.extend(current.forget_sql.clone());
+        let settings = rehearsal.lasting_settings();
         let member = match Member::new(self.context, rehearsal, current.position, request)? {
             Ok(member) => member,
             Err(cause) => return self.direct(Some(cause)),
         };
-        let removed =
-            self.sources.locked().find(|(_, name)| member.footprint.removed.contains(*name));
-        if let Some((earlier, column)) = removed {
-            let why = format!(
-                "it removes values of {column}, which {earlier} has just read, \
-                 and nothing would convert what the application wrote there meanwhile"
-            );
-            return self.direct(Some(Remedy::LaterCommand.because(why)));
+        if let Some(cause) = self.joins_locked_group(&member) {
+            return self.direct(Some(cause));
         }
 
-        let settings = rehearsal.lasting_settings();
-        current.state = State::Ended;
+        self.current()?.state = State::Ended;
+        self.tracker = member.footprint.tracker.clone();
         self.held.push(member);
         if waits {
             return Ok(Answer::Waiting { settings });
@@ -65,6 +67,24 @@ impl Session<'_> {
         }
     }
 
+    /// Why `member` has to run under the lock that the framework has kept since an earlier migration.
+    fn joins_locked_group(&mut self, member: &Member) -> Option<Cause> {
+        let is_used = |(_, table): &(&str, &String)| member.usage().tables.contains(*table);
+        let (earlier, table) = self.sources.locked().find(is_used).filter(|_| member.has_work)?;
+        let cause = Remedy::SharedTable.because(format!(
+            "it uses {table}, as {earlier} has just done, and nothing would convert what the \
+             application wrote there meanwhile"
+        ));
+        if self.sources.is_removed_by(member.usage()) {
+            return Some(cause);
+        }
+        let can_lock = self.can_lock(&member.name, &cause, &member.footprint, ROWS_PER_MS);
+        if can_lock && self.is_brief(&member.footprint) {
+            self.brief.insert(member.name.clone());
+        }
+        can_lock.then_some(cause)
+    }
+
     /// Applies the held migrations in the middle of the current one, which needs their result.
     pub(super) fn apply_earlier(&mut self) -> Flow<()> {
         if let Some((members, cause)) = self.apply_groups(true)? {
@@ -77,20 +97,26 @@ impl Session<'_> {
     /// Applies all held migrations, or stops at a group that the framework has to run, and returns
     /// its size. `has_successors` says whether the command continues afterwards.
     pub(super) fn apply_groups(&mut self, has_successors: bool) -> Flow<Option<(usize, Cause)>> {
-        // The held migrations remove no locked source, so only later ones need its digest.
-        self.handover.take_if(|_| !has_successors);
         self.release()?;
         if has_successors {
             self.sources.watch(&self.attempts().reader()?);
         }
 
-        for size in self.group_sizes()? {
-            let is_followed = has_successors || size < self.held.len() && !self.sources.is_empty();
-            match self.apply_first(size, is_followed)? {
+        while !self.held.is_empty() {
+            let mut size = self.first_group_size();
+            let has_loop = self.open.is_some();
+            let mut ended = self.apply_first(size, has_successors)?;
+            if let Committed::Direct(cause) = &ended
+                && self.may_run_in_turn(size, Some(cause))
+            {
+                size = 1;
+                ended = self.apply_first(size, has_successors)?;
+            }
+            match ended {
                 Committed::Done => {}
                 Committed::Direct(cause) => return Ok(Some((size, cause))),
                 Committed::Failed { failure, member } => {
-                    if member > 0 && self.keeps_earlier_after_failure() {
+                    if member > 0 && !has_loop && self.keeps_earlier_after_failure() {
                         self.apply_first(member, false)?;
                     }
                     return Err(failure.into());
@@ -100,10 +126,21 @@ impl Session<'_> {
         Ok(None)
     }
 
-    fn apply_first(&mut self, size: usize, is_followed: bool) -> Result<Committed, Failure> {
+    fn apply_first(&mut self, size: usize, has_successors: bool) -> Result<Committed, Failure> {
         (self.is_tidy, self.resumed_members) = (false, 0);
-        let ended =
-            commit::commit(self.context, &self.held[..size], &mut self.sources, is_followed)?;
+        let (members, later) = self.held.split_at(size);
+        let is_used = |usage| later.iter().any(|member| member.usage().depends_on(usage));
+        let is_followed = has_successors
+            || !later.is_empty() && !self.sources.is_empty()
+            || members.iter().map(Member::usage).any(is_used);
+
+        let ended = if let Some(mut open) = self.open.take() {
+            let ended = self.commit_with_loop(&mut open, size, is_followed)?;
+            self.open = matches!(ended, Committed::Direct(_)).then_some(open);
+            ended
+        } else {
+            commit::commit(self.context, members, &mut self.sources, is_followed, None)?
+        };
         if matches!(ended, Committed::Done) {
             self.held.drain(..size);
         }
@@ -116,51 +153,52 @@ impl Session<'_> {
             || self.context.flag("prepare"))
     }
 
-    /// Divides the held migrations into consecutive groups, so that none depends on another group.
-    fn group_sizes(&self) -> Result<Vec<usize>, Failure> {
-        let count = self.held.len();
+    /// How many of the held migrations take effect together with the first.
+    fn first_group_size(&self) -> usize {
+        let given =
+            if self.context.flag("together") { self.held.len() } else { self.resumed_members };
         let mut spans = Vec::new();
-        spans.push(0..if self.context.flag("together") { count } else { self.resumed_members });
-        if count > 1 {
-            spans.extend(self.dependent_spans()?);
+        spans.push(0..given.min(self.held.len()));
+        if let Some(open) = &self.open {
+            let last = self.held.iter().rposition(|member| member.usage().depends_on(open.usage()));
+            spans.extend(last.map(|last| 0..last + 1));
         }
 
-        let is_boundary = |at: &usize| {
-            *at == count || !spans.iter().any(|span| span.start < *at && *at < span.end)
-        };
-        let mut start = 0;
-        let ends = (1..=count).filter(is_boundary);
-        Ok(ends.map(|end| end - std::mem::replace(&mut start, end)).collect())
+        let usages: Vec<_> = self.held.iter().map(Member::usage).collect();
+        let groups = find_groups(&usages, spans);
+        let size = groups.first().filter(|group| group.start == 0).map_or(1, |group| group.end);
+        if self.may_run_in_turn(size, None) { 1 } else { size }
     }
 
-    fn dependent_spans(&self) -> Result<Vec<Range<usize>>, Failure> {
-        let options = self.context.options()?;
-        let mut dependencies = Dependencies::new(&self.attempts().reader()?, &options)?;
-        let mut spans = Vec::new();
-        for (at, member) in self.held.iter().enumerate() {
-            let Ok(by_statements) = dependencies.add(&member.migration, &options) else {
-                spans.push(0..self.held.len());
-                break;
-            };
-            let by_code =
-                self.held[..at].iter().position(|earlier| member.removes_source_of(earlier));
-            spans.extend(by_statements.into_iter().chain(by_code).map(|first| first..at + 1));
+    /// Whether the first of a group of `size` runs without the others: because of the option
+    /// `skip_errors`, or because the group cannot run online for this `cause`.
+    fn may_run_in_turn(&self, size: usize, cause: Option<&Cause>) -> bool {
+        if size == 1 || self.open.is_some() || self.context.flag("together") {
+            return false;
         }
-        Ok(spans)
+        let members = &self.held[..size];
+        let loses_nothing = || worst_risk(members.iter().map(Member::usage)) <= Risk::Stale;
+        let Some(cause) = cause else { return self.context.flag("skip-errors") && loses_nothing() };
+        members[0].usage().is_settled() || !self.can_lock_all(members, cause) && loses_nothing()
+    }
+
+    pub(super) fn can_lock_all(&self, members: &[Member], cause: &Cause) -> bool {
+        members.iter().all(|one| self.can_lock(&one.name, cause, &one.footprint, ROWS_PER_MS))
     }
 
     /// Has the framework repeat the held migrations, the first `members` on its own connection.
     pub(super) fn start_again(&mut self, members: usize, cause: &Cause) -> Interruption {
-        for member in &self.held[..members] {
+        for member in &self.held[usize::from(self.open.is_some())..members] {
             if let Err(failure) = self.check_fallback(&member.name, cause, &member.footprint) {
                 return failure.into();
             }
-            if !member.has_work && member.results.is_empty() {
-                self.empty.insert(member.name.clone());
+            let is_empty = !member.has_work && member.results.is_empty();
+            if is_empty || cause.remedy == Remedy::SharedTable && self.is_brief(&member.footprint) {
+                self.brief.insert(member.name.clone());
             }
             self.forced.insert(member.name.clone(), cause.clone());
         }
-        Interruption::Again
+        if self.open.is_some() { self.repeat_loop() } else { Interruption::Again }
     }
 
     /// Has the framework repeat the current migration if it has released the lock since a query.

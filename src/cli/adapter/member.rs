@@ -13,6 +13,7 @@ use crate::db::{DbError, SqliteVersion};
 use crate::job::precondition::Precondition;
 use crate::migration::Migration;
 use crate::migration::script::tokens::Tokens;
+use crate::script::group::{Risk, Tracker, Usage};
 
 pub(super) struct Member {
     pub name: String,
@@ -22,6 +23,7 @@ pub(super) struct Member {
     pub migration: Migration,
     pub request: Commit,
     pub footprint: Footprint,
+    pub first_tracker: Tracker,
     pub sqlite: Option<SqliteVersion>,
     pub first_settings: BTreeSet<String>,
     pub has_work: bool,
@@ -67,6 +69,7 @@ impl Member {
             migration,
             request,
             footprint: rehearsal.footprint.clone(),
+            first_tracker: rehearsal.first_tracker.clone(),
             sqlite: profile.sqlite,
             first_settings: rehearsal.first_settings.clone(),
             has_work: rehearsal.has_work(),
@@ -76,23 +79,24 @@ impl Member {
         }))
     }
 
-    pub fn removes_source_of(&self, earlier: &Self) -> bool {
-        !self.footprint.removed.is_disjoint(&earlier.footprint.sources())
+    pub fn usage(&self) -> &Usage {
+        &self.footprint.usage
     }
 
     /// The results that must be unchanged if it takes effect together with `later` migrations.
     pub fn relies_on(&self, later: &[Self]) -> &[Option<Precondition>] {
-        let is_relied_on = later.iter().any(|member| member.removes_source_of(self));
+        let is_relied_on =
+            later.iter().any(|member| member.usage().risk_after(self.usage()) > Risk::Stale);
         if is_relied_on { &self.results } else { &self.results[..self.results_used] }
     }
 
     /// Records the migration, and fails if another process has done so meanwhile.
-    pub fn history_sql(&self) -> String {
+    pub fn history(&self) -> Vec<String> {
         let guard = format!(
             "SELECT json(found) FROM (SELECT 'rows ' || count(*) AS found FROM ({})) WHERE found <> 'rows 0'",
             self.request.recorded_if
         );
-        [&[guard], &self.request.history[..]].concat().join(";\n")
+        [&[guard], &self.request.history[..]].concat()
     }
 }
 

@@ -25,9 +25,8 @@ mod protocol;
 mod queries;
 mod rehearsal;
 mod scratch;
-mod sources;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::os::unix::process::parent_id;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,14 +39,15 @@ use self::attempts::{Attempt, Attempts};
 use self::cause::{Cause, Remedy};
 use self::channel::Line;
 use self::connection::SETTINGS;
+pub(super) use self::each::before_forget;
 use self::member::Member;
 pub(super) use self::outside::{group_members, why_only_framework};
 use self::protocol::{Answer, Envelope, Hello, LINE_BYTES_MAX, LockLimit, Offer, Request};
 use self::rehearsal::{Kind, Rehearsal, Verdict};
-use self::sources::Sources;
 use super::outcome::Outcome;
 use super::{Context, Failure};
 use crate::cli::earlier::adapters::{self as earlier, FirstPart};
+use crate::script::group::{Loss, Sources, Tracker};
 
 /// Flags of `run` that make no sense for a framework's migration.
 const FOREIGN_FLAGS: [&str; 9] =
@@ -82,6 +82,12 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
 
     let mut session = Session::new(context);
     let served = session.serve();
+    if let Err(failure) = session.save_stop(None) {
+        log::warn!(
+            "the stop is not recorded, so the next command would not stop: {}",
+            failure.message
+        );
+    }
     if context.is_cancelled() {
         log::warn!("interrupted; the work so far is kept: repeat the same command to continue");
         // The framework may have ended before its answer.
@@ -113,9 +119,11 @@ struct Current {
     state: State,
     reads: Reads,
     limit: Option<LockLimit>,
-    /// The table of each call of `each` so far.
-    loops: Vec<String>,
-    /// The warning for the first change after the last of them.
+    /// The number that the next loop over each table has at least.
+    next_loops: BTreeMap<String, usize>,
+    /// Whether a step after one of its loops seems to change the table of that loop.
+    has_step_after_loop: bool,
+    /// The warning for the first change after a loop that has ended under the lock.
     after_loop: Option<Cause>,
 }
 
@@ -149,6 +157,12 @@ impl<E: Into<Failure>> From<E> for Interruption {
     }
 }
 
+impl From<Loss> for Failure {
+    fn from(loss: Loss) -> Self {
+        Self::new(Outcome::Blocked, loss.message)
+    }
+}
+
 type Flow<T> = Result<T, Interruption>;
 
 /// One command of a framework.
@@ -161,15 +175,21 @@ struct Session<'c> {
     /// How many migrations an earlier command has begun as one group, which this one continues.
     resumed_members: usize,
     sources: Sources,
-    /// From the end of a loop until the framework releases the lock.
-    handover: Option<each::Handover>,
+    /// As the migrations before the current one leave it.
+    tracker: Tracker,
+    /// The loop that still notes writes. Its migration is the first held one, or else the current one.
+    open: Option<each::Loop>,
+    /// The migrations whose loops end under the lock when the framework repeats them.
+    ending_locked: HashSet<String>,
+    /// A stop that the database does not have yet, because the framework holds the lock.
+    unsaved_stop: Option<each::Stored>,
     /// The migrations that the framework has to run itself when it repeats them.
     forced: HashMap<String, Cause>,
     /// Those among them whose statements the adapter cannot report.
     bypassing: HashSet<String>,
-    /// Those among them that have no statement.
-    empty: HashSet<String>,
-    /// The loops of unrecorded migrations that earlier commands have begun.
+    /// Those among them that hold the lock too briefly for a warning.
+    brief: HashSet<String>,
+    /// The loops and stops that earlier commands have recorded.
     stored_loops: Vec<each::Stored>,
     /// Whether the database is known to have no unfinished attempt.
     is_tidy: bool,
@@ -184,10 +204,13 @@ impl<'c> Session<'c> {
             held: Vec::new(),
             resumed_members: 0,
             sources: Sources::default(),
-            handover: None,
+            tracker: Tracker::default(),
+            open: None,
+            ending_locked: HashSet::new(),
+            unsaved_stop: None,
             forced: HashMap::new(),
             bypassing: HashSet::new(),
-            empty: HashSet::new(),
+            brief: HashSet::new(),
             stored_loops: Vec::new(),
             is_tidy: false,
         }
@@ -204,10 +227,15 @@ impl<'c> Session<'c> {
             match answer {
                 Ok(answer) => self.send(answer)?,
                 Err(interruption) => {
-                    self.send(match interruption {
+                    let answer = match interruption {
                         Interruption::Again => self.again(),
-                        Interruption::Failed(failure) => failure.into(),
-                    })?;
+                        Interruption::Failed(failure) => {
+                            let message = self.keep_stop().unwrap_or(failure.message);
+                            Failure { message, ..failure }.into()
+                        }
+                    };
+                    self.send(answer)?;
+                    self.open = None;
                     self.current = None;
                     self.held.clear();
                 }
@@ -241,14 +269,13 @@ impl<'c> Session<'c> {
                 self.check_reads_are_current()?;
                 Ok(Answer::Done { settings: Vec::new() })
             }
-            Request::Watch { sql, in_transaction, data_version } => {
+            Request::Watch { sql, in_transaction } => {
                 let answer = self.watch(&sql, in_transaction)?;
-                self.check_handover(data_version)?;
                 self.warn_of_changes_after_loop()?;
                 Ok(answer)
             }
             Request::Each(request) => self.each(&request),
-            Request::Released { .. } | Request::Next(_) => {
+            Request::Released | Request::Next(_) => {
                 refused("dotfill has not asked for this request")
             }
         }
@@ -278,15 +305,9 @@ impl<'c> Session<'c> {
         if self.hello.protocol < 2 {
             return Ok(());
         }
-        self.ask_to_release()?;
-        self.end_handover()
-    }
-
-    /// Returns the `data_version` of the framework's connection after its commit.
-    fn ask_to_release(&self) -> Result<Option<i64>, Failure> {
         self.send(Answer::Release)?;
         match channel::receive()? {
-            Line::Request(Request::Released { data_version }) => Ok(data_version),
+            Line::Request(Request::Released) => Ok(()),
             _ => Err(Failure::refused("the request after the answer `release` must be `released`")),
         }
     }
@@ -303,11 +324,12 @@ impl<'c> Session<'c> {
     }
 
     /// Says where the framework starts again, and undoes the pragmas of the held migrations.
-    fn again(&self) -> Answer {
+    fn again(&mut self) -> Answer {
         let current = self.current.as_ref().expect("only a migration that has begun is repeated");
         let Some(first) = self.held.first() else {
             return Answer::Again { position: current.position, settings: Vec::new() };
         };
+        self.tracker = first.first_tracker.clone();
         let settings = SETTINGS.into_iter().filter_map(|name| {
             let was_on = first.first_settings.contains(name);
             (was_on != current.rehearsal.first_settings.contains(name))
@@ -327,7 +349,10 @@ impl<'c> Session<'c> {
             return self.direct(Some(cause));
         }
 
+        let has_own_loop = self.open.is_some() && self.held.is_empty();
         match self.current()?.rehearsal.offer(&offer)? {
+            // The code expects to find every row converted.
+            Verdict::Answer(Answer::Run { reads_rows: true }) if has_own_loop => self.direct(None),
             Verdict::Answer(answer @ Answer::Run { reads_rows: true }) => {
                 // Protocol 1 cannot be asked for the lock that it now takes.
                 if self.hello.protocol == 1 {
@@ -345,6 +370,8 @@ impl<'c> Session<'c> {
             }
             Verdict::NeedsEarlier => {
                 assert!(!self.held.is_empty(), "only held migrations can be missing");
+                let rehearsal = &mut self.current()?.rehearsal;
+                rehearsal.footprint.note(&mut rehearsal.scratch, &offer.sql);
                 self.settle_held()?;
                 self.check_reads_are_current()?;
                 self.offer(offer)
@@ -364,8 +391,9 @@ impl<'c> Session<'c> {
     fn abandon(&mut self) -> Flow<Answer> {
         self.end_direct()?;
         self.current = None;
-        self.handover.take_if(|_| self.held.is_empty());
-        if !self.held.is_empty() && self.keeps_earlier_after_failure() {
+        // A loop's migration is only recorded together with those that depend on it.
+        let has_loop = self.open.take().is_some();
+        if !self.held.is_empty() && !has_loop && self.keeps_earlier_after_failure() {
             self.apply_groups(false)?;
         }
         if let Some(first) = self.held.first() {

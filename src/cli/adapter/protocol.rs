@@ -35,12 +35,8 @@ pub(super) enum Request {
     Watch {
         sql: String,
         in_transaction: bool,
-        /// That pragma's value on the framework's connection.
-        data_version: Option<i64>,
     },
-    Released {
-        data_version: Option<i64>,
-    },
+    Released,
     Each(Each),
     Next(Visited),
 }
@@ -105,6 +101,13 @@ pub(super) struct Each {
     pub caches_statements: bool,
     #[serde(default)]
     pub repeatable: bool,
+    /// The values of the query's parameters, in any form that is the same in each command.
+    pub parameters: Option<Value>,
+    /// The code of the migration's steps after this one, if the adapter can tell them apart.
+    pub rest: Option<String>,
+    /// Whether the adapter keeps the function, and follows the answer `revisit`.
+    #[serde(default)]
+    pub revisits: bool,
     /// These three are as in [`Commit`].
     pub recorded_if: String,
     pub connection: Description,
@@ -138,6 +141,9 @@ pub(super) struct Batch {
     pub after: Vec<String>,
     /// The last transaction stays open, and becomes that of the migration.
     pub is_last: bool,
+    /// Whether it removes the loop's triggers.
+    #[serde(skip)]
+    pub ends_loop: bool,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -237,10 +243,19 @@ pub(super) enum Answer {
         settings: Vec<String>,
     },
     Batch(Batch),
-    /// The loop has ended, and the rest of its migration runs directly.
+    /// A batch of the command's last loop, whose `each` has returned. The real answer follows.
+    Revisit(Batch),
+    /// As `Run`, in a batch. The adapter is to run the statements `first` before it.
+    #[serde(rename = "run")]
+    RunInBatch {
+        reads_rows: bool,
+        first: Vec<String>,
+    },
+    /// The loop has passed its last row. The rest of its migration runs directly, unless `online`.
     #[serde(rename = "done")]
     Looped {
         limit: Option<LockLimit>,
+        online: bool,
     },
     /// `SQLite` rejects the statement. The migration may continue.
     Error {

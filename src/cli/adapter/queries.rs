@@ -13,11 +13,12 @@ use rusqlite::Connection;
 use super::cause::{Cause, Remedy};
 use super::connection::Needs;
 use super::parameters::is_parameter;
-use super::scratch::{ColumnName, Compiled, Scratch};
+use super::scratch::{Compiled, Scratch};
 use crate::db::locks::LockWatch;
 use crate::db::{self, Access, DbError};
 use crate::job::precondition::Precondition;
 use crate::migration::script::tokens::Tokens;
+use crate::script::group::ColumnName;
 
 /// The switch repeats at most so many queries of a migration.
 const RESULTS_MAX: usize = 100;

@@ -21,6 +21,7 @@ use super::scratch::{Compiled, Scratch, add_needs};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing};
 use crate::migration::script::tokens::Tokens;
+use crate::script::group::Tracker;
 
 /// More than this is a loop over rows, and does not fit into one file.
 const STATEMENTS_MAX: usize = 2000;
@@ -121,6 +122,7 @@ pub(super) struct Rehearsal {
     pub footprint: Footprint,
     /// The schema before its first statement.
     pub first_definitions: Vec<String>,
+    pub first_tracker: Tracker,
     db: PathBuf,
     pub queries: Option<Queries>,
     bytes: usize,
@@ -131,6 +133,7 @@ impl Rehearsal {
         migration: String,
         scratch: Scratch,
         profile: Profile,
+        tracker: &Tracker,
         db: &Path,
     ) -> Result<Self, DbError> {
         for name in SETTINGS {
@@ -147,7 +150,8 @@ impl Rehearsal {
             settings: profile.settings,
             has_attached: profile.has_attached,
             unchanged_by_earlier: None,
-            footprint: Footprint::default(),
+            footprint: Footprint::after(tracker),
+            first_tracker: tracker.clone(),
             db: db.to_owned(),
             open_savepoints: 0,
             queries: None,
@@ -162,7 +166,7 @@ impl Rehearsal {
 
     /// Whether the migration has done nothing but read so far.
     pub fn has_only_read(&self) -> bool {
-        self.held.is_empty() && self.open_savepoints == 0 && self.footprint.changed.is_empty()
+        self.held.is_empty() && self.open_savepoints == 0 && !self.footprint.has_changes
     }
 
     /// A write that needs its result after a query of rows is most likely an object's `save`.
@@ -186,16 +190,14 @@ impl Rehearsal {
             let span = std::mem::replace(&mut start, end + 1)..end;
             let text = if span.is_empty() { "" } else { all.text(span) };
             let Ok(tokens) = Tokens::new(text) else { continue };
-            self.footprint.note(&mut self.scratch, text, &tokens);
+            self.footprint.note(&mut self.scratch, text);
 
             let is_setting = tokens.is(0, "pragma")
                 && (tokens.is(1, "legacy_alter_table")
                     || tokens.is(1, "foreign_keys") && !in_transaction);
             // The framework's connection reports the error of a statement.
-            if (is_setting || tokens.is_any(0, "create alter drop"))
-                && self.scratch.conn.execute_batch(text).is_ok()
-            {
-                self.footprint.note_schema(&self.scratch, &tokens);
+            if is_setting || tokens.is_any(0, "create alter drop") {
+                let _ = self.scratch.conn.execute_batch(text);
             }
         }
     }
@@ -205,6 +207,13 @@ impl Rehearsal {
         self.held.retain(|held| matches!(held.kind, Kind::Setting(..)));
         self.unchanged = self.scratch.ordinary_relations()?;
         Ok(())
+    }
+
+    /// Begins the part after a loop. What precedes it has taken effect, and its results are outdated.
+    pub fn restart(&mut self, tracker: &Tracker) -> Result<(), DbError> {
+        self.footprint = Footprint::after(tracker);
+        self.queries = None;
+        self.discard_held()
     }
 
     pub fn offer(&mut self, offer: &Offer) -> Result<Verdict, DbError> {
@@ -304,9 +313,8 @@ impl Rehearsal {
         names.extend(compiled.written);
         self.scratch.add_needs_of(&names.union(&compiled.read).cloned().collect(), &mut needs)?;
         self.check_results()?;
-        self.footprint.note(&mut self.scratch, text, tokens);
+        self.footprint.note(&mut self.scratch, text);
         self.scratch.conn.execute(text, [])?;
-        self.footprint.note_schema(&self.scratch, tokens);
         self.unchanged.retain(|name| !names.contains(name));
         self.hold(offer, Kind::Definition, text.to_owned(), needs)
     }
@@ -358,7 +366,9 @@ impl Rehearsal {
                 self.check_earlier(Some(&read))?;
                 self.read_rows(offer, tokens, Some(&compiled))
             }
-            () if self.queries.is_some() || !self.footprint.writes_rows() => {
+            () if self.queries.is_some()
+                || self.held.iter().all(|held| held.kind != Kind::Write) =>
+            {
                 direct_with(Remedy::Loop, "reads rows that the migration has changed")
             }
             () => direct_with(Remedy::Subquery, "reads rows that the migration has changed"),
@@ -394,7 +404,7 @@ impl Rehearsal {
         queries.needs.functions.extend(query.iter().flat_map(|query| query.functions.clone()));
         add_needs(tokens, &mut queries.needs);
 
-        self.footprint.note(&mut self.scratch, &offer.sql, tokens);
+        self.footprint.note(&mut self.scratch, &offer.sql);
         Ok(Answer::Run { reads_rows: true })
     }
 
@@ -412,7 +422,7 @@ impl Rehearsal {
             return Err(Objection::Direct(cause));
         }
         self.scratch.conn.prepare(&sql)?;
-        self.footprint.note(&mut self.scratch, &offer.sql, tokens);
+        self.footprint.note(&mut self.scratch, &offer.sql);
         let Compiled { mut read, written, functions, .. } = compiled;
         self.unchanged.retain(|name| !written.contains(name));
         let mut needs = Needs { functions, ..Needs::default() };

@@ -17,6 +17,7 @@ use crate::db::schema::{DEFINITIONS, Objects};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::function::Functions;
 use crate::migration::script::tokens::Tokens;
+use crate::script::group::ColumnName;
 
 const WHAT: &str = "rehearse the migration";
 
@@ -33,28 +34,12 @@ pub(super) struct Compiled {
     /// A table once for each write.
     pub written: Vec<String>,
     pub deleted: BTreeSet<String>,
-    pub updated: BTreeSet<ColumnName>,
     /// The columns that are read.
     pub columns: BTreeSet<ColumnName>,
     pub functions: BTreeSet<String>,
 }
 
-/// In lower case. An empty `column` stands for the rows of the table, as `count(*)` reads them.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ColumnName {
-    pub table: String,
-    pub column: String,
-}
-
-impl std::fmt::Display for ColumnName {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let dot = if self.column.is_empty() { "" } else { "." };
-        write!(out, "{}{dot}{}", self.table, self.column)
-    }
-}
-
 enum Access {
-    Update(ColumnName),
     Column(ColumnName),
     Delete(String),
     Read(String),
@@ -103,11 +88,9 @@ impl Scratch {
                     table: table_name.to_ascii_lowercase(),
                     column: column_name.to_ascii_lowercase(),
                 }),
-                AuthAction::Insert { table_name } => Access::Write(table_name.to_owned()),
-                AuthAction::Update { table_name, column_name } => Access::Update(ColumnName {
-                    table: table_name.to_ascii_lowercase(),
-                    column: column_name.to_ascii_lowercase(),
-                }),
+                AuthAction::Insert { table_name } | AuthAction::Update { table_name, .. } => {
+                    Access::Write(table_name.to_owned())
+                }
                 AuthAction::Delete { table_name } => {
                     Access::Delete(table_name.to_ascii_lowercase())
                 }
@@ -130,10 +113,6 @@ impl Scratch {
                 Access::Column(name) => {
                     compiled.read.insert(name.table.clone());
                     compiled.columns.insert(name);
-                }
-                Access::Update(name) => {
-                    compiled.written.push(name.table.clone());
-                    compiled.updated.insert(name);
                 }
                 Access::Delete(name) => {
                     compiled.written.push(name.clone());
@@ -202,22 +181,6 @@ impl Scratch {
             column: column.to_ascii_lowercase(),
         });
         Ok(all.collect())
-    }
-
-    /// The columns of those `names` that are tables, without an integer primary key.
-    pub fn value_columns<'n>(
-        &self,
-        names: impl IntoIterator<Item = &'n String>,
-    ) -> BTreeSet<ColumnName> {
-        let sql = "SELECT lower(name) FROM pragma_table_xinfo(?1) WHERE ?1 NOT GLOB 'sqlite_*' \
-                   AND (pk = 0 OR EXISTS (SELECT 1 FROM pragma_index_list(?1) WHERE origin = 'pk'))";
-        let of_table = |table: &String| {
-            self.conn.all(WHAT, sql, [table], |row| {
-                Ok(ColumnName { table: table.clone(), column: row.get(0)? })
-            })
-        };
-        // Only a view that does not compile fails, and it stores no values.
-        names.into_iter().flat_map(of_table).flatten().collect()
     }
 
     /// The tables whose rows `SQLite` would delete or change if `table` were dropped now.

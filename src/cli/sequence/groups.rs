@@ -10,8 +10,7 @@ use crate::api::engine::{self, RunOptions};
 use crate::api::inspect::doctor::shell;
 use crate::cli::{Context, Failure, filled_in, plan};
 use crate::migration::Migration;
-use crate::migration::tools::Tool;
-use crate::script::group::{self, Division};
+use crate::script::group::Division;
 
 /// How often files are divided again because another process has applied some of them meanwhile.
 const DIVISIONS_MAX: usize = 100;
@@ -49,7 +48,7 @@ impl Unit {
             }
         }
         if context.cli.verb == "rollback" && positions.len() < files.len() {
-            engine::group::to_roll_back(&context.db, id)?;
+            engine::group::check_is_whole(&context.db, id)?;
         }
 
         let group = Migration::group(stored.id.clone(), &Vec::from_iter(&files), roster.joining)?;
@@ -175,14 +174,12 @@ impl Groups {
         };
         options.sql.foreign_keys = options.sql.foreign_keys.or(sequence.foreign_keys);
 
-        let Division { groups, judged, error_before_drop } =
-            group::divide(&context.db, &files, &options)?;
-        if let Some(error) = error_before_drop
-            && context.cli.verb == "run"
-            && sequence.tool.is_some_and(Tool::has_one_transaction)
-        {
+        let Division { groups, judged, error_before_drop, warnings } =
+            crate::script::divide(&context.db, &files, &options)?;
+        if let Some(error) = error_before_drop.filter(|_| context.cli.verb == "run") {
             return Err(error.into());
         }
+        warnings.iter().for_each(|warning| log::warn!("{warning}"));
 
         self.judged = positions.get(judged).copied().unwrap_or(self.end);
         self.units.extend(groups.into_iter().map(|group| Unit {

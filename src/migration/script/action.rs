@@ -116,6 +116,19 @@ pub(super) fn read(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Me
     if let Some(problem) = span.clone().find_map(|at| unsupported(tokens, at)) {
         return Meaning::Refused(problem);
     }
+    classify(tokens, span, pragmas)
+}
+
+impl Action {
+    /// What a single statement does, which may have parameters. `None` if it only sets or controls.
+    pub fn of(tokens: &Tokens<'_>) -> Option<Self> {
+        let is_pragma = tokens.is_any(0, "pragma attach detach");
+        let meaning = (!is_pragma).then(|| classify(tokens, tokens.all(), &mut Pragmas::default()));
+        if let Some(Meaning::Does(action)) = meaning { Some(action) } else { None }
+    }
+}
+
+fn classify(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Meaning {
     let mut at = span.start;
     if tokens.is(at, "with") {
         at = super::clauses::after_with(tokens, span.clone());

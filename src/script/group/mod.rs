@@ -1,33 +1,42 @@
 //! Divides the pending migrations of a deploy into groups that must take effect together.
 //!
-//! Between two migrations the application can write for as long as they take. If the later one
-//! destroys what the earlier one has read, those writes are lost. As one cut-over they lose nothing.
+//! Between two migrations the application can write for as long as they take. If both use one table,
+//! such a write gets only the later one. As one cut-over, each write falls before or after both.
 
+mod apart;
 mod dependencies;
-mod reads;
-mod touches;
+mod sources;
+mod tracker;
+mod usage;
 
 use std::ops::Range;
 use std::path::Path;
 
 use rusqlite::Connection;
 
-pub(crate) use self::dependencies::Dependencies;
-use super::analyse::rehearse::statements;
+use self::apart::{Obstacle, has_toml_file, is_small_and_idle, names_replicated_table};
+pub(crate) use self::dependencies::find_groups;
+use self::dependencies::{Rehearsed, rehearse_file};
+pub(crate) use self::sources::{Loss, Sources};
+pub(crate) use self::tracker::Tracker;
+pub(crate) use self::usage::{ColumnName, Columns, Risk, Tables, Usage, worst_risk};
+use super::analyse::rehearse::{copy_schema, statements};
 use super::history::members::{StoredGroup, has_taken_effect};
 use super::ledger::Ledger;
 use crate::compat::Release;
 use crate::db::crdt::reader;
-use crate::db::locks::LockWatch;
 use crate::db::schema::Objects;
 use crate::db::{Doing, Sql};
 use crate::job::error::{Result, RunError};
-use crate::job::journal::SMALL_BYTES_MAX;
 use crate::job::options::RunOptions;
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
-use crate::migration::script::{Action, Ddl, Statement};
+use crate::migration::script::{Action, Statement};
+
+/// Says whether a group has an online way. Its second argument is an empty database with the schema
+/// that the group will find, unless that is the present one.
+pub(super) type HasOnlineWay = fn(&Connection, Option<Connection>, &Migration, &RunOptions) -> bool;
 
 /// The groups among the first pending files.
 #[derive(Debug, Default)]
@@ -35,9 +44,10 @@ pub(crate) struct Division {
     pub groups: Vec<Group>,
     /// How many files this covers. The others are divided once these have run.
     pub judged: usize,
-    /// Why the next file does not compile, if these files write rows and the others drop values.
-    /// Until that file is corrected, the application would write between the two.
+    /// Why the next file does not compile, if it or a later one removes what these files use. Until
+    /// that file is corrected, the application would write between the two.
     pub error_before_drop: Option<RunError>,
+    pub warnings: Vec<String>,
 }
 
 /// Files that take effect together.
@@ -66,7 +76,12 @@ pub(crate) fn digest<'m>(files: impl Iterator<Item = &'m Migration>) -> String {
 ///
 /// # Errors
 /// [`RunError::Blocked`] if files depend on each other, and cannot be a group.
-pub(crate) fn divide(db: &Path, files: &[&Migration], options: &RunOptions) -> Result<Division> {
+pub(super) fn divide(
+    db: &Path,
+    files: &[&Migration],
+    options: &RunOptions,
+    has_online_way: HasOnlineWay,
+) -> Result<Division> {
     let conn = reader(db)?;
     let conn = &conn.unchecked_transaction().doing("begin a snapshot")?;
     let mut begun = StoredGroup::all(conn)?;
@@ -74,16 +89,19 @@ pub(crate) fn divide(db: &Path, files: &[&Migration], options: &RunOptions) -> R
     let group_of =
         |file: &Migration| begun.iter().find(|one| one.roster.member(file.id.as_str()).is_some());
 
+    let divide_new =
+        |files| Divider { conn, files, begun: &begun, options, has_online_way }.divide();
+
     for (at, file) in files.iter().enumerate() {
         let group = group_of(file);
         if must_continue(conn, group.map_or(file.id.as_str(), |group| &group.id), options)? {
             return match at {
                 0 => continue_first(conn, files, group, options),
-                _ => divide_new(conn, &files[..at], &begun, options),
+                _ => divide_new(&files[..at]),
             };
         }
     }
-    divide_new(conn, files, &begun, options)
+    divide_new(files)
 }
 
 /// The ledger of an unfinished file or group.
@@ -136,7 +154,7 @@ fn continue_first(
     Ok(Division {
         groups: vec![Group { files: 0..judged, migration, is_reversible: false }],
         judged,
-        error_before_drop: None,
+        ..Division::default()
     })
 }
 
@@ -150,7 +168,8 @@ fn check_nothing_depends(
     let id = begun.id.as_str();
     let Some(ledger) = unfinished(conn, id)? else { return Ok(()) };
     let is_in_place = ledger.way.as_ref().is_none_or(|recorded| recorded.way == "in place");
-    let is_independent = is_judged(&ledger, options) && !has_toml_file(later);
+    let is_independent =
+        is_judged(&ledger, options) && !has_toml_file(later) && !options.sql.skip_errors;
     if !is_in_place || is_independent || !guards_writes(options) {
         return Ok(());
     }
@@ -159,17 +178,13 @@ fn check_nothing_depends(
         return Ok(());
     }
     let is_replicated = names_replicated_table(conn, &[begun])?;
+    let allowed = if is_replicated { Risk::Overwritten } else { Risk::Stale };
 
     // A file that does not compile ends the deploy, and its own run says why.
-    let mut dependencies = Dependencies::new(conn, options)?;
-    if dependencies.add_begun(begun, &ledger, options).is_err() {
-        return Ok(());
-    }
-    let mut judged =
-        later.iter().map_while(|file| Some((file, dependencies.add(file, options).ok()?)));
-    let Some((file, _)) = judged
-        .find(|(file, earliest)| *earliest == Some(0) && (!is_replicated || drops_values(file)))
-    else {
+    let files = [&[begun], later].concat();
+    let Rehearsed { usages, failure } = Rehearsed::new(conn, &files, Some(&ledger), options)?;
+    let mut compiling = 1..failure.map_or(files.len(), |(at, _)| at);
+    let Some(at) = compiling.find(|at| usages[*at].risk_after(&usages[0]) > allowed) else {
         return Ok(());
     };
 
@@ -178,23 +193,7 @@ fn check_nothing_depends(
          changed: `dotfill rollback {id} --db FILE` and the same command apply both at one moment; \
          or add --drop-anyway if the application has written nothing"
     );
-    Err(RunError::Blocked { at: file.path.display().to_string(), problem })
-}
-
-fn is_small_and_idle(conn: &Connection) -> bool {
-    let db = Path::new(conn.path().unwrap_or_default());
-    std::fs::metadata(db).is_ok_and(|file| file.len() <= SMALL_BYTES_MAX)
-        && !LockWatch::new(db).is_in_use()
-}
-
-fn has_toml_file(files: &[&Migration]) -> bool {
-    files.iter().any(|file| file.script().is_none())
-}
-
-/// Whether dependent files that a TOML file separates may run one by one instead of stopping.
-/// If that run is interrupted, [`check_nothing_depends`] looks for the application's writes.
-fn may_run_in_turn(conn: &Connection, files: &[&Migration]) -> bool {
-    has_toml_file(files) && !files[1..].iter().copied().any(drops_values) && is_small_and_idle(conn)
+    Err(RunError::Blocked { at: files[at].path.display().to_string(), problem })
 }
 
 /// Whether the database is small and idle, and the write logs of a file in place show that nobody
@@ -222,118 +221,133 @@ fn is_undisturbed(conn: &Connection, begun: &Migration, ledger: &Ledger) -> Resu
 }
 
 /// Divides files of which none has taken effect. The members of a `begun` group stay together.
-fn divide_new(
-    conn: &Connection,
-    files: &[&Migration],
-    begun: &[StoredGroup],
-    options: &RunOptions,
-) -> Result<Division> {
-    let mut spans: Vec<_> = begun.iter().filter_map(|group| span(files, group)).collect();
-    let (mut judged, mut error_before_drop) = (files.len(), None);
-    if options.sql.together {
-        spans.push(0..files.len());
-    } else if guards_writes(options) && dependencies::are_possible(conn, files, options)? {
-        let mut dependencies = Dependencies::new(conn, options)?;
-        for (at, file) in files.iter().enumerate() {
-            if let Err(error) = dependencies.add(file, options) {
-                let drops = files[at..].iter().copied().any(drops_values);
-                error_before_drop = (drops && dependencies.has_written()).then_some(error);
-                judged = at;
-                break;
+struct Divider<'d> {
+    conn: &'d Connection,
+    files: &'d [&'d Migration],
+    begun: &'d [StoredGroup],
+    options: &'d RunOptions,
+    has_online_way: HasOnlineWay,
+}
+
+impl Divider<'_> {
+    fn divide(&self) -> Result<Division> {
+        let Self { conn, files, options, .. } = *self;
+        let mut spans: Vec<_> = self.begun.iter().filter_map(|group| span(files, group)).collect();
+        let mut division = Division { judged: files.len(), ..Division::default() };
+        if options.sql.together {
+            spans.push(0..files.len());
+        } else if guards_writes(options) {
+            let Rehearsed { usages, failure } = Rehearsed::new(conn, files, None, options)?;
+            if let Some((at, error)) = failure {
+                division.judged = at;
+                division.error_before_drop = self.explain_failure(&usages, at, error);
+            }
+            for range in find_groups(&Vec::from_iter(&usages[..division.judged]), Vec::new()) {
+                let risk = worst_risk(&usages[range.clone()]);
+                if !self.runs_apart(&range, risk, &mut division.warnings)? {
+                    spans.push(range);
+                }
             }
         }
-        for range in dependencies.groups() {
-            if names_replicated_table(conn, &files[range.clone()])? {
-                check_drops_nothing(&files[range])?;
-            } else if !may_run_in_turn(conn, &files[range.clone()]) {
-                spans.push(range);
-            }
+
+        division.judged = division.judged.max(1);
+        for range in find_groups(&[], spans) {
+            division.judged = division.judged.max(range.end);
+            division.groups.push(self.join(range)?);
         }
+        Ok(division)
     }
 
-    let mut division = Division { groups: Vec::new(), judged: judged.max(1), error_before_drop };
-    for range in merge(spans) {
-        division.judged = division.judged.max(range.end);
-        division.groups.push(join(conn, files, range, begun, options)?);
-    }
-    Ok(division)
-}
-
-/// Such files have no cut-over, and replicas agree on each by its own id, so they are never a group.
-fn names_replicated_table(conn: &Connection, files: &[&Migration]) -> Result<bool> {
-    let all = Objects::tables(conn).names()?;
-    let mut names: Vec<_> =
-        all.iter().filter_map(|name| name.strip_suffix("__crsql_clock")).collect();
-    names.push("crsql_as_crr");
-    Ok(files.iter().flat_map(|file| statements(file)).any(|one| one.text.mentions(&names)))
-}
-
-fn drops_values(file: &Migration) -> bool {
-    statements(file).iter().any(|statement| match &statement.action {
-        Action::Schema(Ddl::Drop { kind, .. }) => kind == "table",
-        action => matches!(action, Action::Schema(Ddl::DropColumn { .. })),
-    })
-}
-
-/// Stops dependent files that run one by one on replicas, if a later one drops a table or a column.
-fn check_drops_nothing(files: &[&Migration]) -> Result<()> {
-    let Some(file) = files[1..].iter().find(|file| drops_values(file)) else { return Ok(()) };
-    let problem = format!(
-        "this would lose what the application writes after {}, and files on replicated tables \
-         cannot take effect together; nothing has changed: leave it for a later deploy, or stop \
-         the application and add --drop-anyway",
-        files[0].path.display()
-    );
-    Err(RunError::Blocked { at: file.path.display().to_string(), problem })
-}
-
-/// Makes a group of a `range` of `files`. It keeps the choices with which they have begun.
-fn join(
-    conn: &Connection,
-    files: &[&Migration],
-    range: Range<usize>,
-    begun: &[StoredGroup],
-    options: &RunOptions,
-) -> Result<Group> {
-    let members = &files[range.clone()];
-    let earlier = || begun.iter().filter(|group| span(members, group).is_some());
-    let is_requested =
-        options.sql.together || earlier().any(|group| group.roster.joining == Joining::Requested);
-
-    if let Some(between) = members.iter().find(|file| file.script().is_none() && !is_requested) {
-        let problem = format!(
-            "this would lose what the application writes after {}, and {} between them is no SQL \
-             file, so they cannot take effect together; nothing has changed: move that file before \
-             or after them, or stop the application and add --drop-anyway",
-            members[0].path.display(),
-            between.path.display()
+    /// The `error` of the file `failed`, if the files before it must not run without the rest. That
+    /// file cannot be rehearsed, so only its drops are known.
+    fn explain_failure(
+        &self,
+        usages: &[Usage],
+        failed: usize,
+        error: RunError,
+    ) -> Option<RunError> {
+        let is_endangered = |at: &usize| {
+            let allowed = if *at == failed { Risk::Overwritten } else { Risk::Stale };
+            usages[..failed].iter().any(|earlier| usages[*at].risk_after(earlier) > allowed)
+        };
+        let remover = self.files[(failed..usages.len()).find(is_endangered)?];
+        let RunError::Migration(mut error) = error else { return Some(error) };
+        error.problem = format!(
+            "{}. No file has run, because {} would lose what the application writes after the \
+             earlier ones; --drop-anyway runs them one by one",
+            error.problem,
+            remover.path.display()
         );
-        let at = files[range.end - 1].path.display().to_string();
-        return Err(RunError::Blocked { at, problem });
+        Some(error.into())
     }
 
-    let mut is_reversible = false;
-    let ids = members.iter().map(|file| file.id.as_str());
-    for id in ids.chain(earlier().map(|group| group.id.as_str())) {
-        is_reversible |= unfinished(conn, id)?.is_some_and(|ledger| ledger.is_reversible);
-    }
-    let joining = if is_requested { Joining::Requested } else { Joining::Dependent };
-    Ok(Group {
-        migration: Migration::recorded_group(members, joining)?,
-        files: range,
-        is_reversible,
-    })
-}
-
-/// Joins ranges that overlap, and leaves out those of one file.
-fn merge(mut ranges: Vec<Range<usize>>) -> Vec<Range<usize>> {
-    ranges.sort_by_key(|range| range.start);
-    let mut merged: Vec<Range<usize>> = Vec::new();
-    for range in ranges.into_iter().filter(|range| range.len() > 1) {
-        match merged.last_mut() {
-            Some(last) if range.start < last.end => last.end = last.end.max(range.end),
-            _ => merged.push(range),
+    /// Whether the dependent files in `range` run one by one.
+    fn runs_apart(
+        &self,
+        range: &Range<usize>,
+        risk: Risk,
+        warnings: &mut Vec<String>,
+    ) -> Result<bool> {
+        let members = &self.files[range.clone()];
+        if self.begun.iter().any(|group| span(members, group).is_some()) && !has_toml_file(members)
+        {
+            return Ok(false);
         }
+        let obstacle = match Obstacle::find(self.conn, members, self.options)? {
+            Some(obstacle) => obstacle,
+            None if risk <= Risk::Stale && !self.is_online(range)? => Obstacle::NoOnlineWay,
+            None => return Ok(false),
+        };
+
+        if obstacle.allows(self.conn, risk) {
+            let may_be_written = obstacle == Obstacle::Replicated || !is_small_and_idle(self.conn);
+            warnings.extend(may_be_written.then(|| obstacle.warning(members)));
+            return Ok(true);
+        }
+        if obstacle == Obstacle::SkipErrors {
+            warnings.push(format!(
+                "--skip-errors skips no row of {} to {}, because they take effect together; if a row \
+                 fails, correct it, or stop the application and add --drop-anyway",
+                members[0].id,
+                members[members.len() - 1].id
+            ));
+        }
+        obstacle.refusal(members).map_or(Ok(false), Err)
     }
-    merged
+
+    fn is_online(&self, range: &Range<usize>) -> Result<bool> {
+        let Ok(group) = self.join(range.clone()) else { return Ok(false) };
+        let mut schema = None;
+        if range.start > 0 {
+            let ledger = Ledger::new(self.conn)?;
+            let scratch = schema.insert(copy_schema(self.conn, &ledger.equipment(self.options))?);
+            for file in &self.files[..range.start] {
+                rehearse_file(scratch, file, &ledger, self.options)?;
+            }
+        }
+        Ok((self.has_online_way)(self.conn, schema, &group.migration, self.options))
+    }
+
+    /// Makes a group of a `range` of the files. It keeps the choices with which they have begun.
+    fn join(&self, range: Range<usize>) -> Result<Group> {
+        let members = &self.files[range.clone()];
+        let earlier = || self.begun.iter().filter(|group| span(members, group).is_some());
+        let is_requested = self.options.sql.together
+            || earlier().any(|group| group.roster.joining == Joining::Requested);
+        if let Some(refusal) = Obstacle::NotSql.refusal(members).filter(|_| !is_requested) {
+            return Err(refusal);
+        }
+
+        let mut is_reversible = false;
+        let ids = members.iter().map(|file| file.id.as_str());
+        for id in ids.chain(earlier().map(|group| group.id.as_str())) {
+            is_reversible |= unfinished(self.conn, id)?.is_some_and(|ledger| ledger.is_reversible);
+        }
+        let joining = if is_requested { Joining::Requested } else { Joining::Dependent };
+        Ok(Group {
+            migration: Migration::recorded_group(members, joining)?,
+            files: range,
+            is_reversible,
+        })
+    }
 }

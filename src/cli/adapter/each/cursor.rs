@@ -1,7 +1,7 @@
 //! The cursor of a loop, and the SQL that moves it inside the framework's transaction.
 //!
-//! # Tables (version 1)
-//! They have the key's columns, and the names that `forget` removes for change `n`.
+//! # Tables (version 2)
+//! They have the names that `forget` removes for change `n`, and all but the last the key's columns.
 //! - `_dotfill_frontier_<n>`: the last key that the loop has passed.
 //! - `_dotfill_reship_<n>`: the keys of the running batch. It is empty at every commit, so a trigger
 //!   that finds a row there has been fired by the loop's function.
@@ -9,6 +9,8 @@
 //! - `_dotfill_user_<n>`: rows ahead of the cursor that the first pass skips: the function has
 //!   inserted them, or they were visited under another key.
 //! - `_dotfill_refused_<n>`: the keys of repeated batches of which the query has omitted a row.
+//! - `_dotfill_pending_<n>`: in hexadecimal, the names of the tables with a write that no second visit
+//!   can follow. The triggers `_dotfill_<n>_mark_*` fill it. Version 1 lacks both.
 //!
 //! Each batch reads the cursor under the write lock, so even two processes visit no row twice.
 
@@ -18,17 +20,22 @@ use crate::cli::Failure;
 use crate::cli::adapter::protocol::{Batch, Each};
 use crate::db::keys::{key_index, same, side_declarations, side_keys};
 use crate::db::quote::{ident, list};
-use crate::db::{DbError, Doing, Sql, Table};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::Job;
 use crate::job::error::RunError;
 use crate::job::state::{self, ChangeRow};
 use crate::job::track::Triggers;
+use crate::script::group::Tables;
 
 const FRONTIER: &str = "frontier";
 const BATCH: &str = "reship";
 const DIRTY: &str = "dirty";
 const SKIPPED: &str = "user";
 const OMITTED: &str = "refused";
+const MARKS: &str = "pending";
+
+const EVENTS: [&str; 3] = ["DELETE", "INSERT", "UPDATE"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pass {
@@ -36,6 +43,8 @@ pub(super) enum Pass {
     First,
     /// The dirty rows.
     Repeat,
+    /// Some of each kind.
+    Both,
     /// All that is left, and the end of the triggers.
     Last,
 }
@@ -50,12 +59,13 @@ pub(super) struct Report {
     /// After the last batch: the rows whose present values the function has not seen.
     pub rows_left: u64,
     pub left_table: String,
+    marks: String,
     pub examples: String,
 }
 
 impl Report {
     pub fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.splitn(7, ' ');
+        let mut parts = text.splitn(8, ' ');
         let mut number = || parts.next()?.parse::<u64>().ok();
         Some(Self {
             rows: number()?,
@@ -64,8 +74,13 @@ impl Report {
             data_version: number()?,
             rows_left: number()?,
             left_table: parts.next()?.to_owned(),
+            marks: parts.next()?.to_owned(),
             examples: parts.next()?.to_owned(),
         })
+    }
+
+    pub fn has_mark(&self, table: &str) -> bool {
+        self.marks.split(',').any(|mark| mark == db::hex(table.as_bytes()))
     }
 }
 
@@ -74,7 +89,7 @@ pub(super) struct Cursor {
     pub change: ChangeRow,
     table: Table,
     alias: String,
-    is_repeatable: bool,
+    pub is_repeatable: bool,
 }
 
 impl Cursor {
@@ -119,6 +134,9 @@ impl Cursor {
             let problem = "its table was rebuilt, so the application's writes since are unknown";
             return Err(RunError::refused(id, problem, "check the rows, and discard the cursor"));
         }
+        if !db::has_table(job.conn(), &cursor.side(MARKS))? {
+            job.session.transact_again(|conn| Ok(cursor.create_marks(conn)?))?;
+        }
         Ok(cursor)
     }
 
@@ -129,7 +147,99 @@ impl Cursor {
         let indexes = [DIRTY, SKIPPED].map(|kind| key_index(&self.table, &self.side(kind)));
         conn.execute_batch(&(tables.concat() + &indexes.concat()))
             .doing("create a loop's tables")?;
+        self.create_marks(conn)?;
         self.triggers().create(conn)
+    }
+
+    fn create_marks(&self, conn: &Connection) -> Result<(), DbError> {
+        let sql = format!("CREATE TABLE IF NOT EXISTS {} (name TEXT)", self.side(MARKS));
+        conn.execute_batch(&sql).doing("create a loop's tables")
+    }
+
+    pub fn trigger_prefix(&self) -> String {
+        format!("_dotfill_{}_", self.change.n)
+    }
+
+    fn mark_prefix(&self, table: &str) -> String {
+        format!("{}mark_{}_", self.trigger_prefix(), db::hex(table.as_bytes()))
+    }
+
+    /// The tables that have the triggers of [`Self::mark_sql`].
+    pub fn marked_tables(&self, conn: &Connection) -> Result<Tables, DbError> {
+        let triggers =
+            Objects::triggers(conn).prefixed(&(self.trigger_prefix() + "mark_")).all()?;
+        Ok(triggers.iter().map(|trigger| trigger.table.to_ascii_lowercase()).collect())
+    }
+
+    /// Creates the triggers that mark `table` when the application writes it. In the loop's own table,
+    /// only the deletion of a visited row counts.
+    pub fn mark_sql(&self, table: &str) -> Vec<String> {
+        let marks = self.side(MARKS);
+        let name = db::hex(table.as_bytes());
+        let is_own = self.table.name.eq_ignore_ascii_case(table);
+        let is_new = format!("NOT EXISTS (SELECT 1 FROM {marks} WHERE name = '{name}')");
+        let is_theirs = format!("NOT EXISTS (SELECT 1 FROM {})", self.side(BATCH));
+        let is_passed = if is_own { self.is_passed("OLD") } else { String::new() };
+
+        let create = |event: &&str| {
+            let mut trigger = Triggers::new(self.mark_prefix(table));
+            let body = format!("INSERT INTO {marks} VALUES ('{name}');\n");
+            let when = [is_new.as_str(), &is_theirs, &is_passed];
+            trigger.add(event, &format!("AFTER {event}"), &ident(table), &when, &body);
+            trigger.sql().trim_end().to_owned()
+        };
+        EVENTS[..if is_own { 1 } else { EVENTS.len() }].iter().map(create).collect()
+    }
+
+    pub fn unmark_sql(&self, table: &str) -> [String; 3] {
+        EVENTS.map(|event| format!("DROP TRIGGER IF EXISTS {}{event}", self.mark_prefix(table)))
+    }
+
+    /// The condition that one of `tables` is marked, or that the query has omitted a written row.
+    pub fn missed_sql<'t>(
+        &self,
+        tables: impl Iterator<Item = &'t String>,
+        counts_omitted: bool,
+    ) -> String {
+        format!(
+            "(EXISTS (SELECT 1 FROM {} WHERE name IN ({})) OR {} AND EXISTS (SELECT 1 FROM {}))",
+            self.side(MARKS),
+            list(tables.map(|table| format!("'{}'", db::hex(table.as_bytes())))),
+            u8::from(counts_omitted),
+            self.existing(OMITTED)
+        )
+    }
+
+    /// The condition that a row is dirty, or ahead of the cursor.
+    pub fn pending_sql(&self) -> String {
+        format!(
+            "(EXISTS (SELECT 1 FROM {}) OR CASE WHEN EXISTS (SELECT 1 FROM {}) THEN EXISTS ({}) ELSE EXISTS ({}) END)",
+            self.existing(DIRTY),
+            self.side(FRONTIER),
+            self.ahead(false),
+            self.ahead(true)
+        )
+    }
+
+    pub fn filled_sql(&self) -> String {
+        format!("UPDATE _dotfill_changes SET filled = 1 WHERE n = {}", self.change.n)
+    }
+
+    pub fn is_filled(&self, conn: &Connection) -> Result<bool, DbError> {
+        let sql = "SELECT 1 FROM _dotfill_changes WHERE n = ?1 AND NOT filled";
+        Ok(!db::has_table(conn, "_dotfill_changes")?
+            || !conn.has("read a loop", sql, [self.change.n])?)
+    }
+
+    /// The condition that the first pass will not visit `row`.
+    fn is_passed(&self, row: &str) -> String {
+        format!(
+            "(EXISTS (SELECT 1 FROM {} WHERE ({}) >= ({})) OR {})",
+            self.side(FRONTIER),
+            list(side_keys(&self.table)),
+            list(self.table.keys_of(row)),
+            self.has(SKIPPED, row)
+        )
     }
 
     pub fn create_sql(&self, name: &str) -> String {
@@ -164,16 +274,9 @@ impl Cursor {
 
     /// The triggers that the function's own writes have to fire too, and the one that they need not.
     fn trigger_groups(&self) -> [Triggers; 2] {
-        let (table, frontier) = (self.table.sql(), self.side(FRONTIER));
+        let table = self.table.sql();
         let is_ours = format!("EXISTS (SELECT 1 FROM {})", self.side(BATCH));
-        let keys = list(side_keys(&self.table));
-        let is_passed = |row| {
-            let key = list(self.table.keys_of(row));
-            format!(
-                "(EXISTS (SELECT 1 FROM {frontier} WHERE ({keys}) >= ({key})) OR {})",
-                self.has(SKIPPED, row)
-            )
-        };
+        let is_passed = |row| self.is_passed(row);
         let note = |kind, when: &str| {
             let (side, key) = (self.side(kind), list(self.table.keys_of("NEW")));
             format!(
@@ -182,7 +285,7 @@ impl Cursor {
             )
         };
 
-        let mut triggers = Triggers::new(format!("_dotfill_{}_", self.change.n));
+        let mut triggers = Triggers::new(self.trigger_prefix());
         let mut of_updates = triggers.clone();
         let dirty = note(DIRTY, &format!("NOT {is_ours} AND {}", is_passed("NEW")));
         triggers.add("insert", "AFTER INSERT", &table, &[], &(note(SKIPPED, &is_ours) + &dirty));
@@ -249,7 +352,7 @@ impl Cursor {
                 ["insert", "key", "source"]
                     .map(|event| format!("DROP TRIGGER IF EXISTS _dotfill_{n}_{event}")),
             );
-            after.push(format!("UPDATE _dotfill_changes SET filled = 1 WHERE n = {n}"));
+            after.push(self.filled_sql());
         }
 
         let count = if repeats {
@@ -263,7 +366,15 @@ impl Cursor {
         };
         let condition =
             format!("({}) IN (SELECT * FROM {batch})", list(self.table.keys_of(&self.alias)));
-        Batch { before, condition, count, report: self.report(is_last), after, is_last }
+        Batch {
+            before,
+            condition,
+            count,
+            report: self.report(is_last),
+            after,
+            is_last,
+            ends_loop: is_last,
+        }
     }
 
     /// Puts the next `rows` keys into the batch, and moves the cursor behind them.
@@ -315,7 +426,7 @@ impl Cursor {
     }
 
     /// The query whose value [`Report::parse`] reads.
-    fn report(&self, is_last: bool) -> String {
+    pub fn report(&self, is_last: bool) -> String {
         let kind = if self.is_repeatable { OMITTED } else { DIRTY };
         let key = side_keys(&self.table)
             .iter()
@@ -334,6 +445,7 @@ impl Cursor {
             "(SELECT data_version & 0xffffffff FROM pragma_data_version)".to_owned(),
             format!("(SELECT count(*) FROM ({left}))"),
             format!("'{}'", self.side(kind)),
+            format!("(SELECT coalesce(group_concat(name), '') FROM {})", self.side(MARKS)),
             format!("(SELECT coalesce(group_concat(k, ', '), '') FROM ({left} LIMIT 20))"),
         ];
         format!("SELECT {} AS report", parts.join(" || ' ' || "))

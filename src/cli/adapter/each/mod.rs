@@ -2,60 +2,66 @@
 //!
 //! dotfill chooses each batch and its moment, and gives the adapter the statements that store the
 //! cursor in the batch's transaction. A loop is a job, so `status`, `pause`, `tune` and `stop` work.
-//! Its last batch runs after the job has ended, and commits with the migration's history row.
+//! After its last row it stays open: its triggers keep noting writes until [`ending`] ends it.
 
 mod cursor;
-mod handover;
+mod ending;
 mod pacing;
 mod prefix;
 mod query;
 mod stored;
+mod visits;
 
-use std::collections::BTreeSet;
-
-use self::cursor::{Cursor, Pass, Report};
-pub(super) use self::handover::Handover;
+use self::cursor::{Cursor, Pass};
 use self::pacing::Pacing;
 pub(super) use self::stored::Stored;
-pub(in crate::cli) use self::stored::describe_loop;
+pub(in crate::cli) use self::stored::{before_forget, describe_loop};
+pub(super) use self::visits::Loop;
 use super::cause::{Cause, Remedy};
-use super::channel::{self, Line};
-use super::direct::blocked;
+use super::direct::{blocked, guard_sources};
+use super::footprint::Footprint;
+use super::foresight::Code;
 use super::group::named_context;
-use super::protocol::{Answer, Batch, Each, Fallback, Request, Visited};
-use super::sources::Since;
-use super::{Current, Flow, Reads, Session, State};
+use super::member::Member;
+use super::protocol::{Answer, Each, Fallback};
+use super::scratch::{self, Scratch};
+use super::{Current, Flow, Reads, Session, State, not_begun};
 use crate::cli::outcome::Outcome;
 use crate::cli::{Failure, watch};
-use crate::db::{Doing, Table};
+use crate::db::Table;
 use crate::job::claim::Claiming;
 use crate::job::{Job, Start, Unclaimed, session};
-use crate::migration::script::tokens::Tokens;
+use crate::script::group::{Tables, Usage};
 
 /// A loop stops after so many visits for each row at its start, and for each of [`ROWS_SPARE`].
 const VISITS_PER_ROW_MAX: u64 = 10;
 const ROWS_SPARE: u64 = 1000;
 
+/// The least size of the batches that visit written rows beside a cut-over.
+const BATCH_ROWS_MIN: u64 = 32;
+
+/// A plain loop is taken to fit `max_lock` up to so many rows for each millisecond.
+const ROWS_PER_MS: u64 = 2;
+
 impl Session<'_> {
     pub(super) fn each(&mut self, request: &Each) -> Flow<Answer> {
-        let current = self.current()?;
-        let (name, table) =
-            (current.rehearsal.migration.clone(), request.table.to_ascii_lowercase());
-        let number = current.loops.iter().filter(|earlier| **earlier == table).count();
-        current.loops.push(table.clone());
-        let mut stored = Stored {
-            prefix: None,
-            migration: name.clone(),
-            table,
-            number,
-            recorded_if: request.recorded_if.clone(),
-        };
+        if self.open.is_some() && !self.held.is_empty() {
+            return Err(self.repeat_loop());
+        }
+        if self.open.is_some() && self.current()?.rehearsal.has_only_read() {
+            self.fall_back(None)?;
+        }
+        let mut stored = self.identify_loop(request)?;
+        let name = stored.migration.clone();
 
         self.check_may_run_apart(&name, "because `each` commits every batch")?;
         if let Some(cause) = self.query_obstacle(request, &stored)? {
             return self.loop_plainly(&stored, cause);
         }
-        if !self.settle_prefix(request, &mut stored)? {
+        if let Some(cause) = self.group_obstacle(request, &stored)? {
+            return self.loop_plainly(&stored, cause);
+        }
+        if self.open.is_some() || !self.settle_prefix(request, &mut stored)? {
             let why = "what precedes `each` cannot take effect by itself";
             return self.loop_plainly(&stored, Remedy::EachFirst.because(why));
         }
@@ -63,16 +69,28 @@ impl Session<'_> {
         self.current()?.reads = Reads::None;
         self.apply_earlier()?;
         self.check_may_run_apart(&name, "because `each` commits every batch")?;
-        self.fall_back(None)?;
 
-        let (report, has_seen_writer) = self.run_loop(request, &stored)?;
-        self.end_loop(&stored, &report, has_seen_writer)?;
+        let stays_open = request.revisits
+            && self.current()?.state == State::Rehearsing
+            && !self.ending_locked.contains(&name)
+            && super::commit::has_switch(&self.context.options()?);
+        if stays_open {
+            // The cut-over of the loop's group continues after a kill.
+            let has_begun = self.has_begun(&stored);
+            self.tidy(|attempt| has_begun && attempt.migrations[0] == name)?;
+        } else {
+            self.fall_back(None)?;
+        }
+        let open = self.run_loop(request, stored)?;
+        self.current()?.rehearsal.restart(&open.footprint.tracker)?;
 
-        let cause = Remedy::EachLast.because("it changes the database after `each`");
-        let limit = self.lock_limit(&name, &cause).filter(|limit| limit.ms > 0);
-        let current = self.current()?;
-        (current.after_loop, current.limit) = (Some(cause), limit.clone());
-        Ok(Answer::Looped { limit })
+        if stays_open {
+            self.sources.watch(&self.attempts().reader()?);
+            self.open = Some(open);
+            return Ok(Answer::Looped { limit: None, online: true });
+        }
+        self.end_loop_locked(open, Answer::Batch)?;
+        Ok(Answer::Looped { limit: self.limit_after_loop()?, online: false })
     }
 
     pub(super) fn warn_of_changes_after_loop(&mut self) -> Flow<()> {
@@ -105,6 +123,55 @@ impl Session<'_> {
         Ok(cause)
     }
 
+    /// Why the loop's group needs the lock: an earlier step would take effect long before the rest, or
+    /// a later one needs the written rows visited again, which the function does not allow.
+    fn group_obstacle(&mut self, request: &Each, stored: &Stored) -> Flow<Option<Cause>> {
+        let current = self.current.as_mut().ok_or_else(not_begun)?;
+        let rehearsal = &mut current.rehearsal;
+        let mut query = Footprint::after(&rehearsal.footprint.tracker);
+        query.note_unseen(&rehearsal.scratch, &Tables::from([stored.table.clone()]));
+        query.note(&mut rehearsal.scratch, request.sql.as_deref().unwrap_or_default());
+
+        let own_code = self.hello.migrations.get(current.position).map_or("", String::as_str);
+        let rest = request.rest.as_deref().map_or_else(|| Code::after_each(own_code), Code::new);
+        let follows_own_step = current.has_step_after_loop;
+        current.has_step_after_loop |= rest.may_change(&stored.table);
+        let later = self.hello.migrations.iter().skip(current.position + 1);
+        let later: Vec<_> = later.map(|text| Code::new(text)).chain([rest]).collect();
+        let is_changed = |table: &String| later.iter().any(|code| code.may_change(table));
+
+        let current = self.current.as_ref().ok_or_else(not_begun)?;
+        let locked =
+            self.sources.locked().filter(|(name, _)| follows_own_step || *name != stored.migration);
+        let usages = self.held.iter().map(Member::usage);
+        let waiting = usages.chain([&current.rehearsal.footprint.usage]);
+        let shared = waiting
+            .flat_map(|usage| self.sources.exposed_by(usage))
+            .chain(locked.map(|(_, table)| table))
+            .find(|table| query.usage.tables.contains(*table) || is_changed(table));
+        let followed = self.sources.exposed_by(&query.usage).find(|table| is_changed(table));
+
+        let cause = match (shared, followed) {
+            (Some(table), _) => Remedy::SharedTable.because(format!(
+                "a step before its loop changes {table}, which the loop or a later step uses too"
+            )),
+            (None, Some(table)) if !request.repeatable => Remedy::Repeatable.because(format!(
+                "a later step seems to change {table}, and its loop cannot visit a written row again"
+            )),
+            _ => return Ok(None),
+        };
+        let has_begun = self.stored_loops.iter().any(|begun| {
+            begun.id() == stored.id()
+                || begun.migration == stored.migration && begun.prefix.is_some()
+        });
+        if has_begun || !self.can_lock(&stored.migration, &cause, &query, ROWS_PER_MS) {
+            return Ok(None);
+        }
+        let rehearsal = &mut self.current()?.rehearsal;
+        rehearsal.footprint.note_unseen(&rehearsal.scratch, &query.usage.tables);
+        Ok(Some(cause))
+    }
+
     fn loop_plainly(&mut self, stored: &Stored, cause: Cause) -> Flow<Answer> {
         if self.has_begun(stored) {
             let part = if cause.remedy == Remedy::EachFirst {
@@ -125,73 +192,73 @@ impl Session<'_> {
         Ok(Answer::Direct(Fallback::default()))
     }
 
-    /// Returns the report of the last batch, and whether others have written during the loop.
-    fn run_loop(&mut self, request: &Each, stored: &Stored) -> Flow<(Report, bool)> {
-        let (context, id) = (self.context, stored.id());
+    /// Runs all batches but the last.
+    fn run_loop(&mut self, request: &Each, stored: Stored) -> Flow<Loop> {
+        let context = self.context;
+        let id = stored.id();
         let table = Cursor::check_table(&self.attempts().reader()?, &request.table)?;
-        let (migration, options) =
-            (stored.to_migration(&self.attempts().reader()?)?, context.options()?);
+        let migration = stored.to_migration(&self.attempts().reader()?)?;
+        let options = context.options()?;
+        let unfinished = stored.describe(&context.db);
 
         let ran = watch::beside(Some(&id), &named_context(context, &stored.migration), |monitor| {
             let conn = session::open(&context.db)?;
             let unclaimed = Unclaimed::with_connection(conn, &context.db, &migration, &options)?;
             let mut job = unclaimed.claim(Claiming::of(&options), Start::default(), monitor)?;
-            let ran = self.run_batches(&mut job, table, request);
+            let ran = self.open_loop(&mut job, table, request, stored.clone());
+            let ran = ran
+                .and_then(|mut open| self.run_batches(&mut job, &mut open, request).map(|()| open));
             job.end(Ok(ran))
         });
-        let (cursor, has_seen_writer) =
-            ran?.inspect_err(|_| log::warn!("{}", stored.describe(&context.db)))?;
-
-        let (_, report) = self.exchange(cursor.batch(Pass::Last, 0))?;
-        let scratch = &self.current()?.rehearsal.scratch;
-        scratch
-            .conn
-            .execute_batch(&format!("DROP TABLE {}", cursor.batch_table()))
-            .doing("rehearse a loop")?;
-        Ok((report, has_seen_writer))
+        ran?.inspect_err(|_| log::warn!("{unfinished}"))
     }
 
-    fn run_batches(
+    fn open_loop(
         &mut self,
         job: &mut Job<'_>,
         table: Table,
         request: &Each,
-    ) -> Flow<(Cursor, bool)> {
-        let cursor = Cursor::open(job, table, request)?;
-        let rehearsal = &mut self.current()?.rehearsal;
-        rehearsal
-            .scratch
-            .conn
-            .execute_batch(&cursor.create_sql(&cursor.batch_table()))
-            .doing("rehearse a loop")?;
-        let is_resumed = cursor.change.counters.rows_passed > 0;
-        if is_resumed {
-            let table = request.table.to_ascii_lowercase();
-            rehearsal.footprint.note_unseen(&rehearsal.scratch, &BTreeSet::from([table]));
-        }
+        stored: Stored,
+    ) -> Flow<Loop> {
         log::info!(
             "{}: `each` commits every batch; after a failure, the same command continues",
-            rehearsal.migration
+            stored.migration
         );
+        let cursor = Cursor::open(job, table, request)?;
+        let rehearsal = &self.current.as_ref().ok_or_else(not_begun)?.rehearsal;
+        let definitions = scratch::definitions(&rehearsal.scratch.conn)?;
+        let mut scratch = Scratch::new(&definitions, &self.context.functions)?;
+        let mut footprint = rehearsal.footprint.clone();
+        // The function may be called for no row in this command, and for some later.
+        footprint.usage.assume_writes();
+        footprint.note(&mut scratch, request.sql.as_deref().unwrap_or_default());
+        Ok(Loop::new(job.conn(), stored, cursor, scratch, footprint, &self.sources)?)
+    }
 
-        let mut pacing = Pacing::new(job, &cursor.change);
-        let mut visits_left = (cursor.change.rows_total + ROWS_SPARE) * VISITS_PER_ROW_MAX;
-        let mut pass = if cursor.change.filled { Pass::Last } else { Pass::First };
+    fn run_batches(&mut self, job: &mut Job<'_>, open: &mut Loop, request: &Each) -> Flow<()> {
+        let change = open.cursor.change.clone();
+        let name = open.stored.migration.clone();
+        let mut pacing = Pacing::new(job, &change);
+        let mut visits_left = (change.rows_total + ROWS_SPARE) * VISITS_PER_ROW_MAX;
+        let mut pass = if change.filled { Pass::Last } else { Pass::First };
         while pass != Pass::Last {
             let rows = pacing.turn(job)?;
-            let mut batch = cursor.batch(pass, rows);
+            let mut batch = open.cursor.batch(pass, rows);
             if !request.caches_statements && !job.pace.has_company() {
-                cursor.spare_trigger(&mut batch);
+                open.cursor.spare_trigger(&mut batch);
             }
-            let (visited, report) = self.exchange(batch)?;
+            let mut guard =
+                |usage: &Usage| guard_sources(&mut self.sources, &self.context.db, &name, usage);
+            let (visited, report) = open.exchange(Answer::Batch, batch, &mut guard)?;
             job.session.accept_schema()?;
             pacing.learn(job, &visited, &report)?;
+            open.batch_rows = rows.max(BATCH_ROWS_MIN);
 
             pass = match pass {
                 _ if report.rows == rows => pass,
                 Pass::First if request.repeatable && report.has_dirty => Pass::Repeat,
                 // New rows may have arrived meanwhile.
-                Pass::Repeat if cursor.has_rows_ahead(job.conn(), rows)? => Pass::First,
+                Pass::Repeat if open.cursor.has_rows_ahead(job.conn(), rows)? => Pass::First,
                 _ => Pass::Last,
             };
             visits_left = visits_left.checked_sub(report.rows).ok_or_else(|| {
@@ -200,74 +267,9 @@ impl Session<'_> {
                 Failure::new(Outcome::Stopped, problem)
             })?;
         }
-        Ok((cursor, is_resumed || pacing.has_seen_writer))
-    }
-
-    /// Has the adapter run a batch.
-    fn exchange(&mut self, batch: Batch) -> Flow<(Visited, Report)> {
-        self.send(Answer::Batch(batch))?;
-        loop {
-            match channel::receive()? {
-                Line::Request(Request::Next(visited)) => {
-                    let report = Report::parse(&visited.report).ok_or_else(|| {
-                        Failure::refused("`next` needs the value of the query `report`")
-                    })?;
-                    return Ok((visited, report));
-                }
-                Line::Request(Request::Watch { sql, .. }) => {
-                    // A failure would have to end the job, which needs the lock that the adapter holds.
-                    match check_stays_in_batch(&sql).and_then(|()| self.watch(&sql, true)) {
-                        Ok(answer) => self.send(answer)?,
-                        Err(super::Interruption::Failed(failure)) => self.send(failure.into())?,
-                        Err(again) => return Err(again),
-                    }
-                }
-                Line::Invalid(failure) => self.send(failure.into())?,
-                _ => return Err(Failure::failed("the loop has ended before its last row").into()),
-            }
+        if change.counters.rows_passed > 0 || pacing.has_seen_writer {
+            self.sources.note_written();
         }
-    }
-
-    /// Reports the rows that the function has not seen, and protects what they still need.
-    fn end_loop(&mut self, stored: &Stored, report: &Report, has_seen_writer: bool) -> Flow<()> {
-        let Stored { migration, table, .. } = stored;
-        if report.rows_left > 0 {
-            log::warn!(
-                "{migration}: the application has written {} rows of {table} behind `each`, and the \
-                 function has not visited them since (among their keys: {}). Check these rows. A loop \
-                 visits such rows again if it is declared repeatable, and its query still returns them",
-                report.rows_left,
-                report.examples
-            );
-        }
-
-        let mut footprint = std::mem::take(&mut self.current()?.rehearsal.footprint);
-        footprint.assume_writes();
-        if has_seen_writer {
-            self.sources.note_written(|_| true);
-        }
-        self.sources.add(migration, &footprint, |read| match read == table {
-            true if report.rows_left > 0 => Since::Written(format!(
-                " (table {} has their keys until the next command)",
-                report.left_table
-            )),
-            false if has_seen_writer => Since::Written(String::new()),
-            _ => Since::Locked,
-        });
-        self.handover = Some(Handover::begin(&self.context.db, report.data_version)?);
         Ok(())
     }
-}
-
-/// Refuses a statement that would separate the rows of a batch from its cursor.
-fn check_stays_in_batch(sql: &str) -> Flow<()> {
-    let ends_transaction = |tokens: Tokens<'_>| {
-        tokens.is_any(0, "commit end rollback") && tokens.find(tokens.all(), "to").is_none()
-    };
-    if Tokens::new(sql).is_ok_and(ends_transaction) {
-        let problem = "the function of `each` must not commit or roll back, because `each` commits \
-                       every batch with its cursor; remove that call, or use a savepoint";
-        return Err(Failure::refused(problem).into());
-    }
-    Ok(())
 }

@@ -13,14 +13,13 @@ use crate::cli::adapter::member::Member;
 use crate::cli::adapter::protocol::{Commit, Each};
 use crate::cli::adapter::queries::shape;
 use crate::cli::adapter::rehearsal::Rehearsal;
-use crate::cli::adapter::sources::Since;
 use crate::cli::adapter::{Flow, Session, State, not_begun};
 use crate::db::{self, quote};
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::script::tokens::Tokens;
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(in crate::cli::adapter) struct Prefix {
     /// The schema before the statements.
     pub definitions: Vec<String>,
@@ -66,18 +65,23 @@ impl Session<'_> {
         }
 
         let digest = digest(rehearsal);
-        if let Some(begun) = self
-            .stored_loops
-            .iter_mut()
-            .find(|begun| begun.migration == stored.migration && begun.prefix.is_some())
-        {
-            let is_same = begun.id() == stored.id();
-            stored.prefix = begun.prefix.take_if(|prefix| is_same && prefix.digest == digest);
-            if stored.prefix.is_none() {
+        let name = stored.migration.clone();
+        let mut begun = self.stored_loops.iter().filter(|begun| begun.migration == name);
+        if let Some(prefix) = begun.find_map(|begun| begun.prefix.clone()) {
+            if prefix.digest != digest {
                 return Ok(false);
             }
-            self.sources
-                .add(&stored.migration, &rehearsal.footprint, |_| Since::Written(String::new()));
+            stored.prefix = Some(prefix);
+            for begun in self.stored_loops.iter_mut().filter(|begun| begun.migration == name) {
+                begun.prefix = None;
+            }
+            if !self.sources.has(&name) {
+                let usage = &rehearsal.footprint.usage;
+                let tables: Vec<_> = self.sources.exposed_by(usage).cloned().collect();
+                for table in tables {
+                    self.sources.add_written(&name, usage.values_read(&table), String::new());
+                }
+            }
         } else {
             stored.prefix =
                 Some(Prefix { definitions: rehearsal.first_definitions.clone(), digest });
@@ -88,7 +92,8 @@ impl Session<'_> {
         }
 
         let rehearsal = &mut self.current()?.rehearsal;
-        (rehearsal.held, rehearsal.footprint) = (Vec::new(), Footprint::default());
+        rehearsal.held.clear();
+        rehearsal.footprint = Footprint::after(&rehearsal.footprint.tracker);
         Ok(true)
     }
 
@@ -100,7 +105,6 @@ impl Session<'_> {
         let rehearsal = &mut current.rehearsal;
         // A table without a key is refused before anything has changed.
         db::Table::read(&rehearsal.scratch.conn, &request.table)?;
-        rehearsal.footprint.note_end(&rehearsal.scratch);
         // The schema may be too large for a record.
         let Ok(record) = stored.to_migration(&rehearsal.scratch.conn) else { return Ok(false) };
 

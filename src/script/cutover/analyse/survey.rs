@@ -53,6 +53,8 @@ pub(crate) struct Survey {
     pub(crate) has_begun: Cell<bool>,
     basis: Option<Basis>,
     may_drop_rows: bool,
+    /// How the triggers of a loop begin that ends in the switch.
+    loop_prefix: Option<String>,
     disk_bytes: Cell<Option<u64>>,
 }
 
@@ -204,6 +206,7 @@ impl Survey {
             has_begun: Cell::new(false),
             basis: None,
             may_drop_rows: super::disk::may_drop_rows(steps),
+            loop_prefix: options.sql.awaited.as_ref().map(|rows| rows.trigger_prefix.clone()),
             disk_bytes: Cell::new(None),
         })
     }
@@ -314,6 +317,9 @@ impl Survey {
             Objects::triggers(conn).prefixed("_dotfill_").not_prefixed(&state::prefix(ledger.n));
         for harmless in ["kept", "rebuild", "btree", "back", &format!("watch_{}", ledger.n)] {
             others = others.not_prefixed(&format!("_dotfill_{harmless}_"));
+        }
+        if let Some(prefix) = &self.loop_prefix {
+            others = others.not_prefixed(prefix);
         }
         for table in self.replaced_tables() {
             if others.clone().on_table(table).exists()? {

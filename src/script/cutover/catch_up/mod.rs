@@ -125,6 +125,7 @@ impl<'c> CatchUp<'c> {
     /// [`crate::job::error::RunError::Statement`] for a row that the file refuses.
     pub fn last_round(&mut self, conn: &Connection) -> Result<bool> {
         if self.tables.backlog(conn)? > LAST_IMAGES
+            || !self.slices.awaited.as_ref().map_or(Ok(true), |rows| rows.admits(conn))?
             || !self.checker.passes_last_writes(conn, &self.tables.logs)?
         {
             return Ok(false);

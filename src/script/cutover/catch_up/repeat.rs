@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::CatchUp;
 use super::last_round::LAST_IMAGES;
+use crate::job::awaited::Awaited;
 use crate::job::error::Result;
 use crate::job::state::lease::Fence;
 use crate::script::cutover::{pace, state};
@@ -44,11 +45,15 @@ pub(crate) fn converge(
         // The switch is shortest once further rounds gain nothing.
         let left = catch_up.tables.backlog(runner.job.conn())?;
         if left <= NEARLY_THERE || left <= LAST_IMAGES && left * 2 > round.backlog {
+            runner.await_rows()?;
             if attempt(runner, catch_up)? {
                 return Ok(true);
             }
             attempts += 1;
         }
+    }
+    if attempts == SWITCHES_MAX && catch_up.slices.awaited.is_some() {
+        return Err(Awaited::overtaken());
     }
     Ok(false)
 }

@@ -36,6 +36,7 @@ use super::tables::CutoverTables;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::function::Remembered;
 use crate::job::Job;
+use crate::job::awaited::Awaited;
 use crate::job::error::Result;
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
@@ -60,6 +61,7 @@ pub(crate) struct SliceRunner<'w> {
     pub readers: Arc<Readers>,
     cancel: Arc<AtomicBool>,
     pub on_failure: OnFailure,
+    pub awaited: Option<Awaited>,
     /// Statements that add partitions to a slice, in its snapshot.
     adds_values: &'w str,
     /// Whether slices also load the columns that seem to be unused.
@@ -120,6 +122,7 @@ impl<'w> SliceRunner<'w> {
             readers: Arc::clone(&job.pace.readers),
             cancel: Arc::clone(&job.options.cancel),
             on_failure: if job.options.sql.skip_errors { OnFailure::Skip } else { OnFailure::Stop },
+            awaited: job.options.sql.awaited.clone(),
             adds_values: "",
             loads_all: false,
             searched_in_source: BTreeSet::new(),
@@ -159,7 +162,10 @@ impl<'w> SliceRunner<'w> {
     /// # Errors
     /// [`crate::job::error::RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
     pub fn compute(&self, input: SliceInput<'_>, limit: &SliceLimit) -> Result<Slice> {
-        self.compute_with(input, Statements::All, limit)
+        let compute = || self.compute_with(input, Statements::All, limit);
+        self.awaited
+            .as_ref()
+            .map_or_else(compute, |rows| rows.retry(&self.db, &self.cancel, compute))
     }
 
     fn compute_with(

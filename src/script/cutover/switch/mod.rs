@@ -77,6 +77,7 @@ fn try_switch(
     gate.catch_up(runner)?;
     runner.job.turn()?;
     db::fire_triggers(runner.job.conn(), true)?;
+    runner.await_rows()?;
     let mut running = StepId::FIRST;
     let done = runner.transact(|conn, ledger| {
         let began = Instant::now();
@@ -88,6 +89,7 @@ fn try_switch(
             file.migration.id.as_str(),
             &options.sql.preconditions,
         )?;
+        options.sql.awaited.iter().try_for_each(|rows| rows.end(conn))?;
         let mut switch = |ledger: &mut Ledger| {
             let mut switch = Switch::new(conn, tables, file, &mut running);
             switch.now = instant::is_compared(file.steps).then(|| read_clock(0));
@@ -126,6 +128,7 @@ fn try_rehearsal(
             return Ok(None);
         }
         conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
+        options.sql.awaited.iter().try_for_each(|rows| rows.end(conn))?;
         let mut switch = Switch::new(conn, tables, file, &mut running);
         switch.run(&mut ledger)?;
         let looking = Instant::now();

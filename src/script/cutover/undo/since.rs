@@ -3,6 +3,7 @@
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::fingerprints::number;
 use super::keys::Place;
 use super::moved::undo_of;
 use super::{Moved, WHAT, check_usable};
@@ -70,6 +71,38 @@ pub(crate) fn check_rows_are_known(conn: &Connection, id: &str, ledger: &Ledger)
         }
     }
     Ok(())
+}
+
+/// Whether a table that the switch has replaced by a copy has other rows or values by now.
+pub(crate) fn has_written_copies(conn: &Connection, ledger: &Ledger) -> Result<bool, DbError> {
+    let passes = undo_of(ledger).map_or(&[][..], |undo| &undo.passes);
+    for passes in passes.chunk_by(|left, right| left.fingerprints == right.fingerprints) {
+        let table = Table::read_to_index(conn, &passes[0].shape.table)?;
+        let prints = Table::read_to_index(conn, &passes[0].fingerprints)?;
+        let pairs = prints.scan.terms.iter().zip(&table.scan.terms);
+        let same = all(pairs.map(|(old, new)| format!("f.{} = t.{}", old.sql, new.sql)));
+        let columns = table.stored_columns().map(|column| format!("t.{}", ident(&column.name)));
+        let sql = format!(
+            "SELECT {}, (SELECT whole FROM {} AS f WHERE {same}) FROM {} AS t",
+            db::quote::list(columns),
+            prints.sql(),
+            table.sql()
+        );
+
+        let mut is_same = table.count_rows(conn)? == prints.count_rows(conn)?;
+        let mut bytes = Vec::new();
+        db::each_row(conn, (WHAT, &sql), [], &mut |row| {
+            let count = row.as_ref().column_count() - 1;
+            bytes.clear();
+            db::encode_row(row, count, &mut bytes)?;
+            is_same &= row.get::<_, Option<i64>>(count)? == Some(number(&bytes));
+            Ok(is_same)
+        })?;
+        if !is_same {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Lists the rows that the application has inserted into tables whose values the file has changed. They stay, in the

@@ -1,0 +1,118 @@
+//! Decides whether dependent files run one by one instead of as a group, as earlier releases ran them.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::usage::Risk;
+use crate::compat::Release;
+use crate::db::locks::LockWatch;
+use crate::db::schema::Objects;
+use crate::job::error::{Result, RunError};
+use crate::job::journal::SMALL_BYTES_MAX;
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::script::analyse::rehearse::statements;
+
+/// Why files cannot be a group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// They have no cut-over, and replicas agree on each by its own id.
+    Replicated,
+    NotSql,
+    /// A row that fails in one file would miss the other files too.
+    SkipErrors,
+    /// The user has asked for the ways of single files.
+    Options,
+    NoOnlineWay,
+}
+
+impl Obstacle {
+    /// The obstacle that needs no planning to find.
+    pub fn find(
+        conn: &Connection,
+        files: &[&Migration],
+        options: &RunOptions,
+    ) -> Result<Option<Self>> {
+        let sql = &options.sql;
+        Ok(if names_replicated_table(conn, files)? {
+            Some(Self::Replicated)
+        } else if has_toml_file(files) {
+            Some(Self::NotSql)
+        } else if sql.in_place || options.follows_rows() {
+            Some(Self::Options)
+        } else if sql.skip_errors {
+            Some(Self::SkipErrors)
+        } else {
+            Release::Fifth.is_selected().then_some(Self::Options)
+        })
+    }
+
+    /// Whether files with this `risk` between them may run one by one. If that run is interrupted,
+    /// the next command looks for the application's writes.
+    pub fn allows(self, conn: &Connection, risk: Risk) -> bool {
+        match (risk, self) {
+            (Risk::None | Risk::Stale, _) | (Risk::Overwritten, Self::Replicated) => true,
+            (Risk::Overwritten, Self::NotSql | Self::SkipErrors) => is_small_and_idle(conn),
+            _ => false,
+        }
+    }
+
+    /// For files that run one by one.
+    pub fn warning(self, files: &[&Migration]) -> String {
+        let why = match self {
+            Self::Replicated => "they use a replicated table",
+            Self::NotSql => "a file among them is derived or is no SQL file",
+            Self::SkipErrors => "--skip-errors is given",
+            Self::Options => "the options ask for that",
+            Self::NoOnlineWay => "together they have no online way",
+        };
+        format!(
+            "{} to {} use a common table, and run one by one because {why}; a row that the \
+             application writes meanwhile may get only the later files, so check those rows",
+            files[0].id,
+            files[files.len() - 1].id
+        )
+    }
+
+    /// For files that may not run one by one. `None` if they can still be a group.
+    pub fn refusal(self, files: &[&Migration]) -> Option<RunError> {
+        let cause = match files.iter().find(|file| has_toml_file(&[file])) {
+            _ if self == Self::Replicated => {
+                "files on replicated tables cannot take effect together; nothing has changed: leave \
+                 it for a later deploy"
+                    .to_owned()
+            }
+            Some(between) => format!(
+                "{} is derived or is no SQL file, so they cannot take effect together; nothing has \
+                 changed: move that file before or after them",
+                between.path.display()
+            ),
+            None => return None,
+        };
+        let problem = format!(
+            "this would lose what the application writes after {}, and {cause}, or stop the \
+             application and add --drop-anyway",
+            files[0].path.display()
+        );
+        Some(RunError::Blocked { at: files[files.len() - 1].path.display().to_string(), problem })
+    }
+}
+
+pub(super) fn is_small_and_idle(conn: &Connection) -> bool {
+    let db = Path::new(conn.path().unwrap_or_default());
+    std::fs::metadata(db).is_ok_and(|file| file.len() <= SMALL_BYTES_MAX)
+        && !LockWatch::new(db).is_in_use()
+}
+
+pub(super) fn has_toml_file(files: &[&Migration]) -> bool {
+    files.iter().any(|file| file.script().is_none())
+}
+
+pub(super) fn names_replicated_table(conn: &Connection, files: &[&Migration]) -> Result<bool> {
+    let all = Objects::tables(conn).names()?;
+    let mut names: Vec<_> =
+        all.iter().filter_map(|name| name.strip_suffix("__crsql_clock")).collect();
+    names.push("crsql_as_crr");
+    Ok(files.iter().flat_map(|file| statements(file)).any(|one| one.text.mentions(&names)))
+}

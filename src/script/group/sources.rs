@@ -1,0 +1,186 @@
+//! The tables that the applied migrations of a framework's command have used.
+//!
+//! A later migration that uses one of them runs while the framework still has the write lock. If
+//! the application has had the lock in between, that migration may remove only what is unchanged.
+
+use std::sync::OnceLock;
+
+use rusqlite::Connection;
+
+use super::usage::{ColumnName, Columns, Tables, Usage};
+use crate::db::quote::{ident, list};
+use crate::db::{DbError, Sql};
+use crate::job::precondition::Precondition;
+
+/// What is known of the application's writes since a migration has taken effect.
+enum Since {
+    /// It has had no more chance to write than it has without dotfill.
+    Locked,
+    /// It has written if this no longer holds.
+    Watched(Precondition),
+    /// It has written, or may have. The text says how to find the rows, if that is known.
+    Written(String),
+}
+
+/// One table that one migration has used, and the columns that it has read there.
+struct Source {
+    migration: String,
+    table: String,
+    columns: Columns,
+    since: Since,
+}
+
+/// Why a migration must not run.
+#[derive(Clone)]
+pub(crate) struct Loss {
+    pub migration: String,
+    pub message: String,
+}
+
+#[derive(Default)]
+pub(crate) struct Sources {
+    /// The tables at the start of the command. The running application writes no others.
+    pub tables: Tables,
+    list: Vec<Source>,
+    /// The first failure of [`Self::check`].
+    loss: OnceLock<Loss>,
+}
+
+impl Sources {
+    pub fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    pub fn has(&self, migration: &str) -> bool {
+        self.list.iter().any(|source| source.migration == migration)
+    }
+
+    /// The tables of a migration that the application may write behind it.
+    pub fn exposed_by<'u>(&'u self, usage: &'u Usage) -> impl Iterator<Item = &'u String> {
+        usage.unsettled_tables().filter(|table| self.tables.contains(*table))
+    }
+
+    /// Adds a migration that has taken effect, before the application gets the lock.
+    pub fn add(&mut self, migration: &str, usage: &Usage) {
+        let tables: Tables = self.exposed_by(usage).cloned().collect();
+        for table in tables {
+            let columns = usage.values_read(&table);
+            let migration = migration.to_owned();
+            self.list.push(Source { migration, table, columns, since: Since::Locked });
+        }
+    }
+
+    /// Adds `columns` of one table that the application has written behind a migration.
+    pub fn add_written(&mut self, migration: &str, columns: Columns, hint: String) {
+        let Some(table) = columns.first().map(|name| name.table.clone()) else { return };
+        let migration = migration.to_owned();
+        self.list.push(Source { migration, table, columns, since: Since::Written(hint) });
+    }
+
+    /// Each table that only the framework's lock protects, after the migration that has used it.
+    pub fn locked(&self) -> impl Iterator<Item = (&str, &String)> {
+        let locked = self.list.iter().filter(|source| matches!(source.since, Since::Locked));
+        locked.map(|source| (source.migration.as_str(), &source.table))
+    }
+
+    /// Whether `usage` removes values that a locked source has read.
+    pub fn is_removed_by(&self, usage: &Usage) -> bool {
+        let mut locked = self.list.iter().filter(|source| matches!(source.since, Since::Locked));
+        locked.any(|source| source.removed_by(usage).is_some())
+    }
+
+    /// Takes the digests of the locked sources, because the application is about to get the lock.
+    pub fn watch(&mut self, conn: &Connection) {
+        for source in self.list.iter_mut().filter(|source| matches!(source.since, Since::Locked)) {
+            source.since =
+                source.digest(conn).map_or(Since::Written(String::new()), Since::Watched);
+        }
+    }
+
+    /// Counts the locked sources as written: the application has had the lock after all.
+    pub fn note_written(&mut self) {
+        for source in self.list.iter_mut().filter(|source| matches!(source.since, Since::Locked)) {
+            source.since = Since::Written(String::new());
+        }
+    }
+
+    /// Ends the watch on tables that a migration changes, since their digests are then useless.
+    pub fn stop_watching(
+        &mut self,
+        is_changed: impl Fn(&String) -> bool,
+        holds: impl Fn(&Precondition) -> bool,
+    ) {
+        for source in self.list.iter_mut().filter(|source| is_changed(&source.table)) {
+            if let Since::Watched(digest) = &source.since {
+                source.since =
+                    if holds(digest) { Since::Locked } else { Since::Written(String::new()) };
+            }
+        }
+    }
+
+    /// What the switch of a migration has to compare.
+    pub fn preconditions(&self, usage: &Usage) -> Vec<Precondition> {
+        let precondition = |source: &Source| {
+            let Since::Watched(digest) = &source.since else { return None };
+            let mut digest = digest.clone();
+            digest.is_binding = source.removed_by(usage).is_some();
+            usage.tables.contains(&source.table).then_some(digest)
+        };
+        self.list.iter().filter_map(precondition).collect()
+    }
+
+    /// Stops a migration that would remove values which an earlier one has not converted.
+    pub fn check(&self, migration: &str, usage: &Usage) -> Result<(), Loss> {
+        for source in &self.list {
+            let hint = match &source.since {
+                Since::Written(hint) => hint,
+                Since::Watched(digest) if digest.has_failed() => "",
+                Since::Watched(_) | Since::Locked => continue,
+            };
+            if let Some(column) = source.removed_by(usage) {
+                let Source { migration: earlier, table, .. } = source;
+                // The same migration would find the same rows again.
+                let split = if earlier == migration {
+                    ", and move the removal into a migration for a later command"
+                } else {
+                    ""
+                };
+                let message = format!(
+                    "{migration} is not applied, because it would lose writes: it changes or removes \
+                     {column}, and the application may have written {table} after {earlier} read it. \
+                     Stop the version that writes there, convert those rows{hint}{split}"
+                );
+                let loss = Loss { migration: migration.to_owned(), message };
+                return Err(self.loss.get_or_init(|| loss).clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// The failure of [`Self::check`] that has not been taken yet.
+    pub fn take_loss(&mut self) -> Option<Loss> {
+        self.loss.take()
+    }
+}
+
+impl Source {
+    fn removed_by(&self, usage: &Usage) -> Option<&ColumnName> {
+        self.columns.iter().find(|name| usage.removes(name))
+    }
+
+    fn digest(&self, conn: &Connection) -> Result<Precondition, DbError> {
+        let sql = "SELECT name FROM pragma_table_xinfo(?1)";
+        let mut names: Vec<String> =
+            conn.all("list columns", sql, [&self.table], |row| row.get(0))?;
+        names.retain(|name| self.columns.contains(&ColumnName::new(&self.table, name)));
+        if names.is_empty() {
+            return Precondition::read(conn, "SELECT 1".to_owned());
+        }
+
+        let columns = list(names.iter().map(|name| ident(name)));
+        Precondition::read(
+            conn,
+            format!("SELECT {columns} FROM {} NOT INDEXED", ident(&self.table)),
+        )
+    }
+}

@@ -1,0 +1,224 @@
+//! The usage of a statement that reads or writes rows.
+
+use super::{Noting, all_columns, is_inner_table, names, reach};
+use crate::db::effects::{Effects, Writes};
+use crate::db::schema::Object;
+use crate::migration::script::ParsedSql;
+use crate::migration::script::tokens::{Span, Tokens};
+use crate::script::analyse;
+use crate::script::group::usage::{ColumnName, Columns, Tables};
+
+/// What a statement reads and writes, with its triggers and the actions of foreign keys.
+#[derive(Default)]
+struct Access {
+    read: Columns,
+    inserted: Tables,
+    deleted: Tables,
+    updated: Columns,
+    has_triggers: bool,
+}
+
+impl Access {
+    fn tables(&self) -> Tables {
+        let columns = self.read.iter().chain(&self.updated).map(|name| &name.table);
+        let all = columns.chain(&self.inserted).chain(&self.deleted);
+        all.filter(|table| !table.starts_with("sqlite_")).cloned().collect()
+    }
+
+    fn add_writes(&mut self, writes: &Writes) {
+        for (table, writes) in writes {
+            let table = table.to_ascii_lowercase();
+            self.updated.extend(writes.updates.iter().map(|name| ColumnName::new(&table, name)));
+            self.inserted.extend(writes.inserts.then(|| table.clone()));
+            // A row with a new rowid is another row.
+            let deletes = writes.deletes || writes.updates.contains("ROWID");
+            self.deleted.extend(deletes.then_some(table));
+        }
+    }
+}
+
+impl Noting<'_> {
+    pub(super) fn query(&mut self) {
+        let objects = self.objects();
+        let mut read = self.compile(&objects).unwrap_or_else(|| self.guess(&objects, "")).read;
+        read.retain(|name| self.tracker.is_live(&name.table));
+        self.admit(&read.iter().map(|name| name.table.clone()).collect());
+        self.usage.queried.extend(read.iter().cloned());
+        self.usage.read.extend(read);
+    }
+
+    pub(super) fn write(&mut self) {
+        let target = self.sql.clauses().table.to_ascii_lowercase();
+        if target.starts_with("sqlite_stat") {
+            return;
+        }
+        if ["sqlite_schema", "sqlite_master"].contains(&target.as_str()) {
+            self.tracker.note_unknown(self.usage, self.scratch);
+            return self.usage.constrained.extend(self.usage.read.iter().cloned());
+        }
+
+        let objects = self.objects();
+        let mut access = self.compile(&objects).unwrap_or_else(|| self.guess(&objects, &target));
+        if self.sql.tokens().is(0, "create") {
+            if objects.iter().any(|object| object.name == target) {
+                return;
+            }
+            self.create_table(&target);
+            access.inserted.insert(target.clone());
+        }
+        let mut tables = access.tables();
+        if target == "sqlite_sequence" {
+            tables = reach(&objects, names(self.sql));
+        }
+        let is_constant = self.usage.read.is_empty() && inserts_constants(self.sql, &access);
+        if !self.admit(&tables) || target == "sqlite_sequence" {
+            return;
+        }
+
+        if is_constant {
+            self.usage.written.insert(ColumnName::rows_of(&target));
+        } else if access.has_triggers || !self.copy(&target) {
+            self.usage.leaves_gap = true;
+            self.usage.read.extend(tables.iter().map(|table| ColumnName::rows_of(table)));
+            self.add_access(access);
+        }
+    }
+
+    fn add_access(&mut self, access: Access) {
+        let usage = &mut *self.usage;
+        let deleted = all_columns(self.scratch, &access.deleted);
+        let replaced = access.updated.difference(&self.tracker.added);
+        usage.overwritten.extend(replaced.chain(&deleted).cloned());
+        usage.maintained.extend(access.deleted.iter().map(|table| ColumnName::rows_of(table)));
+        usage.written.extend(all_columns(self.scratch, &access.inserted));
+        usage.written.extend(deleted.into_iter().filter(ColumnName::is_rows));
+        usage.written.extend(access.updated);
+        usage.read.extend(access.read);
+    }
+
+    /// `None` if only another connection can compile the statement.
+    fn compile(&mut self, objects: &[Object]) -> Option<Access> {
+        let effects = Effects::of(self.scratch, self.sql).ok()?;
+        let mut access = Access { has_triggers: !effects.triggers.is_empty(), ..Access::default() };
+        for (table, columns) in analyse::reads(self.scratch, self.sql).ok()? {
+            access.read.extend(columns.iter().map(|column| ColumnName::new(&table, column)));
+            access.read.insert(ColumnName::rows_of(&table));
+        }
+        access.read.retain(|name| objects.iter().any(|object| object.name == name.table));
+        access.add_writes(&effects.direct);
+        effects.triggers.values().for_each(|writes| access.add_writes(writes));
+
+        // The authorizer reports nothing when SQLite transfers whole records.
+        let mut words = if self.sql.has_phrase("* from") { names(self.sql) } else { Tables::new() };
+        words.retain(|word| !access.inserted.contains(word));
+        let tables = access.tables();
+        for object in objects {
+            let is_fired =
+                effects.triggers.keys().any(|name| name.eq_ignore_ascii_case(&object.name));
+            let is_used = |table: &String| *table == object.name || is_inner_table(table, object);
+            let is_virtual = object.kind == "table" && object.root_page == 0;
+            if is_fired || is_virtual && tables.iter().any(is_used) {
+                words.extend(names(&ParsedSql::new(object.definition())));
+            }
+            if access.inserted.contains(&object.name) && self.may_replace(object) {
+                access.deleted.insert(object.name.clone());
+            }
+        }
+        words.retain(|word| objects.iter().any(|one| one.name == *word && one.table == *word));
+        access.read.extend(all_columns(self.scratch, &words));
+        Some(access)
+    }
+
+    /// Whether an insert may remove other rows of `table`. That includes the commands of a search
+    /// index, which go into the column with its own name.
+    fn may_replace(&self, table: &Object) -> bool {
+        let tokens = self.sql.tokens();
+        let is_name = |at: usize| tokens.name(at).eq_ignore_ascii_case(&table.name);
+        let is_command =
+            tokens.all().any(|at| is_name(at) && tokens.is(at + 1, "(") && is_name(at + 2));
+        is_command && table.root_page == 0
+            || self.sql.clauses().replaces()
+            || ParsedSql::new(table.definition()).has_phrase("conflict replace")
+    }
+
+    /// The most that a statement can do which does not compile here.
+    fn guess(&self, objects: &[Object], target: &str) -> Access {
+        let read = all_columns(self.scratch, &reach(objects, names(self.sql)));
+        let written = reach(objects, Tables::from([target.to_owned()]));
+        let has_triggers = written.len() > 1;
+        if has_triggers || !self.sql.tokens().is(0, "update") {
+            return Access { read, deleted: written, has_triggers, ..Access::default() };
+        }
+        let tokens = self.sql.tokens();
+        let assigned = tokens.all().filter(|at| tokens.is_any(at + 1, "= , )"));
+        let assigned: Columns =
+            assigned.map(|at| ColumnName::new(target, &tokens.name(at))).collect();
+        Access { updated: &assigned & &read, read, ..Access::default() }
+    }
+
+    /// Notes `INSERT INTO new SELECT .. FROM old`, as a rebuild has it. Returns false for another
+    /// statement, and for one that computes a value from a column.
+    fn copy(&mut self, target: &str) -> bool {
+        let tokens = self.sql.tokens();
+        let [Some(select), Some(from)] =
+            ["select", "from"].map(|word| tokens.find(tokens.all(), word))
+        else {
+            return false;
+        };
+        let (source, end) = tokens.qualified_name(from + 1);
+        let is_whole_table = tokens.skip(0, "insert into") > 0
+            && tokens.skip(end, ";") == tokens.all().end
+            && !tokens.is(select + 1, "distinct")
+            && !self.sql.has_subquery();
+        if !is_whole_table || !self.usage.rebuilds.created.contains(target) {
+            return false;
+        }
+
+        let columns = all_columns(self.scratch, [&source]);
+        let list = tokens.qualified_name(2).1;
+        let targets =
+            if tokens.is(list, "(") { tokens.items(tokens.inside(list)) } else { Vec::new() };
+        let mut copied = Columns::from([ColumnName::rows_of(&source)]);
+        let mut is_plain = true;
+        for (at, item) in tokens.items(select + 1..from).into_iter().enumerate() {
+            let words = item.clone().filter(|at| !tokens.is_literal(*at));
+            let words: Columns =
+                words.map(|at| ColumnName::new(&source, &tokens.name(at))).collect();
+            let used =
+                if tokens.is(item.end - 1, "*") { columns.clone() } else { &words & &columns };
+            let name = targets.get(at).map(|target| tokens.name(target.start));
+            if keeps_value(&tokens, &item, name.as_deref()) && (used.len() == 1 || item.len() <= 3)
+            {
+                copied.extend(used);
+            } else {
+                is_plain &= used.is_empty();
+            }
+        }
+
+        self.usage.rebuilds.copied.extend(copied);
+        if !self.usage.rebuilds.freed.contains(target) {
+            self.usage.rebuilds.holders.insert(target.to_owned());
+        }
+        is_plain
+    }
+}
+
+/// Whether an item of a query is the column `target` itself, at most with a default or a cast.
+fn keeps_value(tokens: &Tokens<'_>, item: &Span, target: Option<&str>) -> bool {
+    let is_wrapped =
+        tokens.is_any(item.start, "coalesce ifnull cast") && tokens.is(item.start + 1, "(");
+    let (name, after_name) = tokens.qualified_name(item.start + 2 * usize::from(is_wrapped));
+    let end = if is_wrapped { tokens.close(item.start + 1) + 1 } else { after_name };
+    (end == item.end || tokens.is(end, "as"))
+        && (!is_wrapped || tokens.is_any(after_name, ", as"))
+        && target.is_none_or(|target| target.eq_ignore_ascii_case(&name))
+}
+
+/// Whether a statement only adds rows that no write of the application can change.
+fn inserts_constants(sql: &ParsedSql, access: &Access) -> bool {
+    sql.inserts_values()
+        && !sql.has_subquery()
+        && !access.has_triggers
+        && access.updated.is_empty()
+        && access.deleted.is_empty()
+}

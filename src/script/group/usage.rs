@@ -1,0 +1,171 @@
+//! What one migration does to the application's tables, and what follows for two of them.
+//!
+//! Two migrations are independent only if they use no common table. The columns only matter for
+//! dependent migrations that cannot take effect together: they tell what a write between them risks.
+
+use std::collections::BTreeSet;
+
+/// In lower case. An empty `column` stands for the rows of the table, as `count(*)` reads them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ColumnName {
+    pub table: String,
+    pub column: String,
+}
+
+impl ColumnName {
+    pub fn new(table: &str, column: &str) -> Self {
+        Self { table: table.to_ascii_lowercase(), column: column.to_ascii_lowercase() }
+    }
+
+    pub fn rows_of(table: &str) -> Self {
+        Self::new(table, "")
+    }
+
+    pub fn is_rows(&self) -> bool {
+        self.column.is_empty()
+    }
+}
+
+impl std::fmt::Display for ColumnName {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let dot = if self.is_rows() { "" } else { "." };
+        write!(out, "{}{dot}{}", self.table, self.column)
+    }
+}
+
+pub(crate) type Columns = BTreeSet<ColumnName>;
+
+/// Names of tables and views, in lower case.
+pub(crate) type Tables = BTreeSet<String>;
+
+/// What can happen to a write of the application between two migrations, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Risk {
+    None,
+    /// Every value survives, but the later migration may compute from an unconverted row.
+    Stale,
+    /// The later migration overwrites, deletes or constrains it, or a trigger misses it.
+    Overwritten,
+    /// The later migration drops its table or column.
+    Dropped,
+}
+
+/// Filled by [`super::Tracker`], which leaves out the harmless statements.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Usage {
+    pub tables: Tables,
+    /// What its result may be computed from.
+    pub read: Columns,
+    pub written: Columns,
+    /// What its code has queried.
+    pub(super) queried: Columns,
+    /// What its new triggers write, and the rows of the tables from which it deletes.
+    pub(super) maintained: Columns,
+    /// What it renames, or gives a constraint or another definition.
+    pub(super) constrained: Columns,
+    /// The values of the old version that it replaces or deletes, and the rows that get a trigger.
+    pub(super) overwritten: Columns,
+    pub(super) dropped: Columns,
+    /// The tables that lose a constraint, a trigger or a view.
+    pub(super) relaxed: Tables,
+    pub(super) changes_schema: bool,
+    /// Whether a later write would need one of its statements to run again, or misses a name or a
+    /// rule that it has removed.
+    pub(super) leaves_gap: bool,
+    pub(super) rebuilds: Rebuilds,
+}
+
+/// Tells the rebuild of a table from the same statements with another purpose.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Rebuilds {
+    /// The tables that this migration has created, or renamed to a new name.
+    pub created: Tables,
+    /// Those among them that have the application's rows.
+    pub holders: Tables,
+    /// What it has copied unchanged, from tables that it has not dropped yet.
+    pub copied: Columns,
+    /// The names of the application that it has removed.
+    pub freed: Tables,
+    /// Those among them that it has not given to another table yet.
+    pub missing: Tables,
+}
+
+impl Usage {
+    /// Whether a write after it is as good as a write before it. That holds if it only rebuilds
+    /// tables, drops columns, adds constraints and inserts constants.
+    pub fn is_settled(&self) -> bool {
+        let Rebuilds { holders, copied, missing, .. } = &self.rebuilds;
+        !self.leaves_gap && holders.is_empty() && copied.is_empty() && missing.is_empty()
+    }
+
+    /// The tables that the application should not write until the later migrations that use them
+    /// have taken effect too.
+    pub fn unsettled_tables(&self) -> impl Iterator<Item = &String> {
+        self.tables.iter().filter(|_| !self.is_settled())
+    }
+
+    pub fn depends_on(&self, earlier: &Self) -> bool {
+        !self.tables.is_disjoint(&earlier.tables) && (self.changes_schema || !earlier.is_settled())
+    }
+
+    /// Whether it may remove the values of a column. Code that saves an object writes back what it has
+    /// queried.
+    pub fn removes(&self, name: &ColumnName) -> bool {
+        let is_saved = self.queried.contains(name)
+            && !self.overwritten.contains(&ColumnName::rows_of(&name.table));
+        self.dropped.contains(name) || self.overwritten.contains(name) && !is_saved
+    }
+
+    pub fn values_read(&self, table: &str) -> Columns {
+        let read = self.read.iter().chain(&self.rebuilds.copied);
+        read.filter(|name| name.table == table && !name.is_rows()).cloned().collect()
+    }
+
+    pub fn has_created(&self, table: &str) -> bool {
+        self.rebuilds.created.contains(&table.to_ascii_lowercase())
+    }
+
+    /// Notes that the migration continues with writes that dotfill does not see.
+    pub fn assume_writes(&mut self) {
+        self.leaves_gap = true;
+    }
+
+    pub fn risk_after(&self, earlier: &Self) -> Risk {
+        let is_used = |name: &ColumnName| {
+            earlier.read.contains(name)
+                || earlier.rebuilds.copied.contains(name)
+                || !name.is_rows() && earlier.written.contains(name)
+        };
+        let is_put_back = |name: &ColumnName| {
+            earlier.relaxed.contains(&name.table) || earlier.rebuilds.missing.contains(&name.table)
+        };
+        if !self.depends_on(earlier) {
+            Risk::None
+        } else if self.dropped.iter().any(is_used) {
+            Risk::Dropped
+        } else if self.overwritten.iter().chain(&self.constrained).any(is_used)
+            || self.constrained.iter().any(is_put_back)
+            || !self.written.is_disjoint(&earlier.maintained)
+        {
+            Risk::Overwritten
+        } else {
+            Risk::Stale
+        }
+    }
+
+    /// Removes a table that has only served a rebuild. Other migrations may use the same name.
+    pub(super) fn forget_table(&mut self, table: &str) {
+        self.tables.remove(table);
+        self.rebuilds.holders.remove(table);
+    }
+}
+
+/// The worst risk between any two of `usages`, which are in their order.
+pub(crate) fn worst_risk<'u>(usages: impl IntoIterator<Item = &'u Usage>) -> Risk {
+    let usages = Vec::from_iter(usages);
+    let risks = usages
+        .iter()
+        .enumerate()
+        .flat_map(|(at, later)| usages[..at].iter().map(move |earlier| later.risk_after(earlier)));
+    risks.max().unwrap_or(Risk::None)
+}
