@@ -2,8 +2,10 @@
 
 import contextlib
 import json
+import re
 import sqlite3
 import threading
+from collections.abc import Iterator
 
 from promise import LONG, ROWS, WARNING
 
@@ -32,7 +34,8 @@ class Deploys:
         super().__init_subclass__(**more)
         if not LONG and cls.__name__ != "Django":
             cls.test_together_applies_nothing_if_one_migration_fails = None
-            cls.test_a_row_behind_the_loop_stops_a_drop_unless_it_is_visited_again = None
+            cls.test_a_stop_before_a_loss_lasts_until_it_is_forgotten = None
+            cls.test_a_loop_that_is_not_repeatable_takes_the_lock_before_a_drop = None
             cls.test_the_framework_runs_a_migration_whose_query_is_outdated = None
 
     def deploy(self, *migrations):
@@ -67,7 +70,8 @@ class Deploys:
         self.shrink()
         self.deploy(self.LOOP, self.INDEX, self.REMOVE)
         output = self.both(*self.UP)
-        self.assertEqual(output.count(WARNING), 3, output)
+        # The index between them is small, so it gets no warning.
+        self.assertEqual(output.count(WARNING), 2, output)
         self.assertRegex(output, r"write `.*each\(")
 
     def test_the_framework_runs_a_migration_whose_query_is_outdated(self):
@@ -138,15 +142,67 @@ class Deploys:
         self.deploy(self.EACH)
         self.both(*self.UP)
 
-    def test_a_row_behind_the_loop_stops_a_drop_unless_it_is_visited_again(self):
+    @contextlib.contextmanager
+    def old_version(self, written: list[str]) -> Iterator[None]:
+        """Inserts and updates values of `old`, until that column is gone."""
+        done = threading.Event()
+
+        def write() -> None:
+            with contextlib.closing(sqlite3.connect(self.folder / "online.db", isolation_level=None, timeout=60)) as db:
+                while not done.wait(0.05):
+                    value, key = f"w{len(written)}", len(written) // 2 + 1
+                    update = f"UPDATE item SET old = ? WHERE id = {key}"
+                    try:
+                        db.execute(update if len(written) % 2 else "INSERT INTO item (price, old) VALUES (1, ?)", [value])
+                    except (sqlite3.OperationalError, sqlite3.IntegrityError):
+                        return
+                    written.append(value.upper())
+                    if key == 300:
+                        return
+
+        thread = threading.Thread(target=write)
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
+
+    def test_a_repeatable_loop_switches_together_with_not_null_and_a_drop(self) -> None:
+        self.shrink()
+        self.rows("UPDATE item SET name = NULL")
+        self.rows("PRAGMA journal_mode = WAL")
+        self.deploy(self.REPEATABLE, self.CHANGE, self.REMOVE)
+        written: list[str] = []
+        process = self.start(*self.UP, **options(rows_per_second=300))
+        self.wait_until("SELECT 1 FROM item WHERE id = 280 AND name IS NOT NULL", process)
+        with self.old_version(written):
+            self.assertNotIn(WARNING, self.finish(process))
+
+        self.assertGreater(len(written), 3)
+        self.assertCountEqual([name for (name,) in self.rows("SELECT name FROM item WHERE name GLOB 'W*'")], written)
+        self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB '_dotfill*'"), [])
+
+    def test_a_loop_that_is_not_repeatable_takes_the_lock_before_a_drop(self) -> None:
+        self.shrink()
+        self.deploy(self.EACH, self.REMOVE)
+        self.assertRegex(self.both(*self.UP), f"{WARNING}.*repeatable=True")
+
+    def test_a_stop_before_a_loss_lasts_until_it_is_forgotten(self) -> None:
         self.shrink()
         self.deploy(self.REPEATABLE, self.REMOVE)
         self.python(*self.UP, code=self.STOPPED, **options(stage=10))
         self.write_both(*OLD_VERSION)
         self.copy("online.db", "half.db")
-        self.both(*self.UP)
+        self.assertNotIn(WARNING, self.both(*self.UP))
 
         self.deploy(self.EACH)
         output = self.python(*self.UP, code=self.BLOCKED, DB="half.db")
         self.assertRegex(output, r"(?s)keys: 2\).*would lose writes")
+        self.assertIn("would lose writes", self.python(*self.UP, code=self.BLOCKED, DB="half.db"))
         self.assertEqual(self.rows("SELECT old FROM item WHERE id = 2", "half.db"), [("edited",)])
+
+        stop = re.findall(r"dotfill forget (\S+)", output)[-1]
+        self.python("-m", "dotfill", "forget", stop, "--db=half.db")
+        self.python(*self.UP, DB="half.db")
+        self.assertEqual(self.rows("SELECT name FROM pragma_table_info('item') WHERE name = 'old'", "half.db"), [])

@@ -105,6 +105,27 @@ class Alembic(Deploys, Promise, Scene):
         self.python(*self.UP, code=1, **options(stage=10))
         self.assertEqual(self.warned(), [])
 
+    def test_each_takes_a_model_but_no_query_of_another_connection(self) -> None:
+        self.shrink()
+        loop = """
+            from dotfill.alembic import each
+            from sqlalchemy import orm
+            class Item(orm.declarative_base()):
+                __table__ = sa.Table("item", sa.MetaData(), sa.Column("id", primary_key=True), sa.Column("price"))
+            each({}, lambda item: setattr(item, "price", item.price + 1))
+        """.format
+        self.revision(2, loop("orm.Session(op.get_bind().engine).query(Item)"))
+        self.assertIn("another connection", self.python(*self.UP, code=1))
+        self.revision(2, loop("sa.select(Item)"))
+        self.assertEqual(self.warned(), [])
+        self.assertEqual(self.rows("SELECT DISTINCT price - id FROM item"), [(1,)])
+
+    def test_a_repeated_revision_gets_a_new_module(self) -> None:
+        self.shrink()
+        self.revision(2, f'sa.Table("item", metadata, sa.Column("price"))\n{self.DOUBLE[0]}', more="metadata = sa.MetaData()")
+        self.numbered(3, self.LOOP)
+        self.both(*self.UP)
+
     def test_only_revisions_that_need_the_connection_run_on_it(self):
         self.write("driver-begins", "")
         self.revision(2, *self.DOUBLE, "online = False")

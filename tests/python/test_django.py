@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 
 import django.core.management.commands.migrate  # noqa: F401 (for the forks)
@@ -52,10 +53,6 @@ def loop(*both):
 def number(*both):
     numbers = itertools.count()
     each(items(*both).order_by("-id"), lambda item: convert(item, next(numbers) - item.price))
-
-def write_after_commit(sql):
-    def write(): sqlite3.connect(os.environ["DB"], isolation_level=None).execute(sql)
-    return RunPython(lambda _, editor: editor.connection.on_commit(write))
 
 def clean(apps, editor):
     editor.execute("DELETE FROM item WHERE id = 1 OR id > %s", [items(apps, editor).aggregate(n=Max("id"))["n"]])
@@ -167,18 +164,57 @@ class Django(Deploys, Promise, Scene):
 
     def test_each_works_anywhere_in_a_migration(self):
         self.shrink()
-        self.migration(2, f"{self.EACH}, {self.EACH}", "atomic = False")
-        self.numbered(3, self.EACH, self.CHANGE)
-        self.numbered(4, self.CLEAN, self.EACH)
-        self.assertEqual(self.both(*self.UP).count(WARNING), 2)
+        twice = "RunPython(lambda *both: [each(items(*both), convert) for _ in range(2)])"
+        migrations = [
+            (twice, "atomic = False", 0),
+            (twice, "", 0),
+            (f"{self.EACH}, {self.INDEX}", "", 0),
+            (f"{self.REPEATABLE}, {self.CHANGE}", "", 0),
+            (f"{self.EACH}, RunPython(lambda *both: items(*both).count())", "", 1),
+            (f"{self.CLEAN}, {self.EACH}", "", 1),
+        ]
+        for number, (operations, more, warnings) in enumerate(migrations, 2):
+            self.migration(number, operations, more)
+            self.assertEqual(self.both(*self.UP).count(WARNING), warnings, operations)
 
-    def test_a_write_right_after_the_loop_stops_the_drop_of_its_column(self):
-        self.write_both("DELETE FROM item WHERE id > 9")
-        for later in ([self.REMOVE], [self.EACH, self.REMOVE]):
-            for column, code in (("old", 6), ("price", 0)):
-                self.copy("alone.db", "online.db")
-                self.deploy(f"{self.REPEATABLE}, write_after_commit('UPDATE item SET {column} = 7')", *later)
-                self.assertEqual("would lose writes" in self.python(*self.UP, code=code), code == 6)
+    def test_a_loop_that_copies_rows_stops_a_drop_after_a_delete(self) -> None:
+        self.shrink()
+        shelves = 'apps.get_model("shop", "Shelf").objects.using("live")'
+        copy = f"lambda item: {shelves}.get_or_create(id=item.id)"
+        self.deploy(f"RunPython(lambda apps, editor: each(items(apps, editor), {copy}, repeatable=True))", 'DeleteModel("Item")')
+        self.python(*self.UP, code=4, **options(stage=10))
+        self.rows("DELETE FROM item WHERE id = 1")
+        for _ in range(2):
+            output = self.python(*self.UP, code=6)
+            self.assertIn("it has deleted some", output)
+
+        self.python("-m", "dotfill", "forget", re.findall(r"dotfill forget (\S+)", output)[-1], "--db=online.db")
+        self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB '_dotfill*'"), [])
+        self.python(*self.UP)
+
+    def test_a_repeatable_loop_ends_under_the_lock_before_a_plain_one(self) -> None:
+        self.shrink()
+        self.deploy(self.REPEATABLE, self.LOOP, self.REMOVE)
+        self.assertNotIn("shop.m2 runs on", self.both(*self.UP))
+
+    def test_the_callbacks_of_each_batch_follow_its_commit(self) -> None:
+        self.shrink()
+        note = "lambda: editor.execute('INSERT INTO shop_shelf VALUES (%s)', [item.id])"
+        visit = f"lambda item: (item.id < 200 or fail(), editor.connection.on_commit({note}))"
+        self.deploy(f"RunPython(lambda apps, editor: each(items(apps, editor), {visit}))")
+        self.python(*self.UP, code=1, FAIL="1")
+        self.both(*self.UP)
+
+    def test_a_loop_is_known_by_its_query(self) -> None:
+        self.shrink()
+        loops = "RunPython(lambda *both: [each(items(*both).filter(id__range=ids), convert) for ids in {}])".format
+        self.change(loops([(1, 100), (101, 300)]), self.RAISE)
+        self.python(*self.UP, code=1, FAIL="1")
+        self.change(loops([(102, 300)]))
+        self.assertIn("the query of `each` has changed", self.python(*self.UP, code=6))
+        self.change(loops([(101, 300)]))
+        self.python(*self.UP)
+        self.assertEqual(self.rows("SELECT DISTINCT price - id FROM item"), [(1,)])
 
     def test_a_loop_does_not_continue_after_a_commit_on_the_driver(self):
         self.deploy(self.COMMITS.replace("execute('COMMIT')", "connection.connection.commit()"))
@@ -188,12 +224,16 @@ class Django(Deploys, Promise, Scene):
 
     def test_the_statements_before_each_run_once(self):
         self.shrink()
-        self.change(self.DOUBLE, self.CHANGE, self.EACH, self.RAISE)
-        self.assertIn("on purpose", self.python(*self.UP, code=1, FAIL="1"))
-        for edited in ([self.DOUBLE, self.EACH], [self.DOUBLE, self.CHANGE]):
+        shelf = self.sql("INSERT INTO shop_shelf SELECT coalesce(max(id), 0) + 1 FROM shop_shelf")
+        self.change(shelf, self.CHANGE, self.REPEATABLE, self.RAISE)
+        output = self.python(*self.UP, code=1, FAIL="1")
+        self.assertIn("on purpose", output)
+        for edited in ([shelf, self.REPEATABLE], [shelf, self.CHANGE]):
             self.change(*edited)
             self.assertIn("is unfinished", self.python(*self.UP, code=6))
-        self.change(self.DOUBLE, self.CHANGE, self.EACH)
+
+        self.python("-m", "dotfill", "forget", re.findall(r"dotfill forget (\S+)", output)[-1], "--db=online.db")
+        self.change(shelf, self.CHANGE, self.REPEATABLE)
         self.assertNotIn(WARNING, self.both(*self.UP))
 
     def test_backfills_of_one_command_may_share_a_name(self):

@@ -184,3 +184,10 @@ class Results(Scene):
         script = f"console.log(JSON.stringify([{', '.join(ignoring + using)}].map(require({module}).ignoresResults)))"
         found = dict(zip(ignoring + using, json.loads(self.python("node", "-e", script)), strict=True))
         self.assertEqual([source for source, ignores in found.items() if ignores], ignoring)
+
+    def test_two_loops_at_once_take_turns(self) -> None:
+        self.shrink()
+        loop = self.EACH[0].removeprefix("await ").removesuffix(";")
+        self.deploy((f"await Promise.all([{loop}, {loop}]);", ""))
+        self.assertNotIn(WARNING, self.python(*self.UP))
+        self.assertEqual(self.rows("SELECT DISTINCT price - id FROM item"), [(2,)])

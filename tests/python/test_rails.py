@@ -121,3 +121,11 @@ class Rails(Deploys, Promise, Scene):
             self.REMOVE,
         )
         self.assertEqual(self.both(*self.UP).count(WARNING), 1)
+
+    def test_the_callbacks_of_each_batch_follow_its_commit(self) -> None:
+        self.shrink()
+        model = ITEM.replace(" }", '; after_commit { File.write("tasks", "#{id} ", mode: "a") } }')
+        self.deploy(f'Dotfill.each({model}) {{ |item| {self.RAISE} && item.id == 200; item.update!(price: 0) }}')
+        self.python(*self.UP, code=1, FAIL="1")
+        self.python(*self.UP)
+        self.assertEqual((self.folder / "tasks").read_text().split(), [str(key) for key in range(1, 301)])

@@ -69,6 +69,8 @@ class Attempt {
     this.last = Promise.resolve();
     /** How many of them have not ended. */
     this.waiting = 0;
+    /** Calls of `each` take turns too. @type {Promise<unknown>} */
+    this.lastLoop = Promise.resolve();
   }
 
   /** @param {() => Promise<any>} work */
@@ -183,8 +185,8 @@ class Attempt {
 
     const report = sql.length <= REPORT_LENGTH_MAX ? sql : shape.slice(0, REPORT_LENGTH_MAX);
     const text = Buffer.from(withStableNames(report)).toString();
-    const version = this.session.hasLooped ? await this.transaction.dataVersion() : undefined;
-    await this.ask("watch", { sql: text, in_transaction: this.transaction.exists, data_version: version });
+    const { first = [] } = await this.ask("watch", { sql: text, in_transaction: this.transaction.exists });
+    for (const statement of first) await this.transaction.rows(statement);
   }
 
   checkLimit() {
@@ -238,4 +240,4 @@ class Attempt {
   }
 }
 
-module.exports = { Attempt, IN_PROGRESS, unexecuted };
+module.exports = { Attempt, BLOCKED, IN_PROGRESS, unexecuted };

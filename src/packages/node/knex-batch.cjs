@@ -1,7 +1,7 @@
 // Runs the migrations of one Knex command.
 "use strict";
 
-const { Attempt, IN_PROGRESS, unexecuted } = require("./knex-attempt.cjs");
+const { Attempt, BLOCKED, IN_PROGRESS, unexecuted } = require("./knex-attempt.cjs");
 const { Transaction, batches, identifier } = require("./knex-connection.cjs");
 const { isImmediate } = require("./knex-immediate.cjs");
 const { DotfillError } = require("./program.cjs");
@@ -69,6 +69,10 @@ class Batch {
       }
       if (this.hasLooped) await this.removeLoops();
       return [this.number, migrations.map((migration) => this.migrator.config.migrationSource.getMigrationName(migration))];
+    } catch (error) {
+      // dotfill needs the write lock to record its stop.
+      if (error instanceof DotfillError && error.exitCode === BLOCKED) await this.outer.rollBack().catch(() => {});
+      throw error;
     } finally {
       batches.delete(this.outer.client.config);
       await this.session?.close().finally(() => this.outer.resume());
@@ -99,7 +103,7 @@ class Batch {
     await this.session?.close();
     await this.outer.rows("SELECT 1");
     await this.outer.suspend();
-    this.session = new Session(this.options, () => this.transaction.suspend().then(() => this.transaction.dataVersion()));
+    this.session = new Session(this.options, () => this.transaction.suspend());
     const isNew = await this.session.greet({
       history_tables: [this.table, `${this.table}_lock`],
       migrations: this.steps.map(({ code }) => Buffer.from(String(code).slice(0, SOURCE_LENGTH_MAX)).toString()),

@@ -73,11 +73,6 @@ class Transaction {
     return (await this.execute({ sql, bindings })).response;
   }
 
-  /** Tells dotfill whether others have committed since a loop. */
-  async dataVersion() {
-    return Number((await this.rows("PRAGMA data_version"))[0].data_version);
-  }
-
   /** Beside a writer, a transaction that has read cannot wait for the write lock. Knex has not always written yet. */
   async takeLock() {
     if (this.isOpen) await this.rows(`UPDATE ${this.lock} SET is_locked = 1`);
@@ -88,6 +83,12 @@ class Transaction {
     await this.rows(`UPDATE ${this.lock} SET is_locked = 0`);
     await this.rows("COMMIT");
     this.isOpen = false;
+  }
+
+  async rollBack() {
+    if (!this.isOpen) return;
+    this.isOpen = false;
+    await this.rows("ROLLBACK");
   }
 
   async resume() {

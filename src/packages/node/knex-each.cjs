@@ -1,11 +1,17 @@
 // Runs the batches of `each`, which dotfill chooses. knex.d.cts documents it.
 "use strict";
 
+const { AsyncLocalStorage } = require("node:async_hooks");
+
+const { Attempt } = require("./knex-attempt.cjs");
 const { batches } = require("./knex-connection.cjs");
 
 /** @typedef {(row: any) => unknown} Visit */
 
 const NEEDS_QUERY = 'dotfill: each() takes a query of one table that is not awaited yet, such as knex("items")';
+
+/** Has a value in the function of a loop, where another `each` is a plain loop. */
+const insideLoop = new AsyncLocalStorage();
 
 /**
  * @param {any} query
@@ -14,14 +20,31 @@ const NEEDS_QUERY = 'dotfill: each() takes a query of one table that is not awai
  */
 async function each(query, visit, { repeatable = false } = {}) {
   if (!query?.client) throw new TypeError(NEEDS_QUERY);
-  const attempt = batches.get(query.client.config)?.attempt;
-  if (!attempt || attempt.loop === "running") return void (await visitAll(query, visit));
+  const command = batches.get(query.client.config);
+  const attempt = command?.attempt;
+  if (!attempt || insideLoop.getStore()) return void (await visitAll(query, visit));
   if (!attempt.transaction.exists) {
     throw new Error("dotfill: each() needs the migration's connection; export `config = { transaction: true }`");
   }
 
+  const loop = () => insideLoop.run(true, () => runLoop(command, attempt, query, visit, repeatable));
+  await (attempt.lastLoop = attempt.lastLoop.then(loop));
+}
+
+/**
+ * @param {import("./knex-batch.cjs").Batch} command
+ * @param {Attempt} attempt
+ * @param {any} query
+ * @param {Visit} visit
+ * @param {boolean} repeatable
+ */
+async function runLoop(command, attempt, query, visit, repeatable) {
+  const { sql, bindings } = query.toSQL();
+  const parameters = bindings.map((/** @type {unknown} */ value) => (value instanceof Date ? value : String(value)));
   const facts = { connection: await attempt.describe(), checks_foreign_keys: attempt.checksForeignKeys };
-  const request = { ...tableOf(query), sql: query.toSQL().sql, ...facts, repeatable, recorded_if: attempt.step.recordedIf };
+  // The queries of a migration with a transaction of its own end with that migration.
+  const options = { repeatable, revisits: command.outer.exists };
+  const request = { ...tableOf(query), sql, parameters, ...facts, ...options, recorded_if: attempt.step.recordedIf };
   let answer = await attempt.inTurn(() => attempt.ask("each", request));
   if (answer.answer === "direct") {
     await attempt.continueDirectly(answer);
@@ -29,22 +52,42 @@ async function each(query, visit, { repeatable = false } = {}) {
   }
 
   Object.assign(attempt, { isOnline: false, held: [], limit: undefined, loop: "running", shapes: new Set() });
-  attempt.session.hasLooped = true;
-  const restricted = restrict(query, answer.condition);
-  const next = async () => attempt.ask("next", await runBatch(attempt, answer, restricted.clone(), visit));
+  const next = async () => attempt.ask("next", await runBatch(attempt, answer, query, visit));
 
   // A power cut loses a batch together with its cursor, so only the last has to wait for the disk.
   const [{ synchronous }] = await attempt.transaction.rows("PRAGMA synchronous");
   await attempt.transaction.rows(`PRAGMA synchronous = ${Math.min(Number(synchronous), 1)}`);
   try {
-    while (!answer.is_last) answer = await next();
+    while (answer.is_last === false) answer = await next();
   } finally {
     await attempt.transaction.rows(`PRAGMA synchronous = ${synchronous}`);
   }
-  answer = await next();
+  if (answer.is_last) answer = await next();
 
-  Object.assign(attempt, { loop: "done", limit: answer.limit, shapes: new Set() });
+  if (answer.online) attempt.session.revisit = revisitor(command, attempt, query, visit);
+  Object.assign(attempt, { loop: "done", isOnline: answer.online, limit: answer.limit, shapes: new Set() });
+  attempt.checksForeignKeys = false;
   attempt.transaction.openedAt = performance.now();
+}
+
+/**
+ * Returns what runs a batch after `each` has returned, while another statement may be waiting for its answer.
+ * @param {import("./knex-batch.cjs").Batch} command
+ * @param {Attempt} attempt
+ * @param {any} query
+ * @param {Visit} visit
+ */
+function revisitor(command, { session, transaction, step }, query, visit) {
+  const looping = Object.assign(new Attempt(session, transaction, step), { isOnline: false });
+  return async (/** @type {any} */ batch) => {
+    const waiting = command.attempt;
+    command.attempt = looping;
+    try {
+      return await insideLoop.run(true, () => runBatch(looping, batch, query, visit));
+    } finally {
+      command.attempt = waiting;
+    }
+  };
 }
 
 /**
@@ -56,8 +99,8 @@ async function visitAll(query, visit) {
 }
 
 /**
- * @param {import("./knex-attempt.cjs").Attempt} attempt
- * @param {{ before: string[], count: string, report: string, after: string[], is_last: boolean }} batch
+ * @param {Attempt} attempt
+ * @param {{ before: string[], condition: string, count: string, report: string, after: string[], is_last: boolean }} batch
  * @param {any} query
  * @param {Visit} visit
  */
@@ -67,7 +110,7 @@ async function runBatch(attempt, batch, query, visit) {
     await (batch.is_last ? attempt.begin() : transaction.rows("BEGIN IMMEDIATE"));
     const began = performance.now();
     for (const sql of batch.before) await transaction.rows(sql);
-    const rows = await query;
+    const rows = await restrict(query, batch.condition);
     const queried = Math.round((performance.now() - began) * 1000);
     await visitAll(rows, visit);
     await attempt.last;

@@ -21,7 +21,7 @@ class Again extends Error {
 class Session {
   /**
    * @param {import("./index.cjs").Options} options
-   * @param {() => Promise<number | void>} release Commits, when dotfill needs the write lock. It may return `data_version`.
+   * @param {() => Promise<void>} release Commits, when dotfill needs the write lock.
    */
   constructor(options, release) {
     this.release = release;
@@ -29,8 +29,8 @@ class Session {
     this.firstHeld = undefined;
     /** Whether the next migration has to keep the write lock, as it would without dotfill. */
     this.keepsLock = false;
-    /** Whether the command has run `each` in batches. */
-    this.hasLooped = false;
+    /** Runs a batch of the last loop, and returns the members of `next`. @type {((batch: any) => Promise<object>) | undefined} */
+    this.revisit = undefined;
     /** The query by which a connection describes itself. */
     this.describe = "";
     this.program = start("adapter", [], options);
@@ -66,7 +66,8 @@ class Session {
     this.firstHeld = answer.first_held ?? undefined;
     this.keepsLock = Boolean(answer.keeps_lock);
     if (answer.answer === "again") throw new Again(answer);
-    if (answer.answer === "release") return this.release().then((version) => this.ask("released", { data_version: version }));
+    if (answer.answer === "release") return this.release().then(() => this.ask("released"));
+    if (answer.answer === "revisit") return this.ask("next", await this.revisit?.(answer));
     if (answer.answer && answer.answer !== "failed") return answer;
     const reason = answer.reason ?? "dotfill ended without an answer; repeat the command";
     const result = { id: null, outcome: answer.outcome ?? "failed", reason, each: [] };

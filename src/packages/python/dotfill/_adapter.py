@@ -77,8 +77,10 @@ class Session:
         self.first_held: int | None = None
         #: Whether the next migration has to take the write lock as soon as it would without dotfill.
         self.keeps_lock = False
-        #: The connection on which the command has run `each`, whose tables only `abandon` removes.
-        self.loop_connection: Any = None
+        #: Whether the command has run `each` in batches, whose tables only `abandon` removes.
+        self.has_looped = False
+        #: Runs a batch of the last loop for an attempt, and returns the members of `next`.
+        self.revisit: Callable[[Any, Mapping[str, Any]], dict[str, object]]
         self.count = len(hello["migrations"])
         self.shares_transaction: bool = hello.get("one_transaction", False)
 
@@ -91,17 +93,10 @@ class Session:
         answer = self._exchange(request, members)
         while answer["answer"] == "release":
             self.release()
-            answer = self._exchange("released", {"data_version": self.data_version()})
+            answer = self._exchange("released", {})
         if answer["answer"] == "again":
             raise Again(answer["position"], answer["settings"])
         return answer
-
-    def data_version(self) -> int | None:
-        """Tells dotfill whether others have committed since a loop. After a closed connection, they may have."""
-        try:
-            return int(query(self.loop_connection, "PRAGMA data_version")[0][0]) if self.loop_connection else None
-        except sqlite3.ProgrammingError:
-            return 0
 
     def count_applied(self, ended: int) -> int:
         """How many migrations have taken effect, of those whose code has `ended`."""

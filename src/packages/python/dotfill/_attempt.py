@@ -39,7 +39,7 @@ class Attempt:
         self._holds_committed = False
         #: Whether the open transaction only exists so that the authorizer sees the driver's `commit` and `rollback`.
         self._has_placeholder = False
-        self._is_guarded = self._is_trusted = self._is_bypassed = False
+        self._is_guarded = self._is_trusted = self._is_bypassed = self._is_between_batches = False
 
     def ask(self, request: str, **members: object) -> dict[str, Any]:
         if self.failure:
@@ -49,7 +49,10 @@ class Attempt:
                 if self._is_bypassed:
                     self.session.ask("leave", reason="it uses the driver's connection itself", bypasses=True)
                 self._end_placeholder()
-                return self.session.ask(request, **members)
+                answer = self.session.ask(request, **members)
+                while answer["answer"] == "revisit":
+                    answer = self.session.ask("next", **self.session.revisit(self, answer))
+                return answer
         except (Again, Error) as error:
             self.failure = error
             raise
@@ -72,10 +75,8 @@ class Attempt:
     @contextlib.contextmanager
     def guarding(self, in_transaction: bool) -> Iterator[None]:
         """Runs the migration's code. Raises `Again` if it uses the driver without offering its statements."""
-        if self.is_online and is_usable(self.driver):
-            self._is_guarded = True
-            self.driver.set_authorizer(self._authorize)
-            self._begin_placeholder(in_transaction)
+        self._start_guarding()
+        self._begin_placeholder(in_transaction)
         try:
             with watching_outside(self._before_outside):
                 yield
@@ -101,6 +102,25 @@ class Attempt:
             yield
         finally:
             self._is_trusted = was_trusted
+
+    @contextlib.contextmanager
+    def looping(self, direct: Direct) -> Iterator[None]:
+        """Lets the function of `each` use the connection. `direct` knows which of its statements dotfill has heard."""
+        before = self.is_online, self.is_direct, self.direct
+        self.is_online, self.is_direct, self.direct, self.is_looping = False, True, direct, True
+        try:
+            yield
+        finally:
+            (self.is_online, self.is_direct, self.direct), self.is_looping = before, False
+
+    @contextlib.contextmanager
+    def between_batches(self) -> Iterator[None]:
+        """Lets the callbacks of a committed batch use the connection, like the application."""
+        self._is_between_batches = True
+        try:
+            yield
+        finally:
+            self._is_between_batches = False
 
     def offer(self, sql: str, rows: Sequence[Any], **facts: object) -> str | None:
         """Offers a statement once for each row of parameters. Returns the query to run in its place, if any."""
@@ -130,13 +150,15 @@ class Attempt:
         """Precedes a statement that runs directly."""
         if self.failure:
             raise self.failure
+        if self._is_between_batches:
+            return
         if not self.is_looping:
             self.direct.prepare_for(sql)
         elif not self.driver.in_transaction:
             self.check_batch_is_open()
         if (report := self.direct.report_of(sql)) is not None:
-            facts = {"in_transaction": self.driver.in_transaction, "data_version": self.session.data_version()}
-            self.ask("watch", sql=report, **facts)
+            for first in self.ask("watch", sql=report, in_transaction=self.driver.in_transaction).get("first", []):
+                query(self.connection, first)
 
     def check_batch_is_open(self) -> None:
         """Fails if the function of `each` has caught an error of dotfill's, or one that has ended the transaction."""
@@ -207,6 +229,11 @@ class Attempt:
         self.is_online, self.is_direct, self._held = False, True, []
         self._stop_guarding()
 
+    def resume_offering(self) -> None:
+        """Continues online after a loop."""
+        self.is_online, self.is_direct, self._holds_committed = True, False, False
+        self._start_guarding()
+
     def _before_outside(self, reason: str) -> None:
         if self.is_direct or self._holds_committed:
             self.leave(reason)
@@ -245,6 +272,11 @@ class Attempt:
             return sqlite3.SQLITE_OK
         self._is_bypassed = True
         return sqlite3.SQLITE_DENY
+
+    def _start_guarding(self) -> None:
+        if self.is_online and is_usable(self.driver):
+            self._is_guarded = True
+            self.driver.set_authorizer(self._authorize)
 
     def _stop_guarding(self) -> None:
         if self._is_guarded:

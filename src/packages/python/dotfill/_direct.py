@@ -83,6 +83,12 @@ class Direct:
             self.driver.set_progress_handler(self._look_at_clock if limit else None, INSTRUCTIONS)
         self._limit, self._began = limit, time.monotonic()
 
+    def restart(self, limit: Mapping[str, Any] | None) -> None:
+        """Begins the part of a migration after a loop."""
+        self.has_begun_early = False
+        self._shapes.clear()
+        self.set_limit(limit)
+
     def check_limit(self) -> None:
         if not self._limit:
             return

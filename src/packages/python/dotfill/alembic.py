@@ -11,14 +11,17 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
+from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 from alembic import context as environment
-from alembic import op
+from alembic import op, util
 from sqlalchemy import event, exc, text
 from sqlalchemy.engine import Engine
 from sqlalchemy.sql.expression import Grouping
@@ -28,7 +31,8 @@ from ._attempt import Attempt
 from ._caller import ignores_result, may_catch_error
 from ._commands import Option
 from ._direct import IMPLICIT_BEGIN
-from ._each import run_loop
+from ._each import Loop, describe_value
+from ._results import Refused
 
 __all__ = ["each", "install"]
 
@@ -54,26 +58,37 @@ def install(**options: Option) -> None:
 
 
 def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = False) -> None:
-    """Calls `function` with each row of a `select(..)`, or each object of a `session.query(..)`, in batches.
+    """Calls `function` in batches with each row of `select(table)`, or each object of `select(Model)` or a query.
 
     Every batch is committed; after a failure, the same command continues. With `repeatable`, rows that the
     application writes behind the loop are visited again. See `dotfill guide loops`.
     """
-    orm, attempt = getattr(query, "session", None), current_attempt.get()
+    attempt = current_attempt.get()
+    is_legacy = getattr(query, "session", None) is not None
+    select = query.statement if is_legacy else query
+    bind = op.get_bind() if attempt or not is_legacy else None
+    models = [one for one in getattr(select, "column_descriptions", []) if one["expr"] is one.get("entity")]
+    orm = query.session if is_legacy else import_module("sqlalchemy.orm").Session(bind) if models else None
 
     def fetch(condition: str) -> Any:
         batch = restrict(query, condition) if condition else query
-        return (batch if orm else op.get_bind().execute(batch)).all()
+        result = batch if is_legacy else (orm or bind).execute(batch)
+        is_one_model = not is_legacy and models and len(select.column_descriptions) == 1
+        return (result.unique().scalars() if is_one_model else result).all()
 
     def visit(rows: Sequence[Any]) -> None:
         for row in rows:
             function(row)
-        flush_sessions(orm)
+        flush_sessions(orm, bind)
 
     if attempt is None or attempt.is_looping:
         visit(fetch(""))
         return
-    select = query.statement if orm else query
+    if is_legacy and orm.get_bind(clause=select) is not bind:
+        raise Refused(
+            "dotfill: the query of `each` uses another connection than Alembic's, which cannot see its batches; "
+            "write each(sa.select(Model), function), or take the query from Session(op.get_bind())"
+        )
     if not hasattr(select, "get_final_froms") or not select.get_final_froms():
         raise TypeError("each takes a query of a table, such as sa.select(table) or session.query(Model)")
 
@@ -81,12 +96,14 @@ def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = Fa
     while hasattr(source, "left"):
         source = source.left
     table = getattr(getattr(source, "element", source), "name", "")
-    compiled = select.compile(op.get_bind(), compile_kwargs={"render_postcompile": True})
+    compiled = select.compile(bind, compile_kwargs={"render_postcompile": True})
     # An anonymous alias gets its name from the compiler.
     name = getattr(source, "name", None)
     alias = name.apply_map(compiled.anon_map) if name and hasattr(name, "apply_map") else name
-    flush_sessions(orm)
-    run_loop(attempt, fetch, visit, {"table": table, "alias": alias, "sql": str(compiled), "repeatable": repeatable})
+    flush_sessions(orm, bind)
+    request = {"table": table, "alias": alias, "sql": str(compiled), "repeatable": repeatable, "revisits": True}
+    parameters = [describe_value(value) for value in compiled.params.values()]
+    Loop(fetch, visit).run(attempt, {**request, "parameters": parameters})
 
 
 def restrict(query: Any, condition: str) -> Any:
@@ -96,9 +113,8 @@ def restrict(query: Any, condition: str) -> Any:
     return grouped.where(text(condition.replace(":", r"\:")))
 
 
-def flush_sessions(own: Any) -> None:
+def flush_sessions(own: Any, bind: Any) -> None:
     """Writes the changed objects of Alembic's connection with their batch, and has the next batch read them again."""
-    bind = op.get_bind() if current_attempt.get() else None
     sessions = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", {})
     for orm in list(sessions.values()):
         if orm is own or bind and orm.bind is bind:
@@ -210,7 +226,7 @@ class Revisions:
                         self.transaction.release()
                     self.position = again.rewind(self.transaction.dbapi)
 
-            is_uncommitted = self.steps and self.transaction.driver.in_transaction and not self.session.loop_connection
+            is_uncommitted = self.steps and self.transaction.driver.in_transaction and not self.session.has_looped
             if "destination_rev" in self.context.opts and not self.session.is_new and not is_uncommitted:
                 # What is still unfinished belongs to a revision that has been withdrawn.
                 with self.transaction.suspended():
@@ -275,9 +291,12 @@ class Revisions:
         name = f"{'-'.join(info.up_revision_ids)} {'upgrade' if info.is_upgrade else 'downgrade'}"
         is_offline = info.is_stamp or getattr(function, "__globals__", {}).get("online", True) is False
 
+        calls = itertools.count()
+
         @functools.wraps(function)
         def run(**arguments: Any) -> None:
-            self.run(name, functools.partial(function, **arguments), is_offline)
+            current = load_again(function) if next(calls) else function
+            self.run(name, functools.partial(current, **arguments), is_offline)
 
         step.migration_fn = run
         return step
@@ -319,9 +338,10 @@ class Revisions:
 
     def end(self, **arguments: Any) -> None:
         attempt, history = self.attempt, self.history
-        self.attempt, self.history, self.heads = None, None, list(arguments["heads"])
+        self.history, self.heads = None, list(arguments["heads"])
         if attempt and history is not None:
             self.record(attempt, history)
+        self.attempt = None
 
         self.unreported[self.position] = arguments
         self.position += 1
@@ -337,6 +357,7 @@ class Revisions:
             # The caller's transaction outlasts the revision, and the driver would have begun it for the history.
             self.transaction.was_open |= is_done and self.transaction.begins_before("UPDATE")
         finally:
+            self.attempt = None
             self.transaction.resume("BEGIN")
         for statement in [] if is_done or attempt.earlier.get("is_recorded") else history:
             impl._exec(statement)
@@ -390,6 +411,15 @@ class Revisions:
         with attempt.trusted():
             cursor.execute(*([instead] if instead else [sql, rows[0]]))
         return True
+
+
+def load_again(function: Any) -> Any:
+    """The function from a new copy of its revision's module, because its first call may have changed that module."""
+    names = getattr(function, "__globals__", {})
+    if names.get(function.__name__) is not function or "down_revision" not in names:
+        return function
+    path = Path(names["__file__"])
+    return getattr(util.load_python_file(str(path.parent), path.name), function.__name__)
 
 
 def literal_sql(statement: Any, impl: Any) -> str:

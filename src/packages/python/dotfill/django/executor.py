@@ -16,7 +16,7 @@ from django.db.migrations.executor import MigrationExecutor
 from .._adapter import Again, Session, path_of, session
 from .._results import Error
 from .migration import OnlineMigration
-from .plan import code_of, functions_of
+from .plan import code_of, custom_tables, functions_of
 
 EACH_EXAMPLE = "dotfill.django.each(Model.objects.all(), function)"
 
@@ -76,9 +76,10 @@ def in_order(executor: Any, plan: Any) -> list[tuple[Any, bool]]:
 
 def start(executor: Any, steps: list[tuple[Any, bool]], functions: Any) -> contextlib.AbstractContextManager[Session]:
     connection = executor.connection
+    tables = custom_tables(executor)
     hello = {
         "history_tables": [executor.recorder.Migration._meta.db_table],
-        "migrations": [code_of(*step) for step in steps],
+        "migrations": [code_of(migration.operations, is_backwards, tables) for migration, is_backwards in steps],
         "each_example": EACH_EXAMPLE,
     }
 

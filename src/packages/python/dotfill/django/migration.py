@@ -23,6 +23,7 @@ from .._adapter import NOTHING, Session, query, quote
 from .._attempt import Attempt
 from .._caller import ignores_result, may_catch_error
 from .._results import Blocked
+from .plan import code_of, custom_tables
 
 UPDATE = ["django.db.models.query.update"]
 
@@ -82,6 +83,8 @@ class OnlineMigration:
         self.checks_keys = True
         self.is_in_editor = False
         self.operation: str | None = None
+        #: The operations that have not begun, in the order in which they will run.
+        self.remaining: list[Any] = []
         #: The operations that an earlier release has finished, and that this run has not passed yet.
         self.finished: list[str] = []
 
@@ -97,6 +100,7 @@ class OnlineMigration:
             driver.commit()
         self.attempt = Attempt(session, self.name, position, (driver, driver), self.begin)
         self.begin_sql, self.is_rehearsing, self.is_recorded, self.checks_keys = None, False, False, True
+        self.remaining = list(self.migration.operations)[:: 1 if self.action == "apply" else -1]
         self.runner = copy.copy(self.executor)
         self.runner.progress_callback = None
         steps = copy.copy(self.migration)
@@ -188,7 +192,8 @@ class OnlineMigration:
                     stack.enter_context(transaction.atomic(self.connection.alias))
                 self.is_rehearsing = True
             yield
-        self.checks_keys = not query(self.connection.connection, "PRAGMA foreign_keys")[0][0]
+        with self.attempt.trusted():
+            self.checks_keys = not query(self.connection.connection, "PRAGMA foreign_keys")[0][0]
 
     def stop_enforcing_keys(self) -> None:
         """A loop enforces the foreign keys. What follows it needs them off, as in any migration."""
@@ -199,6 +204,7 @@ class OnlineMigration:
 
     def perform(self, operation: Any, act: Callable[..., None], *arguments: Any) -> None:
         self.operation = operation.describe()
+        del self.remaining[:1]
         if self.finished[:1] == [self.operation]:
             self.finished.pop(0)
         elif not self.is_recorded:
@@ -209,6 +215,11 @@ class OnlineMigration:
                 self.operation = None
             act(*arguments)
         self.operation = None
+
+    @property
+    def rest(self) -> str:
+        """The code of the operations after the running one."""
+        return code_of(self.remaining, self.action == "unapply", custom_tables(self.executor))
 
     def refuse_if_changed(self) -> None:
         if self.finished and not self.is_recorded:

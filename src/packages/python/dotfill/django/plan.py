@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -24,10 +25,22 @@ def leaves(operations: list[Any]) -> Iterator[Any]:
             yield operation
 
 
-def code_of(migration: Any, is_backwards: bool) -> str:
-    """A text that names what the migration removes."""
+def custom_tables(executor: Any) -> set[tuple[str, str]]:
+    """Each model in lower case with each table that a migration has named for it."""
+    pairs = set()
+    for migration in executor.loader.graph.nodes.values():
+        for operation in migration.operations:
+            if isinstance(operation, migrations.CreateModel):
+                pairs.add((operation.name_lower, operation.options.get("db_table")))
+            elif isinstance(operation, migrations.AlterModelTable):
+                pairs.add((operation.name_lower, operation.table))
+    return {(model, table) for model, table in pairs if table}
+
+
+def code_of(operations: list[Any], is_backwards: bool, tables: set[tuple[str, str]]) -> str:
+    """A text that names what the operations change. `tables` is the result of `custom_tables`."""
     parts = []
-    for operation in leaves(migration.operations):
+    for operation in leaves(operations):
         if isinstance(operation, migrations.RunPython):
             parts.append(source_of(operation.reverse_code if is_backwards else operation.code))
         elif isinstance(operation, migrations.RunSQL):
@@ -36,7 +49,9 @@ def code_of(migration: Any, is_backwards: bool) -> str:
             parts.append(operation.describe())
         elif not operation.describe().startswith(("Remove", "Delete")):
             parts.append(operation.describe().replace("Add ", "Remove ").replace("Create model", "Delete model"))
-    return "\n".join(parts)[:SOURCE_LENGTH_MAX]
+    code = "\n".join(part[:SOURCE_LENGTH_MAX] for part in parts)[: 5 * SOURCE_LENGTH_MAX]
+    words = set(re.findall(r"\w+", code.lower()))
+    return " ".join([code, *sorted(table for model, table in tables if model in words)])
 
 
 @contextlib.contextmanager

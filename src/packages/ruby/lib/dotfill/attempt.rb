@@ -23,7 +23,7 @@ module Dotfill
     # An error that the migration must not rescue. Each later statement raises it again.
     attr_accessor :failure
     # Whether the block of Dotfill.each is running.
-    attr_accessor :looping
+    attr_reader :looping
     # Whether code runs after the commit, which may need the write lock.
     attr_accessor :has_callbacks
     attr_reader :session, :driver, :step
@@ -68,10 +68,12 @@ module Dotfill
     def ask(request, **members)
       raise @failure if @failure
 
-      @session.ask(request, **members) do
-        run("COMMIT") if @driver.transaction_active?
-        data_version
+      release = proc { run("COMMIT") if @driver.transaction_active? }
+      answer = @session.ask(request, **members, &release)
+      while answer["answer"] == "revisit"
+        answer = @session.ask(:next, **@session.last_loop.revisit(self, answer), &release)
       end
+      answer
     rescue Again, Error => e
       raise @failure = e
     end
@@ -86,7 +88,8 @@ module Dotfill
 
       check_limit
       report = @direct.report_of(sql)
-      ask(:watch, sql: report, in_transaction: @driver.transaction_active?, data_version: data_version) if report
+      answer = ask(:watch, sql: report, in_transaction: @driver.transaction_active?) if report
+      answer&.fetch("first", [])&.each { |first| run(first) }
     end
 
     def unobserved
@@ -156,6 +159,23 @@ module Dotfill
       @direct = Direct.new(limit)
     end
 
+    # Continues online after a loop.
+    def resume_offering
+      @state = :online
+    end
+
+    # Lets the block of Dotfill.each use the connection. `direct` knows which of its statements dotfill has heard.
+    def in_loop(direct)
+      before = [@state, @direct]
+      @state = :direct
+      @direct = direct
+      @looping = true
+      yield
+    ensure
+      @state, @direct = before
+      @looping = false
+    end
+
     def run(sql, values = [])
       statement = unobserved { bound(sql, values) }
       statement.to_a
@@ -170,9 +190,6 @@ module Dotfill
     end
 
     private
-
-    # Tells dotfill whether others have committed since a loop.
-    def data_version = (run("PRAGMA data_version").first.first if @session.has_looped)
 
     def check_limit
       reason = @direct.overdue(in_transaction: @driver.transaction_active?)

@@ -1,5 +1,7 @@
 # frozen_string_literal: true
 
+require "dotfill/direct"
+
 # A loop over records that runs in batches. See `dotfill guide loops`.
 module Dotfill
   # The attempt that this thread is running.
@@ -28,6 +30,7 @@ module Dotfill
       @connection = connection
       @relation = relation
       @block = block
+      @direct = Direct.new
     end
 
     def run(repeatable)
@@ -38,7 +41,7 @@ module Dotfill
       @connection.transaction do
         @connection.materialize_transactions
         facts = { repeatable: repeatable, recorded_if: @attempt.step.recorded_if, connection: @attempt.description }
-        answer = @attempt.ask(:each, **query, **facts)
+        answer = @attempt.ask(:each, **query, **facts, revisits: true)
         next run_batches(answer) if answer["answer"] == "batch"
 
         @attempt.continue_directly(answer)
@@ -46,9 +49,26 @@ module Dotfill
       end
     end
 
+    # Runs a batch after Dotfill.each has returned. `attempt` may be that of a later migration.
+    def revisit(attempt, batch)
+      forget_columns unless @revisited
+      @revisited = true
+      @attempt = attempt
+      looping { run_batch(batch) }.tap { forget_columns if batch["is_last"] }
+    end
+
     private
 
-    def query = { table: @relation.table_name, sql: @relation.to_sql.presence, has_default_order: default_order? }
+    # The text of the query includes its parameters.
+    def query
+      { table: @relation.table_name, sql: @relation.to_sql.presence, parameters: [], has_default_order: default_order? }
+    end
+
+    # The rehearsed statements after the loop have told Active Record of a schema that does not exist yet.
+    def forget_columns
+      @connection.schema_cache.clear!
+      @relation.klass.reset_column_information
+    end
 
     def default_order? = @relation.order_values == @relation.klass.default_scoped.order_values
 
@@ -59,11 +79,16 @@ module Dotfill
     end
 
     def run_batches(answer)
-      @attempt.session.has_looped = true
-      report_statements_anew(looping: true)
-      without_syncing { answer = @attempt.ask(:next, **run_batch(answer)) until answer["is_last"] }
-      answer = @attempt.ask(:next, **run_batch(answer))
-      report_statements_anew(looping: false, limit: answer["limit"])
+      @attempt.stop_offering
+      looping do
+        without_syncing { answer = @attempt.ask(:next, **run_batch(answer)) while answer["is_last"] == false }
+        answer = @attempt.ask(:next, **run_batch(answer)) if answer["is_last"]
+      end
+      @attempt.stop_offering(answer["limit"])
+      return unless answer["online"]
+
+      @attempt.session.last_loop = self
+      @attempt.resume_offering
     end
 
     # A power cut loses a batch together with its cursor, so only the last has to wait for the disk.
@@ -75,9 +100,11 @@ module Dotfill
       @attempt.run("PRAGMA synchronous = #{synchronous}") if synchronous
     end
 
-    def report_statements_anew(looping:, limit: nil)
-      @attempt.looping = looping
-      @attempt.stop_offering(limit)
+    # A cached statement would not be reported.
+    def looping(&block)
+      @connection.clear_cache!
+      @attempt.in_loop(@direct, &block)
+    ensure
       @connection.clear_cache!
     end
 
@@ -88,17 +115,32 @@ module Dotfill
       records = @connection.uncached { @relation.where(batch["condition"]).to_a }
       queried = now - began
       @connection.uncached { records.each(&@block) }
+      @connection.current_transaction.before_commit_records unless batch["is_last"]
       raise @attempt.failure if @attempt.failure
 
       @attempt.run(batch["count"], [records.size])
       report = @attempt.run(batch["report"]).first.first
       microseconds = now - began
       [*batch["after"], *("COMMIT" unless batch["is_last"])].each { |sql| @attempt.run(sql) }
+      run_commit_callbacks unless batch["is_last"]
       result = { rows: records.size, report: report, microseconds: microseconds, query_microseconds: queried }
     rescue StandardError => e
       raise @attempt.failure = e
     ensure
       give_up unless result
+    end
+
+    # Active Record would keep them until its own transaction ends. A callback may add further ones.
+    def run_commit_callbacks
+      transaction = @connection.current_transaction
+      loop do
+        lists = [transaction.records, transaction.instance_variable_get(:@callbacks)].compact
+        counts = lists.map(&:size)
+        break if counts.sum.zero?
+
+        transaction.commit_records
+        lists.zip(counts) { |list, count| list.shift(count) }
+      end
     end
 
     def give_up

@@ -21,8 +21,8 @@ module Dotfill
     attr_reader :first_held
     # Whether the next migration has to take the write lock as soon as it would without dotfill.
     attr_reader :keeps_lock
-    # Whether the command has run Dotfill.each in batches.
-    attr_accessor :has_looped
+    # The last Loop of the command, whose block dotfill may have called again.
+    attr_accessor :last_loop
 
     def self.open(path, hello)
       words = [Dotfill.binary, "adapter", "--json", "--db=#{path}", *Dotfill.flags]
@@ -40,14 +40,17 @@ module Dotfill
     # Whether the database has only Active Record's tables, so that no application can be using it.
     def new_database? = @ready["is_new"]
 
-    # The block commits the connection's transaction, when dotfill needs the write lock. It may return `data_version`.
+    # The block commits the connection's transaction, when dotfill needs the write lock.
     def ask(request, **members, &release)
       answer = JSON.parse(exchange(JSON.generate({ request: request, **members })) || "{}")
       @first_held = answer.fetch("first_held", 0)
       @keeps_lock = answer["keeps_lock"]
       raise Again, answer if answer["answer"] == "again"
 
-      return ask(:released, data_version: release&.call, &release) if answer["answer"] == "release"
+      if answer["answer"] == "release"
+        release&.call
+        return ask(:released, &release)
+      end
       return answer unless answer.fetch("answer", "failed") == "failed"
 
       reason = answer["reason"] || "the program ended without an answer; repeat the command"
