@@ -49,6 +49,11 @@ fn rails() {
 }
 
 #[test]
+fn random_deploys() {
+    unittest("test_random_deploys");
+}
+
+#[test]
 fn protocol() {
     unittest("test_protocol");
 }
