@@ -1,4 +1,5 @@
-//! What dotfill's triggers add to an application's write on cr-sqlite, as a ratio of processor time.
+//! What dotfill's triggers add to an application's write on cr-sqlite, as a ratio of processor
+//! time.
 //!
 //! The `sqlite3` shell runs single-row statements on copies of one database: one that has only
 //! cr-sqlite's triggers, one with an open migration, and one with a closed one. They run in one

@@ -126,8 +126,8 @@ pub struct SqlOptions {
     pub sqlite_version: Option<SqliteVersion>,
     /// Only warns of a definition or an index that this version cannot use. Also for TOML files.
     pub ignore_sqlite_version: bool,
-    /// Closes or publishes derived columns although this or another replica is known to be behind, so
-    /// that replicas may end with different values. Only for TOML files and `--derive`.
+    /// Closes or publishes derived columns although this or another replica is known to be behind,
+    /// so that replicas may end with different values. Only for TOML files and `--derive`.
     pub anyway: bool,
     /// The ids of all files of the folder that it belongs to.
     pub(crate) folder: Option<Arc<[String]>>,

@@ -42,7 +42,8 @@ impl Subscriber {
     }
 
     fn apply(&mut self, event: &Value) -> Outcome<()> {
-        let (row, change) = (&event["row"], &event["change"]);
+        let row = &event["row"];
+        let change = &event["change"];
         if let Some(error) = event["error"].as_str() {
             return fail(format!("the subscription failed: {error}"));
         }

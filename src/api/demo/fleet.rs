@@ -88,7 +88,8 @@ fn alter() -> String {
 }
 
 impl Replica {
-    /// Copies this replica before its migration, and adds the empty column, as on a replica that never runs dotfill.
+    /// Copies this replica before its migration, and adds the empty column, as on a replica that
+    /// never runs dotfill.
     pub(crate) fn copy_as_newcomer(&self) -> Result<Self, DbError> {
         let newcomer = self.copy_as("new.db")?;
         newcomer.execute(&alter())?;

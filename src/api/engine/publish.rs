@@ -1,7 +1,7 @@
 //! `publish`: turns the values of closed derived columns into ordinary replicated data.
 //!
-//! [`crate::db::crdt::crsqlite::publication`] has the statement. This job sends it in batches at its
-//! pace, and stores no checkpoint: the clock table shows what is left, on every replica.
+//! [`crate::db::crdt::crsqlite::publication`] has the statement. This job sends it in batches at
+//! its pace, and stores no checkpoint: the clock table shows what is left, on every replica.
 
 mod check;
 mod route;
@@ -169,7 +169,7 @@ impl Publisher<'_, '_> {
         self.sent += Records { count, bytes };
 
         let pace = &mut self.job.pace;
-        pace.after_batch(done, count, bytes);
+        pace.after_batch(done, cells.len() as u64, bytes);
         pace.passed(count);
         pace.end_after_stage(self.sent.count, self.total);
         Ok(cells.len())

@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //! - There is no coordinator. Each node reads the order and the other nodes' reports in its own database.
-//! - A node does only what `run`, `advance`, `rollback`, `close`, `publish` and `forget` do. It can be killed at any moment, and
-//!   continues from its database and its last report.
+//! - A node does only what `run`, `advance`, `rollback`, `close`, `publish` and `forget` do. It can
+//!   be killed at any moment, and continues from its database and its last report.
 //! - A report answers one order. A report about an earlier order satisfies nothing.
 
 mod hints;

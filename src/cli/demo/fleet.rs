@@ -239,7 +239,8 @@ impl Demo<'_> {
         let mut command = Command::new(std::env::current_exe().map_err(io)?);
         command.args(line.split(' ')).args(more).args(["--json", "--quiet"]);
 
-        // The extension creates the replicated tables of a set, and writes the records of a publication.
+        // The extension creates the replicated tables of a set, and writes the records of a
+        // publication.
         let needs_extension = line.starts_with("run tags") || line.starts_with("publish");
         if needs_extension {
             command.arg("--crsqlite").arg(scene.library);

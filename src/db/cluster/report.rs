@@ -63,8 +63,9 @@ pub struct Answer {
     /// Its position when it agreed to close; once it is closed, its position after closing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closing: Option<Position>,
-    /// Set from the order to close on, by a node whose derived columns have the triggers of the rule
-    /// of ownership. Such a node also reports the next two facts; earlier releases ignore all three.
+    /// Set from the order to close on, by a node whose derived columns have the triggers of the
+    /// rule of ownership. Such a node also reports the next two facts; earlier releases ignore all
+    /// three.
     #[serde(skip_serializing_if = "Not::not")]
     pub rule: bool,
     /// Whether it has derived every row that any node had when it agreed to close.

@@ -97,7 +97,8 @@ fn it_is_applied_proven_and_healthy_and_has_the_digest_of_its_source() {
         let b = engine::verify(&fed.job.db, &migration(), &threads(1), &Quiet).unwrap();
         assert_eq!((a.verdict, b.verdict), (Verdict::Equal, Verdict::Equal));
         assert_eq!(a.digest, b.digest);
-        // A replica keeps only the triggers of the rule of ownership; a plain table keeps its marks.
+        // A replica keeps only the triggers of the rule of ownership; a plain table keeps its
+        // marks.
         let triggers = objects(&fed.client, "\\_dotfill\\_1\\_%");
         assert_eq!(triggers.len() == 3, crsqlite, "{triggers:?}");
     });

@@ -74,8 +74,8 @@ pub(super) fn close(job: &mut DerivedJob<'_>, rows: &mut u64) -> Result<()> {
     close_open(job, &mut prepared)
 }
 
-/// Derives the rows of an open migration that are dirty now, and verifies nothing. Every replica does
-/// this before the first one closes.
+/// Derives the rows of an open migration that are dirty now, and verifies nothing. Every replica
+/// does this before the first one closes.
 pub(crate) fn derive_dirty_rows(
     db: &Path,
     migration: &Migration,

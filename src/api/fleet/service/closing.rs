@@ -3,8 +3,9 @@
 //! # Operations
 //! 1. Each node answers the order, and keeps following.
 //! 2. Once every node has answered with verified rows, each reports its replication position: it has *agreed*.
-//! 3. A node that has reached the positions of all others derives its dirty rows. If it derives a column, it reports
-//!    that, and waits until all others have: until then they may send it the empty cell of an old client's insert.
+//! 3. A node that has reached the positions of all others derives its dirty rows. If it derives a
+//!    column, it reports that, and waits until all others have: until then they may send it the
+//!    empty cell of an old client's insert.
 //! 4. It verifies and closes, and then reports its position again.
 //! 5. Once it has reached those second positions, it checks its rows. Only then is it done.
 //!

@@ -82,7 +82,8 @@ pub(super) struct Attempt {
     pub has_released: bool,
     /// The position at which this node agreed to close, or closed; and which of the two.
     pub closing: Option<(Phase, Position)>,
-    /// Whether this node has reached the positions at which the others agreed to close, and derived those rows.
+    /// Whether this node has reached the positions at which the others agreed to close, and derived
+    /// those rows.
     pub has_derived: bool,
     /// Whether this node has made the order's publication, or received all of it.
     pub is_published: bool,

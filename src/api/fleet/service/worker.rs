@@ -121,7 +121,8 @@ impl Node<'_> {
         RunOptions { cancel: Arc::clone(&job.wake), asked, ..self.options.clone() }
     }
 
-    /// The same for a step whose order the nodes have agreed on. Their positions say more than a job can check.
+    /// The same for a step whose order the nodes have agreed on. Their positions say more than a
+    /// job can check.
     pub(super) fn agreed_options(&self, job: &Job) -> RunOptions {
         let mut options = self.run_options(job);
         options.sql.anyway = true;

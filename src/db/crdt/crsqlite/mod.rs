@@ -10,8 +10,9 @@
 //!
 //! # Invariants of a direct writer
 //! - A key's number comes from `t__crsql_pks`; a missing one is created first.
-//! - What we publish without the extension belongs to a publisher site, never to the local site; one `db_version` of that
-//!   site per transaction, advanced in `crsql_db_versions` in the same transaction, `seq` from 0.
+//! - What we publish without the extension belongs to a publisher site, never to the local site;
+//!   one `db_version` of that site per transaction, advanced in `crsql_db_versions` in the same
+//!   transaction, `seq` from 0.
 //! - Adding a column re-creates cr-sqlite's three triggers as its own alter would.
 //! - Our connection never runs cr-sqlite's triggers for writes of ours: the sync bit that they test
 //!   is 2 there, and the functions that they would call fail loudly.

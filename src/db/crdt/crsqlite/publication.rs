@@ -1,7 +1,8 @@
 //! Publishing a derived column: every cell without a record above version 0 gets one at version 1.
 //!
 //! # Invariants
-//! - Only the clock table is written. A record carries the value that its cell holds when it is sent.
+//! - Only the clock table is written. A record carries the value that its cell holds when it is
+//!   sent.
 //! - Version 1 beats every derived value, and loses to every write of a user, which has 2 or more.
 //! - The clock table is the only state. Published cells are skipped, so any replica can continue.
 

@@ -85,7 +85,8 @@ pub(crate) fn records_between(
     Ok(records)
 }
 
-/// The bytes of a record of `column`. `row` begins with the length of its timestamp, its value, and its key.
+/// The bytes of a record of `column`. `row` begins with the length of its timestamp, its value, and
+/// its key.
 pub(super) fn measure(row: &Row<'_>, table: &Table, column: &str) -> rusqlite::Result<u64> {
     let value = match row.get_ref(1)? {
         ValueRef::Null => 0,

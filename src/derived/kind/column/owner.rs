@@ -10,7 +10,8 @@
 //! A cell without a clock row, or with one at version 0, is managed. So is one at version 1 that holds what an insert
 //! leaves that does not name the column ([`Target::is_unwritten`]). Every other is a user's.
 //!
-//! The triggers of [`super::rule`] keep every write of a user above version 1, and managed cells at or below it.
+//! The triggers of [`super::rule`] keep every write of a user above version 1, and managed cells at
+//! or below it.
 //!
 //! - A managed cell that is derived keeps its clock row, at version 0: see [`CrTable::lower`].
 //! - Where a full `crsql_commit_alter` may come, a filled cell without a clock row gets one at version, site and
@@ -230,9 +231,9 @@ impl CrTable {
 
     /// The statement that sets the clock rows of some managed cells to version 0, if they have any.
     ///
-    /// It also withdraws their records, by `db_version` 0. A record carries the cell's present value, so it could
-    /// bring a stale derived value to a replica that has closed. The row's last record stays, because a replica that
-    /// was offline learns from it that the row exists.
+    /// It also withdraws their records, by `db_version` 0. A record carries the cell's present
+    /// value, so it could bring a stale derived value to a replica that has closed. The row's last
+    /// record stays, because a replica that was offline learns from it that the row exists.
     pub fn lower(&self, column: &str, key: &str, rows: &str) -> String {
         format!(
             "UPDATE {} {} AND col_name = {} AND key IN (SELECT {key} FROM {rows})",
@@ -244,7 +245,8 @@ impl CrTable {
 
     fn lowering(&self) -> String {
         let clock = &self.clock;
-        // 0.16 takes its next version from the highest one in the clock tables, which must not fall.
+        // 0.16 takes its next version from the highest one in the clock tables, which must not
+        // fall.
         let least = if self.has_site_versions { "1" } else { &format!("{clock}.db_version") };
         format!(
             "SET col_version = 0, db_version = iif(EXISTS (SELECT 1 FROM {clock} AS other \

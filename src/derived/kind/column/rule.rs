@@ -1,6 +1,8 @@
-//! The triggers that make the version of a cr-sqlite cell name its writer. [`super::owner`] reads it.
+//! The triggers that make the version of a cr-sqlite cell name its writer. [`super::owner`] reads
+//! it.
 //!
-//! A change record carries no other evidence of who wrote a cell, so every replica keeps to one rule:
+//! A change record carries no other evidence of who wrote a cell, so every replica keeps to one
+//! rule:
 //!
 //! 1. Every write of a user gets version 2 or more, and so beats the default of any insert.
 //! 2. Nothing else raises a managed cell above version 1.
