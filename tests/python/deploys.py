@@ -152,8 +152,9 @@ class Deploys:
                 while not done.wait(0.05):
                     value, key = f"w{len(written)}", len(written) // 2 + 1
                     update = f"UPDATE item SET old = ? WHERE id = {key}"
+                    insert = "INSERT INTO item (price, old) VALUES (1, ?)"
                     try:
-                        db.execute(update if len(written) % 2 else "INSERT INTO item (price, old) VALUES (1, ?)", [value])
+                        db.execute(update if len(written) % 2 else insert, [value])
                     except (sqlite3.OperationalError, sqlite3.IntegrityError):
                         return
                     written.append(value.upper())

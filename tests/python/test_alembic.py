@@ -122,13 +122,15 @@ class Alembic(Deploys, Promise, Scene):
 
     def test_a_repeated_revision_gets_a_new_module(self) -> None:
         self.shrink()
-        self.revision(2, f'sa.Table("item", metadata, sa.Column("price"))\n{self.DOUBLE[0]}', more="metadata = sa.MetaData()")
+        declare = 'sa.Table("item", metadata, sa.Column("price"))'
+        self.revision(2, f"{declare}\n{self.DOUBLE[0]}", more="metadata = sa.MetaData()")
         self.numbered(3, self.LOOP)
         self.both(*self.UP)
 
     def test_only_revisions_that_need_the_connection_run_on_it(self):
         self.write("driver-begins", "")
         self.revision(2, *self.DOUBLE, "online = False")
+        self.assertEqual(self.warned(), [])
         self.revision(3, f"""
             total = op.get_bind().scalar(sa.text("SELECT sum(price) FROM item"))
             op.add_column("item", sa.Column("note", sa.Text))
@@ -136,6 +138,7 @@ class Alembic(Deploys, Promise, Scene):
             op.get_bind().execute(sa.text("UPDATE item SET note = :note -- :) why"), note)
             {BATCH}alter_column("note", nullable=False)
         """)
+        self.assertEqual(self.warned(), [])
         needing = [
             'for n, in op.get_bind().exec_driver_sql("SELECT id FROM item LIMIT 3").all():\n'
             ' op.execute(f"UPDATE item SET price = {n} WHERE id = {n}")',
@@ -166,6 +169,7 @@ class Alembic(Deploys, Promise, Scene):
         delete = 'op.execute("DELETE FROM item WHERE id < 9")'
         self.revision(2, read("name") + self.CHANGE[0] + "\n" + self.REMOVE[0])
         self.revision(3, read("id") + delete)
+        self.assertEqual(self.warned(), [])
         self.revision(4, read("id") + write + delete)
         self.revision(5, read("length(name)") + write + f'{BATCH}drop_column("name")')
         self.revision(6, read("1") + 'op.drop_table("item")')

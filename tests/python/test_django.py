@@ -112,17 +112,19 @@ class Django(Deploys, Promise, Scene):
 
     def test_only_migrations_that_need_the_connection_run_on_it(self):
         self.migration(2, self.DOUBLE, "online = False")
+        output = self.both(*self.UP)
         self.migration(3, """
             AlterField("item", "name", TextField(default="it's 100%")), RunPython(bulk),
             AddField("item", "shelf", ForeignKey("shop.Shelf", CASCADE, null=True)),
             Backfill([("UPDATE item SET name = shout(name) WHERE price-%s < 11", [-1])], functions=shout),""")
+        output += self.both(*self.UP)
         self.migration(4, f"{self.INDEX}, RunPython(script)")
         self.migration(5, 'RunPython(unicode), AddIndex("item", Index(Upper("name"), name="loud"))')
         self.migration(6, 'RunSQL("CREATE TABLE t AS SELECT max(\'a\' COLLATE NOCASE, \'b\') AS a")')
         self.migration(7, """RunSQL("CREATE TABLE u AS SELECT ' a' = 'a' COLLATE RTRIM AS a")""")
         self.migration(8, """RunSQL("CREATE TABLE v AS SELECT 1 ->> '$' AS a")""")
         self.migration(9, 'RunSQL("CREATE VIRTUAL TABLE words USING fts5(name)")')
-        output = self.both(*self.UP)
+        output += self.both(*self.UP)
         warned = [line.split("dotfill: ")[1].split()[0] for line in output.splitlines() if WARNING in line]
         self.assertEqual(warned, ["shop.m4", "shop.m5", "shop.m6", "shop.m7", "shop.m8"], output)
         self.assertEqual(self.rows("SELECT name, price FROM item WHERE id = 1"), [('["N1"]', 10)])
@@ -181,7 +183,8 @@ class Django(Deploys, Promise, Scene):
         self.shrink()
         shelves = 'apps.get_model("shop", "Shelf").objects.using("live")'
         copy = f"lambda item: {shelves}.get_or_create(id=item.id)"
-        self.deploy(f"RunPython(lambda apps, editor: each(items(apps, editor), {copy}, repeatable=True))", 'DeleteModel("Item")')
+        loop = f"RunPython(lambda apps, editor: each(items(apps, editor), {copy}, repeatable=True))"
+        self.deploy(loop, 'DeleteModel("Item")')
         self.python(*self.UP, code=4, **options(stage=10))
         self.rows("DELETE FROM item WHERE id = 1")
         for _ in range(2):
@@ -224,7 +227,7 @@ class Django(Deploys, Promise, Scene):
 
     def test_the_statements_before_each_run_once(self):
         self.shrink()
-        shelf = self.sql("INSERT INTO shop_shelf SELECT coalesce(max(id), 0) + 1 FROM shop_shelf")
+        shelf = self.sql("INSERT INTO shop_shelf VALUES (NULL)")
         self.change(shelf, self.CHANGE, self.REPEATABLE, self.RAISE)
         output = self.python(*self.UP, code=1, FAIL="1")
         self.assertIn("on purpose", output)

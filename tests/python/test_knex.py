@@ -149,10 +149,17 @@ class Knex(Deploys, Promise, Scene):
 
     def test_a_migration_without_a_transaction_runs_between_others(self):
         self.shrink()
-        self.deploy(self.DOUBLE, self.CHANGE, self.EACH, self.INDEX)
+        self.deploy(self.sql("CREATE TABLE other AS SELECT 1 AS a"), self.CHANGE, self.EACH, self.INDEX)
         self.write("steps/3.js", (self.folder / "steps/3.js").read_text() + "exports.config = { transaction: false };")
         self.assertEqual(self.both(*self.UP).count(WARNING), 1)
         self.both(*self.DOWN)
+
+    def test_two_loops_at_once_take_turns(self) -> None:
+        self.shrink()
+        loop = self.EACH[0].removeprefix("await ").removesuffix(";")
+        self.deploy((f"await Promise.all([{loop}, {loop}]);", ""))
+        self.assertNotIn(WARNING, self.python(*self.UP))
+        self.assertEqual(self.rows("SELECT DISTINCT price - id FROM item"), [(2,)])
 
 
 class Results(Scene):
@@ -184,10 +191,3 @@ class Results(Scene):
         script = f"console.log(JSON.stringify([{', '.join(ignoring + using)}].map(require({module}).ignoresResults)))"
         found = dict(zip(ignoring + using, json.loads(self.python("node", "-e", script)), strict=True))
         self.assertEqual([source for source, ignores in found.items() if ignores], ignoring)
-
-    def test_two_loops_at_once_take_turns(self) -> None:
-        self.shrink()
-        loop = self.EACH[0].removeprefix("await ").removesuffix(";")
-        self.deploy((f"await Promise.all([{loop}, {loop}]);", ""))
-        self.assertNotIn(WARNING, self.python(*self.UP))
-        self.assertEqual(self.rows("SELECT DISTINCT price - id FROM item"), [(2,)])

@@ -140,16 +140,22 @@ class Protocol(Scene):
             self.db.execute(sql)
         return self.ask("next", rows=rows, microseconds=1, report=report)
 
-    def test_a_stored_loop_continues_after_its_cursor(self) -> None:
+    def continue_stored_loop(self, release: str) -> None:
         """The fixture is a dump after `begin_counting`, one `count_visits`, and the end of the adapter's input."""
         self.db.executescript("DROP TABLE history; DROP TABLE goods")
-        self.db.executescript((FIXTURES / "2026-12.5/loop-half.sql").read_text())
+        self.db.executescript((FIXTURES / release / "loop-half.sql").read_text())
         self.assertEqual(self.rows("SELECT min(visits), max(visits) FROM t"), [(0, 1)])
 
         batch = self.begin_counting()
         while batch["answer"] == "batch":
             batch = self.count_visits(batch)
         self.assertEqual((batch["answer"], self.rows("SELECT visits FROM t")), ("done", [(1,)] * 6))
+
+    def test_a_stored_loop_of_version_1_continues_after_its_cursor(self) -> None:
+        self.continue_stored_loop("2026-12.5")
+
+    def test_a_stored_loop_of_version_2_continues_after_its_cursor(self) -> None:
+        self.continue_stored_loop("2026-12.6")
 
     def test_only_a_query_that_treats_each_row_by_itself_runs_in_batches(self):
         self.rows("CREATE TABLE t (a NOT NULL, b NOT NULL, n, PRIMARY KEY (a, b))")

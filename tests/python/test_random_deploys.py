@@ -19,7 +19,8 @@ ROWS = 400
 RATE = 1500
 BASE = f"""
     PRAGMA journal_mode = WAL;
-    CREATE TABLE posts (id INTEGER PRIMARY KEY, price INTEGER, title TEXT, cents INTEGER, label TEXT, n INTEGER DEFAULT 0);
+    CREATE TABLE posts (id INTEGER PRIMARY KEY, price INTEGER, title TEXT, cents INTEGER, label TEXT,
+        n INTEGER DEFAULT 0);
     CREATE TABLE comments (id INTEGER PRIMARY KEY, post INTEGER);
     CREATE INDEX by_post ON comments (post);
     WITH c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {ROWS})
@@ -35,8 +36,8 @@ SETTINGS = f"""
     DOTFILL = dict(rows_per_second={RATE})
 """
 HEAD = "from django.db.migrations import *\nfrom django.db.models import *\nfrom dotfill.django import each\n"
-MODEL = """CreateModel("Post", [("id", AutoField(primary_key=True)), ("price", IntegerField()), ("cents", IntegerField()),
-    ("label", TextField())], dict(db_table="posts"))"""
+MODEL = """CreateModel("Post", [("id", AutoField(primary_key=True)), ("price", IntegerField()),
+    ("cents", IntegerField()), ("label", TextField())], dict(db_table="posts"))"""
 LOOPS = (
     "[convert(post) for post in posts]",
     "each(posts, convert)",
@@ -81,14 +82,16 @@ def chores(dice: random.Random) -> list[Chore]:
     count = "(SELECT count(*) FROM comments WHERE post = posts.id)"
     counter = triggers("n", "comments", "AFTER", insert="UPDATE posts SET n = n + 1 WHERE id = NEW.post")
     view = triggers("view", "comments", "INSTEAD OF", insert="INSERT INTO remarks (post) VALUES (NEW.post)")
+    rename = Step("ALTER TABLE comments RENAME TO remarks;")
     comments = [
         Chore(either(counter, Step(f"UPDATE posts SET n = {count};")), f"SELECT id FROM posts WHERE n <> {count}"),
         Chore(
-            [Step("ALTER TABLE comments RENAME TO remarks;"), Step(f"CREATE VIEW comments AS SELECT * FROM remarks; {view.sql}")],
+            [rename, Step(f"CREATE VIEW comments AS SELECT * FROM remarks; {view.sql}")],
             "SELECT id FROM posts EXCEPT SELECT post FROM remarks",
         ),
     ]
-    indexer = triggers("search", "posts", "AFTER", insert="INSERT INTO search (rowid, title) VALUES (NEW.id, NEW.title)")
+    put = "INSERT INTO search (rowid, title) VALUES (NEW.id, NEW.title)"
+    indexer = triggers("search", "posts", "AFTER", insert=put)
     index = Step("INSERT INTO search (rowid, title) SELECT id, title FROM posts;")
     search = Chore(
         [Step("CREATE VIRTUAL TABLE search USING fts5(title);"), *either(indexer, index)],
@@ -151,7 +154,8 @@ class RandomDeploys(Scene):
                 if db.execute(has_stage).fetchall() and db.execute(has_price).fetchall():
                     count += 1
                     old = count if count % 2 else ROWS - count
-                    db.execute("INSERT INTO posts (id, price, title) VALUES (?1, ?1 + ?2, 'word')", [ROWS + count, WRITTEN])
+                    insert = "INSERT INTO posts (id, price, title) VALUES (?1, ?1 + ?2, 'word')"
+                    db.execute(insert, [ROWS + count, WRITTEN])
                     db.execute("UPDATE posts SET price = id + ? WHERE id = ?", [WRITTEN, old])
                     db.executemany("INSERT INTO comments (post) VALUES (?)", [[ROWS + count], [old]])
                 db.execute("COMMIT")

@@ -225,6 +225,9 @@ impl Session<'_> {
             stored.migration
         );
         let cursor = Cursor::open(job, table, request)?;
+        if cursor.change.counters.rows_passed == 0 {
+            job.session.transact_again(|conn| Ok(stored.update(conn)?))?;
+        }
         let rehearsal = &self.current.as_ref().ok_or_else(not_begun)?.rehearsal;
         let definitions = scratch::definitions(&rehearsal.scratch.conn)?;
         let mut scratch = Scratch::new(&definitions, &self.context.functions)?;

@@ -19,8 +19,8 @@ use crate::cli::adapter::direct::blocked;
 use crate::cli::adapter::file::id_for;
 use crate::cli::adapter::protocol::Each;
 use crate::cli::adapter::{Session, not_begun};
-use crate::db::{self, Access, Doing, Sql};
-use crate::job::state::{self, MigrationRow, Part, Phase};
+use crate::db::{self, Access, DbError, Doing, Sql};
+use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
 use crate::migration::Migration;
 use crate::migration::script::MARKER;
 use crate::script::group::Loss;
@@ -93,10 +93,27 @@ impl Stored {
         dotfill("forget", &self.id(), db)
     }
 
+    fn text(&self) -> String {
+        format!("{MARKER}{HEADING}{}{}\n", VERSIONS[0], serde_json::json!(self))
+    }
+
+    /// Gives the record of a loop its present query. The caller holds a write transaction.
+    pub(super) fn update(&self, conn: &Connection) -> Result<(), DbError> {
+        let sql = "UPDATE _dotfill_migrations SET text = ?2 WHERE id = ?1";
+        conn.run("record a loop", sql, (self.id(), self.text())).map(drop)
+    }
+
+    /// Whether no batch of the loop is committed, so that another query may take its place.
+    fn is_at_start(&self, path: &Path) -> Result<bool, DbError> {
+        let conn = db::open(path, Access::Read)?;
+        let change = ChangeRow::at(&conn, &self.id(), 0)?;
+        Ok(change.is_none_or(|change| change.counters.rows_passed == 0 && !change.filled))
+    }
+
     /// The file of the loop's job. It has no statement.
     pub fn to_migration(&self, conn: &Connection) -> Result<Migration, Failure> {
-        let new = || format!("{MARKER}{HEADING}{}{}\n", VERSIONS[0], serde_json::json!(self));
-        let text = MigrationRow::read(conn, &self.id())?.map_or_else(new, |row| row.text);
+        let text =
+            MigrationRow::read(conn, &self.id())?.map_or_else(|| self.text(), |row| row.text);
         Ok(Migration::parse(&text, Path::new(&format!("{}.sql", self.id())))?)
     }
 
@@ -219,6 +236,11 @@ impl Session<'_> {
         let same = begun.iter().find(|begun| begun.query.is_some() && begun.query == stored.query);
         stored.number = match (same.or_else(|| begun.iter().find(is_unknown)), begun.last()) {
             (Some(same), _) => same.number,
+            (None, Some(other))
+                if other.number == *next && other.is_at_start(&self.context.db)? =>
+            {
+                *next
+            }
             (None, Some(other)) if other.query.is_some() => {
                 let state = other.describe(&self.context.db);
                 return Err(blocked(format!(
