@@ -66,9 +66,9 @@ def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = Fa
     attempt = current_attempt.get()
     is_legacy = getattr(query, "session", None) is not None
     select = query.statement if is_legacy else query
-    bind = op.get_bind() if attempt or not is_legacy else None
+    bind: Any = op.get_bind() if attempt or not is_legacy else None
     models = [one for one in getattr(select, "column_descriptions", []) if one["expr"] is one.get("entity")]
-    orm = query.session if is_legacy else import_module("sqlalchemy.orm").Session(bind) if models else None
+    orm: Any = query.session if is_legacy else import_module("sqlalchemy.orm").Session(bind) if models else None
 
     def fetch(condition: str) -> Any:
         batch = restrict(query, condition) if condition else query
@@ -416,10 +416,11 @@ class Revisions:
 def load_again(function: Any) -> Any:
     """The function from a new copy of its revision's module, because its first call may have changed that module."""
     names = getattr(function, "__globals__", {})
-    if names.get(function.__name__) is not function or "down_revision" not in names:
+    name = getattr(function, "__name__", "")
+    if names.get(name) is not function or "down_revision" not in names:
         return function
     path = Path(names["__file__"])
-    return getattr(util.load_python_file(str(path.parent), path.name), function.__name__)
+    return getattr(util.load_python_file(str(path.parent), path.name), name)
 
 
 def literal_sql(statement: Any, impl: Any) -> str:
