@@ -7,14 +7,17 @@ use super::last_round::LAST_IMAGES;
 use crate::job::awaited::Awaited;
 use crate::job::error::Result;
 use crate::job::state::lease::Fence;
+use crate::script::analyse::doubts::Doubt;
 use crate::script::cutover::{pace, state};
 use crate::script::runner::Runner;
 
 /// How often all rows are computed again, and how often the switch is tried, before the cut-over gives up.
 const WHOLE_ROUNDS_MAX: u32 = 3;
 const SWITCHES_MAX: u32 = 100;
-/// The rounds without a gain after which a file that can also run in place gives up.
+/// The rounds without a gain after which a file gives up if it can also run in place, or if its rows
+/// refer to each other and each of those rounds was slow.
 const VAIN_ROUNDS_MAX: u32 = 8;
+const SLOW_ROUND: Duration = Duration::from_secs(1);
 /// The backlog below which the switch is tried.
 const NEARLY_THERE: u64 = 32;
 /// For how long the backlog must grow before that is reported.
@@ -31,13 +34,19 @@ pub(crate) fn converge(
 ) -> Result<bool> {
     let (mut whole_rounds, mut attempts, mut vain_rounds) = (0, 0, 0);
     let (mut least, mut last_gain) = (u64::MAX, Instant::now());
+    // One write may affect a whole chain of such rows, which no last round has the time for.
+    let has_related_rows = catch_up.slices.file().steps.iter().any(|step| {
+        step.doubts.iter().any(|doubt| !matches!(doubt, Doubt::Refills(_))) && !step.calls_functions
+    });
     while whole_rounds <= WHOLE_ROUNDS_MAX
         && attempts < SWITCHES_MAX
         && vain_rounds < VAIN_ROUNDS_MAX
     {
+        let began = Instant::now();
         let round = catch_up.round(runner)?;
         whole_rounds += u32::from(round.was_whole);
-        vain_rounds += u32::from(runner.has_fallback && round.backlog >= least);
+        let may_give_up = runner.has_fallback || has_related_rows && began.elapsed() > SLOW_ROUND;
+        vain_rounds += u32::from(may_give_up && round.backlog >= least);
         if round.backlog < least || round.backlog <= LAST_IMAGES {
             (least, last_gain) = (round.backlog, Instant::now());
         }
