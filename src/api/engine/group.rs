@@ -225,6 +225,13 @@ pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>
         return Ok(Some(report));
     }
 
+    if !report.kept.is_empty() {
+        monitor.warn(&format!(
+            "the files before {id} now run again, also on the rows that the rollback has kept; \
+             check those rows"
+        ));
+    }
+
     let earlier = match earlier[..] {
         [only] => only.clone(),
         _ => Migration::recorded_group(&earlier, Joining::Dependent)?,
