@@ -213,6 +213,7 @@ impl Replica {
             format!("INSERT INTO crsql_changes ({FIELDS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)");
         other.with(|conn| {
             let transaction = conn.unchecked_transaction().doing(what)?;
+            crsqlite::set_timestamp(conn)?;
             for record in records {
                 conn.run(what, &merge, params_from_iter(record))?;
             }

@@ -84,6 +84,6 @@ pub(crate) use sql_tokens::with_column;
 pub use table::{Affinity, Table};
 pub(crate) use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition,
-    has_table, relation, rows_of,
+    has_table, relation, rows_of, spelled_column,
 };
 pub(crate) use vfs::{Overlay, Piece, ReadShared, ShiftedClock, Snapshot, keep_checkpoint_lock};

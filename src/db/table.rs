@@ -343,6 +343,16 @@ impl Table {
     }
 }
 
+/// The name of a column as its table spells it; `None` if there is no such column.
+pub(crate) fn spelled_column(
+    conn: &Connection,
+    table: &str,
+    column: &str,
+) -> Result<Option<String>, DbError> {
+    let sql = "SELECT name FROM pragma_table_xinfo(?1) WHERE name = ?2 COLLATE NOCASE";
+    conn.first("look for a column", sql, [table, column], |row| row.get(0))
+}
+
 /// Whether a table of exactly that name exists.
 pub fn has_table(conn: &Connection, name: &str) -> Result<bool, DbError> {
     let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?1";

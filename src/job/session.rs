@@ -381,6 +381,7 @@ impl<'a> Session<'a> {
             self.sampled = Some((began, pauses));
         }
         self.firing.mark(conn, migration, only)?;
+        crsqlite::set_timestamp(conn)?;
         let _ = db::absent::has_compared();
         let result = body(conn);
         if db::absent::has_compared() {

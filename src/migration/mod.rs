@@ -162,6 +162,16 @@ impl Migration {
         self.script.as_ref()
     }
 
+    /// Whether it is a SQL file that must be translated before it runs, because it says so.
+    pub(crate) fn is_marked_derived(&self) -> bool {
+        self.script().is_some_and(|script| script.is_derived)
+    }
+
+    /// Whether it is the translation of a SQL file.
+    pub(crate) fn is_translated(&self) -> bool {
+        translated::source_digest(&self.text).is_some()
+    }
+
     /// `FILE:LINE` of `key` in the change with index `change`, for messages of later stages.
     ///
     /// Falls back to the line where the section begins when the key is absent, and to `FILE` alone when

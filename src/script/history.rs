@@ -128,7 +128,7 @@ fn set_written(conn: &Connection, id: &str, is_written: bool) -> Result<(), DbEr
 }
 
 /// Deletes the history row. The caller holds the write transaction that completes the rollback.
-pub(super) fn roll_back(conn: &Connection, id: &str) -> Result<(), DbError> {
+pub(crate) fn roll_back(conn: &Connection, id: &str) -> Result<(), DbError> {
     members::roll_back(conn, id)?;
     delete(conn, id)
 }

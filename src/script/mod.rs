@@ -45,7 +45,7 @@ pub(crate) use ledger::phase::has_begun_in_place;
 pub(crate) use ledger::phase::{is_prepared, not_finished, shown_phase};
 pub use plan::plan;
 pub(crate) use plan::plan_in_order;
-pub(crate) use replicated::{derive, local_share};
+pub(crate) use replicated::{derive, local_share, release_forgotten};
 pub(crate) use run::{report, run, take_over};
 pub use status::WayStatus;
 pub(crate) use status::stage_in_words;

@@ -12,6 +12,7 @@ mod derive;
 mod once;
 mod relay;
 mod share;
+mod sources;
 mod tables;
 mod trial;
 
@@ -19,10 +20,10 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-pub(crate) use self::alter::{Unit, begins_unit, undo_schema};
+pub(crate) use self::alter::{Stamping, Unit, begins_unit, follow_columns, undo_schema};
 pub(crate) use self::check::check;
 pub(crate) use self::derive::derive;
-pub(crate) use self::once::{claim, release};
+pub(crate) use self::once::{claim, release, release_forgotten};
 use self::relay::Relay;
 pub(crate) use self::share::local_share;
 pub(crate) use self::tables::ReplicatedTables;
@@ -30,7 +31,7 @@ use super::analyse::rehearse::Step;
 use super::analyse::{Batched, Refusal, Verb};
 use super::ledger::Ledger;
 use crate::db::cluster::agent_of;
-use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::{CrTable, misfit};
 use crate::db::crdt::environment;
 use crate::db::{DbError, Sql};
 use crate::job::Job;
@@ -40,7 +41,7 @@ use crate::job::session::Committed;
 use crate::script::planned::FleetCost;
 
 /// The fields of a change record besides its table, key, column and value: versions, site, sequence and time.
-const RECORD_BYTES: u64 = 56;
+pub(crate) const RECORD_BYTES: u64 = 56;
 
 /// The tables that a statement writes, itself or through triggers.
 fn written_tables(step: &Step) -> impl Iterator<Item = &str> {
@@ -62,7 +63,11 @@ pub(crate) fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'
 /// The relay through the Corrosion agent; `None` if cr-sqlite's extension records our writes.
 fn way(conn: &Connection, options: &RunOptions) -> Result<Option<Relay>, Refusal> {
     let refused = |problem: &str| Refusal(problem.to_owned());
-    if environment(conn)?.corrosion {
+    let environment = environment(conn)?;
+    if let Some(problem) = misfit(conn, &environment)? {
+        return Err(check::unknown_layout(&problem));
+    }
+    if environment.corrosion {
         let agent = agent_of(Path::new(conn.path().unwrap_or_default()), options.agent.as_deref())?;
         let missing = "its rows are written through the Corrosion agent, which was not found; start it, or name its configuration with --agent";
         return Ok(Some(Relay::new(agent.ok_or_else(|| refused(missing))?)));

@@ -77,10 +77,8 @@ pub(super) fn unclosed_comment(migration: &Migration) -> Option<Warning> {
 
 /// The names in the file's comments of the form `-- dotfill: allow NAME, NAME`.
 pub(super) fn allowed(migration: &Migration) -> Vec<&str> {
-    let lists = migration.text.lines().filter_map(|line| {
-        let comment = line.trim_start().strip_prefix("--")?.trim_start();
-        comment.strip_prefix("dotfill:")?.trim_start().strip_prefix("allow ")
-    });
+    let comments = crate::migration::script::directive::all(&migration.text);
+    let lists = comments.filter_map(|(_, words)| words.strip_prefix("allow "));
     lists.flat_map(|names| names.split([',', ' ', '\t'])).collect()
 }
 

@@ -101,6 +101,7 @@ impl Replica {
         let what = "write as a user of the demo";
         self.with(|conn| {
             for statement in sql.split_terminator(';') {
+                crate::db::crdt::crsqlite::set_timestamp(conn)?;
                 conn.prepare(statement).and_then(|mut one| one.exists([])).doing(what)?;
             }
             Ok(())

@@ -51,8 +51,8 @@ pub struct ForgetReport {
 
 /// Removes every trace of a migration that is closed, rolled back, fed by deltas, or has failed and
 /// left nothing, or that can neither be run nor closed because its table or a column is gone; where
-/// nothing of it waits in quarantine; and with the last one our tables themselves. Only `lease`, `no_wait` and `cancel`
-/// of the options count.
+/// nothing of it waits in quarantine; and with the last one our tables themselves. Only `lease`, `no_wait`, `cancel`,
+/// `crsqlite` and `agent` of the options count.
 ///
 /// # Errors
 /// [`RunError::Held`] while another process is running, [`RunError::Refused`] while the migration is
@@ -92,7 +92,8 @@ pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetRe
             Attempt::Taken(lease) => lease,
             Attempt::Held(holder) => return Err(held(&conn, id, &holder)?),
         };
-        let done = remove(&mut conn, (id, unfit), &lease, options);
+        let done = release_claims(&conn, db, id, options)
+            .and_then(|()| remove(&mut conn, (id, unfit), &lease, options));
         if done.is_err() {
             lease.release(&conn)?;
         }
@@ -126,6 +127,14 @@ fn check_forgettable(conn: &Connection, db: &Path, id: &str, unfit: Option<&str>
         "`dotfill close {id} --db FILE` or `dotfill rollback {id} --db FILE` ends it first"
     );
     Err(RunError::refused(id, problem, remedy))
+}
+
+/// Lets other replicas run a SQL file again that this one has claimed.
+fn release_claims(conn: &Connection, db: &Path, id: &str, options: &RunOptions) -> Result<()> {
+    let text = MigrationRow::read(conn, id)?.map(|row| row.text).unwrap_or_default();
+    // Another release may have stored it.
+    let Ok(file) = Migration::parse(&text, Path::new(id)) else { return Ok(()) };
+    Ok(crate::script::release_forgotten(conn, db, &file, options)?)
 }
 
 /// The forgetting transaction.

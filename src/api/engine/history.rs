@@ -63,6 +63,21 @@ fn correction(
     })
 }
 
+/// Writes the history row of a derived SQL file whose run is complete. If the process ends before
+/// this, the tool's history has the file as pending, and the next run writes the row.
+pub(super) fn record_derived(db: &Path, file: &Migration, options: &RunOptions) -> Result<()> {
+    let Some(row) = options.sql.history.as_ref().filter(|_| file.is_translated()) else {
+        return Ok(());
+    };
+    write(db, options, |conn| {
+        history::complete(conn, file, options)?;
+        if row.is_present(conn)? == Some(false) {
+            history::insert(conn, row)?;
+        }
+        Ok(())
+    })
+}
+
 /// Records migrations as applied, in one transaction: `rows` in the tool's history, and `files` as closed in dotfill's.
 pub(crate) fn record_as_applied(
     db: &Path,

@@ -17,7 +17,7 @@ use crate::job::known::{check_same, rolled_back};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
-use crate::job::report::RunReport;
+use crate::job::report::{Outcome, RunReport};
 use crate::job::state::lease::Holder;
 use crate::job::state::{MigrationRow, Phase};
 use crate::job::throttle::{Clock, SystemClock};
@@ -45,7 +45,14 @@ pub fn run(
     let options = &*super::group::without_skipping(migration, options);
     let naming = NamingMonitor(migration, monitor);
     let monitor: &dyn Monitor = if migration.roster().is_some() { &naming } else { monitor };
-    match caught("running a migration", || run_or_wait(db, migration, options, monitor)) {
+    let run = || {
+        let report = run_or_wait(db, migration, options, monitor)?;
+        if report.outcome == Outcome::Complete {
+            super::history::record_derived(db, migration, options)?;
+        }
+        Ok(report)
+    };
+    match caught("running a migration", run) {
         Err(RunError::Panicked { doing }) => {
             let stage = caught(doing, || engine_of(migration).stage_after_panic(db, migration));
             Err(RunError::Panicked { doing: stage.ok().flatten().unwrap_or(doing) })

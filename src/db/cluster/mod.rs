@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use rusqlite::{Connection, Row};
 
-use crate::db::crdt::crsqlite::{finalize, load_extension};
+use crate::db::crdt::crsqlite::{finalize, load_extension, set_timestamp};
 use crate::db::crdt::environment;
 use crate::db::locks::LockWatch;
 use crate::db::quote::{ident, list, text};
@@ -165,8 +165,10 @@ impl Cluster {
         load_extension(&conn, library)?;
         // As an application's connection: what it writes is recorded.
         conn.value::<i64>(what, "SELECT crsql_internal_sync_bit(0)", [])?;
-        let sql = format!("BEGIN IMMEDIATE;\n{};\nCOMMIT;", statements.join(";\n"));
-        let done = conn.execute_batch(&sql).doing(what);
+        let sql = format!("{};\nCOMMIT;", statements.join(";\n"));
+        let done = (conn.execute_batch("BEGIN IMMEDIATE").doing(what))
+            .and_then(|()| set_timestamp(&conn))
+            .and_then(|()| conn.execute_batch(&sql).doing(what));
         finalize(&conn)?;
         done
     }

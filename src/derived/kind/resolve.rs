@@ -73,11 +73,8 @@ impl At<'_> {
     /// What has values of it; refuses an index.
     pub fn values(self, resolved: &ResolvedChange) -> Result<Subject> {
         resolved.values().cloned().ok_or_else(|| {
-            self.refused("kind",
-        "kind = \"index\" has no column values that could be exported or applied",
-        "each replica builds its own: run the migration on every one; give it a migration of its \
-         own if columns or sets are to be exported",
-    )
+            let remedy = "each replica builds its own: run the migration on every one";
+            self.refused("kind", "kind = \"index\" has no column values", remedy)
         })
     }
 

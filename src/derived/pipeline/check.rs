@@ -14,7 +14,7 @@ use crate::job::known::{another_file, check_same, rolled_back};
 use crate::job::options::RunOptions;
 use crate::job::state::{AppliedRow, ChangeRow, IndexRow, MigrationRow, Phase};
 use crate::job::triggers;
-use crate::migration::Migration;
+use crate::migration::{Change, Migration};
 
 /// What a job is for, which decides what has to fit before it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,11 +133,19 @@ fn resolve_all(
 ) -> Result<Vec<ResolvedChange>> {
     let is_fed =
         purpose == Purpose::Tend && AppliedRow::read(conn, migration.id.as_str())?.is_some();
-    let resolve = |index| {
+    let may_lack_sources = is_fed || matches!(purpose, Purpose::Apply(_) | Purpose::RollBack);
+    let resolve = |index: usize| {
         let at = At(migration, index);
         match purpose {
             Purpose::Apply(apply) if apply.shipped[index] => at.resolve(conn, Origin::Deltas),
             Purpose::RollBack if !gone::is_left(conn, at)? => Ok(ResolvedChange::Gone),
+            // The index has gone with a source that was dropped.
+            _ if may_lack_sources && matches!(migration.changes[index], Change::Index(_)) => {
+                match at.resolve(conn, Origin::Rows) {
+                    Err(RunError::Unfit { .. }) => Ok(ResolvedChange::Gone),
+                    resolved => resolved,
+                }
+            }
             _ => Ok(at.resolve_any(conn, is_fed || purpose == Purpose::RollBack)?.0),
         }
     };

@@ -22,7 +22,20 @@ use crate::migration::Migration;
 pub(crate) fn or_forget(conn: &Connection, migration: &Migration, error: RunError) -> RunError {
     let id = migration.id.as_str();
     let is_open = Phase::of(conn, id).is_ok_and(|phase| phase.is_some_and(|p| p != Phase::Closed));
+    let lost = super::sources::lost(conn, id).unwrap_or_default();
     match error {
+        RunError::Unfit { at, problem, remedy } if is_open && !lost.is_empty() => {
+            let verb = if super::sources::closes_unverified(conn, id).unwrap_or(false) {
+                "close"
+            } else {
+                "forget"
+            };
+            let remedy = format!(
+                "{remedy}; if the table is to stay as it is, `dotfill {verb} {id} --db FILE` ends \
+                 the migration and keeps the written values"
+            );
+            RunError::Unfit { at, problem, remedy }
+        }
         RunError::Unfit { at, problem, remedy } if is_open => RunError::Unfit {
             at,
             problem,

@@ -10,6 +10,7 @@ use super::verify::again::Touched;
 use super::{application, rule, tracking, user_triggers};
 use crate::db::DbError;
 use crate::derived::kind::Subject;
+use crate::derived::kind::column::resolve::check_agent_has_columns;
 use crate::derived::kind::resolve::ResolvedChange;
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError};
@@ -62,6 +63,9 @@ impl<'a> Planned<'a> {
     /// Checks the changes of a job that has opened its database.
     pub fn check(mut job: Unclaimed<'a>, purpose: Purpose<'_>) -> Result<Self> {
         let (resolved, order) = check(&mut job.conn, job.db, job.migration, purpose, job.options)?;
+        if let Purpose::Derive | Purpose::Apply(_) = purpose {
+            check_agent_has_columns(&job.conn, job.migration)?;
+        }
         let phase = if let Purpose::Apply(_) = purpose { Phase::Applying } else { Phase::Filling };
         let warnings = match purpose {
             Purpose::Derive | Purpose::Apply(_) => {

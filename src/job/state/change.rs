@@ -287,6 +287,16 @@ impl ChangeRow {
         Ok(changes)
     }
 
+    /// The derived columns of all migrations that are not rolled back.
+    pub(crate) fn all_columns(conn: &Connection) -> Result<Vec<Self>, DbError> {
+        let Some(table) = source(conn, "_dotfill_changes")? else { return Ok(Vec::new()) };
+        let sql = format!(
+            "SELECT {CHANGE_COLUMNS} FROM {table} WHERE kind = ?1 AND phase <> ?2 ORDER BY n"
+        );
+        let values = (ChangeKind::Column, Phase::RolledBack);
+        conn.all("read the derived columns", &sql, values, Self::from_row)
+    }
+
     /// The changes of a migration, in order.
     pub fn of(conn: &Connection, migration: &str) -> Result<Vec<Self>, DbError> {
         let Some(table) = source(conn, "_dotfill_changes")? else { return Ok(Vec::new()) };

@@ -120,12 +120,15 @@ pub use schema::{
     tables_in_use,
 };
 pub(crate) use sides::{
-    RULE_TRIGGERS, all_sides_drop, any_dirty, is_followed, is_noted, note_schema_drop, orphans,
-    rows_dirty, side_drop, side_table,
+    RULE_TRIGGERS, all_sides_drop, any_dirty, is_followed, is_noted, needs_sources,
+    note_schema_drop, orphans, rows_dirty, side_drop, side_table,
 };
 
 /// Events of one kind that a migration keeps.
 const EVENTS_KEPT: u32 = 100;
+
+/// How the kinds of [`crate::job::request`] begin. [`events`] leaves them out: a flag may hold a secret.
+pub(crate) const REQUEST_EVENT: &str = "request";
 
 /// Adds an event, timed by the wall clock, for people to read. One that says the same as the last of its
 /// kind takes its place, and only the newest of each kind are kept: a job that is repeated for ever

@@ -3,7 +3,8 @@
 
 use rusqlite::Connection;
 
-use super::{ChangeRow, MigrationRow, Phase};
+use super::{ChangeKind, ChangeRow, MigrationRow, Phase};
+use crate::db::crdt::crsqlite::CrTable;
 use crate::db::{DbError, Sql, has_table, rows_of};
 
 /// How the names of the triggers end that keep the rule of ownership in a table of cr-sqlite. The
@@ -27,6 +28,18 @@ pub fn rows_dirty(conn: &Connection, n: i64) -> Result<u64, DbError> {
 /// Whether keys are noted and wait.
 pub fn any_dirty(conn: &Connection, n: i64) -> Result<bool, DbError> {
     conn.has("look for dirty rows", &format!("SELECT 1 FROM _dotfill_dirty_{n} LIMIT 1"), [])
+}
+
+/// Whether a derived column still needs its sources: it is not filled yet, rows are dirty, or rows
+/// may arrive from other replicas.
+pub(crate) fn needs_sources(conn: &Connection, change: &ChangeRow) -> Result<bool, DbError> {
+    let is_open = matches!(change.phase, Phase::Filling | Phase::Following | Phase::Failed);
+    if !is_open || change.kind != ChangeKind::Column || !change.strategy.writes_cells() {
+        return Ok(false);
+    }
+    Ok(!change.filled
+        || CrTable::exists(conn, &change.table)?
+        || is_noted(conn, change.n)? && any_dirty(conn, change.n)?)
 }
 
 /// Whether triggers note what others write for change `n`.

@@ -218,6 +218,11 @@ fn check_members(id: &MigrationId, files: &[&Migration]) -> Result<(), Migration
         return Err(MigrationError { at: place(&file.path, None), problem });
     }
 
+    if let Some(file) = files.iter().find(|file| file.is_marked_derived()) {
+        let problem = "a derived file cannot take effect together with others; run it separately";
+        return Err(MigrationError { at: place(&file.path, None), problem: problem.to_owned() });
+    }
+
     let bytes: usize = files.iter().map(|file| file.text.len()).sum();
     if (1..=MEMBERS_MAX).contains(&files.len()) && bytes <= BYTES_MAX {
         return Ok(());
@@ -232,7 +237,13 @@ fn check_members(id: &MigrationId, files: &[&Migration]) -> Result<(), Migration
 
 impl Script {
     pub(super) fn empty() -> Self {
-        Self { statements: Vec::new(), unclosed_comment: None, roster: None, members: Vec::new() }
+        Self {
+            statements: Vec::new(),
+            unclosed_comment: None,
+            is_derived: false,
+            roster: None,
+            members: Vec::new(),
+        }
     }
 
     fn append(&mut self, file: &Migration, is_last: bool) {

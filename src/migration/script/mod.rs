@@ -6,6 +6,7 @@ mod action;
 mod attach;
 pub(crate) mod clauses;
 pub(crate) mod crsql;
+pub(crate) mod directive;
 pub(crate) mod group;
 mod parsed;
 mod pragma;
@@ -43,6 +44,8 @@ pub struct Script {
     pub(crate) statements: Vec<Statement>,
     /// The line of a block comment that only the end of the file closes.
     pub(crate) unclosed_comment: Option<usize>,
+    /// Whether it says that it must run as with `--derive`.
+    pub(crate) is_derived: bool,
     /// Of a group of files.
     roster: Option<group::Roster>,
     members: Vec<group::Member>,
@@ -130,6 +133,10 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
         let problem = format!("a file has at most {STATEMENTS_MAX} statements; split it up");
         return Err(refused(None, problem));
     }
+    let is_derived = match directive::is_derived(up, &statements) {
+        Err((line, problem)) if !is_stored => return Err(refused(Some(line), problem)),
+        said => said.unwrap_or(false),
+    };
     let digests: String = statements.iter().map(|statement| statement.digest.as_str()).collect();
     Ok(Migration {
         id,
@@ -141,7 +148,7 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
         text: format!("{MARKER}{text}"),
         digest: blake3::derive_key("dotfill 2026-12 sql file digest v1", digests.as_bytes()),
         said: Vec::new(),
-        script: Some(Script { statements, unclosed_comment, ..Script::empty() }),
+        script: Some(Script { statements, unclosed_comment, is_derived, ..Script::empty() }),
     })
 }
 

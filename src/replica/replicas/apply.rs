@@ -26,14 +26,14 @@ use crate::db::threads;
 use crate::db::{Datum, Doing};
 use crate::derived::kind::deltas::{AppliedCount, Overwrite, key, refused_value};
 use crate::derived::kind::orphans::orphan_schema;
-use crate::derived::kind::resolve::{At, Origin};
+use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
 use crate::derived::pipeline::DerivedJob;
 use crate::derived::pipeline::Planned;
 use crate::derived::pipeline::change::Ready;
 use crate::derived::pipeline::check::{Applying, Purpose};
 use crate::derived::pipeline::prepare::{Prepared, prepare};
-use crate::derived::pipeline::{seed, tracking};
-use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, Rows, Scope};
+use crate::derived::pipeline::{index, seed, tracking};
+use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, DeltaError, Rows, Scope};
 use crate::job::error::{Result, RunError, split_stop};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::options::RunOptions;
@@ -119,7 +119,7 @@ struct Change {
 /// One apply, as it goes.
 struct Apply<'r, 'a> {
     job: &'r mut DerivedJob<'a>,
-    /// By change.
+    /// The columns and sets, in their order.
     changes: Vec<Change>,
     replica: Replica,
     /// The row that says what was applied; none of a chain that holds only some rows.
@@ -156,6 +156,9 @@ impl<'r, 'a> Apply<'r, 'a> {
         let all = header.scope == Scope::All;
         let mut changes = Vec::new();
         for (index, shape) in header.shapes.iter().enumerate() {
+            if job.resolved[index].values().is_none() {
+                continue;
+            }
             let mut ready = prepare(job, index, replica != Replica::Fed)?;
             if replica != Replica::Derives {
                 ready.subject = ready.subject.without_sources();
@@ -225,7 +228,24 @@ impl<'r, 'a> Apply<'r, 'a> {
         self.job.pace.wal.checkpointer().beside(|| self.feed(feed))?;
         self.fill_orphans()?;
         self.derive_noted()?;
-        self.clear_strays()
+        self.clear_strays()?;
+        if self.end.is_whole { self.build_indexes() } else { Ok(()) }
+    }
+
+    /// Builds the indexes of the file, on a replica that has all values and does not run it itself.
+    fn build_indexes(&mut self) -> Result<()> {
+        if self.replica != Replica::Fed || self.applied.is_none() {
+            return Ok(());
+        }
+        for position in 0..self.job.resolved.len() {
+            let ResolvedChange::Index(resolved) = &self.job.resolved[position] else { continue };
+            let target = resolved.target.clone();
+            let mut ready = index::prepare(self.job, target, position)?;
+            index::fill(self.job, &mut ready)?;
+            ready.change.phase = Phase::Applied;
+            self.job.session.transact_again(|conn| Ok(ready.change.save(conn)?))?;
+        }
+        Ok(())
     }
 
     /// Makes each change ready to have shipped values written.
@@ -278,7 +298,12 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Writes a batch while the one before is verified.
-    fn batch(&mut self, batch: Batch) -> Result<()> {
+    fn batch(&mut self, mut batch: Batch) -> Result<()> {
+        // The chain counts the indexes of the file too.
+        let is_meant = |change: &Change| change.ready.change.position == batch.change;
+        batch.change = self.changes.iter().position(is_meant).ok_or_else(|| {
+            DeltaError::Shape(format!("change {} is an index, and has no rows", batch.change))
+        })?;
         if batch.is_again {
             // Its rows may be the same.
             self.verify_last()?;
@@ -409,14 +434,14 @@ impl<'r, 'a> Apply<'r, 'a> {
         if self.replica != Replica::Derives {
             return Ok(());
         }
-        for (index, change) in self.changes.iter_mut().enumerate().filter(|(_, c)| c.is_shipped) {
+        for change in self.changes.iter_mut().filter(|change| change.is_shipped) {
             let (n, conn) = (change.ready.change.n, self.job.conn());
             if !is_noted(conn, n)? || !any_dirty(conn, n)? {
                 continue;
             }
             let mut ready = change.ready.clone();
             // What was shipped needs no expression; this does.
-            let at = At(self.job.migration, index);
+            let at = At(self.job.migration, ready.change.position);
             ready.subject =
                 at.values(&self.job.pace.readers.read(|conn| at.resolve(conn, Origin::Rows))?)?;
             ready.subject.load_state(&ready.change);
@@ -466,6 +491,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         if self.end.is_whole && !self.is_idle {
             self.fill_orphans()?;
             self.derive_noted()?;
+            self.build_indexes()?;
             self.is_idle = true;
             self.mark(Phase::Applied)?;
             self.job.pace.stage(Stage::Following, 0, 0);
@@ -522,9 +548,9 @@ impl<'r, 'a> Apply<'r, 'a> {
         let epoch = ChainEpoch::of_facts(&self.end.facts);
         let is_closed = matches!(epoch, Some(ChainEpoch::Closed | ChainEpoch::Compacted));
         self.job.session.transact_again(|conn| {
-            for (position, Change { ready, .. }) in changes.iter().enumerate() {
+            for Change { ready, .. } in changes {
                 if let Some(set) = ready.subject.as_set().filter(|_| becomes_fed && is_closed) {
-                    set.refuse_old_writes(conn, migration, position)?;
+                    set.refuse_old_writes(conn, migration, ready.change.position)?;
                 }
                 let mut change = ready.change.clone();
                 if becomes_fed {

@@ -105,7 +105,10 @@ pub fn export(
         let sources = sources(&mut conn, migration, phase)?;
         let only = options.only.as_ref().map(|path| Only::open(path, id, &sources)).transpose()?;
         let scope = if only.is_some() { Scope::Some } else { Scope::All };
-        let shapes = sources.iter().map(ExportedChange::shape).collect();
+        let shapes = super::shapes::with_indexes(
+            migration,
+            sources.iter().map(ExportedChange::shape).collect(),
+        );
         let header = ChainHeader::new(migration, rusqlite::version(), scope, shapes);
         let mut writer = match destination {
             Destination::Stream(stream) => begin_stream(stream, &header, &options.cancel)?,

@@ -4,6 +4,7 @@ use crate::db::quote::list;
 use crate::db::{Affinity, KeyColumn};
 use crate::derived::kind::Subject;
 use crate::exchange::segment::{KeyShape, Shape};
+use crate::migration::{Change, Migration};
 
 /// The shape of a change; without a key if none of its rows are shipped.
 pub(crate) fn shape_of(subject: &Subject, shipped: bool) -> Shape {
@@ -22,6 +23,24 @@ pub(crate) fn shape_of(subject: &Subject, shipped: bool) -> Shape {
         sets: subject.as_set().is_some(),
         key: table.key.iter().filter(|_| shipped).map(key).collect(),
     }
+}
+
+/// The shapes of all changes of `migration`. `of_values` has those of its columns and sets, in their
+/// order. An index has no rows to ship: its shape only keeps the positions of the others.
+pub(crate) fn with_indexes(migration: &Migration, of_values: Vec<Shape>) -> Vec<Shape> {
+    let mut of_values = of_values.into_iter();
+    let shape = |change: &Change| match change {
+        Change::Index(index) => Some(Shape {
+            table: index.table.clone(),
+            column: index.name.clone(),
+            type_name: "index".to_owned(),
+            strict: false,
+            sets: false,
+            key: Vec::new(),
+        }),
+        _ => of_values.next(),
+    };
+    migration.changes.iter().filter_map(shape).collect()
 }
 
 /// Whether rows of that shape are shipped.

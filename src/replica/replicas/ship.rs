@@ -17,7 +17,6 @@ use crate::db::crdt::reader;
 use crate::db::threads;
 use crate::db::{DbError, Doing, hex};
 use crate::derived::kind::reship::{Reship, reship_schema};
-use crate::derived::kind::resolve::At;
 use crate::derived::pipeline::DerivedJob;
 use crate::derived::pipeline::Planned;
 use crate::derived::pipeline::change::Ready;
@@ -73,18 +72,19 @@ pub(crate) fn open<'s>(
     check_may_run(id, phase, row.is_some())?;
     let (mut strategies, mut shapes) = (Vec::new(), Vec::new());
     for (index, change) in resolved.iter().enumerate() {
-        let subject = At(migration, index).values(change)?;
+        let Some(subject) = change.values() else { continue };
         let known = known.iter().find(|change| change.position == index);
         let strategy = known.map_or(subject.strategy(), |change| change.strategy);
         if strategy == Strategy::Derive {
             check_keys(conn, migration, subject.table())?;
         }
         strategies.push(strategy);
-        shapes.push(shapes::shape_of(&subject, strategy == Strategy::Derive));
+        shapes.push(shapes::shape_of(subject, strategy == Strategy::Derive));
     }
     if !shapes.iter().any(shapes::is_shipped) {
         return Err(nothing_to_ship(migration, strategies.into_iter()));
     }
+    let shapes = shapes::with_indexes(migration, shapes);
     let header = ChainHeader::new(migration, rusqlite::version(), Scope::All, shapes);
     let leave = Arc::new(AtomicBool::new(false));
     let (writer, place) = match destination {
@@ -244,7 +244,8 @@ impl Ship<'_> {
                     break;
                 };
                 self.beside(job, &mut [], |chain, sources, _| {
-                    chain.keys(change, &sources[change], &keys, &|i| format!("{AGAIN}{}", ids[i]))
+                    let source = &sources[change];
+                    chain.keys(source.position, source, &keys, &|i| format!("{AGAIN}{}", ids[i]))
                 })?;
                 let writer = &self.chain.writer;
                 let (ordinal, digest) = (writer.last_ordinal(), writer.stats().digest.to_vec());

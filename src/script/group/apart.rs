@@ -106,7 +106,7 @@ pub(super) fn is_small_and_idle(conn: &Connection) -> bool {
 }
 
 pub(super) fn has_toml_file(files: &[&Migration]) -> bool {
-    files.iter().any(|file| file.script().is_none())
+    files.iter().any(|file| file.script().is_none() || file.is_marked_derived())
 }
 
 pub(super) fn names_replicated_table(conn: &Connection, files: &[&Migration]) -> Result<bool> {

@@ -127,6 +127,7 @@ fn apply<'s>(
             implied.map_or(Ok(()), |table| call_implied(conn, unit, Control::BeginAlter, table))?;
             let alone = std::slice::from_ref(step);
             written.extend(locked::apply(conn, ledger, alone, &mut |_, _| Ok(()))?);
+            replicated::follow_columns(conn, step)?;
             implied
                 .map_or(Ok(()), |table| call_implied(conn, unit, Control::CommitAlter, table))?;
         } else {
@@ -157,8 +158,8 @@ fn call_implied(conn: &Connection, unit: &Unit<'_>, control: Control, table: &st
 
 fn call(conn: &Connection, unit: &Unit<'_>, call: &ControlCall) -> Result<(), DbError> {
     match call.control {
-        Control::BeginAlter if unit.only_adds_columns => drop_triggers(conn, &call.table),
-        Control::CommitAlter if unit.only_adds_columns => create_triggers(conn, &call.table),
+        Control::BeginAlter if unit.keeps_clock_rows => drop_triggers(conn, &call.table),
+        Control::CommitAlter if unit.keeps_clock_rows => create_triggers(conn, &call.table),
         // The job calls it when it ends.
         Control::Finalize => Ok(()),
         _ => {

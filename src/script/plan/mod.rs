@@ -7,6 +7,7 @@ mod disk;
 mod faster;
 mod matches;
 pub(crate) mod sample;
+mod stamps;
 mod step;
 mod trial;
 mod wasteful;
@@ -19,7 +20,8 @@ use rusqlite::Connection;
 
 use self::disk::Stages;
 use self::matches::Live;
-use self::step::try_step;
+use self::stamps::Stamps;
+use self::step::{try_step, write_cost};
 pub(super) use self::wasteful::warning_if_wasteful;
 use super::analyse::counts;
 use super::analyse::rehearse::{Step, copy_schema};
@@ -103,13 +105,20 @@ fn plan_each(
         let extent = if is_exact { Extent::Whole } else { Extent::Balanced };
         let mut sample = Sample::take(conn, db, &steps, &first.equipment(options), extent)?;
         let mut live = Live::new(conn);
+        let mut stamps = Stamps::new(conn)?;
         let mut schema = copy_schema(conn, &first.equipment(options))?;
         listen(&mut sample.conn, Some(&options.cancel))?;
         listen(&mut schema, Some(&options.cancel))?;
         for ((ledger, steps, decision), migration) in files.into_iter().zip(migrations) {
             let (reviewed, on_empty_tables) = review::review(&schema, &steps)?;
             let equipment = &ledger.equipment(options);
-            let planned = plan_file(&mut live, &mut sample, (ledger, &steps, &decision), options);
+            let planned = plan_file(
+                &mut live,
+                &mut sample,
+                &mut stamps,
+                (ledger, &steps, &decision),
+                options,
+            );
             let tried =
                 way::Tried { conn, migration, steps: &steps, options, equipment, on_empty_tables };
             let is_first = plans.is_empty();
@@ -141,6 +150,7 @@ fn plan_each(
 fn plan_file(
     live: &mut Live<'_>,
     sample: &mut Sample,
+    stamps: &mut Stamps,
     (mut ledger, steps, decision): (Ledger, &[Step], &Decision),
     options: &RunOptions,
 ) -> Result<ScriptPlan> {
@@ -185,6 +195,8 @@ fn plan_file(
         let (seconds, footprint) =
             try_step(live, sample, (steps, at), options, (&mut planned, &mut warnings))?;
         computing.push(seconds);
+        let of_writes = write_cost(step, &planned).filter(|_| stamps.records_writes(step));
+        planned.fleet = stamps.pass(conn, sample, &steps[at..])?.or(of_writes);
         let unsampled = written::beyond_the_sample(conn, step)?;
         planned.bytes_written += unsampled;
         planned.bytes_written_beside_writers += unsampled;

@@ -147,6 +147,7 @@ impl Sample {
             );
             changed.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(str::to_owned));
             changed.extend(step.indexed_table());
+            changed.extend(step.statement.control_calls().into_iter().map(|call| call.table));
             changed.extend(step.sql.content_table());
             if step.sql.is_search_command() {
                 let definition = db::definition(source, "table", &step.sql.clauses().table)?;

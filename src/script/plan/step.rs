@@ -13,7 +13,7 @@ use crate::migration::script::Statement;
 use crate::script::analyse::rehearse::{How, Step};
 use crate::script::analyse::{counts, settings};
 use crate::script::in_place::cascade::{Cascade, Search};
-use crate::script::planned::{SampleRow, StatementPlan, Warning};
+use crate::script::planned::{FleetCost, SampleRow, StatementPlan, Warning};
 use crate::script::replicated;
 
 /// Tries step number `at`. Returns the seconds that computing its rows takes without storing them, and its disk in place.
@@ -93,11 +93,12 @@ pub(super) fn try_step(
             (0, scaled(grown, sample.scale(&batched.clauses.table)));
         planned.evaluated_whole = None;
     }
-    if replicated::written(conn, step)?.is_some() {
-        planned.fleet =
-            Some(replicated::cost(batched, planned.rows_matching, row_bytes(&planned.sample)));
-    }
     Ok((computing, footprint))
+}
+
+/// What the rows that `step` writes cost a fleet, if they make change records.
+pub(super) fn write_cost(step: &Step, planned: &StatementPlan) -> Option<FleetCost> {
+    Some(replicated::cost(step.batched()?, planned.rows_matching, row_bytes(&planned.sample)))
 }
 
 /// Whether what `step` does to a row depends on rows that the sample does not have.

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::ReplicatedTables;
+use super::check::unknown_layout;
+use super::{ReplicatedTables, sources};
 use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
-use crate::db::crdt::crsqlite::{CrTable, check_triggers};
+use crate::db::crdt::crsqlite::{CrTable, check_triggers, follow, misfit};
 use crate::db::crdt::environment;
-use crate::db::quote::{ident, text};
+use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
 use crate::migration::script::Ddl;
-use crate::migration::script::crsql::Control;
+use crate::migration::script::crsql::{Control, ControlCall};
 use crate::script::analyse::rehearse::Step;
 use crate::script::undo::log::schema_undo::{Applied, Inverse, Rename};
 
@@ -33,7 +34,10 @@ pub(crate) struct Unit<'s> {
     /// The tables that its calls and its schema changes name.
     pub tables: Vec<String>,
     /// Whether it only adds columns. New triggers are all that this takes, so no row is read.
-    pub only_adds_columns: bool,
+    only_adds_columns: bool,
+    /// Whether dotfill updates cr-sqlite's triggers and tables itself, so that no change record is
+    /// made. It does that for statements that neither write rows nor replace a table.
+    pub keeps_clock_rows: bool,
 }
 
 impl<'s> Unit<'s> {
@@ -56,10 +60,12 @@ impl<'s> Unit<'s> {
         let has_known_triggers = |name: &String| {
             Table::read(conn, name).is_ok_and(|table| check_triggers(conn, &table).is_ok())
         };
-        let only_adds_columns = steps.iter().any(adds_column)
-            && steps.iter().all(|step| adds_column(step) || only_brackets(step))
-            && tables.iter().all(has_known_triggers);
-        Self { steps, tables, only_adds_columns }
+        let consists_of = |is_kind: fn(&Step) -> bool| {
+            steps.iter().any(is_kind) && steps.iter().all(|one| is_kind(one) || only_brackets(one))
+        };
+        let keeps_clock_rows = consists_of(keeps_rows) && tables.iter().all(has_known_triggers);
+        let only_adds_columns = keeps_clock_rows && consists_of(adds_column);
+        Self { steps, tables, only_adds_columns, keeps_clock_rows }
     }
 
     /// How long it holds the write lock, roughly.
@@ -91,11 +97,67 @@ fn adds_column(step: &Step) -> bool {
     matches!(step.ddl(), Some(Ddl::AddColumn { .. })) && !step.sql.checks_rows()
 }
 
+/// Whether `step` changes the schema, and leaves the rows and keys of all tables as they are.
+fn keeps_rows(step: &Step) -> bool {
+    match step.ddl() {
+        Some(Ddl::Create { kind, .. } | Ddl::Drop { kind, .. }) => kind != "table",
+        Some(Ddl::RenameTable { .. }) | None => false,
+        Some(_) => true,
+    }
+}
+
 /// Whether `step` does nothing but begin or commit alters.
 fn only_brackets(step: &Step) -> bool {
     let calls = step.statement.control_calls();
     !calls.is_empty()
         && calls.iter().all(|one| matches!(one.control, Control::BeginAlter | Control::CommitAlter))
+}
+
+/// Goes through the statements of a file, and finds where the extension *stamps* a table: it makes a
+/// change record for each value that has no clock row.
+pub(crate) struct Stamping {
+    pub tables: ReplicatedTables,
+    /// That of the unit which has begun last.
+    keeps_clock_rows: bool,
+}
+
+impl Stamping {
+    pub fn new(conn: &Connection) -> Result<Self, DbError> {
+        Ok(Self { tables: ReplicatedTables::read(conn)?, keeps_clock_rows: false })
+    }
+
+    /// Moves past the first of `steps`, and returns the tables that it stamps.
+    pub fn pass(&mut self, conn: &Connection, steps: &[Step]) -> Vec<String> {
+        let step = &steps[0];
+        let calls = step.statement.control_calls();
+        let implied = self.tables.altered_without_call(step);
+        if self.tables.open_alter().is_none() && (implied.is_some() || !calls.is_empty()) {
+            self.keeps_clock_rows = Unit::first(conn, steps).keeps_clock_rows;
+        }
+
+        let stamps = |call: &ControlCall| match call.control {
+            Control::AsCrr => !self.tables.contains(&call.table),
+            control => control == Control::CommitAlter,
+        };
+        let named = calls.into_iter().filter(stamps).map(|call| call.table);
+        let all = named.chain(implied.map(str::to_owned));
+        let stamped = all.filter(|_| !self.keeps_clock_rows).collect();
+        self.tables.follow(&step.statement);
+        stamped
+    }
+}
+
+/// Has cr-sqlite's tables follow `step`, which has just run inside an alter.
+pub(crate) fn follow_columns(conn: &Connection, step: &Step) -> Result<(), DbError> {
+    match step.ddl() {
+        Some(Ddl::RenameColumn { table, from, to }) if CrTable::exists(conn, table)? => {
+            follow::renamed_column(conn, table, from, to)
+        }
+        Some(Ddl::DropColumn { table, column }) if CrTable::exists(conn, table)? => {
+            follow::dropped_column(conn, table, column)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// As [`Inverse::apply`], and has cr-sqlite's triggers and tables follow. Needs no extension.
@@ -113,13 +175,20 @@ pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applie
     if environment(conn)?.corrosion || matches!(rename, Some(Rename { table: None, .. })) {
         return Ok(Applied::Failed(format!("table {} is replicated now", ident(table))));
     }
+    if let Some(problem) = misfit(conn, &environment(conn)?)? {
+        return Ok(Applied::Failed(unknown_layout(&problem).0));
+    }
+    if let Some(ddl) = removal(inverse)
+        && let Some(why) = sources::why_needed(conn, &ddl, false)?
+    {
+        return Ok(Applied::Failed(why));
+    }
 
     let before = Table::read(conn, table)?;
     drop_triggers(conn, &before.name)?;
     let applied = inverse.apply(conn)?;
     if matches!(applied, Applied::Done) {
-        let sql = follow_sql(&before, inverse);
-        conn.execute_batch(&sql).doing("update cr-sqlite's tables")?;
+        follow_inverse(conn, &before.name, inverse)?;
     }
     if CrTable::exists(conn, table)? {
         create_triggers(conn, table)?;
@@ -127,22 +196,24 @@ pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applie
     Ok(applied)
 }
 
-/// The statements that do to cr-sqlite's tables what `inverse` has done to `table`.
-fn follow_sql(table: &Table, inverse: &Inverse) -> String {
-    let CrTable { clock, pks, .. } = CrTable::named(&table.name);
-    let is_of = |column: &str| format!("col_name = {} COLLATE NOCASE", text(column));
-    let is_key = |name: &str| table.column(name).is_some_and(|column| column.key_position > 0);
+/// The change of a column that `inverse` makes, if it removes a name.
+fn removal(inverse: &Inverse) -> Option<Ddl> {
+    if let Inverse::DropColumn { table, column } = inverse {
+        return Some(Ddl::DropColumn { table: table.clone(), column: column.clone() });
+    }
+    let Rename { table, from, to } = inverse.rename()?;
+    Some(Ddl::RenameColumn { table: table?, from, to })
+}
 
+/// Does to cr-sqlite's tables what `inverse` has done to `table`.
+fn follow_inverse(conn: &Connection, table: &str, inverse: &Inverse) -> Result<(), DbError> {
     match (inverse, inverse.rename()) {
-        (_, Some(Rename { from, to, .. })) if is_key(&from) => {
-            format!("ALTER TABLE {pks} RENAME COLUMN {} TO {}", ident(&from), ident(&to))
+        (_, Some(Rename { from, to, .. })) => follow::renamed_column(conn, table, &from, &to),
+        (Inverse::DropColumn { column, .. }, None) => follow::dropped_column(conn, table, column),
+        _ => {
+            let CrTable { clock, pks, .. } = CrTable::named(table);
+            conn.execute_batch(&format!("DROP TABLE {clock}; DROP TABLE {pks}"))
+                .doing("drop cr-sqlite's tables")
         }
-        (_, Some(Rename { from, to, .. })) => {
-            format!("UPDATE {clock} SET col_name = {} WHERE {}", text(&to), is_of(&from))
-        }
-        (Inverse::DropColumn { column, .. }, None) => {
-            format!("DELETE FROM {clock} WHERE {}", is_of(column))
-        }
-        _ => format!("DROP TABLE {clock}; DROP TABLE {pks}"),
     }
 }

@@ -3,7 +3,9 @@
 use rusqlite::Connection;
 
 use super::once::{Claim, ForeignClaims};
-use super::{ReplicatedTables, cost, derive, records_per_row, trial, way, written_tables};
+use super::{
+    ReplicatedTables, Stamping, cost, derive, records_per_row, sources, trial, way, written_tables,
+};
 use crate::db::crdt::crsqlite::damage::{self, Damage, UNIQUE_STOPS_MERGES};
 use crate::db::crdt::crsqlite::{CrTable, misfit};
 use crate::db::crdt::{Environment, environment};
@@ -35,6 +37,8 @@ pub(crate) fn check(
     steps: &mut [Step],
     options: &RunOptions,
 ) -> Result<()> {
+    derive::check_is_not_marked(conn, migration)?;
+    sources::check(conn, migration, steps, options)?;
     let environment = environment(conn)?;
     if !environment.crsqlite && !steps.iter().any(|step| step.statement.needs_crsqlite()) {
         return Ok(());
@@ -52,12 +56,15 @@ pub(crate) fn check(
         has_altered: false,
     };
     let (allowed, mut unit_start) = (warning::allowed(migration), 0);
-    for (at, step) in steps.iter_mut().enumerate() {
+    let mut stamping = Stamping::new(conn)?;
+    for at in 0..steps.len() {
+        let stamped = stamping.pass(conn, &steps[at..]);
+        let step = &mut steps[at];
         if checker.tables.open_alter().is_none() {
             unit_start = at;
         }
         checker.check(step).map_err(|refusal| refused(migration, &step.statement, refusal))?;
-        let warning = checker.warning(step)?;
+        let warning = checker.warning(step)?.or(stamp_warning(conn, step, &stamped)?);
         step.warnings.extend(warning.filter(|one| !allowed.contains(&one.name.as_str())));
         checker.tables.follow(&step.statement);
     }
@@ -265,7 +272,31 @@ impl Checker<'_> {
     }
 }
 
-fn unknown_layout(problem: &str) -> Refusal {
+/// The warning about the first table with rows among those that `step` has `stamped`.
+fn stamp_warning(
+    conn: &Connection,
+    step: &Step,
+    stamped: &[String],
+) -> Result<Option<Warning>, DbError> {
+    for table in stamped.iter().filter_map(|name| Table::read_to_index(conn, name).ok()) {
+        if table.count_rows_up_to(conn, 1)? > 0 {
+            let message = format!(
+                "cr-sqlite makes a change record for each value of table {} that has none yet, on \
+                 every replica that runs this",
+                table.sql()
+            );
+            let remedy = "`dotfill plan` counts them";
+            return Ok(Some(Concern::ReplicatedWrite.warning(
+                step.statement.line,
+                message,
+                remedy,
+            )));
+        }
+    }
+    Ok(None)
+}
+
+pub(super) fn unknown_layout(problem: &str) -> Refusal {
     Refusal(format!(
         "the tables of cr-sqlite are neither those of 0.16 nor of 0.17: {problem}; use a replica \
          with one of these versions"

@@ -22,6 +22,7 @@ use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::clauses::{Assignment, Body};
 use crate::migration::script::crsql::Control;
+use crate::migration::script::directive::DERIVE;
 use crate::migration::script::{Action, Ddl, Statement, is_stored_sql};
 use crate::migration::translated::{self, TranslatedChange};
 use crate::script::analyse::rehearse::{refused, statements};
@@ -58,6 +59,21 @@ pub(crate) fn derive(conn: &Connection, file: &Migration, skips_errors: bool) ->
     Ok(translated::parse(&translated::render(file, &changes), &file.path)?)
 }
 
+/// Refuses to begin a file as it is written if it says that it is derived. The command line
+/// translates such a file first; the library and the adapters do not.
+pub(super) fn check_is_not_marked(conn: &Connection, file: &Migration) -> Result<()> {
+    let id = file.id.as_str();
+    if !file.is_marked_derived() || Phase::of(conn, id)?.is_some_and(|one| one != Phase::RolledBack)
+    {
+        return Ok(());
+    }
+    Err(RunError::refused(
+        id,
+        format!("it says `{DERIVE}`, so it must not run as it is written"),
+        "run it with `dotfill run MIGRATION --db FILE`; in a program, call `dotfill::derive` first",
+    ))
+}
+
 /// Whether all statements of `file` have a translation. Reads no rows.
 pub(super) fn is_derivable(conn: &Connection, file: &Migration) -> bool {
     Translator::read(conn, file).is_ok_and(|read| read.fills.iter().any(Fill::has_value))
@@ -86,9 +102,10 @@ fn not_derivable(file: &Migration, statement: &Statement, Refusal(why): Refusal)
     } else {
         "give it a file of its own, and run that on each replica"
     };
+    let request = if file.is_marked_derived() { format!("`{DERIVE}`") } else { "--derive".into() };
     let problem = format!(
         "this cannot be derived on each replica: {why}; instead, {way}: \
-         `dotfill run MIGRATION --db FILE`, without --derive"
+         `dotfill run MIGRATION --db FILE`, without {request}"
     );
     refused(file, statement, Refusal(problem))
 }

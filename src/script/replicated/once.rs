@@ -3,20 +3,20 @@
 //! # Format 1
 //! Where the fleet's tables exist, a replica claims a file before its first replicated write, with
 //! a row of `dotfill_replicas`: `migration` is `sql 1 ID`, `node` its site id in hexadecimal, and
-//! `digest` that of the file. Its rollback empties the digest. A claim is no lock: two replicas
+//! `digest` that of the file. Its rollback and `forget` empty the digest. A claim is no lock: two replicas
 //! that begin before they hear of each other both write. Each member of a group has its own claim,
 //! because replicas that deploy at different times form different groups.
 
 use std::ops::Range;
 use std::path::Path;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, Transaction, TransactionBehavior};
 
 use super::{ReplicatedTables, written_tables};
 use crate::db::cluster::{Cluster, TABLES};
-use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::{CrTable, Publisher, misfit};
 use crate::db::crdt::environment;
-use crate::db::{self, Datum, DbError, Sql};
+use crate::db::{self, Datum, DbError, Doing, Sql};
 use crate::job::Job;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -97,7 +97,7 @@ pub(crate) fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
             makes_records |= written_tables(step).any(|table| tables.is_recording(table));
         }
         if makes_records {
-            write(job, file, db::hex(&file.digest))?;
+            write(conn, &job.db, job.options, file, db::hex(&file.digest))?;
         }
     }
     Ok(())
@@ -107,17 +107,68 @@ pub(crate) fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
 pub(crate) fn release(job: &Job<'_>) -> Result<(), DbError> {
     for (file, _) in files(job.migration) {
         if Claim::read(job.conn(), file)?.is_some_and(|claim| claim.is_own) {
-            write(job, file, String::new())?;
+            write(job.conn(), &job.db, job.options, file, String::new())?;
         }
     }
     Ok(())
 }
 
-fn write(job: &Job<'_>, file: &Migration, digest: String) -> Result<(), DbError> {
-    let (conn, options) = (job.conn(), job.options);
+/// Withdraws this replica's claims on a file that is about to be forgotten. `conn` fires no triggers.
+pub(crate) fn release_forgotten(
+    conn: &Connection,
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<(), DbError> {
+    for (file, _) in files(migration) {
+        let Some(claim) = Claim::read(conn, file)?.filter(|claim| claim.is_own) else { continue };
+        let environment = environment(conn)?;
+        if environment.corrosion || !environment.site_versions || options.crsqlite.is_some() {
+            write(conn, db, options, file, String::new())?;
+        } else {
+            release_without_extension(conn, file, &claim)?;
+        }
+    }
+    Ok(())
+}
+
+/// Empties the digest, and writes its change record as a [`Publisher`].
+fn release_without_extension(
+    conn: &Connection,
+    file: &Migration,
+    claim: &Claim,
+) -> Result<(), DbError> {
+    let what = "withdraw this replica's claim on the file";
+    if let Some(problem) = misfit(conn, &environment(conn)?)? {
+        let db = Path::new(conn.path().unwrap_or_default());
+        let problem = format!("the tables of cr-sqlite are not those of 0.17: {problem}");
+        return Err(DbError::unusable(db, problem, "name the extension with --crsqlite PATH"));
+    }
+
+    let CrTable { clock, pks, .. } = CrTable::named("dotfill_replicas");
+    let row = "migration = ?1 AND node = ?2";
+    let tx = Transaction::new_unchecked(conn, TransactionBehavior::Immediate).doing(what)?;
+    let Publisher { ordinal, db_version } = Publisher::advance(conn, file.id.as_str())?;
+    let sql = format!("UPDATE dotfill_replicas SET digest = '' WHERE {row}");
+    conn.run(what, &sql, (key(file), &claim.site))?;
+    let sql = format!(
+        "UPDATE {clock} SET col_version = col_version + 1, site_id = ?3, db_version = ?4, seq = 0 \
+         WHERE key = (SELECT __crsql_key FROM {pks} WHERE {row}) AND col_name = 'digest'"
+    );
+    conn.run(what, &sql, (key(file), &claim.site, ordinal, db_version))?;
+    tx.commit().doing(what)
+}
+
+fn write(
+    conn: &Connection,
+    db: &Path,
+    options: &RunOptions,
+    file: &Migration,
+    digest: String,
+) -> Result<(), DbError> {
     let has_agent = environment(conn)?.corrosion;
     let library: Option<&Path> = options.crsqlite.as_deref().filter(|_| !has_agent);
-    let cluster = Cluster::of(&job.db, options.agent.as_deref(), library)?;
+    let cluster = Cluster::of(db, options.agent.as_deref(), library)?;
 
     let site: String = conn.value(WHAT, OWN_SITE, [])?;
     cluster.report(&key(file), &site, &[("digest", Datum::Text(digest.into()))])

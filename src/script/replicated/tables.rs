@@ -37,6 +37,11 @@ impl ReplicatedTables {
         self.contains(table) && !self.is_altering(table)
     }
 
+    /// Whether `step` writes rows that make change records.
+    pub fn records(&self, step: &Step) -> bool {
+        super::written_tables(step).any(|table| self.is_recording(table))
+    }
+
     /// A table whose alter has begun and is not committed.
     pub fn open_alter(&self) -> Option<&str> {
         self.altering.first().map(String::as_str)

@@ -4,7 +4,7 @@
 use rusqlite::Connection;
 
 use super::{ReplicatedTables, begins_unit};
-use crate::db::crdt::crsqlite::{finalize, load_extension};
+use crate::db::crdt::crsqlite::{finalize, load_extension, set_timestamp};
 use crate::db::quote::{ident, text};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing};
@@ -51,6 +51,9 @@ pub(super) fn rehearse(
     }
     copy_tables(schema.unwrap_or(conn), &scratch)?;
 
+    // The timestamp lasts for one transaction, which ends with the connection.
+    scratch.execute_batch("BEGIN").doing(WHAT)?;
+    set_timestamp(&scratch)?;
     let judged = steps.iter().try_for_each(|step| {
         let judged = try_step(&scratch, &tables, step);
         tables.follow(&step.statement);

@@ -41,7 +41,12 @@ fn assert_free(db: &PlainDb, table: &str) {
 #[test]
 fn by_rollback() {
     for (sql, table, why) in ALTERATIONS {
-        let (db, job) = altered(sql);
+        let (db, mut job) = altered(sql);
+        if why == "no such column: src" {
+            let refusal = engine::rollback(&job.db, &job.migration, &job.options, &Quiet);
+            assert!(refusal.unwrap_err().to_string().contains("cannot be derived again"));
+            job.options.sql.drop_anyway = true;
+        }
         let report = job.rollback();
         let kept = report.kept.join("; ");
         assert!(kept.contains(why) || report.rows_cleared == 1, "{sql}: {kept}");

@@ -36,7 +36,7 @@ fn derive_is_refused_where_the_column_is_missing() {
     let words =
         ["owner", "Corrosion", "add `owner TEXT` to table machines", "schema files", "reload"];
     assert_refused("run", &pair.migration, &pair.a, &words);
-    assert_refused("plan", &pair.migration, &pair.a, &words);
+    command("plan", &pair.migration, &pair.a).expect_code(0).expect_words(&words);
     command("run", &pair.migration, &pair.a).expect_code(2);
     assert_eq!(triggers(&pair.a), CRSQL_TRIGGERS);
 }

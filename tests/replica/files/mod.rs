@@ -1,12 +1,16 @@
 //! SQL files on real cr-sqlite replicas.
 
 mod a_file_is_derived;
+mod a_file_says_that_it_is_derived;
 mod derived_values_are_published;
 mod half_a_row_waits;
+mod later_versions_are_refused;
+mod nothing_destroys_the_only_copy;
 mod other_writes_run_once;
 mod random_derived_files_end_equal;
 mod random_writes_keep_their_owner;
 mod scene;
 mod schema_changes_keep_replication;
+mod schema_changes_make_the_planned_records;
 mod the_fleet_demo_passes;
 mod the_version_names_the_writer;

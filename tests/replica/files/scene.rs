@@ -90,6 +90,14 @@ impl Scene {
         self.command(verb, on, &[&["--crsqlite", extension().to_str().unwrap()], flags].concat())
     }
 
+    /// Writes `sql` to another file, and runs a command on that with the extension.
+    pub fn other_file(&self, verb: &str, name: &str, sql: &str, flags: &[&str]) -> Output {
+        std::fs::write(self.path(name), sql).unwrap();
+        let library = extension().to_str().unwrap();
+        let own = [verb, &self.path(name), "--db", &self.db(0), "--json", "--crsqlite", library];
+        dotfill(&[&own, flags].concat())
+    }
+
     pub fn doctor(&self, on: usize) -> Output {
         dotfill(&["doctor", "--db", &self.db(on), "--json"])
     }

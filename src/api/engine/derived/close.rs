@@ -9,17 +9,18 @@ use crate::db::Doing;
 use crate::db::cluster::Milestone;
 use crate::db::quote::list;
 use crate::derived::kind::Kind;
+use crate::derived::kind::resolve::ResolvedChange;
 use crate::derived::kind::rows::Then;
 use crate::derived::kind::set::view::ViewStage;
 use crate::derived::pipeline::change::Ready;
 use crate::derived::pipeline::check::Purpose;
-use crate::derived::pipeline::{DerivedJob, Planned};
+use crate::derived::pipeline::{DerivedJob, Planned, gone, sources};
 use crate::exchange::digest::RangeDigest;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::state::proof::Proof;
-use crate::job::state::{self, ChangeRow, Phase, note_schema_drop, side_drop};
+use crate::job::state::{self, ChangeRow, MigrationRow, Phase, note_schema_drop, side_drop};
 use crate::migration::Migration;
 use crate::replica::epoch::{self, old_write_count, rows_waiting};
 use crate::replica::replicas::fed;
@@ -89,11 +90,53 @@ pub(crate) fn derive_dirty_rows(
     job.end(result)
 }
 
+/// Closes a migration that has lost a source. Its values stay as they are, and nothing is verified.
+pub(super) fn close_unverified(job: &mut DerivedJob<'_>) -> Result<()> {
+    let id = job.id();
+    epoch::check_may_end(job, epoch::Ending::Close)?;
+    let lost = sources::lost(job.conn(), id)?;
+    let mut prepared = Vec::new();
+    let mut vanished = Vec::new();
+    for change in ChangeRow::of(job.conn(), id)? {
+        if matches!(job.resolved[change.position], ResolvedChange::Gone) {
+            vanished.push(ChangeRow { phase: Phase::Closed, ..change });
+            continue;
+        }
+        let mut ready = Ready::prepare(job, change.position)?;
+        if lost.iter().all(|one| one.change.n != change.n) {
+            ready.drain_all(job)?;
+        }
+        prepared.push(ready);
+    }
+
+    let problems: Vec<&str> = lost.iter().map(|one| one.problem.as_str()).collect();
+    let detail = format!(
+        "{}; the values stay unverified, and {} changed rows were not derived again",
+        problems.join("; "),
+        rows_waiting(job.conn(), id)?
+    );
+    job.session.transact_again(|conn| {
+        for ready in &prepared {
+            close_change(conn, ready)?;
+        }
+        for change in &vanished {
+            gone::remove(conn, None, change)?;
+            change.save(conn)?;
+        }
+        drop_chain(conn, id)?;
+        MigrationRow::set_phase(conn, id, Phase::Closed, None)?;
+        Ok(state::event(conn, id, "closed", &detail)?)
+    })?;
+    job.monitor.warn(&detail);
+    Ok(())
+}
+
 /// Closes changes that were verified while they are followed: what was noted since is drained, the
 /// last of it in the transaction that drops the triggers.
 pub(super) fn close_open(job: &mut DerivedJob<'_>, prepared: &mut [Ready]) -> Result<()> {
     epoch::check_may_end(job, epoch::Ending::Close)?;
     others::check(job, Milestone::Verified)?;
+    sources::check_are_final(job.conn(), job.id())?;
     for _ in 0..TRIES {
         epoch::end_epochs(job)?;
         let mut left = 0;

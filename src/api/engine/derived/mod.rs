@@ -15,8 +15,9 @@ use rusqlite::Connection;
 pub(crate) use self::close::derive_dirty_rows;
 use super::choice::{Call, Engine, Findings};
 use super::{CloseReport, RollbackReport};
+use crate::db::{self, Access};
 use crate::derived::pipeline::check::Purpose;
-use crate::derived::pipeline::{Planned, gone};
+use crate::derived::pipeline::{Planned, gone, sources};
 use crate::derived::plan::{self, Plan, PlanOptions};
 use crate::job::Unclaimed;
 use crate::job::claim::Claiming;
@@ -82,6 +83,16 @@ impl Engine for DerivedEngine {
     }
 
     fn close(&self, call: Call<'_>) -> Result<CloseReport> {
+        if sources::closes_unverified(
+            &db::open(call.db, Access::Read)?,
+            call.migration.id.as_str(),
+        )? {
+            // As for a rollback, the changes need not fit their tables.
+            let planned = Planned::new(Purpose::RollBack, call.db, call.migration, call.options)?;
+            let mut job = planned.begin(call.monitor)?;
+            let result = close::close_unverified(&mut job);
+            return super::close::end(&mut job, result, 0);
+        }
         let planned = Planned::new(Purpose::Tend, call.db, call.migration, call.options)?;
         let (mut job, mut rows) = (planned.begin(call.monitor)?, 0);
         let result = close::close(&mut job, &mut rows).map_err(|error| job.blame_triggers(error));

@@ -8,6 +8,7 @@ use rusqlite::{Connection, TransactionBehavior};
 use crate::compat::Release;
 use crate::db::crdt::reader;
 use crate::db::{self, DbError, Doing, Sql};
+use crate::derived::kind::column::resolve::check_agent_has_columns;
 use crate::derived::pipeline::application;
 use crate::derived::pipeline::check::{Purpose, check, check_may_run};
 use crate::job::claim::held_by;
@@ -26,7 +27,7 @@ pub(super) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
         (sql.no_undo, "--no-undo", ": derived values need no undo log"),
         (sql.run_again, "--run-again", ": running a TOML file again changes nothing"),
         (sql.drop_anyway, "--drop-anyway", ": a TOML file drops nothing"),
-        (sql.history.is_some(), "--record", ""),
+        (sql.history.is_some() && !migration.is_translated(), "--record", ""),
         (sql.atomic, "--atomic", ""),
         (sql.prepare, "--prepare", ""),
         (sql.no_proof, "--no-proof", ""),
@@ -37,17 +38,23 @@ pub(super) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
     ];
     // Release 2026-12.2 ignored them.
     let refuses = !Release::Third.is_selected();
+    let kind = if migration.is_translated() {
+        " that run as they are written, and this one is derived"
+    } else {
+        ", and this is a TOML file"
+    };
     match for_sql_files.into_iter().find(|(is_given, ..)| refuses && *is_given) {
         Some((_, flag, more)) => Err(RunError::refused(
             migration.id.as_str(),
-            format!("{flag} is for SQL files, and this is a TOML file"),
+            format!("{flag} is for SQL files{kind}"),
             format!("leave the flag out{more}"),
         )),
         None => Ok(()),
     }
 }
 
-/// Returns the refusal that `run` would give with these options, or else its warnings. Writes nothing.
+/// Returns the refusal that `run` would give with these options, or else its warnings. A column that
+/// the Corrosion agent lacks is only a warning. Writes nothing.
 pub(super) fn check_runnable(
     db: &Path,
     migration: &Migration,
@@ -71,7 +78,13 @@ pub(super) fn check_runnable(
     if !is_replaced {
         check_may_run(id, phase, options.close)?;
     }
-    application::check(&conn, migration, &resolved, options)
+    let mut warnings = application::check(&conn, migration, &resolved, options)?;
+    // The estimate is needed before the column goes into the schema files.
+    match check_agent_has_columns(&conn, migration) {
+        Err(refusal @ RunError::Unfit { .. }) => warnings.push(format!("before `run`: {refusal}")),
+        other => other?,
+    }
+    Ok(warnings)
 }
 
 /// With `retry`, replaces the stored file of a failed migration by its corrected version.

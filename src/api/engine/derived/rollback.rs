@@ -2,8 +2,8 @@
 
 use crate::derived::kind::resolve::ResolvedChange;
 use crate::derived::pipeline::DerivedJob;
-use crate::derived::pipeline::gone;
 use crate::derived::pipeline::rollback::take_back;
+use crate::derived::pipeline::{gone, sources};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::report::Cleared;
@@ -33,6 +33,9 @@ pub(super) fn roll_back(job: &mut DerivedJob<'_>, cleared: &mut Cleared) -> Resu
         _ => {}
     }
     epoch::check_may_end(job, epoch::Ending::RollBack)?;
+    if !job.options.sql.drop_anyway {
+        sources::check_can_derive_again(job.conn(), id)?;
+    }
     let known = ChangeRow::of(job.conn(), id)?;
     if let Some(change) = known.iter().find(|c| c.counters.change_records_written > 0) {
         return Err(RunError::refused(
@@ -69,6 +72,7 @@ fn finish_rollback(job: &mut Job<'_>, cleared: &Cleared) -> Result<()> {
         MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
         AppliedRow::remove(conn, id)?;
         ShippedRow::remove(conn, id)?;
+        crate::script::history::roll_back(conn, id)?;
         Ok(state::event(conn, id, "rolled-back", &what)?)
     })?;
     Ok(())

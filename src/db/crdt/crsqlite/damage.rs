@@ -6,7 +6,7 @@ use super::CrTable;
 use super::column::TRIGGERS;
 use crate::db::quote::{ident, text};
 use crate::db::schema::Objects;
-use crate::db::{DbError, Sql, definition, relation};
+use crate::db::{DbError, Sql, definition, has_table, relation};
 
 const WHAT: &str = "read cr-sqlite's tables";
 
@@ -37,6 +37,26 @@ pub(crate) fn clocked_tables(conn: &Connection) -> Result<Vec<String>, DbError> 
 /// Whether `table` has triggers of cr-sqlite, in whatever layout.
 pub(crate) fn has_triggers(conn: &Connection, table: &str) -> Result<bool, DbError> {
     Objects::triggers(conn).on_table(table).matching("*__crsql_*").exists()
+}
+
+/// Describes a table or a setting that only versions after 0.17 have. 0.18 can keep a second set of
+/// clock tables beside the first, and decide merges by it.
+pub(super) fn later_layout(conn: &Connection) -> Result<Option<String>, DbError> {
+    let is_known = |name: &String| name.ends_with("__crsql_clock") || name.ends_with("__crsql_pks");
+    let tables = Objects::tables(conn).matching("?*__crsql_*").names()?;
+    if let Some(name) = tables.iter().find(|name| !is_known(name)) {
+        let what = if name.contains("__crsql_v2_") {
+            "belongs to the second set of clock tables of 0.18"
+        } else {
+            "is unknown"
+        };
+        return Ok(Some(format!("table {name} {what}")));
+    }
+
+    let key = "config.metadata-write-version";
+    let sql = "SELECT 1 FROM crsql_master WHERE key = ?1 AND value NOT IN (1, '1')";
+    let is_later = has_table(conn, "crsql_master")? && conn.has(WHAT, sql, [key])?;
+    Ok(is_later.then(|| format!("{key} in crsql_master asks for the __crsql_v2_ tables of 0.18")))
 }
 
 /// Describes a table that has cr-sqlite's triggers but no clock table of a known name.

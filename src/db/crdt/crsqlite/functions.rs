@@ -1,6 +1,7 @@
 //! What cr-sqlite's triggers need to find in our connection.
 
 use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
@@ -62,6 +63,18 @@ pub fn load_extension(conn: &Connection, library: &Path) -> Result<(), DbError> 
     let entry = Some("sqlite3_crsqlite_init");
     crate::db::load_extension(conn, found.as_deref().unwrap_or(library), entry).doing(&what)?;
     conn.query_row("SELECT crsql_internal_sync_bit(2)", [], |_| Ok(())).doing(what)
+}
+
+/// Gives the open transaction its timestamp, if the connection has an extension with `crsql_set_ts`.
+/// cr-sqlite 0.18 refuses to write without one, and forgets it at each commit.
+pub(crate) fn set_timestamp(conn: &Connection) -> Result<(), DbError> {
+    // Compiling fails where the function does not exist.
+    let Ok(mut call) = conn.prepare_cached("SELECT crsql_set_ts(?1)") else { return Ok(()) };
+    // As Corrosion writes it: seconds since 1970 in the upper 32 bits, and their fraction below.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let fraction = (u64::from(now.subsec_nanos()) << 32) / 1_000_000_000;
+    let timestamp = ((now.as_secs() << 32) | fraction).max(1);
+    call.query_row([timestamp.to_string()], |_| Ok(())).doing("set cr-sqlite's timestamp")
 }
 
 /// Has the extension let go of its statements, as it asks for before its connection is closed.

@@ -19,6 +19,7 @@
 
 pub(crate) mod column;
 pub(crate) mod damage;
+pub(crate) mod follow;
 pub(crate) mod functions;
 pub(crate) mod publication;
 pub(crate) mod publisher;
@@ -32,6 +33,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{DbError, KeyKind, Range, Sql, Table, definition};
 
 pub use column::{add_column, check_triggers};
+pub(crate) use functions::set_timestamp;
 pub use functions::{finalize, load_extension, register};
 pub use publisher::Publisher;
 
@@ -46,6 +48,9 @@ pub fn misfit(conn: &Connection, environment: &Environment) -> Result<Option<Str
         ["key", "col_name", "col_version", "db_version", "site_id", "seq", "ts"];
     if !environment.crsqlite {
         return Ok(None);
+    }
+    if let Some(problem) = damage::later_layout(conn)? {
+        return Ok(Some(problem));
     }
     let names = |sql: &str, of: &str| {
         conn.all("read cr-sqlite's tables", sql, [of], |row| row.get::<_, String>(0))

@@ -8,14 +8,15 @@ use super::added::{add_planned, read_planned};
 use super::strategy::Question;
 use super::triggers::{UserTrigger, refusal, user_triggers};
 use super::{Target, default_of};
-use crate::db::crdt::{Environment, Layout, crsqlite};
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::{Environment, Layout, crsqlite, environment};
 use crate::db::expr::{self, never_fails};
 use crate::db::quote::ident;
 use crate::db::{Affinity, Datum, DbError, Table, clock};
 use crate::derived::kind::resolve::{At, Origin, known_environment};
 use crate::job::error::Result;
 use crate::job::state::Strategy;
-use crate::migration::{ColumnChange, OnError};
+use crate::migration::{Change, ColumnChange, Migration, OnError};
 
 /// The remedy for a value that a `column` change cannot express.
 const USE_SQL_FILE: &str = "a column change can read only the other columns of its own row: write an \
@@ -169,9 +170,9 @@ fn check_replicated(
         ));
     }
     match (corrosion, table.column(&change.column).is_some()) {
-        (true, exists) => check_corrosion(conn, table, change, exists, at),
+        (true, true) => check_corrosion(conn, table, change, at),
         (false, false) => Ok(crsqlite::check_triggers(conn, table)?),
-        (false, true) => Ok(()),
+        (false, true) | (true, false) => Ok(()),
     }
 }
 
@@ -201,29 +202,47 @@ fn triggers(
 /// Refuses a column of a replicated table that the Corrosion agent does not know of: it gets
 /// columns from its schema files only, and a change that names one which it lacks fails there until
 /// it restarts. Tables that Corrosion does not replicate are nothing to it.
-fn check_corrosion(
-    conn: &Connection,
-    table: &Table,
-    change: &ColumnChange,
-    existing: bool,
-    at: At<'_>,
-) -> Result<()> {
-    let column = ident(&change.column);
-    let reload = format!(
+pub(crate) fn check_agent_has_columns(conn: &Connection, migration: &Migration) -> Result<()> {
+    if !environment(conn)?.corrosion {
+        return Ok(());
+    }
+    for (position, change) in migration.changes.iter().enumerate() {
+        let Change::Column(change) = change else { continue };
+        let at = At(migration, position);
+        let table = at.table("table", Table::read(conn, &change.table))?;
+        if CrTable::exists(conn, &table.name)? && table.column(&change.column).is_none() {
+            let problem = format!(
+                "column {} of table {} is missing on this node, and the database belongs to a \
+                 Corrosion agent, which would not know a column that dotfill adds",
+                ident(&change.column),
+                table.sql()
+            );
+            return Err(at.refused("column", problem, how_to_add(&table, change, at)));
+        }
+    }
+    Ok(())
+}
+
+/// How a Corrosion cluster gets the column.
+fn how_to_add(table: &Table, change: &ColumnChange, at: At<'_>) -> String {
+    format!(
         "add `{}` to table {} in the schema files of every node and reload every agent \
          (`corrosion reload`), then run dotfill on each node",
         format!("{} {}{}", change.column, change.type_name, at.0.column_constraints(at.1))
             .trim_end(),
         table.name
-    );
-    if !existing {
-        let problem = format!(
-            "column {column} of table {} is missing on this node, and the database belongs to a \
-             Corrosion agent, which would not know a column that dotfill adds",
-            table.sql()
-        );
-        return Err(at.refused("column", problem, reload));
-    }
+    )
+}
+
+/// Refuses a column that was added without the knowledge of the Corrosion agent.
+fn check_corrosion(
+    conn: &Connection,
+    table: &Table,
+    change: &ColumnChange,
+    at: At<'_>,
+) -> Result<()> {
+    let column = ident(&change.column);
+    let reload = how_to_add(table, change, at);
     match crsqlite::check_triggers(conn, table) {
         Err(DbError::Unusable { problem, .. }) => Err(at.refused(
             "column",

@@ -80,8 +80,12 @@ pub(crate) fn migration(header: &ChainHeader) -> Result<Migration> {
     let name = format!("{}.toml", header.migration);
     let migration =
         Migration::parse(&header.migration_text, Path::new(&name)).map_err(RunError::Migration)?;
-    // Only a column may get its values in another way.
-    let fits = |(shape, change)| is_shipped(shape) || matches!(change, &Change::Column(_));
+    let fits = |(shape, change): (_, &Change)| match change {
+        // A column may get its values in another way.
+        Change::Column(_) => true,
+        Change::Index(_) => !is_shipped(shape),
+        _ => is_shipped(shape),
+    };
     let sound = migration.id == header.migration
         && migration.digest == header.migration_digest
         && migration.changes.len() == header.shapes.len()

@@ -117,7 +117,8 @@ impl<'c> Chain<'c> {
     ) -> Result<bool> {
         let shipped = sources.iter().filter(|source| source.ownership.is_some());
         read_progress.expect(shipped.map(|source| source.rows_total).sum());
-        for (change, source) in sources.iter().enumerate() {
+        for source in sources {
+            let change = source.position;
             if source.ownership.is_some() && !self.change(change, source, threads, read_progress)? {
                 self.blocks.clear();
                 return Ok(false);

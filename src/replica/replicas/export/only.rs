@@ -109,11 +109,11 @@ impl<'o> Only<'o> {
 
     /// Exports the rows; always true, for all of them.
     pub(crate) fn export(&self, sources: &[ExportedChange], chain: &mut Chain<'_>) -> Result<bool> {
-        for (change, source) in sources.iter().enumerate() {
+        for source in sources {
             let (conn, mut seen, mut keys) = (reader(&chain.db)?, HashSet::new(), Vec::new());
             let mut export = |keys: Vec<Vec<Datum>>| {
                 let at = |i: usize| format!("{EXPORTED}{}", Position(keys[i].clone()).to_text());
-                chain.keys(change, source, &keys, &at)
+                chain.keys(source.position, source, &keys, &at)
             };
             self.each(|_, named| {
                 if !source.is_named(&named.table, named.column.as_deref()) {

@@ -9,19 +9,21 @@ use crate::derived::kind::resolve::At;
 use crate::derived::pipeline::tracking;
 use crate::exchange::segment::Shape;
 use crate::job::error::{Result, RunError};
-use crate::job::state::{ChangeRow, Phase, Strategy, is_noted};
+use crate::job::state::{ChangeKind, ChangeRow, Phase, Strategy, is_noted};
 use crate::migration::Migration;
 use crate::replica::replicas::shapes;
 
 /// What of one change is exported, and how.
 pub(crate) struct ExportedChange {
+    /// Its position in the file, from 0.
+    pub position: usize,
     pub subject: Subject,
     /// `None` if its cells do not have to travel.
     pub ownership: Option<Ownership>,
     pub rows_total: u64,
 }
 
-/// What is exported of each change.
+/// What is exported of each column and set. Every replica builds its own indexes.
 pub(crate) fn sources(
     conn: &mut Connection,
     migration: &Migration,
@@ -29,7 +31,9 @@ pub(crate) fn sources(
 ) -> Result<Vec<ExportedChange>> {
     let mut sources = Vec::new();
     for change in ChangeRow::of(conn, migration.id.as_str())? {
-        sources.push(source(conn, migration, phase, &change)?);
+        if change.kind != ChangeKind::Index {
+            sources.push(source(conn, migration, phase, &change)?);
+        }
     }
     if sources.iter().all(|source| source.ownership.is_none()) {
         let strategies = sources.iter().map(|source| source.subject.strategy());
@@ -44,6 +48,11 @@ pub(crate) fn nothing_to_ship(
     strategies: impl Iterator<Item = Strategy>,
 ) -> RunError {
     let strategies: Vec<&str> = strategies.map(Strategy::as_str).collect();
+    if strategies.is_empty() {
+        let problem = "kind = \"index\" has no column values that could be exported or applied";
+        let remedy = "each replica builds its own: run the migration on every one";
+        return RunError::refused(migration.id.as_str(), problem, remedy);
+    }
     RunError::refused(
         migration.id.as_str(),
         format!("its strategy is {}, so there are no values to export", strategies.join(", ")),
@@ -74,7 +83,12 @@ fn source(
         (Some(_), _) => check_keys(conn, migration, subject.table())?,
         (None, _) => {}
     }
-    Ok(ExportedChange { subject, ownership, rows_total: change.rows_total })
+    Ok(ExportedChange {
+        position: change.position,
+        subject,
+        ownership,
+        rows_total: change.rows_total,
+    })
 }
 
 /// Refuses rows that cannot be named elsewhere.

@@ -76,7 +76,8 @@ impl Inverse {
                 "ALTER TABLE {} RENAME COLUMN {} TO {}",
                 ident(&table),
                 ident(&to),
-                ident(&from)
+                // Replicas know a column by its exact spelling, which the statement need not use.
+                ident(&db::spelled_column(conn, &table, &from)?.unwrap_or(from))
             )])),
             Ddl::Alter { table } => Some(Self::Impossible(format!(
                 "the changed constraints of table {} stay",
