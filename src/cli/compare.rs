@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::front::front_of;
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, filled_in, output, units};
+use super::{Context, Failure, output, units};
 use crate::api::engine;
 use crate::api::inspect::status::StatusReader;
 use crate::db;
@@ -51,7 +51,7 @@ pub fn verify(context: &Context) -> Result<Outcome, Failure> {
         let differ = (report.rows_different > 0)
             .then(|| format!("{} rows do not hold the expected value", report.rows_different));
         let reason = report.reason.or(differ);
-        report.reason = reason.map(|why| filled_in(&why, context.cli.migration(), db));
+        report.reason = reason.map(|why| context.advice().filled_in(&why));
     }
     let outcome = match report.verdict {
         Verdict::Equal => Outcome::Done,

@@ -14,7 +14,7 @@ use super::args::Cli;
 use super::front::front_of;
 use super::part::Part;
 use crate::api::engine::{SqlOptions, check_options};
-use crate::api::inspect::doctor::shell::{dotfill, word};
+use crate::api::inspect::doctor::shell::word;
 use crate::compat::Release;
 use crate::db::{self, Access, DbError};
 use crate::derived::pipeline::check::check_has_changes;
@@ -24,7 +24,7 @@ use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
 use crate::job::state::MigrationRow;
 use crate::job::throttle::{Limits, Tuning, Window};
-use crate::migration::{Migration, MigrationId, translated};
+use crate::migration::{Migration, MigrationId};
 use crate::replica::epoch::Readiness;
 
 /// What every command may use.
@@ -120,8 +120,14 @@ impl Context {
     /// `options` for one migration. Among several files, the flags for SQL files apply to those alone.
     pub(super) fn narrowed(&self, migration: &Migration, mut options: RunOptions) -> RunOptions {
         // The translation of a SQL file has this flag in its changes.
-        options.sql.skip_errors &= translated::source_digest(&migration.text).is_none();
-        if self.part.name.is_none() { options } else { front_of(migration).narrow(options) }
+        options.sql.skip_errors &= !migration.is_translated();
+        if self.part.name.is_none() {
+            return options;
+        }
+        let history = options.sql.history.clone().filter(|_| migration.is_translated());
+        let mut options = front_of(migration).narrow(options);
+        options.sql.history = options.sql.history.or(history);
+        options
     }
 
     /// Refuses flags for SQL files if none of several files is one.
@@ -163,11 +169,6 @@ impl Context {
             word(&db.to_string())
         ))
         .of(id)
-    }
-
-    /// `dotfill VERB MIGRATION --db FILE`, for this migration and this database.
-    pub fn command(&self, verb: &str) -> String {
-        dotfill(verb, self.name(), &self.db)
     }
 
     /// Whether no progress is to be shown: of one database of many, only what all come to.

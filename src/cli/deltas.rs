@@ -11,7 +11,7 @@ use serde_json::json;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine;
-use crate::api::inspect::doctor::shell::{self, dotfill, place};
+use crate::api::inspect::doctor::shell::place;
 use crate::db::quote::ident;
 use crate::exchange::segment::{ChangeSurvey, Scope, Survey, survey};
 use crate::job::monitor::{Monitor, Progress, Stage};
@@ -93,7 +93,7 @@ fn exported(report: &ExportReport, place: &str, context: &Context) -> String {
         };
         ("exported".to_owned(), vec![("rows", rows), ("deltas", deltas), time], next)
     } else {
-        let again = format!("{} --deltas {place}", context.command("export"));
+        let again = context.command("export");
         let what = if place == "-" { "starts a new stream" } else { "continues" };
         let reason = report.reason.as_deref().unwrap_or_default();
         (format!("stopped: {reason}"), vec![("rows", rows), time], output::next(again, what))
@@ -113,10 +113,10 @@ pub fn apply(context: &Context) -> Result<Outcome, Failure> {
     let report =
         context.with_progress(|show| engine::apply(&context.db, deltas, &options, show))?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    context.tell(&ending, &report, || applied(&report, &from, &context.db))
+    context.tell(&ending, &report, || applied(&report, context))
 }
 
-fn applied(report: &ApplyReport, deltas: &str, db: &Path) -> String {
+fn applied(report: &ApplyReport, context: &Context) -> String {
     let (count, id, phase) = (units::count, &report.migration, report.phase.as_str());
     let rows = output::counted(
         format!("{} of {} written", count(report.rows_written), count(report.rows)),
@@ -141,18 +141,19 @@ fn applied(report: &ApplyReport, deltas: &str, db: &Path) -> String {
         ),
     ];
     let outcome = Outcome::from(report.outcome);
+    let command = |verb| context.advice().command_for(verb, id).to_string();
     let (next, what) = match phase {
-        _ if outcome != Outcome::Done => (shell::apply(deltas, db), "continues"),
+        _ if outcome != Outcome::Done => (context.command("apply"), "continues"),
         _ if report.orphans > 0 => {
-            (shell::apply(deltas, db), "again, when the missing rows have arrived")
+            (context.command("apply"), "again, when the missing rows have arrived")
         }
         "applied" => (
-            dotfill("close", id, db),
+            command("close"),
             "finishes the migration on this replica; the \
          values stay",
         ),
-        "closed" => (dotfill("verify", id, db), "verifies the rows again"),
-        _ => (dotfill("run", id, db), "derives the rows that have changed since"),
+        "closed" => (command("verify"), "verifies the rows again"),
+        _ => (command("run"), "derives the rows that have changed since"),
     };
     lines.extend(output::next(next, what));
     let state = match (outcome, &report.reason) {

@@ -11,6 +11,7 @@ use crate::db::quote::ident;
 use crate::db::{self, Access};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
+use crate::migration::tools::folder;
 use crate::script::undo::reversible;
 
 /// Runs `close`: derives what has changed, verifies, and stops following.
@@ -63,12 +64,29 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
         if migration.script().is_none() || failure.outcome == Outcome::Refused {
             return failure;
         }
+        let failure = offer_down_file(failure, &migration, context);
         super::script::verdict::with_rollback(failure, &context.db, migration.id.as_str())
     };
     let report = report.map_err(explain)?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     front.list_left(context, &report.migration).map_err(explain)?;
     context.tell(&ending, &report, || front.rolled_back(&report, &migration, context))
+}
+
+/// Names the down file that lies beside `migration`, if its rollback was blocked for want of one.
+fn offer_down_file(mut failure: Failure, migration: &Migration, context: &Context) -> Failure {
+    let is_given = context.cli.args.value_source("down").is_some();
+    let file = context.advice().file_of(migration.id.as_str());
+    let down = file.and_then(|file| folder::way_down(&file)).filter(|_| !is_given);
+    if let Some(down) = down.filter(|_| context.part.in_folder.is_none())
+        && let Some(at) = failure.message.find(reversible::NEEDS_DOWN_FILE)
+    {
+        let down = down.display().to_string();
+        let command = context.advice().command("rollback").with("down", Some(&down));
+        let remedy = format!("{down} has SQL that converts such writes back, so run `{command}`;");
+        failure.message.replace_range(at..=at + reversible::NEEDS_DOWN_FILE.len(), &remedy);
+    }
+    failure
 }
 
 /// The down file that `--down` names. Without a name, and for a reversible file of a folder, it is the tool's own.
@@ -127,7 +145,12 @@ pub(super) fn rolled_back(
 /// Runs `forget`: removes our traces.
 pub fn forget(context: &Context) -> Result<Outcome, Failure> {
     let id = context.id()?;
-    let options = RunOptions { cancel: Arc::clone(&context.cancel), ..RunOptions::default() };
+    let options = RunOptions {
+        cancel: Arc::clone(&context.cancel),
+        crsqlite: context.get("crsqlite"),
+        agent: context.get("agent"),
+        ..RunOptions::default()
+    };
     super::adapter::before_forget(&context.db, &id)?;
     let report = engine::group::forget(&context.db, &id, &options)?;
     context.tell(&Ending::done(&id), &report, || forgotten(&report))

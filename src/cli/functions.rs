@@ -1,6 +1,5 @@
 //! The options that name the user's own code, and starting it once for the whole command.
 
-use std::fmt::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -9,7 +8,6 @@ use clap::{Arg, ArgAction, arg, value_parser};
 
 use super::Failure;
 use super::args::Cli;
-use crate::api::inspect::doctor::shell::word;
 use crate::function::Functions;
 use crate::job::error::RunError;
 
@@ -68,28 +66,6 @@ pub(super) fn start(cli: &Cli, cancel: &Arc<AtomicBool>) -> Result<Functions, Fa
         RunError::Function(error) => Failure::refused(error.to_string()),
         other => other.into(),
     })
-}
-
-/// The options as they were given, for a suggested command that needs the same code.
-pub(super) fn repeated(cli: &Cli) -> String {
-    let mut words = String::new();
-    let code = [
-        "functions",
-        "function",
-        "load-extension",
-        "workers",
-        "function-timeout",
-        "function-batch",
-    ];
-    for name in code.into_iter().chain(["crsqlite", "agent", "user-triggers"]) {
-        for value in cli.args.try_get_raw(name).ok().flatten().into_iter().flatten() {
-            let _ = write!(words, " --{name} {}", word(&value.to_string_lossy()));
-        }
-    }
-    if matches!(cli.args.try_get_one::<bool>("linked"), Ok(Some(true))) {
-        words.push_str(" --linked");
-    }
-    words
 }
 
 fn all<'c, T: Clone + Send + Sync + 'static>(

@@ -1,5 +1,7 @@
 //! What dotfill says of itself: `guide`, `completions` and `man`.
 
+mod page;
+
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{IsTerminal, Write as _};
@@ -13,9 +15,13 @@ use super::args::Cli;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
 use crate::api::inspect::doctor::shell::word;
-use crate::guide::{GROUPS, PAGES, Page};
+use crate::guide::{GROUPS, PAGES};
 
 const DONE: Ending<'static> = Ending::none(Outcome::Done, None);
+
+/// The bounds of the width at which a page is wrapped.
+const WIDTH_MIN: usize = 40;
+const WIDTH_MAX: usize = 100;
 
 /// Runs `guide`: shows a page, in a pager if somebody looks, or says which there are.
 pub fn guide(context: &Context) -> Result<Outcome, Failure> {
@@ -24,7 +30,11 @@ pub fn guide(context: &Context) -> Result<Outcome, Failure> {
         let pages = PAGES.iter().map(|page| json!({ "name": page.name, "about": page.about }));
         return context.tell(&DONE, &json!({ "pages": pages.collect::<Vec<_>>() }), list_pages);
     };
-    let mut text = plain(page);
+    let mut text = if context.flag("json") {
+        page::plain(page.text)
+    } else {
+        page::wrapped(page.text, width())
+    };
     if page.name == "commands" {
         let mut program = Cli::command();
         program.build();
@@ -59,24 +69,12 @@ fn append_help(text: &mut String, command: &mut clap::Command, path: &str) {
     }
 }
 
-/// A page without the marks that only a browser needs.
-fn plain(page: &Page) -> String {
-    let mut text = String::new();
-    let mut code = false;
-    for line in page.text.lines() {
-        if line.starts_with("```") {
-            code = !code;
-            if code && !text.ends_with("\n\n") {
-                text.push('\n');
-            }
-        } else if code && !line.is_empty() {
-            let _ = writeln!(text, "    {line}");
-        } else if !(line.starts_with('[') && line.contains("]: ")) {
-            let _ = writeln!(text, "{line}");
-        }
-    }
-    text.truncate(text.trim_end().len());
-    text + "\n"
+/// The columns of the terminal, up to as many as are easy to read.
+fn width() -> usize {
+    let asked = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
+    let measured =
+        || terminal_size::terminal_size_of(std::io::stdout()).map(|size| size.0.0.into());
+    asked.or_else(measured).unwrap_or(WIDTH_MAX).clamp(WIDTH_MIN, WIDTH_MAX)
 }
 
 /// Shows the text in the reader's pager, or in `less`; false if there is none.

@@ -2,6 +2,7 @@
 
 mod adapter;
 mod admit;
+mod advice;
 pub mod args;
 mod compare;
 mod context;
@@ -33,6 +34,7 @@ pub(crate) mod progress;
 mod publish;
 mod quarantine;
 mod ramp;
+mod refusal;
 mod run;
 mod script;
 mod sequence;
@@ -47,14 +49,14 @@ mod watch;
 mod way;
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use args::Cli;
 use indicatif::MultiProgress;
 use outcome::Outcome;
 
-use crate::api::inspect::doctor::shell::word;
 use crate::db;
+use crate::db::written::WriteMeter;
 
 pub use context::Context;
 pub use failure::Failure;
@@ -92,6 +94,7 @@ pub fn parse() -> Result<Cli, u8> {
 pub fn run(cli: &Cli) -> u8 {
     let bars = MultiProgress::new();
     log::start(cli, &bars);
+    let meter = WriteMeter::start();
     let result = failure::caught(|| {
         let (cancel, terminate) = signals::flags(cli.verb == "adapter")?;
         earlier::begin(&cli.verb)?;
@@ -124,7 +127,7 @@ pub fn run(cli: &Cli) -> u8 {
     });
     match result {
         Ok(outcome) => outcome.code(),
-        Err(failure) => report(&failure, cli),
+        Err(failure) => report(&failure, cli, &meter),
     }
 }
 
@@ -182,7 +185,7 @@ fn dispatch(context: &Context) -> Result<Outcome, Failure> {
 }
 
 /// Says why a command failed: the message to people, the object to machines.
-fn report(failure: &Failure, cli: &Cli) -> u8 {
+fn report(failure: &Failure, cli: &Cli, meter: &WriteMeter) -> u8 {
     let (migration, dbs) = (cli.migration(), cli.databases());
     let mut failure = output::check().err().unwrap_or_else(|| failure.clone());
     if failure.id.is_none() {
@@ -193,7 +196,7 @@ fn report(failure: &Failure, cli: &Cli) -> u8 {
         failure.message = [dbs.join(" or "), failure.message].join(": ");
     }
     if let [db] = &dbs[..] {
-        failure.message = filled_in(&failure.message, migration, db);
+        failure.message = advice::Advice::of_whole(cli, db).filled_in(&failure.message);
     }
     if cli.flag("json") {
         // The message follows on standard error in any case.
@@ -202,15 +205,14 @@ fn report(failure: &Failure, cli: &Cli) -> u8 {
         });
     }
     // A line break may come from a name or a value: what follows it must not pass for a line of ours.
-    let message = output::visible(&failure.message).replace('\n', "\n    ");
+    let mut message = output::visible(&failure.message).replace('\n', "\n    ");
+    if matches!(failure.outcome, Outcome::Refused | Outcome::Blocked) {
+        // Other commands only read, or write where the meter does not see it.
+        let is_metered =
+            matches!(cli.verb.as_str(), "plan" | "run" | "rollback" | "close" | "forget");
+        let is_unchanged = is_metered && meter.bytes() == 0 && !cli.flag("create");
+        message = refusal::lay_out(&message, is_unchanged);
+    }
     let _ = writeln!(std::io::stderr(), "error: {message}");
     failure.outcome.code()
-}
-
-/// Has the commands in a message name the migration and the database: who wrote it may not know them.
-fn filled_in(message: &str, migration: Option<&str>, db: &Path) -> String {
-    let name = migration.map_or_else(|| "MIGRATION".to_owned(), word);
-    message
-        .replace("MIGRATION --db", &format!("{name} --db"))
-        .replace("--db FILE", &format!("--db {}", word(&db.display().to_string())))
 }

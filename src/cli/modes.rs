@@ -7,7 +7,6 @@ use serde::Serialize;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, objects, output, units};
 use crate::api::engine;
-use crate::api::inspect::doctor::shell::word;
 use crate::job::state::Mode;
 use crate::replica::epoch::{
     AckOptions, AckReport, AdvanceOptions, AdvanceReport, Condition, find_objects,
@@ -106,12 +105,7 @@ fn advanced(report: &AdvanceReport, in_part: bool, context: &Context) -> String 
         (true, Outcome::Done) if report.from == mode => format!("{id}: in {mode}\n"),
         (true, Outcome::Done) => format!("{id}: {} -> {mode}\n", report.from),
         (true, _) => {
-            // Without these flags, the command would advance every object.
-            let share = context.get::<u8>("percent").map(|share| format!(" --percent {share}"));
-            let keys = context.cli.all::<String>("object");
-            let named = keys.iter().map(|key| format!(" --object={}", word(key)));
-            let flags: String = share.into_iter().chain(named).collect();
-            let again = format!("{} --to {}{flags}", context.command("advance"), report.to);
+            let again = context.command("advance");
             let reason = report.reason.as_deref().unwrap_or_default();
             format!("{id}: in {mode}, not done: {reason}\n{}", next(again, "continues"))
         }

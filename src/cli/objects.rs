@@ -115,8 +115,8 @@ fn table(listed: &[ObjectState], total: u64, context: &Context) -> String {
         text += &output::aligned(&output::next(context.command("run"), what));
     }
     if total > listed.len() as u64 {
-        let command = format!("{} --limit {total} --json", context.command("object"));
-        text += &output::aligned(&output::next(command, "lists all of them"));
+        let command = context.advice().command("object").with("limit", Some(&total.to_string()));
+        text += &output::aligned(&output::next(command.ending_in(" --json"), "lists all of them"));
     }
     text
 }

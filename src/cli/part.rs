@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::outcome::{Ending, Outcome};
 use super::sequence::Sequence;
-use super::{Context, Failure, filled_in};
+use super::{Context, Failure};
 
 /// How a part differs from the command line.
 #[derive(Clone)]
@@ -108,8 +108,7 @@ impl Context {
         match super::failure::caught(|| command(&context)) {
             Ok(_) => answer.lock().take(),
             Err(mut failure) => {
-                let name = Some(self.name()).filter(|name| !name.is_empty());
-                failure.message = filled_in(&failure.message, name, &self.db);
+                failure.message = self.advice().filled_in(&failure.message);
                 Some(Answer::failed(self.with_member_lines(failure)))
             }
         }

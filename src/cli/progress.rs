@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Write as _};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -9,7 +10,9 @@ use parking_lot::Mutex;
 
 use super::{Context, Failure, units};
 use crate::db::quote::shown;
+use crate::db::{self, Access};
 use crate::job::monitor::{IndexProgress, Monitor, Progress, Stage};
+use crate::script::WayStatus;
 
 /// A command that takes less long says nothing of its progress, unless it has to wait.
 const SHORT: Duration = Duration::from_secs(2);
@@ -28,6 +31,9 @@ pub struct Show {
     lines: Option<Mutex<Lines>>,
     /// Begins each line. A framework does not show which migrations dotfill is running.
     prefix: String,
+    db: PathBuf,
+    /// The migration that is being filled, and whether it is a cut-over.
+    filling: Mutex<Option<(String, bool)>>,
 }
 
 struct Lines {
@@ -58,16 +64,18 @@ impl Show {
         let name = context.part.name.as_ref().filter(|_| context.cli.verb == "adapter");
         let prefix = name.map(|name| format!("{name}: ")).unwrap_or_default();
         let is_quiet = context.is_quiet();
+        let db = context.db.clone();
+        let filling = Mutex::default();
         if is_quiet || !std::io::stderr().is_terminal() {
             let lines = Lines { began: Instant::now(), paused: None, last: None };
             let lines = (!is_quiet).then(|| Mutex::new(lines));
-            return Self { bar: ProgressBar::hidden(), lines, prefix };
+            return Self { bar: ProgressBar::hidden(), lines, prefix, db, filling };
         }
         let bar = context.bars.add(ProgressBar::new(STEPS));
         if let Ok(style) = ProgressStyle::with_template("{bar:24} {wide_msg}") {
             bar.set_style(style.progress_chars("=> "));
         }
-        Self { bar, lines: None, prefix }
+        Self { bar, lines: None, prefix, db, filling }
     }
 
     pub(super) fn show(&self, told: Told) {
@@ -93,6 +101,23 @@ impl Show {
             // Who cannot read the progress can still want the result.
             let _ = writeln!(std::io::stderr(), "{line}");
         }
+    }
+
+    /// Whether the rows of this stage go into the copies of a cut-over, which the stage does not say.
+    fn is_copying(&self, progress: &Progress) -> bool {
+        let is_shown = self.lines.is_some() || !self.bar.is_hidden();
+        let mut filling = self.filling.lock();
+        filling.take_if(|(id, _)| progress.phase != Stage::Filling || *id != progress.migration);
+        if progress.phase != Stage::Filling || !is_shown {
+            return false;
+        }
+        let read = || {
+            let conn = db::open(&self.db, Access::Read);
+            let way = conn.and_then(|conn| WayStatus::read(&conn, &progress.migration));
+            let is_cut_over = matches!(way, Ok(Some(WayStatus { stage: Some("copying"), .. })));
+            (progress.migration.clone(), is_cut_over)
+        };
+        filling.get_or_insert_with(read).1
     }
 
     /// Removes the bar.
@@ -122,7 +147,7 @@ impl Monitor for Show {
         self.show(Told {
             // Nothing counted yet is not everything done.
             steps: if counted { (progress.percent() * 10.0) as u64 } else { 0 },
-            line: line(progress),
+            line: line(progress, self.is_copying(progress)),
             topic: format!("{phase} {counted} {pauses}"),
             waits: *phase == Stage::Following,
             pauses,
@@ -150,21 +175,26 @@ impl Monitor for Show {
 }
 
 /// `filling 61.3 % of 1,000,000 rows, 410,000 rows/s, 0.9 s left`.
-fn line(progress: &Progress) -> String {
+fn line(progress: &Progress, is_copying: bool) -> String {
     let (done, total, rate) = (progress.rows_done, progress.rows_total, progress.rows_per_second);
+    // A proof reads each row several times, so only its share says anything.
+    let is_proof = progress.phase == Stage::Comparing && !progress.migration.is_empty();
     let mut line = match progress.phase {
+        _ if is_copying => "copying".to_owned(),
         // SQL files have these stages too, but neither derive nor clear anything.
         Stage::Deriving => "catching up".to_owned(),
         Stage::Clearing => "rolling back".to_owned(),
-        Stage::Comparing if !progress.migration.is_empty() => "proving".to_owned(),
+        _ if is_proof => "proving".to_owned(),
         phase => phase.to_string(),
     };
-    if total > 0 && progress.phase != Stage::Following {
+    if is_proof {
+        line.extend((total > 0).then(|| format!(" {}", units::percent(done, total))));
+    } else if total > 0 && progress.phase != Stage::Following {
         let _ = write!(line, " {} of {} rows", units::percent(done, total), units::count(total));
     } else if done > 0 {
         let _ = write!(line, " {} rows", units::count(done));
     }
-    if rate >= 1.0 {
+    if rate >= 1.0 && !is_proof {
         let _ = write!(line, ", {}", units::rate(rate, "rows"));
     }
     if let Some(bottleneck) = progress.bottleneck.filter(|_| progress.paused.is_none()) {
@@ -193,13 +223,13 @@ mod tests {
             ..Progress::default()
         };
         assert_eq!(
-            line(&progress),
+            line(&progress, false),
             "filling 61.3 % of 1,000,000 rows, 410,000 rows/s, 944 ms left"
         );
         progress.rows_per_second = 0.0;
         progress.paused = Some("pause-file /x exists".to_owned());
         assert_eq!(
-            line(&progress),
+            line(&progress, false),
             "filling 61.3 % of 1,000,000 rows, paused: pause-file /x exists"
         );
     }

@@ -5,7 +5,6 @@ use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, deltas, output, units, watch};
-use crate::api::inspect::doctor::shell::ship;
 use crate::api::{engine, fleet};
 use crate::db::quote::ident;
 use crate::db::written::WriteMeter;
@@ -134,11 +133,10 @@ fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -
     }
     let (next, what) = match deltas.as_deref().filter(|_| report.delta_digest.is_none()) {
         None => what_next(report, indexes_only, context),
-        Some("-") => (
-            ship(context.name(), "-", &context.db),
-            "continues the backfill, and starts a new stream of all rows",
-        ),
-        Some(folder) => (ship(context.name(), folder, &context.db), "continues both"),
+        Some("-") => {
+            (context.command("run"), "continues the backfill, and starts a new stream of all rows")
+        }
+        Some(_) => (context.command("run"), "continues both"),
     };
     let is_closed = outcome == Outcome::Done && report.phase == "closed";
     let publish = is_closed.then(|| super::publish::after_close(context, &report.migration));

@@ -4,7 +4,7 @@ mod plan;
 pub(super) mod verdict;
 
 use std::io::{BufWriter, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub(super) use self::plan::{index_ways, plan, plan_in_order, tell_plan};
 use super::outcome::Outcome;
@@ -12,11 +12,12 @@ use super::{Context, Failure, output, units};
 use crate::api::engine::{
     self, RollbackReport, RunReport, ScriptReport, SqlOptions, StatementReport, VerifyReport,
 };
-use crate::api::inspect::doctor::shell;
 use crate::db::DbError;
 use crate::db::output::{NewFile, check_output};
 use crate::db::quote::shown;
-use crate::migration::script::group::Joining;
+use crate::migration::Migration;
+use crate::migration::script::group::{Joining, Member};
+use crate::migration::tools::folder;
 
 /// The choices for SQL files that the flags make.
 pub(super) fn options(context: &Context) -> SqlOptions {
@@ -58,6 +59,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         ignore_sqlite_version: is_set("ignore-sqlite-version"),
         // Over many databases `--follow` is a series of short runs.
         tracks_writes: is_set("follow"),
+        request: super::advice::to_remember(&context.cli),
     };
     super::history::add_to(options, context)
 }
@@ -170,7 +172,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     match outcome {
         Outcome::Done if is_closed || script.only_maintains => {}
         Outcome::Done if script.is_followed => lines.extend(output::next(
-            with_functions(context, "close"),
+            context.command("close"),
             "when no client writes the old form any more",
         )),
         Outcome::Done if script.can_roll_back || script.no_rollback_reason.is_some() => {
@@ -187,13 +189,14 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         }
         Outcome::Done => {}
         _ if script.prepared => {
-            lines.extend(output::next(with_functions(context, "run"), "catches up and switches"));
+            let switch = context.advice().command("run").switching().to_string();
+            lines.extend(output::next(switch, "catches up and switches"));
         }
         _ if script.switched_at.is_some() && script.statements.iter().all(|one| one.is_done) => {
             let what = "continues to clean up; the file has already taken effect";
-            lines.extend(output::next(with_functions(context, "run"), what));
+            lines.extend(output::next(context.command("run"), what));
         }
-        _ => lines.extend(output::next(with_functions(context, "run"), "continues")),
+        _ => lines.extend(output::next(context.command("run"), "continues")),
     }
     format!("{}: {}\n{}", report.migration, headline(report, script), output::aligned(&lines))
 }
@@ -202,7 +205,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
 fn undo(script: &ScriptReport, context: &Context) -> Option<String> {
     match script.dropped_at_line {
         _ if script.only_maintains => None,
-        _ if script.can_roll_back => Some(with_functions(context, "rollback")),
+        _ if script.can_roll_back => Some(rollback_command(script, context)),
         Some(line) => {
             let edits = |one: &StatementReport| {
                 one.line == line
@@ -219,6 +222,26 @@ fn undo(script: &ScriptReport, context: &Context) -> Option<String> {
             script.no_rollback_reason.as_deref().map(|why| format!("not possible: {}", shown(why)))
         }
     }
+}
+
+/// The command that rolls back the file or the group of this run. Outside of its folder, a
+/// reversible file takes its own way down only if it is asked to.
+fn rollback_command(script: &ScriptReport, context: &Context) -> String {
+    let command = context.advice().command("rollback");
+    let has_way_down = |file: &Migration| folder::way_down(&file.path).is_some();
+    let command = match context.part.group.as_ref().map(|group| group.members()) {
+        _ if !script.is_reversible => command,
+        Some(members) if members.iter().any(|member| has_way_down(&member.file)) => {
+            command.with_operands(paths(members))
+        }
+        None if folder::way_down(Path::new(context.name())).is_some() => command.with("down", None),
+        _ => command,
+    };
+    command.to_string()
+}
+
+fn paths(members: &[Member]) -> Vec<String> {
+    members.iter().map(|member| member.file.path.display().to_string()).collect()
 }
 
 /// How the run has ended.
@@ -320,34 +343,28 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
             .and_then(|conn| crate::script::has_kept_records(&conn, &report.migration))
             .unwrap_or(true)
         {
-            let again = with_functions(context, "rollback");
+            let again = context.command("rollback");
             lines.push((
                 "undo log",
                 format!("keeps what was not restored, until `forget`; `{again}` tries it again"),
             ));
         }
         lines.extend(output::next(
-            new_run(context) + if was_reversible { " --reversible" } else { "" },
+            run_again(context, &report.migration, was_reversible),
             "runs it again, also after an edit; `forget` removes dotfill's tables",
         ));
         return format!("{}: rolled back\n{}", report.migration, output::aligned(&lines));
     };
-    let down = context
-        .get::<PathBuf>("down")
-        .map(|path| format!(" --down {}", shell::word(&path.to_string_lossy())));
-    // The command names the file, which takes its tool's way down only if it is asked to.
-    let own = context.migration().and_then(|file| super::group::way_down(&file)).ok().flatten();
-    let is_implied = context.part.in_folder.is_some() || context.cli.args.contains_id("down");
-    let down = down.or_else(|| (is_implied && own.is_some()).then(|| " --down".to_owned()));
-    let again = with_functions(context, "rollback") + &down.unwrap_or_default();
+    let again = context.advice().command("rollback");
     if reason.starts_with("prepared") {
-        let next = output::aligned(&output::next(again, "catches up and switches back"));
+        let switch = again.switching().to_string();
+        let next = output::aligned(&output::next(switch, "catches up and switches back"));
         return format!(
             "{}: the rollback is prepared; the application's tables are unchanged\n{next}",
             report.migration
         );
     }
-    lines.extend(output::next(again, "continues"));
+    lines.extend(output::next(again.to_string(), "continues"));
     format!("{}: rolled back in part: {reason}\n{}", report.migration, output::aligned(&lines))
 }
 
@@ -381,32 +398,16 @@ pub(super) fn list_left(context: &Context, id: &str) -> Result<(), Failure> {
     Ok(written.and_then(|()| output.into_inner()?.finish()).map_err(failed)?)
 }
 
-/// A suggested command that writes rows, with the code and the access that this command was given.
-fn with_functions(context: &Context, verb: &str) -> String {
-    context.command(verb) + &super::functions::repeated(&context.cli)
-}
-
-/// The command that starts the file in the way that was asked for. Only a run of its folder writes its history row.
-fn new_run(context: &Context) -> String {
-    let folder = context.cli.migration().filter(|name| std::path::Path::new(name).is_dir());
-    let mut words = vec![shell::dotfill("run", folder.unwrap_or(context.name()), &context.db)];
-    if let Some(group) = context.part.group.as_ref().filter(|_| folder.is_none()) {
-        let paths = group.members().iter().map(|member| member.file.path.to_string_lossy());
-        let files: Vec<_> = paths.map(|path| shell::word(&path)).collect();
-        let db = shell::word(&context.db.to_string_lossy());
-        words = vec![format!("dotfill run {} --db {db}", files.join(" "))];
+/// The command that starts the file or the group `id` again, after its rollback.
+fn run_again(context: &Context, id: &str, was_reversible: bool) -> String {
+    let mut command = context.advice().run_again(id);
+    if let Some(group) = &context.part.group {
+        if !command.names_several() {
+            command = command.with_operands(paths(group.members()));
+        }
+        if group.is_joined(Joining::Requested) {
+            command = command.with("together", None);
+        }
     }
-    let was_together =
-        context.part.group.as_ref().is_some_and(|group| group.is_joined(Joining::Requested));
-    words.extend((was_together || context.flag("together")).then(|| "--together".to_owned()));
-    for name in ["reversible", "atomic", "in-place", "double-quoted-text"] {
-        words.extend((context.get(name) == Some(true)).then(|| format!("--{name}")));
-    }
-    for name in ["tool", "foreign-keys", "max-lock"] {
-        let values = context.cli.args.try_get_raw(name).ok().flatten().into_iter().flatten();
-        words.extend(
-            values.map(|value| format!("--{name} {}", shell::word(&value.to_string_lossy()))),
-        );
-    }
-    words.join(" ") + &super::functions::repeated(&context.cli)
+    if was_reversible { command.with("reversible", None) } else { command }.to_string()
 }

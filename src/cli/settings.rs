@@ -10,6 +10,7 @@ use crate::api::engine;
 use crate::api::inspect::status::StatusReader;
 use crate::db::{self, Access};
 use crate::job::settings::Settings;
+use crate::job::state::Phase;
 use crate::job::state::lease::request_stop;
 
 /// How long the lock, and then the runner, is waited for.
@@ -84,13 +85,15 @@ pub fn stop(context: &Context) -> Result<Outcome, Failure> {
     let id = context.id()?;
     let reader = StatusReader::open(&context.db)?;
     let seen = reader.one(&id)?.ok_or_else(|| context.unknown(&id))?;
+    let verb = if seen.phase == Phase::RollingBack { "rollback" } else { "run" };
+    let continuing = || context.advice().continuing(verb, context.name(), &id).to_string();
     let asked = match &seen.owner {
         Some(_) => ask(context, &id)?,
         None => false,
     };
     let Some(owner) = seen.owner.as_ref().filter(|_| asked) else {
         let (outcome, then) = if seen.is_resumable() {
-            (Outcome::Stopped, format!("`{}` continues", context.command("run")))
+            (Outcome::Stopped, format!("`{}` continues", continuing()))
         } else {
             (Outcome::Refused, "there is nothing to stop".to_owned())
         };
@@ -102,7 +105,7 @@ pub fn stop(context: &Context) -> Result<Outcome, Failure> {
     let began = Instant::now();
     while began.elapsed() < PATIENCE && !context.is_cancelled() {
         if reader.one(&id)?.is_none_or(|seen| !seen.running) {
-            let next = output::aligned(&output::next(context.command("run"), "continues"));
+            let next = output::aligned(&output::next(continuing(), "continues"));
             let text = || format!("{id}: {owner} has stopped\n{next}");
             return context.tell(&Ending::done(&id), &about, text);
         }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::outcome::{Ending, Outcome, list};
 use super::shrink::steer::Standing;
 use super::{Context, Failure, ensure, output, settings, units};
-use crate::api::inspect::doctor::shell::dotfill;
 use crate::api::inspect::doctor::{self, Finding, Severity};
 use crate::api::inspect::status::{Chosen, MigrationStatus, StatusReader, WayStatus};
 use crate::job::state::{Mode, Phase};
@@ -151,11 +150,8 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
             .as_ref()
             .and_then(|way| way.stage)
             .filter(|stage| one.phase == Phase::Filling && *stage != "switched");
-        // Copying counts over all runs. Each later stage has rows of its own.
-        let later = way.as_ref().filter(|_| stage.is_some_and(|stage| stage != "copying"));
-        let percent = later.and_then(super::way::stage_percent).unwrap_or(one.percent);
+        let (percent, table_rows) = super::way::progress(one, way.as_ref(), *table_rows);
         let percent = if percent >= 100.0 { 100.0.to_string() } else { format!("{percent:.1}") };
-        let table_rows = later.and_then(|way| way.stage_rows).unwrap_or(*table_rows);
         [
             one.id.clone(),
             stage.map_or_else(|| phase(one, shown_phase), str::to_owned),
@@ -244,35 +240,42 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
     if let Some(names) = &status.applies {
         let _ = writeln!(text, "  {id}: applies {}", crate::db::quote::shown(&names.join(", ")));
     }
-    let (verb, flag) = match one.phase {
-        _ if one.running => return text,
-        Phase::Filling => ("run", ""),
+    text + &next_step(status, all, context)
+}
+
+/// The lines that say how to continue a migration, if it is unfinished and not running.
+fn next_step(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
+    let one = status.stored;
+    let id = status.running_id();
+    let advice = context.advice();
+    let verb = match one.phase {
+        _ if one.running => return String::new(),
         // Only the error knows what helps: the same command alone would fail again.
         Phase::Failed if one.is_sql => {
-            let advice =
-                super::filled_in(one.failure.as_deref().unwrap_or_default(), Some(id), &context.db);
-            return format!("{text}  {id}: {advice}\n");
+            let failure = one.failure.as_deref().unwrap_or_default();
+            let failure = failure.replace("MIGRATION --db", &format!("{id} --db"));
+            return format!("  {id}: {}\n", advice.filled_in(&failure));
         }
-        Phase::Failed => ("run", " --retry"),
-        Phase::RollingBack => ("rollback", ""),
-        _ => return text,
+        Phase::Filling | Phase::Failed => "run",
+        Phase::RollingBack => "rollback",
+        _ => return String::new(),
     };
+
+    let is_prepared = status.way.as_ref().is_some_and(|way| way.prepared);
+    let mut what = if is_prepared { "switches" } else { "continues" };
+    let mut command = advice.continuing(verb, id, id);
     if let Some(file) = all.iter().find(|file| file.goes_back_by(id)) {
-        let command = dotfill("rollback", file.running_id(), &context.db);
-        return text
-            + &output::aligned(&output::next(
-                command,
-                "continues; repeat its --down, if it had one",
-            ));
+        command = advice.continuing("rollback", file.running_id(), id);
+        what = if is_prepared { "switches back" } else { what };
+    } else if let Some(state) = super::adapter::why_only_framework(&context.db, id, verb) {
+        return format!("  {}\n", crate::db::quote::shown(&state));
     }
-    if let Some(state) = super::adapter::why_only_framework(&context.db, id, verb) {
-        return format!("{text}  {}\n", crate::db::quote::shown(&state));
+    if is_prepared {
+        command = command.switching();
+    } else if one.phase == Phase::Failed {
+        command = command.with("retry", None);
     }
-    let command = dotfill(verb, id, &context.db) + flag;
-    text + &output::aligned(&output::next(
-        command,
-        if way.is_some_and(|way| way.prepared) { "switches" } else { "continues" },
-    ))
+    output::aligned(&output::next(command.to_string(), what))
 }
 
 /// Who runs it, how fast, and what it waits for.

@@ -57,7 +57,8 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
             return Err(over(&seen, &format!("not verified after {}", units::duration(most))));
         }
         if !told && !seen.running {
-            log::warn!("no process is running {id}; `{}` continues it", context.command("run"));
+            let run = context.advice().continuing("run", context.name(), &id);
+            log::warn!("no process is running {id}; `{run}` continues it");
             told = true;
         }
         std::thread::sleep(LOOK_EVERY);

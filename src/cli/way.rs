@@ -2,7 +2,9 @@
 
 use super::units;
 use crate::api::engine::CopyProof;
+use crate::api::inspect::status::MigrationStatus;
 use crate::db::quote::shown;
+use crate::job::state::Phase;
 use crate::script::WayStatus;
 
 /// One sentence for each fact.
@@ -50,6 +52,31 @@ pub(super) fn stage_percent(status: &WayStatus) -> Option<f64> {
     status
         .stage_rows
         .map(|(done, total)| (100.0 * units::float(done) / units::float(total)).min(99.9))
+}
+
+/// The percentage, and the rows that are done and all rows, as `status` and the page show them.
+/// Copying counts over all runs, and each later stage has rows of its own. A proof reads a row
+/// several times, so its share is shown in rows of the tables.
+pub(super) fn progress(
+    status: &MigrationStatus,
+    way: Option<&WayStatus>,
+    table_rows: (u64, u64),
+) -> (f64, (u64, u64)) {
+    let is_later = |way: &&WayStatus| {
+        status.phase == Phase::Filling && !matches!(way.stage, None | Some("copying" | "switched"))
+    };
+    let later = way.filter(is_later);
+    let percent = later.and_then(stage_percent).unwrap_or(status.percent);
+    let rows = match later.and_then(|way| Some((way.stage?, way.stage_rows?))) {
+        Some(("proving", (done, total))) => {
+            let share =
+                u128::from(table_rows.1) * u128::from(done) / u128::from(total.max(done).max(1));
+            (u64::try_from(share).unwrap_or(table_rows.1), table_rows.1)
+        }
+        Some((_, rows)) => rows,
+        None => table_rows,
+    };
+    (percent, rows)
 }
 
 /// What a proof has shown, unless none was needed or none has ended.

@@ -44,6 +44,7 @@ pub(crate) fn lease(
         let sets = migration.has_sets().then_some(Part::Sets);
         state::create_parts(conn, &[&[Part::Job, Part::Deltas], sets.as_slice()].concat())?;
         application::record(conn, sqlite)?;
+        options.sql.request.iter().try_for_each(|request| request.save(conn, id))?;
         match MigrationRow::read(conn, id)? {
             Some(known) => check_same(&known, migration),
             None => Ok(MigrationRow::insert(conn, id, &migration.digest, &migration.text, begins)?),

@@ -29,6 +29,7 @@ pub(crate) mod precondition;
 pub(crate) mod progress;
 pub(crate) mod readers;
 pub(crate) mod report;
+pub(crate) mod request;
 pub(crate) mod restart;
 pub(crate) mod session;
 pub(crate) mod settings;

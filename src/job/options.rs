@@ -139,6 +139,8 @@ pub struct SqlOptions {
     pub(crate) member_history: std::collections::BTreeMap<String, crate::migration::HistoryRow>,
     /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
     pub(crate) tracks_writes: bool,
+    /// The command line that the job remembers. Also for TOML files.
+    pub(crate) request: Option<Arc<super::request::Request>>,
 }
 
 impl SqlOptions {
@@ -180,6 +182,7 @@ impl SqlOptions {
             bytes_written_max: self.bytes_written_max,
             sqlite_version: self.sqlite_version,
             ignore_sqlite_version: self.ignore_sqlite_version,
+            request: self.request.clone(),
             ..Self::default()
         }
     }

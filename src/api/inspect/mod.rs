@@ -3,3 +3,4 @@
 pub mod doctor;
 pub(crate) mod standing;
 pub mod status;
+pub(crate) mod suggestion;

@@ -65,8 +65,8 @@ pub(super) fn begin() -> Vec<Command> {
 }
 
 /// What `run -h` shows; `--help` has the rest.
-const FIRST_FLAGS: [&str; 8] =
-    ["migration", "db", "close", "atomic", "prepare", "max-lock", "skip-errors", "functions"];
+const FIRST_FLAGS: &str = "migration db close atomic together prepare prove reversible no-undo \
+                           max-lock shrink derive crsqlite";
 
 pub(super) fn run() -> Command {
     let [migration, db] = several();
@@ -115,7 +115,7 @@ pub(super) fn run() -> Command {
         .args(many.map(|arg| arg.help_heading("Several databases")))
         .args(tuning())
         .mut_args(|arg| {
-            let is_first = FIRST_FLAGS.contains(&arg.get_id().as_str());
+            let is_first = FIRST_FLAGS.split(' ').any(|name| arg.get_id() == name);
             arg.hide_short_help(!is_first)
         })
         .after_help("Example: dotfill run changes.sql --db app.db")
@@ -174,6 +174,8 @@ pub(super) fn end() -> Vec<Command> {
             .about("Remove dotfill's bookkeeping for a finished migration; the data stays")
             .args(several())
             .arg(tool_arg())
+            .arg(arg!(--crsqlite <PATH> "The extension of cr-sqlite 0.16, to withdraw a claim on a file"))
+            .arg(super::shared::agent())
             .arg(linked()),
         Command::new("doctor")
             .about("Diagnose a database and suggest the next command; writes nothing")

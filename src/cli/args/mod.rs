@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser, ValueParser};
 use clap::{Arg, ArgAction, ArgMatches, Command, arg, value_parser};
@@ -44,6 +44,12 @@ impl Cli {
         // Describing all commands takes longer than most of them need for a small file.
         let mut all = GROUPS.iter().flat_map(|(_, commands)| commands());
         let named = args.get(1).and_then(|verb| all.find(|command| verb == command.get_name()));
+        // The few flags of `run -h` fit one screen only without their headings.
+        let is_short_help = args.iter().any(|word| word == "-h");
+        let named = named.map(|command| match command.get_name() {
+            "run" if is_short_help => command.mut_args(|arg| arg.help_heading(None::<&str>)),
+            _ => command,
+        });
         let program = named.map_or_else(Self::command, |one| program().subcommand(typed(one)));
         let program = program.mut_subcommands(crate::cli::earlier::with_flags);
         let mut args = match (program.clone().try_get_matches_from(&args), with_id_last(&args)) {
@@ -126,6 +132,16 @@ impl Cli {
             "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{first}\nMore commands:{more}\n\n{FIRST_STEPS}"
         ))
     }
+}
+
+/// The definition of a command of one word, such as `run`, with its hidden flags.
+pub(super) fn definition(verb: &str) -> Option<&'static Command> {
+    static BUILT: [OnceLock<Vec<Command>>; GROUPS.len()] =
+        [const { OnceLock::new() }; GROUPS.len()];
+    let mut all = BUILT.iter().zip(GROUPS).flat_map(|(built, (_, commands))| {
+        built.get_or_init(|| commands().into_iter().map(crate::cli::earlier::with_flags).collect())
+    });
+    all.find(|command| command.get_name() == verb)
 }
 
 /// Moves the word after the command behind `--` if it may be an id that begins with a dash, as that of `_a.sql` does.

@@ -8,7 +8,7 @@ pub(super) fn online_indexes() -> Arg {
 }
 
 pub(super) fn derive() -> Arg {
-    arg!(--derive "Fill a SQL file's columns on each replica, without change records, until `close`")
+    arg!(--derive "Fill a SQL file's columns on each replica, without change records")
         .conflicts_with_all(["atomic", "prepare", "reversible", "in-place", "no-undo"])
 }
 
@@ -23,8 +23,8 @@ pub(super) fn ways() -> [Arg; 11] {
         arg!(--together "Make all pending files take effect at one moment, or none").conflicts_with("in-place"),
         arg!(--prepare "Do everything but the switch, and exit with 4; the next `run` switches"),
         arg!(--"no-proof" "Switch without comparing the copies with the file in one go"),
-        arg!(--prove "Prove the copies again, although --prepare has proven them").conflicts_with("no-proof"),
         arg!(--"no-pages" "Write copies and indexes row by row, not as finished pages"),
+        arg!(--prove "Switch only if the proof passes; after --prepare, repeat the proof").conflicts_with("no-proof"),
         arg!(--reversible "Keep the former tables and a log of writes until `close`, so that `rollback` also undoes drops"),
         arg!(--"in-place" "Run statement by statement; the application sees each batch")
             .conflicts_with_all(["atomic", "prepare"]),

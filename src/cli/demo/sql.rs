@@ -1,5 +1,6 @@
 //! The first part of `demo`: one SQL file, run beside a writing application in one transaction and by dotfill.
 
+use std::io::IsTerminal;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -83,9 +84,10 @@ impl Demo<'_> {
     fn dotfill(&self, shop: &Shop, command: &[&str]) -> Result<(), Failure> {
         let verb = command[0];
         let failed = |error| Failure::failed(format!("cannot start `dotfill {verb}`: {error}"));
+        let shows_bar = !self.context.is_quiet() && std::io::stderr().is_terminal();
         let mut child = Command::new(std::env::current_exe().map_err(failed)?)
             .args(command)
-            .arg("--quiet")
+            .args((!shows_bar).then_some("--quiet"))
             .arg(Path::new(".").join(&shop.backfill))
             .arg("--db")
             .arg(Path::new(".").join(&shop.online))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{new_run, rows};
+use super::rows;
 use crate::api::engine::{self, SampleRow, ScriptPlan, StatementPlan};
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::{Context, Failure, output, units};
@@ -157,14 +157,14 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
                 "warning",
                 format!("line {} fails on the sample; the run may get past it", failing.line),
             ));
-            lines.extend(output::next(new_run(context), "runs it"));
+            lines.extend(output::next(context.command("run"), "runs it"));
         }
         Some(failing) => lines.push((
             "FAILS",
             format!("at line {}: correct the statement or the data before the run", failing.line),
         )),
         None if let Some(why) = denied(context, plan) => lines.push(("DENIED", why)),
-        None => lines.extend(output::next(new_run(context), "runs it")),
+        None => lines.extend(output::next(context.command("run"), "runs it")),
     }
     let statements: String = plan
         .statements
@@ -316,7 +316,13 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
         } else {
             String::new()
         };
-        lines.push(("fleet", format!("up to {records} change records, about {each} to each other replica{all}; run it on one node only")));
+        let nodes = if plan.verb.is_some() {
+            "run it on one node only"
+        } else {
+            "every node that runs it makes as many"
+        };
+        let cost = format!("up to {records} change records, about {each} to each other replica");
+        lines.push(("fleet", format!("{cost}{all}; {nodes}")));
         lines.extend(fleet.could_be_derived.then(|| ("", "--derive fills a new or empty column with these values on each replica, without any change record".to_owned())));
     }
     format!("\nline {}: {}\n{}", plan.line, plan.sql, output::aligned(&lines))

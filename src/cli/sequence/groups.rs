@@ -7,8 +7,7 @@ use super::Sequence;
 use super::step::Step;
 use super::survey::Survey;
 use crate::api::engine::{self, RunOptions};
-use crate::api::inspect::doctor::shell;
-use crate::cli::{Context, Failure, filled_in, plan};
+use crate::cli::{Context, Failure, plan};
 use crate::migration::Migration;
 use crate::script::group::Division;
 
@@ -71,7 +70,7 @@ pub(super) fn check_is_one_group(
         Some(newest) if ids.any(|id| id != newest) => Err(Failure::refused(format!(
             "these migrations have not run as one group; leave out --together to undo all of them \
              in turn, or undo only the newest with `{}`",
-            shell::dotfill("rollback", newest, &context.db)
+            context.advice().command_for("rollback", newest)
         ))),
         _ => Ok(()),
     }
@@ -131,7 +130,7 @@ impl Groups {
                 break;
             }
             self.divide(sequence, survey, at, context).map_err(|failure| Failure {
-                message: filled_in(&failure.message, None, &context.db),
+                message: context.advice().filled_in(&failure.message),
                 ..failure
             })?;
             survey.refresh(sequence, at, &context.db)?;

@@ -53,6 +53,8 @@ pub struct Story {
     /// The migration file, as it was run.
     text: String,
     samples: Vec<Sample>,
+    /// The rows that are done and all rows, with each table counted once.
+    table_rows: (u64, u64),
     estimate: Option<Estimate>,
     change_records: u64,
     pub way: Option<WayStatus>,
@@ -71,7 +73,8 @@ pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
             fleet: fleet::look(db, &status.id).ok(),
             text: MigrationRow::read(&conn, &status.id)?.map(|row| row.text).unwrap_or_default(),
             rollout: reader.rollout(&status)?,
-            samples: Sample::all(&conn, &status.id)?,
+            samples: reader.samples(&status.id)?,
+            table_rows: reader.table_rows(&status.id)?,
             way: reader.way(&status.id)?,
             estimate: estimate.and_then(|(_, text)| serde_json::from_str(&text).ok()),
             change_records: changes.iter().map(|c| c.counters.change_records_written).sum(),
@@ -153,12 +156,12 @@ impl Story {
             return Some(without_word(why).to_owned());
         }
         if status.is_resumable() {
-            return Some("not running; `dotfill run` continues it".to_owned());
+            return Some(
+                "not running; `dotfill status` prints the command that continues it".to_owned(),
+            );
         }
         if status.phase == Phase::Filling {
-            let rest = status.rows_total.saturating_sub(status.rows_passed);
-            let rate = Sample::rate(&self.samples).filter(|_| rest > 0)?;
-            return Some(format!("{} left", units::seconds(units::float(rest) / rate)));
+            return Some(format!("{} left", units::seconds(status.seconds_left?)));
         }
         let open: Vec<&str> = self
             .nodes()
@@ -172,11 +175,9 @@ impl Story {
     fn draw(&self) -> Markup {
         let status = &self.status;
         let (word, look) = self.state();
-        let later = self.way.as_ref().filter(|way| way.stage != Some("copying"));
-        let percent =
-            later.and_then(crate::cli::way::stage_percent).unwrap_or(status.percent).floor();
-        let rows_total =
-            later.and_then(|way| way.stage_rows).map_or(status.rows_total, |rows| rows.1);
+        let (percent, (_, rows_total)) =
+            crate::cli::way::progress(status, self.way.as_ref(), self.table_rows);
+        let percent = percent.floor();
         html! {
             h1 { (status.id) }
             p.word.(look) { (word) }
@@ -275,10 +276,12 @@ impl Story {
             }
             _ => "-".to_owned(),
         };
+        // The estimate of a TOML file counts a row once for each change.
+        let rows_passed = if status.is_sql { self.table_rows.0 } else { status.rows_passed };
         let expected = |value: fn(&Estimate) -> String| self.estimate.as_ref().map(value);
         let rows = [
             ("time", expected(|plan| units::seconds(plan.seconds)), took),
-            ("rows", expected(|plan| units::count(plan.rows)), units::count(status.rows_passed)),
+            ("rows", expected(|plan| units::count(plan.rows)), units::count(rows_passed)),
             ("rows written", None, units::count(status.rows_written)),
             (
                 "change records",

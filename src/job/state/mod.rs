@@ -178,8 +178,8 @@ pub fn events(
         return Ok(Vec::new());
     }
     let sql = "SELECT at, kind, detail FROM (SELECT * FROM _dotfill_events WHERE migration = ?1 \
-             ORDER BY id DESC LIMIT ?2) ORDER BY id";
-    conn.all("read the events", sql, (migration, limit), |row| row.try_into())
+               AND kind NOT LIKE ?3 || ' %' ORDER BY id DESC LIMIT ?2) ORDER BY id";
+    conn.all("read the events", sql, (migration, limit, REQUEST_EVENT), |row| row.try_into())
 }
 
 #[cfg(test)]

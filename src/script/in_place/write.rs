@@ -160,8 +160,8 @@ impl<'w> Writer<'w> {
     ) -> Result<()> {
         let is_walk = matches!(self.source, Source::Ranges | Source::Staged);
         if is_walk {
-            let (done, total) = self.progress();
-            runner.job.pace.stage(Stage::Filling, done, total);
+            let done = self.change.counters.rows_passed;
+            runner.job.pace.stage(Stage::Filling, done, self.change.rows_total);
         }
         let (mut has_ended, mut balance) = (false, Balance::new());
         let has_calls = !self.batched.query.calls.is_empty();

@@ -29,7 +29,7 @@ fn run_close_and_forget_leave_the_column_and_nothing_else() {
     folder.run("forget", &[]).expect(2).says(&["it is following", "dotfill close"]);
     let closed = folder.run("close", &["--json"]).expect(0).json();
     assert_eq!((&closed["outcome"], &closed["rows_verified"]), (&"done".into(), &3000.into()));
-    let next = format!("`dotfill forget labels --db {}`", folder.arg("t.db"));
+    let next = format!("  dotfill forget labels --db {}\n", folder.arg("t.db"));
     folder.run("run", &[]).expect(2).says(&["it is closed", &next]);
     folder.run("stop", &[]).expect(2).says(&["no process is running it", "closed"]);
     folder.run("verify", &[]).expect(0);

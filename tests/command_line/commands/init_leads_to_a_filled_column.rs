@@ -171,8 +171,8 @@ fn what_is_missing_or_there_already_is_named() {
     follow(folder.path(), "dotfill init users.team --db 'my app.db'");
     fs::remove_file(folder.path().join("users-team.toml")).unwrap();
     let known = init("users.team").expect(2);
-    let again = known.stderr.split('`').nth(3).unwrap().to_owned();
-    paste(folder.path(), &again).expect(0);
+    let again = known.stderr.lines().filter(|line| line.trim().starts_with("dotfill ")).nth(1);
+    paste(folder.path(), again.unwrap().trim()).expect(0);
     follow(folder.path(), "dotfill init users.team --db 'my app.db'");
     drop(conn);
 
@@ -193,7 +193,8 @@ fn hints_work_beside_a_table_without_a_key_and_after_an_edit() {
     fs::write(folder.join("edited.toml"), text.replace("lower(", "upper(")).unwrap();
     let run = "dotfill run edited.toml --db app.db";
     let refused = paste(folder, run).expect(2);
-    for hint in refused.stderr.split('`').filter(|part| part.starts_with("dotfill ")).chain([run]) {
+    let hints = refused.stderr.lines().map(str::trim).filter(|line| line.starts_with("dotfill "));
+    for hint in hints.chain([run]) {
         paste(folder, hint).expect(0);
     }
     let value = conn.query_row("SELECT email_lower FROM users", [], |row| row.get::<_, String>(0));

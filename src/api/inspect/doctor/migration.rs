@@ -67,7 +67,7 @@ impl Doctor<'_> {
     /// Its phase, and what comes next if nobody is at it.
     fn phase(&self, row: &MigrationRow, changes: &[ChangeRow]) -> Result<Finding, DbError> {
         let what = format!("migration {}", row.id);
-        let command = |verb: &str| self.command(verb, &row.id);
+        let command = |verb: &str| self.continuing(verb, &row.id);
         let way = crate::script::WayStatus::read(&self.conn, &row.id)?.unwrap_or_default();
         if let Some((kept, at)) =
             way.way_back.zip(way.switched_at).filter(|_| row.phase == Phase::Following)
@@ -81,11 +81,11 @@ impl Doctor<'_> {
             Phase::Closed => Finding::ok(what, "verified and closed"),
             Phase::RolledBack => Finding::ok(what, "rolled back; `forget` removes its record"),
             Phase::Failed if crate::migration::script::is_stored_sql(&row.text) => {
-                let next = format!("do what this error says, then: {}", command("run"));
+                let next = format!("do what this error says, then: {}", command("run")?);
                 Finding::wrong(what, self.failure(row)?, next)
             }
             Phase::Failed => {
-                let retry = format!("{} --retry", command("run"));
+                let retry = command("run")?.with("retry", None).to_string();
                 Finding::wrong(what, self.failure(row)?, retry)
             }
             Phase::Filling if crate::migration::script::is_stored_sql(&row.text) => {
@@ -94,15 +94,18 @@ impl Doctor<'_> {
                 } else {
                     format!("{:.1} % done", percent(changes).min(99.9))
                 };
-                Finding::owed(what, detail, command("run"))
+                Finding::owed(what, detail, command("run")?.to_string())
             }
             Phase::Filling => {
-                Finding::owed(what, format!("{:.1} % filled", percent(changes)), command("run"))
+                let detail = format!("{:.1} % filled", percent(changes));
+                Finding::owed(what, detail, command("run")?.to_string())
             }
-            Phase::RollingBack => Finding::owed(what, "being rolled back", command("rollback")),
+            Phase::RollingBack => {
+                Finding::owed(what, "being rolled back", command("rollback")?.to_string())
+            }
             Phase::Following => {
                 let detail = "verified, and open until `close`";
-                Finding { next: Some(command("run")), ..Finding::ok(what, detail) }
+                Finding { next: Some(self.command("run", &row.id)), ..Finding::ok(what, detail) }
             }
             Phase::Applying | Phase::Applied => {
                 let applied = AppliedRow::read(&self.conn, &row.id)?;
@@ -146,7 +149,7 @@ impl Doctor<'_> {
             self.findings.push(Finding::owed(
                 format!("deltas of migration {}", row.id),
                 format!("{place} is written from here and not complete"),
-                shell::ship(&row.id, &place, self.db),
+                self.continuing("run", &row.id)?.with("deltas", Some(&place)).to_string(),
             ));
         }
         Ok(())

@@ -19,6 +19,7 @@ use std::path::Path;
 use rusqlite::Connection;
 use serde::Serialize;
 
+use crate::api::inspect::suggestion::Suggestion;
 use crate::db::crdt::{Environment, crsqlite, environment};
 use crate::db::locks::LockWatch;
 use crate::db::{self, Access, DbError, Doing};
@@ -120,9 +121,17 @@ struct Doctor<'a> {
 }
 
 impl Doctor<'_> {
-    /// `dotfill VERB ID --db FILE`.
+    /// `dotfill VERB ID --db FILE`; for a job, with the code and the access that the last run had.
     fn command(&self, verb: &str, id: &str) -> String {
-        shell::dotfill(verb, id, self.db)
+        let plain = Suggestion::new(verb, id, self.db);
+        let is_job = matches!(verb, "run" | "close" | "rollback");
+        let full = is_job.then(|| plain.clone().with_stored_access(&self.conn, id).ok());
+        full.flatten().unwrap_or(plain).to_string()
+    }
+
+    /// The command that continues the job of migration `id`.
+    fn continuing(&self, verb: &str, id: &str) -> Result<Suggestion, DbError> {
+        Suggestion::new(verb, id, self.db).continuing(&self.conn, id)
     }
 }
 

@@ -2,14 +2,19 @@
 
 use std::path::Path;
 
+use crate::api::inspect::suggestion::Suggestion;
 use crate::db::quote::shown;
 use crate::migration::MigrationId;
 
 /// `dotfill VERB ID --db FILE`.
 pub(crate) fn dotfill(verb: &str, id: &str, db: &Path) -> String {
-    let is_id = MigrationId::new(id).is_ok() && !Path::new(id).is_file();
-    let name = if is_id { word(id) } else { path(id) };
-    format!("dotfill {verb} {name} --db {}", path(&db.display().to_string()))
+    Suggestion::new(verb, id, db).to_string()
+}
+
+/// The id of a migration, a path, or - for a stream.
+pub(crate) fn operand(name: &str) -> String {
+    let is_id = name != "-" && MigrationId::new(name).is_ok() && !Path::new(name).is_file();
+    if is_id { word(name) } else { place(name) }
 }
 
 /// `dotfill shrink --db FILE`.
@@ -25,11 +30,6 @@ pub(crate) fn apply(place: &str, db: &Path) -> String {
 /// Where deltas are: a folder, or - for a stream.
 pub(crate) fn place(deltas: &str) -> String {
     if deltas == "-" { deltas.to_owned() } else { path(deltas) }
-}
-
-/// `dotfill run ID --db FILE --deltas PLACE`.
-pub(crate) fn ship(id: &str, deltas: &str, db: &Path) -> String {
-    format!("{} --deltas {}", dotfill("run", id, db), place(deltas))
 }
 
 /// `sqlite3 FILE 'SQL'`.

@@ -213,19 +213,18 @@ impl StatusReader {
     /// The rows that are done and all rows, with each table counted once: by its first unfinished change, or else
     /// by its largest. The sums in [`MigrationStatus`] count a row once for each change.
     pub(crate) fn table_rows(&self, id: &str) -> Result<(u64, u64), DbError> {
-        let mut tables: HashMap<String, (bool, u64, u64)> = HashMap::new();
-        for change in ChangeRow::of(&self.conn, &members::running_id(&self.conn, id)?)? {
-            if change.kind == state::ChangeKind::Index {
-                continue;
-            }
-            let done = change.counters.rows_passed;
-            let this = (change.filled, done, change.rows_total.max(done));
-            let known = tables.entry(change.table).or_insert(this);
-            if known.0 && (!this.0 || this.2 > known.2) {
-                *known = this;
-            }
+        Ok(table_rows(&ChangeRow::of(&self.conn, &members::running_id(&self.conn, id)?)?))
+    }
+
+    /// How many rows were done at which time, with each row of a table counted once.
+    pub(crate) fn samples(&self, id: &str) -> Result<Vec<Sample>, DbError> {
+        let id = members::running_id(&self.conn, id)?;
+        let counts = counts_per_row(&self.conn, &id, &ChangeRow::of(&self.conn, &id)?)?;
+        let mut samples = Sample::all(&self.conn, &id)?;
+        for sample in &mut samples {
+            sample.rows = divided(sample.rows, counts);
         }
-        Ok(tables.values().fold((0, 0), |sum, one| (sum.0 + one.1, sum.1 + one.2)))
+        Ok(samples)
     }
 
     /// What others have noted of a migration and nobody has derived again.
@@ -245,6 +244,37 @@ impl StatusReader {
         }
         Ok(Notes(notes))
     }
+}
+
+fn table_rows(changes: &[ChangeRow]) -> (u64, u64) {
+    let mut tables: HashMap<&str, (bool, u64, u64)> = HashMap::new();
+    for change in changes.iter().filter(|change| change.kind != state::ChangeKind::Index) {
+        let done = change.counters.rows_passed;
+        let this = (change.filled, done, change.rows_total.max(done));
+        let known = tables.entry(&change.table).or_insert(this);
+        if known.0 && (!this.0 || this.2 > known.2) {
+            *known = this;
+        }
+    }
+    tables.values().fold((0, 0), |sum, one| (sum.0 + one.1, sum.1 + one.2))
+}
+
+/// By how much the counters of all `changes` grow together while the job passes one row. A cut-over
+/// takes each row through all its statements at once; in place they follow each other.
+#[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+fn counts_per_row(conn: &Connection, id: &str, changes: &[ChangeRow]) -> Result<f64, DbError> {
+    let is_sql = changes.iter().any(|change| change.verb().is_some());
+    if !is_sql || WayStatus::read(conn, id)?.is_none_or(|way| way.stage.is_none()) {
+        return Ok(1.0);
+    }
+    let counted: u64 = changes.iter().map(|change| change.rows_total).sum();
+    Ok((counted as f64 / table_rows(changes).1.max(1) as f64).max(1.0))
+}
+
+#[expect(clippy::cast_precision_loss, clippy::cast_possible_truncation, reason = "for people")]
+#[expect(clippy::cast_sign_loss, reason = "neither is negative")]
+fn divided(rows: u64, by: f64) -> u64 {
+    (rows as f64 / by).round() as u64
 }
 
 fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbError> {
@@ -273,6 +303,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
     let rest = rows_total.saturating_sub(rows_passed);
     let works = owner.is_some() && pause_reason.is_none() && rest > 0;
     let rate = if works { Sample::rate(&Sample::all(conn, id)?) } else { None };
+    let counts = if rate.is_some() { counts_per_row(conn, id, &changes)? } else { 1.0 };
     let events = state::events(conn, id, EVENTS)?;
     let is_sql = crate::migration::script::is_stored_sql(&row.text);
     let is_prepared =
@@ -293,7 +324,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
         rows_passed,
         rows_dirty: total(rows_dirty)?,
         orphans: total(orphans)?,
-        rows_per_second: rate,
+        rows_per_second: rate.map(|rate| rate / counts),
         seconds_left: rate.map(|rate| seconds(rest, rate)),
         running: owner.is_some(),
         host: holder.as_ref().and_then(|holder| Some(holder.process.as_ref()?.host.clone())),

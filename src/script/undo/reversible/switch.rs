@@ -19,6 +19,10 @@ use crate::script::ledger::way_back::Kept;
 
 const WHAT: &str = "switch back";
 
+/// The remedy of a rollback without a down file. A comma and an alternative follow it.
+pub(crate) const NEEDS_DOWN_FILE: &str =
+    "pass --down FILE with the reverse migration, including its schema changes";
+
 /// The rows that an error names.
 const EXAMPLES: usize = 3;
 
@@ -36,11 +40,11 @@ pub(super) fn check_stops(
     let remedy = if rollback.down.is_some() {
         "have the down file carry such writes over"
     } else {
-        "pass --down FILE with the reverse migration, including its schema changes"
+        NEEDS_DOWN_FILE
     };
     Err(blocked(
         id,
-        &format!("{rows}; {remedy}, or add --drop-anyway to go back without their old form"),
+        &format!("{rows}; {remedy}, or add --drop-anyway to roll back and lose those writes"),
     ))
 }
 

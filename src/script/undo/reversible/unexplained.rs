@@ -135,7 +135,9 @@ impl Follower<'_> {
                 "only what the down file makes of it stays",
                 when,
             )),
-            () if now.is_some() => Some((Stop::Cell, "is new", when)),
+            () if now.is_some() => {
+                Some((Stop::Cell, "is new: the former table has no place for it", when))
+            }
             () if meaning.former.is_some() || self.down.replaces_dropped_column(&meaning.value) => {
                 Some((Stop::Cell, unread, when))
             }

@@ -1,0 +1,228 @@
+//! The commands that the program prints: `next`, `undo`, and those in the remedies of errors. All are
+//! built here from the user's own arguments, or from those that an unfinished job remembers.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::parser::ValueSource;
+use rusqlite::Connection;
+
+use super::Context;
+use super::args::{Cli, definition};
+use crate::api::inspect::doctor::shell::word;
+use crate::api::inspect::suggestion::Suggestion;
+use crate::db::{self, Access, DbError};
+use crate::job::request::{Flag, Request};
+use crate::job::state::Phase;
+
+/// How the library's messages name the database, which they may not know.
+const DATABASE: &str = " --db FILE";
+/// How they name the migration that the command is about.
+const MIGRATION: &str = "MIGRATION";
+
+/// The arguments that were typed, without the database and those that only choose the output.
+fn request(cli: &Cli) -> Request {
+    // `plan` stands for the run that it previews.
+    let verb = if cli.verb == "plan" { "run" } else { &cli.verb };
+    let typed = definition(if cli.flag("dry-run") { verb } else { &cli.verb });
+    let directory = std::env::current_dir().unwrap_or_default().to_string_lossy().into_owned();
+    let mut request = Request { verb: verb.to_owned(), directory, ..Request::default() };
+
+    for id in cli.args.ids().filter(|id| *id != "db") {
+        let arg = typed.and_then(|command| command.get_arguments().find(|arg| arg.get_id() == id));
+        let is_typed = cli.args.value_source(id.as_str()) == Some(ValueSource::CommandLine);
+        let Some(arg) = arg.filter(|_| is_typed) else { continue };
+
+        let raw = cli.args.get_raw(id.as_str()).filter(|_| arg.get_action().takes_values());
+        let values = raw.into_iter().flatten().map(|value| value.to_string_lossy().into_owned());
+        let values: Vec<String> = values.collect();
+        let flag = |name: &str, value| Flag { name: name.to_owned(), value };
+        match arg.get_long() {
+            None => request.operands.extend(values),
+            Some(name) if values.is_empty() => request.flags.push(flag(name, None)),
+            Some(name) => request.flags.extend(values.into_iter().map(|one| flag(name, Some(one)))),
+        }
+    }
+    request
+}
+
+/// The request that the jobs of this command remember.
+pub(super) fn to_remember(cli: &Cli) -> Option<Arc<Request>> {
+    let is_resumed = matches!(cli.verb.as_str(), "run" | "rollback") && cli.migration().is_some();
+    is_resumed.then(|| Arc::new(request(cli)))
+}
+
+/// Builds commands for one migration and one database of a command line.
+pub(super) struct Advice<'a> {
+    cli: &'a Cli,
+    /// One migration of the several that the command line names.
+    name: Option<&'a str>,
+    db: &'a Path,
+    is_one_of_many: bool,
+}
+
+impl Context {
+    pub(super) fn advice(&self) -> Advice<'_> {
+        let is_one_of_many = self.part.is_one_of_many;
+        Advice { cli: &self.cli, name: self.part.name.as_deref(), db: &self.db, is_one_of_many }
+    }
+
+    /// `dotfill VERB MIGRATION --db FILE`, for this migration and this database. If that continues
+    /// this command, it repeats all its flags.
+    pub fn command(&self, verb: &str) -> String {
+        self.advice().command(verb).to_string()
+    }
+}
+
+impl<'a> Advice<'a> {
+    /// For all that `cli` names, on its only database.
+    pub fn of_whole(cli: &'a Cli, db: &'a Path) -> Self {
+        Self { cli, name: None, db, is_one_of_many: false }
+    }
+
+    /// The command `verb`, for a caller that changes it further.
+    pub fn command(&self, verb: &str) -> Suggestion {
+        let own = request(self.cli);
+        let plain = self.plain(verb, &own);
+        let full =
+            if own.verb == verb { plain.repeating(&own) } else { plain.with_access_of(&own) };
+        self.accepted(verb, full)
+    }
+
+    /// The command `verb` with the code and the access that this one was given, for migration `name`.
+    pub fn command_for(&self, verb: &str, name: &str) -> Suggestion {
+        self.accepted(verb, Suggestion::new(verb, name, self.db).with_access_of(&request(self.cli)))
+    }
+
+    /// The command `verb` that continues the job of migration `id`, which another process has begun.
+    pub fn continuing(&self, verb: &str, name: &str, id: &str) -> Suggestion {
+        self.stored(Suggestion::new(verb, name, self.db), |plain, conn| plain.continuing(conn, id))
+    }
+
+    /// The run that starts migration `id` again after this rollback, as it was started last time.
+    pub fn run_again(&self, id: &str) -> Suggestion {
+        let own = request(self.cli);
+        let of_rollback = self.plain("run", &own).repeating(&own).without(&["prepare", "left"]);
+        let again = self.stored(of_rollback, |of_rollback, conn| {
+            let last = Request::read(conn, id, "run")?;
+            let as_before =
+                last.map(|last| of_rollback.clone().repeating(&last).for_one_database());
+            Ok(as_before.unwrap_or(of_rollback))
+        });
+        // That was consent to lose the writes of one moment.
+        self.accepted("run", again.without(&["drop-anyway", "retry"]))
+    }
+
+    /// The file of migration `id`: the one that is named, or else the one that has run.
+    pub fn file_of(&self, id: &str) -> Option<PathBuf> {
+        let named = self.name().map(PathBuf::from).filter(|path| path.is_file());
+        named.or_else(|| {
+            let run = Request::read(&db::open(self.db, Access::Read).ok()?, id, "run").ok()??;
+            let [file] = &run.operands[..] else { return None };
+            Some(Path::new(&run.directory).join(file)).filter(|path| path.is_file())
+        })
+    }
+
+    /// Completes the commands in a message, whose author knew neither the arguments nor the database.
+    pub fn filled_in(&self, message: &str) -> String {
+        let db = format!(" --db {}", word(&self.db.display().to_string()));
+        let mut filled = String::new();
+        let mut rest = message;
+        while let Some((before, after)) = rest.split_once(DATABASE) {
+            let start = before.rfind("`dotfill ").map_or(before.len(), |quote| quote + 1);
+            let (own_flags, _) = after.split_once('`').unwrap_or_default();
+            rest = after;
+            match before[start..].split(' ').collect::<Vec<_>>()[..] {
+                [_, verb, name] if definition(verb).is_some() && is_plain_name(name) => {
+                    let is_excluded = |flag: &str| {
+                        own_flags.split(' ').any(|own| own.strip_prefix("--") == Some(flag))
+                            || message.contains(&format!("without --{flag}"))
+                    };
+                    let command = self.remedy(verb, name, own_flags.is_empty());
+                    let command = command.retaining(&|flag| !is_excluded(flag));
+                    filled =
+                        format!("{filled}{}{}", &before[..start], command.ending_in(own_flags));
+                    rest = &after[after.find('`').unwrap_or_default()..];
+                }
+                _ => filled = filled + before + &db,
+            }
+        }
+
+        let name = self.name().map_or_else(|| MIGRATION.to_owned(), word);
+        (filled + rest).replace(&format!("{MIGRATION} --db"), &format!("{name} --db"))
+    }
+
+    /// The command that a message gives as `dotfill VERB NAME`. One with flags of its own asks for
+    /// something else than the user has, so it `may_continue` no request.
+    fn remedy(&self, verb: &str, name: &str, may_continue: bool) -> Suggestion {
+        let own = request(self.cli);
+        let own_id = self.name().and_then(|own| super::context::id(own).ok());
+        let is_placeholder = name == MIGRATION;
+        let id = own_id.as_deref().filter(|_| is_placeholder).unwrap_or(name);
+        let plain = if is_placeholder {
+            self.plain(verb, &own)
+        } else {
+            Suggestion::new(verb, name, self.db)
+        };
+        if may_continue && own.verb == verb && (is_placeholder || own_id.as_deref() == Some(id)) {
+            return self.accepted(verb, plain.repeating(&own));
+        }
+
+        let with_own_access = plain.clone().with_access_of(&own);
+        let full = self.stored(with_own_access, |with_own_access, conn| {
+            let is_unfinished = matches!(
+                (verb, Phase::of(conn, id)?),
+                ("run", Some(Phase::Filling | Phase::Failed))
+                    | ("rollback", Some(Phase::RollingBack))
+            );
+            if may_continue && is_unfinished && Request::read(conn, id, verb)?.is_some() {
+                plain.continuing(conn, id)
+            } else if with_own_access.has_flags() {
+                Ok(with_own_access)
+            } else {
+                plain.with_stored_access(conn, id)
+            }
+        });
+        self.accepted(verb, full)
+    }
+
+    fn name(&self) -> Option<&str> {
+        self.name.or(self.cli.migration())
+    }
+
+    /// The command `verb` without flags.
+    fn plain(&self, verb: &str, own: &Request) -> Suggestion {
+        let mut plain = Suggestion::new(verb, self.name().unwrap_or(MIGRATION), self.db);
+        if self.name.is_none() && own.verb == verb {
+            plain = plain.with_operands(own.operands.clone());
+        } else if self.name.is_none() && self.cli.migration().is_some() {
+            plain = plain.with_operands(self.cli.all("migration"));
+        }
+
+        let databases: Vec<PathBuf> = self.cli.all("db");
+        let is_whole = !self.is_one_of_many && databases.first().is_some_and(|db| db == self.db);
+        if is_whole { plain.with_databases(databases) } else { plain }
+    }
+
+    /// `command` without the flags that `verb` lacks.
+    fn accepted(&self, verb: &str, command: Suggestion) -> Suggestion {
+        let flags = || definition(verb).into_iter().flat_map(clap::Command::get_arguments);
+        let command = command.retaining(&|name| flags().any(|arg| arg.get_long() == Some(name)));
+        if self.is_one_of_many { command.for_one_database() } else { command }
+    }
+
+    /// `command` as `complete` leaves it. Advice must not fail, so an unreadable database adds nothing.
+    fn stored(
+        &self,
+        command: Suggestion,
+        complete: impl FnOnce(Suggestion, &Connection) -> Result<Suggestion, DbError>,
+    ) -> Suggestion {
+        let conn = db::open(self.db, Access::Read);
+        conn.and_then(|conn| complete(command.clone(), &conn)).unwrap_or(command)
+    }
+}
+
+/// Whether a word of a message names a migration, and is neither a flag nor quoted for the shell.
+fn is_plain_name(name: &str) -> bool {
+    !name.starts_with("--") && !name.contains(['\'', '"', '`'])
+}

@@ -1,0 +1,35 @@
+//! `dotfill guide` wraps text and tables, and loses no word of a page.
+
+use std::collections::BTreeMap;
+
+use crate::tool::Folder;
+
+fn words(text: &str) -> BTreeMap<&str, usize> {
+    let mut counts = BTreeMap::new();
+    for word in text.split(|letter: char| !letter.is_alphanumeric()).filter(|one| !one.is_empty()) {
+        *counts.entry(word).or_default() += 1;
+    }
+    counts
+}
+
+#[test]
+fn every_page_is_wrapped_and_whole() {
+    let folder = Folder::with_rows(1);
+    for page in dotfill::guide::PAGES.iter().filter(|page| page.name != "commands") {
+        let shown =
+            folder.shell(&format!("COLUMNS=60 dotfill guide {}", page.name)).expect(0).stdout;
+        let is_mark = |line: &&str| {
+            line.trim().starts_with("```") || line.starts_with('[') && line.split(' ').count() == 2
+        };
+        let source: Vec<&str> = page.text.lines().filter(|line| !is_mark(line)).collect();
+
+        let found = words(&shown);
+        for (word, count) in words(&source.join("\n")) {
+            assert!(found.get(word) >= Some(&count), "{} loses {word:?}:\n{shown}", page.name);
+        }
+        for line in shown.lines().filter(|line| line.chars().count() > 60) {
+            let is_code = source.contains(&line.strip_prefix("    ").unwrap_or("\n"));
+            assert!(is_code || !line.trim().contains(' '), "{}: {line}", page.name);
+        }
+    }
+}
