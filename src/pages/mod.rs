@@ -36,7 +36,7 @@ pub(crate) use self::place::Placing;
 pub use self::place::place;
 pub(crate) use self::prune::Pruning;
 pub(crate) use self::reader::{PageReader, pages_of, temporary_pages_of};
-pub(crate) use self::walk::walk;
+pub(crate) use self::walk::{Visit, walk};
 use crate::db::raw_pages::RawPages;
 use crate::db::{DbError, Sql, reserved};
 

@@ -13,7 +13,7 @@ pub struct Leaves {
     pub(super) format: Format,
     pub(super) shape: Shape,
     pages: Vec<u8>,
-    leaves: Vec<Leaf>,
+    notes: Vec<Leaf>,
     /// Dividers, and the parts of records that their cells have no room for.
     loose: Vec<u8>,
     spills: Vec<Range<usize>>,
@@ -53,7 +53,7 @@ impl Leaves {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = PackedLeaf<'_>> {
-        self.pages.chunks(self.format.page_bytes).zip(&self.leaves).map(|(page, leaf)| PackedLeaf {
+        self.pages.chunks(self.format.page_bytes).zip(&self.notes).map(|(page, leaf)| PackedLeaf {
             page,
             divider: leaf.divider.clone().map(|divider| &self.loose[divider]),
             has_overflow: leaf.has_overflow,
@@ -81,7 +81,7 @@ impl Packer {
             format,
             shape,
             pages: Vec::new(),
-            leaves: Vec::new(),
+            notes: Vec::new(),
             loose: Vec::new(),
             spills: Vec::new(),
             overflow_pages: 0,
@@ -182,7 +182,7 @@ impl Packer {
 
     fn end_leaf(&mut self) {
         self.done.pages.extend_from_slice(self.page.bytes());
-        self.done.leaves.push(std::mem::take(&mut self.leaf));
+        self.done.notes.push(std::mem::take(&mut self.leaf));
         self.page.clear();
     }
 }

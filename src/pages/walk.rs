@@ -8,7 +8,7 @@ use super::format::{Cell, FILE_HEADER_BYTES, Shape, parse_overflow, read_u16, re
 use super::{Format, PageSource, damaged};
 use crate::db::DbError;
 
-type Visit<'v> = &'v mut dyn FnMut(i64, &[u8]) -> Result<(), DbError>;
+pub(crate) type Visit<'v> = &'v mut dyn FnMut(i64, &[u8]) -> Result<(), DbError>;
 
 /// Shows `visit` the rowid and the whole record of each row in `rowids`, and reads only the pages
 /// that these need. A tree without rowids is read whole, and each rowid is 0.

@@ -172,7 +172,8 @@ impl Uniqueness {
     fn check(&mut self, merger: &Merger<'_>, terms: &[u8], entry: &[u8]) -> Result<()> {
         match &self.last {
             Some(last) if last.terms == terms => {
-                if last.entry == entry || is_only_current(merger, &last.entry, entry)? {
+                let stays = last.entry == entry || is_only_current(merger, &last.entry, entry)?;
+                if stays {
                     return Ok(());
                 }
             }

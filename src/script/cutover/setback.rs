@@ -5,6 +5,7 @@ use crate::job::error::RunError;
 
 /// The rows have contradicted the plan. [`super::run()`] corrects it, and begins another pass.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
+#[expect(clippy::enum_variant_names, reason = "each says what the next pass needs")]
 pub(super) enum Setback {
     /// The shortcut does not apply. The reason follows "because".
     #[error("a table must be copied after all, because {0}")]

@@ -68,7 +68,7 @@ const fn switch((id, name): (&'static str, &'static str), sql: &'static [&'stati
     Job { id, name, sql, flag: None, goal: Goal::Switch, assignment: BODY }
 }
 
-pub const JOBS: [Job; 16] = [
+pub const JOBS: [Job; 17] = [
     cost(
         ("column", "add and fill a column"),
         &["ALTER TABLE events ADD COLUMN day TEXT;", "UPDATE events SET day = date(created, 'unixepoch');"],
@@ -85,6 +85,12 @@ pub const JOBS: [Job; 16] = [
         [0.7, 0.2, 0.5],
     ),
     cost(
+        ("column-at-once", "add and fill a column at one moment"),
+        &["ALTER TABLE events ADD COLUMN day TEXT;", "UPDATE events SET day = date(created, 'unixepoch');"],
+        ATOMIC,
+        [1.3, 1.1, 2.5],
+    ),
+    cost(
         ("expire", "delete the oldest 2 %"),
         &["DELETE FROM events WHERE rowid <= (SELECT max(rowid) / 50 FROM events);"],
         None,
@@ -94,13 +100,13 @@ pub const JOBS: [Job; 16] = [
         ("indexed-column", "rewrite an indexed column"),
         &["UPDATE events SET email = lower(email);"],
         ATOMIC,
-        [1.0, 0.3, 5.0],
+        [2.2, 1.3, 2.5],
     ),
     cost(
         ("purge", "delete three quarters"),
         &["DELETE FROM events WHERE status <> 'paid';"],
         ATOMIC,
-        [1.2, 0.4, 3.0],
+        [3.0, 1.8, 1.5],
     ),
     cost(
         ("copy", "copy into an indexed table"),
@@ -110,17 +116,17 @@ pub const JOBS: [Job; 16] = [
             "INSERT INTO mails SELECT id, email FROM events;",
         ],
         ATOMIC,
-        [1.0, 0.3, 3.0],
+        [1.8, 1.1, 2.5],
     ),
     cost(("rebuild", "rebuild to add a constraint"), &[NEW_EVENTS, REPLACE_EVENTS, INDEXES], None, [5.0, 2.0, 0.1]),
-    cost(("convert", "rebuild to convert a column"), &[CONVERTED_EVENTS, REPLACE_EVENTS, INDEXES], None, [1.1, 0.3, 4.0]),
+    cost(("convert", "rebuild to convert a column"), &[CONVERTED_EVENTS, REPLACE_EVENTS, INDEXES], None, [3.0, 2.3, 2.0]),
     cost(
         ("index", "create an index"),
         &["CREATE INDEX events_status ON events(status, email);"],
         Some("--online-indexes"),
-        [0.5, 0.2, 1.0],
+        [1.7, 1.3, 1.0],
     ),
-    cost(("drop-column", "drop a column"), &["ALTER TABLE events DROP COLUMN cents;"], None, [0.7, 0.35, 4.0]),
+    cost(("drop-column", "drop a column"), &["ALTER TABLE events DROP COLUMN cents;"], None, [1.1, 1.0, 2.0]),
     cost(
         ("few-rows", "change 0.1 % and rename a column"),
         &["UPDATE events SET status = 'held' WHERE cents < 100;", "ALTER TABLE events RENAME COLUMN status TO state;"],

@@ -37,7 +37,7 @@ use crate::job::btree::schema::Object;
 use crate::job::error::Result;
 use crate::job::monitor;
 use crate::pages::Format;
-use crate::script::proof::{File, Memory, Watch};
+use crate::script::proof::{File, Memory, PartMaker, Watch};
 use crate::script::runner::Runner;
 
 /// Fills every copy, from its checkpoint on. Returns what the proof need not compute again.
@@ -88,7 +88,7 @@ fn fill_by_ranges(
         Some(_) => parts::prepare(runner.job, slices, &file, &candidate, &watch)?,
         None => None,
     };
-    let mut memory = maker.as_ref().map(|maker| maker.new_memory()).unwrap_or_default();
+    let mut memory = maker.as_ref().map(PartMaker::new_memory).unwrap_or_default();
     for (at, copy_table) in tables.copies.iter_enumerated() {
         let (conn, progress) = (runner.job.conn(), &progress[at]);
         if progress.is_copied || !progress.by_ranges {

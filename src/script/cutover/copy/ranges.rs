@@ -43,6 +43,7 @@ pub(super) struct Means<'m> {
 }
 
 /// All that a thread can prepare for the writer.
+#[expect(clippy::large_enum_variant, reason = "a batch owns far more bytes than that")]
 enum Computed {
     Rows(Box<ComputedRows>),
     Pages(Batch),

@@ -238,7 +238,7 @@ impl Recall<'_> {
         &self,
         copy: &Remembered<'_>,
         rowids: Rowids,
-        visit: &mut dyn FnMut(i64, &[u8]) -> Result<(), DbError>,
+        visit: pages::Visit<'_>,
     ) -> Result<(), DbError> {
         let root = self.runner.division.template.root_of(copy.source);
         pages::walk(&mut self.snapshot.clone(), self.format, root, rowids, visit)

@@ -170,12 +170,11 @@ impl PartMaker<'_> {
         work: impl FnOnce(&Arc<Mutex<Reading>>) -> Result<T, Halt>,
     ) -> Result<T, Halt> {
         let idle = self.idle.lock().pop();
-        let reading = match idle {
-            Some(reading) => reading,
-            None => {
-                let reader = PageReader::open(readers.db())?;
-                Arc::new(Mutex::new(Reading { reader, looked_up: Vec::new() }))
-            }
+        let reading = if let Some(reading) = idle {
+            reading
+        } else {
+            let reader = PageReader::open(readers.db())?;
+            Arc::new(Mutex::new(Reading { reader, looked_up: Vec::new() }))
         };
         let _short = readers.begin_short_read();
         // After an error the connection is dropped, which ends its snapshot.

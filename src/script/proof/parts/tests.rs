@@ -57,8 +57,10 @@ fn prove_against(sql: &str, copied: &str) -> Result<(), String> {
     prove_with(sql, copied, None).map(drop)
 }
 
+type Harm = fn(&mut Memory);
+
 /// With `harm`, parts first compute the result, and `harm` changes what they remember.
-fn prove_with(sql: &str, copied: &str, harm: Option<fn(&mut Memory)>) -> Result<Method, String> {
+fn prove_with(sql: &str, copied: &str, harm: Option<Harm>) -> Result<Method, String> {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     let live = Connection::open(&path).expect("a database");
@@ -213,7 +215,7 @@ fn a_damaged_memory_has_its_rows_computed_again() {
     let sql = "UPDATE t SET n = n + 1";
     let wrong = format!("{sql}; UPDATE t SET n = 9 WHERE id = 252");
     // The first chunk of 16 rows is the sample.
-    let cases: [(fn(&mut Memory), u64); 4] = [
+    let cases: [(Harm, u64); 4] = [
         (|_| (), 16),
         (|memory| span(memory).chunks[1].result ^= 1, 32),
         (|memory| span(memory).chunks[1].source ^= 1, 32),

@@ -16,6 +16,7 @@ use crate::job::{Start, Unclaimed, session};
 use crate::migration::Migration;
 use crate::script::cutover::analyse::lineage::{Anchor, Use};
 use crate::script::cutover::analyse::plan::Plan;
+use crate::script::way::Decision;
 
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;
     CREATE TABLE u (id INTEGER PRIMARY KEY, word TEXT);
@@ -81,7 +82,10 @@ fn run(
     harm: &dyn Fn(&mut Plan),
 ) -> Result<()> {
     let mut checked = crate::script::check(db, migration, options)?;
-    harm(&mut checked.survey.as_mut().expect("a cut-over").plan);
+    let Some(Decision::CutOver { survey, .. }) = &mut checked.decision else {
+        panic!("no cut-over")
+    };
+    harm(&mut survey.plan);
     let unclaimed = Unclaimed::with_connection(session::open(db)?, db, migration, options)?;
     let mut job = unclaimed.claim(Claiming::Now(None), Start::default(), &Quiet)?;
     let result = split_stop(crate::script::run(&mut job, checked, &mut 0));
