@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 pub(super) use self::plan::{index_ways, plan, plan_in_order, tell_plan};
 use super::outcome::Outcome;
 use super::{Context, Failure, output, units};
+use crate::api::engine::CopyProof;
 use crate::api::engine::{
     self, RollbackReport, RunReport, ScriptReport, SqlOptions, StatementReport, VerifyReport,
 };
@@ -69,6 +70,22 @@ fn rows(count: u64) -> String {
     units::several(count, "row")
 }
 
+/// What a proof has shown, with its cost and its method.
+fn proof(proof: &CopyProof) -> Option<String> {
+    let method = match (proof.method, &proof.why_whole) {
+        (Some("parts"), _) => proof.rows_repeated.map_or_else(
+            || "; computed in parts".to_owned(),
+            |count| format!("; computed in parts, and {} again", rows(count)),
+        ),
+        (_, Some(why)) => format!("; not in parts, because {}", shown(why)),
+        _ => String::new(),
+    };
+    let cost = proof.seconds.zip(proof.scratch_bytes).map(|(time, disk)| {
+        format!(" ({}, {} of disk{method})", units::seconds(time), units::bytes(disk))
+    });
+    super::way::proof(proof).map(|line| line + &cost.unwrap_or_default())
+}
+
 /// How copies are written, given the reason for rows if there is one.
 fn copy_method(why_rows: Option<&str>) -> String {
     why_rows.map_or_else(
@@ -106,21 +123,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     if script.index_method.is_some() {
         lines.push(("indexes", copy_method(script.index_method_reason)));
     }
-    let cost = script.proof.seconds.zip(script.proof.scratch_bytes);
-    let method = match (script.proof.method, &script.proof.why_whole) {
-        (Some("parts"), _) => script.proof.rows_repeated.map_or_else(
-            || "; computed in parts".to_owned(),
-            |count| format!("; computed in parts, and {} again", rows(count)),
-        ),
-        (_, Some(why)) => format!("; not in parts, because {}", shown(why)),
-        _ => String::new(),
-    };
-    let cost = cost.map(|(time, disk)| {
-        format!(" ({}, {} of disk{method})", units::seconds(time), units::bytes(disk))
-    });
-    lines.extend(
-        super::way::proof(&script.proof).map(|line| ("proof", line + &cost.unwrap_or_default())),
-    );
+    lines.extend(proof(&script.proof).map(|line| ("proof", line)));
     if let Some(lock) = script.switch_seconds.map(units::seconds) {
         lines.push((
             "switch",
