@@ -159,6 +159,8 @@ impl Packer {
         if self.page.count() > 0 {
             self.end_leaf();
         }
+        // Many of them may wait for the writer.
+        self.done.pages.shrink_to_fit();
         self.done
     }
 

@@ -323,7 +323,7 @@ fn build_all(
     let data_version = job.session.data_version()?;
     let (mut tasks, mut receivers) = ([Vec::new(), Vec::new()], Vec::new());
     for (at, (index, holder)) in indexes.iter().zip(holders.iter()).enumerate() {
-        let (out, sorted) = bounded(threads.min(MERGERS_MAX) + 1);
+        let (out, sorted) = bounded(threads.clamp(2, MERGERS_MAX));
         if holder.stage == Stage::Loading {
             let (ends, scan) = bounded(0);
             let turn = Turn { previous: last_scan.replace(scan), ends };

@@ -17,8 +17,8 @@ use crate::pages::{Keys, Leaves, Packer};
 /// A [`Chunk`] ends after so many entries or bytes, once its last leaf is full.
 const CHUNK_ENTRIES: usize = 512;
 const CHUNK_BYTES: usize = 64 << 10;
-/// More threads would only wait for the writer.
-pub(super) const MERGERS_MAX: usize = 8;
+/// More threads would only wait for the writer, each with a finished bucket in memory.
+pub(super) const MERGERS_MAX: usize = 4;
 
 /// Consecutive entries.
 #[derive(Default)]

@@ -18,7 +18,7 @@ use super::entry::KeyFacts;
 use crate::db::temporary::TemporaryFile;
 
 /// The bytes that a merge reads ahead: of all runs together, and the bounds for one run.
-const MERGE_BYTES: usize = 2 << 20;
+const MERGE_BYTES: usize = 1 << 20;
 const READ_BYTES: (usize, usize) = (4 << 10, 64 << 10);
 /// A run has a [`Mark`] after so many entries or bytes, whichever come first.
 const MARK_ENTRIES: usize = 512;

@@ -12,7 +12,7 @@ use super::definition::Definition;
 use super::entry::{Checksum, Form};
 use super::merge::{Chunk, Merger};
 use super::runs::{PushKey, Runs, SortedRuns};
-use crate::db::{DbError, Splitter, threads};
+use crate::db::{self, DbError, Splitter, threads};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
@@ -78,6 +78,7 @@ impl Sorter<'_> {
         }
         let (sorted, checksum) = self.scan_in_parallel(index, push_key)?;
         drop(turn.ends);
+        db::release_free_memory();
 
         self.send(&task.out, Ok(Sorted::Scanned(checksum)))?;
         Merger { sorter: self, task, sorted: &sorted, push_key }.run()?;
