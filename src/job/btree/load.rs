@@ -228,7 +228,7 @@ impl Loader<'_> {
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX);
         self.room_bytes = self.room_bytes.midpoint(fitting).clamp(PLACED_BYTES.0, PLACED_BYTES.1);
         job.pace.after_transaction(done, rows);
-        job.pace.wal.expect_batch(done.pages);
+        job.pace.wal.note_placed(done.pages);
         Ok(chunks.iter().map(|chunk| chunk.skipped + chunk.count as u64).sum())
     }
 

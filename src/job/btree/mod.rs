@@ -12,9 +12,9 @@
 //! # State (version 1)
 //! `_dotfill_btrees(n, migration, name, digest, stage, loaded, has_nulls)` has one row for each holder, and exists only
 //! while there is one. `name` is the index that is built, and `digest` covers its definition, its table's and the triggers.
-//! `stage` is `loading`, `loaded` or `dropping`. Only earlier releases use `loaded`: a
-//! load continues after the last entry of the b-tree. `n` names the
-//! table `_dotfill_btree_<n>`, its index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
+//! `stage` is `loading`, `loaded` or `dropping`. Only earlier releases use the column `loaded`: a
+//! load continues after the last entry of the b-tree. `n` names the table `_dotfill_btree_<n>`, its
+//! index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
 
 mod batch;
 mod build;
