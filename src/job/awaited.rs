@@ -17,7 +17,7 @@ use crate::db::{self, Access, DbError, Doing, Sql};
 const WHAT: &str = "look for rows that a loop has to visit";
 
 /// How long a run waits for one moment without a noted row.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 const RETRIES_MAX: u32 = 8;
 const LOOK_EVERY: Duration = Duration::from_micros(500);
 

@@ -275,7 +275,7 @@ fn a_damaged_page_is_an_error_and_never_a_panic() {
 
 #[test]
 fn a_rowid_that_is_not_above_the_last_is_refused() {
-    let scene = (0..).map(Scene::large).find(|it| it.keys == Keys::Rowids).expect("endless");
+    let scene = (0..100).map(Scene::large).find(|it| it.keys == Keys::Rowids).expect("a table");
     scene.insert(0..100);
     scene.sql("BEGIN IMMEDIATE");
     let error = place(&scene.conn, &[(TREE, &[&scene.pack(99..200)])]).expect_err("a duplicate");

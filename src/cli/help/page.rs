@@ -58,7 +58,7 @@ fn blocks(markdown: &str) -> Vec<Block<'_>> {
             Some(Block::Table(rows)) if is_row => rows.push(line),
             _ if is_row => all.push(Block::Table(vec![line])),
             Some(Block::Text(own)) if !own[0].starts_with('#') && !begins_block(line) => {
-                own.push(line)
+                own.push(line);
             }
             _ => all.push(Block::Text(vec![line])),
         }

@@ -178,7 +178,9 @@ impl Groups {
         if let Some(error) = error_before_drop.filter(|_| context.cli.verb == "run") {
             return Err(error.into());
         }
-        warnings.iter().for_each(|warning| log::warn!("{warning}"));
+        for warning in &warnings {
+            log::warn!("{warning}");
+        }
 
         self.judged = positions.get(judged).copied().unwrap_or(self.end);
         self.units.extend(groups.into_iter().map(|group| Unit {

@@ -81,7 +81,7 @@ impl Session<'_> {
         } else {
             self.fall_back(None)?;
         }
-        let open = self.run_loop(request, stored)?;
+        let open = self.run_loop(request, &stored)?;
         self.current()?.rehearsal.restart(&open.footprint.tracker)?;
 
         if stays_open {
@@ -193,7 +193,7 @@ impl Session<'_> {
     }
 
     /// Runs all batches but the last.
-    fn run_loop(&mut self, request: &Each, stored: Stored) -> Flow<Loop> {
+    fn run_loop(&mut self, request: &Each, stored: &Stored) -> Flow<Loop> {
         let context = self.context;
         let id = stored.id();
         let table = Cursor::check_table(&self.attempts().reader()?, &request.table)?;
