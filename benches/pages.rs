@@ -31,7 +31,7 @@ fn make(keys: Keys, threads: usize, mut take: impl FnMut(&Leaves)) {
         let start = |thread| {
             let (out, parts) = bounded(2);
             let mut own = (0..PARTS).skip(thread).step_by(threads);
-            scope.spawn(move || own.try_for_each(|part| out.send(pack(keys, part))).is_ok());
+            scope.spawn(move || own.all(|part| out.send(pack(keys, part)).is_ok()));
             parts
         };
         let workers: Vec<_> = (0..threads).map(start).collect();

@@ -248,7 +248,7 @@ fn a_damaged_page_or_divider_is_found_before_the_switch() {
     let swap_rows: Damage = |page| page[10..14].rotate_left(2);
     let lower_divider: Damage = |page| {
         let rowid = cell(page, 12, 3) + 4;
-        let last = (rowid..).find(|at| page[*at] < 0x80).unwrap();
+        let last = (rowid..page.len()).find(|at| page[*at] < 0x80).unwrap();
         page[last - 1] -= 1;
     };
     let wipe: Damage = |page| page.fill(0);

@@ -68,8 +68,8 @@ fn random_purges_of_related_rows_succeed_as_in_one_go() {
     for seed in 0..seed_count(12) {
         // Each row refers to a scattered one of its own series, or to none.
         let (series, step) = (2 + seed % 3, 7 + 6 * seed);
-        let action =
-            ["", "ON DELETE CASCADE", "DEFERRABLE INITIALLY DEFERRED"][seed as usize / 3 % 3];
+        let action = ["", "ON DELETE CASCADE", "DEFERRABLE INITIALLY DEFERRED"]
+            [usize::try_from(seed / 3 % 3).unwrap()];
         let schema = format!(
             "CREATE TABLE s (id INTEGER PRIMARY KEY, other REFERENCES s {action});
              INSERT INTO s SELECT n, iif(n % 5, n % {series} + {series} * (1 + n * {step} % 20), NULL) FROM t;"
