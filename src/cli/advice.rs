@@ -1,5 +1,5 @@
-//! The commands that the program prints: `next`, `undo`, and those in the remedies of errors. All are
-//! built here from the user's own arguments, or from those that an unfinished job remembers.
+//! The commands that the program prints: `next`, `undo`, and those in the remedies of errors. All
+//! are built here from the user's own arguments, or from those that an unfinished job remembers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -89,12 +89,14 @@ impl<'a> Advice<'a> {
         self.accepted(verb, full)
     }
 
-    /// The command `verb` with the code and the access that this one was given, for migration `name`.
+    /// The command `verb` with the code and the access that this one was given, for migration
+    /// `name`.
     pub fn command_for(&self, verb: &str, name: &str) -> Suggestion {
         self.accepted(verb, Suggestion::new(verb, name, self.db).with_access_of(&request(self.cli)))
     }
 
-    /// The command `verb` that continues the job of migration `id`, which another process has begun.
+    /// The command `verb` that continues the job of migration `id`, which another process has
+    /// begun.
     pub fn continuing(&self, verb: &str, name: &str, id: &str) -> Suggestion {
         self.stored(Suggestion::new(verb, name, self.db), |plain, conn| plain.continuing(conn, id))
     }
@@ -123,7 +125,8 @@ impl<'a> Advice<'a> {
         })
     }
 
-    /// Completes the commands in a message, whose author knew neither the arguments nor the database.
+    /// Completes the commands in a message, whose author knew neither the arguments nor the
+    /// database.
     pub fn filled_in(&self, message: &str) -> String {
         let db = format!(" --db {}", word(&self.db.display().to_string()));
         let mut filled = String::new();
@@ -211,7 +214,8 @@ impl<'a> Advice<'a> {
         if self.is_one_of_many { command.for_one_database() } else { command }
     }
 
-    /// `command` as `complete` leaves it. Advice must not fail, so an unreadable database adds nothing.
+    /// `command` as `complete` leaves it. Advice must not fail, so an unreadable database adds
+    /// nothing.
     fn stored(
         &self,
         command: Suggestion,

@@ -6,8 +6,8 @@ use crate::job::state::{MigrationRow, Phase};
 use crate::migration::script::directive::DERIVE;
 use crate::migration::{Migration, translated};
 
-/// The translation of `file`, if `--derive` or the file asks for it, or the database has run the file
-/// that way.
+/// The translation of `file`, if `--derive` or the file asks for it, or the database has run the
+/// file that way.
 pub(super) fn translate_if_asked(context: &Context, file: Migration) -> Result<Migration, Failure> {
     let verb = context.cli.verb.as_str();
     // The databases of a pattern each get their own translation.

@@ -103,7 +103,8 @@ impl Show {
         }
     }
 
-    /// Whether the rows of this stage go into the copies of a cut-over, which the stage does not say.
+    /// Whether the rows of this stage go into the copies of a cut-over, which the stage does not
+    /// say.
     fn is_copying(&self, progress: &Progress) -> bool {
         let is_shown = self.lines.is_some() || !self.bar.is_hidden();
         let mut filling = self.filling.lock();

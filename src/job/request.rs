@@ -1,4 +1,5 @@
-//! The command line with which a job was started, so that other commands can print how to continue it.
+//! The command line with which a job was started, so that other commands can print how to continue
+//! it.
 //!
 //! # Format 1
 //! The newest event of the kind `request 1 VERB` has the JSON of a [`Request`]. It is only ever

@@ -51,8 +51,8 @@ pub struct ForgetReport {
 
 /// Removes every trace of a migration that is closed, rolled back, fed by deltas, or has failed and
 /// left nothing, or that can neither be run nor closed because its table or a column is gone; where
-/// nothing of it waits in quarantine; and with the last one our tables themselves. Only `lease`, `no_wait`, `cancel`,
-/// `crsqlite` and `agent` of the options count.
+/// nothing of it waits in quarantine; and with the last one our tables themselves. Only `lease`,
+/// `no_wait`, `cancel`, `crsqlite` and `agent` of the options count.
 ///
 /// # Errors
 /// [`RunError::Held`] while another process is running, [`RunError::Refused`] while the migration is

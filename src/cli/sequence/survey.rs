@@ -114,8 +114,8 @@ impl Survey {
         !self.is_unknown(at) && !is_reverted
     }
 
-    /// The migration at this position, if it is a SQL file that runs as it is written, and that nobody
-    /// has begun.
+    /// The migration at this position, if it is a SQL file that runs as it is written, and that
+    /// nobody has begun.
     pub fn new_script<'s>(&self, sequence: &'s Sequence, at: usize) -> Option<&'s Migration> {
         let file = sequence.items[at].migration.as_ref().ok();
         file.filter(|file| file.script().is_some() && !file.is_marked_derived() && self.is_new(at))

@@ -127,7 +127,8 @@ pub(crate) use sides::{
 /// Events of one kind that a migration keeps.
 const EVENTS_KEPT: u32 = 100;
 
-/// How the kinds of [`crate::job::request`] begin. [`events`] leaves them out: a flag may hold a secret.
+/// How the kinds of [`crate::job::request`] begin. [`events`] leaves them out: a flag may hold a
+/// secret.
 pub(crate) const REQUEST_EVENT: &str = "request";
 
 /// Adds an event, timed by the wall clock, for people to read. One that says the same as the last of its

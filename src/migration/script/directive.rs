@@ -14,8 +14,8 @@ pub(crate) fn all(text: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// Whether the file begins with [`DERIVE`]. One that is misplaced or misspelled is an error with its
-/// line: if it were ignored, every row would be sent to every replica.
+/// Whether the file begins with [`DERIVE`]. One that is misplaced or misspelled is an error with
+/// its line: if it were ignored, every row would be sent to every replica.
 pub(super) fn is_derived(text: &str, statements: &[Statement]) -> Result<bool, (usize, String)> {
     let mut is_derived = false;
     for (line, words) in all(text) {

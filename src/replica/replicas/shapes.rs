@@ -25,8 +25,8 @@ pub(crate) fn shape_of(subject: &Subject, shipped: bool) -> Shape {
     }
 }
 
-/// The shapes of all changes of `migration`. `of_values` has those of its columns and sets, in their
-/// order. An index has no rows to ship: its shape only keeps the positions of the others.
+/// The shapes of all changes of `migration`. `of_values` has those of its columns and sets, in
+/// their order. An index has no rows to ship: its shape only keeps the positions of the others.
 pub(crate) fn with_indexes(migration: &Migration, of_values: Vec<Shape>) -> Vec<Shape> {
     let mut of_values = of_values.into_iter();
     let shape = |change: &Change| match change {

@@ -73,7 +73,8 @@ impl Stamps {
         self.stamping.tables.records(step)
     }
 
-    /// Moves past the first of `steps`, which has run on `sample`. Returns the records that it stamps.
+    /// Moves past the first of `steps`, which has run on `sample`. Returns the records that it
+    /// stamps.
     pub fn pass(
         &mut self,
         live: &Connection,

@@ -113,8 +113,8 @@ fn only_brackets(step: &Step) -> bool {
         && calls.iter().all(|one| matches!(one.control, Control::BeginAlter | Control::CommitAlter))
 }
 
-/// Goes through the statements of a file, and finds where the extension *stamps* a table: it makes a
-/// change record for each value that has no clock row.
+/// Goes through the statements of a file, and finds where the extension *stamps* a table: it makes
+/// a change record for each value that has no clock row.
 pub(crate) struct Stamping {
     pub tables: ReplicatedTables,
     /// That of the unit which has begun last.

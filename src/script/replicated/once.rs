@@ -3,9 +3,9 @@
 //! # Format 1
 //! Where the fleet's tables exist, a replica claims a file before its first replicated write, with
 //! a row of `dotfill_replicas`: `migration` is `sql 1 ID`, `node` its site id in hexadecimal, and
-//! `digest` that of the file. Its rollback and `forget` empty the digest. A claim is no lock: two replicas
-//! that begin before they hear of each other both write. Each member of a group has its own claim,
-//! because replicas that deploy at different times form different groups.
+//! `digest` that of the file. Its rollback and `forget` empty the digest. A claim is no lock: two
+//! replicas that begin before they hear of each other both write. Each member of a group has its
+//! own claim, because replicas that deploy at different times form different groups.
 
 use std::ops::Range;
 use std::path::Path;
@@ -113,7 +113,8 @@ pub(crate) fn release(job: &Job<'_>) -> Result<(), DbError> {
     Ok(())
 }
 
-/// Withdraws this replica's claims on a file that is about to be forgotten. `conn` fires no triggers.
+/// Withdraws this replica's claims on a file that is about to be forgotten. `conn` fires no
+/// triggers.
 pub(crate) fn release_forgotten(
     conn: &Connection,
     db: &Path,

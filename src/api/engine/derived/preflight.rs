@@ -53,8 +53,8 @@ pub(super) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
     }
 }
 
-/// Returns the refusal that `run` would give with these options, or else its warnings. A column that
-/// the Corrosion agent lacks is only a warning. Writes nothing.
+/// Returns the refusal that `run` would give with these options, or else its warnings. A column
+/// that the Corrosion agent lacks is only a warning. Writes nothing.
 pub(super) fn check_runnable(
     db: &Path,
     migration: &Migration,

@@ -65,8 +65,8 @@ pub fn load_extension(conn: &Connection, library: &Path) -> Result<(), DbError> 
     conn.query_row("SELECT crsql_internal_sync_bit(2)", [], |_| Ok(())).doing(what)
 }
 
-/// Gives the open transaction its timestamp, if the connection has an extension with `crsql_set_ts`.
-/// cr-sqlite 0.18 refuses to write without one, and forgets it at each commit.
+/// Gives the open transaction its timestamp, if the connection has an extension with
+/// `crsql_set_ts`. cr-sqlite 0.18 refuses to write without one, and forgets it at each commit.
 pub(crate) fn set_timestamp(conn: &Connection) -> Result<(), DbError> {
     // Compiling fails where the function does not exist.
     let Ok(mut call) = conn.prepare_cached("SELECT crsql_set_ts(?1)") else { return Ok(()) };
