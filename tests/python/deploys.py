@@ -34,7 +34,6 @@ class Deploys:
         super().__init_subclass__(**more)
         if not LONG and cls.__name__ != "Django":
             cls.test_together_applies_nothing_if_one_migration_fails = None
-            cls.test_a_stop_before_a_loss_lasts_until_it_is_forgotten = None
             cls.test_a_loop_that_is_not_repeatable_takes_the_lock_before_a_drop = None
             cls.test_the_framework_runs_a_migration_whose_query_is_outdated = None
 

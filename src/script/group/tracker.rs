@@ -31,7 +31,7 @@ pub(crate) struct Tracker {
     added: Columns,
     /// Columns that the deploy has dropped or renamed.
     freed: Columns,
-    /// The former name of each renamed column, and of each column of a renamed table.
+    /// The former name of each column that was renamed or copied, alone or with its table.
     origins: BTreeMap<ColumnName, ColumnName>,
 }
 

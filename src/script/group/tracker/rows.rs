@@ -195,10 +195,14 @@ impl Noting<'_> {
             }
         }
 
-        self.usage.rebuilds.copied.extend(copied);
         if !self.usage.rebuilds.freed.contains(target) {
             self.usage.rebuilds.holders.insert(target.to_owned());
+            // Rails copies every column aside, and leaves one out on the way back.
+            for name in &copied {
+                self.tracker.origins.insert(ColumnName::new(target, &name.column), name.clone());
+            }
         }
+        self.usage.rebuilds.copied.extend(copied);
         is_plain
     }
 }
