@@ -17,8 +17,8 @@ use crate::db::{DbError, Range, Splitter, Sql, Table};
 /// The rows that one snapshot reads.
 pub(crate) const RANGE_ROWS: u64 = 8192;
 
-/// The digits of the timestamp that a Corrosion agent gives a record. Without an agent it is `0`.
-const AGENT_TIMESTAMP_BYTES: u64 = 19;
+/// The digits of a record's timestamp, whether a Corrosion agent or dotfill sets it.
+const TIMESTAMP_BYTES: u64 = 19;
 
 /// A cell that has no record above version 0.
 #[derive(Clone, Copy, Debug)]
@@ -53,9 +53,8 @@ impl Publication<'_> {
     /// Returns the unpublished cells of a range.
     pub fn cells(&self, conn: &Connection, range: &Range) -> Result<Vec<Unpublished>, DbError> {
         let key = self.cr.key_of_row(self.table);
-        let timestamp_bytes = if self.cr.alter_stamps { 1 } else { AGENT_TIMESTAMP_BYTES };
         let sql = format!(
-            "SELECT {timestamp_bytes}, {}, {}, {key} FROM {} AND NOT {}",
+            "SELECT {TIMESTAMP_BYTES}, {}, {}, {key} FROM {} AND NOT {}",
             ident(self.column),
             list(row_keys(self.table)),
             self.table.rows(range),
