@@ -110,6 +110,7 @@ impl Publisher<'_, '_> {
         }
         others::check(self.job, Milestone::Closed)?;
         check::values(self.job)?;
+        self.record(rule::PUBLISHING, &format!("{} values lack a change record", self.total))?;
 
         self.job.pace.stage(Stage::Exporting, 0, self.total);
         for _ in 0..PASSES_MAX {
@@ -118,7 +119,8 @@ impl Publisher<'_, '_> {
                 found += self.pass(column.publication())?;
             }
             if found == 0 {
-                return self.record();
+                let detail = format!("{} change records; every value has one now", self.sent.count);
+                return self.record("published", &detail);
             }
         }
         Err(RunError::Failed {
@@ -175,12 +177,9 @@ impl Publisher<'_, '_> {
         Ok(cells.len())
     }
 
-    fn record(&mut self) -> Result<()> {
+    fn record(&mut self, kind: &str, detail: &str) -> Result<()> {
         let id = self.job.id();
-        let detail = format!("{} change records; every value has one now", self.sent.count);
-        self.job
-            .session
-            .transact_again(|conn| Ok(state::event(conn, id, "published", &detail)?))?;
+        self.job.session.transact_again(|conn| Ok(state::event(conn, id, kind, detail)?))?;
         Ok(())
     }
 }

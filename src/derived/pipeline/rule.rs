@@ -27,6 +27,9 @@ use crate::job::state::{ChangeKind, ChangeRow, MigrationRow, Phase, Strategy};
 use crate::job::track;
 use crate::migration::Migration;
 
+/// The kind of the event that says that this replica has begun to publish.
+pub(crate) const PUBLISHING: &str = "publishing";
+
 const WHAT: &str = "restore the triggers that protect users' writes";
 
 /// Returns the changes of a migration that derive a column in a table of cr-sqlite.

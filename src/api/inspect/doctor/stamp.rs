@@ -24,7 +24,8 @@ use crate::db::{DbError, Doing, Sql, Table, has_table};
 use crate::derived::kind::Kind;
 use crate::derived::kind::column::{default_of, is_empty};
 use crate::derived::kind::set::SetTarget;
-use crate::job::state::{ChangeRow, Phase};
+use crate::derived::pipeline::rule::PUBLISHING;
+use crate::job::state::{ChangeRow, Phase, last_event};
 
 /// What a stamp does, said of cells and adds.
 const STAMPED: &str = "were stamped with clock rows of version 1 by a full crsql_commit_alter: they are \
@@ -41,18 +42,21 @@ pub(super) fn cells(
     let (name, what) = (format!("{}.{}", change.table, change.column), "look for stamped cells");
     let [user, dirty] = ["user", "dirty"].map(|side| format!("_dotfill_{side}_{}", change.n));
     let (clock, column) = (&cr.clock, text(&change.column));
-    let publication = Publication { cr, table, column: &change.column };
     let stamped = if change.phase == Phase::Closed {
-        if change.rows_total > 0 && publication.count(&doctor.conn)?.count == 0 {
-            let detail = "every value has a change record, so replication carries them all";
-            return Ok(Finding::ok(format!("clock rows of {name}"), detail));
-        }
         let sql = format!(
             "SELECT coalesce(max(cells), 0) FROM (SELECT count(*) AS cells FROM {clock} \
              WHERE col_name = {column} AND coalesce(site_id, 0) = 0 AND col_version = 1 GROUP BY db_version)"
         );
         let most = doctor.conn.value(what, &sql, [])?;
-        if is_stamp(most, change.rows_total) { most } else { 0 }
+        // One batch of a publication can cover a small table too.
+        let has_published = last_event(&doctor.conn, &change.migration, PUBLISHING)?.is_some();
+        let is_stamped = is_stamp(most, change.rows_total) && !has_published;
+        let publication = Publication { cr, table, column: &change.column };
+        if !is_stamped && change.rows_total > 0 && publication.count(&doctor.conn)?.count == 0 {
+            let detail = "every value has a change record, so replication carries them all";
+            return Ok(Finding::ok(format!("clock rows of {name}"), detail));
+        }
+        if is_stamped { most } else { 0 }
     } else if change.seeded && has_table(&doctor.conn, &dirty)? && has_table(&doctor.conn, &user)? {
         let keys: Vec<String> = table.key.iter().map(|key| ident(&key.name)).collect();
         let same: Vec<String> = keys.iter().map(|key| format!("t.{key} = p.{key}")).collect();
