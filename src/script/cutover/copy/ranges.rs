@@ -77,9 +77,9 @@ pub(super) fn copy_ranges(
         let splitter = slices.readers.read(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
         slices.readers.split(splitter, hand_out).map(drop)
     };
-    // The writer of pages is mostly idle, and the application comes before workers that yield.
-    let yields = means.format.is_some() && runner.job.pace.has_neighbour() && threads::CAN_YIELD;
-    let threads = if yields { runner.job.threads() } else { runner.job.threads_while_writing() };
+    // Even workers that yield delay an application's writes if they take every core for seconds.
+    let threads = runner.job.threads_while_writing();
+    let yields = means.format.is_some() && runner.job.pace.has_neighbour();
     let work = |range: Range| {
         if yields {
             threads::yield_to_others();
