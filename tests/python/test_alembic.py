@@ -50,7 +50,7 @@ class Alembic(Deploys, Promise, Scene):
     COUNTED = f'assert op.get_bind().execute(sa.text("UPDATE item SET price = price * 2")).rowcount == {ROWS}', ""
     RAISE = 'assert "FAIL" not in os.environ, "on " + "purpose"', ""
     LOOP = CONVERT + "for row in op.get_bind().execute(sa.select(item)).all(): convert(row)", ""
-    EACH = CONVERT + "each(sa.select(item), convert)", ""
+    EACH = CONVERT + "each(sa.select(item.alias('i')), convert)", ""
     REPEATABLE = CONVERT + "each(sa.select(item.alias('i')), lambda row: convert(row, 0), repeatable=True)", ""
     ORDERED = CONVERT + textwrap.dedent("""
         numbers = iter(range(300))
