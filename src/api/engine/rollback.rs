@@ -6,9 +6,9 @@ use rusqlite::Connection;
 use serde::Serialize;
 
 use super::choice::{Call, engine_of};
-use crate::db::Sql;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, text};
+use crate::db::spelled_column;
 use crate::job::Job;
 use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::Monitor;
@@ -54,8 +54,7 @@ pub struct KeptColumn {
 fn kept_columns(conn: &Connection, id: &str) -> Result<Vec<KeptColumn>> {
     let mut kept = Vec::new();
     for ChangeRow { table, column, column_added, .. } in ChangeRow::of(conn, id)? {
-        let exists = "SELECT 1 FROM pragma_table_xinfo(?1) WHERE name = ?2 COLLATE NOCASE";
-        if !column_added || !conn.has("look for the column", exists, [&table, &column])? {
+        if !column_added || spelled_column(conn, &table, &column)?.is_none() {
             continue;
         }
         let mut drop_sql = format!("ALTER TABLE {} DROP COLUMN {}", ident(&table), ident(&column));

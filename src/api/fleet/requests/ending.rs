@@ -1,22 +1,81 @@
-//! What `fleet close` and `fleet publish` require of a migration that derives columns.
+//! What `fleet close`, `fleet remove` and `fleet publish` require of a migration.
 
 use super::Judge;
 use crate::api::fleet::orders::{End, Wanted};
-use crate::api::fleet::view::name_some;
+use crate::api::fleet::view::{Fleet, name_some};
+use crate::compat::Release;
 use crate::db::cluster::{Milestone, Report};
 use crate::db::crdt::corrosion::live_members;
 use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
 use crate::db::crdt::environment;
 use crate::derived::pipeline::rule::derived_columns;
 use crate::job::error::Result;
-use crate::job::state::Phase;
+use crate::job::state::{Mode, Phase};
 use crate::job::throttle::{Limits, Tuning};
 use crate::replica::epoch::site;
 
 impl Judge<'_> {
+    pub(super) fn close(&self, anyway: bool) -> Result<Wanted> {
+        let before = self.wanted();
+        if before.end == Some(End::Remove) {
+            let remedy = format!(
+                "`{}` completes that; then start it again",
+                self.hints.command("remove", &[])
+            );
+            return self.refuse("it is being removed, or was removed", remedy);
+        }
+        let modes = || self.fleet.reports.iter().filter_map(Fleet::mode_of).chain(before.mode);
+        let is_early = modes().all(|mode| !mode.is_after(Mode::ReadNewWriteOld));
+        let is_midway = |mode: &Mode| *mode != Mode::CompactOld;
+        if let Some(mode) = modes()
+            .filter(|mode| !is_early && is_midway(mode))
+            .reduce(|a, b| if b.is_after(a) { b } else { a })
+        {
+            let (onward, back) = (
+                self.hints.mode(before, Mode::CompactOld),
+                self.hints.mode(before, Mode::ReadNewWriteOld),
+            );
+            return self.refuse(
+                format!(
+                    "its sets cannot be closed midway, in {mode}: the two forms would no \
+                 longer be compared, and late writes not decided"
+                ),
+                format!("first continue with `{onward}`, or go back with `{back}`"),
+            );
+        }
+        if !anyway && before.end.is_none() {
+            self.check_covers_cluster()?;
+        }
+        Ok(Wanted { end: Some(End::Close), ..before.clone() })
+    }
+
+    pub(super) fn remove(&self) -> Result<Wanted> {
+        let before = self.wanted();
+        // Release 2026-12 accepted the order, and its nodes forgot a closed migration.
+        let is_accepted = before.end == Some(End::Remove) || Release::Second.is_selected();
+        if let Some(node) = self.closed_node().filter(|_| !is_accepted) {
+            return self.refuse(
+                format!("node {node} has closed it, or is about to, and closed values cannot be rolled back"),
+                format!("`{}` closes it on every node; then change the values with a new migration", self.hints.command("close", &[])),
+            );
+        }
+        let migration = before.migration(self.id)?;
+        self.check_may_go_back(&migration, Mode::ReadNewWriteOld)?;
+        let is_midway = |report: &Report| {
+            Fleet::mode_of(report).is_some_and(|mode| mode.is_after(Mode::ReadNewWriteOld))
+        };
+        if let Some(node) = self.find(|report| report.format() == 1 && is_midway(report)) {
+            return self.refuse(
+                format!("node {node} runs an earlier release, which cannot remove a set midway"),
+                format!("first go back with `{}`", self.hints.mode(before, Mode::ReadNewWriteOld)),
+            );
+        }
+        Ok(Wanted { end: Some(End::Remove), ..before.clone() })
+    }
+
     /// Refuses to close while the Corrosion agent knows a live node that takes no part, as after a
     /// canary. That node would never get the values.
-    pub(super) fn check_covers_cluster(&self) -> Result<()> {
+    fn check_covers_cluster(&self) -> Result<()> {
         let conn = self.cluster.reader()?;
         let wanted = self.wanted();
         let is_derived_anywhere = match Phase::of(&conn, self.id)? {

@@ -9,7 +9,7 @@ use crate::db::crdt::crsqlite::damage::unrecorded_writes;
 use crate::db::effects::SchemaCopy;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
-use crate::db::{Datum, DbError, Doing, Sql, Table, has_table};
+use crate::db::{Datum, DbError, Doing, Table, has_table, spelled_column};
 use crate::derived::kind::resolve::At;
 use crate::derived::kind::{Kind, May, Schema, Subject};
 use crate::job::error::{Result, RunError};
@@ -76,8 +76,7 @@ impl Schema for Target {
         derives: bool,
     ) -> Result<String> {
         let (add, table) = (self.table.column(&self.column).is_none(), self.table.sql());
-        let has = "SELECT 1 FROM pragma_table_xinfo(?1) WHERE name = ?2 COLLATE NOCASE";
-        if conn.has("look for the column", has, [&self.table.name, &self.column])? == add {
+        if spelled_column(conn, &self.table.name, &self.column)?.is_some() == add {
             return Err(RunError::altered(&change.migration, &table));
         }
         if add {
