@@ -79,6 +79,11 @@ fn a_replicated_column_gets_the_rule_of_ownership() {
     scene.done("close loud");
     assert_eq!(scene.rows(rule), "carry_move raise_insert raise_update");
     assert_eq!(scene.rows(LOUD), DERIVED);
+
+    let scene = Scene::stored("2026-12.6", "derived-file");
+    assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule 1 */")), open);
+    scene.done("run loud");
+    assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule format 2 */")), open);
 }
 
 #[test]

@@ -162,6 +162,35 @@ fn any_command_restores_the_triggers_and_forget_removes_them() {
 }
 
 #[test]
+fn writes_succeed_after_the_application_has_renamed_the_key() {
+    let scene = filled();
+    scene.command("close", 1, &[]).expect_complete();
+    scene.on_all(&alter("ALTER TABLE t RENAME id TO k"));
+    scene.on_all(
+        "INSERT INTO t (k) VALUES (20); INSERT INTO t (k, owner) VALUES (21, 'ann');
+         UPDATE t SET owner = 'bo' WHERE k = 1; UPDATE t SET k = 22 WHERE k = 2",
+    );
+    let raised = "SELECT group_concat(val) FROM (SELECT val FROM crsql_changes \
+                  WHERE cid = 'owner' AND col_version > 1 AND val || '' < 'o' ORDER BY val || '')";
+    scene.assert_everywhere(raised, "ann,bo");
+    scene.assert_everywhere(&owner(22).replace("id", "k"), "'o2'");
+}
+
+/// The triggers are needed even where no value was derived: another replica may publish one.
+#[test]
+fn a_replica_that_has_derived_nothing_protects_its_users_writes_too() {
+    let scene = Scene::new(2, 1, &OWNER.replace("|| n", "|| n WHERE n > 1"));
+    scene.derive_everywhere();
+    scene.command("close", 0, &[]).expect_complete();
+    scene.on(1, "UPDATE t SET n = 2");
+    scene.command("close", 1, &[]).expect_complete();
+    scene.on(0, "UPDATE t SET owner = 'ann'");
+    scene.with_extension("publish", 1, &[]).expect_complete();
+    scene.replicate();
+    scene.assert_everywhere(&owner(1), "'ann'");
+}
+
+#[test]
 fn close_waits_for_the_writes_that_the_agent_knows_of() {
     let scene = filled();
     for on in 0..2 {

@@ -17,9 +17,15 @@
 //! - No statement can violate a constraint: an upsert takes precedence over the conflict clause of
 //!   the application's statement.
 //! - The triggers name no source, so that a source can be dropped while they exist.
+//! - They address the key columns of cr-sqlite's table of keys by position. After a key column is
+//!   renamed, cr-sqlite creates that table again with the new name.
+//!
+//! They cannot survive `crsql_as_table`. That drops the clock table, and `SQLite` looks up every
+//! table of a trigger when it compiles the application's statement, whatever the trigger's `WHEN`.
 //!
 //! # Format
-//! The marker is [`MARKER`]. Releases up to 2026-12.5 had the triggers `move` and `reset` instead.
+//! The marker is [`MARKER`]. Format 1 named the key columns of the table of keys. Releases up to
+//! 2026-12.5 had the triggers `move` and `reset` instead.
 
 use rusqlite::Connection;
 
@@ -27,13 +33,12 @@ use super::Target;
 use super::notes::holds_new_value;
 use crate::db::DbError;
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::keys::same;
-use crate::db::quote::{all, list, text};
-use crate::derived::kind::trigger::of;
+use crate::db::keys::{same, side_keys};
+use crate::db::quote::{all, ident, list, text};
 use crate::job::state::{RULE_TRIGGERS, Strategy, is_noted};
 use crate::job::track::{self, Triggers};
 
-const MARKER: &str = "  /* rule 1 */\n";
+const MARKER: &str = "  /* rule format 2 */\n";
 
 /// The condition that the application makes the write on this replica.
 const IS_LOCAL: &str = "crsql_internal_sync_bit() = 0";
@@ -173,13 +178,8 @@ impl Rule<'_> {
 
     /// The statement that gives `NEW`'s key a number. It has none if we fire before cr-sqlite.
     fn number_key(&self) -> String {
-        let table = &self.target.table;
-        let keys = list(table.keys());
-        let values = list(table.keys_of("NEW"));
-        format!(
-            "  INSERT INTO {} ({keys}) VALUES ({values}) ON CONFLICT DO NOTHING;\n",
-            self.cr.pks
-        )
+        let values = list(self.key_values("NEW"));
+        format!("  INSERT INTO {} VALUES (NULL, {values}) ON CONFLICT DO NOTHING;\n", self.cr.pks)
     }
 
     /// An insert of the clock row of `row`'s cell, without a record, up to its conflict action.
@@ -202,7 +202,21 @@ impl Rule<'_> {
     /// What follows `FROM` to select the number of `row`'s key. Without the plus, the column's
     /// affinity would keep the index of keys from being used.
     fn key_row(&self, row: &str) -> String {
-        let keys = self.target.table.keys();
-        format!("{} WHERE {}", self.cr.pks, same(&keys, &of(&format!("+{row}"), &keys)))
+        let names = side_keys(&self.target.table);
+        format!(
+            "(WITH numbered (__crsql_key, {}) AS (SELECT * FROM {}) SELECT * FROM numbered) \
+             WHERE {}",
+            list(names.clone()),
+            self.cr.pks,
+            same(&names, &self.key_values(&format!("+{row}"))),
+        )
+    }
+
+    /// The key columns of `row`, in the order in which cr-sqlite's table of keys has them.
+    fn key_values(&self, row: &str) -> Vec<String> {
+        let columns = self.target.table.columns.iter();
+        let mut keys: Vec<_> = columns.filter(|column| column.key_position > 0).collect();
+        keys.sort_by_key(|column| column.key_position);
+        keys.iter().map(|column| format!("{row}.{}", ident(&column.name))).collect()
     }
 }
