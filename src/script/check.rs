@@ -150,6 +150,7 @@ pub(super) fn judge(
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     check_assumed_keys(conn, schema, migration, &steps, options)?;
+    super::replicated::check_sources(conn, schema, migration, &steps, options)?;
     super::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
     super::in_place::crsql::check_locks(conn, migration, &mut steps, options)?;
     if options.follows_rows() || ledger.follows {

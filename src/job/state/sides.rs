@@ -5,7 +5,7 @@ use rusqlite::Connection;
 
 use super::{ChangeKind, ChangeRow, MigrationRow, Phase};
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::{DbError, Sql, has_table, rows_of};
+use crate::db::{DbError, Sql, definition, has_table, rows_of};
 
 /// How the names of the triggers end that keep the rule of ownership in a table of cr-sqlite. The
 /// last two are those of earlier releases.
@@ -30,8 +30,8 @@ pub fn any_dirty(conn: &Connection, n: i64) -> Result<bool, DbError> {
     conn.has("look for dirty rows", &format!("SELECT 1 FROM _dotfill_dirty_{n} LIMIT 1"), [])
 }
 
-/// Whether a derived column still needs its sources: it is not filled yet, rows are dirty, or rows
-/// may arrive from other replicas.
+/// Whether a derived column still needs its sources: it is not filled yet, rows are dirty or were
+/// not tracked, or rows may arrive from other replicas.
 pub(crate) fn needs_sources(conn: &Connection, change: &ChangeRow) -> Result<bool, DbError> {
     let is_open = matches!(change.phase, Phase::Filling | Phase::Following | Phase::Failed);
     if !is_open || change.kind != ChangeKind::Column || !change.strategy.writes_cells() {
@@ -39,7 +39,9 @@ pub(crate) fn needs_sources(conn: &Connection, change: &ChangeRow) -> Result<boo
     }
     Ok(!change.filled
         || CrTable::exists(conn, &change.table)?
-        || is_noted(conn, change.n)? && any_dirty(conn, change.n)?)
+        || !is_noted(conn, change.n)?
+        || definition(conn, "trigger", &format!("_dotfill_{}_insert", change.n))?.is_none()
+        || any_dirty(conn, change.n)?)
 }
 
 /// Whether triggers note what others write for change `n`.

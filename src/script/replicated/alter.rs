@@ -179,7 +179,7 @@ pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applie
         return Ok(Applied::Failed(unknown_layout(&problem).0));
     }
     if let Some(ddl) = removal(inverse)
-        && let Some(why) = sources::why_needed(conn, &ddl, false)?
+        && let Some(why) = sources::why_needed(conn, &ddl)?
     {
         return Ok(Applied::Failed(why));
     }

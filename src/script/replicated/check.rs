@@ -4,7 +4,7 @@ use rusqlite::Connection;
 
 use super::once::{Claim, ForeignClaims};
 use super::{
-    ReplicatedTables, Stamping, cost, derive, records_per_row, sources, trial, way, written_tables,
+    ReplicatedTables, Stamping, cost, derive, records_per_row, trial, way, written_tables,
 };
 use crate::db::crdt::crsqlite::damage::{self, Damage, UNIQUE_STOPS_MERGES};
 use crate::db::crdt::crsqlite::{CrTable, misfit};
@@ -38,7 +38,6 @@ pub(crate) fn check(
     options: &RunOptions,
 ) -> Result<()> {
     derive::check_is_not_marked(conn, migration)?;
-    sources::check(conn, migration, steps, options)?;
     let environment = environment(conn)?;
     if !environment.crsqlite && !steps.iter().any(|step| step.statement.needs_crsqlite()) {
         return Ok(());

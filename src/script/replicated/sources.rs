@@ -6,7 +6,8 @@
 //! | the target | rolled back or forgotten: triggers and `publish` know it by name |
 //!
 //! Each replica judges by what it has received, so none drops a source before it has the published
-//! values. On a plain table, only the drop of a source is refused, while rows wait to be derived.
+//! values. On a plain table, the sources, the target and the table stay while rows wait to be
+//! derived, and the target cannot be dropped before the migration has ended.
 
 use rusqlite::Connection;
 
@@ -14,43 +15,86 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::crsqlite::publication::Publication;
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
-use crate::db::{DbError, Table};
+use crate::db::{DbError, Table, spelled_column};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
-use crate::job::state::{ChangeRow, Phase, Strategy, needs_sources};
+use crate::job::state::{ChangeRow, Phase, Strategy, is_noted, needs_sources};
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::script::analyse::Refusal;
 use crate::script::analyse::rehearse::{Step, refused};
 
-/// Refuses the first of `steps` that removes what a derived column still needs.
-pub(super) fn check(
+/// A name that a file takes away.
+#[derive(Clone, Copy)]
+struct Removal<'r> {
+    table: &'r str,
+    /// `None` if the table itself is dropped, renamed or rebuilt.
+    column: Option<&'r str>,
+    /// Whether a column is dropped by `ALTER TABLE`, which fails while a trigger names it.
+    drops_column: bool,
+}
+
+impl<'r> Removal<'r> {
+    fn of(ddl: &'r Ddl) -> Option<Self> {
+        let column = match ddl {
+            Ddl::DropColumn { column, .. } | Ddl::RenameColumn { from: column, .. } => Some(column),
+            _ => None,
+        };
+        Some(Self {
+            table: ddl.removes_from()?,
+            column: column.map(String::as_str),
+            drops_column: matches!(ddl, Ddl::DropColumn { .. }),
+        })
+    }
+}
+
+/// Refuses a file that removes what a derived column still needs. `result` has the schema that
+/// `steps` leave.
+///
+/// The statements show a column that is replaced by another one of its name. The result shows every
+/// other loss, such as one by an edit of `sqlite_schema`.
+pub(crate) fn check(
     conn: &Connection,
+    result: &Connection,
     migration: &Migration,
     steps: &[Step],
     options: &RunOptions,
 ) -> Result<()> {
+    let check_removal = |step: &Step, removal: Removal<'_>| {
+        let why = why_kept(conn, removal, options.sql.drop_anyway)?;
+        why.map_or(Ok(()), |why| Err(refused(migration, &step.statement, Refusal(why))))
+    };
     for step in steps.iter().filter(|step| step.is_effective) {
-        let Some(ddl) = step.ddl() else { continue };
-        if let Some(why) = why_needed(conn, ddl, options.sql.drop_anyway)? {
-            return Err(refused(migration, &step.statement, Refusal(why)));
+        if let Some(removal) = step.ddl().and_then(Removal::of) {
+            check_removal(step, removal)?;
+        }
+    }
+
+    let blamed = steps.iter().find(|step| step.is_locked_only()).or(steps.last());
+    let Some(blamed) = blamed else { return Ok(()) };
+    for change in ChangeRow::all_columns(conn)? {
+        let table = change.table.as_str();
+        for name in change.reads.iter().map(|source| &source.column).chain([&change.column]) {
+            if has_column(conn, table, name)? && !has_column(result, table, name)? {
+                check_removal(blamed, Removal { table, column: Some(name), drops_column: false })?;
+            }
         }
     }
     Ok(())
 }
 
-/// Why `ddl` cannot run yet, with the steps that remain. `drop_anyway` gives up the publication.
-pub(super) fn why_needed(
+/// Why `ddl` cannot run yet, with the steps that remain.
+pub(super) fn why_needed(conn: &Connection, ddl: &Ddl) -> Result<Option<String>, DbError> {
+    Removal::of(ddl).map_or(Ok(None), |removal| why_kept(conn, removal, false))
+}
+
+/// As [`why_needed`]. `drop_anyway` gives up the publication, or the values of rows that wait.
+fn why_kept(
     conn: &Connection,
-    ddl: &Ddl,
+    removal: Removal<'_>,
     drop_anyway: bool,
 ) -> Result<Option<String>, DbError> {
-    let Some(table) = ddl.removes_from() else { return Ok(None) };
-    let column = match ddl {
-        Ddl::DropColumn { column, .. } | Ddl::RenameColumn { from: column, .. } => Some(column),
-        _ => None,
-    };
-
+    let Removal { table, column, drops_column } = removal;
     for change in ChangeRow::all_columns(conn)? {
         let is_source =
             column.is_some_and(|name| change.reads.iter().any(|one| one.is(table, name)));
@@ -58,18 +102,15 @@ pub(super) fn why_needed(
         if !change.table.eq_ignore_ascii_case(table) || !is_source && !is_target {
             continue;
         }
+        // The application may have removed the target or the table.
+        if !has_column(conn, table, &change.column)? {
+            continue;
+        }
 
         let steps = if CrTable::exists(conn, table)? {
             steps_on_replicas(conn, &change, is_source || column.is_none(), drop_anyway)?
         } else {
-            let loses_values = is_source && matches!(ddl, Ddl::DropColumn { .. }) && !drop_anyway;
-            (loses_values && needs_sources(conn, &change)?).then(|| {
-                let id = &change.migration;
-                format!(
-                    "some rows are not derived yet; first `dotfill run {id} --db FILE --close`, or \
-                     add --drop-anyway to lose their values"
-                )
-            })
+            steps_on_plain_table(conn, &change, is_target && drops_column, drop_anyway)?
         };
         if let Some(steps) = steps {
             let target = format!("column {}.{}", ident(&change.table), ident(&change.column));
@@ -82,6 +123,39 @@ pub(super) fn why_needed(
         }
     }
     Ok(None)
+}
+
+fn has_column(conn: &Connection, table: &str, column: &str) -> Result<bool, DbError> {
+    Ok(spelled_column(conn, table, column)?.is_some())
+}
+
+/// The state of `change` and the steps that remain, before one of its names may go.
+fn steps_on_plain_table(
+    conn: &Connection,
+    change: &ChangeRow,
+    drops_target: bool,
+    drop_anyway: bool,
+) -> Result<Option<String>, DbError> {
+    let id = &change.migration;
+    if drops_target && is_noted(conn, change.n)? {
+        return Ok(Some(format!(
+            "is not closed; first `dotfill close {id} --db FILE`, or `dotfill rollback {id} --db FILE`"
+        )));
+    }
+    if drop_anyway || !needs_sources(conn, change)? {
+        return Ok(None);
+    }
+
+    // Without one of its sources, the migration has no more values to lose.
+    for source in &change.reads {
+        if !has_column(conn, &source.table, &source.column)? {
+            return Ok(None);
+        }
+    }
+    Ok(Some(format!(
+        "some rows are not derived yet; first `dotfill run {id} --db FILE --close`, or add \
+         --drop-anyway to lose their values"
+    )))
 }
 
 /// The state of `change` and the steps that remain, before a source or else its target may go.
@@ -111,11 +185,7 @@ fn steps_on_replicas(
         return Ok(None);
     }
 
-    // The application may have removed the target or the table.
-    let table = Table::read(conn, &change.table).ok();
-    let Some(table) = table.filter(|table| table.column(&change.column).is_some()) else {
-        return Ok(None);
-    };
+    let table = Table::read(conn, &change.table)?;
     let cr = CrTable::named(&table.name);
     let rows = Publication { cr: &cr, table: &table, column: &change.column }.count(conn)?.count;
     if !is_source {

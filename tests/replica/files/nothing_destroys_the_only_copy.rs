@@ -18,6 +18,14 @@ fn rebuild() -> String {
     )
 }
 
+fn edit_schema(old: &str, new: &str) -> String {
+    format!(
+        "PRAGMA writable_schema = ON; \
+         UPDATE sqlite_schema SET sql = replace(sql, '{old}', '{new}') WHERE name = 't'; \
+         PRAGMA writable_schema = OFF"
+    )
+}
+
 #[test]
 fn a_file_waits_for_the_steps_that_remain() {
     let scene = Scene::new(1, 3, APP);
@@ -27,6 +35,7 @@ fn a_file_waits_for_the_steps_that_remain() {
         "ALTER TABLE t DROP n",
         "ALTER TABLE T RENAME config TO settings",
         &rebuild,
+        &edit_schema("config", "settings"),
         "SELECT crsql_as_table('t'); DROP TABLE t",
     ];
     let of_target = ["ALTER TABLE t DROP app", "ALTER TABLE t RENAME app TO a"];
@@ -102,6 +111,48 @@ fn a_plain_table_keeps_a_source_while_rows_wait() {
     command("run", "drop.sql").expect_code(0);
     command("rollback", "m.toml").expect_code(2).expect_words(&["dotfill forget m"]);
     assert_eq!(db.texts("SELECT group_concat(b) FROM t"), [Some("2,4".to_owned())]);
+}
+
+#[test]
+fn a_plain_table_keeps_every_name_while_rows_wait() {
+    let rebuild = |columns: &str| {
+        let typed = columns.replace('b', "b INT");
+        format!(
+            "CREATE TABLE x (id INTEGER PRIMARY KEY, {typed}); \
+             INSERT INTO x SELECT id, {columns} FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t"
+        )
+    };
+    let files = [
+        "ALTER TABLE t RENAME a TO z",
+        "ALTER TABLE t RENAME b TO z",
+        "ALTER TABLE t RENAME TO u",
+        "ALTER TABLE t DROP a; ALTER TABLE t ADD a",
+        &rebuild("a"),
+        &rebuild("b"),
+        &edit_schema(" a,", " z,"),
+    ];
+    // The application's own rebuild drops the triggers, so that the new row is not even marked.
+    for before in [String::new(), rebuild("a, b")] {
+        let db =
+            plain_db("CREATE TABLE t (id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 1)");
+        let path = |name: &str| db.folder().join(name).display().to_string();
+        let run = |name: &str, text: &str| {
+            std::fs::write(path(name), text).unwrap();
+            dotfill(&["run", &path(name), "--db", db.db()])
+        };
+        run("m.toml", &format!("id = 'm'\n{}", column("t", "b", "INT", "a * 2", "")))
+            .expect_code(0);
+        run("next.sql", "ALTER TABLE t DROP b").expect_code(2).expect_words(&["dotfill close m"]);
+
+        db.execute_batch(&format!("{before}; INSERT INTO t (id, a) VALUES (2, 2)")).unwrap();
+        for file in files {
+            run("next.sql", file).expect_code(2).expect_words(&["not derived yet"]);
+        }
+        run("other.sql", "ALTER TABLE t ADD c; ALTER TABLE t RENAME c TO d").expect_code(0);
+        dotfill(&["run", "m", "--db", db.db(), "--close"]).expect_code(0);
+        run("next.sql", &rebuild("b")).expect_code(0);
+        assert_eq!(db.texts("SELECT group_concat(b) FROM t"), [Some("2,4".to_owned())]);
+    }
 }
 
 #[test]
