@@ -7,8 +7,13 @@ pub(crate) const DERIVE: &str = "-- dotfill: derive";
 
 /// The words after `dotfill:` of each such comment, with its line.
 pub(crate) fn all(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    (1..).zip(text.lines()).filter_map(|(number, line)| {
-        let comment = line.trim_start().strip_prefix("--")?.trim_start();
+    marked_by(text, "--")
+}
+
+/// As [`all`], for the comments that begin with `opener`.
+fn marked_by<'t>(text: &'t str, opener: &'static str) -> impl Iterator<Item = (usize, &'t str)> {
+    (1..).zip(text.lines()).filter_map(move |(number, line)| {
+        let comment = line.trim_start().strip_prefix(opener)?.trim_start();
         let (name, words) = comment.split_once(':')?;
         name.trim_end().eq_ignore_ascii_case("dotfill").then(|| (number, words.trim()))
     })
@@ -17,17 +22,29 @@ pub(crate) fn all(text: &str) -> impl Iterator<Item = (usize, &str)> {
 /// Whether the file begins with [`DERIVE`]. One that is misplaced or misspelled is an error with
 /// its line: if it were ignored, every row would be sent to every replica.
 pub(super) fn is_derived(text: &str, statements: &[Statement]) -> Result<bool, (usize, String)> {
+    let error =
+        |line| (line, format!("write `{DERIVE}` exactly so, and before the first statement"));
+    if let Some((line, _)) = marked_by(text, "/*").find(|(_, words)| means_derive(words)) {
+        return Err(error(line));
+    }
+
     let mut is_derived = false;
-    for (line, words) in all(text) {
-        let word = words.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
-        if !word.trim_start_matches('-').starts_with("deriv") {
-            continue;
-        }
-        if word != "derive" || statements.first().is_some_and(|first| first.line < line) {
-            let problem = format!("write `{DERIVE}` exactly so, and before the first statement");
-            return Err((line, problem));
+    for (line, words) in all(text).filter(|(_, words)| means_derive(words)) {
+        let is_late = statements.first().is_some_and(|first| first.line < line);
+        if is_late || !first_word(words).eq_ignore_ascii_case("derive") {
+            return Err(error(line));
         }
         is_derived = true;
     }
     Ok(is_derived)
+}
+
+/// Whether `words` begin with "derive", or with a mistake for it.
+fn means_derive(words: &str) -> bool {
+    let word = first_word(words).trim_start_matches('-').to_ascii_lowercase();
+    word.starts_with("deriv") || strsim::osa_distance(&word, "derive") <= 1
+}
+
+fn first_word(words: &str) -> &str {
+    words.split_whitespace().next().unwrap_or_default()
 }

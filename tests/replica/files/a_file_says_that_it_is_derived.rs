@@ -27,6 +27,8 @@ fn a_marked_file_never_runs_as_it_is_written() {
     for (file, flags, reason) in [
         (format!("{FILL}\n-- dotfill: derive"), &[][..], "m.sql:2"),
         (format!("-- dotfill: derived\n{FILL}"), &[], "exactly so"),
+        (format!("-- dotfill: derve\n{FILL}"), &[], "exactly so"),
+        (format!("/* dotfill: derive */\n{FILL}"), &[], "exactly so"),
         ("-- dotfill: derive\nUPDATE t SET n = n + 1".to_owned(), &[], "without `-- dotfill"),
         (format!("-- dotfill: derive\n{FILL}"), &["--atomic"], "this one is derived"),
     ] {
