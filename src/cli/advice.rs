@@ -48,8 +48,8 @@ fn request(cli: &Cli) -> Request {
 
 /// The request that the jobs of this command remember.
 pub(super) fn to_remember(cli: &Cli) -> Option<Arc<Request>> {
-    let is_resumed = matches!(cli.verb.as_str(), "run" | "rollback") && cli.migration().is_some();
-    is_resumed.then(|| Arc::new(request(cli)))
+    let is_resumed = matches!(cli.verb.as_str(), "run" | "rollback" | "publish");
+    (is_resumed && cli.migration().is_some()).then(|| Arc::new(request(cli)))
 }
 
 /// Builds commands for one migration and one database of a command line.

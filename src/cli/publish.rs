@@ -38,6 +38,7 @@ fn published(report: &PublishReport, context: &Context) -> String {
     let state = if Outcome::from(report.outcome) == Outcome::Done {
         let what = "on every replica, once the records have reached all of them";
         lines.extend(output::next(context.command("forget"), what));
+        lines.extend(folder_warning(context, &report.migration));
         "published".to_owned()
     } else {
         lines.push(("left", format!("{} values", units::count(report.rows_left))));
@@ -58,15 +59,27 @@ fn command(context: &Context) -> String {
     format!("{command} --crsqlite {}", word(&library.display().to_string()))
 }
 
-/// Returns the lines that name `publish` and then `forget`, if the closed migration `id` has values
-/// that can be published.
-pub(super) fn after_close(context: &Context, id: &str) -> Option<Vec<(&'static str, String)>> {
-    let can_publish = || -> Result<bool, DbError> {
+/// Whether migration `id` has values that can be published. This only chooses advice, so a
+/// database that cannot be read has none.
+pub(super) fn can_publish(context: &Context, id: &str) -> bool {
+    let read = || -> Result<bool, DbError> {
         let conn = reader(&context.db)?;
         Ok(environment(&conn)?.site_versions && !derived_columns(&conn, id)?.is_empty())
     };
-    // The migration is closed, whether or not this advice can be read.
-    if !can_publish().unwrap_or(false) {
+    read().unwrap_or(false)
+}
+
+/// Returns the line that warns of `forget`, if migration `id` was run from a folder.
+fn folder_warning(context: &Context, id: &str) -> Option<(&'static str, String)> {
+    let is_in_folder = context.advice().continuing("run", context.name(), id).names_several();
+    let warning = "skip that unless a history table lists the file: its folder would run it again";
+    is_in_folder.then(|| ("", warning.to_owned()))
+}
+
+/// Returns the lines that name `publish` and then `forget`, if the closed migration `id` has values
+/// that can be published.
+pub(super) fn after_close(context: &Context, id: &str) -> Option<Vec<(&'static str, String)>> {
+    if !can_publish(context, id) {
         return None;
     }
 
@@ -75,6 +88,7 @@ pub(super) fn after_close(context: &Context, id: &str) -> Option<Vec<(&'static s
     let mut lines = output::next(command(context), what).to_vec();
     lines.push(("then", context.command("forget")));
     lines.push(("", "removes dotfill's tables and triggers; the values stay".to_owned()));
+    lines.extend(folder_warning(context, id));
     Some(lines)
 }
 

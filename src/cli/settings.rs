@@ -85,8 +85,14 @@ pub fn stop(context: &Context) -> Result<Outcome, Failure> {
     let id = context.id()?;
     let reader = StatusReader::open(&context.db)?;
     let seen = reader.one(&id)?.ok_or_else(|| context.unknown(&id))?;
-    let verb = if seen.phase == Phase::RollingBack { "rollback" } else { "run" };
-    let continuing = || context.advice().continuing(verb, context.name(), &id).to_string();
+    let continuing = || {
+        let verb = match seen.phase {
+            Phase::RollingBack => "rollback",
+            Phase::Closed if super::publish::can_publish(context, &id) => "publish",
+            _ => "run",
+        };
+        context.advice().continuing(verb, context.name(), &id).to_string()
+    };
     let asked = match &seen.owner {
         Some(_) => ask(context, &id)?,
         None => false,

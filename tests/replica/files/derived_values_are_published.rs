@@ -66,6 +66,30 @@ fn in_small_transactions_within_the_rate() {
 }
 
 #[test]
+fn stop_names_the_command_that_continues() {
+    let scene = closed(300);
+    let library = extension().to_str().unwrap();
+    let running = scene.start("publish", 0, &["--crsqlite", library, "--rows-per-second", "5"]);
+    eventually("some records exist", || scene.replica(0).count(RECORDS) > 0);
+    let told = dotfill(&["stop", "m", "--db", &scene.db(0)]).expect_code(0).stdout;
+    assert!(told.contains("dotfill publish m") && told.contains("--rows-per-second 5"), "{told}");
+    running.end().expect_code(4);
+}
+
+#[test]
+fn forget_is_advised_with_a_warning_if_a_folder_would_run_the_file_again() {
+    let scene = Scene::new(2, 3, &format!("-- dotfill: derive\n{OWNER}"));
+    let folder = scene.path("migrations");
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::copy(scene.path("m.sql"), format!("{folder}/1_m.sql")).unwrap();
+    for (on, name) in [folder.clone(), scene.path("m.sql")].into_iter().enumerate() {
+        dotfill(&["run", &name, "--db", &scene.db(on)]).expect_code(0);
+        let told = dotfill(&["close", &name, "--db", &scene.db(on)]).expect_code(0).stdout;
+        assert_eq!(told.contains("would run it again"), name == folder, "{told}");
+    }
+}
+
+#[test]
 fn writes_that_are_on_their_way_win_and_a_new_replica_gets_everything() {
     let scene = closed(9);
     scene.on(1, "UPDATE t SET owner = 'ann' WHERE id = 1; UPDATE t SET owner = NULL WHERE id = 2");
