@@ -26,7 +26,7 @@ pub(crate) use self::derive::derive;
 pub(crate) use self::once::{claim, release, release_forgotten};
 use self::relay::Relay;
 pub(crate) use self::share::local_share;
-pub(crate) use self::sources::check as check_sources;
+pub(crate) use self::sources::{check as check_sources, release_target};
 pub(crate) use self::tables::ReplicatedTables;
 use super::analyse::rehearse::Step;
 use super::analyse::{Batched, Refusal, Verb};

@@ -71,9 +71,13 @@ pub fn note_schema_drop(n: i64) -> String {
 
 /// The statements that drop everything that dotfill has beside the table of change `n`, whether or not it exists.
 pub fn all_sides_drop(n: i64) -> String {
-    let rule = RULE_TRIGGERS.map(|what| format!("DROP TRIGGER IF EXISTS _dotfill_{n}_{what};\n"));
     let tables = ["pending", "reship", "refused"].map(|what| side_drop(what, n));
-    note_schema_drop(n) + &rule.concat() + &tables.concat()
+    note_schema_drop(n) + &rule_drop(n) + &tables.concat()
+}
+
+/// The statements that drop the [`RULE_TRIGGERS`] of change `n`, whether or not they exist.
+pub(crate) fn rule_drop(n: i64) -> String {
+    RULE_TRIGGERS.map(|what| format!("DROP TRIGGER IF EXISTS _dotfill_{n}_{what};\n")).concat()
 }
 
 /// The statement that drops one side table, whether or not it exists.

@@ -125,6 +125,7 @@ fn apply<'s>(
         if calls.is_empty() {
             let implied = tables.altered_without_call(step);
             implied.map_or(Ok(()), |table| call_implied(conn, unit, Control::BeginAlter, table))?;
+            step.ddl().map_or(Ok(()), |ddl| replicated::release_target(conn, ddl))?;
             let alone = std::slice::from_ref(step);
             written.extend(locked::apply(conn, ledger, alone, &mut |_, _| Ok(()))?);
             replicated::follow_columns(conn, step)?;

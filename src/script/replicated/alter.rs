@@ -178,10 +178,11 @@ pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applie
     if let Some(problem) = misfit(conn, &environment(conn)?)? {
         return Ok(Applied::Failed(unknown_layout(&problem).0));
     }
-    if let Some(ddl) = removal(inverse)
-        && let Some(why) = sources::why_needed(conn, &ddl)?
-    {
-        return Ok(Applied::Failed(why));
+    if let Some(ddl) = removal(inverse) {
+        if let Some(why) = sources::why_needed(conn, &ddl)? {
+            return Ok(Applied::Failed(why));
+        }
+        sources::release_target(conn, &ddl)?;
     }
 
     let before = Table::read(conn, table)?;

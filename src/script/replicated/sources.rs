@@ -1,13 +1,11 @@
 //! The gate before a statement removes the source or the target of a derived column.
 //!
-//! | on a replicated table | may go once the migration is |
-//! |---|---|
-//! | a source, or the table in a rebuild | closed and published |
-//! | the target | rolled back or forgotten: triggers and `publish` know it by name |
+//! On a replicated table, a source, the target or the table may go once the migration is closed and
+//! published. Each replica judges by what it has received, so none drops a source before it has the
+//! published values.
 //!
-//! Each replica judges by what it has received, so none drops a source before it has the published
-//! values. On a plain table, the sources, the target and the table stay while rows wait to be
-//! derived, and the target cannot be dropped before the migration has ended.
+//! On a plain table they stay while rows wait to be derived, and the target cannot be dropped
+//! before the migration has ended.
 
 use rusqlite::Connection;
 
@@ -15,10 +13,10 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::crsqlite::publication::Publication;
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
-use crate::db::{DbError, Table, spelled_column};
+use crate::db::{DbError, Doing, Table, spelled_column};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
-use crate::job::state::{ChangeRow, Phase, Strategy, is_noted, needs_sources};
+use crate::job::state::{ChangeRow, Phase, Strategy, is_noted, needs_sources, rule_drop};
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::script::analyse::Refusal;
@@ -158,7 +156,7 @@ fn steps_on_plain_table(
     )))
 }
 
-/// The state of `change` and the steps that remain, before a source or else its target may go.
+/// As [`steps_on_plain_table`]. `is_source` is false if only the target goes.
 fn steps_on_replicas(
     conn: &Connection,
     change: &ChangeRow,
@@ -173,7 +171,6 @@ fn steps_on_replicas(
     if change.phase != Phase::Closed {
         let mut steps = vec![format!("{} on every replica", command("close"))];
         steps.extend(can_publish.then_some(publish));
-        steps.extend((!is_source).then(|| format!("{} on every replica", command("forget"))));
         return Ok(Some(format!(
             "is not closed, so rows that arrive would stay empty; first {}; or give up the values \
              with {}",
@@ -181,35 +178,42 @@ fn steps_on_replicas(
             command("rollback")
         )));
     }
-    if !is_derived || is_source && drop_anyway {
+    if !is_derived || drop_anyway {
         return Ok(None);
     }
 
     let table = Table::read(conn, &change.table)?;
     let cr = CrTable::named(&table.name);
     let rows = Publication { cr: &cr, table: &table, column: &change.column }.count(conn)?.count;
-    if !is_source {
-        let first = if can_publish && rows > 0 {
-            format!("{publish} if new replicas need the values, then ")
-        } else {
-            String::new()
-        };
-        return Ok(Some(format!(
-            "protects users' writes to it by its name until it is forgotten; first {first}{} on \
-             every replica",
-            command("forget")
-        )));
-    }
-
     let first = if can_publish {
         format!("first {publish}, and wait until its records have arrived here; or ")
     } else {
         String::new()
     };
+    let (effect, condition) = if is_source {
+        ("could neither receive nor derive them", "get them from deltas or a copy")
+    } else {
+        ("could not receive them", "do not need them, or get them from a copy")
+    };
     Ok((rows > 0).then(|| {
         format!(
-            "{rows} of its values have no change record, so a new replica could neither receive nor \
-             derive them; {first}add --drop-anyway if new replicas get them from deltas or a copy"
+            "{rows} of its values have no change record, so a new replica {effect}; {first}add \
+             --drop-anyway if new replicas {condition}"
         )
     }))
+}
+
+/// Drops the triggers that a closed migration keeps on the column which `ddl` is about to drop or
+/// rename. They know the column by its name.
+pub(crate) fn release_target(conn: &Connection, ddl: &Ddl) -> Result<(), DbError> {
+    let Some(Removal { table, column: Some(column), .. }) = Removal::of(ddl) else { return Ok(()) };
+    for change in ChangeRow::all_columns(conn)? {
+        if change.phase == Phase::Closed
+            && change.table.eq_ignore_ascii_case(table)
+            && change.column.eq_ignore_ascii_case(column)
+        {
+            conn.execute_batch(&rule_drop(change.n)).doing("drop dotfill's triggers")?;
+        }
+    }
+    Ok(())
 }

@@ -49,14 +49,14 @@ fn a_file_waits_for_the_steps_that_remain() {
 
     scene.command("run", 0, &[]).expect_complete();
     assert_refused(&of_sources, &["next.sql:1", "dotfill close m", "dotfill publish m"]);
-    assert_refused(&of_target, &["dotfill close m", "dotfill forget m"]);
+    assert_refused(&of_target, &["dotfill close m", "dotfill publish m"]);
     scene.other_file("run", "next.sql", DROP, &["--drop-anyway"]).expect_code(2);
     let unrelated = "ALTER TABLE t ADD a; ALTER TABLE t RENAME a TO b; ALTER TABLE t DROP b";
     scene.other_file("run", "other.sql", unrelated, &[]).expect_complete();
 
     scene.command("close", 0, &[]).expect_complete();
     assert_refused(&of_sources, &["3 of its values", "dotfill publish m"]);
-    assert_refused(&of_target, &["dotfill forget m"]);
+    assert_refused(&of_target, &["3 of its values", "dotfill publish m"]);
     scene.other_file("run", "drop.sql", DROP, &["--drop-anyway"]).expect_complete();
 
     scene.with_extension("publish", 0, &[]).expect_code(0);
@@ -64,6 +64,30 @@ fn a_file_waits_for_the_steps_that_remain() {
     scene.assert_everywhere(APPS, "Web1,Web2,Web3");
     scene.command("forget", 0, &[]).expect_code(0);
     scene.other_file("run", "next.sql", of_target[1], &[]).expect_complete();
+}
+
+/// A folder cannot `forget` its file, because it would then run it again.
+#[test]
+fn a_published_column_is_dropped_or_renamed_without_forget() {
+    let replace = "ALTER TABLE t DROP config; ALTER TABLE t RENAME app TO config";
+    for (file, column) in [("ALTER TABLE t DROP APP", "n"), (replace, "config")] {
+        let scene = Scene::new(1, 3, APP);
+        scene.command("run", 0, &["--close"]).expect_complete();
+        scene.with_extension("publish", 0, &[]).expect_complete();
+        scene.other_file("run", "next.sql", file, &[]).expect_complete();
+
+        scene.on(0, &format!("INSERT INTO t (id, {column}) VALUES (9, 9); UPDATE t SET id = -id"));
+        scene.assert_everywhere(
+            "SELECT count(*) || '' FROM t__crsql_clock WHERE col_name = 'app'",
+            "0",
+        );
+        scene.assert_everywhere(
+            "SELECT group_concat(config) FROM t WHERE id = -1",
+            if file == replace { "Web1" } else { r#"{"app":"Web1"}"# },
+        );
+        scene.command("forget", 0, &[]).expect_code(0);
+        scene.doctor(0).expect_code(0);
+    }
 }
 
 #[test]
