@@ -127,7 +127,7 @@ pub mod types {
     pub use crate::job::throttle::{Tuning, TuningError, Window};
 }
 
-/// The rollout stages of a set migration; see the guide's page on [modes](crate::guide::modes).
+/// The rollout stages of a set migration; see [the reference](crate::guide::set_rollout).
 pub mod sets {
     #[doc(inline)]
     pub use crate::api::engine::{

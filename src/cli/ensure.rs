@@ -15,7 +15,7 @@ use crate::migration::Migration;
 pub(super) const HELP: &str = "\
 Connects as psql does: what the URL leaves out comes from the service file, the PG* variables and
 ~/.pgpass, and sslmode has libpq's meaning. --url postgres:// takes everything from there. A pooler
-in transaction mode is bypassed, or refused. `dotfill guide servers` has the details.
+in transaction mode is bypassed, or refused. `dotfill guide postgres` has the details.
 
 Exit codes: 0 every index and constraint is valid and matches the file; 1 a build failed
 permanently, or the server is unreachable; 2 refused: the name has another definition, or the server

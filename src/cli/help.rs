@@ -15,7 +15,7 @@ use super::args::Cli;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
 use crate::api::inspect::doctor::shell::word;
-use crate::guide::{GROUPS, PAGES};
+use crate::guide::{PAGES, PARTS};
 
 const DONE: Ending<'static> = Ending::none(Outcome::Done, None);
 
@@ -49,11 +49,11 @@ pub fn guide(context: &Context) -> Result<Outcome, Failure> {
 /// The names of the pages, under their headings.
 fn list_pages() -> String {
     let mut text = "`dotfill guide PAGE` shows a page.\n".to_owned();
-    for page in PAGES {
-        if let Some((heading, _)) = GROUPS.iter().find(|(_, first)| *first == page.name) {
-            let _ = writeln!(text, "\n{heading}:");
+    for (heading, pages) in PARTS {
+        let _ = writeln!(text, "\n{heading}:");
+        for page in *pages {
+            let _ = writeln!(text, "  {:<18} {}", page.name, page.about);
         }
-        let _ = writeln!(text, "  {:<16} {}", page.name, page.about);
     }
     text
 }

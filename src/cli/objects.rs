@@ -111,7 +111,7 @@ fn table(listed: &[ObjectState], total: u64, context: &Context) -> String {
     let mut text = if listed.is_empty() { String::new() } else { output::table("  ", &rows, 0..0) };
     if listed.iter().any(|state| state.cause == Some(Cause::Guarded)) {
         let what = "releases a guarded object once its new form is changed to match the old one; \
-                    `dotfill guide modes` has the statements";
+                    `dotfill guide set-rollout` has the statements";
         text += &output::aligned(&output::next(context.command("run"), what));
     }
     if total > listed.len() as u64 {

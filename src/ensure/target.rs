@@ -80,7 +80,7 @@ impl Target {
     ///
     /// Parameters mean what they mean to `libpq`, and those that are left out come from the service
     /// file, the `PG*` variables and the password file. A URL written for Prisma works too. The page
-    /// `servers` of the guide lists the differences from `libpq`.
+    /// `postgres` of the manual lists the differences from `libpq`.
     pub fn parse(text: &str) -> Result<Self, Fault> {
         let environment = |name: &str| match name {
             "HOME" => std::env::home_dir().map(Into::into),

@@ -230,7 +230,7 @@ words! {
 /// Terms are written as in `CREATE INDEX`, each with what follows it there: `COLLATE`, an operator
 /// class, `ASC` or `DESC`, `NULLS FIRST` or `NULLS LAST`. `SQLite` has neither operator classes nor
 /// `using`, `include` and `nulls_distinct`.
-/// The page `servers` of the guide has an example with every key.
+/// The page `postgres` of the manual has an example with every key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexChange {
     /// The index, unquoted, as the file names it.

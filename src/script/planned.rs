@@ -73,7 +73,7 @@ pub struct ScriptPlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Warning {
-    /// What it is about, such as `dropped-column`. Names stay the same in later releases; [`crate::guide::review`] lists them.
+    /// What it is about, such as `dropped-column`. Names stay the same in later releases; [`crate::guide::plan`] lists them.
     pub name: String,
     /// The line on which the statement begins.
     pub line: usize,

@@ -73,7 +73,7 @@ fn unavailable(db: &Path) -> DbError {
     DbError::unusable(
         db,
         "this build of dotfill cannot shrink files, because its SQLite lacks sqlite_dbpage",
-        "build it with LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_DBPAGE_VTAB, as `dotfill guide install` \
+        "build it with LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_DBPAGE_VTAB, as `dotfill guide packages` \
          shows",
     )
 }

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 /// The parts of the guide's table: the number of the row, and the names of the part's modules.
 fn parts(src: &Path) -> Vec<(usize, Vec<String>)> {
-    let page = std::fs::read_to_string(src.join("guide/development.md")).expect("the page");
+    let page =
+        std::fs::read_to_string(src.join("guide/contributors/development.md")).expect("the page");
     let table = page.split("| part of `src` |").nth(1).and_then(|rest| rest.split("\n\n").next());
     let cells = table.expect("its table").lines().skip(2).filter_map(|row| row.split('|').nth(1));
     let mut parts = Vec::new();

@@ -20,6 +20,7 @@
 #[path = "../common/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "shared by several suites")]
 mod common;
+mod files;
 mod page;
 mod printed;
 #[path = "../ensure/server.rs"]
@@ -29,36 +30,41 @@ mod server;
 #[allow(dead_code, reason = "shared with the tests of ensure")]
 mod sql;
 
-use std::fs;
-use std::path::Path;
+use std::collections::BTreeSet;
 
 use page::play;
 
 macro_rules! pages {
-    ($($name:ident)*) => {
-        $(#[test]
+    ($($folder:literal { $($name:ident)* })*) => {
+        $($(#[test]
         fn $name() {
-            play(concat!("src/guide/", stringify!($name), ".md"), 300);
-        })*
+            play(&path_of($folder, stringify!($name)), 300);
+        })*)*
 
         #[test]
         fn every_page_is_played() {
-            let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/guide");
-            let names = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name());
-            let mut names: Vec<String> = names.map(|name| name.into_string().unwrap()).collect();
-            names.retain(|name| name.ends_with(".md"));
-            names.sort();
-            assert_eq!(names, [$(concat!(stringify!($name), ".md")),*]);
+            let played = BTreeSet::from([$($(path_of($folder, stringify!($name)),)*)*]);
+            assert_eq!(played, files::pages());
         }
     };
 }
 
+fn path_of(folder: &str, test: &str) -> String {
+    format!("src/guide/{folder}{}.md", test.replace('_', "-"))
+}
+
 pages! {
-    adapters alembic application backups clusters columns commands constructs costs cutover decisions
-    deltas deploy design development differences disk django files fleets functions glossary guarantees
-    indexes inplace install limits lineage loops measurements modes node operations proof publishing purging python rails rebuilds
-    recipes replicas results review rollback rolling search servers sets sql state tools
-    troubleshooting trust tuning upgrading versions
+    "reference/" {
+        alembic application backups clusters commands costs cutover cutover_details deltas
+        derived_columns derived_guarantees disk_space django exit_codes folders frameworks
+        full_text_search functions glossary groups guarantees in_place indexes internal_tables
+        limits loops many_databases measurements node online_sql packages plan postgres proof
+        publishing purging python rails rebuilds recipes replicated_sql replicated_tables rollback
+        rolling_rename set_rollout sets sql sqlite_versions troubleshooting tuning upgrading
+    }
+    "contributors/" {
+        admit decisions design development lineage protocol
+    }
 }
 
 #[test]

@@ -162,7 +162,7 @@ pub fn forget(db: impl AsRef<Path>, id: &str, options: &Options) -> Result<Forge
 ///
 /// # Errors
 /// Refuses a damaged file, and a build without `sqlite_dbpage`; see the guide's page on
-/// [disk](crate::guide::disk). If this fails or is cancelled, the same call continues.
+/// [disk space](crate::guide::disk_space). If this fails or is cancelled, the same call continues.
 pub fn shrink(db: impl AsRef<Path>, options: &Options) -> Result<ShrinkReport> {
     caught("shrinking the file", || {
         crate::shrink::run(

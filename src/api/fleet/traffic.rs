@@ -1,6 +1,6 @@
 //! What the orders and reports of one migration cost, from `fleet start` to `fleet close`.
 //!
-//! The constants were measured on Corrosion agents; the guide's page on costs has the runs.
+//! The constants were measured on Corrosion agents; the page `measurements` has the runs.
 
 use serde::Serialize;
 

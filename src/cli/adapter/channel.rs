@@ -31,7 +31,7 @@ pub(super) fn receive() -> Result<Line, Failure> {
     Ok(match serde_json::from_slice(line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&line)) {
         Ok(request) => Line::Request(request),
         Err(error) => Line::Invalid(Failure::refused(format!(
-            "this is no request: {error}; see `dotfill guide adapters`"
+            "this is no request: {error}; see `dotfill guide protocol`"
         ))),
     })
 }

@@ -3,7 +3,7 @@
 //! An adapter offers each statement of a migration. [`rehearsal`] holds it or answers it, [`held`]
 //! collects dependent migrations, and [`commit`] runs them as one cut-over with their history rows.
 //! Whenever that cannot give the framework's own result, [`direct`] leaves the migration to the
-//! framework. The page `adapters` of the guide specifies the protocol.
+//! framework. The page `protocol` of the manual specifies the protocol.
 
 mod attempts;
 mod begin;
@@ -55,7 +55,7 @@ const FOREIGN_FLAGS: [&str; 9] =
 
 /// The command, which takes the flags of `run`.
 pub(super) fn command(run: Command) -> Command {
-    let help = "Takes the flags of `run` too. `dotfill guide adapters` specifies the protocol.";
+    let help = "Takes the flags of `run` too. `dotfill guide protocol` specifies the protocol.";
     run.name("adapter")
         .about("Serve a framework's adapter: JSON lines on standard input and output")
         .mut_args(|arg| match arg.get_id().as_str() {

@@ -1,4 +1,4 @@
-//! The messages of the adapter protocol, versions 1 and 2. The page `adapters` of the guide specifies them.
+//! The messages of the adapter protocol, versions 1 and 2. The page `protocol` of the manual specifies them.
 //!
 //! Unknown members of a request are ignored, so a later release may add optional ones within a version.
 

@@ -193,7 +193,7 @@ Examples:
   dotfill run migrations --db app.db     run your migration tool's folder
 
 `dotfill COMMAND -h` shows a command's flags, and `dotfill guide commands` all of them.
-`dotfill guide results` explains the exit codes and --json; `dotfill --version` names the release.
+`dotfill guide exit-codes` explains exit codes and --json; `dotfill --version` names the release.
 ";
 
 /// The program without its commands.

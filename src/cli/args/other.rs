@@ -39,6 +39,7 @@ pub(super) fn help() -> Vec<Command> {
             ]),
         Command::new("guide").about("Read the guide, offline; without PAGE, list its pages").arg(
             arg!(page: [PAGE] "The page")
+                .hide_possible_values(true)
                 .value_parser(PossibleValuesParser::new(PAGES.iter().map(|page| page.name))),
         ),
         Command::new("completions")

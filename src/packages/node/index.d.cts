@@ -28,7 +28,7 @@ export interface Options extends Flags {
 
 export type Outcome = "done" | "failed" | "refused" | "diverged" | "stopped" | "in_progress" | "blocked" | "over_budget";
 
-/** The JSON object of a command; `dotfill guide results` lists its keys. */
+/** The JSON object of a command; `dotfill guide exit-codes` lists its keys. */
 export interface Result {
   id: string | null;
   outcome: Outcome;

@@ -1,4 +1,4 @@
-// The client of `dotfill adapter`. See `dotfill guide adapters`.
+// The client of `dotfill adapter`. See `dotfill guide protocol`.
 "use strict";
 
 const { createInterface } = require("node:readline");

@@ -1,5 +1,5 @@
 //! What is decided of an operation, in types; their JSON is specified in
-//! [`crate::guide::operations`].
+//! [`crate::guide::admit`].
 
 use std::collections::BTreeSet;
 

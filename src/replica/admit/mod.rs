@@ -1,5 +1,5 @@
 //! Admission of operations, for systems that replicate operations instead of rows: whether one that
-//! arrives is applied, translated, buffered or rejected. [`crate::guide::operations`] specifies
+//! arrives is applied, translated, buffered or rejected. [`crate::guide::admit`] specifies
 //! operations and decisions.
 //!
 //! [`admit()`] is the decision, a function of a [`Registry`] and an [`Operation`]. [`Admission`]

@@ -85,7 +85,7 @@ fn wrong<T>(problem: impl Into<String>) -> Parsed<T> {
 }
 
 impl Operation {
-    /// Reads one line of JSON, in the shape that [`crate::guide::operations`] specifies.
+    /// Reads one line of JSON, in the shape that [`crate::guide::admit`] specifies.
     ///
     /// # Errors
     /// The line has another shape, exceeds a bound, or gives a key twice.

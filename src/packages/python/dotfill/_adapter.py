@@ -1,4 +1,4 @@
-"""The client of `dotfill adapter`, for a connection of the `sqlite3` module. See `dotfill guide adapters`."""
+"""The client of `dotfill adapter`, for a connection of the `sqlite3` module. See `dotfill guide protocol`."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ module Dotfill
     end
   end
 
-  # A running `dotfill adapter`. See `dotfill guide adapters`.
+  # A running `dotfill adapter`. See `dotfill guide protocol`.
   class Session
     PROTOCOL = 2
 
