@@ -8,25 +8,28 @@ use serde::Serialize;
 use crate::api::engine;
 
 /// How a command has ended. Its number is the exit code, its name in snake case the word in JSON.
+/// The manual's table of exit codes is generated from the comments of the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(u8)]
 pub enum Outcome {
-    /// Done and verified.
+    /// The command has finished. The result is verified, unless its first line says
+    /// `done without a proof`.
     Done = 0,
-    /// A failure.
+    /// An error occurred, perhaps an internal one. Correct the cause, and repeat the command.
     Failed = 1,
-    /// Wrong usage, or refused before anything was written.
+    /// The usage or the input is invalid, and nothing was written.
     Refused = 2,
-    /// Rows do not hold what they should.
+    /// Some rows do not hold the expected value, or the proof has failed.
     Diverged = 3,
-    /// Interrupted or stopped; the same command continues.
+    /// The migration is unfinished: interrupted, stopped, outside its limits, or prepared.
+    /// `run` continues it.
     Stopped = 4,
-    /// Another process is at work.
+    /// Another process is running the migration. `dotfill wait` waits for it.
     InProgress = 5,
-    /// A condition of a gate does not hold, or something blocks the way back.
+    /// A precondition is not met. The message names it, and the remedy.
     Blocked = 6,
-    /// A budget was passed; the same command continues.
+    /// A budget was exceeded. Raise it, and the same command continues.
     OverBudget = 7,
 }
 

@@ -50,6 +50,7 @@ fn every_link_leads_to_a_file() {
         for bracket in text.split('[').skip(1) {
             let (label, rest) = bracket.split_once(']').unwrap();
             let defined = rest.strip_prefix(": ").and_then(|rest| rest.lines().next());
+            let defined = defined.filter(|target| !target.contains(' '));
             let inline = rest.strip_prefix('(').and_then(|rest| rest.split(')').next());
             if let Some(target) = defined.or(inline) {
                 let is_file = !target.starts_with("https://") && !target.starts_with('#');
@@ -70,5 +71,13 @@ fn every_page_of_a_release_can_still_be_shown() {
     for name in names {
         let shown = common::dotfill(&["guide", &name]).expect_code(0).stdout;
         assert!(shown.starts_with("# "), "{name}: {shown}");
+    }
+}
+
+#[test]
+fn the_readme_links_to_every_page() {
+    let readme = read("README.md");
+    for path in pages() {
+        assert!(readme.contains(&format!("]: {path}\n")), "{path}");
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! | fence | what it stands for |
 //! |---|---|
-//! | `toml`, `sql`, `python`, `js` or `yaml` with a file's name in a comment on its first line | the reader saves that file |
+//! | `toml`, `sql`, `python`, `js`, `go` or `yaml` with a file's name in a comment on its first line | the reader saves that file |
 //! | `sh` | each of the commands succeeds |
 //! | `sh exit-6` | the commands end with this exit code |
 //! | `sh not-run` | needs what a test cannot have |
@@ -21,6 +21,7 @@
 #[allow(dead_code, unused_imports, reason = "shared by several suites")]
 mod common;
 mod files;
+mod generated;
 mod page;
 mod printed;
 #[path = "../ensure/server.rs"]
@@ -54,13 +55,15 @@ fn path_of(folder: &str, test: &str) -> String {
 }
 
 pages! {
+    "" {
+        deploy disk first_migration install replicas safety sets tools watch
+    }
     "reference/" {
-        alembic application backups clusters commands costs cutover cutover_details deltas
-        derived_columns derived_guarantees disk_space django exit_codes folders frameworks
-        full_text_search functions glossary groups guarantees in_place indexes internal_tables
-        limits loops many_databases measurements node online_sql packages plan postgres proof
-        publishing purging python rails rebuilds recipes replicated_sql replicated_tables rollback
-        rolling_rename set_rollout sets sql sqlite_versions troubleshooting tuning upgrading
+        application backups clusters commands costs cutover cutover_details deltas derived_columns
+        disk_space exit_codes flags folders frameworks full_text_search functions glossary groups
+        guarantees in_place indexes internal_tables limits loops many_databases measurements
+        online_sql packages plan postgres proof publishing rebuilds replicated_sql replicated_tables
+        rollback rolling_rename set_rollout sql sqlite_versions tuning upgrading
     }
     "contributors/" {
         admit decisions design development lineage protocol

@@ -40,7 +40,7 @@ pub fn play(file: &str, lines_max: usize) {
                 let code = code.strip_prefix("exit-").map_or(0, |code| code.parse().unwrap());
                 printed = Some(reader.run(&block.body, code, &format!("{file}:{at}")));
             }
-            ("toml" | "sql" | "python" | "js" | "yaml", _) => reader.save(&block.body),
+            ("toml" | "sql" | "python" | "js" | "go" | "yaml", _) => reader.save(&block.body),
             ("text" | "json", _) => {
                 if let Some(printed) =
                     printed.take().filter(|printed| !is_as_shown(&block.body, printed))

@@ -36,7 +36,7 @@ fn fits(shown: &str, printed: &str) -> bool {
 /// A line without what differs from run to run: blanks are one, numbers and digests `#`.
 fn steady(line: &str) -> String {
     let mut words: Vec<String> = Vec::new();
-    for word in line.split_whitespace() {
+    for word in line.replace("<1 ms", "1 ms").split_whitespace() {
         let unit = UNITS.contains(&word.trim_end_matches([',', ';', '.', ')']));
         if !(unit && words.last().is_some_and(|last| last.ends_with('#'))) {
             words.push(steady_word(word));
