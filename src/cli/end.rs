@@ -98,7 +98,8 @@ fn down_file(migration: &Migration, context: &Context) -> Result<Option<Migratio
         Some(path) => Ok(Some(Migration::load_down(&path)?)),
         None if context.part.in_folder.is_some() && is_kept()? => group::way_down(migration),
         None if context.part.in_folder.is_none() && is_given => {
-            let problem = format!("{} has no way down; name one with --down FILE", context.name());
+            let problem =
+                format!("{} has no down migration; name one with --down FILE", context.name());
             group::way_down(migration)?.map(Some).ok_or_else(|| Failure::refused(problem))
         }
         None => Ok(None),

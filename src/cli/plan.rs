@@ -312,7 +312,7 @@ fn costs(change: &ChangePlan, replicas: u64) -> String {
         return text;
     }
     let not = list(not.iter().map(|cost| cost.way.to_string()));
-    format!("{text}  not possible here: {not} (--json gives the reasons)\n")
+    format!("{text}  strategies that are not possible here: {not} (--json gives the reasons)\n")
 }
 
 /// What one would do to go this way.

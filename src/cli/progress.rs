@@ -12,6 +12,7 @@ use super::{Context, Failure, units};
 use crate::db::quote::shown;
 use crate::db::{self, Access};
 use crate::job::monitor::{IndexProgress, Monitor, Progress, Stage};
+use crate::job::throttle::describe_pause;
 use crate::script::WayStatus;
 
 /// A command that takes less long says nothing of its progress, unless it has to wait.
@@ -202,7 +203,7 @@ fn line(progress: &Progress, is_copying: bool) -> String {
         let _ = write!(line, ", bottleneck: {bottleneck}");
     }
     match (&progress.paused, progress.eta()) {
-        (Some(reason), _) => line + &format!(", paused: {reason}"),
+        (Some(reason), _) => line + &format!(", {}", describe_pause(reason)),
         (None, Some(rest)) if rest > Duration::ZERO => {
             line + &format!(", {} left", units::duration(rest))
         }

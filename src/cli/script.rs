@@ -108,6 +108,20 @@ pub(super) fn ran_member(report: &RunReport) -> String {
     format!("{}: {}\n{}", report.migration, headline(report, script), output::aligned(&lines))
 }
 
+/// The time of a run. One that has only caught up and switched has no meaningful rate.
+fn time(report: &RunReport, script: &ScriptReport) -> String {
+    if script.switched_at.is_some() && report.rows_written < report.rows_total / 100 {
+        return units::seconds(report.seconds);
+    }
+    let rate = report.rows_per_second;
+    units::throttled_work_time(
+        report.seconds,
+        rate,
+        report.paused_seconds,
+        report.throttled_seconds,
+    )
+}
+
 /// What a run has done. The statements of a group are listed by [`ran_member`].
 pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) -> String {
     let outcome = Outcome::from(report.outcome);
@@ -124,13 +138,13 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         lines.push(("indexes", copy_method(script.index_method_reason)));
     }
     lines.extend(proof(&script.proof).map(|line| ("proof", line)));
-    if let Some(lock) = script.switch_seconds.map(units::seconds) {
+    if let Some(lock) = script.switch_seconds {
         lines.push((
             "switch",
             if script.switched_at.is_none() {
-                format!("will lock for about {lock}")
+                format!("will lock for about {}", units::estimate(lock))
             } else {
-                format!("locked for {lock}")
+                format!("locked for {}", units::seconds(lock))
             },
         ));
     }
@@ -153,15 +167,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         ));
     }
     if report.rows_written > 0 {
-        lines.push((
-            "time",
-            units::throttled_work_time(
-                report.seconds,
-                report.rows_per_second,
-                report.paused_seconds,
-                report.throttled_seconds,
-            ),
-        ));
+        lines.push(("time", time(report, script)));
         lines.push(super::run::written(script.bytes_written));
     }
     lines.extend(undo(script, context).map(|line| ("undo", line)));

@@ -10,6 +10,7 @@ use super::{Context, Failure, ensure, output, settings, units};
 use crate::api::inspect::doctor::{self, Finding, Severity};
 use crate::api::inspect::status::{Chosen, MigrationStatus, StatusReader, WayStatus};
 use crate::job::state::{Mode, Phase};
+use crate::job::throttle::describe_pause;
 use crate::script::undo::reversible;
 
 /// Time between two looks while somebody watches.
@@ -299,7 +300,7 @@ fn running(one: &MigrationStatus) -> String {
         let _ = write!(text, ", bottleneck: {bottleneck}");
     }
     if let Some(reason) = &one.pause_reason {
-        let _ = write!(text, ", paused: {reason}");
+        let _ = write!(text, ", {}", describe_pause(reason));
     }
     text
 }
@@ -324,7 +325,8 @@ pub fn doctor(context: &Context) -> Result<Outcome, Failure> {
 fn line(Finding { severity, what, detail, next }: &Finding) -> String {
     let next = next.as_ref().map(|next| next.replace('\n', "\n             "));
     let next = next.map(|next| format!("       next: {next}\n")).unwrap_or_default();
-    format!("{:<5}  {what}: {detail}\n{next}", severity.to_string())
+    let label = if *severity == Severity::Owed { "to do".to_owned() } else { severity.to_string() };
+    format!("{label:<5}  {what}: {detail}\n{next}")
 }
 
 #[cfg(test)]
@@ -342,7 +344,7 @@ mod tests {
         let findings = [finding(Severity::Owed, Some("a\nthen: b")), finding(Severity::Ok, None)];
         assert_eq!(
             findings.iter().map(line).collect::<String>(),
-            "owed   wal: large\n       next: a\n             then: b\nok     wal: large\n"
+            "to do  wal: large\n       next: a\n             then: b\nok     wal: large\n"
         );
     }
 }

@@ -75,6 +75,11 @@ pub fn seconds(seconds: f64) -> String {
     Duration::try_from_secs_f64(seconds).map_or_else(|_| "-".to_owned(), duration)
 }
 
+/// [`seconds`] for a figure that follows "about", and so is at least `1 ms`.
+pub(super) fn estimate(time_seconds: f64) -> String {
+    seconds(if time_seconds < 0.001 { 0.001 } else { time_seconds })
+}
+
 /// `410,000 rows/s`: three significant digits.
 pub fn rate(per_second: f64, what: &str) -> String {
     if !per_second.is_finite() || per_second <= 0.0 {

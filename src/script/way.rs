@@ -108,7 +108,7 @@ impl Pending<'_> {
             }
             (None, Some(request)) => (Reason::of_file(request), Fallback::Locked),
             (None, None) => {
-                let reason = "it drops, renames and constrains nothing that exists";
+                let reason = "it only adds to the schema and writes rows";
                 return Ok(Decision::in_place(Reason::of_file(reason)));
             }
         };

@@ -23,7 +23,7 @@ pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> 
         if (sql.down.is_some() || sql.prepare)
             && !matches!(phase, Some(Phase::RolledBack | Phase::Closed))
         {
-            let problem = "--down and --prepare are for a file that has run with --reversible, and this one has no way back";
+            let problem = "--down and --prepare are for a file that has run with --reversible, and this one has not";
             return Err(RunError::refused(
                 id,
                 problem,

@@ -8,6 +8,7 @@ mod sets;
 mod shared;
 mod shrink;
 mod sql;
+mod tips;
 
 use std::ffi::OsString;
 use std::fmt::Write;
@@ -63,7 +64,7 @@ impl Cli {
                 };
                 program.try_get_matches_from(moved).ok().filter(is_only_migration).ok_or(error)?
             }
-            (read, _) => read?,
+            (read, _) => read.map_err(tips::add)?,
         };
         let mut words = Vec::new();
         while let Some((word, rest)) = args.remove_subcommand() {

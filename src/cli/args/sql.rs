@@ -40,7 +40,7 @@ pub(super) fn ways() -> [Arg; 11] {
 /// How a reversible file is rolled back.
 pub(super) fn way_back() -> [Arg; 5] {
     [
-        arg!(--down [FILE] "SQL that translates later writes to the former schema; by default the tool's way down"),
+        arg!(--down [FILE] "SQL that translates later writes to the former schema; by default the tool's down migration"),
         arg!(--prepare "Do everything but the switch back, and exit with 4"),
         arg!(--"drop-anyway" "Go back although some writes have no old form; they are listed"),
         arg!(--"assume-foreign-keys" <"on|off"> "The application's setting, which decides whether cascades reach restored rows")

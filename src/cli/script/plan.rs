@@ -109,7 +109,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         "time",
         format!(
             "about {} alone on the database, longer beside other writers",
-            units::seconds(plan.seconds)
+            units::estimate(plan.seconds)
         ),
     ));
     lines.push(("lock", lock(plan)));
@@ -125,10 +125,12 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
             "undo",
             "the former tables and a log of writes; `rollback` works until `close`".to_owned(),
         ),
+        _ if context.flag("no-undo") => ("undo", "not possible, because of --no-undo".to_owned()),
+        None if plan.undo_bytes == 0 => ("undo", "`rollback` works until `close`".to_owned()),
         Some(line) => (
             "undo",
             format!(
-                "point of no return at line {line}; until then a log of about {}; --reversible keeps a way back",
+                "point of no return at line {line}; until then a log of about {}; --reversible allows a later rollback",
                 units::bytes(plan.undo_bytes)
             ),
         ),
@@ -185,7 +187,7 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
     let mut lines = vec![("way", format!("{}, because {}", plan.way, shown(&plan.way_reason)))];
     match plan.switch_seconds {
         Some(seconds) => {
-            let time = units::seconds(seconds);
+            let time = units::estimate(seconds);
             lines.push((
                 "switch",
                 format!("one transaction of about {time}; the application sees nothing before it"),
@@ -227,7 +229,7 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
         ));
     }
     if let Some((time, disk)) = plan.proof_seconds.zip(plan.proof_bytes) {
-        let (time, disk) = (units::seconds(time), units::bytes(disk));
+        let (time, disk) = (units::estimate(time), units::bytes(disk));
         lines.push(("proof", format!("SQLite runs the file on a snapshot first: about {time}, and up to {disk} of temporary disk")));
     }
     if plan.disk_bytes > 0 {
@@ -243,7 +245,7 @@ fn lock(plan: &ScriptPlan) -> String {
     } else {
         ""
     };
-    format!("about {} at a time{exception}", units::seconds(plan.lock_seconds))
+    format!("about {} at a time{exception}", units::estimate(plan.lock_seconds))
 }
 
 fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> String {
@@ -252,9 +254,12 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
     let mut lines = vec![match &plan.verb {
         None if plan.is_upkeep && !is_in_place => (
             "runs",
-            format!("after the switch, with a lock of about {}", units::seconds(plan.lock_seconds)),
+            format!(
+                "after the switch, with a lock of about {}",
+                units::estimate(plan.lock_seconds)
+            ),
         ),
-        None if !is_in_place => ("runs", "takes effect in the switch".to_owned()),
+        None if !is_in_place => ("runs", "in the switch".to_owned()),
         Some(_) if plan.rebuilds.is_some() && is_in_place => (
             "rebuild",
             format!(
@@ -277,7 +282,9 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
                 rows(plan.rows_total)
             ),
         ),
-        None => ("lock", format!("one transaction of about {}", units::seconds(plan.lock_seconds))),
+        None => {
+            ("lock", format!("one transaction of about {}", units::estimate(plan.lock_seconds)))
+        }
     }];
     lines.extend(
         plan.sample
@@ -330,9 +337,9 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
 
 /// Both ways to build an index, and which one a run takes.
 pub(in crate::cli) fn index_ways(ways: &engine::IndexWays) -> [(&'static str, String); 3] {
-    let (locking, index) = (units::seconds(ways.locking_seconds), units::bytes(ways.index_bytes));
+    let (locking, index) = (units::estimate(ways.locking_seconds), units::bytes(ways.index_bytes));
     let (online, disk, wal) = (
-        units::seconds(ways.online_seconds),
+        units::estimate(ways.online_seconds),
         units::bytes(ways.online_bytes),
         units::bytes(ways.online_wal_bytes),
     );

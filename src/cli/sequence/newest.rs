@@ -42,10 +42,10 @@ pub(super) fn position(
     Ok((0..sequence.items.len()).rfind(is_applied).filter(|_| goes_singly))
 }
 
-/// Adds `--down` to the remedies of a file that cannot be rolled back, if its tool has a way down.
+/// Adds `--down` to the remedies of a file that cannot be rolled back, if its tool has a down migration.
 pub(super) fn offer_way_down(mut failure: Failure, file: &Path) -> Failure {
     if failure.message.contains(NO_ROLLBACK) && folder::way_down(file).is_some() {
-        failure.message += "; or add --down, which runs its way down as a new migration";
+        failure.message += "; or add --down, which runs its down migration as a new migration";
     }
     failure
 }
@@ -79,11 +79,13 @@ pub(super) fn answers(
     })
 }
 
-/// The way down that `--down` names, or else the tool's own for the file at `path` or its group.
+/// The down migration that `--down` names, or else the tool's own for the file at `path` or its group.
 fn way_down(path: &Path, context: &Context) -> Result<Migration, Failure> {
     let missing = |path: &Path| {
         let path = path.display();
-        Failure::refused(format!("{path} has no way down; write one, and name it with --down FILE"))
+        Failure::refused(format!(
+            "{path} has no down migration; write one, and name it with --down FILE"
+        ))
     };
     let named = context.get::<PathBuf>("down");
     let Some(whole) = context.part.group.as_ref().filter(|_| named.is_none()) else {
@@ -97,7 +99,7 @@ fn way_down(path: &Path, context: &Context) -> Result<Migration, Failure> {
     }
 }
 
-/// Rolls the file of `step`, at position `at`, back: by what dotfill has kept, or else by running its way down.
+/// Rolls the file of `step`, at position `at`, back: by what dotfill has kept, or else by running its down migration.
 fn roll_back(
     step: &Step<'_>,
     (sequence, survey): (&Sequence, &Survey),

@@ -69,6 +69,11 @@ impl fmt::Display for Pause {
     }
 }
 
+/// `paused by ada`, or `paused: REASON` for the text of any other [`Pause`].
+pub(crate) fn describe_pause(reason: &str) -> String {
+    if reason.starts_with("paused ") { reason.to_owned() } else { format!("paused: {reason}") }
+}
+
 /// Answers what signals ask of the database, on a connection that cannot write. An error is what
 /// `SQLite` says, and pauses.
 pub(crate) trait Ask {

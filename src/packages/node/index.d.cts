@@ -1,4 +1,4 @@
-/** Online migrations for live SQLite databases. See `dotfill guide node`. */
+/** Online migrations for live SQLite databases. See `dotfill guide packages`. */
 
 /** The value of a flag. `true` gives the bare flag, `false` and `undefined` leave it out, and an array repeats it. */
 export type Flag = string | number | boolean | readonly string[] | undefined;

@@ -1,4 +1,4 @@
-/** Runs Knex's migrations online. See `dotfill guide node`. */
+/** Runs Knex's migrations online. See `dotfill guide frameworks`. */
 
 import type { Flags } from "./index.cjs";
 

@@ -10,5 +10,6 @@ mod input_is_read_as_people_save_it;
 mod no_output_takes_the_place_of_something_else;
 mod output_goes_where_it_belongs;
 mod progress_counts_rows;
+mod small_figures_and_foreign_words_are_explained;
 mod text_of_others_is_escaped;
 mod the_guide_fits_the_terminal;

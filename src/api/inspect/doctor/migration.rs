@@ -12,6 +12,7 @@ use crate::job::state::lease::{Holder, this_host};
 use crate::job::state::{
     self, AppliedRow, ChangeRow, MigrationRow, Phase, ShippedRow, orphans, percent,
 };
+use crate::job::throttle::describe_pause;
 use crate::migration::Migration;
 
 /// Events that are searched for the time of a failure.
@@ -168,7 +169,7 @@ fn at_work(holder: &Holder) -> String {
         ),
     };
     if let Some(reason) = &holder.throttle {
-        let _ = write!(who, ", paused: {reason}");
+        let _ = write!(who, ", {}", describe_pause(reason));
     }
     if holder.stop {
         who += ", asked to stop";

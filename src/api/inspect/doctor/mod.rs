@@ -143,7 +143,9 @@ fn cr_sqlite(environment: &Environment, misfit: Option<String>) -> Finding {
         ""
     };
     let detail = match misfit {
-        None if !environment.crsqlite => format!("not here: plain SQLite{corrosion}"),
+        None if !environment.crsqlite => {
+            format!("not in use, so the tables are plain SQLite{corrosion}")
+        }
         None if !environment.site_versions => "its tables have version 0.16".to_owned(),
         None => format!("its tables have version 0.17{corrosion}"),
         Some(problem) => {

@@ -25,7 +25,7 @@ pub(crate) struct Question<'a> {
 impl Question<'_> {
     /// The strategy, and why.
     pub fn choose(&self) -> Result<(Strategy, String)> {
-        let asked = "the migration file asks for it";
+        let asked = "you have asked for this strategy";
         let (strategy, why) = match self.change.strategy {
             Wish::Auto if !self.change.writable => match self.harm() {
                 Some(harm) => return Ok((Strategy::Derive, harm)),

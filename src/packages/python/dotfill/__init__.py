@@ -1,4 +1,4 @@
-"""Online migrations for live SQLite databases. See `dotfill guide python`.
+"""Online migrations for live SQLite databases. See `dotfill guide packages`.
 
 Each function runs the command of the same name and returns its JSON result. Keyword arguments are the command's flags:
 `rows_per_second=500` is `--rows-per-second 500`. An exit code other than 0 raises a subclass of `Error`.

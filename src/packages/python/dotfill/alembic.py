@@ -1,4 +1,4 @@
-"""Runs Alembic's revisions online: call `dotfill.alembic.install()` in `env.py`. See `dotfill guide alembic`.
+"""Runs Alembic's revisions online: call `dotfill.alembic.install()` in `env.py`. See `dotfill guide tools`.
 
 Each statement of a revision is offered to dotfill, which runs all of them together with the change of
 `alembic_version`. Meanwhile the driver's transaction is closed. It is opened again, in the caller's own way, before

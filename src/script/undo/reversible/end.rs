@@ -36,7 +36,8 @@ impl std::fmt::Display for WayBackStatus {
         if !self.former_tables.is_empty() {
             write!(f, "the former rows of {}, and ", names(&self.former_tables))?;
         }
-        write!(f, "a log of {} writes since the switch", self.writes_logged)?;
+        let writes = if self.writes_logged == 1 { "write" } else { "writes" };
+        write!(f, "a log of {} {writes} since the switch", self.writes_logged)?;
         f.write_str(if self.is_rolling_back { "; its rollback has begun" } else { "" })
     }
 }

@@ -1,6 +1,6 @@
 # frozen_string_literal: true
 
-# Runs Active Record's migrations online on SQLite. See `dotfill guide rails`.
+# Runs Active Record's migrations online on SQLite. See `dotfill guide frameworks`.
 module Dotfill
   # dotfill has failed, or has stopped before the migration took effect.
   class Error < StandardError
