@@ -50,7 +50,7 @@ macro_rules! manual {
             #[doc = links!($all)]
             #[doc = include_str!(concat!($folder, $name, ".md"))]
             pub mod $module {
-                pub(super) const PAGE: super::Page = super::Page {
+                pub(super) const PAGE: crate::guide::Page = crate::guide::Page {
                     name: $name,
                     about: $about,
                     text: include_str!(concat!($folder, $name, ".md")),
