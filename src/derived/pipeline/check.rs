@@ -8,6 +8,7 @@ use super::order::Order;
 use super::{gone, space, user_triggers};
 use crate::db::quote::ident;
 use crate::derived::kind::May;
+use crate::derived::kind::column::resolve::check_agent_has_columns;
 use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
 use crate::job::error::{Result, RunError};
 use crate::job::known::{another_file, check_same, rolled_back};
@@ -86,6 +87,21 @@ pub(crate) fn check(
         space::check(db, migration, &resolved, &options.tuning)?;
     }
     Ok((resolved, order))
+}
+
+/// Refuses a column or an index that is missing from the schema files of a Corrosion agent.
+pub(crate) fn check_agent_has_schema(
+    conn: &Connection,
+    migration: &Migration,
+    resolved: &[ResolvedChange],
+) -> Result<()> {
+    check_agent_has_columns(conn, migration)?;
+    for (position, change) in resolved.iter().enumerate() {
+        if let ResolvedChange::Index(index) = change {
+            index.check_agent_has_it(At(migration, position))?;
+        }
+    }
+    Ok(())
 }
 
 /// Refuses what another migration has made here: each would take the other's work for its own.

@@ -4,13 +4,12 @@ use std::collections::HashMap;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
-use super::check::{Purpose, check};
+use super::check::{Purpose, check, check_agent_has_schema};
 use super::order::Order;
 use super::verify::again::Touched;
 use super::{application, rule, tracking, user_triggers};
 use crate::db::DbError;
 use crate::derived::kind::Subject;
-use crate::derived::kind::column::resolve::check_agent_has_columns;
 use crate::derived::kind::resolve::ResolvedChange;
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError};
@@ -64,7 +63,7 @@ impl<'a> Planned<'a> {
     pub fn check(mut job: Unclaimed<'a>, purpose: Purpose<'_>) -> Result<Self> {
         let (resolved, order) = check(&mut job.conn, job.db, job.migration, purpose, job.options)?;
         if let Purpose::Derive | Purpose::Apply(_) = purpose {
-            check_agent_has_columns(&job.conn, job.migration)?;
+            check_agent_has_schema(&job.conn, job.migration, &resolved)?;
         }
         let phase = if let Purpose::Apply(_) = purpose { Phase::Applying } else { Phase::Filling };
         let warnings = match purpose {

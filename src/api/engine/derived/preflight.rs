@@ -8,9 +8,8 @@ use rusqlite::{Connection, TransactionBehavior};
 use crate::compat::Release;
 use crate::db::crdt::reader;
 use crate::db::{self, DbError, Doing, Sql};
-use crate::derived::kind::column::resolve::check_agent_has_columns;
 use crate::derived::pipeline::application;
-use crate::derived::pipeline::check::{Purpose, check, check_may_run};
+use crate::derived::pipeline::check::{Purpose, check, check_agent_has_schema, check_may_run};
 use crate::job::claim::held_by;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -54,7 +53,7 @@ pub(super) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
 }
 
 /// Returns the refusal that `run` would give with these options, or else its warnings. A column
-/// that the Corrosion agent lacks is only a warning. Writes nothing.
+/// that the Corrosion agent lacks is only a warning, and so is an index beside it. Writes nothing.
 pub(super) fn check_runnable(
     db: &Path,
     migration: &Migration,
@@ -80,7 +79,7 @@ pub(super) fn check_runnable(
     }
     let mut warnings = application::check(&conn, migration, &resolved, options)?;
     // The estimate is needed before the column goes into the schema files.
-    match check_agent_has_columns(&conn, migration) {
+    match check_agent_has_schema(&conn, migration, &resolved) {
         Err(refusal @ RunError::Unfit { .. }) => warnings.push(format!("before `run`: {refusal}")),
         other => other?,
     }

@@ -16,7 +16,7 @@ use crate::db::{DbError, Doing, KeyKind, Table, absent};
 use crate::derived::kind::column::added::add_planned;
 use crate::derived::kind::resolve::{At, known_environment};
 use crate::job::error::{Result, RunError};
-use crate::migration::{ColumnChange, IndexChange, IndexTerms};
+use crate::migration::{Change, ColumnChange, IndexChange, IndexTerms};
 
 /// What an expression is judged as: no column has that name.
 const TERM: &str = "_dotfill_term";
@@ -105,22 +105,31 @@ impl ResolvedIndex {
                      migration file; or `DROP INDEX {name}` if it is no longer needed"
                 ),
             )),
-            Found::Absent if self.environment.corrosion && self.replicated => Err(at.refused(
-                "name",
-                format!(
-                    "the database belongs to a Corrosion agent, whose schema files own the \
-                         indexes of its tables (a reload may drop one that they do not name), and \
-                         {name} is missing here"
-                ),
-                format!(
-                    "add `{};` to the schema files of every node and reload every agent \
-                         (`corrosion reload`), which also builds it in one transaction; then run \
-                         the migration on each node, which verifies it",
-                    one_line(&self.target.create())
-                ),
-            )),
-            Found::Absent | Found::Same => Ok(()),
+            // A file with a column is planned before the schema files have either.
+            _ if at.0.changes.iter().any(|change| matches!(change, Change::Column(_))) => Ok(()),
+            Found::Absent | Found::Same => self.check_agent_has_it(at),
         }
+    }
+
+    /// Refuses a missing index of a table whose schema a Corrosion agent owns.
+    pub(crate) fn check_agent_has_it(&self, at: At<'_>) -> Result<()> {
+        if self.found != Found::Absent || !self.environment.corrosion || !self.replicated {
+            return Ok(());
+        }
+        Err(at.refused(
+            "name",
+            format!(
+                "the database belongs to a Corrosion agent, whose schema files own the indexes of \
+                 its tables (a reload may drop one that they do not name), and {} is missing here",
+                ident(&self.target.name)
+            ),
+            format!(
+                "add `{};` to the schema files of every node and reload every agent (`corrosion \
+                 reload`), which also builds it in one transaction; then run the migration on each \
+                 node, which verifies it",
+                one_line(&self.target.create())
+            ),
+        ))
     }
 }
 
