@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use super::{Cluster, Report, TABLES};
+use crate::db::crdt::corrosion::live_members;
 use crate::db::{DbError, Sql, has_table};
 
 const WHAT: &str = "read how far the other replicas are";
@@ -34,12 +35,7 @@ pub(crate) fn nodes_before(
     id: &str,
     milestone: Milestone,
 ) -> Result<Vec<String>, DbError> {
-    let is_ordered = "SELECT 1 FROM dotfill_migrations WHERE id = ?1 \
-                      AND iif(json_valid(wanted), wanted ->> 'end', 'remove') IS NOT 'remove'";
-    if !has_table(conn, TABLES[0].0)?
-        || !has_table(conn, TABLES[1].0)?
-        || !conn.has(WHAT, is_ordered, [id])?
-    {
+    if !has_order(conn, id, "IS NOT 'remove'")? {
         return Ok(Vec::new());
     }
 
@@ -48,4 +44,27 @@ pub(crate) fn nodes_before(
     let mut reports = Cluster::reports(conn, id)?;
     reports.retain(|report| report.site != own_site && !milestone.is_reached_by(report));
     Ok(reports.into_iter().map(|report| report.node).collect())
+}
+
+/// Returns the addresses of the Corrosion agent's live members that take no part in the migration's
+/// order, as during a canary. There are none without an order, or once the fleet was told to close.
+pub(crate) fn members_outside(conn: &Connection, id: &str) -> Result<Vec<String>, DbError> {
+    if !has_order(conn, id, "IS NULL")? {
+        return Ok(Vec::new());
+    }
+    let reports = Report::all(conn, id)?;
+    let mut members = live_members(conn)?;
+    members.retain(|(site, _)| reports.iter().all(|report| report.site != *site));
+    Ok(members.into_iter().map(|(_, address)| address).collect())
+}
+
+/// Whether the migration has an order whose `end` meets the SQL `condition`.
+fn has_order(conn: &Connection, id: &str, condition: &str) -> Result<bool, DbError> {
+    let sql = format!(
+        "SELECT 1 FROM dotfill_migrations WHERE id = ?1 \
+         AND iif(json_valid(wanted), wanted ->> 'end', 'remove') {condition}"
+    );
+    Ok(has_table(conn, TABLES[0].0)?
+        && has_table(conn, TABLES[1].0)?
+        && conn.has(WHAT, &sql, [id])?)
 }

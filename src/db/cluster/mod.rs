@@ -41,7 +41,7 @@ use crate::db::{self, Access, Datum, DbError, Doing, Sql, has_table};
 
 pub(crate) use agent::{Agent, AgentStart};
 pub use cadence::Cadence;
-pub(crate) use milestone::{Milestone, nodes_before};
+pub(crate) use milestone::{Milestone, members_outside, nodes_before};
 pub use report::{Answer, AtRest, Brief, Refusing, Report, RowDigests};
 pub use stamp::Stamp;
 

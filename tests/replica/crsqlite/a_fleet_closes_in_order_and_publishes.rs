@@ -99,6 +99,13 @@ fn a_canary_is_not_closed_while_the_agent_knows_other_nodes() {
     scene.nodes[0].run(member, [scene.nodes[1].site_id()]);
     let refused = scene.command(0, &["close", "owner"]).expect_code(2);
     refused.expect_words(&["10.0.0.2:8787", "--nodes", "--anyway"]);
+    scene.nodes[0].run(
+        "INSERT INTO __corro_schema SELECT name, type, name, sql, 'api' FROM sqlite_schema \
+         WHERE name = 'machines'",
+        [],
+    );
+    let refused = dotfill(&["close", "owner", "--db", scene.nodes[0].db()]).expect_code(2);
+    refused.expect_words(&["10.0.0.2:8787", "--nodes", "--anyway"]);
 
     scene.nodes[0].run("UPDATE __corro_members SET foca_state = '{\"state\":\"Down\"}'", []);
     scene.order(0, &["close", "owner"]);

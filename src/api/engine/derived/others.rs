@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::db::cluster::{Milestone, nodes_before};
+use crate::db::cluster::{Milestone, members_outside, nodes_before};
 use crate::db::crdt::positions::Position;
 use crate::derived::pipeline::rule::derived_columns;
 use crate::job::Job;
@@ -34,6 +34,14 @@ pub(in crate::api::engine) fn check(job: &mut Job<'_>, milestone: Milestone) -> 
         let more = if more.is_empty() { "" } else { ", among others," };
         let remedy = format!("`dotfill fleet {verb} {id} --db FILE` keeps the order; {anyway}");
         return Err(RunError::refused(id, format!("node {node}{more} {lacks}"), remedy));
+    }
+
+    if let Some(address) = members_outside(job.conn(), id)?.first() {
+        let problem = format!("the cluster's node at {address} has not run it");
+        let remedy = format!(
+            "add that node with `dotfill fleet start {id} --db FILE --nodes NAMES`; {anyway}"
+        );
+        return Err(RunError::refused(id, problem, remedy));
     }
 
     let announced = Position::announced(job.conn())?;
