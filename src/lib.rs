@@ -104,7 +104,7 @@ pub use replica::admit;
 /// The version of `rusqlite` whose errors [`Error`] carries.
 pub use rusqlite;
 #[doc(inline)]
-pub use shrink::ShrinkReport;
+pub use shrink::{ShrinkReport, TableSpace};
 
 /// Types that appear inside options, reports and errors.
 pub mod types {

@@ -20,7 +20,7 @@ const TASKS: [(&str, &str); 13] = [
         "Speed and pauses",
         "threads hold-ms batch-rows-max rows-per-second bytes-per-second pause-when window stage no-pages",
     ),
-    ("Disk", "shrink disk-reserve temp-dir wal-bytes-max bytes-written-max linked"),
+    ("Disk", "shrink pack disk-reserve temp-dir wal-bytes-max bytes-written-max linked"),
     ("Monitoring", "listen on-event"),
     ("Several processes", "no-wait lease-seconds"),
     ("Several databases", "first max-failures recheck"),

@@ -1,5 +1,6 @@
 //! `shrink`, and the flag `--shrink` of `run` and `close`.
 
+mod report;
 pub(super) mod steer;
 
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
 
+use self::report::render;
 use self::steer::{Standing, Steered};
 use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
@@ -16,12 +18,18 @@ use crate::db::{self, Access};
 use crate::job::error::{RunError, Stop};
 use crate::job::monitor::{Monitor, Progress};
 use crate::job::options::RunOptions;
+use crate::shrink::survey::{Gain, SUGGESTED_BYTES_MIN};
 use crate::shrink::{self, ShrinkReport};
 
 /// Runs the command.
 pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
+    let ending = Ending::none(Outcome::Done, None);
+    if context.flag("dry-run") {
+        let report = shrink::preview(&context.db)?;
+        return context.tell(&ending, &report, || report::render_preview(&report, &context.db));
+    }
     let report = shrink(context)?;
-    context.tell(&Ending::none(Outcome::Done, None), &report, || render(&report, context))
+    context.tell(&ending, &report, || render(&report, &context.db))
 }
 
 /// Runs any `command` on one database. If that succeeds, shrinks the database or suggests that.
@@ -61,7 +69,7 @@ pub(super) fn after(
             details: about.clone(),
             ..failure
         })?;
-        text = render(&report, context);
+        text = render(&report, &context.db);
         about.insert("shrink".to_owned(), json!(report));
     }
     let ending = Ending { id: id.as_str(), outcome: answer.outcome, reason: reason.as_str() };
@@ -69,16 +77,20 @@ pub(super) fn after(
 }
 
 fn suggest(context: &Context) -> Result<(), Failure> {
-    let is_large = context.db.metadata().is_ok_and(|meta| meta.len() > shrink::SUGGESTED_BYTES_MIN);
+    let is_large = context.db.metadata().is_ok_and(|meta| meta.len() > SUGGESTED_BYTES_MIN);
     if !is_large || context.flag("json") || context.part.is_one_of_many || context.cli.streams() {
         return Ok(());
     }
 
     // The command has succeeded, whether or not the file can be measured now.
-    let free = db::open(&context.db, Access::Read).and_then(|conn| shrink::worthwhile_bytes(&conn));
-    let Ok(Some(free)) = free else { return Ok(()) };
-    let (free, command) = (units::bytes(free), shell::shrink(&context.db));
-    output::print(&format!("  {free} of the file are free; `{command}` releases them\n"))
+    let gain = db::open(&context.db, Access::Read).and_then(|conn| Gain::worthwhile(&conn));
+    let Ok(Some(Gain { free_bytes, packable_bytes })) = gain else { return Ok(()) };
+    let command = shell::shrink(&context.db, packable_bytes.is_some());
+    let space = match packable_bytes {
+        Some(bytes) => format!("about {} of the file are unused", units::bytes(free_bytes + bytes)),
+        None => format!("{} of the file are free", units::bytes(free_bytes)),
+    };
+    output::print(&format!("  {space}; `{command}` releases them\n"))
 }
 
 fn shrink(context: &Context) -> Result<ShrinkReport, Failure> {
@@ -95,33 +107,16 @@ fn shrink(context: &Context) -> Result<ShrinkReport, Failure> {
     };
     steered.during(context, || {
         context.with_progress(|show| {
-            shrink::run(&context.db, &options, &steered.limits, &InPages(show, &steered))
-                .map_err(explain)
+            shrink::run(
+                &context.db,
+                context.flag("pack"),
+                &options,
+                &steered.limits,
+                &InPages(show, &steered),
+            )
+            .map_err(explain)
         })
     })
-}
-
-fn render(report: &ShrinkReport, context: &Context) -> String {
-    let (before, after) = (units::bytes(report.bytes_before), units::bytes(report.bytes_after));
-    let mut lines = Vec::new();
-    if report.bytes_free > 0 {
-        lines.push(("free", format!("{} stay in the file", units::bytes(report.bytes_free))));
-    }
-    if report.awaits_checkpoint {
-        let text = "keeps its length until a checkpoint completes; a reader may prevent that";
-        lines.push(("file", text.to_owned()));
-    }
-    if report.batches > 0 {
-        lines.push(("time", units::seconds(report.seconds)));
-        lines.push(super::run::written(report.bytes_written));
-    }
-
-    let headline = if report.bytes_after < report.bytes_before {
-        format!("shrunk from {before} to {after}")
-    } else {
-        format!("nothing released; it has {after}")
-    };
-    format!("{}: {headline}\n{}", context.db.display(), output::aligned(&lines))
 }
 
 fn pages(Standing { stage, pages_done, pages_total, .. }: &Standing) -> String {
@@ -144,7 +139,11 @@ impl Monitor for InPages<'_> {
         if total == 0 && progress.paused.is_none() {
             return;
         }
-        let verb = if progress.phase == shrink::CHECKING { "checking" } else { "moving" };
+        let verb = match progress.phase {
+            shrink::CHECKING => "checking",
+            shrink::PACKING => "packing",
+            _ => "moving",
+        };
         let outlook = match (&progress.paused, progress.eta()) {
             (Some(reason), _) => format!(", paused: {reason}"),
             (None, Some(rest)) => format!(", {} left", units::duration(rest)),

@@ -211,7 +211,7 @@ pub fn pointers(number: u32, page: &[u8]) -> Option<Vec<(usize, Kind)>> {
 }
 
 /// `None` if the whole payload is in its cell.
-fn bytes_before_overflow(payload: usize, usable: usize, is_table: bool) -> Option<usize> {
+pub fn bytes_before_overflow(payload: usize, usable: usize, is_table: bool) -> Option<usize> {
     let fraction = |of_255: usize| (usable - 12) * of_255 / 255 - 23;
     let most = if is_table { usable - 35 } else { fraction(64) };
     (payload > most).then(|| {
@@ -222,7 +222,7 @@ fn bytes_before_overflow(payload: usize, usable: usize, is_table: bool) -> Optio
     })
 }
 
-fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+pub fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let continued = bytes.iter().take(8).take_while(|byte| **byte >= 0x80).count();
     let (last, rest) = bytes[continued..].split_first()?;
     let high = bytes[..continued].iter().fold(0, |sum, byte| sum << 7 | usize::from(byte - 0x80));

@@ -130,23 +130,28 @@ impl Release {
         {
             return Err(pages.failed_audit("a page does not belong to the b-tree"));
         }
-        self.check_freelist(pages, freed)
+        check_freelist(pages, &self.header, freed)
     }
+}
 
-    fn check_freelist(&self, pages: &Pages<'_>, freed: &[u32]) -> Result<(), DbError> {
-        let mut listed = Vec::new();
-        let mut trunk = pages.header.first_trunk;
-        while listed.len() < freed.len()
-            && let Some((next, leaves)) = pages.inspect(trunk, parse_trunk)?
-        {
-            listed.push(trunk);
-            listed.extend(leaves);
-            trunk = next;
-        }
-        let is_sound = trunk == self.header.first_trunk
-            && is_same_set(&[&listed], &[freed])
-            && pages.header.page_count == self.header.page_count
-            && pages.header.free_count as usize == self.header.free_count as usize + freed.len();
-        if is_sound { Ok(()) } else { Err(pages.failed_audit("the freelist is broken")) }
+/// Confirms that the freelist is that of `below`, with exactly the `freed` pages on top.
+pub(super) fn check_freelist(
+    pages: &Pages<'_>,
+    below: &Header,
+    freed: &[u32],
+) -> Result<(), DbError> {
+    let mut listed = Vec::new();
+    let mut trunk = pages.header.first_trunk;
+    while listed.len() < freed.len()
+        && let Some((next, leaves)) = pages.inspect(trunk, parse_trunk)?
+    {
+        listed.push(trunk);
+        listed.extend(leaves);
+        trunk = next;
     }
+    let is_sound = trunk == below.first_trunk
+        && is_same_set(&[&listed], &[freed])
+        && pages.header.page_count == below.page_count
+        && pages.header.free_count as usize == below.free_count as usize + freed.len();
+    if is_sound { Ok(()) } else { Err(pages.failed_audit("the freelist is broken")) }
 }

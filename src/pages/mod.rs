@@ -9,7 +9,8 @@
 //!
 //! A migration writes only pages that `SQLite` has handed over, the right edge of dotfill's own
 //! b-trees, and the freelist. Each commit leaves a sound database, and nothing is remembered
-//! between two transactions. `shrink` uses [`access`], [`freelist`] and [`audit`] to move pages.
+//! between two transactions. `shrink` uses [`access`], [`freelist`] and [`audit`] to move pages,
+//! and [`Merge`] to pack the application's b-trees in place.
 //!
 //! Any bytes are valid input: a damaged page is an error.
 
@@ -18,8 +19,11 @@ mod append;
 pub(crate) mod audit;
 mod builder;
 mod custody;
+mod fill;
 pub(crate) mod format;
 pub(crate) mod freelist;
+mod merge;
+mod opened;
 mod pack;
 mod place;
 mod prune;
@@ -31,6 +35,8 @@ mod walk;
 use rusqlite::{Connection, ffi};
 
 pub(crate) use self::append::append;
+pub(crate) use self::fill::Fill;
+pub(crate) use self::merge::{LeafPath, Merge};
 pub use self::pack::{Leaves, Packer};
 pub(crate) use self::place::Placing;
 pub use self::place::place;

@@ -11,7 +11,7 @@
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::access::{DEPTH_MAX, FIRST_TRUNK, FREE_COUNT, Pages, Purpose, write_u32};
+use super::access::{DEPTH_MAX, FIRST_TRUNK, FREE_COUNT, Header, Pages, Purpose, write_u32};
 use super::builder::Builder;
 use super::custody::Release;
 use super::format::{Node, Pointer};
@@ -78,27 +78,27 @@ impl Pruning {
         for (number, page) in &self.rewritten {
             pages.write_whole(*number, page.bytes())?;
         }
-        self.push_trunks(&pages)?;
+        push_trunks(&pages, &pages.header, &self.freed)?;
         let rewritten: Vec<u32> = self.rewritten.iter().map(|(number, _)| *number).collect();
         release.finish(&Pages::open(conn, Purpose::Migrating)?, &self.freed, &rewritten)?;
         pages.reparse(rewritten).map(|()| true)
     }
+}
 
-    /// Puts the freed pages on top of the freelist, the lowest ones first.
-    fn push_trunks(&self, pages: &Pages<'_>) -> Result<(), DbError> {
-        let mut next = pages.header.first_trunk;
-        for members in self.freed.rchunks(Trunk::capacity(&pages.header)) {
-            let mut trunk = Trunk::new(members);
-            pages.write(trunk.page, trunk.link(next, &pages.header))?;
-            next = trunk.page;
-        }
-
-        let count = u32::try_from(self.freed.len()).expect("the pages are distinct");
-        let mut first = pages.read(1)?;
-        write_u32(&mut first, FIRST_TRUNK, next);
-        write_u32(&mut first, FREE_COUNT, pages.header.free_count.saturating_add(count));
-        pages.write(1, first)
+/// Puts the `freed` pages on top of the freelist that `below` describes, the lowest ones first.
+pub(super) fn push_trunks(pages: &Pages<'_>, below: &Header, freed: &[u32]) -> Result<(), DbError> {
+    let mut next = below.first_trunk;
+    for members in freed.rchunks(Trunk::capacity(below)) {
+        let mut trunk = Trunk::new(members);
+        pages.write(trunk.page, trunk.link(next, below))?;
+        next = trunk.page;
     }
+
+    let count = u32::try_from(freed.len()).expect("the pages are distinct");
+    let mut first = pages.read(1)?;
+    write_u32(&mut first, FIRST_TRUNK, next);
+    write_u32(&mut first, FREE_COUNT, below.free_count.saturating_add(count));
+    pages.write(1, first)
 }
 
 struct Planner<'p> {

@@ -191,7 +191,7 @@ fn fails_with_rows<'s>(
 fn blocks_writers(step: &Step) -> Option<Finding<'_>> {
     let what = blocking_name(step)?;
     let remedy = match step.upkeep()? {
-        Upkeep::Vacuum => "pass a --max-lock that allows it, or use PRAGMA incremental_vacuum",
+        Upkeep::Vacuum => "pass a --max-lock that allows it, or remove it and pass --shrink --pack",
         Upkeep::Reindex => "drop the index and create it again, which is done online",
         _ => "use PRAGMA optimize, or set PRAGMA analysis_limit first",
     };

@@ -1,7 +1,8 @@
 //! Returns the free pages of a live database to the file system, without a second copy.
 //!
 //! ```text
-//! census --> compact: walk --> edit --> audit --> commit, many times --> truncate
+//! census --> pack, if asked: survey --> merge --> audit --> commit, many times
+//!        --> compact: walk --> edit --> audit --> commit, many times --> truncate
 //! ```
 //!
 //! Pages in use move from the end of the file into free ones, in ordinary transactions of the WAL.
@@ -11,6 +12,8 @@
 mod census;
 mod compact;
 mod edit;
+mod pack;
+pub(crate) mod survey;
 mod walk;
 
 use std::fs::{File, TryLockError};
@@ -23,6 +26,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use serde::Serialize;
 
+pub use self::survey::TableSpace;
 use crate::db::raw_pages::RawPages;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::application::litestream_warning;
@@ -35,13 +39,12 @@ use crate::pages::access::{Header, Pages, Purpose};
 
 /// The stages that a [`Monitor`] hears of. Their rows are pages.
 pub(crate) const CHECKING: Stage = Stage::Scanning;
+pub(crate) const PACKING: Stage = Stage::Building;
 const MOVING: Stage = Stage::Filling;
 
 /// How long the last checkpoint waits for the application's readers.
 const READER_WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
-/// Less free space than this is not worth a suggestion.
-pub(crate) const SUGGESTED_BYTES_MIN: u64 = 4 << 20;
 
 /// What [`shrink`](crate::shrink()) has done.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -53,6 +56,10 @@ pub struct ShrinkReport {
     pub bytes_after: u64,
     /// The part of `bytes_after` that is still free.
     pub bytes_free: u64,
+    /// About how much of `bytes_after` packing would return; `None` if it cannot be packed.
+    pub bytes_packable: Option<u64>,
+    /// The tables that were packed or skipped, in that order. Empty unless packing was asked for.
+    pub tables: Vec<TableSpace>,
     /// Whether the file keeps its length until the next complete checkpoint, because a reader
     /// still needs the former pages.
     pub awaits_checkpoint: bool,
@@ -78,21 +85,41 @@ fn unavailable(db: &Path) -> DbError {
     )
 }
 
-/// The free bytes of a database, if they are enough to suggest shrinking it.
-pub(crate) fn worthwhile_bytes(conn: &Connection) -> Result<Option<u64>, DbError> {
-    let (all, free) = measure(conn)?;
-    Ok((free >= SUGGESTED_BYTES_MIN.max(all / 4)).then_some(free))
-}
-
 /// The bytes of all pages, and of the free ones.
 fn measure(conn: &Connection) -> Result<(u64, u64), DbError> {
     let bytes = |count| Ok(conn.setting::<u64>(count)? * conn.setting::<u64>("page_size")?);
     Ok((bytes("page_count")?, bytes("freelist_count")?))
 }
 
-/// Shrinks `db`, within the limits that are `asked` for meanwhile. A requested stop is [`RunError::Stopped`].
+/// Reports what [`run`] would find. Writes nothing.
+pub(crate) fn preview(db: &Path) -> Result<ShrinkReport> {
+    let started = Instant::now();
+    check_available(db)?;
+    let conn = db::open(db, db::Access::Read)?;
+    let (bytes, bytes_free) = measure(&conn)?;
+    let tables = survey_tables(db, &conn)?;
+    Ok(ShrinkReport {
+        bytes_before: bytes,
+        bytes_after: bytes,
+        bytes_free,
+        bytes_packable: Some(survey::packable_bytes(&tables)),
+        tables,
+        seconds: started.elapsed().as_secs_f64(),
+        ..ShrinkReport::default()
+    })
+}
+
+/// Without a WAL, a long read would block writers.
+fn survey_tables(db: &Path, conn: &Connection) -> Result<Vec<TableSpace>> {
+    let may_take_long = db::is_in_wal_mode(db);
+    survey::tables(conn, if may_take_long { survey::THOROUGH_LEAVES } else { survey::QUICK_LEAVES })
+}
+
+/// Shrinks `db`, within the limits that are `asked` for meanwhile. If it `packs`, it first merges
+/// partly empty pages. A requested stop is [`RunError::Stopped`].
 pub(crate) fn run(
     db: &Path,
+    packs: bool,
     options: &RunOptions,
     asked: &Arc<Mutex<Limits>>,
     monitor: &dyn Monitor,
@@ -104,8 +131,15 @@ pub(crate) fn run(
     let (bytes_before, bytes_free) = measure(&conn)?;
     let mut report = ShrinkReport { bytes_before, bytes_after: bytes_before, ..Default::default() };
 
+    if packs {
+        report.tables = survey_tables(db, &conn)?;
+    }
+
     // An earlier call may have ended before its last checkpoint.
-    if bytes_free > 0 || std::fs::metadata(db).is_ok_and(|meta| meta.len() > bytes_before) {
+    let is_long = std::fs::metadata(db).is_ok_and(|meta| meta.len() > bytes_before);
+    if bytes_free == 0 && !is_long && survey::packable_bytes(&report.tables) == 0 {
+        report.bytes_packable = if packs { Some(0) } else { survey::estimate(&conn) };
+    } else {
         // Without a WAL, a long read would block writers. Otherwise a refusal should write nothing.
         let checks_first =
             db::is_in_wal_mode(db) || bytes_before <= crate::job::journal::SMALL_BYTES_MAX;
@@ -116,6 +150,7 @@ pub(crate) fn run(
             job.pace.relayed = Some(Arc::clone(asked));
             let header = checked.map_or_else(|| check(job.session.conn(), options, monitor), Ok)?;
             let _turn = wait_for_other_shrinks(db, job, monitor)?;
+            pack::run(job, &report.tables)?;
             if header.has_auto_vacuum {
                 vacuum_in_steps(job)
             } else {
@@ -124,6 +159,7 @@ pub(crate) fn run(
 
             report.awaits_checkpoint = !wait_until_shortened(db, job)?;
             (report.bytes_after, report.bytes_free) = measure(job.session.conn())?;
+            report.bytes_packable = survey::estimate(job.session.conn());
             (report.bytes_written, report.batches) = (job.pace.bytes_written(), job.pace.batches());
             Ok(())
         })?;
@@ -132,8 +168,9 @@ pub(crate) fn run(
 }
 
 fn in_snapshot<T>(conn: &Connection, work: impl FnOnce(&Pages<'_>) -> Result<T>) -> Result<T> {
-    let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-    work(&Pages::open(&snapshot, Purpose::Shrinking)?)
+    let snapshot = conn.is_autocommit().then(|| conn.unchecked_transaction());
+    let _snapshot = snapshot.transpose().doing("begin a snapshot")?;
+    work(&Pages::open(conn, Purpose::Shrinking)?)
 }
 
 /// Refuses a file that is damaged, or that this module does not understand.

@@ -69,7 +69,7 @@ const TABLE: &[Row] = &[
     ("--window", ALL, stops_outside_the_window),
     ("--no-wait", ALL, is_steered_from_another_process),
     ("--threads 1 --hold-ms 5 --wal-bytes-max 4MiB --records-per-transaction 9", ALL, finishes),
-    ("--shrink --disk-reserve 1MiB", ALL, |it| {
+    ("--shrink --pack --disk-reserve 1MiB", ALL, |it| {
         assert_eq!(it.finish().json()["shrink"]["bytes_free"], 0);
     }),
     ("--retry", ALL, names_a_failing_row_and_continues),

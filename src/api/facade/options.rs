@@ -27,13 +27,14 @@ pub struct Options {
     pub(super) plan: PlanOptions,
     pub(super) monitor: Arc<dyn Monitor>,
     integrity: bool,
+    pub(super) pack: bool,
 }
 
 impl Options {
     /// The defaults: all cores, no rate limit, no progress reports.
     pub fn new() -> Self {
         let (run, plan) = (RunOptions::default(), PlanOptions::default());
-        Self { run, plan, monitor: Arc::new(Quiet), integrity: false }
+        Self { run, plan, monitor: Arc::new(Quiet), integrity: false, pack: false }
     }
 
     /// Sends progress and log messages to `monitor`.
@@ -293,6 +294,12 @@ impl Options {
     /// Makes `verify` look up every row in each index instead of counting the entries.
     pub fn integrity(mut self, integrity: bool) -> Self {
         self.integrity = integrity;
+        self
+    }
+
+    /// Makes [`shrink`](crate::shrink()) merge partly empty pages first, like an online `VACUUM`.
+    pub fn pack(mut self, pack: bool) -> Self {
+        self.pack = pack;
         self
     }
 

@@ -50,8 +50,18 @@ use crate::cli::earlier::adapters::{self as earlier, FirstPart};
 use crate::script::group::{Loss, Sources, Tracker};
 
 /// Flags of `run` that make no sense for a framework's migration.
-const FOREIGN_FLAGS: [&str; 9] =
-    ["migration", "dry-run", "follow", "baseline", "record", "deltas", "derive", "tool", "shrink"];
+const FOREIGN_FLAGS: [&str; 10] = [
+    "migration",
+    "dry-run",
+    "follow",
+    "baseline",
+    "record",
+    "deltas",
+    "derive",
+    "tool",
+    "shrink",
+    "pack",
+];
 
 /// The command, which takes the flags of `run`.
 pub(super) fn command(run: Command) -> Command {

@@ -8,7 +8,7 @@ use super::sets::MODES_HELP;
 use super::shared::{
     application_sqlite, db, disk_reserve, linked, one, several, temp_dir, user_triggers,
 };
-use super::shrink::shrink_flag;
+use super::shrink::{pack_flag, shrink_flag};
 use super::sql::{deny, derive, left, online_indexes, sql_files, way_back, ways};
 use crate::cli::functions;
 use crate::cli::history::tool_arg;
@@ -103,6 +103,7 @@ pub(super) fn run() -> Command {
             derive(),
             online_indexes(),
             shrink_flag().conflicts_with_all(["follow", "prepare"]),
+            pack_flag(),
             arg!(--retry "Retry a migration that has failed permanently"),
         ])
         .args(ways())
@@ -150,7 +151,7 @@ pub(super) fn end() -> Vec<Command> {
             .about("Finish a migration permanently; it cannot be rolled back afterwards")
             .args(several())
             .arg(tool_arg())
-            .arg(shrink_flag())
+            .args([shrink_flag(), pack_flag()])
             .arg(arg!(--anyway "Close derived columns although a replica is known to be behind"))
             .args(functions::args())
             .args(tuning()),

@@ -1,4 +1,4 @@
-//! `shrink`, and the flag of that name.
+//! `shrink`, and the flags that ask for it after another command.
 
 use clap::{Arg, Command, arg};
 
@@ -26,6 +26,8 @@ pub(super) fn command() -> Command {
     Command::new("shrink")
         .about("Return the free space of a live database to the file system")
         .arg(db())
+        .arg(arg!(--pack "First merge partly empty pages, which returns about as much as VACUUM"))
+        .arg(arg!(--"dry-run" "List the free and the packable bytes of each table; writes nothing"))
         .args(tuning().filter(|arg| PACE_FLAGS.contains(&arg.get_id().as_str())))
         .mut_arg("threads", |arg| arg.help("Databases to shrink at once; 0 chooses by the cores"))
         .after_help(HELP)
@@ -33,4 +35,8 @@ pub(super) fn command() -> Command {
 
 pub(super) fn shrink_flag() -> Arg {
     arg!(--shrink "Afterwards, return the file's free space to the file system")
+}
+
+pub(super) fn pack_flag() -> Arg {
+    arg!(--pack "With --shrink, first merge partly empty pages, as VACUUM would").requires("shrink")
 }

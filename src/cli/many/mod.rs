@@ -33,6 +33,7 @@ fn success_word(context: &Context) -> Option<&'static str> {
         "close" => "closed",
         "rollback" => "rolled back",
         "forget" => "forgotten",
+        "shrink" if context.flag("dry-run") => "estimated",
         "shrink" => "shrunk",
         "plan" => "estimated",
         "stop" => "stopped",
@@ -128,7 +129,7 @@ fn prepare(listed: &mut Listed, context: &Context) -> Result<Context, Failure> {
     match context.cli.verb.as_str() {
         "plan" => listed.sample(SAMPLE),
         "run" => check_flags(&context, listed.files.len())?,
-        "shrink" => {
+        "shrink" if !context.flag("dry-run") => {
             let dbs = listed.files.iter().map(|file| file.path.as_path());
             context.part.shrinks_all = super::shrink::steer::announce_all(dbs);
         }

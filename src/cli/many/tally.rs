@@ -47,6 +47,9 @@ pub(super) struct Tally {
     untouched: BTreeMap<PathBuf, [u64; 2]>,
     /// The estimates of `plan`: rows, bytes of disk, seconds.
     planned: Vec<[f64; 3]>,
+    /// What `shrink` has left in all databases, or has found there with `--dry-run`.
+    free_bytes: u64,
+    packable_bytes: u64,
 }
 
 /// A reason that several databases share.
@@ -99,6 +102,8 @@ impl Tally {
             self.untouched.insert(path.to_owned(), counts);
         }
         self.planned.extend(steps.chain([about]).flat_map(planned));
+        self.free_bytes += about["bytes_free"].as_u64().unwrap_or(0);
+        self.packable_bytes += about["bytes_packable"].as_u64().unwrap_or(0);
         if let Some(reason) = &answer.reason {
             self.reasons.insert(path.to_owned(), (answer.outcome, reason.clone()));
         }
@@ -269,6 +274,13 @@ impl Tally {
                     format!("{} {what}; --json has each database's count", units::count(rows)),
                 ));
             }
+        }
+        if verb == "shrink" && self.free_bytes + self.packable_bytes > 0 {
+            let [free, packable] = [self.free_bytes, self.packable_bytes].map(units::bytes);
+            lines.push((
+                "space",
+                format!("{free} are free; --pack would return about {packable} more"),
+            ));
         }
         if !self.skipped.is_empty() {
             let names: Vec<_> =

@@ -232,7 +232,7 @@ pub(crate) fn check(
 fn vacuum_needs(time: Duration) -> String {
     format!(
         "VACUUM has no online way, and blocks writers for longer than is allowed; pass --max-lock={} if they can wait \
-         that long, or remove the statement and pass --shrink",
+         that long, or remove the statement and pass --shrink --pack, which returns the space online",
         locked::sufficient(time)
     )
 }

@@ -18,16 +18,29 @@ pub fn restore(folder: &Path, db: &[u8], wal: &[u8]) {
 
 #[test]
 fn at_any_file_operation() {
+    survives(&[], |author, db| author.create(db, 600, "NONE"));
+}
+
+#[test]
+fn also_while_it_packs() {
+    survives(&["--pack"], |author, db| {
+        let auto_vacuum = ["NONE", "INCREMENTAL"][author.below(2)];
+        author.create_sparse(db, auto_vacuum);
+    });
+}
+
+fn survives(flags: &[&str], create: fn(&mut Author, &Path)) {
     let (seeds, points) = if is_long_run() { (10, 40) } else { (2, 8) };
     for seed in 0..seeds {
         let outer = tempfile::tempdir().unwrap();
         let folder = outer.path().canonicalize().unwrap().join("live");
         let (db, mut author) = (folder.join("a.db"), Author::new(seed));
         fs::create_dir(&folder).unwrap();
-        author.create(&db, 600, "NONE");
+        create(&mut author, &db);
         let (original, rows) = (fs::read(&db).unwrap(), contents(&connect(&db)));
 
-        let args = ["shrink", "--db", db.to_str().unwrap()].map(str::to_owned);
+        let args = [&["shrink", "--db", db.to_str().unwrap()], flags].concat();
+        let args: Vec<String> = args.into_iter().map(str::to_owned).collect();
         let check = |what: String| {
             println!("seed {seed}: {what}");
             assert_sound(&connect(&db));

@@ -1,4 +1,4 @@
-//! Databases of a random format and schema, in which a dropped table has left free pages.
+//! Databases of a random format and schema, with free pages or with partly empty ones.
 
 use std::path::Path;
 
@@ -54,6 +54,39 @@ impl Author {
             run(&format!("REPLACE INTO ballast VALUES ({key}, zeroblob({}))", 3 * page_bytes));
         }
         run("ANALYZE; DROP TABLE ballast; COMMIT; PRAGMA journal_mode = WAL");
+    }
+
+    /// Creates a database with deep b-trees, from which rows and values have been removed.
+    pub fn create_sparse(&mut self, db: &Path, auto_vacuum: &str) {
+        self.create(db, 40, auto_vacuum);
+        let conn = connect(db);
+        let run = |sql: &str| conn.execute_batch(sql).expect(sql);
+        run("BEGIN; CREATE TABLE fired (name); CREATE VIRTUAL TABLE boxes USING rtree(id, x, y);
+             CREATE TABLE tiny (k PRIMARY KEY) WITHOUT ROWID; CREATE INDEX tiny_k ON tiny (k % 2)");
+        let numbers = "WITH RECURSIVE n(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM n LIMIT 700)";
+        run(&format!(
+            "{numbers} INSERT INTO boxes SELECT x, x % 31, x % 31 + x % 7 FROM n;
+             {numbers} INSERT INTO tiny SELECT x - 300 FROM n;
+             DELETE FROM boxes WHERE id % 3; DELETE FROM tiny WHERE k % 2 AND k > 1"
+        ));
+
+        for table in 1..=self.tables {
+            let step = 1 + self.below(2) * self.below(100_000);
+            let most = self.page_bytes.min(4096) / [2, 4, 12][self.below(3)];
+            run(&format!(
+                "{numbers} REPLACE INTO t{table} (k, v) SELECT x * {step} % 100003,
+                 printf('%0*d', x * x % {most} * iif(x % 47, 1, 9), x * {step}) FROM n"
+            ));
+            run(&match self.below(5) {
+                0 => format!("UPDATE t{table} SET v = NULL"),
+                1 => format!("DELETE FROM t{table} WHERE k % 10"),
+                2 => format!("UPDATE t{table} SET v = k WHERE k / 100 % 2"),
+                _ => format!("DELETE FROM t{table} WHERE k % 7 < 3"),
+            });
+        }
+        run("CREATE TRIGGER added AFTER INSERT ON tiny BEGIN INSERT INTO fired VALUES (1); END;
+             CREATE TRIGGER gone AFTER DELETE ON tiny BEGIN INSERT INTO fired VALUES (2); END;
+             COMMIT");
     }
 
     fn create_table(&mut self) -> String {

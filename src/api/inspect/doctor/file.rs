@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use super::{Doctor, Finding, shell};
+use crate::db::free_space::in_mib;
 use crate::db::locks::LockWatch;
 use crate::db::{DbError, Sql, beside};
+use crate::shrink::survey::Gain;
 
 /// A WAL of more bytes than this should have been reset.
 const WAL_BYTES_MAX: u64 = 64 << 20;
@@ -27,9 +29,13 @@ impl Doctor<'_> {
         };
         let mib = (page * pages) >> 20;
         let size = format!("{mib} MiB in pages of {page} bytes, {free} of {pages} pages free");
-        let next = crate::shrink::worthwhile_bytes(&self.conn)?.map(|_| shell::shrink(self.db));
-        self.findings
-            .push(Finding { next, ..Finding::ok("file", format!("readable, {size}, {mode}")) });
+        let gain = Gain::worthwhile(&self.conn)?;
+        let packable = gain.as_ref().and_then(|gain| gain.packable_bytes);
+        let next = gain.map(|_| shell::shrink(self.db, packable.is_some()));
+        let packing =
+            packable.map(|bytes| format!("; packing would return about {}", in_mib(bytes)));
+        let detail = format!("readable, {size}, {mode}{}", packing.unwrap_or_default());
+        self.findings.push(Finding { next, ..Finding::ok("file", detail) });
         let wal = self.wal(locks)?;
         self.findings.push(wal);
         self.findings.extend(writer(locks));

@@ -17,9 +17,10 @@ pub(crate) fn operand(name: &str) -> String {
     if is_id { word(name) } else { place(name) }
 }
 
-/// `dotfill shrink --db FILE`.
-pub(crate) fn shrink(db: &Path) -> String {
-    format!("dotfill shrink --db {}", path(&db.display().to_string()))
+/// `dotfill shrink --db FILE`, with `--pack` if it `packs`.
+pub(crate) fn shrink(db: &Path, packs: bool) -> String {
+    let flag = if packs { " --pack" } else { "" };
+    format!("dotfill shrink --db {}{flag}", path(&db.display().to_string()))
 }
 
 /// `dotfill apply PLACE --db FILE`.
