@@ -118,6 +118,9 @@ WAY_BACK_DATABASES = {
     "back-prepared": [*REVERSIBLE, f"rollback shout.sql --down shout.down.sql {PREPARE}", ROW_WRITES],
 }
 
+# Up to 2026-12.5, the triggers of a table with a column without a type have another text.
+WAY_BACK_DATABASES["back-typeless"] = ["ALTER TABLE people ADD share DEFAULT 5;", *REVERSIBLE, ROW_WRITES]
+
 # Those releases also have shortcuts, which small tables take only with lowered thresholds.
 SEARCH = (
     "CREATE VIRTUAL TABLE names USING fts5(name); INSERT INTO names(rowid, name) SELECT id, name FROM people;"

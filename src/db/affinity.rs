@@ -3,9 +3,20 @@
 use rusqlite::Connection;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
-use super::{Affinity, Datum, DbError, Sql};
+use super::{Affinity, Datum, DbError, Sql, Table};
 
 impl Affinity {
+    /// The condition that two values of a column with this affinity are identical. `IS` alone takes 5
+    /// for 5.0, and a column without an affinity can hold both.
+    pub(crate) fn identical_sql(self, left: &str, right: &str) -> String {
+        let is_equal = format!("{left} IS {right} COLLATE BINARY");
+        if self == Self::Blob {
+            format!("{is_equal} AND typeof({left}) = typeof({right})")
+        } else {
+            is_equal
+        }
+    }
+
     /// The value that a column with this affinity stores for `value`; `None` if it stores it unchanged. Conversions
     /// between text and floating point numbers are left to `SQLite`.
     #[inline]
@@ -37,6 +48,14 @@ impl Affinity {
             }
             _ => None,
         })
+    }
+}
+
+impl Table {
+    /// The affinity of a column. A name that is no column stands for the rowid.
+    pub(crate) fn affinity_of(&self, column: &str) -> Affinity {
+        let declared = self.column(column);
+        declared.map_or(Affinity::Integer, |one| Affinity::of(&one.type_name, self.strict))
     }
 }
 

@@ -15,7 +15,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
-        "virtual-half" | "virtual-rows-half" => &all[5..],
+        "virtual-half" | "virtual-rows-half" | "back-typeless" => &all[5..],
         _ if ["back-", "shortcut-", "reused-", "join-"]
             .iter()
             .any(|kind| name.starts_with(kind)) =>
@@ -239,6 +239,15 @@ fn a_reversible_file_goes_back_or_is_closed() {
             assert_eq!(scene.rows(PEOPLE), "1:Al:3 2:BOB:3 3:CY:2 6:FLO:3 7:Gus:-", "{name}");
         });
     }
+}
+
+#[test]
+fn a_log_of_a_column_without_a_type_goes_back() {
+    each("back-typeless", "shout", |scene| {
+        scene.sql("UPDATE people SET share = 6 WHERE id = 2");
+        scene.done("rollback shout.sql --down shout.down.sql");
+        assert_eq!(scene.rows(PEOPLE), "1:Al:5 2:Bob:6 3:Cy:5 4:Di:5 6:Flo:5 7:Gus:5");
+    });
 }
 
 #[test]

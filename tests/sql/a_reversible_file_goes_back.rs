@@ -481,3 +481,30 @@ fn the_writes_of_other_migrations_reach_the_logs() {
     program.ends(0, "run m.sql");
     assert_eq!(program.ask(name), "NULL\nok");
 }
+
+#[test]
+fn a_write_that_changes_only_the_type_is_a_write() {
+    let typeless = "CREATE TABLE settings (id INTEGER PRIMARY KEY, value, old TEXT);
+        INSERT INTO settings SELECT id, 5, note FROM users;";
+    let [first, second] =
+        [10, 11].map(|id| format!("UPDATE settings SET value = 5.0 WHERE id = {id}"));
+    for up in [
+        "ALTER TABLE settings DROP old",
+        "DELETE FROM settings WHERE id = 1; ALTER TABLE settings DROP old",
+        "UPDATE settings SET old = upper(old)",
+    ] {
+        Trip::new(typeless, up).both(&first).prepared().both(&second).goes_back();
+    }
+
+    Trip::new(typeless, "UPDATE settings SET value = value + 1")
+        .write("UPDATE settings SET value = 6.0 WHERE id = 10", "")
+        .stops("the file has converted it");
+    Trip::new(typeless, "ALTER TABLE settings ADD more DEFAULT 1")
+        .write("INSERT INTO settings (id, more) VALUES (500, 1.0)", "")
+        .stops("is new");
+    let fractions = format!("{typeless} UPDATE settings SET value = 5.25;");
+    Trip::new(&fractions, "UPDATE settings SET value = CAST(value * 10 AS INT)")
+        .down("UPDATE settings SET value = value / 10")
+        .write("UPDATE settings SET value = 50.0 WHERE id = 10", &first)
+        .goes_back();
+}

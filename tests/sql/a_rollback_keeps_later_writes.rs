@@ -145,3 +145,12 @@ fn after_a_cut_over_children_do_not_return_to_another_parent() {
         assert_eq!(scene.read("SELECT what FROM child"), "y", "{sql}");
     }
 }
+
+#[test]
+fn an_added_column_stays_if_a_write_has_changed_only_the_type_of_its_default() {
+    let scene = Scene::new(HUNDRED, "ALTER TABLE t ADD share DEFAULT 1");
+    scene.run();
+    scene.write("UPDATE t SET share = 1.0 WHERE id = 10");
+    assert!(scene.rollback().kept.concat().contains("the application has written it"));
+    assert_eq!(scene.read("SELECT share / 2 FROM t WHERE id = 10"), "0.5");
+}

@@ -166,7 +166,9 @@ impl Judge<'_> {
         let Body::Update { sets, from: None, .. } = &self.batched.clauses.body else { return None };
         let differs = |set: &Assignment| match &set.columns[..] {
             [name] if self.can_evaluate => {
-                Some(format!("{} COLLATE BINARY IS NOT ({}\n)", ident(name), set.value))
+                let affinity = self.marks.table.affinity_of(name);
+                let value = format!("({}\n)", set.value);
+                Some(format!("NOT ({})", affinity.identical_sql(&ident(name), &value)))
             }
             _ => None,
         };

@@ -32,7 +32,7 @@ use crate::db::application::Definition;
 pub(crate) const VERSION: u32 = 1;
 
 /// The version of a rollback's triggers. A rollback with another one is prepared again.
-pub(crate) const RULES: u32 = 2;
+pub(crate) const RULES: u32 = 3;
 
 /// What the way back from a file needs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

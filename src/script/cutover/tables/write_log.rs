@@ -77,15 +77,11 @@ impl<'p> SourceLog<'p> {
     pub fn triggers(&self, conn: &Connection) -> Result<Triggers, DbError> {
         let (table, insert) = (&self.source.table, format!("INSERT INTO {}", self.name));
         let (on, old, new) = (table.sql(), self.names("OLD."), self.names("NEW."));
-        let same = all(old.iter().zip(&new).zip(&self.columns).map(|((old, new), at)| {
-            let same = format!("{old} IS {new} COLLATE BINARY");
-            // Only a column without an affinity can hold both 5 and 5.0.
-            if self.source.columns[*at].affinity == crate::db::Affinity::Blob {
-                format!("{same} AND typeof({old}) = typeof({new})")
-            } else {
-                same
-            }
-        }));
+        let same = all(old
+            .iter()
+            .zip(&new)
+            .zip(&self.columns)
+            .map(|((old, new), at)| self.source.columns[*at].affinity.identical_sql(old, new)));
         let (old, new) = (old.join(", "), new.join(", "));
         let mut triggers = Triggers::new(format!("{}_", self.name));
         triggers.add("insert", "AFTER INSERT", &on, &[], &format!("{insert} VALUES ({new}, 0);\n"));

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use super::down::Down;
 use super::follow::{Stop, Stops};
 use super::is_same;
-use super::log::{DELETE, INSERT, Log, UPDATE};
+use super::log::{DELETE, INSERT, Log, UPDATE, is_unchanged};
 use crate::db::application::Definition;
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::db::quote::{all, chain, ident, text};
@@ -119,11 +119,10 @@ fn firing_condition(
         return format!("NEW.op = {UPDATE}");
     };
     // An update that has changed nothing may have set any column.
-    let is_kept = |at: usize| format!("NEW.o{at} IS NEW.n{at}");
     format!(
         "NEW.op = {UPDATE} AND (NOT ({}) OR {})",
-        all(columns.into_iter().map(is_kept)),
-        all((0..log.columns.len()).map(is_kept))
+        all(columns.into_iter().map(is_unchanged)),
+        all((0..log.columns.len()).map(is_unchanged))
     )
 }
 

@@ -378,7 +378,7 @@ pub(super) fn intact_logs(conn: &Connection, id: &str, ledger: &Ledger) -> Resul
         let place = |name: &str| {
             crate::job::btree::schema::Object::named(conn, name).map(|one| one.map(|it| it.rowid))
         };
-        if !log.triggers(conn)?.lost(conn)?.is_empty() || place(table)? > place(&log.name)? {
+        if !log.is_intact(conn)? || place(table)? > place(&log.name)? {
             return Err(altered(id, table));
         }
         logs.push(log);

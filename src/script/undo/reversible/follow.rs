@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 use super::behaviour::{NewAction, stop_for_triggers};
 use super::down::{Down, Pairing};
-use super::log::{DELETE, INSERT, Log, Side, UPDATE};
+use super::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
 use super::loss::{Loss, MADE, Match};
 use super::references::Reference;
 use super::schema::is_keyless;
@@ -106,7 +106,7 @@ impl Log {
 
     /// The condition that an entry gives its row another key.
     fn is_moved(&self) -> String {
-        let is_kept = all(self.key.iter().map(|at| format!("NEW.o{at} IS NEW.n{at}")));
+        let is_kept = all(self.key.iter().map(|at| is_unchanged(*at)));
         format!("NEW.op = {UPDATE} AND NOT ({is_kept})")
     }
 
@@ -120,6 +120,11 @@ impl Log {
             )
         });
         value.unwrap_or(db::Datum::Null)
+    }
+
+    /// The condition that `value` is the default of column number `at`.
+    pub fn is_default(&self, at: usize, value: &str) -> String {
+        format!("({})", self.affinity(at).identical_sql(value, &self.default(at).to_string()))
     }
 }
 
@@ -240,7 +245,7 @@ fn track(log: &Log, loss: &Loss, stops: &Stops<'_>) -> String {
     // `b<x>` is the value that a cell had at the switch, once it has changed. If it returns to that, the down file gives what
     // it gave then, although the application has written the cell.
     for (at, dependents) in &loss.dependents {
-        let rows = format!("NEW.op = {UPDATE} AND NEW.o{at} IS NOT NEW.n{at} AND {is_old}");
+        let rows = format!("NEW.op = {UPDATE} AND NOT {} AND {is_old}", is_unchanged(*at));
         let forget = list(dependents.iter().map(|lost| format!("a{lost} = t{lost}")));
         let _ = writeln!(
             body,

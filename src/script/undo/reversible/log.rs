@@ -1,6 +1,6 @@
 //! Records the application's writes to one table, from the switch on.
 //!
-//! # Format (version 1)
+//! # Format (version 2)
 //! The log has the columns `(op, o0, o1, .., n0, n1, ..)`: the old and the new value of each stored column, and then of the
 //! hidden rowid if the table has one. Its rowids give the order of the writes.
 //!
@@ -13,6 +13,9 @@
 //! The log has no constraint, so the application's conflict clauses do not affect it. `REPLACE` fires no delete trigger:
 //! the rows that it may remove wait in `<log>_maybe` until the write is done.
 //!
+//! Version 1 has the same tables, but takes 5.0 over 5 for no change. Only in a table that can hold
+//! both do the triggers differ, and they then have the marker [`TYPES`].
+//!
 //! Foreign key actions, temporary triggers and younger triggers run before those of the log. Their writes therefore precede
 //! the write that has caused them.
 
@@ -24,7 +27,7 @@ use super::Names;
 use super::schema::is_keyless;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
-use crate::db::{DbError, Doing, KeyKind, ROWID, Table};
+use crate::db::{Affinity, DbError, Doing, KeyKind, ROWID, Table};
 use crate::job::track::Triggers;
 
 pub(super) const INSERT: u8 = 1;
@@ -33,6 +36,14 @@ pub(super) const DELETE: u8 = 3;
 
 /// The most columns of a table: a log has twice as many, and `SQLite` allows 2,000.
 pub(super) const COLUMNS_MAX: usize = 600;
+
+/// Precedes the condition by which version 2 records a change of the type alone.
+const TYPES: &str = "/* log 2 */";
+
+/// The condition, in a trigger on a log, that an entry leaves column number `at` as it was.
+pub(super) fn is_unchanged(at: usize) -> String {
+    format!("({})", Affinity::Blob.identical_sql(&Side::Old.value(at), &Side::New.value(at)))
+}
 
 /// The old or the new values of an entry.
 #[derive(Clone, Copy)]
@@ -95,6 +106,11 @@ impl Log {
         self.columns.iter().position(|one| one.eq_ignore_ascii_case(column))
     }
 
+    /// The affinity of column number `at`.
+    pub fn affinity(&self, at: usize) -> Affinity {
+        self.table.affinity_of(&self.columns[at])
+    }
+
     /// The quoted names of what an entry records: [`Self::columns`], and the hidden rowid of a table that has a key.
     pub fn recorded(&self) -> Vec<String> {
         let has_both = self.table.key_kind == KeyKind::Rowid && !is_keyless(&self.table);
@@ -138,11 +154,18 @@ impl Log {
         let mut triggers = Triggers::new(self.trigger_prefix.clone());
         let insert = format!("DELETE FROM {name}_maybe WHERE 1;\nINSERT INTO {name}_maybe");
         triggers.add_for_replaced_rowid(&self.table, &insert, &self.cells(""));
-        conn.execute_batch(&(tables + &self.triggers(conn)?.sql() + &triggers.sql()))
+        conn.execute_batch(&(tables + &self.triggers(conn, true)?.sql() + &triggers.sql()))
             .doing("create the log of writes")
     }
 
-    pub fn triggers(&self, conn: &Connection) -> Result<Triggers, DbError> {
+    /// Whether the table still has the triggers of either version.
+    pub fn is_intact(&self, conn: &Connection) -> Result<bool, DbError> {
+        let has_all = |sees_types| Ok(self.triggers(conn, sees_types)?.lost(conn)?.is_empty());
+        if has_all(true)? { Ok(true) } else { has_all(false) }
+    }
+
+    /// Without `sees_types`, those of version 1.
+    fn triggers(&self, conn: &Connection, sees_types: bool) -> Result<Triggers, DbError> {
         let (name, on) = (&self.name, self.table.sql());
         let (old, new, maybe) =
             (self.side(Side::Old), self.side(Side::New), format!("{name}_maybe"));
@@ -166,7 +189,8 @@ impl Log {
         );
         triggers.add("insert", "AFTER INSERT", &on, &[], &insert);
         // Most updates change no unique value, and so replace no row. Their trigger has one statement.
-        let (collisions, entry) = (Collisions::all(conn, &self.table)?, self.record_update());
+        let (collisions, entry) =
+            (Collisions::all(conn, &self.table)?, self.record_update(sees_types));
         let (event, is_plain) = self.unique_update(&collisions);
         triggers.add("update", "AFTER UPDATE", &on, &[&is_plain], &entry);
         let update = format!(
@@ -189,13 +213,19 @@ impl Log {
     }
 
     /// The statement that records an update.
-    fn record_update(&self) -> String {
+    fn record_update(&self, sees_types: bool) -> String {
         let changes = |row: &str| {
             list(self.recorded().iter().enumerate().map(|(at, column)| {
                 if self.key.contains(&at) || at == self.columns.len() {
                     return format!("{row}.{column}");
                 }
-                format!("CASE WHEN OLD.{column} IS NOT NEW.{column} COLLATE BINARY THEN {row}.{column} END")
+                let [old, new] = ["OLD", "NEW"].map(|side| format!("{side}.{column}"));
+                let is_changed = if sees_types && self.affinity(at) == Affinity::Blob {
+                    format!("{TYPES} NOT ({})", Affinity::Blob.identical_sql(&old, &new))
+                } else {
+                    format!("{old} IS NOT {new} COLLATE BINARY")
+                };
+                format!("CASE WHEN {is_changed} THEN {row}.{column} END")
             }))
         };
         format!(

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use super::down::Down;
 use super::follow::{Stop, Stops, key_text};
 use super::is_same;
-use super::log::{DELETE, INSERT, Log, Side, UPDATE};
+use super::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
 use super::loss::{Loss, MADE, ORPHANED};
 use super::scratch::WHAT;
 use crate::db::foreign_keys::{Action, ForeignKey};
@@ -216,7 +216,7 @@ impl Reference {
                 .map(|(n, at)| format!("k{n} = {}", Side::New.value(*at))));
             let is_set = own
                 .iter()
-                .map(|at| format!("NEW.o{at} IS NOT NEW.n{at}"))
+                .map(|at| format!("NOT {}", is_unchanged(*at)))
                 .collect::<Vec<_>>()
                 .join(" OR ");
             let when = format!(

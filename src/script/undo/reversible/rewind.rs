@@ -1,7 +1,7 @@
 //! Takes the recorded writes out of a private copy of a table, which then has the rows that the switch has left.
 
 use super::blocked;
-use super::log::{DELETE, INSERT, Log, Side, UPDATE};
+use super::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
 use super::schema::is_keyless;
 use super::scratch::{Scratch, WHAT};
 use crate::db::quote::{all, list};
@@ -69,7 +69,7 @@ impl Rewinder<'_> {
             columns.truncate(log.columns.len());
         }
         let sets = list(columns.iter().enumerate().map(|(at, column)| {
-            format!("{column} = iif(NEW.o{at} IS NEW.n{at}, {column}, NEW.o{at})")
+            format!("{column} = iif({}, {column}, NEW.o{at})", is_unchanged(at))
         }));
         let update = format!("UPDATE {on} SET {sets} WHERE NEW.op = {UPDATE}");
         let is_new = self.is_row(&|at| Side::New.value(at));

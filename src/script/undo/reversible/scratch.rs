@@ -51,9 +51,8 @@ impl<'s> Scratch<'s> {
     fn filled(&self, new: usize) -> Result<Vec<bool>, DbError> {
         let log = &self.down.new[new].log;
         let is_filled = |at: usize| {
-            let (table, column, default) =
-                (log.table.sql(), ident(&log.columns[at]), log.default(at));
-            let sql = format!("SELECT 1 FROM {table} WHERE {column} IS NOT {default}");
+            let is_default = log.is_default(at, &ident(&log.columns[at]));
+            let sql = format!("SELECT 1 FROM {} WHERE NOT {is_default}", log.table.sql());
             Ok(self.down.may_lack_old_form(new, at) && self.conn.has(WHAT, &sql, [])?)
         };
         (0..log.columns.len()).map(is_filled).collect()

@@ -271,7 +271,8 @@ fn merge(pairing: &Pairing<'_>, loss: &Loss, references: &[&Reference], source: 
 
 /// The condition that column number `at` of the row `d` is as its loss `l` has noted it.
 fn is_unwritten(pairing: &Pairing<'_>, at: usize) -> Option<String> {
-    pairing.cell(at).map(|cell| format!("{cell} IS l.t{at} COLLATE BINARY"))
+    let affinity = pairing.source.as_ref()?.affinity_of(pairing.cells[at].as_ref()?);
+    Some(affinity.identical_sql(&pairing.cell(at)?, &format!("l.t{at}")))
 }
 
 /// The condition that a row of the result belongs in the former table; empty if all do.

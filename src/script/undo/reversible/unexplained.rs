@@ -2,7 +2,7 @@
 
 use super::flow::Value;
 use super::follow::{Follower, Stop, Stops};
-use super::log::{DELETE, INSERT, Log, Side, UPDATE};
+use super::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
 use super::meaning::Meaning;
 use super::references::Reference;
 use crate::db;
@@ -10,14 +10,14 @@ use crate::db::quote::ident;
 
 impl Log {
     /// The condition that an entry writes column number `at`. An insert writes every cell.
-    fn writes(at: usize) -> String {
-        format!("(NEW.op = {INSERT} OR NEW.op = {UPDATE} AND NEW.o{at} IS NOT NEW.n{at})")
+    pub(super) fn writes(at: usize) -> String {
+        format!("(NEW.op = {INSERT} OR NEW.op = {UPDATE} AND NOT {})", is_unchanged(at))
     }
 
     /// The same without an inserted default.
     fn writes_value(&self, at: usize) -> String {
-        let default = self.default(at);
-        format!("{} AND (NEW.op = {UPDATE} OR NEW.n{at} IS NOT {default})", Self::writes(at))
+        let is_default = self.is_default(at, &Side::New.value(at));
+        format!("{} AND (NEW.op = {UPDATE} OR NOT {is_default})", Self::writes(at))
     }
 }
 

@@ -8,7 +8,7 @@ use super::trial::Trial;
 use crate::db::DbError;
 use crate::db::quote::{all, ident, list};
 use crate::script::undo::reversible::follow::key_text;
-use crate::script::undo::reversible::log::{DELETE, INSERT, Log, Side, UPDATE};
+use crate::script::undo::reversible::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
 use crate::script::undo::reversible::loss::declaration;
 
 pub(super) struct Written<'w> {
@@ -63,7 +63,7 @@ impl<'w> Written<'w> {
         let marks = self.each_column(|at| format!("w{at} DEFAULT 0"));
         let inserted = self.each_column(|_| INSERT.to_string());
         let updated =
-            self.each_column(|at| format!("w{at} = iif(NEW.o{at} IS NEW.n{at}, w{at}, {UPDATE})"));
+            self.each_column(|at| format!("w{at} = iif({}, w{at}, {UPDATE})", is_unchanged(at)));
 
         format!(
             "CREATE TEMP TABLE _dotfill_marks ({key}, {marks}, UNIQUE ({key}));

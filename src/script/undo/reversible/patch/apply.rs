@@ -19,7 +19,7 @@ use crate::job::error::Result;
 use crate::script::runner::Runner;
 use crate::script::undo::reversible::down::Down;
 use crate::script::undo::reversible::intact::CarriedTable;
-use crate::script::undo::reversible::log::{DELETE, INSERT, Side, UPDATE};
+use crate::script::undo::reversible::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
 use crate::script::undo::reversible::prepare::{follow_log, in_batches};
 use crate::script::undo::reversible::schema::was_renumbered;
 use crate::script::undo::reversible::scratch::loaded_columns;
@@ -159,7 +159,7 @@ impl Trigger<'_> {
         let cells = self.pair.carried().map(|(old, at)| (ident(&self.table.columns[old].name), at));
         let cells: Vec<_> = cells.chain(rowid).collect();
         let sets = list(cells.iter().map(|(name, at)| {
-            format!("{name} = CASE WHEN NEW.o{at} IS NEW.n{at} THEN {name} ELSE NEW.n{at} END")
+            format!("{name} = CASE WHEN {} THEN {name} ELSE NEW.n{at} END", is_unchanged(*at))
         }));
         let (is_in_step, is_old) = (self.is_in_step(), self.is_at(&self.table.scan, Side::Old));
         let is_first =
@@ -217,8 +217,7 @@ impl Trigger<'_> {
             let is_same = self.pair.has_same_cell(old, at);
             let is_equal =
                 format!("EXISTS (SELECT 1 {former} AND EXISTS (SELECT 1 {present} AND {is_same}))");
-            let is_written =
-                format!("(NEW.op = {INSERT} OR NEW.op = {UPDATE} AND NEW.o{at} IS NOT NEW.n{at})");
+            let is_written = Log::writes(at);
             format!(
                 "DELETE FROM {mismatches} WHERE cell = {old} AND {is_new} AND ({is_written} OR {is_equal});\n\
                  INSERT INTO {mismatches} SELECT {position}, {old} WHERE {is_written} AND NOT {is_equal};\n"
