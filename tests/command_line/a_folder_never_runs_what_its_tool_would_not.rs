@@ -376,6 +376,17 @@ fn no_file_that_its_tool_runs_is_skipped_for_its_name() {
     assert_eq!(sqlx.value(), 60);
 }
 
+#[test]
+fn a_way_down_with_the_version_of_its_way_up_never_runs() {
+    for (text, other) in [(ADD, SCALE), (DBMATE, DBMATE), (GOOSE, GOOSE)] {
+        for name in ["1_a.undo.sql", "01_a.down.sql", "1_a_down.sql"] {
+            let project = project(&[("1_a.sql", text), (name, other), CARGO]);
+            project.call("run m").expect(0);
+            assert_eq!(project.value(), 6, "{name}");
+        }
+    }
+}
+
 fn as_third(project: &Project, command: &str) -> String {
     project
         .0

@@ -1,7 +1,7 @@
 //! What is a way down, which only `rollback` uses: a file by its name, or a part of a file by the comment above it.
 //! Letter case never counts.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::migration::input::{self, file_name, has_extension};
 use crate::migration::lexer::{self, Malformed};
@@ -12,13 +12,35 @@ const DOWN: [&str; 6] = ["down", "downs", "downgrade", "undo", "rollback", "reve
 /// The same for a way up.
 const UP: [&str; 4] = ["up", "ups", "upgrade", "do"];
 
-/// Whether a SQL file is the way down of another one. A tool's marker of a way up outweighs its name.
+/// Whether a SQL file is the way down of another one. A tool's marker of a way up outweighs its name,
+/// if that tool could run it.
 pub(crate) fn is_down(path: &Path) -> bool {
     let is_marked_up = || {
         let text = input::open(path).and_then(input::read_settings).unwrap_or_default();
         text.split(['\n', '\r']).any(|line| marker(line) == Some(Mark::Up))
     };
-    is_named_down(path) && !is_marked_up()
+    is_named_down(path) && !(is_marked_up() && has_own_version(path))
+}
+
+/// Whether a name begins with a version that no way up beside it has. No tool runs both files of one
+/// version.
+pub(super) fn has_own_version(path: &Path) -> bool {
+    let version = |path: &Path| {
+        let digits: String = file_name(path).chars().take_while(char::is_ascii_digit).collect();
+        (!digits.is_empty()).then(|| digits.trim_start_matches('0').to_owned())
+    };
+    let own = version(path);
+    let is_its_way_up = |other: PathBuf| {
+        has_extension(&other, "sql") && version(&other) == own && !is_named_down(&other)
+    };
+    own.is_some() && !siblings(path).any(is_its_way_up)
+}
+
+/// All that the folder of a file contains.
+pub(super) fn siblings(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let entries = std::fs::read_dir(folder.unwrap_or(Path::new("."))).into_iter().flatten();
+    entries.flatten().map(|entry| entry.path())
 }
 
 fn is_named_down(path: &Path) -> bool {
@@ -42,10 +64,8 @@ fn has_way_up(path: &Path, own: &[&str]) -> bool {
     if !own.iter().any(|word| DOWN.contains(word)) {
         return false;
     }
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let siblings = std::fs::read_dir(folder.unwrap_or(Path::new("."))).into_iter().flatten();
-    siblings.flatten().any(|sibling| {
-        let name = file_name(&sibling.path()).to_lowercase();
+    siblings(path).any(|sibling| {
+        let name = file_name(&sibling).to_lowercase();
         let other = words(&name);
         (0..own.len()).filter(|at| DOWN.contains(&own[*at])).any(|at| {
             let between =
@@ -145,7 +165,7 @@ pub(crate) fn without_headed_down(text: &str) -> Result<String, Malformed> {
 
 fn unclear(line: &str, offset: usize, remedy: &str) -> Malformed {
     let problem = format!(
-        "the comment {:?} may begin a way down, which dotfill never runs; if it does, {remedy}, and \
+        "the comment {:?} may begin a down migration, which dotfill never runs; if it does, {remedy}, and \
          if not, reword it",
         line.trim().chars().take(60).collect::<String>()
     );

@@ -179,9 +179,7 @@ pub(crate) fn way_down(path: &Path) -> Option<PathBuf> {
         "up" | "migration" => "down.sql".to_owned(),
         _ => format!("{}.down.sql", stem.strip_suffix(".up").unwrap_or(stem)),
     };
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let siblings = std::fs::read_dir(folder.unwrap_or(Path::new("."))).ok()?;
-    siblings.flatten().map(|sibling| sibling.path()).find(|sibling| {
+    down::siblings(path).find(|sibling| {
         let name = file_name(sibling).to_lowercase();
         let is_named = name == wanted || undo.as_ref().is_some_and(|undo| name.starts_with(undo));
         is_named && down::is_down(sibling) && down::has_statement(&text(sibling))

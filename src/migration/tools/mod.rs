@@ -300,7 +300,7 @@ impl Tool {
             entry.row.insert = format!("{};\n{}", self.create, entry.row.insert);
             if entry.obstacle.is_none() && down::is_down(&entry.path) {
                 entry.obstacle = Some(format!(
-                    "dotfill takes its name for that of a way down, but {0} runs it like any other; \
+                    "dotfill takes its name for that of a down migration, but {0} runs it like any other; \
                      rename it, or apply it with {0}",
                     self.name
                 ));

@@ -6,7 +6,9 @@ use rusqlite::Connection;
 
 use super::folder::{self, Folder, file_name, has_extension};
 use super::settings::SettingsFile;
-use super::{Claim, Entry, ForeignKeys, READ, State, Tool, checksums, numbered, refuse_missing};
+use super::{
+    Claim, Entry, ForeignKeys, READ, State, Tool, checksums, down, numbered, refuse_missing,
+};
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
 use crate::migration::MigrationError;
@@ -65,10 +67,12 @@ fn ignored_characters(folder: &Folder) -> Result<String, String> {
 
 fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
     let (mut entries, ignored) = (Vec::new(), ignored_characters(folder).unwrap_or_default());
-    // Only this ending makes a way down for sqlx.
-    let is_up = |path: &PathBuf| {
-        has_extension(path, "sql") && !path.is_dir() && !file_name(path).ends_with(".down.sql")
+    // Only this ending makes a way down for sqlx, but it cannot apply two files of one version.
+    let is_down = |path: &PathBuf| {
+        file_name(path).ends_with(".down.sql")
+            || down::is_down(path) && !down::has_own_version(path)
     };
+    let is_up = |path: &PathBuf| has_extension(path, "sql") && !path.is_dir() && !is_down(path);
     for path in &folder.paths().filter(is_up).collect::<Vec<_>>() {
         let name = file_name(path);
         let Some((version, rest)) = numbered(&name) else { continue };
