@@ -1,9 +1,9 @@
 //! Decides how a file runs: in place, by a cut-over, or locked. A new way to run a file is chosen here.
 
 mod at_one_moment;
-mod cascades;
 mod decision;
 mod in_place;
+mod preferred;
 
 use rusqlite::Connection;
 
@@ -65,7 +65,7 @@ impl Pending<'_> {
         match self.decide_by_statements(checked)? {
             Decision::InPlace { reason, .. } if counts_cascades => {
                 let cascades = Cascade::all(self.conn, self.steps, self.options)?;
-                let cut_over = self.cut_over_for_cascades(&cascades)?;
+                let cut_over = self.preferred_cut_over(&cascades)?;
                 Ok(cut_over.unwrap_or(Decision::InPlace { reason, cascades }))
             }
             decision => Ok(decision),
@@ -101,7 +101,7 @@ impl Pending<'_> {
         let (reason, fallback) = match (needed, request) {
             (Some(reason), _) => (reason, Fallback::Locked),
             (None, request) if has_begun || ledger.awaits_requested_cut_over() => {
-                // Every statement could run in place, so one that has decided had a large cascade.
+                // Every statement could run in place, so one that has decided had only a preference.
                 let is_optional = request.is_none() && ledger.awaits_cut_over_for_statement();
                 let fallback = if is_optional { Fallback::InPlace } else { Fallback::Locked };
                 (Reason::of_file("it has begun that way"), fallback)

@@ -1,11 +1,12 @@
 //! A file runs in place only if its batches are known to give the result of the file in one go.
 
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use dotfill::engine::{self, RunError};
 
 use crate::program::Program;
-use crate::scene::{HUNDRED, Scene, assert_same, contents, seed_count};
+use crate::scene::{AfterCommit, HUNDRED, Scene, assert_same, connect, contents, seed_count};
 
 const CHAIN: &str = "CREATE TABLE s (id INTEGER PRIMARY KEY, series, previous REFERENCES s);
     INSERT INTO s SELECT id, n % 4, iif(n > 30, id - 40, NULL) FROM t;";
@@ -241,4 +242,45 @@ fn run_warns_of_what_a_rebuild_loses() {
             .write("m/1.sql", &format!("-- dotfill: allow lost-children, lost-index\n{rebuild}"));
         assert!(!program.ends(0, &format!("run {name}")).text.contains("lost-"));
     }
+}
+
+#[test]
+fn a_value_is_not_computed_in_place_from_a_column_that_the_file_converts() {
+    let more = "INSERT INTO t SELECT a.id * 1000 + b.id, a.n, 'a' FROM t AS a, t AS b LIMIT 300;";
+    for (sql, way) in [
+        ("UPDATE t SET n = n * 10; UPDATE t SET note = n", "cut-over"),
+        ("UPDATE t SET n = n * 10; UPDATE t SET note = 'b' WHERE n > 50", "cut-over"),
+        ("UPDATE t SET n = n * 10; UPDATE t SET n = n + 1", "in place"),
+        ("UPDATE t SET note = n; UPDATE t SET n = n * 10", "in place"),
+    ] {
+        assert_eq!(way_of(more, sql), way, "{sql}");
+    }
+}
+
+#[test]
+fn a_purge_of_long_chains_ends_beside_a_writer() {
+    let schema = "CREATE TABLE s (id INTEGER PRIMARY KEY, series, n, previous INT REFERENCES s);
+        CREATE INDEX s_previous ON s (previous);
+        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 8000)
+        INSERT INTO s SELECT x, x % 2, 0, iif(x > 2, x - 2, NULL) FROM c";
+    let mut scene = Scene::new(schema, "DELETE FROM s WHERE series = 0");
+    scene.options.tuning.batch_rows_max = 2000;
+    scene.options.sql.max_lock = Some(Duration::ZERO);
+    let conn = connect(&scene.db);
+    let writes = &AtomicU64::new(0);
+    let began = Instant::now();
+    // The writer leaves more for each round than the last one may take.
+    let writer = AfterCommit(parking_lot::Mutex::new(move || {
+        assert!(began.elapsed() < Duration::from_secs(120), "the run does not end");
+        conn.execute_batch("UPDATE s SET n = n + 1 WHERE id < 600").unwrap();
+        writes.fetch_add(1, Ordering::Relaxed);
+    }));
+    let error = engine::run(&scene.db, &scene.migration(), &scene.options, &writer).unwrap_err();
+    let writes = writes.load(Ordering::Relaxed);
+    assert!(error.to_string().contains("cannot catch up"), "{error}");
+    assert_eq!(scene.read("SELECT count(*) || '|' || max(n) FROM s"), format!("8000|{writes}"));
+
+    scene.options.sql.max_lock = Some(Duration::from_secs(60));
+    scene.run();
+    assert_eq!(scene.read("SELECT count(*) || '|' || max(n) FROM s"), format!("4000|{writes}"));
 }

@@ -176,3 +176,32 @@ fn a_row_that_never_stops_changing_is_written_with_its_latest_values() {
     engine::run(&scene.db, &scene.migration(), &scene.options, &hot).expect("a run");
     assert_eq!(scene.read("SELECT count(*) FROM t WHERE note = n"), "100");
 }
+
+#[test]
+fn a_write_keeps_only_the_statements_that_depend_on_it_from_its_row() {
+    for (later, write, wanted) in [
+        ("SET label = 'p' || cents", "n = 7 WHERE id = 10", "7|100|a|p100"),
+        ("SET label = note", "cents = 5 WHERE id = 990", "99|5|a|a"),
+        ("SET note = NULL WHERE n = 7", "n = 7 WHERE id = 10", "7|100|a|"),
+        ("SET label = 'p' || cents", "cents = 5 WHERE id = 990", "99|5|a|"),
+        ("SET n = NULL", "cents = 5 WHERE id = 990", "99|5|a|"),
+    ] {
+        let schema = format!("{HUNDRED} ALTER TABLE t ADD cents; ALTER TABLE t ADD label");
+        let scene = Scene::new(&schema, &format!("UPDATE t SET cents = n * 100; UPDATE t {later}"));
+        scene.run_part(20.0);
+        scene.write(&format!("UPDATE t SET {write}"));
+        assert!(scene.run().script.unwrap().rows_left > 0, "{later}");
+        let (_, row) = write.split_once("WHERE").unwrap();
+        let sql = format!("SELECT format('%s|%s|%s|%s', n, cents, note, label) FROM t WHERE {row}");
+        assert_eq!(scene.read(&sql), wanted, "{later}");
+    }
+}
+
+#[test]
+fn a_write_that_changes_only_the_type_makes_a_copied_value_stale() {
+    let schema = format!("{HUNDRED} ALTER TABLE t ADD a DEFAULT 5; ALTER TABLE t ADD b");
+    let scene = Scene::new(&schema, "UPDATE t SET b = a");
+    scene.run_part(50.0);
+    scene.write("UPDATE t SET a = 5.0 WHERE id = 10");
+    assert_eq!(scene.run().script.unwrap().rows_left_matching, 1);
+}

@@ -8,6 +8,9 @@
 //! - has changed a cell after an earlier statement read that cell; for a `DELETE`, any cell of a row that was read;
 //! - has changed a cell that the statement reads, if the statement compares with `'now'`;
 //! - has made an earlier statement leave it alone.
+//!
+//! In the second and the last case, a statement that uses none of the cells concerned still visits
+//! the row: it then gives the same values as if the write had come after the file.
 
 mod drain;
 
@@ -45,6 +48,9 @@ pub(crate) struct RowState {
     pub is_behind: bool,
     /// Later statements leave the row alone.
     pub is_held: bool,
+    /// If this is known, only the statements that use these cells do so.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
     /// The statement that is done with the row, wherever the row is now.
     pub done_by: Option<usize>,
     /// The statement that has yet to visit the row, although its checkpoint may have passed it.
@@ -53,6 +59,25 @@ pub(crate) struct RowState {
     pub note: i64,
     /// The first statement that is to be applied again, if the file is followed.
     pub follow_from: usize,
+}
+
+/// The cells of the updates that have left a row alone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    sets: BTreeSet<String>,
+    reads: BTreeSet<String>,
+}
+
+impl RowState {
+    /// Has later statements leave the row alone: all of them, or those that use the cells of `hold`.
+    pub fn add_hold(&mut self, hold: Option<Hold>) {
+        let earlier = if self.is_held { self.hold.take() } else { Some(Hold::default()) };
+        self.hold = earlier.zip(hold).map(|(earlier, hold)| Hold {
+            sets: &earlier.sets | &hold.sets,
+            reads: &earlier.reads | &hold.reads,
+        });
+        self.is_held = true;
+    }
 }
 
 /// How far a statement has read its driver.
@@ -73,6 +98,8 @@ pub(crate) struct Pass {
     reads: BTreeSet<String>,
     sets: BTreeSet<String>,
     compares_now: bool,
+    /// Whether it only sets cells or inserts rows, and causes no other write.
+    is_plain: bool,
     pub frontier: Frontier,
 }
 
@@ -89,7 +116,12 @@ impl Pass {
             .collect();
         let sets = batched.query.sets.iter().map(|name| label(name)).collect();
         let Step { position, compares_now, .. } = *step;
-        Some(Self { position, verb: batched.verb, driver, reads, sets, compares_now, frontier })
+        let verb = batched.verb;
+        let is_plain = verb != Verb::Delete
+            && batched.effects.triggers.is_empty()
+            && batched.writes().count() == 1
+            && !batched.may_replace();
+        Some(Self { position, verb, driver, reads, sets, compares_now, is_plain, frontier })
     }
 
     /// Why the statement leaves a row alone, if it does.
@@ -102,11 +134,23 @@ impl Pass {
             Some("the application changed a cell that the statement sets")
         } else if self.compares_now && !mark.changed.is_disjoint(&self.reads) {
             Some("the application changed it after the instant that 'now' is")
-        } else if mark.is_held || self.verb == Verb::Delete && mark.is_behind {
+        } else if self.is_kept_from(mark) || self.verb == Verb::Delete && mark.is_behind {
             Some("changed after an earlier statement read it, or left alone by one")
         } else {
             None
         }
+    }
+
+    /// Whether the row is held, and the statement may depend on the cause: it reads a value that
+    /// earlier statements have not seen or not written, or replaces one that they still need.
+    fn is_kept_from(&self, mark: &RowState) -> bool {
+        let is_unaffected = |hold: &Hold| {
+            self.reads.is_disjoint(&(&mark.unread & &mark.changed))
+                && self.reads.is_disjoint(&hold.sets)
+                && self.sets.is_disjoint(&hold.sets)
+                && self.sets.is_disjoint(&hold.reads)
+        };
+        mark.is_held && !(self.is_plain && mark.hold.as_ref().is_some_and(is_unaffected))
     }
 
     /// Whether the walk through the driver passes over a row.
@@ -119,7 +163,12 @@ impl Pass {
         let missed =
             self.reads.iter().filter(|column| mark.is_held || mark.changed.contains(*column));
         mark.unread.extend(missed.cloned().collect::<Vec<_>>());
-        (mark.is_held, mark.is_behind) = (true, true);
+        let is_for_cells = self.is_plain
+            && self.verb == Verb::Update
+            && (!mark.changed.is_disjoint(&self.sets) || self.is_kept_from(mark));
+        let cells = Hold { sets: self.sets.clone(), reads: self.reads.clone() };
+        mark.add_hold(is_for_cells.then_some(cells));
+        mark.is_behind = true;
         (mark.done_by, mark.todo_by) = (Some(self.position), None);
     }
 }

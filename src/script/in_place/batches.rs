@@ -263,7 +263,7 @@ fn accept_correction(
             marks.put(
                 conn,
                 &key,
-                &crate::script::conflicts::rules::RowState { is_held: false, ..mark },
+                &crate::script::conflicts::rules::RowState { is_held: false, hold: None, ..mark },
             )?;
         }
         ledger.current.iter_mut().for_each(|current| current.failed_row = None);

@@ -190,8 +190,8 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
             };
             ledger.leave(conn, step.position, &row)?;
             if let Some((marks, pass)) = driver_marks {
-                let mut mark =
-                    RowState { is_held: true, ..marks.get(conn, &key)?.unwrap_or_default() };
+                let mut mark: RowState = marks.get(conn, &key)?.unwrap_or_default();
+                mark.add_hold(None);
                 pass.leave(&mut mark);
                 marks.put(conn, &key, &mark)?;
             }

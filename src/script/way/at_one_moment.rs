@@ -105,7 +105,8 @@ pub(crate) fn try_cut_over(
 
     let reason = Reason::of_file("its cut-over could not catch up");
     runner.job.monitor.warn(&format!(
-        "the file runs in place, because {}; a row then shares its transaction with its cascades",
+        "the file runs in place, because {}; a row then shares its transaction with its cascades, \
+         and rows that the application writes may stay unconverted",
         reason.text
     ));
     runner.rows_written = rows_written;

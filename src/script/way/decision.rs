@@ -39,7 +39,7 @@ pub(crate) enum Decision {
 pub(crate) enum Fallback {
     /// Its statements must take effect together.
     Locked,
-    /// The cut-over only served to divide a large cascade.
+    /// The cut-over was only preferred: see [`super::preferred`].
     InPlace,
 }
 

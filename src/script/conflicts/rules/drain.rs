@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::{Frontier, NOTES_PER_BATCH, Pass, RowState, RowStates};
+use super::{Frontier, Hold, NOTES_PER_BATCH, Pass, RowState, RowStates};
 use crate::db::{DbError, Range, Sql};
 use crate::script::analyse::Verb;
 use crate::script::key::Key;
@@ -113,7 +113,9 @@ impl RowStates {
                 mark.todo_by = Some(pass.position);
             }
             // A stored proposal no longer finds the row.
-            mark.is_held |= has_moved && is_read && matches!(pass.frontier, Frontier::Snapshot(_));
+            if has_moved && is_read && matches!(pass.frontier, Frontier::Snapshot(_)) {
+                mark.add_hold(None);
+            }
         }
         let matters = |pass: &Pass| {
             !note.changed.is_disjoint(&pass.reads) || !note.changed.is_disjoint(&pass.sets)
@@ -123,7 +125,9 @@ impl RowStates {
         }
         (mark.is_gone, mark.follow_from) = (false, 0);
         mark.is_behind |= is_behind;
-        mark.is_held |= !unread.is_empty();
+        if !unread.is_empty() {
+            mark.add_hold(Some(Hold::default()));
+        }
         mark.unread.extend(unread);
         mark.changed.extend(note.changed);
         if has_moved {

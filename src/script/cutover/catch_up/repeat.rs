@@ -14,10 +14,11 @@ use crate::script::runner::Runner;
 /// How often all rows are computed again, and how often the switch is tried, before the cut-over gives up.
 const WHOLE_ROUNDS_MAX: u32 = 3;
 const SWITCHES_MAX: u32 = 100;
-/// The rounds without a gain after which a file gives up if it can also run in place, or if its rows
-/// refer to each other and each of those rounds was slow.
+/// The rounds without a gain after which a file gives up if it can also run in place.
 const VAIN_ROUNDS_MAX: u32 = 8;
-const SLOW_ROUND: Duration = Duration::from_secs(1);
+/// The time in such rounds after which a file gives up if its rows refer to each other. One round
+/// counts for a third of that at most, because it may include a pause.
+const VAIN_TIME_MAX: Duration = Duration::from_secs(6);
 /// The backlog below which the switch is tried.
 const NEARLY_THERE: u64 = 32;
 /// For how long the backlog must grow before that is reported.
@@ -34,6 +35,7 @@ pub(crate) fn converge(
 ) -> Result<bool> {
     let (mut whole_rounds, mut attempts, mut vain_rounds) = (0, 0, 0);
     let (mut least, mut last_gain) = (u64::MAX, Instant::now());
+    let mut vain_time = Duration::ZERO;
     // One write may affect a whole chain of such rows, which no last round has the time for.
     let has_related_rows = catch_up.slices.file().steps.iter().any(|step| {
         step.doubts.iter().any(|doubt| !matches!(doubt, Doubt::Refills(_))) && !step.calls_functions
@@ -41,12 +43,15 @@ pub(crate) fn converge(
     while whole_rounds <= WHOLE_ROUNDS_MAX
         && attempts < SWITCHES_MAX
         && vain_rounds < VAIN_ROUNDS_MAX
+        && vain_time < VAIN_TIME_MAX
     {
         let began = Instant::now();
         let round = catch_up.round(runner)?;
         whole_rounds += u32::from(round.was_whole);
-        let may_give_up = runner.has_fallback || has_related_rows && began.elapsed() > SLOW_ROUND;
-        vain_rounds += u32::from(may_give_up && round.backlog >= least);
+        vain_rounds += u32::from(runner.has_fallback && round.backlog >= least);
+        if has_related_rows && round.backlog >= least {
+            vain_time += began.elapsed().min(VAIN_TIME_MAX / 3);
+        }
         if round.backlog < least || round.backlog <= LAST_IMAGES {
             (least, last_gain) = (round.backlog, Instant::now());
         }

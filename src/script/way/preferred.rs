@@ -1,0 +1,74 @@
+//! A cut-over for a file that could run in place, chosen because it divides a large cascade, or
+//! converts rows that the statements in place would have to leave alone.
+
+use super::{Decision, Fallback, Pending, Reason};
+use crate::compat::Release;
+use crate::db::quote::ident;
+use crate::job::disk::space_for_rows;
+use crate::job::error::Result;
+use crate::script::analyse::Verb;
+use crate::script::in_place::cascade::Cascade;
+
+impl Pending<'_> {
+    /// The cascade of a deleted row that would exceed an explicit `--max-lock` in place.
+    fn long_cascade(&self, cascades: &[Cascade]) -> Option<Reason> {
+        let options = self.options;
+        let is_too_long = |cascade: &&Cascade| {
+            cascade.verb == Verb::Delete && cascade.lock > options.sql.statement_lock()
+        };
+        let longest = cascades.iter().filter(is_too_long).max_by_key(|cascade| cascade.lock)?;
+        (options.sql.max_lock.is_some() && !Release::Fifth.is_selected())
+            .then(|| Reason::of_step(&self.steps[longest.at], &longest.to_string()))
+    }
+
+    /// The first update that computes other cells from a column which an earlier one has converted.
+    /// In place, a value that the application writes there meanwhile may be in either form.
+    fn first_reading_mixed_values(&self) -> Option<Reason> {
+        if Release::Sixth.is_selected() || self.options.sql.skip_errors {
+            return None;
+        }
+        let mut converted = Vec::new();
+        for step in self.steps {
+            let Some(batched) = step.batched().filter(|one| one.verb == Verb::Update) else {
+                continue;
+            };
+            let Some(table) = &batched.target else { continue };
+            for column in &batched.own_reads {
+                let name = format!("{}.{}", table.sql(), ident(column));
+                if batched.query.sets.contains(column) {
+                    converted.extend(batched.value_reads.contains(column).then_some(name));
+                } else if converted.contains(&name) {
+                    let predicate = format!("computes from column {name}, which the file converts");
+                    return Some(Reason::of_step(step, &predicate));
+                }
+            }
+        }
+        None
+    }
+
+    /// The cut-over for either reason. `None` unless its copies can catch up, and clearly fit on the
+    /// disk.
+    pub(super) fn preferred_cut_over(&self, cascades: &[Cascade]) -> Result<Option<Decision>> {
+        let reason = self.long_cascade(cascades).or_else(|| self.first_reading_mixed_values());
+        let Some(reason) = reason else { return Ok(None) };
+        if !self.ledger.done.is_empty()
+            || self.options.tuning.stage_percent.is_some()
+            || self.why_forced_in_place()?.is_some()
+        {
+            return Ok(None);
+        }
+
+        // Whatever prevents a cut-over, the file can still run in place.
+        let Ok(decision) = self.cut_over_if_possible(reason, Fallback::InPlace, None) else {
+            return Ok(None);
+        };
+        let Decision::CutOver { survey, .. } = &decision else { return Ok(None) };
+        let copies = &survey.plan.copies;
+        // The proof and the undo log may need as much again.
+        let needed = 2 * survey.disk_bytes(self.conn)?;
+        let is_better = !copies.is_empty()
+            && copies.iter().all(|copy| copy.why_whole.is_none())
+            && space_for_rows(self.conn)?.is_none_or(|space| !space.lacks(needed));
+        Ok(is_better.then_some(decision))
+    }
+}
