@@ -195,6 +195,55 @@ class Django(Deploys, Promise, Scene):
         self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB '_dotfill*'"), [])
         self.python(*self.UP)
 
+    def copy_beside_a_delete(self, *later: str) -> None:
+        """Writes a deploy whose loop fills a new table, while the application deletes its first row."""
+        self.shrink()
+        delete = "sqlite3.connect('online.db', isolation_level=None).execute('DELETE FROM item WHERE id = 1')"
+        create = 'apps.get_model("shop", "Copy").objects.using("live").get_or_create(id=item.id)'
+        once = "os.environ.pop('DELETE', '')"
+        copy = f"lambda item: ({create}, {once} and editor.connection.on_commit(lambda: {delete}))"
+        loop = f"RunPython(lambda apps, editor: each(items(apps, editor), {copy}, repeatable=True))"
+        self.deploy('CreateModel("Copy", [("id", AutoField(primary_key=True))])', ", ".join([loop, *later]))
+
+    def assert_is_copied_again(self) -> None:
+        self.assertIn("has visited all rows again", self.python(*self.UP, DELETE="1"))
+        self.assertEqual(self.rows("SELECT min(id), count(*) FROM shop_copy"), [(2, 299)])
+        self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB 'item*'"), [])
+
+    def test_a_loop_fills_a_new_table_again_after_a_delete(self) -> None:
+        self.copy_beside_a_delete('DeleteModel("Item")')
+        self.assert_is_copied_again()
+
+    def test_a_loop_fills_a_new_table_again_before_a_later_migration(self) -> None:
+        self.copy_beside_a_delete()
+        self.numbered(4, 'DeleteModel("Item")')
+        self.assert_is_copied_again()
+
+    def test_a_loop_fills_a_new_table_again_before_a_plain_loop(self) -> None:
+        self.copy_beside_a_delete()
+        self.numbered(4, self.LOOP, 'DeleteModel("Item")')
+        self.assert_is_copied_again()
+
+    def test_a_loop_begins_again_after_a_write_to_what_it_looks_up(self) -> None:
+        self.shrink()
+        insert = "sqlite3.connect('online.db', isolation_level=None).execute('INSERT INTO shop_shelf VALUES (1)')"
+        count = "editor.execute('UPDATE item SET price = (SELECT count(*) FROM shop_shelf) WHERE id = %s', [item.id])"
+        visit = f"lambda item: ({count}, os.environ.pop('INSERT', '') and editor.connection.on_commit(lambda: {insert}))"
+        counter = "CREATE TRIGGER n AFTER INSERT ON shop_shelf BEGIN UPDATE item SET price = price + 1; END"
+        for rows, code in [(".filter(id__gt=0)", 6), ("", 0)]:
+            loop = f"RunPython(lambda apps, editor: each(items(apps, editor){rows}, {visit}, repeatable=True))"
+            self.deploy(loop, f"RunSQL({[counter]})")
+            output = self.python(*self.UP, code=code, INSERT="1")
+            for name in re.findall(r"dotfill forget (\S+)", output)[-1:]:
+                self.python("-m", "dotfill", "forget", name, "--db=online.db")
+                self.rows("DELETE FROM shop_shelf")
+        self.assertEqual(self.rows("SELECT DISTINCT price FROM item"), [(1,)])
+
+    def test_max_lock_keeps_a_loop_from_filling_a_new_table_again(self) -> None:
+        self.copy_beside_a_delete('DeleteModel("Item")')
+        self.assertIn("it has deleted some", self.python(*self.UP, code=6, DELETE="1", **options(max_lock="0s")))
+        self.assertEqual(self.rows("SELECT count(*) FROM item"), [(299,)])
+
     def test_a_repeatable_loop_ends_under_the_lock_before_a_plain_one(self) -> None:
         self.shrink()
         self.deploy(self.REPEATABLE, self.LOOP, self.REMOVE)

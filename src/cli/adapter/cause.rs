@@ -17,6 +17,8 @@ pub(super) enum Remedy {
     OutdatedRead,
     SharedTable,
     Repeatable,
+    /// For a loop that has missed a write.
+    Restart,
     OneStatement,
     TransactionControl,
     Function,
@@ -64,6 +66,9 @@ impl Cause {
             (Remedy::Repeatable, _) => {
                 "to stay online, pass repeatable=True (repeatable: true) if a second call of the function \
                  does no harm, or apply the later step in another deploy"
+            }
+            (Remedy::Restart, _) => {
+                "to stay online, write the loop as one statement, or set max_lock to stop instead"
             }
             (Remedy::OneStatement, _) => "execute one statement at a time",
             (Remedy::TransactionControl, _) => {

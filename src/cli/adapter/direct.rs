@@ -202,7 +202,8 @@ impl Session<'_> {
         }
 
         // These migrations would keep the children if they ran alone, or at a quieter moment.
-        let protects_writes = matches!(cause.remedy, Remedy::SharedTable | Remedy::OutdatedRead);
+        let protects_writes =
+            matches!(cause.remedy, Remedy::SharedTable | Remedy::OutdatedRead | Remedy::Restart);
         let mut children = footprint.cascades.intersection(&self.sources.tables);
         match children.find(|child| protects_writes && self.has_rows(child, 0) != Some(false)) {
             None => Ok(()),

@@ -133,6 +133,8 @@ struct Current {
     next_loops: BTreeMap<String, usize>,
     /// Whether a step after one of its loops seems to change the table of that loop.
     has_step_after_loop: bool,
+    /// Whether a later step of the command seems to change a table that its last loop reads.
+    is_loop_followed: bool,
     /// The warning for the first change after a loop that has ended under the lock.
     after_loop: Option<Cause>,
 }
@@ -189,8 +191,9 @@ struct Session<'c> {
     tracker: Tracker,
     /// The loop that still notes writes. Its migration is the first held one, or else the current one.
     open: Option<each::Loop>,
-    /// The migrations whose loops end under the lock when the framework repeats them.
-    ending_locked: HashSet<String>,
+    /// The migrations whose loops end under the lock when the framework repeats them, each with the
+    /// tables to empty if its loop may begin again.
+    ending_locked: HashMap<String, Option<Vec<String>>>,
     /// A stop that the database does not have yet, because the framework holds the lock.
     unsaved_stop: Option<each::Stored>,
     /// The migrations that the framework has to run itself when it repeats them.
@@ -216,7 +219,7 @@ impl<'c> Session<'c> {
             sources: Sources::default(),
             tracker: Tracker::default(),
             open: None,
-            ending_locked: HashSet::new(),
+            ending_locked: HashMap::new(),
             unsaved_stop: None,
             forced: HashMap::new(),
             bypassing: HashSet::new(),

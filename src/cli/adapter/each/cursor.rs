@@ -210,6 +210,25 @@ impl Cursor {
         )
     }
 
+    /// If the loop has missed a write, these statements empty `tables`, and put the cursor before the
+    /// first row.
+    pub fn restart_sql(&self, tables: &[String]) -> Vec<String> {
+        let marks = self.side(MARKS);
+        let has_missed = format!("EXISTS (SELECT 1 FROM {marks})");
+        let own = [FRONTIER, DIRTY, SKIPPED, OMITTED].map(|kind| self.side(kind));
+        let emptied = tables.iter().map(|table| ident(table)).chain(own);
+
+        let mut statements =
+            vec![format!("INSERT INTO {marks} SELECT '' FROM {} LIMIT 1", self.existing(OMITTED))];
+        statements.extend(emptied.map(|table| format!("DELETE FROM {table} WHERE {has_missed}")));
+        statements.push(format!(
+            "UPDATE _dotfill_changes SET rows_passed = 0 WHERE n = {} AND {has_missed}",
+            self.change.n
+        ));
+        statements.push(format!("DELETE FROM {marks}"));
+        statements
+    }
+
     /// The condition that a row is dirty, or ahead of the cursor.
     pub fn pending_sql(&self) -> String {
         format!(

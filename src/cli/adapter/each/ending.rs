@@ -22,8 +22,19 @@ impl Session<'_> {
         mut open: Loop,
         kind: fn(Batch) -> Answer,
     ) -> Flow<()> {
-        let batch = open.cursor.batch(Pass::Last, 0);
+        let emptied = self.restart_of(&open)?;
+        let mut batch = open.cursor.batch(Pass::Last, 0);
+        if let Some(tables) = &emptied {
+            batch.before.splice(..0, open.cursor.restart_sql(tables));
+        }
         let (_, report) = open.exchange(kind, batch, &mut |_| Ok(()))?;
+        if emptied.is_some() && report.rows > 0 && report.rows == report.rows_passed {
+            log::warn!(
+                "{}: `each` has visited all rows again under the write lock, {}",
+                open.stored.migration,
+                open.restart_cause().explain(None)
+            );
+        }
         self.note_ended(&open, &report);
         self.current()?.after_loop =
             Some(Remedy::EachLast.because("it changes the database after `each`"));
@@ -32,7 +43,12 @@ impl Session<'_> {
 
     /// Has the framework repeat the held migrations, the first of which ends its loop under the lock.
     pub(in crate::cli::adapter) fn repeat_loop(&mut self) -> Interruption {
-        self.ending_locked.extend(self.open.take().map(|open| open.stored.migration));
+        if let Some(open) = self.open.take() {
+            match self.restart_of(&open) {
+                Ok(tables) => self.ending_locked.insert(open.stored.migration, tables),
+                Err(error) => return error.into(),
+            };
+        }
         self.read_stored().map_or_else(Interruption::from, |()| Interruption::Again)
     }
 
@@ -99,7 +115,11 @@ impl Session<'_> {
             self.attempts().abandon(|_| false)?;
         }
         if let Some(report) = visited? {
-            return Err(self.stop_before_loss(open, &report, size));
+            open.is_followed = true;
+            if self.restart_of(open)?.is_none() {
+                return Err(self.stop_before_loss(open, &report, size));
+            }
+            return Ok(Committed::Direct(open.restart_cause()));
         }
         match committed?? {
             // The cause may be a row that the loop had not visited yet.

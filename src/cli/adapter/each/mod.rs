@@ -9,6 +9,7 @@ mod ending;
 mod pacing;
 mod prefix;
 mod query;
+mod restart;
 mod stored;
 mod visits;
 
@@ -31,6 +32,7 @@ use crate::cli::{Failure, watch};
 use crate::db::Table;
 use crate::job::claim::Claiming;
 use crate::job::{Job, Start, Unclaimed, session};
+use crate::migration::script::ParsedSql;
 use crate::script::group::{Tables, Usage};
 
 /// A loop stops after so many visits for each row at its start, and for each of [`ROWS_SPARE`].
@@ -72,7 +74,7 @@ impl Session<'_> {
 
         let stays_open = request.revisits
             && self.current()?.state == State::Rehearsing
-            && !self.ending_locked.contains(&name)
+            && !self.ending_locked.contains_key(&name)
             && super::commit::has_switch(&self.context.options()?);
         if stays_open {
             // The cut-over of the loop's group continues after a kill.
@@ -139,6 +141,7 @@ impl Session<'_> {
         let later = self.hello.migrations.iter().skip(current.position + 1);
         let later: Vec<_> = later.map(|text| Code::new(text)).chain([rest]).collect();
         let is_changed = |table: &String| later.iter().any(|code| code.may_change(table));
+        current.is_loop_followed = query.usage.tables.iter().any(is_changed);
 
         let current = self.current.as_ref().ok_or_else(not_begun)?;
         let locked =
@@ -228,14 +231,20 @@ impl Session<'_> {
         if cursor.change.counters.rows_passed == 0 {
             job.session.transact_again(|conn| Ok(stored.update(conn)?))?;
         }
-        let rehearsal = &self.current.as_ref().ok_or_else(not_begun)?.rehearsal;
+        let Current { rehearsal, is_loop_followed, .. } =
+            self.current.as_ref().ok_or_else(not_begun)?;
         let definitions = scratch::definitions(&rehearsal.scratch.conn)?;
         let mut scratch = Scratch::new(&definitions, &self.context.functions)?;
         let mut footprint = rehearsal.footprint.clone();
         // The function may be called for no row in this command, and for some later.
         footprint.usage.assume_writes();
         footprint.note(&mut scratch, request.sql.as_deref().unwrap_or_default());
-        Ok(Loop::new(job.conn(), stored, cursor, scratch, footprint, &self.sources)?)
+        let mut open = Loop::new(job.conn(), stored, cursor, scratch, footprint, &self.sources)?;
+        open.is_followed = *is_loop_followed;
+        open.is_filtered =
+            request.sql.as_deref().is_none_or(|sql| ParsedSql::new(sql).has_clause("where join"));
+        open.find_new_tables(job.conn(), &self.sources)?;
+        Ok(open)
     }
 
     fn run_batches(&mut self, job: &mut Job<'_>, open: &mut Loop, request: &Each) -> Flow<()> {
@@ -243,7 +252,9 @@ impl Session<'_> {
         let name = open.stored.migration.clone();
         let mut pacing = Pacing::new(job, &change);
         let mut visits_left = (change.rows_total + ROWS_SPARE) * VISITS_PER_ROW_MAX;
-        let mut pass = if change.filled { Pass::Last } else { Pass::First };
+        // A restart was judged by what the function had written until then.
+        let may_restart = self.ending_locked.get(&name).is_some_and(Option::is_some);
+        let mut pass = if change.filled || may_restart { Pass::Last } else { Pass::First };
         while pass != Pass::Last {
             let rows = pacing.turn(job)?;
             let mut batch = open.cursor.batch(pass, rows);

@@ -228,7 +228,7 @@ impl Session<'_> {
             .collect();
         begun.sort_by_key(|begun| begun.number);
 
-        let is_repeated = self.ending_locked.contains(&stored.migration);
+        let is_repeated = self.ending_locked.contains_key(&stored.migration);
         let is_unknown = |begun: &&&Stored| {
             begun.number == *next
                 && (is_repeated || begun.query.is_none() || stored.query.is_none())

@@ -39,6 +39,12 @@ pub(in crate::cli::adapter) struct Loop {
     /// The size of the last batch that the pace has chosen.
     pub(super) batch_rows: u64,
     pub(super) has_revisited: bool,
+    /// Whether a later step needs, or seems to need, every write that the loop may miss.
+    pub(super) is_followed: bool,
+    /// Whether its query may leave out rows.
+    pub(super) is_filtered: bool,
+    /// The tables that this command has created, and that were empty before the first batch.
+    pub(super) new_tables: Tables,
 }
 
 impl Loop {
@@ -71,6 +77,9 @@ impl Loop {
             first_held: None,
             batch_rows: 1,
             has_revisited: false,
+            is_followed: false,
+            is_filtered: true,
+            new_tables: Tables::new(),
         })
     }
 
