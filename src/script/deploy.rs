@@ -1,22 +1,31 @@
 //! What a deploy needs to know of a whole group: whether it has an online way, and whether the
 //! application has written its tables since the switch.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use rusqlite::Connection;
 
 use super::analyse::Verb;
+use super::analyse::rehearse::statements;
 use super::check::judge;
+use super::cutover::{copied_tables, has_written_copies};
 use super::group::{self, Division};
 use super::ledger::Ledger;
 use super::undo::from_log::rollback_obstacle;
-use super::undo::log::block::{Block, Tables};
+use super::undo::log::block::{Block, Shape, Tables};
+use super::undo::log::schema_undo::{Inverse, is_written};
 use super::way::Way;
-use crate::db::{DbError, Position, Range};
+use crate::db::locks::LockWatch;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Position, Range, Sql};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
+use crate::migration::script::clauses::Body;
+use crate::migration::script::{Action, ParsedSql};
+
+const WHAT: &str = "look for writes since the switch";
 
 /// Divides `files`, which are pending and in their order. Writes nothing.
 ///
@@ -29,10 +38,14 @@ pub(crate) fn divide(db: &Path, files: &[&Migration], options: &RunOptions) -> R
     })
 }
 
-/// Whether the application has written the tables of the group `id` since its switch. `None` if
-/// the group has not run as a cut-over that its undo log can roll back.
-pub(crate) fn has_later_writes(conn: &Connection, id: &str) -> Result<Option<bool>, DbError> {
-    let Some(ledger) = Ledger::read(conn, id)? else { return Ok(None) };
+/// Whether the application has made a write since the switch of `group` that a rollback and another
+/// run of its files would change or fail on. `None` if the group has not run as a cut-over that its
+/// undo log can roll back.
+pub(crate) fn has_later_writes(
+    conn: &Connection,
+    group: &Migration,
+) -> Result<Option<bool>, DbError> {
+    let Some(ledger) = Ledger::read(conn, group.id.as_str())? else { return Ok(None) };
     if !ledger.cuts_over() || ledger.is_reversible || rollback_obstacle(conn, &ledger)?.is_some() {
         return Ok(None);
     }
@@ -45,23 +58,110 @@ pub(crate) fn has_later_writes(conn: &Connection, id: &str) -> Result<Option<boo
             return Ok(Some(true));
         }
     }
-    Ok(Some(super::cutover::has_written_copies(conn, &ledger)? || differs_from_log(conn, &ledger)?))
+    let Some(logged) = count_logged_rows(conn, &ledger)? else { return Ok(Some(true)) };
+    let is_idle = !LockWatch::new(Path::new(conn.path().unwrap_or_default())).is_in_use();
+    Ok(Some(
+        uses_new_objects(conn, &ledger, &logged)?
+            || has_new_matches(conn, &ledger, group)?
+            || has_written_copies(conn, &ledger, is_idle)?,
+    ))
 }
 
-/// Whether a row no longer has what its last undo record says.
-fn differs_from_log(conn: &Connection, ledger: &Ledger) -> Result<bool, DbError> {
+/// How many rows of each table, in lower case, have an undo record. `None` if one of them no longer
+/// has what its last record says.
+fn count_logged_rows(
+    conn: &Connection,
+    ledger: &Ledger,
+) -> Result<Option<HashMap<String, usize>>, DbError> {
     let mut tables = Tables::default();
     let mut seen = HashSet::new();
+    let mut counts = HashMap::new();
     for id in (1..=ledger.last_record(conn)?).rev() {
         let record = ledger.record(conn, id)?.filter(|record| record.is_rows);
         let Some(block) = record.and_then(|record| Block::decode(&record.data?)) else { continue };
         for (entry, found) in block.entries.iter().zip(block.read_back(conn, &mut tables)?).rev() {
             let shape = &block.shapes[entry.shape];
             let expected = Some(entry.fingerprint).filter(|_| shape.verb != Verb::Delete);
-            if seen.insert((shape.table.clone(), entry.key.clone())) && found != expected {
-                return Ok(true);
+            if !seen.insert((shape.table.clone(), entry.key.clone())) {
+                continue;
             }
+            if found != expected {
+                return Ok(None);
+            }
+            *counts.entry(shape.table.to_ascii_lowercase()).or_default() +=
+                usize::from(found.is_some());
+        }
+    }
+    Ok(Some(counts))
+}
+
+/// Whether the application has values in a table or a column that the group has created. A rollback
+/// keeps those, so the file that creates them could not run again.
+fn uses_new_objects(
+    conn: &Connection,
+    ledger: &Ledger,
+    logged: &HashMap<String, usize>,
+) -> Result<bool, DbError> {
+    let own_rows = |table: &str| logged.get(&table.to_ascii_lowercase()).copied().unwrap_or(0);
+    for (_, inverse) in Inverse::all(conn, ledger)? {
+        let is_used = match &inverse {
+            Inverse::Drop { kind, name } if kind == "table" => {
+                let is_ordinary =
+                    db::relation(conn, name)?.is_some_and(|[kind, ..]| kind == "table");
+                let sql = format!("SELECT 1 FROM {} LIMIT 1 OFFSET ?1", ident(name));
+                is_ordinary
+                    && copies_of(ledger, name).next().is_none()
+                    && conn.has(WHAT, &sql, [own_rows(name)])?
+            }
+            Inverse::DropColumn { table, column } => {
+                let is_filled =
+                    |shape: &Shape| shape.verb != Verb::Update || shape.has_column(column);
+                !copies_of(ledger, table).any(is_filled)
+                    && is_written(conn, table, column, own_rows(table))? == Some(true)
+            }
+            _ => false,
+        };
+        if is_used {
+            return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Whether a statement that has left no matching row would now change one, in a table without a
+/// copy. Only the rows that it has changed have records there.
+fn has_new_matches(conn: &Connection, ledger: &Ledger, group: &Migration) -> Result<bool, DbError> {
+    let earlier = group.members().iter().rev().skip(1);
+    let all = earlier.flat_map(|member| statements(&member.file));
+    for clauses in all.filter(|one| one.action == Action::Rows).map(|one| one.text.clauses()) {
+        let condition = match &clauses.body {
+            Body::Delete(filter) => filter.condition.as_deref().unwrap_or("1"),
+            Body::Update { sets, filter, from: None } => {
+                let condition = filter.condition.as_deref().unwrap_or("0");
+                let columns: Vec<&str> =
+                    sets.iter().flat_map(|set| &set.columns).map(String::as_str).collect();
+                if ParsedSql::new(condition).mentions(&columns) { condition } else { "0" }
+            }
+            _ => "0",
+        };
+        if condition == "0" || copies_of(ledger, &clauses.table).next().is_some() {
+            continue;
+        }
+        let sql = format!(
+            "{} SELECT 1 FROM {} AS {} WHERE ({condition}\n)",
+            clauses.with,
+            ident(&clauses.table),
+            ident(clauses.alias.as_ref().unwrap_or(&clauses.table))
+        );
+        match conn.has(WHAT, &sql, []) {
+            Ok(false) => {}
+            Err(error) if !error.is_row_error() => return Err(error),
+            _ => return Ok(true),
+        }
+    }
+    Ok(false)
+}
+
+fn copies_of<'l>(ledger: &'l Ledger, table: &'l str) -> impl Iterator<Item = &'l Shape> {
+    copied_tables(ledger).filter(move |shape| shape.table.eq_ignore_ascii_case(table))
 }

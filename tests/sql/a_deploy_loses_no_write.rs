@@ -46,7 +46,10 @@ fn each(ended: &Ended, key: &str) -> Value {
 fn only_dependent_files_and_those_between_them_are_a_group() {
     let copy = "CREATE TABLE new AS SELECT id, euros FROM goods";
     let trigger = "CREATE TRIGGER sold AFTER DELETE ON sales BEGIN SELECT 2; END";
-    let cases: [(&str, &[&str]); 22] = [
+    let counter =
+        "CREATE TRIGGER t AFTER INSERT ON sales BEGIN UPDATE goods SET cents = cents + 1; END";
+    let purge = "DELETE FROM goods WHERE name = 'b'";
+    let cases: [(&str, &[&str]); 30] = [
         ("-ggg-", &["CREATE TABLE x (a)", FILL, "CREATE TABLE y (a)", DROP, "CREATE TABLE z (a)"]),
         ("gg", &[FILL, "UPDATE goods SET euros = NULL"]),
         ("gg", &[FILL, "UPDATE goods SET name = cents"]),
@@ -71,7 +74,21 @@ fn only_dependent_files_and_those_between_them_are_a_group() {
             ],
         ),
         ("gg", &[FILL, "ALTER TABLE goods DROP name"]),
-        ("gg", &["CREATE TRIGGER t AFTER INSERT ON goods BEGIN SELECT 1; END", FILL]),
+        ("gg", &[counter, FILL]),
+        ("--", &["CREATE TRIGGER t AFTER INSERT ON goods BEGIN SELECT 1; END", FILL]),
+        ("--", &[FILL, "UPDATE goods SET name = upper(name)"]),
+        ("gg-", &[FILL, DROP, "UPDATE goods SET name = upper(name)"]),
+        ("--", &["ALTER TABLE goods RENAME euros TO e", "UPDATE goods SET cents = e"]),
+        (
+            "gg",
+            &[
+                &format!("{DOUBLE}; ALTER TABLE goods RENAME cents TO c"),
+                "UPDATE goods SET name = c",
+            ],
+        ),
+        ("--", &[purge, FILL]),
+        ("gg", &[purge, "UPDATE goods SET cents = (SELECT count(*) FROM goods)"]),
+        ("gg", &[purge, "CREATE UNIQUE INDEX u ON goods (cents)"]),
         ("gg", &["ALTER TABLE sales RENAME TO old", "CREATE VIEW sales AS SELECT * FROM old"]),
         ("gg", &[DROP, "ALTER TABLE goods ADD euros"]),
         ("--", &[FILL, "DROP TRIGGER sold"]),
@@ -406,6 +423,49 @@ fn the_newest_file_of_a_group_is_rolled_back_alone_unless_its_tables_were_writte
         assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], wanted, "{written}");
         program.ends(0, RUN);
         assert_eq!(program.ask(HISTORY), "1,2,3");
+    }
+}
+
+#[test]
+fn a_file_that_earlier_ones_cannot_affect_is_rolled_back_alone_after_any_write() {
+    let program = folder(&[FILL, "UPDATE goods SET name = upper(name)"]);
+    program.ends(0, RUN);
+    program.ask(&format!("{WRITES}; UPDATE goods SET name = 'mine', cents = 5 WHERE id = 2"));
+    let rows = "SELECT name, cents FROM goods WHERE id < 3";
+    program.ends(0, "rollback f/2_m.sql");
+    assert_eq!([program.ask(rows), program.ask(HISTORY)], ["a|100\nmine|5", "1"]);
+    program.ends(0, "rollback f/1_m.sql");
+    assert_eq!([program.ask(rows), program.ask(HISTORY)], ["a|\nmine|5", ""]);
+}
+
+#[test]
+fn only_writes_that_the_earlier_files_would_change_keep_the_newest_from_going_back() {
+    let first = "ALTER TABLE goods ADD c; ALTER TABLE goods ADD spare; CREATE TABLE new (a);
+        UPDATE goods SET c = euros * 100; DELETE FROM few WHERE a = 1; UPDATE few SET a = 3 WHERE a = 2";
+    let second = "ALTER TABLE goods ADD label; UPDATE goods SET label = 'p' || c";
+    for (written, code) in [
+        (WRITES, 0),
+        ("DELETE FROM goods WHERE id = 5; UPDATE few SET a = 4", 0),
+        ("UPDATE goods SET c = 5 WHERE id = 1", 2),
+        ("INSERT INTO goods (id, c) VALUES (9000, 5)", 2),
+        ("UPDATE goods SET spare = 5 WHERE id = 1", 2),
+        ("INSERT INTO new VALUES (5)", 2),
+        ("INSERT INTO few VALUES (1)", 2),
+        ("UPDATE few SET a = 2", 2),
+    ] {
+        let program = folder(&[first, second]);
+        program.ask("CREATE TABLE few (a); INSERT INTO few VALUES (0)");
+        program.ends(0, RUN).says(&["(1-m, 2-m)"]);
+        program.ask(written);
+        let rows = "SELECT sum(id * euros), count(spare) FROM goods; SELECT * FROM few, new";
+        let before = program.ask(rows);
+        program.ends(code, "rollback f/2_m.sql");
+        assert_eq!(program.ask(rows), before, "{written}");
+        assert_eq!(program.ask(HISTORY), if code == 0 { "1" } else { "1,2" }, "{written}");
+        if code == 0 {
+            assert_eq!(program.ask("SELECT id FROM goods WHERE c IS NOT euros * 100"), "");
+            program.ends(0, RUN);
+        }
     }
 }
 

@@ -166,7 +166,8 @@ pub(crate) fn to_roll_back(db: &Path, id: &str) -> Result<Option<Migration>> {
     let is_newest = group.phase == Phase::Following
         && group.roster.joining == Joining::Dependent
         && group.roster.members.last().is_some_and(|member| member.id == id);
-    match if is_newest { script::has_later_writes(&conn, &group.id)? } else { None } {
+    match if is_newest { script::has_later_writes(&conn, &group.migration(&conn)?)? } else { None }
+    {
         Some(false) => Ok(None),
         Some(true) => Err(not_alone(&group, id, ", and their tables have been written since")),
         None => check_is_whole(db, id).and_then(|()| group.migration(&conn).map(Some)),

@@ -126,11 +126,29 @@ fn follow(
 
 /// The migrations that depend on each other, with those between them. `given` ranges stay together.
 pub(crate) fn find_groups(usages: &[&Usage], mut given: Vec<Range<usize>>) -> Vec<Range<usize>> {
-    for (at, usage) in usages.iter().enumerate() {
-        let first = usages[..at].iter().position(|earlier| usage.depends_on(earlier));
-        given.extend(first.map(|first| first..at + 1));
-    }
+    given.extend(spans(usages, Usage::depends_on));
+    merge(given)
+}
 
+/// The same for files, which a script may roll back one by one. Only a file that runs by itself has
+/// its own undo log, so a file that earlier ones cannot affect does not join them.
+pub(super) fn find_file_groups(usages: &[Usage]) -> Vec<Range<usize>> {
+    let joins = |later: &Usage, earlier: &Usage| {
+        later.depends_on(earlier) && !later.is_unaffected_by(earlier)
+    };
+    merge(spans(&Vec::from_iter(usages), joins))
+}
+
+/// For each migration, the range from the first one that it `joins`.
+fn spans(usages: &[&Usage], joins: impl Fn(&Usage, &Usage) -> bool) -> Vec<Range<usize>> {
+    let span = |(at, usage): (usize, &&Usage)| {
+        Some(usages[..at].iter().position(|earlier| joins(usage, earlier))?..at + 1)
+    };
+    usages.iter().enumerate().filter_map(span).collect()
+}
+
+/// Unites the ranges that overlap, and leaves out those of a single migration.
+pub(super) fn merge(mut given: Vec<Range<usize>>) -> Vec<Range<usize>> {
     given.sort_by_key(|range| range.start);
     let mut merged: Vec<Range<usize>> = Vec::new();
     for range in given.into_iter().filter(|range| range.len() > 1) {

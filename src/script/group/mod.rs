@@ -16,7 +16,7 @@ use rusqlite::Connection;
 
 use self::apart::{Obstacle, has_toml_file, is_small_and_idle, names_replicated_table};
 pub(crate) use self::dependencies::find_groups;
-use self::dependencies::{Rehearsed, rehearse_file};
+use self::dependencies::{Rehearsed, find_file_groups, merge, rehearse_file};
 pub(crate) use self::sources::{Loss, Sources};
 pub(crate) use self::tracker::Tracker;
 pub(crate) use self::usage::{ColumnName, Columns, Risk, Tables, Usage, worst_risk};
@@ -242,7 +242,7 @@ impl Divider<'_> {
                 division.judged = at;
                 division.error_before_drop = self.explain_failure(&usages, at, error);
             }
-            for range in find_groups(&Vec::from_iter(&usages[..division.judged]), Vec::new()) {
+            for range in find_file_groups(&usages[..division.judged]) {
                 let risk = worst_risk(&usages[range.clone()]);
                 if !self.runs_apart(&range, risk, &mut division.warnings)? {
                     spans.push(range);
@@ -251,7 +251,7 @@ impl Divider<'_> {
         }
 
         division.judged = division.judged.max(1);
-        for range in find_groups(&[], spans) {
+        for range in merge(spans) {
             division.judged = division.judged.max(range.end);
             division.groups.push(self.join(range)?);
         }

@@ -69,6 +69,8 @@ pub(crate) struct Usage {
     /// The tables that lose a constraint, a trigger or a view.
     pub(super) relaxed: Tables,
     pub(super) changes_schema: bool,
+    /// Whether a statement of it computes a row from other rows.
+    pub(super) combines_rows: bool,
     /// Whether a later write would need one of its statements to run again, or misses a name or a
     /// rule that it has removed.
     pub(super) leaves_gap: bool,
@@ -106,6 +108,36 @@ impl Usage {
 
     pub fn depends_on(&self, earlier: &Self) -> bool {
         !self.tables.is_disjoint(&earlier.tables) && (self.changes_schema || !earlier.is_settled())
+    }
+
+    /// Whether it is known to use nothing that `earlier` changes in their common tables, and to change
+    /// nothing that that one uses. A write between them is then, for each cell, before or after both.
+    pub fn is_unaffected_by(&self, earlier: &Self) -> bool {
+        let has_rows = |columns: &Columns| columns.iter().any(ColumnName::is_rows);
+        let restructures = |one: &Self| has_rows(&one.constrained) || !one.relaxed.is_empty();
+        let removes = !self.dropped.is_empty() || !self.maintained.is_empty();
+        if removes || restructures(self) || self.risk_after(earlier) > Risk::Stale {
+            return false;
+        }
+
+        let computes = !earlier.read.is_empty() || !earlier.rebuilds.copied.is_empty();
+        // Other names, triggers or rules may change what its statements mean.
+        let needs_same_rows = self.combines_rows || self.changes_schema;
+        let reuses_name = earlier.rebuilds.freed != earlier.rebuilds.missing;
+        if restructures(earlier) && (computes || needs_same_rows || reuses_name) {
+            return false;
+        }
+        let mut results = &earlier.written | &earlier.maintained;
+        if computes {
+            results.extend(earlier.constrained.iter().cloned());
+        }
+        let is_result =
+            |name: &ColumnName| results.contains(name) && (!name.is_rows() || needs_same_rows);
+        let is_source = |name: &ColumnName| !name.is_rows() && earlier.read.contains(name);
+        let deletes = has_rows(&earlier.maintained);
+        !(self.read.iter().chain(&self.written).any(is_result)
+            || self.written.iter().any(is_source)
+            || deletes && self.changes_schema)
     }
 
     /// Whether it may remove the values of a column. Code that saves an object writes back what it has

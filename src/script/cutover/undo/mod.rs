@@ -28,7 +28,9 @@ use rusqlite::Connection;
 
 pub(crate) use self::fingerprints::Fingerprints;
 pub(crate) use self::moved::Moved;
-pub(crate) use self::since::{INSERTED, check_rows_are_known, has_written_copies, list_inserted};
+pub(crate) use self::since::{
+    INSERTED, check_rows_are_known, copied_tables, has_written_copies, list_inserted,
+};
 use super::analyse::file::PlannedFile;
 use super::state::{Pass, Undo};
 use super::tables::CutoverTables;

@@ -15,9 +15,11 @@ use crate::script::conflicts::left::{INSERTED_SINCE, LeftRow};
 use crate::script::cutover::analyse::flow::IdOrigin;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::state::Pass;
+use crate::script::cutover::tables::rows;
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
-use crate::script::undo::log::block::Tables;
+use crate::script::undo::log::block::{Shape, Tables};
+use crate::script::undo::log::emptied::Defaults;
 use crate::script::undo::log::later::LaterUpdates;
 
 /// The position under which the list of left rows has those that were inserted since the switch.
@@ -73,32 +75,27 @@ pub(crate) fn check_rows_are_known(conn: &Connection, id: &str, ledger: &Ledger)
     Ok(())
 }
 
-/// Whether a table that the switch has replaced by a copy has other rows or values by now.
-pub(crate) fn has_written_copies(conn: &Connection, ledger: &Ledger) -> Result<bool, DbError> {
-    let passes = undo_of(ledger).map_or(&[][..], |undo| &undo.passes);
-    for passes in passes.chunk_by(|left, right| left.fingerprints == right.fingerprints) {
-        let table = Table::read_to_index(conn, &passes[0].shape.table)?;
-        let prints = Table::read_to_index(conn, &passes[0].fingerprints)?;
-        let pairs = prints.scan.terms.iter().zip(&table.scan.terms);
-        let same = all(pairs.map(|(old, new)| format!("f.{} = t.{}", old.sql, new.sql)));
-        let columns = table.stored_columns().map(|column| format!("t.{}", ident(&column.name)));
-        let sql = format!(
-            "SELECT {}, (SELECT whole FROM {} AS f WHERE {same}) FROM {} AS t",
-            db::quote::list(columns),
-            prints.sql(),
-            table.sql()
-        );
+/// What the file may have done to the tables that the switch has replaced by copies.
+pub(crate) fn copied_tables(ledger: &Ledger) -> impl Iterator<Item = &Shape> {
+    undo_of(ledger).into_iter().flat_map(|undo| &undo.passes).map(|pass| &pass.shape)
+}
 
-        let mut is_same = table.count_rows(conn)? == prints.count_rows(conn)?;
-        let mut bytes = Vec::new();
-        db::each_row(conn, (WHAT, &sql), [], &mut |row| {
-            let count = row.as_ref().column_count() - 1;
-            bytes.clear();
-            db::encode_row(row, count, &mut bytes)?;
-            is_same &= row.get::<_, Option<i64>>(count)? == Some(number(&bytes));
-            Ok(is_same)
-        })?;
-        if !is_same {
+/// Whether the application has written a table that the switch has replaced by a copy. If the file
+/// has only updated it, just the cells of those updates count: always in columns that it has added,
+/// and in others if the database `is_idle`.
+pub(crate) fn has_written_copies(
+    conn: &Connection,
+    ledger: &Ledger,
+    is_idle: bool,
+) -> Result<bool, DbError> {
+    let passes = undo_of(ledger).map_or(&[][..], |undo| &undo.passes);
+    for pass in passes {
+        let mut own = passes.iter().filter(|other| other.fingerprints == pass.fingerprints);
+        if own.next().is_some_and(|first| first.shape.verb != pass.shape.verb) {
+            continue;
+        }
+        let is_update = own.next().is_none() && pass.shape.verb == Verb::Update && !pass.sets_key;
+        if pass.has_later_writes(conn, is_update && (is_idle || pass.sets_only_added_columns()))? {
             return Ok(true);
         }
     }
@@ -240,6 +237,49 @@ fn inserted_keys(
 }
 
 impl Pass {
+    fn sets_only_added_columns(&self) -> bool {
+        self.origins[self.shape.guards.len()..].iter().all(Option::is_none)
+    }
+
+    /// Whether its table differs from the fingerprints. With `is_by_cells`, only the updated columns
+    /// count, and rows may have gone. A new row may then have the defaults of added columns.
+    fn has_later_writes(&self, conn: &Connection, is_by_cells: bool) -> Result<bool, DbError> {
+        let table = Table::read_to_index(conn, &self.shape.table)?;
+        let prints = Table::read_to_index(conn, &self.fingerprints)?;
+        if !is_by_cells && table.count_rows(conn)? != prints.count_rows(conn)? {
+            return Ok(true);
+        }
+        let Shape { guards, columns: updated, .. } = &self.shape;
+        let (columns, print) = if is_by_cells {
+            ([&guards[..], updated].concat(), "written")
+        } else {
+            (table.stored_columns().map(|column| column.name.clone()).collect(), "whole")
+        };
+        let pairs = prints.scan.terms.iter().zip(&table.scan.terms);
+        let same = all(pairs.map(|(old, new)| format!("f.{} = t.{}", old.sql, new.sql)));
+        let sql = format!(
+            "SELECT {}, (SELECT {print} FROM {} AS f WHERE {same}) FROM {} AS t",
+            db::quote::list(columns.iter().map(|name| format!("t.{}", ident(name)))),
+            prints.sql(),
+            table.sql()
+        );
+
+        let defaults = Defaults::of(&table, updated);
+        let allows_new_rows = is_by_cells && self.sets_only_added_columns();
+        let mut is_same = true;
+        let mut bytes = Vec::new();
+        db::each_row(conn, (WHAT, &sql), [], &mut |row| {
+            bytes.clear();
+            db::encode_row(row, columns.len(), &mut bytes)?;
+            is_same = match row.get::<_, Option<i64>>(columns.len())? {
+                Some(stored) => stored == number(&bytes),
+                None => allows_new_rows && defaults.are_in(rows::split(&bytes, guards.len()).1),
+            };
+            Ok(is_same)
+        })?;
+        Ok(!is_same)
+    }
+
     /// The first row with an entry that is no longer as the switch has left it.
     fn first_written(&self, conn: &Connection) -> Result<Option<Position>, DbError> {
         let (mut after, mut tables) = (None, Tables::default());

@@ -79,6 +79,8 @@ impl Noting<'_> {
             self.usage.written.insert(ColumnName::rows_of(&target));
         } else if access.has_triggers || !self.copy(&target) {
             self.usage.leaves_gap = true;
+            self.usage.combines_rows |=
+                access.has_triggers || self.sql.has_any("select from") || tables.len() > 1;
             self.usage.read.extend(tables.iter().map(|table| ColumnName::rows_of(table)));
             self.add_access(access);
         }

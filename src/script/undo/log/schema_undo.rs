@@ -216,7 +216,7 @@ impl Inverse {
             Self::DropColumn { table, column } => {
                 let what = format!("column {}.{} stays", ident(table), ident(column));
                 let drop = format!("ALTER TABLE {} DROP COLUMN {}", ident(table), ident(column));
-                match is_written(conn, table, column)? {
+                match is_written(conn, table, column, 0)? {
                     None => return Ok(Applied::Done),
                     Some(true) => {
                         return Ok(Applied::Stays(format!(
@@ -295,21 +295,23 @@ fn rename_as_legacy(conn: &Connection, sql: &str, from: &str) -> Result<bool, Db
     Ok(!Objects::of(conn).kinds(&["view", "trigger"]).mentioning(&ident(from)).exists()?)
 }
 
-/// Whether a column holds anything but its default; `None` if it does not exist.
-fn is_written(conn: &Connection, table: &str, column: &str) -> Result<Option<bool>, DbError> {
+/// Whether a column holds anything but its default in more than `rows` rows; `None` if it does not
+/// exist.
+pub(crate) fn is_written(
+    conn: &Connection,
+    table: &str,
+    column: &str,
+    rows: usize,
+) -> Result<Option<bool>, DbError> {
     let table = match Table::read_to_index(conn, table) {
         Err(DbError::Unusable { .. }) => return Ok(None),
         table => table?,
     };
     let Some(column) = table.column(column) else { return Ok(None) };
-    let default = db::default_value(
-        db::Affinity::of(&column.type_name, table.strict),
-        column.default.as_deref(),
-    );
-    let sql = format!(
-        "SELECT 1 FROM {} WHERE {} IS NOT ?1 COLLATE BINARY",
-        table.sql(),
-        ident(&column.name)
-    );
+    let affinity = table.affinity_of(&column.name);
+    let default = db::default_value(affinity, column.default.as_deref());
+    let is_default = affinity.identical_sql(&ident(&column.name), "?1");
+    let sql =
+        format!("SELECT 1 FROM {} WHERE NOT ({is_default}) LIMIT 1 OFFSET {rows}", table.sql());
     Ok(Some(!column.generated && conn.has("look for values", &sql, [default])?))
 }
