@@ -228,7 +228,8 @@ class Django(Deploys, Promise, Scene):
         self.shrink()
         insert = "sqlite3.connect('online.db', isolation_level=None).execute('INSERT INTO shop_shelf VALUES (1)')"
         count = "editor.execute('UPDATE item SET price = (SELECT count(*) FROM shop_shelf) WHERE id = %s', [item.id])"
-        visit = f"lambda item: ({count}, os.environ.pop('INSERT', '') and editor.connection.on_commit(lambda: {insert}))"
+        once = "os.environ.pop('INSERT', '')"
+        visit = f"lambda item: ({count}, {once} and editor.connection.on_commit(lambda: {insert}))"
         counter = "CREATE TRIGGER n AFTER INSERT ON shop_shelf BEGIN UPDATE item SET price = price + 1; END"
         for rows, code in [(".filter(id__gt=0)", 6), ("", 0)]:
             loop = f"RunPython(lambda apps, editor: each(items(apps, editor){rows}, {visit}, repeatable=True))"
