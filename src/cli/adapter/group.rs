@@ -59,7 +59,11 @@ impl<'m> Group<'m> {
         let reader = sources.is_some().then(|| Attempts(context).reader()).transpose()?;
         let sources = reader.zip(sources);
 
-        watch::beside(Some(self.id()), &named_context(context, &self.name), |monitor| {
+        let label = match self.members {
+            [first, _, _, ..] => format!("{} and {} more", first.name, self.members.len() - 1),
+            _ => self.name.clone(),
+        };
+        watch::beside(Some(self.id()), &named_context(context, &label), |monitor| {
             let observer = Observer {
                 group: self,
                 monitor,
