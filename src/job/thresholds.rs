@@ -30,6 +30,8 @@ pub(crate) struct Thresholds {
     pub snapshot_rows: u64,
     /// The most rows of a table whose index is built by its statement because it has NULLs.
     pub null_index_rows: u64,
+    /// The most entries of a copy's index that is built in one transaction because it has NULLs.
+    pub null_copy_entries: u64,
     /// The rows of a statement from which the proof rebuilds indexes after it, instead of keeping them current.
     pub reindexed_rows: u64,
     /// The most memory of one sorted run of index entries. Beyond it the run is written to a file.
@@ -55,6 +57,7 @@ impl Thresholds {
         whole_cache_kib: 32 << 10,
         snapshot_rows: 8192,
         null_index_rows: 8192,
+        null_copy_entries: 1 << 16,
         reindexed_rows: 2000,
         run_bytes: 8 << 20,
         bucket_marks: 128,
@@ -75,6 +78,7 @@ impl Thresholds {
         whole_cache_kib: 16,
         snapshot_rows: 50,
         null_index_rows: 50,
+        null_copy_entries: 200,
         reindexed_rows: 5,
         run_bytes: 1 << 10,
         bucket_marks: 2,

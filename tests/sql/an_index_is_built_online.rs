@@ -291,30 +291,52 @@ fn a_long_lock_is_avoided_without_being_asked_and_a_stopped_build_is_rolled_back
     }
 }
 
+/// Runs `sql` on a table of so many `rows` with NULLs. Returns whether a commit has left a holder of
+/// entries with NULL, which the integrity check of an older `SQLite` reports.
+fn holds_nulls(setting: &str, rows: u32, sql: &str, max_lock_ms: Option<u64>) -> bool {
+    let schema = format!(
+        "PRAGMA journal_mode = DELETE; PRAGMA {setting}; VACUUM; PRAGMA journal_mode = WAL;
+         CREATE TABLE t (a, b, c); CREATE TABLE u (a, b); INSERT INTO u VALUES (1, 2);
+         WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < {rows})
+         INSERT INTO t SELECT nullif(x % 5, 0), x, zeroblob(20) FROM n"
+    );
+    let mut scene = Scene::new(&schema, sql);
+    scene.options = RunOptions::default();
+    scene.options.sql.max_lock = max_lock_ms.map(std::time::Duration::from_millis);
+    let mut older = Older::open(&scene.db);
+    let mut is_reported = false;
+    let watcher = AfterCommit(parking_lot::Mutex::new(|| {
+        let holders = "SELECT count(*) FROM sqlite_schema WHERE name = '_dotfill_btrees'";
+        is_reported |= older.ask(holders) != "0"
+            && older.ask("SELECT count(*) FROM _dotfill_btrees WHERE has_nulls") != "0";
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &watcher).unwrap();
+    assert_eq!(scene.read("PRAGMA integrity_check"), "ok", "{sql}");
+    let nulls = scene.read("SELECT count(*) FROM t INDEXED BY i WHERE a IS NULL");
+    assert_eq!(nulls, (rows / 5).to_string(), "{sql}");
+    is_reported
+}
+
 #[test]
 fn only_a_large_index_with_nulls_is_ever_half_built() {
     let is_low = crate::scene::has_low_thresholds();
-    for (rows, max_lock_ms, is_large) in
-        [(8192, None, is_low), (8192, Some(0), is_low), (8192, Some(99), true), (8193, None, true)]
-    {
-        let schema = format!(
-            "CREATE TABLE t (a, b, c); WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < {rows})
-             INSERT INTO t SELECT nullif(x % 5, 0), x, zeroblob(20) FROM n"
-        );
-        let mut scene = Scene::new(
-            &schema,
-            "UPDATE t SET a = a + b; ALTER TABLE t DROP COLUMN b; CREATE INDEX i ON t (a)",
-        );
-        scene.options.sql.max_lock = max_lock_ms.map(std::time::Duration::from_millis);
-        let (want, mut older, mut has_holder) = (scene.in_one_go(), Older::open(&scene.db), false);
-        let watcher = AfterCommit(parking_lot::Mutex::new(|| {
-            has_holder |= older
-                .ask("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_btree_*_nulls'")
-                != "0";
-        }));
-        engine::run(&scene.db, &scene.migration(), &scene.options, &watcher).unwrap();
-        assert_eq!(has_holder, is_large, "{rows} rows");
-        assert_eq!(Some(contents(&scene.db)), want);
+    let of_copy =
+        "UPDATE t SET a = a + b; ALTER TABLE t DROP COLUMN b; CREATE INDEX i ON t (a DESC)";
+    for (setting, rows, max_lock_ms, is_large) in [
+        ("auto_vacuum = 0", 65_536, None, is_low),
+        ("auto_vacuum = 0", 65_537, None, true),
+        ("auto_vacuum = 1", 9000, None, is_low),
+        ("auto_vacuum = 0", 9000, Some(0), is_low),
+        ("auto_vacuum = 0", 9000, Some(99), true),
+    ] {
+        let is_reported = holds_nulls(setting, rows, of_copy, max_lock_ms);
+        assert_eq!(is_reported, is_large, "{setting}, {rows} rows, {max_lock_ms:?}");
+    }
+
+    let of_live_table = "ALTER TABLE u DROP COLUMN b; CREATE INDEX i ON t (a)";
+    for (rows, is_large) in [(8192, is_low), (8193, true)] {
+        let is_reported = holds_nulls("auto_vacuum = 0", rows, of_live_table, Some(0));
+        assert_eq!(is_reported, is_large, "{rows} rows");
     }
 }
 

@@ -7,11 +7,12 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, bounded};
 use rusqlite::Connection;
 
-use super::compare::{Expected, compare, compare_existing};
+use super::compare::{Expected, compare, compare_at_once, compare_existing};
 use super::definition::Definition;
+use super::feed::Feed;
 use super::holder::{Holder, Stage, is_building};
 use super::layout::{Layout, close_imposters};
-use super::load::{Inserter, last_key, load};
+use super::load::{Inserter, last_key, load, load_at_once};
 use super::merge::MERGERS_MAX;
 use super::schema::{self, Object};
 use super::sort::{Sorted, Sorter, Task, Turn};
@@ -20,11 +21,11 @@ use super::{Method, NewIndex, Writers, batch, remove};
 use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, threads};
-use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::SqlOptions;
 use crate::job::panics::caught;
 use crate::job::thresholds::thresholds;
+use crate::job::{Job, monitor};
 use crate::pages::Format;
 
 const WHAT: &str = "build an index";
@@ -34,6 +35,8 @@ const SMALL_PAGES: u64 = 32;
 /// The same for an index with NULLs, which may take some milliseconds; and the least `--max-lock` that allows them.
 const NULL_INDEX_PAGES: u64 = 256;
 const NULL_INDEX_LOCK: Duration = Duration::from_millis(100);
+/// The largest index with NULLs that a copy gets in one transaction.
+const NULL_INDEX_BYTES: u64 = 4 << 20;
 /// What `CREATE INDEX` takes for each row on a fast machine.
 const ENTRY_TIME_MIN: Duration = Duration::from_micros(1);
 /// Threads that sort or compare, at most. Each opens files of its own.
@@ -154,7 +157,7 @@ fn begin(
         return remove::discard(job, &is_its).map(|()| None);
     }
     let is_small = is_small(job.conn(), &index.table)?;
-    if is_small || is_short_with_nulls(job, index)? {
+    if is_small || writers == Writers::Application && is_short_with_nulls(job, index)? {
         match run_statement(job, index, record) {
             // The build in batches names the rows.
             Err(RunError::Db(error)) if error.is_row_error() => {}
@@ -380,7 +383,14 @@ fn build_one(
     let log = (writers == Writers::Application).then(|| WriteLog::new(index, holder));
     let mut scanned = None;
     if holder.stage == Stage::Loading {
-        scanned = Some(load(job, index, holder, &sort.sorted, log.is_some())?);
+        job.pace.stage(monitor::Stage::Building, 0, 0);
+        let mut feed = Feed::new(&sort.sorted);
+        if log.is_none()
+            && let Some(is_equal) = build_at_once(job, index, holder, &mut feed, record)?
+        {
+            return Ok(is_equal);
+        }
+        scanned = Some(load(job, index, holder, feed, log.is_some())?);
     }
     let mut inserter = Inserter::new(index);
     let mut stride = Stride::new(job.options.sql.effective_max_lock());
@@ -421,6 +431,33 @@ fn build_one(
         }
         warn_if_outpaced(job, index, &stride);
     }
+}
+
+/// Loads, compares and publishes a small index with NULLs in one transaction, so that no commit
+/// shows a holder that an older `SQLite` reports: see [`super::holder`]. Nobody may write the table.
+///
+/// Returns whether it equals the table; `None` for any other index, of which it has loaded nothing.
+fn build_at_once(
+    job: &mut Job<'_>,
+    index: &Definition,
+    holder: &mut Holder,
+    feed: &mut Feed<'_>,
+    record: Record<'_>,
+) -> Result<Option<bool>> {
+    if job.options.sql.statement_lock() < NULL_INDEX_LOCK {
+        return Ok(None);
+    }
+    let bytes_max = NULL_INDEX_BYTES.min(job.pace.wal.batch_bytes());
+    let chunks = feed.take_small_with_nulls(job, thresholds().null_copy_entries, bytes_max)?;
+    let Some(chunks) = chunks else { return Ok(None) };
+    batch::transact(job, |conn, _| {
+        load_at_once(conn, index, holder, &chunks)?;
+        let is_equal = compare_at_once(conn, index, holder, feed.checksum)?;
+        if is_equal {
+            record(conn, &mut || publish(conn, index, holder))?;
+        }
+        Ok(Some(is_equal))
+    })
 }
 
 fn warn_if_outpaced(job: &Job<'_>, index: &Definition, stride: &Stride) {

@@ -96,6 +96,20 @@ pub(super) fn compare(
     Ok(sums.agree().then_some(sums.held.entries))
 }
 
+/// Whether `holder` has the `scanned` entries in ascending order, within the transaction of `conn`.
+pub(super) fn compare_at_once(
+    conn: &Connection,
+    index: &Definition,
+    holder: &Holder,
+    scanned: Checksum,
+) -> Result<bool, DbError> {
+    let imposter = holder.open(conn, &index.layout)?;
+    let mut held = Checksum::default();
+    let mut add = |entry: &[u8]| held.add(Checksum::of(entry));
+    let is_ordered = select_entries(conn, index, &imposter, 0, None, &mut add)?;
+    Ok(is_ordered && held == scanned)
+}
+
 /// Whether each of the named indexes has the entries of its definition. Neighbours share a scan of their table.
 pub(super) fn compare_existing(job: &mut Job<'_>, indexes: &[(&str, Definition)]) -> Result<bool> {
     let indexes: Vec<_> = indexes.iter().map(|(name, index)| (index, Held::In(name))).collect();

@@ -3,6 +3,7 @@
 //! It is a table of the same layout, which is sound for every version of `SQLite`. The key of a table may not hold NULL, so
 //! from the first such entry on the b-tree belongs to a partial index (`WHERE 0`) of that table, which is then empty.
 //! `PRAGMA integrity_check` of some versions, such as 3.40, counts the entries of that index and reports them.
+//! No other owner would pass there: every page needs one, and a table with NULL in its key is reported too.
 
 use rusqlite::Connection;
 

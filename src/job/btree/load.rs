@@ -3,18 +3,17 @@
 
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, RecvTimeoutError};
 use rusqlite::Connection;
 
 use super::batch;
 use super::definition::Definition;
 use super::entry::{self, Checksum, Form};
+use super::feed::Feed;
 use super::holder::{Holder, Stage};
 use super::merge::Chunk;
-use super::sort::Sorted;
 use crate::db::{DbError, Doing, Inserts};
-use crate::job::error::{Result, RunError};
-use crate::job::{Job, monitor};
+use crate::job::Job;
+use crate::job::error::Result;
 use crate::pages::{self, Leaves};
 
 /// The bounds of the pages that one transaction places. Fewer would be mostly its fixed cost, and
@@ -24,8 +23,6 @@ const PLACED_BYTES: (u64, u64) = (96 << 10, 2 << 20);
 const GATHER_TIME: Duration = Duration::from_millis(20);
 /// The entries of one statement.
 const STATEMENT_ENTRIES: usize = 128;
-/// How often the job listens to the operator while it waits for entries.
-const LISTEN_EVERY: Duration = Duration::from_millis(50);
 
 /// Inserts entries into one holder.
 pub(super) struct Inserter<'i> {
@@ -85,41 +82,6 @@ pub(super) fn last_key(
     snapshot.commit().doing(what).map(|()| key)
 }
 
-/// The chunks of all buckets, in order.
-struct Feed<'f> {
-    sorted: &'f Receiver<Result<Sorted>>,
-    bucket: Option<Receiver<Result<Chunk>>>,
-    checksum: Checksum,
-    has_ended: bool,
-}
-
-impl Feed<'_> {
-    /// Returns `None` at the end, or if no chunk comes in time.
-    fn next(&mut self, deadline: Instant) -> Result<Option<Chunk>> {
-        while !self.has_ended {
-            if let Some(bucket) = &self.bucket {
-                match bucket.recv_deadline(deadline) {
-                    Ok(chunk) => return chunk.map(Some),
-                    Err(RecvTimeoutError::Timeout) => break,
-                    Err(RecvTimeoutError::Disconnected) => self.bucket = None,
-                }
-            }
-            match self.sorted.recv_deadline(deadline) {
-                Ok(message) => match message? {
-                    Sorted::Scanned(checksum) => self.checksum = checksum,
-                    Sorted::Bucket(chunks) => self.bucket = Some(chunks),
-                    Sorted::End => self.has_ended = true,
-                },
-                Err(RecvTimeoutError::Timeout) => break,
-                Err(RecvTimeoutError::Disconnected) => {
-                    return Err(RunError::Panicked { doing: "sorting" });
-                }
-            }
-        }
-        Ok(None)
-    }
-}
-
 /// Loads one holder.
 struct Loader<'l> {
     holder: &'l mut Holder,
@@ -131,32 +93,26 @@ struct Loader<'l> {
     room_bytes: u64,
 }
 
-/// Loads all that `sorted` delivers. Returns the checksum of the entries that were read from the table.
+/// Loads all that `feed` delivers. Returns the checksum of the entries that were read from the table.
 ///
 /// With `counts_rows`, each entry counts as a row for the job's limits.
 pub(super) fn load(
     job: &mut Job<'_>,
     index: &Definition,
     holder: &mut Holder,
-    sorted: &Receiver<Result<Sorted>>,
+    feed: Feed<'_>,
     counts_rows: bool,
 ) -> Result<Checksum> {
-    job.pace.stage(monitor::Stage::Building, 0, 0);
-    let feed = Feed { sorted, bucket: None, checksum: Checksum::default(), has_ended: false };
     let inserter = Inserter::new(index);
     let mut loader = Loader { holder, feed, inserter, counts_rows, room_bytes: PLACED_BYTES.0 };
     let mut done = 0;
     while loader.holder.stage == Stage::Loading {
-        let first = loader.feed.next(Instant::now() + LISTEN_EVERY)?;
+        let first = loader.feed.wait(job)?;
         let total = loader.feed.checksum.entries;
         job.pace.total(total);
         let passed = match first {
             Some(Chunk { count: 0, skipped, .. }) => skipped,
             Some(chunk) if chunk.leaves.is_some() => loader.place(job, chunk)?,
-            None if !loader.feed.has_ended => {
-                job.pace.idle(&mut job.session, Duration::from_micros(1))?;
-                continue;
-            }
             first => loader.insert(job, first)?,
         };
         job.pace.passed(passed);
@@ -171,6 +127,31 @@ pub(super) fn load(
         }
     }
     Ok(loader.feed.checksum)
+}
+
+/// Appends all `chunks` within the caller's transaction, as pages or as entries.
+pub(super) fn load_at_once(
+    conn: &Connection,
+    index: &Definition,
+    holder: &mut Holder,
+    chunks: &[Chunk],
+) -> Result<(), DbError> {
+    place_chunks(conn, holder, chunks)?;
+    let mut inserter = Inserter::new(index);
+    inserter.open(conn, holder)?;
+    for chunk in chunks.iter().filter(|chunk| chunk.leaves.is_none()) {
+        inserter.insert(conn, holder, (&chunk.entries, chunk.count, chunk.has_null))?;
+    }
+    holder.stage = Stage::Loaded;
+    holder.save(conn)
+}
+
+fn place_chunks(conn: &Connection, holder: &mut Holder, chunks: &[Chunk]) -> Result<(), DbError> {
+    if !holder.has_nulls && chunks.iter().any(|chunk| chunk.has_null) {
+        holder.admit_nulls(conn)?;
+    }
+    let leaves: Vec<&Leaves> = chunks.iter().filter_map(|chunk| chunk.leaves.as_ref()).collect();
+    pages::place(conn, &[(&holder.owner(), &leaves)])
 }
 
 impl Loader<'_> {
@@ -214,13 +195,8 @@ impl Loader<'_> {
             chunks.push(chunk);
         }
 
-        let leaves: Vec<&Leaves> =
-            chunks.iter().filter_map(|chunk| chunk.leaves.as_ref()).collect();
         let done = job.session.transact_interruptible(|conn| {
-            if !self.holder.has_nulls && chunks.iter().any(|chunk| chunk.has_null) {
-                self.holder.admit_nulls(conn)?;
-            }
-            pages::place(conn, &[(&self.holder.owner(), &leaves)])?;
+            place_chunks(conn, self.holder, &chunks)?;
             Ok(self.save_end(conn)?)
         });
         let done = done.map_err(|error| job.explain_interruption(error))?;
@@ -234,7 +210,7 @@ impl Loader<'_> {
 
     /// Records that the holder is loaded, if no chunk follows.
     fn save_end(&mut self, conn: &Connection) -> Result<(), DbError> {
-        if !self.feed.has_ended {
+        if !self.feed.has_ended() {
             return Ok(());
         }
         self.holder.stage = Stage::Loaded;

@@ -21,6 +21,7 @@ mod build;
 mod compare;
 mod definition;
 mod entry;
+mod feed;
 mod holder;
 mod layout;
 mod load;
