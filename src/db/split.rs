@@ -304,6 +304,9 @@ const STRIDES_MAX: u32 = 240;
 const LIGHT_BYTES: u64 = 1 << 20;
 /// A range that is light with this many rows has ordinary rows, and its size suits the next ranges too.
 const ORDINARY_ROWS: u64 = 1024;
+/// After a range of fewer rows, each is weighed. They begin with at least so many rows, so that
+/// they soon have their usual size again after a single large row.
+const HEAVY_ROWS_MIN: u64 = 64;
 
 /// Cuts one table into ranges, up to the row that is the last when it cuts the first: so there is an end however
 /// fast others append.
@@ -325,7 +328,7 @@ pub struct Splitter<'a> {
     weighs: u32,
     /// Ranges since the last heavy one.
     light: u32,
-    /// How many ordinary rows a light range has, once a larger one was too heavy.
+    /// How many rows a light range has, once a larger one was too heavy.
     light_rows: u64,
 }
 
@@ -409,7 +412,10 @@ impl<'a> Splitter<'a> {
         match range.rows {
             all if all == rows => {}
             ORDINARY_ROWS.. => self.light_rows = range.rows,
-            _ => self.light = 0,
+            few => self.light_rows = few.max(HEAVY_ROWS_MIN),
+        }
+        if self.light_rows < ORDINARY_ROWS {
+            self.light = 0;
         }
         Ok(range)
     }

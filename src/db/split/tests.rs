@@ -252,6 +252,27 @@ fn ranges_keep_the_size_that_was_light() {
 }
 
 #[test]
+fn a_table_of_heavy_rows_is_read_about_once() {
+    let conn = Connection::open_in_memory().expect("memory");
+    conn.execute_batch(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, a);
+         WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 40000)
+         INSERT INTO t SELECT i, iif(i <= 8192, zeroblob(3000), NULL) FROM i",
+    )
+    .expect("a table");
+    let table = Table::read(&conn, "t").expect("a table");
+    let mut splitter = Splitter::new(&table, 8192, None).weighing(8);
+    let mut rows = Vec::new();
+    while let Some(range) = splitter.next_range(&conn).expect("a range") {
+        rows.push(range.rows);
+        // The next range is cut at this size, and not halved from 8192 rows again.
+        assert!(rows.len() > 32 || splitter.light_rows == 256, "{rows:?}");
+    }
+    assert_eq!(rows[..32], [256; 32]);
+    assert_eq!(rows[32..36], [256, 512, 1024, 1024]);
+}
+
+#[test]
 fn ranges_that_divide_a_table_have_each_row_once() {
     let ends = "[-9223372036854775808, 0, 9223372036854775807]";
     for (definition, ids, expected) in [
