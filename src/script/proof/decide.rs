@@ -58,6 +58,7 @@ impl Proof<'_> {
         if !matches!(method, Method::Whole(_)) {
             match self.divide() {
                 Ok(division) => {
+                    self.count_remembered_sources()?;
                     self.reader.execute_batch("COMMIT").doing(WHAT)?;
                     drop(of_reader);
                     let verdict = self.compare_parts(&division, resources, of_pages, method);
@@ -111,8 +112,7 @@ impl Proof<'_> {
             let snapshot = OverlayPages(self.overlay.clone());
             let recall = Recall { runner: &runner, copies, readers, threads, format, snapshot };
             let repeated = with_snapshot(&self.overlay, watch, of_pages, || {
-                let source_rows = self.count_sources(&recall.copies)?;
-                recall.repeat(&source_rows, self.cost.rows).inspect(|_| self.overlay.abandon())
+                recall.repeat(self.cost.rows).inspect(|_| self.overlay.abandon())
             })?;
             *method = Method::ChangedParts(repeated.rows);
             let copies = recall.read_copies(&repeated)?;

@@ -213,6 +213,8 @@ pub(crate) struct Proof<'p> {
     pub rewritten: BTreeSet<usize>,
     /// What the parts that have made the copies remember. The caller sets it.
     pub memory: Option<&'p Memory>,
+    /// The rows of the sources of those copies in the snapshot, by the names of the sources.
+    source_rows: BTreeMap<String, u64>,
     pub cost: Cost,
     watch: Arc<Watch>,
 }
@@ -290,6 +292,7 @@ impl<'p> Proof<'p> {
             narrowed: BTreeMap::new(),
             rewritten: BTreeSet::new(),
             memory: None,
+            source_rows: BTreeMap::new(),
             cost: Cost::default(),
             watch: Arc::clone(watch),
         };

@@ -40,6 +40,8 @@ pub(in crate::script::proof) struct Remembered<'r> {
     source: TableId,
     stored_in: &'r str,
     memory: &'r CopyMemory,
+    /// The rows of its source in the snapshot.
+    source_rows: u64,
 }
 
 /// What the threads share.
@@ -78,7 +80,8 @@ impl Proof<'_> {
             let source = division.origins.get(&id)?.source;
             let is_same = self.sources.get(&source)?.name.eq_ignore_ascii_case(&memory.source);
             let stored_in = self.candidate.copy_of(name)?;
-            is_same.then_some(Remembered { subject, source, stored_in, memory })
+            let source_rows = *self.source_rows.get(&memory.source)?;
+            is_same.then_some(Remembered { subject, source, stored_in, memory, source_rows })
         });
         // The file may fail for a row of any source, so each must have passed through it.
         let has_all_sources = |copies: &Vec<Remembered<'_>>| {
@@ -89,23 +92,22 @@ impl Proof<'_> {
         Ok(copies.collect::<Option<_>>().filter(has_all_sources).filter(|_| has_same_trees))
     }
 
-    /// How many rows each remembered source has in the snapshot, as `SQLite` counts them.
-    pub(in crate::script::proof) fn count_sources(
-        &self,
-        copies: &[Remembered<'_>],
-    ) -> Result<Vec<u64>, DbError> {
-        let count = |copy: &Remembered<'_>| {
-            let sql = format!("SELECT count(*) FROM main.{}", ident(&copy.memory.source));
-            self.scratch.value(WHAT, &sql, [])
-        };
-        copies.iter().map(count).collect()
+    /// Has `SQLite` count the rows of each remembered source in the snapshot. The reader can use the
+    /// smallest index for that, unless its collation is one that only the application has.
+    pub(in crate::script::proof) fn count_remembered_sources(&mut self) -> Result<(), DbError> {
+        for copy in self.memory.iter().flat_map(|memory| memory.copies.values()) {
+            let sql = format!("SELECT count(*) FROM live.{}", ident(&copy.source));
+            let counted = self.reader.value(WHAT, &sql, []);
+            let rows = counted.or_else(|_| self.reader.value(WHAT, &(sql + " NOT INDEXED"), []))?;
+            self.source_rows.insert(copy.source.clone(), rows);
+        }
+        Ok(())
     }
 }
 
 impl Recall<'_> {
-    /// Runs the file where it must. `source_rows` has the rows of each source, and all together
-    /// count as `progress` rows.
-    pub fn repeat(&self, source_rows: &[u64], progress: u64) -> Result<Repeated, Halt> {
+    /// Runs the file where it must. All sources together count as `progress` rows.
+    pub fn repeat(&self, progress: u64) -> Result<Repeated, Halt> {
         let runner = self.runner;
         let totals = Totals::new(runner.subjects);
         let mut part = runner.division.template.open(&Part::default())?;
@@ -117,7 +119,7 @@ impl Recall<'_> {
 
         let mut ranges = BTreeMap::new();
         let mut rows = 0;
-        for (copy, wanted) in self.copies.iter().zip(source_rows) {
+        for copy in &self.copies {
             let (due, unchanged) = self.find_due(copy, progress / self.copies.len() as u64)?;
             let tasks: Vec<&[Rowids]> =
                 due.chunks(due.len().div_ceil(self.threads).clamp(1, RANGES_PER_TASK)).collect();
@@ -128,7 +130,7 @@ impl Recall<'_> {
                 Ok(())
             })?;
             let repeated = repeated.into_inner();
-            if unchanged + repeated != *wanted {
+            if unchanged + repeated != copy.source_rows {
                 return Err(Halt::NotInParts("the parts did not have all rows".to_owned()));
             }
             rows += repeated;
