@@ -81,8 +81,6 @@ struct Line {
     is_repeated_scan: bool,
     /// Whether it is a loop of the query of an `IN`.
     fills_list: bool,
-    /// Whether it is a part of another line, such as a subquery.
-    is_nested: bool,
 }
 
 impl Line {
@@ -121,22 +119,6 @@ impl Compiled {
         loops.map(|line| Some(line.searched_columns()?[0].to_owned())).collect()
     }
 
-    /// Whether it has one loop of its own, and each of its subqueries only searches by one of the columns `links`, without
-    /// an index of dotfill's.
-    pub fn searches_by(&self, links: &[&str]) -> bool {
-        let is_search = |line: &Line| {
-            let columns = line.searched_columns().unwrap_or_default();
-            !line.text.contains("_dotfill") && columns.iter().any(|name| links.contains(name))
-        };
-        let is_inner = |line: &Line| {
-            line.text.starts_with("CORRELATED SCALAR SUBQUERY")
-                || line.is_nested && (is_search(line) || line.text.starts_with("USE TEMP B-TREE"))
-        };
-        self.plan.split_first().is_some_and(|(Line { text, .. }, inner)| {
-            (text.starts_with("SCAN ") || text.starts_with("SEARCH ")) && inner.iter().all(is_inner)
-        })
-    }
-
     /// Whether `sql` gives the same rows in the same order as `before` it had the `index` on one column, at page `root`. That
     /// index may replace a scan in the order of rowids, and any scan that only collects a column for an `IN`.
     pub fn keeps_order(&self, before: &Self, sql: &ParsedSql, index: &str, root: i64) -> bool {
@@ -173,7 +155,6 @@ impl Compiled {
                 text,
                 is_repeated_scan,
                 fills_list: lists.contains(&parent),
-                is_nested: parent != 0,
             });
         }
         Ok(compiled)
@@ -299,29 +280,6 @@ mod tests {
             let all = "SELECT v FROM p UNION ALL SELECT name FROM sqlite_schema UNION ALL SELECT name FROM sqlite_temp_schema";
             let left = |conn: &Connection| conn.all("", all, [], db::cells).expect(subquery);
             assert_eq!(left(&helped), left(&plain), "{subquery}");
-        }
-    }
-
-    #[test]
-    fn only_searches_by_a_link_are_allowed() {
-        let conn = Connection::open_in_memory().expect("a database");
-        let schema = "CREATE TABLE p (id INTEGER PRIMARY KEY, n); CREATE TABLE c (up INT, other INT, kind);
-            CREATE INDEX by_up ON c (up); CREATE INDEX by_kind ON c (kind); CREATE INDEX _dotfill_helper ON c (other)";
-        conn.execute_batch(schema).expect("a schema");
-        for (rest, is_allowed) in [
-            ("(SELECT count(*) FROM c WHERE up = p.id)", true),
-            (
-                "(SELECT kind FROM c WHERE up = p.id ORDER BY -other) + (SELECT kind FROM c WHERE rowid = n)",
-                true,
-            ),
-            ("(SELECT count(*) FROM c WHERE +up = p.id)", false),
-            ("(SELECT count(*) FROM c WHERE +up = p.id AND kind = 1)", false),
-            ("(SELECT count(*) FROM c WHERE other = p.id)", false),
-            ("1 WHERE id IN (SELECT up FROM c WHERE kind)", false),
-            ("k FROM (SELECT up, count(*) AS k FROM c GROUP BY up) WHERE up = id", false),
-        ] {
-            let compiled = Compiled::read(&conn, &format!("UPDATE p SET n = {rest}")).expect(rest);
-            assert_eq!(compiled.searches_by(&["up", "other", "rowid"]), is_allowed, "{rest}");
         }
     }
 }

@@ -319,32 +319,6 @@ impl Plan {
         }) || self.objects[copy.object].uses.iter().any(gives_null)
     }
 
-    /// The operations that a slice of `copy` may run.
-    pub(crate) fn operations_of(&self, copy: &CopyPlan) -> impl Iterator<Item = &Operation> {
-        let tables = copy.flow.nodes.iter().map(|node| &self.sources[node.source].table.name);
-        let groups: BTreeSet<_> = tables.map(|name| self.groups.of_name(name)).collect();
-        let numbered = self.operations.iter().enumerate();
-        numbered
-            .filter(move |(at, _)| groups.contains(&self.groups.of_operation(*at)))
-            .map(|(_, one)| one)
-    }
-
-    /// Whether the updates of `copy` leave all unique keys as they are. No foreign key of another table can notice them then.
-    pub(crate) fn sets_no_key(&self, copy: &CopyPlan) -> bool {
-        let object = &self.objects[copy.object];
-        let stays = |(at, _): &(usize, String)| {
-            let column = &copy.shape.columns[*at];
-            !column.is_generated
-                && !object.updated.iter().any(|name| name.eq_ignore_ascii_case(&column.name))
-        };
-        !object.sets_key
-            && copy
-                .shape
-                .unique_keys
-                .iter()
-                .all(|key| key.as_ref().is_some_and(|key| key.iter().all(stays)))
-    }
-
     /// The last step that writes a copy, or that checks or rewrites its rows.
     pub(crate) fn last_step(&self, copy: &CopyPlan) -> StepId {
         let concerns = |operation: &&Operation| match &operation.role {

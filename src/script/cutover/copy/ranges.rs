@@ -31,6 +31,10 @@ use crate::script::runner::Runner;
 
 /// Larger results stay rows, because pages would hold them in memory twice more.
 const PACKED_BYTES_MAX: usize = 4 << 20;
+/// The finished ranges that may wait for the writer. Those of parts are small, and so many keep the
+/// threads busy while the WAL restarts.
+const SLICES_AHEAD: usize = 4;
+const PARTS_AHEAD: usize = 10;
 
 /// How the ranges of one copy are computed and written.
 #[derive(Clone, Copy, Default)]
@@ -66,7 +70,7 @@ pub(super) fn copy_ranges(
 ) -> Result<()> {
     let (plan, copy_table) = (slices.plan, &writer.tables.copies[at]);
     let (copy, after) = (copy_table.copy, checkpoint(runner, at));
-    let (slices, limit) = (slices.for_first_copy(copy)?, SliceLimit::default());
+    let (slices, limit) = (slices.for_first_copy(copy), SliceLimit::default());
     let rows = match means.parts {
         Some(_) => sizing::slice_rows(runner.job),
         None => sizing::root_rows(runner.job, &slices, copy)?,
@@ -95,7 +99,8 @@ pub(super) fn copy_ranges(
     // Batches that are committed are also read back if the writer stops.
     let (stored, _) = verifiers.run(&verify, |to_verify| {
         std::thread::scope(|scope| {
-            let mut results = ordered(scope, (threads, threads + 4), &cut, &work)?;
+            let ahead = if means.parts.is_some() { PARTS_AHEAD } else { SLICES_AHEAD };
+            let mut results = ordered(scope, (threads, threads + ahead), &cut, &work)?;
             let stored = store_ranges(runner, slices.file(), writer, at, &mut results, &to_verify);
             limit.leave.store(true, Relaxed);
             means.leave.filter(|_| stored.is_err()).inspect(|leave| leave.store(true, Relaxed));

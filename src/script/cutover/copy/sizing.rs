@@ -14,9 +14,6 @@ use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::state::CopyProgress;
 
-/// So many rows that are only searched count as one that is loaded.
-const SEARCHED_PER_LOADED: u64 = 8;
-
 /// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
 pub(crate) fn initial_progress(
     conn: &Connection,
@@ -55,8 +52,7 @@ pub(super) fn slice_rows(job: &Job<'_>) -> u64 {
 /// stays in memory and its snapshot is short.
 pub(crate) fn root_rows(job: &Job<'_>, slices: &SliceRunner<'_>, copy: &CopyPlan) -> Result<u64> {
     let Sample { roots, reached } = sample(job.conn(), slices.plan, copy)?;
-    let per_row = if slices.searched_in_source.is_empty() { 1 } else { SEARCHED_PER_LOADED };
-    let all = reached.iter().fold(roots, |all, (_, rows)| all.saturating_add(rows / per_row));
+    let all = reached.iter().fold(roots, |all, (_, rows)| all.saturating_add(*rows));
     Ok((thresholds().slice_rows * roots / all).clamp(16, slice_rows(job)))
 }
 

@@ -68,7 +68,7 @@ fn open_loaded(
         checked: input.checks(slices.plan).iter().map(|check| check.operation).collect(),
     };
     let _ = db::absent::has_compared();
-    if input.part().is_some() && slices.searched_in_source.is_empty() {
+    if input.part().is_some() {
         slices.readers.read(|_| load(slices, &mut slice, input, loading))?;
     } else {
         load(slices, &mut slice, input, loading)?;
@@ -102,12 +102,7 @@ fn definitions<'p>(
     groups: &BTreeSet<Group>,
 ) -> impl Iterator<Item = &'p SchemaEntry> {
     let plan = slices.plan;
-    plan.definitions.iter().filter(move |one| {
-        let is_its =
-            |source: &SourceId| plan.sources[*source].table.name.eq_ignore_ascii_case(&one.table);
-        groups.contains(&plan.groups.of_name(&one.name))
-            && !slices.searched_in_source.iter().any(is_its)
-    })
+    plan.definitions.iter().filter(move |one| groups.contains(&plan.groups.of_name(&one.name)))
 }
 
 /// A private database with the empty tables of the sources in `groups`.
@@ -153,10 +148,7 @@ fn load(
     slice.indexed_values = slices.index_check.hash_sources(conn, input.copies())?;
     copy_bookkeeping(slice)?;
     conn.execute_batch("PRAGMA ignore_check_constraints = OFF").doing(WHAT)?;
-    if slices.searched_in_source.is_empty() {
-        conn.execute_batch("COMMIT; DETACH live; BEGIN").doing(WHAT)?;
-    }
-    Ok(())
+    conn.execute_batch("COMMIT; DETACH live; BEGIN").doing(WHAT).map_err(Into::into)
 }
 
 fn load_rows(
@@ -175,9 +167,6 @@ fn load_rows(
     }
     let tally = RowTally::register(conn)?;
     for (number, selections) in selections(slices, input) {
-        if slices.searched_in_source.contains(&number) {
-            continue;
-        }
         let source = &slices.plan.sources[number];
         let value = |at: usize| {
             let is_unused = !slices.loads_all && slices.plan.unused[number].contains(&at);

@@ -5,7 +5,6 @@
 pub(super) mod blame;
 mod execute;
 pub(super) mod failure;
-mod in_source;
 pub(super) mod input;
 mod load;
 mod orphans;
@@ -28,7 +27,7 @@ use self::input::{SliceInput, SliceLimit};
 use super::analyse::file::PlannedFile;
 use super::analyse::groups::Group;
 use super::analyse::plan::{CopyPlan, Plan};
-use super::index_types::{SourceId, StepId};
+use super::index_types::StepId;
 use super::special::assigned_ids::{KeptIds, SliceIds};
 use super::special::inherited_indexes::SliceCheck;
 use super::special::utf16;
@@ -67,8 +66,6 @@ pub(crate) struct SliceRunner<'w> {
     /// Whether slices also load the columns that seem to be unused.
     loads_all: bool,
     index_check: SliceCheck,
-    /// The tables that slices do not load: see [`in_source`]. Their snapshot lasts until their statements have run.
-    pub searched_in_source: BTreeSet<SourceId>,
 }
 
 /// A private database with some source rows, in which the file runs.
@@ -125,7 +122,6 @@ impl<'w> SliceRunner<'w> {
             awaited: job.options.sql.awaited.clone(),
             adds_values: "",
             loads_all: false,
-            searched_in_source: BTreeSet::new(),
             index_check: tables.inherited.slice_check(),
         })
     }
@@ -135,11 +131,10 @@ impl<'w> SliceRunner<'w> {
     }
 
     /// A runner for the ranges of `copy`, with the shortcuts that its proof or its verification will check.
-    pub fn for_first_copy(&self, copy: &CopyPlan) -> Result<Self, DbError> {
+    pub fn for_first_copy(&self, copy: &CopyPlan) -> Self {
         let is_verified_later = !self.file().calls_functions(copy);
         let index_check = if is_verified_later { SliceCheck::NONE } else { self.index_check };
-        let searched_in_source = in_source::searched_tables(self, copy)?;
-        Ok(Self { index_check, searched_in_source, ..self.clone() })
+        Self { index_check, ..self.clone() }
     }
 
     /// A runner whose slices also load the columns that seem to be unused.
@@ -169,18 +164,6 @@ impl<'w> SliceRunner<'w> {
     }
 
     fn compute_with(
-        &self,
-        input: SliceInput<'_>,
-        statements: Statements,
-        limit: &SliceLimit,
-    ) -> Result<Slice> {
-        if self.searched_in_source.is_empty() {
-            return self.load_and_run(input, statements, limit);
-        }
-        self.readers.read(|_| self.load_and_run(input, statements, limit))
-    }
-
-    fn load_and_run(
         &self,
         input: SliceInput<'_>,
         statements: Statements,

@@ -1,4 +1,4 @@
-//! Which shortcuts the slices of a first copy take. The SQL tests compare their rows with those of `SQLite`.
+//! The limits of slices. The SQL tests compare their rows with those of `SQLite`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,14 +23,14 @@ const TABLE: &str = "(id TEXT PRIMARY KEY NOT NULL, n INT, note TEXT)";
 const UPDATE: &str = "UPDATE t SET note = lower(note)";
 
 /// Shows `look` the runner for the first copy of `sql`. Table `t` has the definition `table`, and is larger than one slice.
-fn first_copy<T>(table: &str, more: &str, sql: &str, look: impl Fn(&SliceRunner<'_>) -> T) -> T {
+fn first_copy<T>(table: &str, sql: &str, look: impl Fn(&SliceRunner<'_>) -> T) -> T {
     let folder = tempfile::tempdir().expect("a folder");
     let db = folder.path().join("app.db");
     let conn = Connection::open(&db).expect("a database");
     let schema = format!(
         "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; CREATE TABLE t {table}; CREATE INDEX t_n ON t (n);
          WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 8193)
-         INSERT INTO t SELECT i, i, i FROM c; {more}"
+         INSERT INTO t SELECT i, i, i FROM c"
     );
     conn.execute_batch(&schema).expect(&schema);
     let migration = &Migration::parse(sql, Path::new("m.sql")).expect(sql);
@@ -45,12 +45,12 @@ fn first_copy<T>(table: &str, more: &str, sql: &str, look: impl Fn(&SliceRunner<
     let file = PlannedFile { plan: &survey.plan, steps: &steps, migration };
     let tables = CutoverTables::new(file.plan, &ledger, &State::default());
     let slices = SliceRunner::new(&job, file, &equipment, &survey.functions, &tables).expect(sql);
-    look(&slices.for_first_copy(file.plan.copies.first().expect(sql)).expect(sql))
+    look(&slices.for_first_copy(file.plan.copies.first().expect(sql)))
 }
 
 #[test]
 fn a_slice_ends_when_its_time_has_passed_on_the_given_clock() {
-    first_copy(TABLE, "", UPDATE, |slices| {
+    first_copy(TABLE, UPDATE, |slices| {
         let clock = Arc::new(SimulatedClock::default());
         let limit = SliceLimit::within(Duration::from_nanos(1), clock.clone());
         let copies: Vec<_> = slices.plan.copies.iter().collect();
@@ -61,16 +61,4 @@ fn a_slice_ends_when_its_time_has_passed_on_the_given_clock() {
         let error = compute().expect_err("the time has passed");
         assert!(limit.has_caused(&error), "{error}");
     });
-}
-
-#[test]
-fn a_table_is_searched_in_its_source_only_by_an_index() {
-    let parents =
-        "CREATE TABLE p (id INTEGER PRIMARY KEY, k); INSERT INTO p SELECT n, NULL FROM t LIMIT 200";
-    let sql = "UPDATE p SET k = (SELECT count(*) FROM t WHERE n = p.id)";
-    for (more, tables) in [("", 1), ("DROP INDEX t_n", 0), ("CREATE UNIQUE INDEX u ON p (k)", 0)] {
-        let schema = format!("{parents}; {more}");
-        let found = first_copy(TABLE, &schema, sql, |slices| slices.searched_in_source.len());
-        assert_eq!(found, tables, "{more}");
-    }
 }

@@ -76,7 +76,7 @@ fn check_table(
         let splitter = Splitter::new(table, rows, after.clone()).weighing(8);
         slices.readers.split(splitter, hand_out).map(drop)
     };
-    let slices = &slices.for_first_copy(copy)?;
+    let slices = &slices.for_first_copy(copy);
     let work = |range: Range| {
         // The splitter may only have estimated the rows.
         check_range(slices, copy_table, kept, &range, &limit).map(|rows| Range { rows, ..range })
