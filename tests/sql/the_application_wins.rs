@@ -198,6 +198,21 @@ fn a_write_keeps_only_the_statements_that_depend_on_it_from_its_row() {
 }
 
 #[test]
+fn a_row_that_an_earlier_release_has_held_is_left_by_all_later_statements() {
+    let schema = format!("{HUNDRED} ALTER TABLE t ADD cents; ALTER TABLE t ADD label");
+    let scene = Scene::new(&schema, "UPDATE t SET cents = n * 100; UPDATE t SET label = cents");
+    scene.run_part(20.0);
+    scene.write("UPDATE t SET n = 7 WHERE id IN (10, 20)");
+    scene.run_part(40.0);
+    let marks = scene.read(
+        "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '_dotfill_marks_*'",
+    );
+    scene.write(&format!("UPDATE {marks} SET mark = json_remove(mark, '$.hold') WHERE k1 = 10"));
+    scene.run();
+    assert_eq!(scene.read("SELECT quote(label) FROM t WHERE id <= 20"), "NULL,200");
+}
+
+#[test]
 fn a_write_that_changes_only_the_type_makes_a_copied_value_stale() {
     let schema = format!("{HUNDRED} ALTER TABLE t ADD a DEFAULT 5; ALTER TABLE t ADD b");
     let scene = Scene::new(&schema, "UPDATE t SET b = a");

@@ -48,7 +48,8 @@ pub(crate) struct RowState {
     pub is_behind: bool,
     /// Later statements leave the row alone.
     pub is_held: bool,
-    /// If this is known, only the statements that use these cells do so.
+    /// If this is known, only the statements that use these cells do so. The key needs no version:
+    /// a mark without it, and a release that ignores it, keep all later statements from the row.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hold>,
     /// The statement that is done with the row, wherever the row is now.
