@@ -10,6 +10,8 @@
 mod check;
 mod pointer_map;
 mod run;
+#[cfg(test)]
+mod tests;
 
 use super::access::{Pages, Purpose};
 use super::builder::{Builder, varint_bytes, write_varint};
