@@ -254,6 +254,11 @@ impl Other {
         Self::spawn(db, rows, extension.map(|path| ("--crsqlite", path.as_os_str())))
     }
 
+    /// The same on a plain table whose ids are the multiples of `step`.
+    pub fn with_step(db: &Path, rows: u64, step: u64) -> Outcome<Self> {
+        Self::spawn(db, rows, Some(("--step", step.to_string().as_ref())))
+    }
+
     /// The same as the application of the table with indexes.
     pub fn beside_job(job: &crate::indexed::jobs::Job, db: &Path, rows: u64) -> Outcome<Self> {
         Self::spawn(db, rows, Some(("--job", job.id.as_ref())))

@@ -103,7 +103,11 @@ fn measure(options: &Options) -> Outcome<Results> {
             .transpose()?,
         shrinking: options
             .wants(Part::Shrink)
-            .then(|| indexed::shrink::shrinking(options))
+            .then(|| indexed::shrink::shrinking(indexed::shrink::Waste::FreePages, options))
+            .transpose()?,
+        packing: options
+            .wants(Part::Pack)
+            .then(|| indexed::shrink::shrinking(indexed::shrink::Waste::HalfEmptyPages, options))
             .transpose()?,
         files: options.wants(Part::Files).then(|| files::files(options)).transpose()?,
         functions: (options.wants(Part::Functions).then(|| functions::functions(options)))

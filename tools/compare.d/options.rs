@@ -112,6 +112,8 @@ pub enum Part {
     Back,
     /// `dotfill shrink` against `VACUUM`
     Shrink,
+    /// `dotfill shrink --pack` against `VACUUM`, after every second row was deleted
+    Pack,
     /// Two hundred small files
     Files,
     /// Python functions called from SQL
@@ -147,6 +149,9 @@ pub struct Writer {
     pub db: PathBuf,
     #[arg(long)]
     pub rows: u64,
+    /// The distance between the ids of those rows
+    #[arg(long, default_value_t = 1)]
+    pub step: u64,
     #[arg(long)]
     pub crsqlite: Option<PathBuf>,
     /// The job on the table with indexes beside which it writes

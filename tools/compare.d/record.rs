@@ -21,6 +21,7 @@ pub fn record(results: &Results, targets: &[Target]) -> Value {
         "indexed": results.indexed.as_ref().map(crate::indexed::Indexed::record),
         "way_back": results.way_back,
         "shrinking": results.shrinking,
+        "packing": results.packing,
         "files": results.files.as_ref().map(crate::files::Files::record),
         "functions": results.functions.as_ref().map(crate::functions::Functions::record),
         "deltas": results.deltas.as_ref().map(crate::deltas::Deltas::record),

@@ -28,7 +28,7 @@ pub fn print(results: &Results, targets: &[Target]) {
         heading("A table with a random text key and three more indexes", indexed.others);
         print!("{}", indexed.markdown());
     }
-    if let Some(shrinking) = &results.shrinking {
+    for shrinking in results.shrinking.iter().chain(&results.packing) {
         print!("\n{}", shrinking.render());
     }
     if let Some(back) = &results.way_back {

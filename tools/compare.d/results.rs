@@ -29,6 +29,8 @@ pub struct Results {
     pub way_back: Option<crate::indexed::back::WayBack>,
     /// The part about shrinking a file.
     pub shrinking: Option<crate::indexed::shrink::Shrinking>,
+    /// The same for a file whose pages are half empty.
+    pub packing: Option<crate::indexed::shrink::Shrinking>,
     /// The part about many files.
     pub files: Option<Files>,
     /// The part about the user's own functions.

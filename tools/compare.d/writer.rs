@@ -54,7 +54,7 @@ pub fn write_until_told(writer: &Writer) -> Outcome<()> {
     let (mut random, mut numbers) = (Random(7), 0..);
     let write = &mut || match job.zip(numbers.next()) {
         Some((job, n)) => application::write(&connection, job, writer.rows, n),
-        None => change_one_row(&connection, &mut random, writer.rows),
+        None => change_one_row(&connection, &mut random, writer),
     };
     write()?;
     println!("{READY}");
@@ -105,8 +105,12 @@ fn write_on_schedule(
     }
 }
 
-fn change_one_row(connection: &Connection, random: &mut Random, rows: u64) -> rusqlite::Result<()> {
-    let id = 1 + random.next() % rows;
+fn change_one_row(
+    connection: &Connection,
+    random: &mut Random,
+    writer: &Writer,
+) -> rusqlite::Result<()> {
+    let id = (1 + random.next() % writer.rows) * writer.step;
     let note = format!("written by the foreground {:016x}", random.next());
     let mut update = connection.prepare_cached("UPDATE machines SET note = ?2 WHERE id = ?1")?;
     connection.execute_batch("BEGIN IMMEDIATE")?;

@@ -1,4 +1,5 @@
-//! `dotfill shrink` against `VACUUM`, on a file that is about 40 % free: alone, and beside a writer.
+//! `dotfill shrink` against `VACUUM`, on a file that is about 40 % free, or with `--pack` on one
+//! whose pages are half empty: alone, and beside a writer.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,20 +10,40 @@ use serde::Serialize;
 use super::process::{Cost, measure};
 use super::{application, cache};
 use crate::failed::{Outcome, fail};
-use crate::fixture::{self, Layout};
+use crate::fixture;
 use crate::interference::{Other, percentile_ms};
 use crate::options::Options;
 use crate::sqlite;
 use crate::table::Table;
 use crate::writer::now_us;
 
-/// About what a row takes, with its index entry and its share of the dropped table.
-const ROW_BYTES: u64 = 840;
 const MIB: f64 = 1_048_576.0;
+
+/// Where the file has its unused space.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Waste {
+    FreePages,
+    /// Every second row has been deleted.
+    HalfEmptyPages,
+}
+
+impl Waste {
+    /// About what a row takes, with its index entry and its share of what was removed.
+    fn row_bytes(self) -> u64 {
+        if self == Self::FreePages { 840 } else { 1000 }
+    }
+
+    /// The distance between the ids of the rows.
+    fn step(self) -> u64 {
+        if self == Self::FreePages { 1 } else { 2 }
+    }
+}
 
 #[derive(Debug, Serialize)]
 pub struct Shrinking {
     bytes_before: u64,
+    /// The size that `--dry-run` expects after packing.
+    bytes_expected: Option<u64>,
     runs: Vec<Run>,
 }
 
@@ -45,15 +66,15 @@ enum Contestant {
 }
 
 /// Measures each contestant once.
-pub fn shrinking(options: &Options) -> Outcome<Shrinking> {
-    let rows = (options.shrink_mib << 20) / ROW_BYTES;
-    let (fixture, db) = (fragmented(rows, options)?, options.work.join("run.db"));
+pub fn shrinking(waste: Waste, options: &Options) -> Outcome<Shrinking> {
+    let rows = (options.shrink_mib << 20) / waste.row_bytes();
+    let (fixture, db) = (fragmented(waste, rows, options)?, options.work.join("run.db"));
     let (expected, mut runs) = (intact_rows(&fixture)?, Vec::new());
     let is_cached = !options.evictable && cache::check(&fixture).is_ok();
 
     for contestant in [Contestant::Vacuum, Contestant::Alone, Contestant::BesideWriter] {
         fixture::copy(&fixture, &db)?;
-        let work = || run(contestant, &db, rows, options);
+        let work = || run(contestant, waste, &db, rows, options);
         runs.push(if is_cached { cache::holding(&db, work) } else { work() }?);
         application::check_indexes(&db)?;
         if intact_rows(&db)? != expected {
@@ -61,21 +82,44 @@ pub fn shrinking(options: &Options) -> Outcome<Shrinking> {
         }
     }
     sqlite::remove(&db)?;
-    Ok(Shrinking { bytes_before: fixture.metadata()?.len(), runs })
+    let bytes_before = fixture.metadata()?.len();
+    let gain = (waste == Waste::HalfEmptyPages).then(|| expected_gain(&fixture, options));
+    let bytes_expected = gain.transpose()?.map(|gain| bytes_before.saturating_sub(gain));
+    Ok(Shrinking { bytes_before, bytes_expected, runs })
 }
 
-/// A table with an index on random values, whose pages alternate with those of a dropped table.
-fn fragmented(rows: u64, options: &Options) -> Outcome<PathBuf> {
+fn expected_gain(db: &Path, options: &Options) -> Outcome<u64> {
+    let mut command = Command::new(&options.dotfill);
+    let output = command.args(["shrink", "--dry-run", "--json", "--db"]).arg(db).output()?;
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    match (report["bytes_free"].as_u64(), report["bytes_packable"].as_u64()) {
+        (Some(free), Some(packable)) => Ok(free + packable),
+        _ => fail("`dotfill shrink --dry-run` has given no estimate"),
+    }
+}
+
+/// A table with an index on random values. Its pages alternate with those of a dropped table, or
+/// its rows with deleted ones.
+fn fragmented(waste: Waste, rows: u64, options: &Options) -> Outcome<PathBuf> {
     let page_size = options.page_size;
-    fixture::kept(options.work.join(format!("fragmented-{rows}-{page_size}.db")), |path| {
+    let (name, before, after) = match waste {
+        Waste::FreePages => (
+            "fragmented",
+            "CREATE TABLE ballast (body);
+             CREATE TRIGGER both AFTER INSERT ON machines BEGIN INSERT INTO ballast VALUES (zeroblob(320)); END",
+            "DROP TRIGGER both; DROP TABLE ballast",
+        ),
+        Waste::HalfEmptyPages => ("half-empty", "", "DELETE FROM machines WHERE id % 2"),
+    };
+    let inserted = rows * waste.step();
+    fixture::kept(options.work.join(format!("{name}-{rows}-{page_size}.db")), |path| {
         Ok(sqlite::connect(path, None)?.execute_batch(&format!(
             "PRAGMA page_size = {page_size}; PRAGMA cache_size = -300000;
              CREATE TABLE machines (id INTEGER PRIMARY KEY, serial TEXT UNIQUE, note TEXT, body TEXT);
-             CREATE TABLE ballast (body);
-             CREATE TRIGGER both AFTER INSERT ON machines BEGIN INSERT INTO ballast VALUES (zeroblob(320)); END;
-             WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT {rows})
+             {before};
+             WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n LIMIT {inserted})
              INSERT INTO machines SELECT n, printf('%032x', n * 2654435761 % 4294967296), printf('%42d', n), printf('%360d', n) FROM n;
-             DROP TRIGGER both; DROP TABLE ballast; PRAGMA journal_mode = WAL"
+             {after}; PRAGMA journal_mode = WAL"
         ))?)
     })
 }
@@ -86,9 +130,9 @@ fn intact_rows(db: &Path) -> Outcome<u64> {
     Ok(sqlite::connect(db, None)?.query_row(sql, [], |row| row.get(0))?)
 }
 
-fn command(contestant: Contestant, db: &Path, options: &Options) -> Outcome<Command> {
+fn command(contestant: Contestant, waste: Waste, db: &Path, options: &Options) -> Outcome<Command> {
     let mut command = Command::new(&options.dotfill);
-    command.args(["shrink", "--quiet"]);
+    command.args(["shrink", "--quiet"]).args((waste == Waste::HalfEmptyPages).then_some("--pack"));
     if contestant == Contestant::Vacuum {
         // The rival puts its file into a transaction.
         let file = options.work.join("job.sql");
@@ -100,15 +144,21 @@ fn command(contestant: Contestant, db: &Path, options: &Options) -> Outcome<Comm
     Ok(command)
 }
 
-fn run(contestant: Contestant, db: &Path, rows: u64, options: &Options) -> Outcome<Run> {
+fn run(
+    contestant: Contestant,
+    waste: Waste,
+    db: &Path,
+    rows: u64,
+    options: &Options,
+) -> Outcome<Run> {
     let size = |ending| sqlite::beside(db, ending).metadata().map_or(0, |meta| meta.len());
     let writer = (contestant == Contestant::BesideWriter)
-        .then(|| Other::start(Layout::Plain, db, rows, options))
+        .then(|| Other::with_step(db, rows, waste.step()))
         .transpose()?;
 
     let (before, began, mut peak) = (size(""), now_us()?, 0);
     let limit = Duration::from_secs(options.seconds_max);
-    let cost = measure(command(contestant, db, options)?, (0, limit), &mut |_| {
+    let cost = measure(command(contestant, waste, db, options)?, (0, limit), &mut |_| {
         peak = (size("") + size("-wal")).max(peak);
         Ok(())
     })?;
@@ -121,6 +171,7 @@ fn run(contestant: Contestant, db: &Path, rows: u64, options: &Options) -> Outco
     Ok(Run {
         name: match contestant {
             Contestant::Vacuum => "VACUUM",
+            Contestant::Alone if waste == Waste::HalfEmptyPages => "dotfill shrink --pack",
             Contestant::Alone => "dotfill shrink",
             Contestant::BesideWriter => "beside a writer",
         },
@@ -151,9 +202,13 @@ impl Shrinking {
             cells.extend(waits.map(|wait| wait.map_or_else(String::new, |ms| format!("{ms:.1}"))));
             table.push(cells);
         }
+        let expected = self.bytes_expected.map(|bytes| {
+            format!(" with half-empty pages; --dry-run expects {:.0} MiB after", bytes as f64 / MIB)
+        });
         format!(
-            "Shrinking a file of {:.0} MiB\n\n{}",
+            "Shrinking a file of {:.0} MiB{}\n\n{}",
             self.bytes_before as f64 / MIB,
+            expected.unwrap_or_default(),
             table.render()
         )
     }
