@@ -168,7 +168,7 @@ fn forgotten(report: &ForgetReport) -> String {
     }
     if report.triggers_kept.is_empty() {
         return format!(
-            "{id}: forgotten; dotfill's tables are removed; your columns and their values stay\n"
+            "{id}: forgotten; dotfill has removed what it kept for this migration; your columns and their values stay\n"
         );
     }
     let drops: String =

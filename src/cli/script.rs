@@ -89,7 +89,7 @@ fn proof(proof: &CopyProof) -> Option<String> {
 /// How copies are written, given the reason for rows if there is one.
 fn copy_method(why_rows: Option<&str>) -> String {
     why_rows.map_or_else(
-        || "all threads make finished pages, and the writer places them".to_owned(),
+        || "page by page, built on all cores".to_owned(),
         |why| format!("row by row, because {}", shown(why)),
     )
 }
@@ -337,13 +337,14 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
         ("rows", format!("{} restored", units::count(report.rows_cleared))),
         ("time", units::seconds(report.seconds)),
     ];
-    lines.extend(report.kept.iter().map(|kept| ("kept", kept.clone())));
+    let conn = crate::db::open(&context.db, crate::db::Access::Read);
+    let was_reversible = conn.as_ref().is_ok_and(|conn| {
+        crate::script::undo::reversible::was_reversible(conn, &report.migration).unwrap_or(false)
+    });
+    // The rollback of a reversible file also lists the writes that it has lost.
+    let label = if was_reversible { "note" } else { "kept" };
+    lines.extend(report.kept.iter().map(|kept| (label, kept.clone())));
     let Some(reason) = &report.reason else {
-        let conn = crate::db::open(&context.db, crate::db::Access::Read);
-        let was_reversible = conn.as_ref().is_ok_and(|conn| {
-            crate::script::undo::reversible::was_reversible(conn, &report.migration)
-                .unwrap_or(false)
-        });
         if was_reversible && report.rows_cleared == 0 {
             // Whole tables return, so the count of the undo log's rows would mislead.
             lines.remove(0);
@@ -360,7 +361,7 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
         }
         lines.extend(output::next(
             run_again(context, &report.migration, was_reversible),
-            "runs it again, also after an edit; `forget` removes dotfill's tables",
+            "runs it again; you may edit the file first",
         ));
         return format!("{}: rolled back\n{}", report.migration, output::aligned(&lines));
     };

@@ -130,7 +130,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         Some(line) => (
             "undo",
             format!(
-                "point of no return at line {line}; until then a log of about {}; --reversible allows a later rollback",
+                "not possible once line {line} has run, unless you pass --reversible; until then, by a log of about {}",
                 units::bytes(plan.undo_bytes)
             ),
         ),
@@ -153,20 +153,23 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         "writers",
         "need a busy timeout, and BEGIN IMMEDIATE if they read before they write".to_owned(),
     ));
+    let is_final = plan.point_of_no_return.is_some() && !context.flag("reversible");
+    let effect =
+        if is_final { "runs it; what it drops is then gone permanently" } else { "runs it" };
     match plan.statements.iter().find(|one| one.failure.is_some()) {
         Some(failing) if !failing.stops_run => {
             lines.push((
                 "warning",
                 format!("line {} fails on the sample; the run may get past it", failing.line),
             ));
-            lines.extend(output::next(context.command("run"), "runs it"));
+            lines.extend(output::next(context.command("run"), effect));
         }
         Some(failing) => lines.push((
             "FAILS",
             format!("at line {}: correct the statement or the data before the run", failing.line),
         )),
         None if let Some(why) = denied(context, plan) => lines.push(("DENIED", why)),
-        None => lines.extend(output::next(context.command("run"), "runs it")),
+        None => lines.extend(output::next(context.command("run"), effect)),
     }
     let statements: String = plan
         .statements
@@ -259,7 +262,7 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
                 units::estimate(plan.lock_seconds)
             ),
         ),
-        None if !is_in_place => ("runs", "in the switch".to_owned()),
+        None if !is_in_place => ("visible", "from the switch on".to_owned()),
         Some(_) if plan.rebuilds.is_some() && is_in_place => (
             "rebuild",
             format!(

@@ -138,7 +138,7 @@ fn summarize(
             && not_started.is_empty()
             && answers.iter().all(|answer| answer.outcome == Outcome::Done);
         let pending = if is_complete { "; none is pending" } else { "" };
-        let counted = if context.cli.verb == "rollback" { " in the folder" } else { "" };
+        let counted = if is_complete { "" } else { " in the folder" };
         text = format!("{name} history in {table}: {all}{counted}{by_tool}{pending}\n");
     }
     if !not_started.is_empty() {

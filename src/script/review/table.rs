@@ -11,7 +11,8 @@ use crate::script::warning::Concern;
 /// A warning, with the statement that it is about.
 pub(super) type Finding<'s> = (&'s Step, Concern, String, String);
 
-const LATER: &str = "deploy a version that does not use it first, and drop it in a later migration";
+const LATER: &str = "first deploy a version that does not use it; or run with --prepare, and switch \
+                     once the running version is stopped";
 
 /// One table or view that exists before the file, and the statements that change it under any of its names.
 pub(super) struct Change<'s> {

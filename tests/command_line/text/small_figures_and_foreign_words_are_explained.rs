@@ -31,6 +31,16 @@ fn plan_promises_no_rollback_after_no_undo() {
 }
 
 #[test]
+fn plan_says_when_its_next_command_loses_values() {
+    let folder = Folder::with_rows(1);
+    folder.shell(TABLE).expect(0);
+    folder.shell("echo 'DROP TABLE items;' > drop.sql").expect(0);
+    let plan = |flag: &str| folder.shell(&format!("dotfill plan drop.sql --db shop.db {flag}"));
+    assert!(plan("").expect(0).stdout.contains("gone permanently"));
+    assert!(!plan("--reversible").expect(0).stdout.contains("gone permanently"));
+}
+
+#[test]
 fn a_run_that_only_switches_prints_no_rate() {
     let folder = Folder::with_rows(1);
     folder.shell(TABLE).expect(0);
