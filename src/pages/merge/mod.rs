@@ -255,7 +255,7 @@ fn pack_interior(format: Format, shape: Shape, branches: Vec<Branch>) -> Vec<Pac
     for Branch { divider, child } in branches {
         match packed.last_mut() {
             Some(last) if last.page.fits(4 + divider.len()) => {
-                last.page.push_child(&divider, child)
+                last.page.push_child(&divider, child);
             }
             _ => {
                 let mut page = Builder::new(format, shape);
