@@ -118,7 +118,6 @@ manual! {
         guarantees "guarantees": "what you can rely on",
         limits "limits": "rare ways to lose data, and the supported platforms",
         measurements "measurements": "benchmark results, with commands and hardware",
-        costs "costs": "benchmark results for derived columns, deltas and clusters",
         upgrading "upgrading": "moving to a new release",
         glossary "glossary": "the terms of the output and the manual",
     }
@@ -135,6 +134,7 @@ manual! {
         alembic = frameworks,
         columns = derived_columns,
         constructs = online_sql,
+        costs = measurements,
         differences = cutover_details,
         django = frameworks,
         files = many_databases,

@@ -59,7 +59,7 @@ pages! {
         deploy disk first_migration install replicas safety sets tools watch
     }
     "reference/" {
-        application backups clusters commands costs cutover cutover_details deltas derived_columns
+        application backups clusters commands cutover cutover_details deltas derived_columns
         disk_space exit_codes flags folders frameworks full_text_search functions glossary groups
         guarantees in_place indexes internal_tables limits loops many_databases measurements
         online_sql packages plan postgres proof publishing rebuilds replicated_sql replicated_tables
