@@ -64,7 +64,7 @@ fn a_mistyped_marker_is_refused() {
             "\n-- +goose Up",
         ] {
             let text = format!("{up}\nUPDATE p SET n = 1;{down}\nDELETE FROM p;");
-            assert!(parse(&text).unwrap_err().problem.contains("way down"), "{text}");
+            assert!(parse(&text).unwrap_err().problem.contains("down migration"), "{text}");
         }
         for prose in ["-- scale the prices down", "-- Migrated on: Monday", "-- done"] {
             parse(&format!("{up}\nUPDATE p SET n = 1;\n{prose}\nDELETE FROM p;")).unwrap();

@@ -56,7 +56,7 @@ fn a_saved_file_reads_like_a_clean_one() {
 #[test]
 fn a_doubtful_file_is_refused_with_its_line_and_cause() {
     for (text, cause) in [
-        ("-- Down\nDROP TABLE p;", "way down"),
+        ("-- Down\nDROP TABLE p;", "down migration"),
         ("UPDATE p SET n = 1 -- first\rWHERE 0;\n", "carriage return"),
         ("ALTER TABLE p ADD c\u{a0}INTEGER;", "U+00A0"),
         ("ALTER TABLE p ADD c DEFAULT \u{2018}a\u{2019};", "typographic quote"),
