@@ -271,7 +271,7 @@ fn a_purge_of_long_chains_ends_beside_a_writer() {
     let began = Instant::now();
     // The writer leaves more for each round than the last one may take.
     let writer = AfterCommit(parking_lot::Mutex::new(move || {
-        assert!(began.elapsed() < Duration::from_secs(120), "the run does not end");
+        assert!(began.elapsed() < Duration::from_mins(2), "the run does not end");
         conn.execute_batch("UPDATE s SET n = n + 1 WHERE id < 600").unwrap();
         writes.fetch_add(1, Ordering::Relaxed);
     }));
@@ -280,7 +280,7 @@ fn a_purge_of_long_chains_ends_beside_a_writer() {
     assert!(error.to_string().contains("cannot catch up"), "{error}");
     assert_eq!(scene.read("SELECT count(*) || '|' || max(n) FROM s"), format!("8000|{writes}"));
 
-    scene.options.sql.max_lock = Some(Duration::from_secs(60));
+    scene.options.sql.max_lock = Some(Duration::from_mins(1));
     scene.run();
     assert_eq!(scene.read("SELECT count(*) || '|' || max(n) FROM s"), format!("4000|{writes}"));
 }
