@@ -308,7 +308,7 @@ fn the_plan_and_the_result_say_whether_pages_are_used() {
         let program = Program::new(&format!("{format} BEGIN; {} COMMIT", schema(rows)));
         program.write("m.sql", sql);
         let method = if why.is_some() { "rows" } else { "pages" };
-        let shown = why.map_or("finished pages", |_| "row by row, because");
+        let shown = why.map_or("page by page", |_| "row by row, because");
         // Only `run` takes a rate.
         let commands = if flags.contains("per-second") { &["run"][..] } else { &["plan", "run"] };
         if commands.len() > 1 {

@@ -31,7 +31,7 @@ fn plan_shows_rows_triggers_an_index_and_the_point_of_no_return() {
         "updates 100 of 100 rows",
         "audit inserts into log",
         "ON \"items\"(\"t\")",
-        "no return at line 3",
+        "not possible once line 3 has run",
     ] {
         assert!(said.contains(words), "{said}\nlacks {words}");
     }
