@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::args::sets::Admit;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::inspect::doctor::shell::word;
@@ -45,8 +46,8 @@ struct Summary {
 }
 
 /// Runs the command.
-pub fn run(context: &Context) -> Result<Outcome, Failure> {
-    let ops: &String = &context.get("ops").unwrap_or_default();
+pub fn run(args: &Admit, context: &Context) -> Result<Outcome, Failure> {
+    let ops = &args.ops;
     let unreadable = |why: io::Error| {
         Failure::refused(format!(
             "cannot read operations from {ops}: {why}; give a file of JSON lines with --ops, or - for \
@@ -60,7 +61,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let source = Interruptible { file: file.map_err(unreadable)?, cancel: &context.cancel };
     let mut admission = Admission::open(&context.db, AdmitLimits::default(), &Quiet)?;
     admission.set_cancel(&context.cancel);
-    if context.flag("by-object") {
+    if args.by_object {
         admission.decide_by_object();
     }
     let mut desk = Desk {
@@ -239,7 +240,7 @@ impl Desk<'_> {
             (false, _, _) => (Outcome::Failed, Some("some lines are not operations")),
         };
         context.tell(&Ending::none(outcome, reason), &self.summary, || {
-            if context.flag("quiet") {
+            if context.args.output.quiet {
                 String::new()
             } else {
                 people(&self.summary, &context.db, interrupted)

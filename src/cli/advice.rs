@@ -4,15 +4,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::parser::ValueSource;
 use rusqlite::Connection;
 
-use super::Context;
-use super::args::{Cli, definition};
+use super::args::{Args, Verb, definition};
 use crate::api::inspect::doctor::shell::word;
 use crate::api::inspect::suggestion::Suggestion;
 use crate::db::{self, Access, DbError};
-use crate::job::request::{Flag, Request};
+use crate::job::request::Request;
 use crate::job::state::Phase;
 
 /// How the library's messages name the database, which they may not know.
@@ -20,79 +18,39 @@ const DATABASE: &str = " --db FILE";
 /// How they name the migration that the command is about.
 const MIGRATION: &str = "MIGRATION";
 
-/// The arguments that were typed, without the database and those that only choose the output.
-fn request(cli: &Cli) -> Request {
-    // `plan` stands for the run that it previews.
-    let verb = if cli.verb == "plan" { "run" } else { &cli.verb };
-    let typed = definition(if cli.flag("dry-run") { verb } else { &cli.verb });
-    let directory = std::env::current_dir().unwrap_or_default().to_string_lossy().into_owned();
-    let mut request = Request { verb: verb.to_owned(), directory, ..Request::default() };
-
-    for id in cli.args.ids().filter(|id| *id != "db") {
-        let arg = typed.and_then(|command| command.get_arguments().find(|arg| arg.get_id() == id));
-        let is_typed = cli.args.value_source(id.as_str()) == Some(ValueSource::CommandLine);
-        let Some(arg) = arg.filter(|_| is_typed) else { continue };
-
-        let raw = cli.args.get_raw(id.as_str()).filter(|_| arg.get_action().takes_values());
-        let values = raw.into_iter().flatten().map(|value| value.to_string_lossy().into_owned());
-        let values: Vec<String> = values.collect();
-        let flag = |name: &str, value| Flag { name: name.to_owned(), value };
-        match arg.get_long() {
-            None => request.operands.extend(values),
-            Some(name) if values.is_empty() => request.flags.push(flag(name, None)),
-            Some(name) => request.flags.extend(values.into_iter().map(|one| flag(name, Some(one)))),
-        }
-    }
-    request
-}
-
 /// The request that the jobs of this command remember.
-pub(super) fn to_remember(cli: &Cli) -> Option<Arc<Request>> {
-    let is_resumed = matches!(cli.verb.as_str(), "run" | "rollback" | "publish");
-    (is_resumed && cli.migration().is_some()).then(|| Arc::new(request(cli)))
+pub(super) fn to_remember(args: &Args) -> Option<Arc<Request>> {
+    let is_resumed = matches!(args.verb, Verb::Run | Verb::Rollback | Verb::Publish);
+    (is_resumed && args.migration().is_some()).then(|| Arc::clone(&args.request))
 }
 
 /// Builds commands for one migration and one database of a command line.
 pub(super) struct Advice<'a> {
-    cli: &'a Cli,
+    pub args: &'a Args,
     /// One migration of the several that the command line names.
-    name: Option<&'a str>,
-    db: &'a Path,
-    is_one_of_many: bool,
-}
-
-impl Context {
-    pub(super) fn advice(&self) -> Advice<'_> {
-        let is_one_of_many = self.part.is_one_of_many;
-        Advice { cli: &self.cli, name: self.part.name.as_deref(), db: &self.db, is_one_of_many }
-    }
-
-    /// `dotfill VERB MIGRATION --db FILE`, for this migration and this database. If that continues
-    /// this command, it repeats all its flags.
-    pub fn command(&self, verb: &str) -> String {
-        self.advice().command(verb).to_string()
-    }
+    pub name: Option<&'a str>,
+    pub db: &'a Path,
+    pub is_one_of_many: bool,
 }
 
 impl<'a> Advice<'a> {
-    /// For all that `cli` names, on its only database.
-    pub fn of_whole(cli: &'a Cli, db: &'a Path) -> Self {
-        Self { cli, name: None, db, is_one_of_many: false }
+    /// For all that `args` names, on its only database.
+    pub fn of_whole(args: &'a Args, db: &'a Path) -> Self {
+        Self { args, name: None, db, is_one_of_many: false }
     }
 
     /// The command `verb`, for a caller that changes it further.
     pub fn command(&self, verb: &str) -> Suggestion {
-        let own = request(self.cli);
-        let plain = self.plain(verb, &own);
-        let full =
-            if own.verb == verb { plain.repeating(&own) } else { plain.with_access_of(&own) };
+        let own = &self.args.request;
+        let plain = self.plain(verb, own);
+        let full = if own.verb == verb { plain.repeating(own) } else { plain.with_access_of(own) };
         self.accepted(verb, full)
     }
 
     /// The command `verb` with the code and the access that this one was given, for migration
     /// `name`.
     pub fn command_for(&self, verb: &str, name: &str) -> Suggestion {
-        self.accepted(verb, Suggestion::new(verb, name, self.db).with_access_of(&request(self.cli)))
+        self.accepted(verb, Suggestion::new(verb, name, self.db).with_access_of(&self.args.request))
     }
 
     /// The command `verb` that continues the job of migration `id`, which another process has
@@ -103,8 +61,8 @@ impl<'a> Advice<'a> {
 
     /// The run that starts migration `id` again after this rollback, as it was started last time.
     pub fn run_again(&self, id: &str) -> Suggestion {
-        let own = request(self.cli);
-        let of_rollback = self.plain("run", &own).repeating(&own).without(&["prepare", "left"]);
+        let own = &self.args.request;
+        let of_rollback = self.plain("run", own).repeating(own).without(&["prepare", "left"]);
         let again = self.stored(of_rollback, |of_rollback, conn| {
             let last = Request::read(conn, id, "run")?;
             let as_before =
@@ -158,20 +116,20 @@ impl<'a> Advice<'a> {
     /// The command that a message gives as `dotfill VERB NAME`. One with flags of its own asks for
     /// something else than the user has, so it `may_continue` no request.
     fn remedy(&self, verb: &str, name: &str, may_continue: bool) -> Suggestion {
-        let own = request(self.cli);
-        let own_id = self.name().and_then(|own| super::context::id(own).ok());
+        let own = &self.args.request;
+        let own_id = self.name().and_then(|own| super::name::id(own).ok());
         let is_placeholder = name == MIGRATION;
         let id = own_id.as_deref().filter(|_| is_placeholder).unwrap_or(name);
         let plain = if is_placeholder {
-            self.plain(verb, &own)
+            self.plain(verb, own)
         } else {
             Suggestion::new(verb, name, self.db)
         };
         if may_continue && own.verb == verb && (is_placeholder || own_id.as_deref() == Some(id)) {
-            return self.accepted(verb, plain.repeating(&own));
+            return self.accepted(verb, plain.repeating(own));
         }
 
-        let with_own_access = plain.clone().with_access_of(&own);
+        let with_own_access = plain.clone().with_access_of(own);
         let full = self.stored(with_own_access, |with_own_access, conn| {
             let is_unfinished = matches!(
                 (verb, Phase::of(conn, id)?),
@@ -190,7 +148,7 @@ impl<'a> Advice<'a> {
     }
 
     fn name(&self) -> Option<&str> {
-        self.name.or(self.cli.migration())
+        self.name.or(self.args.migration())
     }
 
     /// The command `verb` without flags.
@@ -198,11 +156,11 @@ impl<'a> Advice<'a> {
         let mut plain = Suggestion::new(verb, self.name().unwrap_or(MIGRATION), self.db);
         if self.name.is_none() && own.verb == verb {
             plain = plain.with_operands(own.operands.clone());
-        } else if self.name.is_none() && self.cli.migration().is_some() {
-            plain = plain.with_operands(self.cli.all("migration"));
+        } else if self.name.is_none() && self.args.migration().is_some() {
+            plain = plain.with_operands(self.args.shared.migration.clone());
         }
 
-        let databases: Vec<PathBuf> = self.cli.all("db");
+        let databases = self.args.shared.db.paths.clone();
         let is_whole = !self.is_one_of_many && databases.first().is_some_and(|db| db == self.db);
         if is_whole { plain.with_databases(databases) } else { plain }
     }

@@ -2,13 +2,13 @@
 //! small enough to be sent there.
 
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::Value;
 
-use super::front::front_of;
+use super::args::replicas::Verify;
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, output, units};
+use super::{Context, Failure, output, script, units};
 use crate::api::engine;
 use crate::api::inspect::status::StatusReader;
 use crate::db;
@@ -34,15 +34,15 @@ pub fn digest(context: &Context) -> Result<Outcome, Failure> {
 }
 
 /// Runs `verify`.
-pub fn verify(context: &Context) -> Result<Outcome, Failure> {
+pub fn verify(args: &Verify, context: &Context) -> Result<Outcome, Failure> {
     let (db, migration) = (&context.db, context.migration()?);
-    let other = context.get::<PathBuf>("against").map(|other| resolve(&other)).transpose()?;
-    let look = LookOptions { integrity: context.flag("integrity"), ..context.look() };
+    let other = args.against.as_deref().map(resolve).transpose()?;
+    let look = LookOptions { integrity: args.integrity, ..context.look() };
     let mut report = context.with_progress(|show| match &other {
         None => engine::verify(db, &migration, &look, show),
         Some(other) => {
             let LookOptions { threads, cancel, .. } = look;
-            let diff = context.get("diff");
+            let diff = args.diff.clone();
             let options = CompareOptions { threads, diff, cancel, ..CompareOptions::default() };
             engine::verify_against(db, &migration, other, &options, show)
         }
@@ -59,13 +59,15 @@ pub fn verify(context: &Context) -> Result<Outcome, Failure> {
         Verdict::Inconclusive => Outcome::Failed,
     };
     let ending = Ending::new(&report.migration, outcome, report.reason.as_deref());
-    let front = front_of(&migration);
-    front.list_left(context, &report.migration)?;
+    let is_sql = migration.script().is_some();
+    if is_sql {
+        script::list_left(context, &report.migration)?;
+    }
     let proof = StatusReader::open(db)?.way(&report.migration)?.map(|way| way.proof);
     let text = || {
         let line = proof.iter().filter(|_| report.reason.is_none()).filter_map(super::way::proof);
-        front.verified(&report)
-            + &super::output::aligned(&line.map(|line| ("proof", line)).collect::<Vec<_>>())
+        let verified = if is_sql { script::verified(&report) } else { render(&report) };
+        verified + &super::output::aligned(&line.map(|line| ("proof", line)).collect::<Vec<_>>())
     };
     context.tell(&ending, &Verified { report: &report, proof: proof.as_ref() }, text)
 }
@@ -112,7 +114,7 @@ fn resolve(argument: &Path) -> Result<Against, Failure> {
     Ok(Against::Digest { name, digest: Box::new(report) })
 }
 
-pub(super) fn render(report: &VerifyReport) -> String {
+fn render(report: &VerifyReport) -> String {
     let count = units::count;
     let verdict = match (report.verdict, &report.comparison) {
         (Verdict::Equal, None) => "verified".to_owned(),

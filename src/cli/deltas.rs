@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use super::args::replicas::{Apply, Export, Inspect};
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine;
@@ -32,9 +33,9 @@ pub(super) fn destination(deltas: &str) -> Destination {
 }
 
 /// Runs `export`. What goes to standard output has its report on standard error.
-pub fn export(context: &Context) -> Result<Outcome, Failure> {
+pub fn export(args: &Export, context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
-    if let Some(to) = context.get::<String>("snapshot") {
+    if let Some(to) = args.snapshot.as_ref() {
         let to = match to.as_str() {
             "-" => SnapshotTo::Stream(Box::new(std::io::stdout())),
             file => SnapshotTo::File(PathBuf::from(file)),
@@ -45,12 +46,12 @@ pub fn export(context: &Context) -> Result<Outcome, Failure> {
         return context.tell(&Ending::done(&report.migration), &report, || snapshot(&report));
     }
     let options = ExportOptions {
-        threads: context.get("threads").unwrap_or_default(),
-        only: context.get("only"),
+        threads: args.threads,
+        only: args.only.clone(),
         cancel: Arc::clone(&context.cancel),
         ..ExportOptions::default()
     };
-    let deltas: String = context.get("deltas").unwrap_or_default();
+    let deltas = args.deltas.clone().unwrap_or_default();
     let report = context.with_progress(|show| {
         engine::export(&context.db, &migration, destination(&deltas), &options, show)
     })?;
@@ -103,9 +104,9 @@ fn exported(report: &ExportReport, place: &str, context: &Context) -> String {
 }
 
 /// Runs `apply`.
-pub fn apply(context: &Context) -> Result<Outcome, Failure> {
-    let options = RunOptions { follow: context.flag("follow"), ..context.options()? };
-    let from: String = context.get("from").unwrap_or_default();
+pub fn apply(args: &Apply, context: &Context) -> Result<Outcome, Failure> {
+    let options = RunOptions { follow: args.follow, ..context.options()? };
+    let from = args.from.clone();
     let deltas = match from.as_str() {
         "-" => Deltas::Stream(Box::new(std::io::stdin())),
         folder => Deltas::Folder(PathBuf::from(folder)),
@@ -167,9 +168,9 @@ fn applied(report: &ApplyReport, context: &Context) -> String {
 }
 
 /// Runs `inspect`: exit code 0 if the deltas are whole, else 1.
-pub fn inspect(context: &Context) -> Result<Outcome, Failure> {
-    let path: &PathBuf = &context.get("path").unwrap_or_default();
-    let rows = context.get("rows").unwrap_or_default();
+pub fn inspect(args: &Inspect, context: &Context) -> Result<Outcome, Failure> {
+    let path = &args.path;
+    let rows = args.rows;
     let mut progress = Progress { phase: Stage::Inspecting, ..Progress::default() };
     let mut shown: Option<Instant> = None;
     let found = context.with_progress(|show| {

@@ -1,20 +1,21 @@
 //! `demo`: a SQL migration and a derived column on generated databases, then the commands to try next.
 
+mod checks;
 mod fleet;
 mod sql;
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use clap::parser::ValueSource;
 use serde_json::{Value, json};
 
-use super::args::Cli;
+use self::checks::{Demo, INTERRUPTED, checks_json};
+use super::args::{Cli, other};
 use super::outcome::{Ending, Outcome};
 use super::progress::Show;
-use super::{Context, Failure, many, output, units};
+use super::{Context, Failure, many, units};
 use crate::api::demo::{self, FILE, MIGRATION, Replica, find_extension};
 use crate::api::engine;
 use crate::db::DbError;
@@ -33,8 +34,6 @@ const YOUR_OWN: &str = "
   dotfill demo fleet --crsqlite PATH     shows migrations on three cr-sqlite replicas
 ";
 
-const INTERRUPTED: &str = "the demo was interrupted; run it again to start over";
-
 /// Rows of each of many small databases.
 const SMALL_ROWS: u64 = 1000;
 
@@ -47,11 +46,10 @@ const WRITES: [(usize, u64, &str, &str); 3] = [
 ];
 
 /// Runs the command, which is done if everything held that was promised.
-pub fn run(context: &Context) -> Result<Outcome, Failure> {
-    let rows: u64 = context.get("rows").unwrap_or_default();
-    let (files, folder) = (context.get("files"), context.get::<PathBuf>("folder"));
+pub fn run(args: &other::Demo, context: &Context) -> Result<Outcome, Failure> {
+    let other::Demo { rows, files, ref folder, .. } = *args;
     // Many small databases are shown as plain ones.
-    let extension = context.get("crsqlite").or_else(find_extension).filter(|_| files.is_none());
+    let extension = args.crsqlite.clone().or_else(find_extension).filter(|_| files.is_none());
     let mut demo = Demo { context, began: Instant::now(), checks: Vec::new(), broken: None };
     let temporary = std::env::temp_dir().join(format!("dotfill-demo-{}", std::process::id()));
     let place = folder.as_ref().unwrap_or(&temporary);
@@ -63,9 +61,9 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     made.map_err(io)?;
     let result = match files {
         Some(files) => demo.run_many(files, place),
-        None if context.get::<String>("scene").is_some() => {
-            let is_given = context.cli.args.value_source("rows") == Some(ValueSource::CommandLine);
-            demo.run_fleet(if is_given { rows } else { fleet::ROWS }, place, extension.as_deref())
+        None if args.scene.is_some() => {
+            let rows = if args.has_default_rows { fleet::ROWS } else { rows };
+            demo.run_fleet(rows, place, extension.as_deref())
         }
         None => demo.run(rows, place, extension.as_deref()),
     };
@@ -75,27 +73,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     result
 }
 
-/// A demo as it goes.
-struct Demo<'d> {
-    context: &'d Context,
-    began: Instant,
-    /// The checks of the current part, and whether each passed.
-    checks: Vec<(&'static str, bool)>,
-    /// The first check of either part that failed.
-    broken: Option<&'static str>,
-}
-
 impl Demo<'_> {
-    fn say(&self, text: &str) -> Result<(), Failure> {
-        if self.context.flag("json") { Ok(()) } else { output::print(text) }
-    }
-
-    fn check(&mut self, what: &'static str, held: bool) -> Result<(), Failure> {
-        self.checks.push((what, held));
-        self.broken = self.broken.or((!held).then_some(what));
-        self.say(&format!("  {}  {what}\n", if held { "ok    " } else { "FAILED" }))
-    }
-
     fn run(
         &mut self,
         rows: u64,
@@ -152,10 +130,12 @@ impl Demo<'_> {
         self.say(&format!("\n== The migration file, {FILE}\n{MIGRATION}\n== {command}\n"))?;
         let args = ["dotfill", "run", "--recheck"].map(OsString::from).into_iter();
         let args = args.chain([file.into_os_string(), "--db".into(), db.clone().into_os_string()]);
-        let voice = ["json", "quiet"].into_iter().filter(|flag| self.context.flag(flag));
-        let args = args.chain(voice.map(|flag| format!("--{flag}").into()));
-        let cli = Cli::read(args).map_err(|error| Failure::refused(error.to_string()))?;
-        let context = Context { cli, db, ..self.context.clone() };
+        let args = args.chain(self.context.args.output.json.then(|| "--json".into()));
+        let args = args.chain(self.context.args.output.quiet.then(|| "--quiet".into()));
+        let refused = |error: clap::Error| Failure::refused(error.to_string());
+        let cli = Cli::read(args).map_err(refused)?;
+        let args = Arc::new(cli.parse().map_err(refused)?);
+        let context = Context { cli, args, db, ..self.context.clone() };
         match many::files(&context)? {
             Some(files) => many::run(&files, &context),
             None => Err(Failure::refused(format!("{}: no such pattern", context.db.display()))),
@@ -222,10 +202,6 @@ impl Demo<'_> {
             format!("\n{verdict}, in {}.\n{YOUR_OWN}", units::seconds(seconds))
         })
     }
-}
-
-fn checks_json(checks: &[(&str, bool)]) -> Value {
-    checks.iter().map(|(what, held)| json!({"what": what, "held": held})).collect()
 }
 
 fn alike(runs: &[RunReport]) -> bool {

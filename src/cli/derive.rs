@@ -1,5 +1,6 @@
 //! Decides whether a command works on a SQL file as it is written, or on its translation.
 
+use super::args::Verb;
 use super::{Context, Failure};
 use crate::db::crdt::reader;
 use crate::job::state::{MigrationRow, Phase};
@@ -9,14 +10,14 @@ use crate::migration::{Migration, translated};
 /// The translation of `file`, if `--derive` or the file asks for it, or the database has run the
 /// file that way.
 pub(super) fn translate_if_asked(context: &Context, file: Migration) -> Result<Migration, Failure> {
-    let verb = context.cli.verb.as_str();
+    let verb = context.args.verb;
     // The databases of a pattern each get their own translation.
-    if file.script().is_none() || verb == "schema" || !context.db.is_file() {
+    if file.script().is_none() || verb == Verb::Schema || !context.db.is_file() {
         return Ok(file);
     }
 
-    let starts = matches!(verb, "run" | "plan");
-    if !context.flag("derive") && verb != "fleet start" {
+    let starts = matches!(verb, Verb::Run | Verb::Plan);
+    if !context.flags().derive {
         let row = reader(&context.db).and_then(|conn| MigrationRow::read(&conn, file.id.as_str()));
         let row = match row {
             Ok(Some(row)) if translated::source_digest(&row.text).is_some() => row,
@@ -39,12 +40,12 @@ pub(super) fn translate_if_asked(context: &Context, file: Migration) -> Result<M
 }
 
 fn translate(context: &Context, file: &Migration) -> Result<Migration, Failure> {
-    Ok(crate::script::derive(&reader(&context.db)?, file, context.flag("skip-errors"))?)
+    Ok(crate::script::derive(&reader(&context.db)?, file, context.flags().waivers.skip_errors)?)
 }
 
 /// Refuses `--derive` for several files.
 pub(super) fn check_is_one_file(context: &Context) -> Result<(), Failure> {
-    if context.flag("derive") && context.part.sequence.is_some() {
+    if context.flags().derive && context.part.sequence.is_some() {
         return Err(Failure::refused(format!(
             "--derive takes one SQL file; leave out the flag, and begin each file that is to be \
              derived with the line `{DERIVE}`"

@@ -1,11 +1,10 @@
 //! The commands that end a migration: `close`, `rollback` and `forget`.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::front::front_of;
+use super::args::control::{Forget, Rollback};
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, group, modes, output, units};
+use super::{Context, Failure, group, modes, objects, output, script, units};
 use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
 use crate::db::quote::ident;
 use crate::db::{self, Access};
@@ -30,7 +29,13 @@ fn closed(report: &CloseReport, migration: &Migration, context: &Context) -> Str
         let next = output::next(context.command("close"), "continues");
         return format!("{id}: not closed yet: {reason}\n{}", output::aligned(&next));
     }
-    let (first, what) = front_of(migration).closed(report, migration);
+    let (first, what) = if migration.script().is_some() {
+        script::closed(migration)
+    } else {
+        let verified = format!("{} verified", units::count(report.rows_verified));
+        let first = (output::unit(migration.changes.len()), verified);
+        (first, "removes dotfill's tables; the values stay")
+    };
     let mut lines = vec![
         first,
         ("time", units::seconds(report.seconds)),
@@ -47,35 +52,41 @@ fn closed(report: &CloseReport, migration: &Migration, context: &Context) -> Str
 }
 
 /// Runs `rollback`: empties the cells that were filled, or takes a set back to a mode.
-pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
-    if let Some(to) = context.get("to") {
-        return modes::back(to, context);
+pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> {
+    if let Some(to) = args.to {
+        let go_back = if args.keep_guards { objects::keep_guards } else { modes::back };
+        return go_back(to, context);
     }
     let (migration, mut options) = (context.migration()?, context.options()?);
     options.sql.down = down_file(&migration, context)?;
     let report =
         context.with_progress(|show| engine::rollback(&context.db, &migration, &options, show));
-    let front = front_of(&migration);
+    if migration.script().is_none() {
+        let report = report?;
+        let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
+        return context.tell(&ending, &report, || rolled_back(&report, &migration, context));
+    }
+
     if report.is_err() {
         // The rows that have met an obstacle are on the list. The rollback's own error matters more than the list's.
-        let _ = front.list_left(context, migration.id.as_str());
+        let _ = script::list_left(context, migration.id.as_str());
     }
     let explain = |failure: Failure| {
-        if migration.script().is_none() || failure.outcome == Outcome::Refused {
+        if failure.outcome == Outcome::Refused {
             return failure;
         }
         let failure = offer_down_file(failure, &migration, context);
-        super::script::verdict::with_rollback(failure, &context.db, migration.id.as_str())
+        script::verdict::with_rollback(failure, &context.db, migration.id.as_str())
     };
     let report = report.map_err(explain)?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    front.list_left(context, &report.migration).map_err(explain)?;
-    context.tell(&ending, &report, || front.rolled_back(&report, &migration, context))
+    script::list_left(context, &report.migration).map_err(explain)?;
+    context.tell(&ending, &report, || script::rolled_back(&report, context))
 }
 
 /// Names the down file that lies beside `migration`, if its rollback was blocked for want of one.
 fn offer_down_file(mut failure: Failure, migration: &Migration, context: &Context) -> Failure {
-    let is_given = context.cli.args.value_source("down").is_some();
+    let is_given = context.args.has_down();
     let file = context.advice().file_of(migration.id.as_str());
     let down = file.and_then(|file| folder::way_down(&file)).filter(|_| !is_given);
     if let Some(down) = down.filter(|_| context.part.in_folder.is_none())
@@ -91,10 +102,10 @@ fn offer_down_file(mut failure: Failure, migration: &Migration, context: &Contex
 
 /// The down file that `--down` names. Without a name, and for a reversible file of a folder, it is the tool's own.
 fn down_file(migration: &Migration, context: &Context) -> Result<Option<Migration>, Failure> {
-    let is_given = context.cli.args.value_source("down").is_some();
+    let is_given = context.args.has_down();
     let is_kept =
         || reversible::is_kept(&db::open(&context.db, Access::Read)?, migration.id.as_str());
-    match context.get::<PathBuf>("down") {
+    match context.args.down_file() {
         Some(path) => Ok(Some(Migration::load_down(&path)?)),
         None if context.part.in_folder.is_some() && is_kept()? => group::way_down(migration),
         None if context.part.in_folder.is_none() && is_given => {
@@ -106,11 +117,7 @@ fn down_file(migration: &Migration, context: &Context) -> Result<Option<Migratio
     }
 }
 
-pub(super) fn rolled_back(
-    report: &RollbackReport,
-    migration: &Migration,
-    context: &Context,
-) -> String {
+fn rolled_back(report: &RollbackReport, migration: &Migration, context: &Context) -> String {
     let is_set = migration.has_sets();
     let what = if is_set { "cells emptied or adds deleted" } else { "cells emptied" };
     let mut lines = vec![
@@ -144,12 +151,12 @@ pub(super) fn rolled_back(
 }
 
 /// Runs `forget`: removes our traces.
-pub fn forget(context: &Context) -> Result<Outcome, Failure> {
+pub fn forget(args: &Forget, context: &Context) -> Result<Outcome, Failure> {
     let id = context.id()?;
     let options = RunOptions {
         cancel: Arc::clone(&context.cancel),
-        crsqlite: context.get("crsqlite"),
-        agent: context.get("agent"),
+        crsqlite: args.crsqlite.clone(),
+        agent: args.agent.clone(),
         ..RunOptions::default()
     };
     super::adapter::before_forget(&context.db, &id)?;

@@ -5,6 +5,8 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
+use super::args::Command;
+use super::args::other::Ensure;
 use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, units};
 use crate::ensure::report::{Item, Name, Report, State};
@@ -12,24 +14,16 @@ use crate::ensure::{self, Call, Fault, How, Limits, Nature, Target};
 use crate::job::monitor::Monitor;
 use crate::migration::Migration;
 
-pub(super) const HELP: &str = "\
-Connects as psql does: what the URL leaves out comes from the service file, the PG* variables and
-~/.pgpass, and sslmode has libpq's meaning. --url postgres:// takes everything from there. A pooler
-in transaction mode is bypassed, or refused. `dotfill guide postgres` has the details.
-
-Exit codes: 0 every index and constraint is valid and matches the file; 1 a build failed
-permanently, or the server is unreachable; 2 refused: the name has another definition, or the server
-rejects this one; 4 interrupted (Ctrl-C rolls the build back, SIGTERM leaves it running), or timed
-out with no build running; 5 a build is still running after --timeout, or with --no-wait.";
-
 /// Runs `ensure`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
+    let Command::Ensure(args) = &context.args.command else {
+        return Err(Failure::refused("the arguments are not those of `dotfill ensure`"));
+    };
     let migration = Migration::load(Path::new(context.name()))?;
-    let target = Target::parse(&context.get::<String>("url").unwrap_or_default())?;
+    let target = Target::parse(&args.url)?;
     let began = Instant::now();
     let report = context.with_progress(|show| {
-        let (timeout, no_wait, retry) =
-            (context.get("timeout"), context.flag("no-wait"), context.flag("retry"));
+        let Ensure { timeout, no_wait, retry, .. } = *args;
         let call = Call { timeout, no_wait, retry, ..call(context, show) };
         ensure::apply(&migration, &target, &call)
     })?;

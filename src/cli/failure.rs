@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
+use super::earlier::json;
 use super::outcome::{Ending, Outcome};
-use super::output;
 use crate::db::DbError;
 use crate::exchange::segment::DeltaError;
 use crate::job::error::RunError;
@@ -53,7 +53,7 @@ impl Failure {
 
     /// The JSON object and a line break.
     pub fn json(&self) -> Result<String, Self> {
-        output::json(&self.ending(), &self.details)
+        json::result(&self.ending(), &self.details).map_err(Self::failed)
     }
 
     /// What it comes to, for machines.

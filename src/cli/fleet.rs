@@ -1,10 +1,11 @@
 //! `fleet`: gives an order for a migration to every node of a cluster, and shows how far the nodes are.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::args::{Command, replicas};
 use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
@@ -24,69 +25,65 @@ const SILENT: Duration = Duration::from_secs(7);
 /// The nodes that the line of progress describes.
 const DESCRIBED_MAX: usize = 5;
 
-/// Runs the command.
-pub fn run(context: &Context) -> Result<Outcome, Failure> {
-    let (db, id) = (&context.db, context.id()?);
-    let verb = context.cli.verb.strip_prefix("fleet ").unwrap_or_default();
-    if verb == "status" {
-        let fleet = fleet::look(db, &id)?;
-        return tell(&id, &fleet, judge(&fleet), &Hints::new(&id, db, &fleet.flags), context);
-    }
-    let request = request(verb, &id, context)?;
-    let (agent, library) = (context.get::<PathBuf>("agent"), context.get::<PathBuf>("crsqlite"));
-    let cluster = Cluster::of(db, agent.as_deref(), library.as_deref())?;
-    let hints = Hints::new(&id, db, &Hints::flags(agent.as_deref(), library.as_deref()));
+/// Runs `fleet status`.
+pub fn status(context: &Context) -> Result<Outcome, Failure> {
+    let id = context.id()?;
+    let fleet = fleet::look(&context.db, &id)?;
+    tell(&id, &fleet, judge(&fleet), &Hints::new(&id, &context.db, &fleet.flags), context)
+}
+
+/// Runs a command that gives or amends an order.
+pub fn order(args: &replicas::Order, context: &Context) -> Result<Outcome, Failure> {
+    let db = &context.db;
+    let id = context.id()?;
+    let request = request(&id, context)?;
+    let cluster = Cluster::of(db, args.agent.as_deref(), args.crsqlite.as_deref())?;
+    let hints = Hints::new(&id, db, &Hints::flags(args.agent.as_deref(), args.crsqlite.as_deref()));
     if let Some(request) = request {
         let order = fleet::give(&cluster, &id, request, &hints, &context.cancel)?;
-        if !context.flag("no-wait") {
+        if !args.no_wait {
             let (fleet, verdict) = wait(&id, &order, &hints, context)?;
             return tell(&id, &fleet, verdict, &hints, context);
         }
     } else {
-        fleet::amend(&cluster, &id, |wanted| match verb {
-            "drop" => {
-                fleet::drop_node(wanted, &id, context.get("node").unwrap_or_default(), &hints)
-            }
-            _ => change_limits(&mut wanted.limits, verb, &cluster, context),
+        fleet::amend(&cluster, &id, |wanted| match &context.args.command {
+            Command::FleetDrop(args) => fleet::drop_node(wanted, &id, args.node.clone(), &hints),
+            _ => change_limits(&mut wanted.limits, &cluster, context),
         })?;
     }
     tell(&id, &fleet::look(db, &id)?, (Outcome::Done, None), &hints, context)
 }
 
 /// The request of a command that the nodes have to answer.
-fn request(verb: &str, id: &str, context: &Context) -> Result<Option<Request>, Failure> {
-    Ok(Some(match verb {
-        "start" => {
-            let nodes = context.cli.args.get_many::<String>("nodes").unwrap_or_default();
-            Request::Start {
-                file: Box::new(file_to_start(id, context)?),
-                nodes: nodes.cloned().collect(),
-            }
-        }
-        "mode" => {
-            let (to, readiness) = (context.get("to").unwrap_or_default(), context.readiness());
+fn request(id: &str, context: &Context) -> Result<Option<Request>, Failure> {
+    Ok(Some(match &context.args.command {
+        Command::FleetStart(args) => Request::Start {
+            file: Box::new(file_to_start(id, context)?),
+            nodes: args.nodes.clone(),
+        },
+        Command::FleetMode(args) => {
+            let readiness = context.readiness();
             let missing = readiness.missing();
-            if to == Mode::CompactOld && !missing.is_empty() {
+            if args.to == Mode::CompactOld && !missing.is_empty() {
                 return Err(Failure::refused(format!(
                     "{id}: compact-old removes the old form on every node, and there is no way back; once all of this \
                      is true, repeat the command with {}",
                     missing.join(" ")
                 )));
             }
-            let (percent, export) = (context.get("percent"), context.get("export"));
             Request::Mode(ModeRequest {
-                to,
-                percent,
-                objects: context.cli.all("object"),
-                keep_guards: context.flag("keep-guards"),
-                export,
-                oldest_client: context.get("oldest-client"),
+                to: args.to,
+                percent: args.cohort.percent,
+                objects: args.cohort.object.clone(),
+                keep_guards: args.keep_guards,
+                export: args.export.clone(),
+                oldest_client: args.oldest_client.clone(),
                 readiness,
             })
         }
-        "close" => Request::Close { anyway: context.flag("anyway") },
-        "publish" => Request::Publish(Limits(settings::asked(context))),
-        "remove" => Request::Remove,
+        Command::FleetClose(args) => Request::Close { anyway: args.anyway },
+        Command::FleetPublish(_) => Request::Publish(Limits(settings::asked(context))),
+        Command::FleetRemove(_) => Request::Remove,
         _ => return Ok(None),
     }))
 }
@@ -105,17 +102,14 @@ fn file_to_start(id: &str, context: &Context) -> Result<Migration, Failure> {
     }
 }
 
-fn change_limits(
-    limits: &mut Limits,
-    verb: &str,
-    cluster: &Cluster,
-    context: &Context,
-) -> Result<()> {
-    match verb {
-        "pause" => drop(limits.0.insert("paused".to_owned(), Value::from("fleet pause"))),
-        "resume" => drop(limits.0.remove("paused")),
-        _ => {
-            if context.flag("reset") {
+fn change_limits(limits: &mut Limits, cluster: &Cluster, context: &Context) -> Result<()> {
+    match &context.args.command {
+        Command::FleetPause(_) => {
+            limits.0.insert("paused".to_owned(), Value::from("fleet pause"));
+        }
+        Command::FleetResume(_) => drop(limits.0.remove("paused")),
+        command => {
+            if matches!(command, Command::FleetTune(args) if args.reset) {
                 limits.0.clear();
             }
             limits.0.extend(settings::asked(context));
@@ -315,7 +309,7 @@ fn table(id: &str, fleet: &Fleet) -> String {
         if report.format() == 1 {
             says = format!("(earlier release) {says}");
         }
-        [node, phase, percent, mode, digest, heard(report), says]
+        [node, phase, percent, mode, digest, units::heard(report.updated_at), says]
     }));
 
     let indent = |lines: &[String]| lines.iter().map(|it| format!("  {it}\n")).collect::<String>();
@@ -366,13 +360,4 @@ fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(Str
             "ends it on every node; run it once no old client writes any more".to_owned(),
         ),
     })
-}
-
-/// The time since a node's last report.
-pub(super) fn heard(report: &Report) -> String {
-    let seconds = jiff::Timestamp::now().as_second().saturating_sub(report.updated_at).max(0);
-    match report.updated_at {
-        0 => "never".to_owned(),
-        _ => format!("{} ago", units::duration(Duration::from_secs(seconds.unsigned_abs()))),
-    }
 }

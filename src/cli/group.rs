@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use super::outcome::{Ending, Outcome};
+use super::args::Verb;
+use super::outcome::Ending;
 use super::part::Answer;
 use super::{Context, Failure};
 use crate::api::engine;
@@ -24,10 +25,18 @@ const LINES: [(&str, &str); 4] = [
 
 /// The context of a command that names a group, or a member for which only the group can act.
 pub(super) fn resolve(context: &Context) -> Result<Option<Context>, Failure> {
-    let verb = context.cli.verb.as_str();
-    let acts_for_member =
-        matches!(verb, "verify" | "close" | "rollback" | "stop" | "pause" | "resume" | "tune");
-    let may_name_group = matches!(verb, "run" | "plan") && context.is_named_by_id();
+    let verb = context.args.verb;
+    let acts_for_member = matches!(
+        verb,
+        Verb::Verify
+            | Verb::Close
+            | Verb::Rollback
+            | Verb::Stop
+            | Verb::Pause
+            | Verb::Resume
+            | Verb::Tune
+    );
+    let may_name_group = matches!(verb, Verb::Run | Verb::Plan) && context.is_named_by_id();
     if context.part.name.is_some() || !acts_for_member && !may_name_group {
         return Ok(None);
     }
@@ -38,7 +47,7 @@ pub(super) fn resolve(context: &Context) -> Result<Option<Context>, Failure> {
     let Some(Ok(id)) = (!groups.is_empty()).then(|| context.id()) else { return Ok(None) };
     let group = match groups.iter().find(|group| group.id == id) {
         Some(group) => Some(group.migration(&conn)?),
-        None if verb == "rollback" => engine::group::to_roll_back(&context.db, &id)?,
+        None if verb == Verb::Rollback => engine::group::to_roll_back(&context.db, &id)?,
         None if acts_for_member => engine::group::of_member(&context.db, &id)?,
         None => None,
     };
@@ -65,34 +74,8 @@ pub(super) fn way_down(migration: &Migration) -> Result<Option<Migration>, Failu
     Ok(Some(Migration::group(first.id.clone(), &Vec::from_iter(&files), Joining::Anonymous)?))
 }
 
-/// Tells the result of a command on `group`, with the files and lines of its members.
-pub(super) fn tell(
-    group: &Migration,
-    context: &Context,
-    (ending, mut about): (&Ending<'_>, Value),
-    text: &str,
-) -> Result<Outcome, Failure> {
-    name_members(group, &mut about);
-    if let Some(keys) = about.as_object_mut() {
-        keys.insert("group".to_owned(), group.id.as_str().into());
-    }
-    let named = super::context::id(context.name())?;
-    let reason = ending.reason.map(|reason| group.with_member_lines(reason));
-
-    let names = group.roster().map(|roster| format!("{} ({})", group.id, roster.names()));
-    let heading = |line: &str| match line.strip_prefix(group.id.as_str()) {
-        Some(rest) => names.clone().unwrap_or_default() + rest,
-        None => line.to_owned(),
-    };
-    let text = || group.with_member_lines(text).split_inclusive('\n').map(heading).collect();
-
-    let mut plain = context.clone();
-    plain.part.group = None;
-    plain.tell(&Ending::new(&named, ending.outcome, reason.as_deref()), &about, text)
-}
-
 /// Replaces each line of the group in `value` by a member and its line.
-fn name_members(group: &Migration, value: &mut Value) {
+pub(super) fn name_members(group: &Migration, value: &mut Value) {
     match value {
         Value::String(text) => *text = group.with_member_lines(text),
         Value::Array(items) => items.iter_mut().for_each(|item| name_members(group, item)),

@@ -5,13 +5,13 @@ mod page;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{IsTerminal, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
-use clap_complete::Shell;
 use serde_json::json;
 
 use super::args::Cli;
+use super::args::other::{Completions, Guide, Man};
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
 use crate::api::inspect::doctor::shell::word;
@@ -24,13 +24,12 @@ const WIDTH_MIN: usize = 40;
 const WIDTH_MAX: usize = 100;
 
 /// Runs `guide`: shows a page, in a pager if somebody looks, or says which there are.
-pub fn guide(context: &Context) -> Result<Outcome, Failure> {
-    let name = context.get::<String>("page");
-    let Some(page) = PAGES.iter().find(|page| Some(page.name) == name.as_deref()) else {
+pub fn guide(args: &Guide, context: &Context) -> Result<Outcome, Failure> {
+    let Some(page) = PAGES.iter().find(|page| Some(page.name) == args.page.as_deref()) else {
         let pages = PAGES.iter().map(|page| json!({ "name": page.name, "about": page.about }));
         return context.tell(&DONE, &json!({ "pages": pages.collect::<Vec<_>>() }), list_pages);
     };
-    let mut text = if context.flag("json") {
+    let mut text = if context.args.output.json {
         page::plain(page.text)
     } else {
         page::wrapped(page.text, width())
@@ -40,7 +39,7 @@ pub fn guide(context: &Context) -> Result<Outcome, Failure> {
         program.build();
         append_help(&mut text, &mut program, "dotfill");
     }
-    if !context.flag("json") && std::io::stdout().is_terminal() && page_through(&text) {
+    if !context.args.output.json && std::io::stdout().is_terminal() && page_through(&text) {
         return Ok(Outcome::Done);
     }
     context.tell(&DONE, &json!({ "page": page.name, "text": &text }), || text.clone())
@@ -92,18 +91,16 @@ fn page_through(text: &str) -> bool {
 }
 
 /// Runs `completions`: what a shell needs to complete our arguments.
-pub fn completions(context: &Context) -> Result<Outcome, Failure> {
+pub fn completions(args: &Completions, context: &Context) -> Result<Outcome, Failure> {
     let mut script = Vec::new();
-    if let Some(shell) = context.get::<Shell>("shell") {
-        clap_complete::generate(shell, &mut Cli::command(), "dotfill", &mut script);
-    }
+    clap_complete::generate(args.shell, &mut Cli::command(), "dotfill", &mut script);
     output::print(&String::from_utf8_lossy(&script))?;
     context.tell(&DONE, &json!({}), String::new)
 }
 
 /// Runs `man`: the help of every command as manual pages.
-pub fn man(context: &Context) -> Result<Outcome, Failure> {
-    let folder: &PathBuf = &context.get("folder").unwrap_or_default();
+pub fn man(args: &Man, context: &Context) -> Result<Outcome, Failure> {
+    let folder = &args.folder;
     let written =
         fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder));
     written.map_err(|error| {

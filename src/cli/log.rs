@@ -5,13 +5,13 @@ use std::io::{self, Write};
 use indicatif::MultiProgress;
 use log::{LevelFilter, Log, Metadata, Record};
 
-use super::args::Cli;
+use super::args::Args;
 use super::output;
 
 /// Starts the log at the level that was asked for; `RUST_LOG` (`info`, or `dotfill=info`) overrides it.
-pub fn start(cli: &Cli, bars: &MultiProgress) {
-    let level = match cli.args.get_count("verbose") {
-        _ if cli.flag("quiet") => LevelFilter::Error,
+pub fn start(args: &Args, bars: &MultiProgress) {
+    let level = match args.output.verbose {
+        _ if args.output.quiet => LevelFilter::Error,
         0 => LevelFilter::Warn,
         1 => LevelFilter::Info,
         _ => LevelFilter::Debug,

@@ -9,23 +9,25 @@ mod context;
 mod deltas;
 mod demo;
 mod derive;
+mod dispatch;
 mod earlier;
 mod end;
 pub mod ensure;
 mod failure;
 mod files;
-mod flag_groups;
 mod fleet;
-mod front;
+mod folder;
 mod functions;
 mod group;
 mod help;
-mod history;
 mod init;
+mod load;
 mod log;
 mod many;
 mod modes;
+mod name;
 mod objects;
+mod options;
 pub mod outcome;
 pub(crate) mod output;
 mod part;
@@ -42,16 +44,17 @@ mod settings;
 mod shrink;
 mod signals;
 mod status;
-mod time;
+mod survey;
+mod tell;
 pub mod units;
 mod wait;
 mod watch;
 mod way;
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::sync::Arc;
 
-use args::Cli;
+use args::{Args, Cli, Command, Verb};
 use indicatif::MultiProgress;
 use outcome::Outcome;
 
@@ -83,7 +86,8 @@ pub fn parse() -> Result<Cli, u8> {
             let text = error.to_string();
             let failure = Failure::refused(text.trim_start_matches("error: ").trim_end());
             // Nothing is left to say where this fails.
-            let _ = earlier::json::failure(&failure).and_then(|line| output::print(&line));
+            let _ = earlier::json::failure(&failure.ending(), &failure.details)
+                .map(|line| output::print(&line));
         }
         let _ = error.print();
         if refused { Outcome::Refused.code() } else { Outcome::Done.code() }
@@ -92,125 +96,85 @@ pub fn parse() -> Result<Cli, u8> {
 
 /// Runs a command and returns its exit code.
 pub fn run(cli: &Cli) -> u8 {
+    let args = match cli.parse() {
+        Ok(args) => Arc::new(args),
+        Err(error) => {
+            let _ = error.print();
+            return Outcome::Refused.code();
+        }
+    };
     let bars = MultiProgress::new();
-    log::start(cli, &bars);
+    log::start(&args, &bars);
     let meter = WriteMeter::start();
     let result = failure::caught(|| {
-        let (cancel, terminate) = signals::flags(cli.verb == "adapter")?;
-        earlier::begin(&cli.verb)?;
+        let (cancel, terminate) = signals::flags(args.verb == Verb::Adapter)?;
+        earlier::begin(args.verb.as_str())?;
         db::end_waits_with(&cancel);
-        db::free_space::set_disk_reserve(cli.get("disk-reserve").copied());
-        if let Some(folder) = cli.get::<PathBuf>("temp-dir") {
+        db::free_space::set_disk_reserve(args.shared.job.disk_reserve);
+        if let Some(folder) = &args.shared.job.temp_dir {
             db::scratch::use_folder(folder)?;
         }
-        let db = cli.get("db").cloned().unwrap_or_default();
+        let db = args.shared.db.paths.first().cloned().unwrap_or_default();
         let part = part::Part::whole();
-        let functions = functions::start(cli, &cancel)?;
+        let functions = functions::start(&args.shared.code, &cancel)?;
+        let args = Arc::clone(&args);
         let mut context =
-            Context { cli: cli.clone(), db, bars, cancel, terminate, functions, part };
+            Context { cli: cli.clone(), args, db, bars, cancel, terminate, functions, part };
+        if let Command::Demo(args) = &context.args.command {
+            return demo::run(args, &context);
+        }
         let files = many::files(&context)?;
         if let Some(outcome) = shrink::steer::command(&context, files.as_ref())? {
             return Ok(outcome);
         }
-        context.part.sequence = sequence::Sequence::named_by(&context, files.as_ref())?;
+        context.part.sequence =
+            folder::Sequence::named_by(&context.args, &context.db, files.as_ref())?;
         context.check_flags_apply()?;
         derive::check_is_one_file(&context)?;
         if let Some(files) = files {
             return many::run(&files, &context);
         }
-        history::create_database(&context)?;
-        for database in cli.databases() {
+        run::create_database(&context)?;
+        for database in context.args.databases() {
             output::about(&database);
             context.check_names(&database)?;
         }
-        shrink::after(&context, dispatch)
+        shrink::after(&context, sequence::run)
     });
     match result {
         Ok(outcome) => outcome.code(),
-        Err(failure) => report(&failure, cli, &meter),
-    }
-}
-
-fn dispatch(context: &Context) -> Result<Outcome, Failure> {
-    if let Some(skipped) = ramp::skip(context)? {
-        return Ok(skipped);
-    }
-    if let Some(outcome) = earlier::before(context)? {
-        return Ok(outcome);
-    }
-    if let Some(sequence) = &context.part.sequence {
-        return sequence::run(sequence, context);
-    }
-    if let Some(resolved) = group::resolve(context)? {
-        return dispatch(&resolved).map_err(|failure| resolved.with_member_lines(failure));
-    }
-    match context.cli.verb.as_str() {
-        "init" => init::run(context),
-        "plan" => plan::run(context),
-        "run" => run::run(context),
-        "status" => status::run(context),
-        "ensure" => ensure::run(context),
-        "stop" => settings::stop(context),
-        "pause" => settings::pause(context),
-        "resume" => settings::resume(context),
-        "tune" => settings::tune(context),
-        "wait" => wait::run(context),
-        "close" => end::close(context),
-        "publish" => publish::run(context),
-        "rollback" => end::rollback(context),
-        "forget" => end::forget(context),
-        "shrink" => shrink::run(context),
-        "doctor" => status::doctor(context),
-        "report" => watch::report(context),
-        "verify" => compare::verify(context),
-        "digest" => compare::digest(context),
-        "schema" => plan::schema(context),
-        "export" => deltas::export(context),
-        "apply" => deltas::apply(context),
-        "inspect" => deltas::inspect(context),
-        "advance" => modes::advance(context),
-        "object" => objects::show(context),
-        "ack" => modes::ack(context),
-        "quarantine list" => quarantine::list(context),
-        "quarantine export" => quarantine::export(context),
-        "quarantine replay" | "quarantine drop" => quarantine::settle(context),
-        "adapter" => adapter::run(context),
-        "admit" => admit::run(context),
-        "demo" => demo::run(context),
-        "guide" => help::guide(context),
-        "completions" => help::completions(context),
-        "man" => help::man(context),
-        _ => fleet::run(context),
+        Err(failure) => report(&failure, &args, &meter),
     }
 }
 
 /// Says why a command failed: the message to people, the object to machines.
-fn report(failure: &Failure, cli: &Cli, meter: &WriteMeter) -> u8 {
-    let (migration, dbs) = (cli.migration(), cli.databases());
+fn report(failure: &Failure, args: &Args, meter: &WriteMeter) -> u8 {
+    let (migration, dbs) = (args.migration(), args.databases());
     let mut failure = output::check().err().unwrap_or_else(|| failure.clone());
     if failure.id.is_none() {
-        failure.id = migration.map(|one| context::id(one).unwrap_or_else(|_| one.to_owned()));
+        failure.id = migration.map(|one| name::id(one).unwrap_or_else(|_| one.to_owned()));
     }
     if failure.of_file {
         let dbs: Vec<String> = dbs.iter().map(|db| db.display().to_string()).collect();
         failure.message = [dbs.join(" or "), failure.message].join(": ");
     }
     if let [db] = &dbs[..] {
-        failure.message = advice::Advice::of_whole(cli, db).filled_in(&failure.message);
+        failure.message = advice::Advice::of_whole(args, db).filled_in(&failure.message);
     }
-    if cli.flag("json") {
+    if args.output.json {
         // The message follows on standard error in any case.
-        let _ = earlier::json::failure(&failure).and_then(|line| {
-            if cli.streams() { output::explain(&line) } else { output::print(&line) }
-        });
+        let _ = earlier::json::failure(&failure.ending(), &failure.details)
+            .map(|line| if args.streams() { output::explain(&line) } else { output::print(&line) });
     }
     // A line break may come from a name or a value: what follows it must not pass for a line of ours.
     let mut message = output::visible(&failure.message).replace('\n', "\n    ");
     if matches!(failure.outcome, Outcome::Refused | Outcome::Blocked) {
         // Other commands only read, or write where the meter does not see it.
-        let is_metered =
-            matches!(cli.verb.as_str(), "plan" | "run" | "rollback" | "close" | "forget");
-        let is_unchanged = is_metered && meter.bytes() == 0 && !cli.flag("create");
+        let is_metered = matches!(
+            args.verb,
+            Verb::Plan | Verb::Run | Verb::Rollback | Verb::Close | Verb::Forget
+        );
+        let is_unchanged = is_metered && meter.bytes() == 0 && !args.shared.create;
         message = refusal::lay_out(&message, is_unchanged);
     }
     let _ = writeln!(std::io::stderr(), "error: {message}");

@@ -4,8 +4,9 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
+use super::args::sets::{Ack, Advance};
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, objects, output, units};
+use super::{Context, Failure, output, units};
 use crate::api::engine;
 use crate::job::state::Mode;
 use crate::replica::epoch::{
@@ -13,18 +14,17 @@ use crate::replica::epoch::{
 };
 
 /// Runs `advance`: one mode forward, if every condition of the gate holds.
-pub fn advance(context: &Context) -> Result<Outcome, Failure> {
+pub fn advance(args: &Advance, context: &Context) -> Result<Outcome, Failure> {
     let (migration, options) = (context.migration()?, context.options()?);
     let asked = AdvanceOptions {
-        // Clap asks for it.
-        to: context.get("to").unwrap_or(Mode::ReadNewWriteOld),
-        fleet: context.get("fleet"),
-        alone: context.flag("alone"),
-        percent: context.get("percent"),
-        export: context.get("export"),
-        no_export: context.flag("no-export"),
+        to: args.to,
+        fleet: args.fleet.clone(),
+        alone: args.alone,
+        percent: args.cohort.percent,
+        export: args.export.clone(),
+        no_export: args.no_export,
     };
-    let named = find_objects(&context.db, &migration, &context.cli.all("object"))?;
+    let named = find_objects(&context.db, &migration, &args.cohort.object)?;
     let report = context.with_progress(|show| {
         engine::advance_objects(&context.db, &migration, &asked, &named, &options, show)
     })?;
@@ -38,9 +38,6 @@ pub fn advance(context: &Context) -> Result<Outcome, Failure> {
 
 /// Runs `rollback --to`.
 pub fn back(to: Mode, context: &Context) -> Result<Outcome, Failure> {
-    if context.flag("keep-guards") {
-        return objects::keep_guards(to, context);
-    }
     let (migration, options) = (context.migration()?, context.options()?);
     let report = context
         .with_progress(|show| engine::roll_back_to(&context.db, &migration, to, &options, show))?;
@@ -140,12 +137,12 @@ fn advanced(report: &AdvanceReport, in_part: bool, context: &Context) -> String 
 }
 
 /// Runs `ack`: records where this replica stands.
-pub fn ack(context: &Context) -> Result<Outcome, Failure> {
+pub fn ack(args: &Ack, context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
     let asked = AckOptions {
-        fleet: context.get("fleet").unwrap_or_default(),
-        replica: context.get("replica"),
-        oldest_client: context.get("oldest-client"),
+        fleet: args.fleet.clone(),
+        replica: args.replica.clone(),
+        oldest_client: args.oldest_client.clone(),
         readiness: context.readiness(),
     };
     let report = engine::acknowledge(&context.db, &migration, &asked, &context.cancel)?;

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::args::sets::Object;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine;
@@ -14,11 +15,11 @@ use crate::replica::epoch::{Cause, ObjectState, Objects, check_may_keep_guards};
 const LISTED_MAX: usize = 100;
 
 /// Runs `object`.
-pub fn show(context: &Context) -> Result<Outcome, Failure> {
+pub fn show(args: &Object, context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
     let (id, objects) = (migration.id.as_str(), Objects::open(&context.db, &migration)?);
-    let limit = context.get::<u32>("limit").unwrap_or_default() as usize;
-    let Some(key) = context.get::<String>("key") else {
+    let limit = args.limit as usize;
+    let Some(key) = args.key.as_ref() else {
         let ((listed, total), all) = (objects.cohort(limit)?, objects.are_all_closed());
         let about = json!({ "all_in_new_epoch": all, "objects": listed, "objects_total": total });
         return context.tell(&Ending::done(id), &about, || {
@@ -27,7 +28,7 @@ pub fn show(context: &Context) -> Result<Outcome, Failure> {
         });
     };
 
-    let object = objects.find(&key)?;
+    let object = objects.find(key)?;
     let (sets, numbers) = (objects.describe(&object)?, objects.quarantined(&object)?);
     let held = objects.quarantine_rows(&numbers[..limit.min(numbers.len())])?;
     let about = json!({ "sets": sets, "quarantined": held, "quarantined_total": numbers.len() });

@@ -7,10 +7,13 @@ use std::path::Path;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::outcome::{Ending, Outcome};
-use super::part::Answer;
-use super::{Context, Failure, units};
+use super::outcome::Ending;
+use super::{Failure, units};
 use crate::db::NamedFile;
+use crate::db::quote::shown;
+
+/// Columns of a terminal that the text fits into.
+pub(super) const WIDTH: usize = 100;
 
 /// The databases that results are about.
 static ABOUT: Mutex<Vec<NamedFile>> = Mutex::new(Vec::new());
@@ -46,7 +49,7 @@ pub fn redraw() -> Result<(), Failure> {
     if io::stdout().is_terminal() { write("\x1b[2J\x1b[H") } else { Ok(()) }
 }
 
-fn write(text: &str) -> Result<(), Failure> {
+pub(super) fn write(text: &str) -> Result<(), Failure> {
     match write_through(text) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(Failure::failed(format!("cannot write to standard output: {error}")))
@@ -77,51 +80,9 @@ pub fn explain(text: &str) -> Result<(), Failure> {
     written.map_err(|error| Failure::failed(format!("cannot write to standard error: {error}")))
 }
 
-impl Context {
-    /// Tells a result: `text` to people, or one JSON object to machines, with the keys of `about` after
-    /// those that all have. To standard error where standard output carries something else.
-    pub fn tell(
-        &self,
-        ending: &Ending<'_>,
-        about: &impl Serialize,
-        text: impl FnOnce() -> String,
-    ) -> Result<Outcome, Failure> {
-        if let Some(group) = &self.part.group {
-            let about = serde_json::to_value(about).unwrap_or_default();
-            return super::group::tell(group, self, (ending, about), &text());
-        }
-        if let Some(answer) = &self.part.answer {
-            *answer.lock() = Some(Answer::new(ending, about));
-            // Only the text of a sequence is shown step by step.
-            if self.part.is_one_of_many || self.flag("json") {
-                return Ok(ending.outcome);
-            }
-        }
-        let text = if self.flag("json") { json(ending, about)? } else { text() };
-        if self.cli.streams() { explain(&text) } else { print(&text) }?;
-        Ok(ending.outcome)
-    }
-
-    /// Tells a result that is the text of a file: as it is to a file, for another program to read.
-    pub fn tell_file(
-        &self,
-        ending: &Ending<'_>,
-        about: &impl Serialize,
-        text: &str,
-    ) -> Result<Outcome, Failure> {
-        if self.flag("json") {
-            return self.tell(ending, about, String::new);
-        }
-        if io::stdout().is_terminal() { print(text) } else { write(text) }?;
-        Ok(ending.outcome)
-    }
-}
-
 /// The JSON object and a line break.
 pub fn json(ending: &Ending<'_>, about: &impl Serialize) -> Result<String, Failure> {
-    let text = ending.json(about).and_then(crate::cli::earlier::json::result);
-    text.map(|text| text + "\n")
-        .map_err(|error| Failure::failed(format!("cannot write JSON: {error}")))
+    super::earlier::json::result(ending, about).map_err(Failure::failed)
 }
 
 /// `first`, then each count that is not 0 with what it counts.
@@ -153,4 +114,45 @@ pub fn table<R: AsRef<[String]>>(indent: &str, rows: &[R], right: Range<usize>) 
         format!("{indent}{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
     };
     rows.iter().map(line).collect()
+}
+
+pub(super) fn section(title: &str, items: &[String]) -> String {
+    if items.is_empty() {
+        return String::new();
+    }
+    let items = items.iter().map(|item| wrap("      ", item).replacen("      ", "    - ", 1));
+    format!("\n  {title}\n{}", items.collect::<String>())
+}
+
+/// `text` broken at spaces into lines of at most 100 columns, each after `indent`.
+pub(super) fn wrap(indent: &str, text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + 1 + word.chars().count() <= WIDTH => {
+                line.push(' ');
+                line.push_str(word);
+            }
+            _ => lines.push(format!("{indent}{word}")),
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The line of a result that gives the bytes written.
+pub(super) fn written(bytes: u64) -> (&'static str, String) {
+    ("written", format!("{} to the database, its WAL and temporary files", units::bytes(bytes)))
+}
+
+/// What the counts of a TOML migration count: with several changes, a row has a value for each.
+pub(super) fn unit(changes: usize) -> &'static str {
+    if changes > 1 { "values" } else { "rows" }
+}
+
+/// How copies are written, given the reason for rows if there is one.
+pub(super) fn copy_method(why_rows: Option<&str>) -> String {
+    why_rows.map_or_else(
+        || "page by page, built on all cores".to_owned(),
+        |why| format!("row by row, because {}", shown(why)),
+    )
 }

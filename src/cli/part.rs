@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use super::Failure;
+use super::folder::Sequence;
 use super::outcome::{Ending, Outcome};
-use super::sequence::Sequence;
-use super::{Context, Failure};
+use crate::migration::HistoryRow;
 
 /// How a part differs from the command line.
 #[derive(Clone)]
@@ -20,7 +21,7 @@ pub(super) struct Part {
     /// Replaces the migration argument.
     pub name: Option<String>,
     /// What its folder says about that migration.
-    pub in_folder: Option<super::history::InFolder>,
+    pub in_folder: Option<InFolder>,
     /// Replaces that migration by a group.
     pub group: Option<Arc<crate::migration::Migration>>,
     /// Whether its group was given up, because a later member has failed.
@@ -58,6 +59,22 @@ impl Part {
     }
 }
 
+/// What a folder, and the tool that it belongs to, say about one of its files.
+#[derive(Clone)]
+pub(super) struct InFolder {
+    pub history: Option<HistoryRow>,
+    pub foreign_keys: Option<bool>,
+    pub foreign_keys_doubt: Option<&'static str>,
+    pub double_quoted_text: bool,
+    /// The ids of all its files.
+    pub ids: Arc<[String]>,
+    /// A digest of all its files.
+    pub digest: String,
+    /// For a group: the history rows of its members, and whether one has begun with `--reversible`.
+    pub member_history: std::collections::BTreeMap<String, HistoryRow>,
+    pub is_reversible: bool,
+}
+
 /// The result of a part.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
@@ -88,29 +105,5 @@ impl Answer {
     /// The JSON object, parsed.
     pub fn value(&self) -> Value {
         serde_json::from_str(&self.json).unwrap_or_default()
-    }
-}
-
-impl Context {
-    /// Has the failure of a group name the files and lines of its members.
-    pub(super) fn with_member_lines(&self, failure: Failure) -> Failure {
-        let Some(group) = &self.part.group else { return failure };
-        Failure { message: group.with_member_lines(&failure.message), ..failure }
-    }
-
-    /// Runs `command` and returns its result; `None` if it reported none.
-    pub(super) fn capture<T>(
-        &self,
-        command: impl FnOnce(&Self) -> Result<T, Failure>,
-    ) -> Option<Answer> {
-        let (mut context, answer) = (self.clone(), Arc::default());
-        context.part.answer = Some(Arc::clone(&answer));
-        match super::failure::caught(|| command(&context)) {
-            Ok(_) => answer.lock().take(),
-            Err(mut failure) => {
-                failure.message = self.advice().filled_in(&failure.message);
-                Some(Answer::failed(self.with_member_lines(failure)))
-            }
-        }
     }
 }

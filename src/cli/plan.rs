@@ -3,8 +3,8 @@
 
 use serde_json::json;
 
-use super::front::front_of;
 use super::outcome::{Ending, Outcome};
+use super::output::{section, wrap};
 use super::{Context, Failure, output, publish, units};
 use crate::api::engine;
 use crate::api::fleet::Traffic;
@@ -20,18 +20,21 @@ use crate::job::state::Strategy;
 use crate::job::triggers;
 use crate::migration::Migration;
 
-/// Columns of a terminal that the text fits into.
-const WIDTH: usize = 100;
-
 /// Runs `plan`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
     let run = context.narrowed(&migration, run_options(context, migration.id.as_str())?);
-    front_of(&migration).plan(context, &migration, &run)
+    if migration.script().is_none() {
+        return plan_derived(context, &migration, &run);
+    }
+    if context.flags().deltas.is_some() {
+        return Err(engine::RunError::not_for_sql(migration.id.as_str()).into());
+    }
+    super::script::plan(context, &migration, &run)
 }
 
 /// Plans a TOML file.
-pub(super) fn plan_derived(
+fn plan_derived(
     context: &Context,
     migration: &Migration,
     run: &RunOptions,
@@ -42,7 +45,8 @@ pub(super) fn plan_derived(
     for warning in engine::check_runnable(&context.db, migration, run)? {
         log::warn!("{warning}");
     }
-    let (replicas, exact) = (context.get("replicas").unwrap_or(1), context.flag("exact"));
+    let replicas = context.args.replicas();
+    let exact = context.args.plan().is_some_and(|plan| plan.exact);
     let options = PlanOptions { replicas, exact, ..PlanOptions::default() };
     let (mut plan, records) = plan::plan_with_publication(&context.db, migration, &options)?;
     let publication = records.map(|records| publish::Estimate::new(records, replicas));
@@ -107,24 +111,24 @@ fn online_indexes(plan: &Plan, options: &RunOptions) -> String {
 /// The options of the run that is planned. `plan` lacks the flags of `run`, so it refuses only what
 /// no flag would allow.
 pub(super) fn run_options(context: &Context, id: &str) -> Result<RunOptions, Failure> {
-    let user_triggers_skipped = match context.get::<String>("user-triggers") {
+    let user_triggers_skipped = match &context.flags().job.user_triggers {
         Some(policy) => policy == "skip",
         None => triggers::was_skipped(&db::open(&context.db, db::Access::Read)?, id)?,
     };
-    if context.flag("dry-run") {
-        let close = context.flag("close");
+    if context.flags().dry_run {
+        let close = context.flags().close;
         let options = RunOptions { close, user_triggers_skipped, ..context.options()? };
         options.check()?;
         return Ok(options);
     }
-    let crsqlite = Some(context.get("crsqlite").unwrap_or_default());
+    let crsqlite = Some(context.flags().job.crsqlite.clone().unwrap_or_default());
     Ok(RunOptions {
         crsqlite,
-        agent: context.get("agent"),
+        agent: context.flags().job.agent.clone(),
         user_triggers_allowed: true,
         user_triggers_skipped,
         tuning: context.options()?.tuning,
-        sql: super::script::options(context),
+        sql: context.sql_options(),
         ..RunOptions::default()
     })
 }
@@ -395,29 +399,6 @@ fn trigger(trigger: &UserTrigger) -> String {
     format!("{what}; {replicated} is replicated: run refuses without --user-triggers allow")
 }
 
-pub(super) fn section(title: &str, items: &[String]) -> String {
-    if items.is_empty() {
-        return String::new();
-    }
-    let items = items.iter().map(|item| wrap("      ", item).replacen("      ", "    - ", 1));
-    format!("\n  {title}\n{}", items.collect::<String>())
-}
-
-/// `text` broken at spaces into lines of at most 100 columns, each after `indent`.
-pub(super) fn wrap(indent: &str, text: &str) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= WIDTH => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            _ => lines.push(format!("{indent}{word}")),
-        }
-    }
-    lines.join("\n") + "\n"
-}
-
 #[cfg(test)]
 mod tests {
 
@@ -449,7 +430,7 @@ mod tests {
     #[test]
     fn the_chosen_way_is_marked_and_lines_are_short() {
         let text = rendered(ROWS, "");
-        assert!(text.is_ascii() && text.lines().all(|line| line.len() <= WIDTH), "{text}");
+        assert!(text.is_ascii() && text.lines().all(|line| line.len() <= output::WIDTH), "{text}");
         let marked: Vec<&str> = text.lines().filter(|line| line.starts_with("* ")).collect();
         assert_eq!(marked.len(), 1, "{text}");
         assert!(marked[0].starts_with("* derive "), "{text}");

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 
+use super::args::Verb;
 use super::{Context, Failure, units};
 use crate::db::quote::shown;
 use crate::db::{self, Access};
@@ -62,7 +63,7 @@ pub(super) struct Told {
 impl Show {
     /// The form that fits standard error and the flags.
     pub fn new(context: &Context) -> Self {
-        let name = context.part.name.as_ref().filter(|_| context.cli.verb == "adapter");
+        let name = context.part.name.as_ref().filter(|_| context.args.verb == Verb::Adapter);
         let prefix = name.map(|name| format!("{name}: ")).unwrap_or_default();
         let is_quiet = context.is_quiet();
         let db = context.db.clone();

@@ -1,7 +1,5 @@
 //! `publish`, its estimate in `plan`, and its mention after `close`.
 
-use std::path::PathBuf;
-
 use serde::Serialize;
 use serde_json::json;
 
@@ -55,7 +53,7 @@ fn command(context: &Context) -> String {
     if command.contains(" --crsqlite ") || found.is_ok_and(|found| found.corrosion) {
         return command;
     }
-    let library = context.get::<PathBuf>("crsqlite").unwrap_or_else(|| "PATH".into());
+    let library = context.flags().job.crsqlite.clone().unwrap_or_else(|| "PATH".into());
     format!("{command} --crsqlite {}", word(&library.display().to_string()))
 }
 
@@ -120,7 +118,7 @@ impl Estimate {
             units::count(self.change_records),
             units::bytes(self.wire_bytes_per_replica),
         );
-        super::plan::section("`dotfill publish`, which is optional after `close`:", &[line])
+        output::section("`dotfill publish`, which is optional after `close`:", &[line])
     }
 }
 
@@ -133,14 +131,14 @@ pub(super) fn plan_closed(
     let id = migration.id.as_str();
     let conn = reader(&context.db)?;
     let row = MigrationRow::read(&conn, id)?.filter(|row| row.phase == Phase::Closed);
-    let Some(row) = row.filter(|_| !context.flag("dry-run")) else { return Ok(None) };
+    let Some(row) = row.filter(|_| !context.flags().dry_run) else { return Ok(None) };
     let columns = DerivedColumn::all(&conn, id)?;
     if columns.is_empty() || !environment(&conn)?.site_versions {
         return Ok(None);
     }
 
     check_same(&row, migration)?;
-    let replicas = context.get("replicas").unwrap_or(1);
+    let replicas = context.args.replicas();
     let estimate = Estimate::new(count_unpublished(&conn, &columns)?, replicas);
     let database = context.db.display().to_string();
     let about = json!({ "database": database, "replicas": replicas, "publication": estimate });

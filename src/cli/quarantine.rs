@@ -7,6 +7,7 @@ use rusqlite::Connection;
 use serde_json::{Value, json};
 
 use super::admit::decision_line;
+use super::args::sets::{QuarantineDrop, QuarantineList, QuarantineReplay};
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine;
@@ -29,11 +30,11 @@ fn filter(waiting_only: bool, context: &Context) -> Result<QuarantineFilter, Fai
 }
 
 /// Runs `quarantine list`.
-pub fn list(context: &Context) -> Result<Outcome, Failure> {
-    let filter = &filter(!context.flag("all"), context)?;
+pub fn list(args: &QuarantineList, context: &Context) -> Result<Outcome, Failure> {
+    let filter = &filter(!args.all, context)?;
     let conn = db::open(&context.db, Access::Read)?;
     let total = QuarantineRow::count(&conn, filter)?;
-    let rows = QuarantineRow::page(&conn, filter, 0, context.get("limit").unwrap_or_default())?;
+    let rows = QuarantineRow::page(&conn, filter, 0, args.limit)?;
     let buffered = state::buffered_operations(&conn, None)?;
     let about = json!({"rows_total": total, "rows": rows, "operations_buffered": buffered});
     context.tell(&done(filter), &about, || {
@@ -101,8 +102,8 @@ fn line(row: &QuarantineRow) -> String {
 }
 
 /// Runs `quarantine export`: all rows as JSON lines, oldest first.
-pub fn export(context: &Context) -> Result<Outcome, Failure> {
-    let filter = &filter(!context.flag("all"), context)?;
+pub fn export(args: &QuarantineList, context: &Context) -> Result<Outcome, Failure> {
+    let filter = &filter(!args.all, context)?;
     let conn = db::open(&context.db, Access::Read)?;
     let mut exported = 0;
     each(&conn, filter, |rows| {
@@ -130,14 +131,27 @@ fn each(
     }
 }
 
-/// Runs `quarantine replay` and `quarantine drop`; the decisions that change by it are JSON lines on standard output.
-/// It has failed if one row could not be.
-pub fn settle(context: &Context) -> Result<Outcome, Failure> {
-    let (verdict, word) = match context.cli.verb.as_str() {
-        "quarantine replay" => (HeldVerdict::Replay, "replayed"),
-        _ if context.flag("buffered") => return drop_buffered(context),
-        _ => (HeldVerdict::Drop, "dropped"),
-    };
+/// Runs `quarantine replay`.
+pub fn replay(args: &QuarantineReplay, context: &Context) -> Result<Outcome, Failure> {
+    settle(HeldVerdict::Replay, (!args.all).then_some(&args.ids), context)
+}
+
+/// Runs `quarantine drop`.
+pub fn discard(args: &QuarantineDrop, context: &Context) -> Result<Outcome, Failure> {
+    if args.buffered {
+        return drop_buffered(context);
+    }
+    settle(HeldVerdict::Drop, (!args.all).then_some(&args.ids), context)
+}
+
+/// Replays or drops the rows `ids`, or else all waiting rows, and fails if one remains. Prints the
+/// decisions that change as JSON lines.
+fn settle(
+    verdict: HeldVerdict,
+    ids: Option<&[i64]>,
+    context: &Context,
+) -> Result<Outcome, Failure> {
+    let word = if matches!(verdict, HeldVerdict::Replay) { "replayed" } else { "dropped" };
     let db = &context.db;
     let mut admission = Admission::of_quarantine(db, &Quiet)?;
     let (mut done, mut failed, mut reason) = (0_u64, 0_u64, None);
@@ -167,20 +181,19 @@ pub fn settle(context: &Context) -> Result<Outcome, Failure> {
             };
             failed += 1;
             let why = format!("row {id}: {why}");
-            if !context.flag("json") {
+            if !context.args.output.json {
                 output::explain(&format!("{why}\n"))?;
             }
             reason.get_or_insert(why);
         }
         failure
     };
-    if context.flag("all") {
+    if let Some(ids) = ids {
+        some(ids)?;
+    } else {
         each(&db::open(db, Access::Read)?, &filter(true, context)?, |rows| {
             some(&rows.iter().map(|row| row.id).collect::<Vec<_>>())
         })?;
-    } else {
-        let ids = context.cli.args.get_many("ids").unwrap_or_default();
-        some(&ids.copied().collect::<Vec<i64>>())?;
     }
     let outcome = if failed == 0 { Outcome::Done } else { Outcome::Failed };
     let about = json!({ format!("rows_{word}"): done, "rows_failed": failed });

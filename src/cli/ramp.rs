@@ -13,7 +13,7 @@ use crate::job::state::lease::this_host;
 
 /// Says that nothing is done, if there is a ramp and it has not reached this replica.
 pub fn skip(context: &Context) -> Result<Option<Outcome>, Failure> {
-    let Some(percent) = context.get::<f64>("nodes-percent") else { return Ok(None) };
+    let Some(percent) = context.flags().job.nodes_percent else { return Ok(None) };
     let place = place(&name(&db::open(&context.db, Access::Read)?, &context.db)?);
     if place < percent {
         return Ok(None);
@@ -21,7 +21,7 @@ pub fn skip(context: &Context) -> Result<Option<Outcome>, Failure> {
     let id = context.id_if_any()?;
     let reason =
         format!("this replica is at {place:.2} % of the ramp, and --nodes-percent is {percent}");
-    let (outcome, about) = crate::cli::earlier::outside_ramp(&context.cli.verb);
+    let (outcome, about) = crate::cli::earlier::outside_ramp(context.args.verb);
     let ending = Ending { id: id.as_deref(), outcome, reason: Some(&reason) };
     let name = ending.id.map(|id| format!("{id}: ")).unwrap_or_default();
     context.tell(&ending, &about, || format!("{name}nothing done: {reason}\n")).map(Some)

@@ -1,11 +1,17 @@
 //! `run`: the backfill itself, and what it did.
 
+use std::fs::OpenOptions;
+use std::io::ErrorKind;
+
 use serde::Serialize;
 use serde_json::json;
 
+use super::args::Verb;
 use super::outcome::{Ending, Outcome};
+use super::output::{unit, written};
 use super::{Context, Failure, deltas, output, units, watch};
 use crate::api::{engine, fleet};
+use crate::db::DbError;
 use crate::db::quote::ident;
 use crate::db::written::WriteMeter;
 use crate::job::report::{ChangeReport, RunReport};
@@ -14,7 +20,7 @@ use crate::job::state::Mode;
 /// Runs the command.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let (db, mut options) = (&context.db, context.options()?);
-    if let Some(node) = context.get::<String>("node") {
+    if let Some(node) = context.flags().node.clone() {
         watch::beside(None, context, |show| fleet::serve(db, &node, &options, show))?;
         let reason = "interrupted by a signal";
         let ending = Ending::none(Outcome::Stopped, Some(reason));
@@ -23,11 +29,11 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
     let id = Some(migration.id.as_str());
     options = context.narrowed(&migration, options);
-    options.follow = context.flag("follow");
-    options.close = context.flag("close");
-    options.retry = context.flag("retry");
+    options.follow = context.follows();
+    options.close = context.flags().close;
+    options.retry = context.flags().retry;
     options.estimate = watch::estimate(&migration, context);
-    let deltas = context.get::<String>("deltas");
+    let deltas = context.flags().deltas.clone();
     let meter = WriteMeter::start();
     let report = watch::beside(id, context, |show| match &deltas {
         None => engine::run(db, &migration, &options, show),
@@ -59,16 +65,6 @@ struct Metered<'r> {
     bytes_written: u64,
 }
 
-/// The line of a result that gives the bytes written.
-pub(super) fn written(bytes: u64) -> (&'static str, String) {
-    ("written", format!("{} to the database, its WAL and temporary files", units::bytes(bytes)))
-}
-
-/// What the counts of a TOML migration count: with several changes, a row has a value for each.
-pub(super) fn unit(changes: usize) -> &'static str {
-    if changes > 1 { "values" } else { "rows" }
-}
-
 /// Tells what a run did.
 pub(super) fn tell(
     report: &RunReport,
@@ -93,7 +89,7 @@ pub(super) fn tell(
 }
 
 fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -> String {
-    let deltas = context.get::<String>("deltas");
+    let deltas = context.flags().deltas.clone();
     let (outcome, count) = (Outcome::from(report.outcome), units::count);
     let indexes: Vec<_> = report.changes.iter().filter_map(index).collect();
     let indexes_only = !indexes.is_empty() && indexes.len() == report.changes.len();
@@ -222,9 +218,22 @@ fn what_next(report: &RunReport, indexes_only: bool, context: &Context) -> (Stri
             command("close"),
             "run this once all writers set the column; you cannot roll back afterwards",
         ),
-        Outcome::OverBudget if context.get::<u64>("bytes-written-max").is_none() => {
+        Outcome::OverBudget if context.flags().job.bytes_written_max.is_none() => {
             (command("run"), "continues after you raise the budget in the migration file")
         }
         _ => (command("run"), "continues"),
+    }
+}
+
+/// With `run --create`, creates a missing database as an empty file.
+pub(super) fn create_database(context: &Context) -> Result<(), Failure> {
+    if !context.flags().create || context.args.verb != Verb::Run {
+        return Ok(());
+    }
+    match OpenOptions::new().write(true).create_new(true).open(&context.db) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+            Err(DbError::io(&context.db, "create it")(error).into())
+        }
+        _ => Ok(()),
     }
 }

@@ -4,14 +4,16 @@ mod plan;
 pub(super) mod verdict;
 
 use std::io::{BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 pub(super) use self::plan::{index_ways, plan, plan_in_order, tell_plan};
 use super::outcome::Outcome;
+use super::output::copy_method;
+use super::units::rows;
 use super::{Context, Failure, output, units};
 use crate::api::engine::CopyProof;
 use crate::api::engine::{
-    self, RollbackReport, RunReport, ScriptReport, SqlOptions, StatementReport, VerifyReport,
+    self, RollbackReport, RunReport, ScriptReport, StatementReport, VerifyReport,
 };
 use crate::db::DbError;
 use crate::db::output::{NewFile, check_output};
@@ -19,56 +21,6 @@ use crate::db::quote::shown;
 use crate::migration::Migration;
 use crate::migration::script::group::{Joining, Member};
 use crate::migration::tools::folder;
-
-/// The choices for SQL files that the flags make.
-pub(super) fn options(context: &Context) -> SqlOptions {
-    let is_set = |name| context.get::<bool>(name).unwrap_or(false);
-    let options = SqlOptions {
-        rollback: None,
-        preconditions: Vec::new(),
-        anyway: is_set("anyway"),
-        awaited: None,
-        no_undo: is_set("no-undo"),
-        skip_errors: is_set("skip-errors"),
-        run_again: is_set("run-again"),
-        drop_anyway: is_set("drop-anyway"),
-        online_indexes: is_set("online-indexes"),
-        history: None,
-        folder: None,
-        deploy: None,
-        together: is_set("together"),
-        member_history: std::collections::BTreeMap::new(),
-        atomic: is_set("atomic") || is_set("together"),
-        prepare: is_set("prepare"),
-        no_proof: is_set("no-proof"),
-        no_pages: is_set("no-pages"),
-        prove: is_set("prove"),
-        reversible: is_set("reversible"),
-        down: None,
-        assume_foreign_keys: context
-            .get::<String>("assume-foreign-keys")
-            .map(|setting| setting == "on"),
-        now: None,
-        in_place: is_set("in-place"),
-        max_lock: context.get("max-lock"),
-        foreign_keys: context.get::<String>("foreign-keys").map(|setting| setting == "on"),
-        foreign_keys_doubt: None,
-        double_quoted_text: is_set("double-quoted-text"),
-        allow_attach: true,
-        bytes_written_max: context.get("bytes-written-max"),
-        sqlite_version: context.get("sqlite-version"),
-        ignore_sqlite_version: is_set("ignore-sqlite-version"),
-        // Over many databases `--follow` is a series of short runs.
-        tracks_writes: is_set("follow"),
-        request: super::advice::to_remember(&context.cli),
-    };
-    super::history::add_to(options, context)
-}
-
-/// `1 row`, `2 rows`.
-fn rows(count: u64) -> String {
-    units::several(count, "row")
-}
 
 /// What a proof has shown, with its cost and its method.
 fn proof(proof: &CopyProof) -> Option<String> {
@@ -84,14 +36,6 @@ fn proof(proof: &CopyProof) -> Option<String> {
         format!(" ({}, {} of disk{method})", units::seconds(time), units::bytes(disk))
     });
     super::way::proof(proof).map(|line| line + &cost.unwrap_or_default())
-}
-
-/// How copies are written, given the reason for rows if there is one.
-fn copy_method(why_rows: Option<&str>) -> String {
-    why_rows.map_or_else(
-        || "page by page, built on all cores".to_owned(),
-        |why| format!("row by row, because {}", shown(why)),
-    )
 }
 
 /// The label and the result of each statement.
@@ -154,7 +98,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         lines.push(("lock", format!("other writers were blocked for {lock}")));
     }
     if script.rows_left_matching > 0 || report.rows_skipped > 0 {
-        let list = context.get::<PathBuf>("left").map_or_else(
+        let list = context.flags().left.as_ref().map_or_else(
             || format!("`{} --left FILE`", context.command("verify")),
             |path| path.display().to_string(),
         );
@@ -168,7 +112,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     }
     if report.rows_written > 0 {
         lines.push(("time", time(report, script)));
-        lines.push(super::run::written(script.bytes_written));
+        lines.push(output::written(script.bytes_written));
     }
     lines.extend(undo(script, context).map(|line| ("undo", line)));
     lines.extend(
@@ -388,7 +332,7 @@ struct LeftInGroup<'m> {
 
 /// Writes the rows that were left alone where `--left` says, as JSON lines.
 pub(super) fn list_left(context: &Context, id: &str) -> Result<(), Failure> {
-    let Some(path) = context.get::<PathBuf>("left") else { return Ok(()) };
+    let Some(path) = context.flags().left.clone() else { return Ok(()) };
     check_output(&path, "--left", |head| head.starts_with("{\"line\":"))?;
     let failed = DbError::io(&path, "write it");
     let mut output = BufWriter::new(NewFile::create(&path, Some(&context.db)).map_err(&failed)?);
@@ -420,4 +364,14 @@ fn run_again(context: &Context, id: &str, was_reversible: bool) -> String {
         }
     }
     if was_reversible { command.with("reversible", None) } else { command }.to_string()
+}
+
+/// The first line of the result of `close`, and what `forget` would do next.
+pub(super) fn closed(migration: &Migration) -> ((&'static str, String), &'static str) {
+    let forget = if migration.members().is_empty() {
+        "optional: removes its record, so that `run` would apply the file again"
+    } else {
+        "optional: removes that record; `run` applies a file again once its own is removed"
+    };
+    (("undo log", "deleted".to_owned()), forget)
 }

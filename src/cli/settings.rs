@@ -45,7 +45,7 @@ pub fn resume(context: &Context) -> Result<Outcome, Failure> {
 
 /// Runs `tune`; without a limit it only looks.
 pub fn tune(context: &Context) -> Result<Outcome, Failure> {
-    let (id, asked, reset) = (context.id()?, asked(context), context.flag("reset"));
+    let (id, asked, reset) = (context.id()?, asked(context), context.args.resets_limits());
     let settings = if asked.is_empty() && !reset {
         engine::asked(&context.db, &id)
     } else {

@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 use serde_json::{Value, json};
 
 use self::report::render;
-use self::steer::{Standing, Steered};
+use self::steer::{Steered, pages};
+use super::args::Verb;
 use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, units};
@@ -24,7 +25,7 @@ use crate::shrink::{self, ShrinkReport};
 /// Runs the command.
 pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
     let ending = Ending::none(Outcome::Done, None);
-    if context.flag("dry-run") {
+    if context.flags().dry_run {
         let report = shrink::preview(&context.db)?;
         return context.tell(&ending, &report, || report::render_preview(&report, &context.db));
     }
@@ -37,10 +38,10 @@ pub(super) fn after(
     context: &Context,
     command: fn(&Context) -> Result<Outcome, Failure>,
 ) -> Result<Outcome, Failure> {
-    if !matches!(context.cli.verb.as_str(), "run" | "close") {
+    if !matches!(context.args.verb, Verb::Run | Verb::Close) {
         return command(context);
     }
-    if !context.flag("shrink") {
+    if !context.flags().shrink {
         let outcome = command(context)?;
         return if outcome == Outcome::Done {
             suggest(context).map(|()| outcome)
@@ -78,7 +79,11 @@ pub(super) fn after(
 
 fn suggest(context: &Context) -> Result<(), Failure> {
     let is_large = context.db.metadata().is_ok_and(|meta| meta.len() > SUGGESTED_BYTES_MIN);
-    if !is_large || context.flag("json") || context.part.is_one_of_many || context.cli.streams() {
+    if !is_large
+        || context.args.output.json
+        || context.part.is_one_of_many
+        || context.args.streams()
+    {
         return Ok(());
     }
 
@@ -109,7 +114,7 @@ fn shrink(context: &Context) -> Result<ShrinkReport, Failure> {
         context.with_progress(|show| {
             shrink::run(
                 &context.db,
-                context.flag("pack"),
+                context.flags().pack,
                 &options,
                 &steered.limits,
                 &InPages(show, &steered),
@@ -117,17 +122,6 @@ fn shrink(context: &Context) -> Result<ShrinkReport, Failure> {
             .map_err(explain)
         })
     })
-}
-
-fn pages(Standing { stage, pages_done, pages_total, .. }: &Standing) -> String {
-    match *pages_total {
-        0 => "starting".to_owned(),
-        total => format!(
-            "{stage} {} of {} pages",
-            units::percent(*pages_done, total),
-            units::count(total)
-        ),
-    }
 }
 
 /// Shows progress that counts pages.

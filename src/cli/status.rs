@@ -4,6 +4,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use super::args::control;
 use super::outcome::{Ending, Outcome, list};
 use super::shrink::steer::Standing;
 use super::{Context, Failure, ensure, output, settings, units};
@@ -17,11 +18,11 @@ use crate::script::undo::reversible;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs `status`; with `--watch` again and again until nothing runs.
-pub fn run(context: &Context) -> Result<Outcome, Failure> {
-    if let Some(url) = context.get::<String>("url") {
-        return ensure::status(&url, context);
+pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure> {
+    if let Some(url) = args.url.as_ref() {
+        return ensure::status(url, context);
     }
-    let (id, watch) = (context.id_if_any()?, context.flag("watch"));
+    let (id, watch) = (context.id_if_any()?, args.watch);
     let reader = StatusReader::open(&context.db)?;
     loop {
         let mut all = reader.read(id.as_deref())?;
@@ -31,7 +32,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         }
         let (outcome, reason) = summary(&all, &not_started);
         let ending = Ending { id: id.as_deref(), outcome, reason: reason.as_deref() };
-        if watch && !context.flag("json") {
+        if watch && !context.args.output.json {
             output::redraw()?;
         }
         let all = all
@@ -115,7 +116,7 @@ fn select<'c>(
     context: &'c Context,
 ) -> Result<Vec<&'c str>, Failure> {
     let Some(sequence) = &context.part.sequence else { return Ok(Vec::new()) };
-    let applied = super::sequence::foreign_ids(sequence, context)?;
+    let applied = super::survey::foreign_ids(sequence, context)?;
     all.retain(|one| sequence.ids.contains(&one.id));
     all.sort_by_key(|one| sequence.ids.iter().position(|id| *id == one.id));
     let is_new = |id: &&str| all.iter().all(|one| one.id != *id) && !applied.contains(id);

@@ -120,6 +120,20 @@ fn round(value: f64) -> u64 {
     value.round() as u64
 }
 
+/// `1 row`, `2 rows`.
+pub(super) fn rows(count: u64) -> String {
+    several(count, "row")
+}
+
+/// The time since a node's last report, given in Unix seconds.
+pub(super) fn heard(updated_at: i64) -> String {
+    let seconds = jiff::Timestamp::now().as_second().saturating_sub(updated_at).max(0);
+    match updated_at {
+        0 => "never".to_owned(),
+        _ => format!("{} ago", duration(Duration::from_secs(seconds.unsigned_abs()))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

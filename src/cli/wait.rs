@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::args::control::Wait;
 use super::outcome::{Ending, Outcome};
 use super::script::verdict;
 use super::{Context, Failure, output, units};
@@ -13,8 +14,8 @@ use crate::job::state::Phase;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Runs the command.
-pub fn run(context: &Context) -> Result<Outcome, Failure> {
-    let (id, timeout) = (context.id()?, context.get::<Duration>("timeout"));
+pub fn run(args: &Wait, context: &Context) -> Result<Outcome, Failure> {
+    let (id, timeout) = (context.id()?, args.timeout);
     let began = context.part.began;
     let mut told = false;
     let mut noted = None;
@@ -82,7 +83,7 @@ fn done(seen: &MigrationStatus, context: &Context) -> Result<Outcome, Failure> {
             format!(
                 "{} {}, {how}",
                 units::count(proof.rows),
-                super::run::unit(migration.changes.len())
+                output::unit(migration.changes.len())
             ),
             &[
                 (proof.rows_user_owned, "user-owned, kept"),

@@ -1,6 +1,7 @@
 //! The guide lists the parts of `src` in an order in which each uses only its own row and those before it. A part is a folder or a file,
 //! at any depth. The two engines share only the types in `script/planned`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The parts of the guide's table: the number of the row, and the names of the part's modules.
@@ -23,6 +24,13 @@ fn sources(folder: &Path) -> Vec<PathBuf> {
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let all = paths.flat_map(|path| if path.is_dir() { sources(&path) } else { vec![path] });
     all.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
+}
+
+/// The module of a file, given its path below `src`.
+fn module_of(file: &Path) -> Vec<String> {
+    let file = file.with_extension("");
+    let names = file.iter().map(|name| name.to_string_lossy().into_owned());
+    names.filter(|name| name != "mod").collect()
 }
 
 /// The text of a source file without its comment lines and its unit tests.
@@ -56,7 +64,7 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
     for (at, _) in starts.filter(|(at, _)| is_import(&code[..*at])) {
         let (head, rest) = code[at..].split_at(code[at..].find(|c| !is_path(c)).unwrap_or(0));
         let group = rest.strip_prefix('{').and_then(|rest| rest.split('}').next());
-        for item in group.unwrap_or_default().split(',') {
+        for item in group.unwrap_or_default().trim_end().trim_end_matches(',').split(',') {
             let mut path = module.to_vec();
             for name in head.split("::").chain(item.trim().split("::")) {
                 match name {
@@ -83,8 +91,7 @@ fn each_part_uses_only_those_before_it() {
     let (mut wrong, mut checked) = (Vec::new(), 0);
     for file in sources(&src) {
         let name = file.strip_prefix(&src).expect("below src").with_extension("");
-        let names = name.iter().map(|name| name.to_string_lossy().into_owned());
-        let module: Vec<String> = names.filter(|name| name != "mod").collect();
+        let module = module_of(&name);
         if module.iter().any(|name| name == "tests") {
             continue;
         }
@@ -117,4 +124,67 @@ fn only_db_and_the_proof_query_the_schema() {
     readers
         .retain(|file| !["db", "script/proof"].iter().any(|part| file.starts_with(src.join(part))));
     assert!(readers.is_empty(), "use `db::schema::Objects` in {readers:#?}");
+}
+
+/// The code of each module of `cli`.
+fn modules_of_cli() -> BTreeMap<Vec<String>, String> {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let read = |file: &PathBuf| {
+        (module_of(file.strip_prefix(&src).expect("below src")), product_code(file))
+    };
+    sources(&src.join("cli")).iter().map(read).collect()
+}
+
+/// The files of `cli` that each of them imports or declares.
+fn imports_within_cli() -> BTreeMap<String, BTreeSet<String>> {
+    let modules = modules_of_cli();
+    let file_of = |path: &[String]| match path {
+        // `cli` only re-exports these two.
+        [_, name, ..] if name == "Context" || name == "Failure" => {
+            format!("cli/{}", name.to_lowercase())
+        }
+        // The adapter's files implement one `Session` together.
+        [_, name, ..] if name == "adapter" => "cli/adapter".to_owned(),
+        _ => modules.keys().rfind(|module| path.starts_with(module)).expect("in cli").join("/"),
+    };
+
+    let mut graph = BTreeMap::<String, BTreeSet<String>>::new();
+    for (module, code) in &modules {
+        let own = file_of(module);
+        let declared = modules.keys().filter(|other| other.starts_with(module)).cloned();
+        let used = declared.chain(imports(module, code)).filter(|path| path[0] == "cli");
+        let others = used.map(|path| file_of(&path)).filter(|other| *other != own);
+        graph.entry(own.clone()).or_default().extend(others);
+    }
+    graph
+}
+
+#[test]
+fn the_files_of_cli_do_not_import_each_other_in_a_circle() {
+    let graph = imports_within_cli();
+    assert!(graph["cli/dispatch"].contains("cli/context"), "the search misses imports");
+
+    for start in graph.keys() {
+        let mut seen = BTreeSet::new();
+        let mut paths = vec![vec![start]];
+        while let Some(path) = paths.pop() {
+            for next in graph[path[path.len() - 1]].iter().filter(|next| seen.insert(*next)) {
+                assert_ne!(next, start, "these files form a circle: {path:?}");
+                paths.push([&path[..], &[next]].concat());
+            }
+        }
+    }
+}
+
+#[test]
+fn no_command_looks_up_an_argument_by_its_name() {
+    let lookups = [".cli.", ".flag(", "context.get(", "context.get::<", "ArgMatches"];
+    let mut modules = modules_of_cli();
+    modules.retain(|_, code| {
+        let code: String = code.split_whitespace().collect();
+        lookups.iter().any(|lookup| code.contains(lookup))
+    });
+    let files = modules.keys().map(|module| module.join("/"));
+    let files: Vec<_> = files.filter(|file| !file.starts_with("cli/args")).collect();
+    assert_eq!(files, ["cli/earlier/methods"], "read the fields of `Context::args` instead");
 }

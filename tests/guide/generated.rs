@@ -29,7 +29,8 @@ type Flags = BTreeMap<(String, String), Vec<String>>;
 fn collect_flags(command: &clap::Command, name: &str, flags: &mut Flags) {
     for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
         let Some(long) = arg.get_long() else { continue };
-        let value = arg.get_value_names().map(|names| format!(" {}", names[0]));
+        let names = arg.get_value_names().filter(|_| arg.get_action().takes_values());
+        let value = names.map(|names| format!(" {}", names[0]));
         let usage = format!("--{long}{}", value.unwrap_or_default());
         let takers = flags.entry((usage, describe(arg))).or_default();
         takers.push(if name.is_empty() { "all" } else { name }.to_owned());

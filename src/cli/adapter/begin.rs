@@ -22,7 +22,7 @@ impl Session<'_> {
                 "the adapter speaks protocol {protocol}, and this dotfill speaks 1 to {VERSION}; install both from one release"
             )));
         }
-        if protocol == 1 && self.context.flag("together") {
+        if protocol == 1 && self.context.flags().ways.together {
             return Err(Failure::refused(
                 "the option together needs protocol 2; upgrade the adapter",
             ));
@@ -48,7 +48,7 @@ impl Session<'_> {
         }
 
         tables.retain(|table| !hello.history_tables.contains(table));
-        if !self.context.flag("drop-anyway") {
+        if !self.context.flags().waivers.drop_anyway {
             let names = tables.iter().filter(|name| !name.starts_with("_dotfill"));
             self.sources.tables = names.map(|name| name.to_ascii_lowercase()).collect();
         }

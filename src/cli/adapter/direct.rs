@@ -153,7 +153,7 @@ impl Session<'_> {
         rows_per_ms: u64,
     ) -> bool {
         let limit = self.lock_limit(name, cause);
-        !self.context.flag("prepare")
+        !self.context.flags().ways.prepare
             && self.check_fallback(name, cause, footprint).is_ok()
             && limit.is_none_or(|limit| self.fits(footprint, limit.ms.saturating_mul(rows_per_ms)))
     }
@@ -174,11 +174,11 @@ impl Session<'_> {
     pub(super) fn check_may_run_apart(&self, name: &str, because: &str) -> Result<(), Failure> {
         let (option, what) = match () {
             () if self.hello.protocol == 1 => return Ok(()),
-            () if self.context.flag("together") && self.hello.migrations.len() > 1 => {
+            () if self.context.flags().ways.together && self.hello.migrations.len() > 1 => {
                 ("together", "take effect together with the other migrations")
             }
             // Applying the held migrations prepares them, and ends the command.
-            () if self.context.flag("prepare") && self.held.is_empty() => {
+            () if self.context.flags().ways.prepare && self.held.is_empty() => {
                 ("prepare", "be prepared")
             }
             () => return Ok(()),
@@ -216,7 +216,7 @@ impl Session<'_> {
     }
 
     pub(super) fn lock_limit(&self, name: &str, cause: &Cause) -> Option<LockLimit> {
-        let sql = crate::cli::script::options(self.context);
+        let sql = self.context.sql_options();
         let given = sql.max_lock.filter(|_| self.hello.protocol > 1)?;
         let limit = if given.is_zero() { Duration::ZERO } else { sql.statement_lock() };
         let reason = format!(

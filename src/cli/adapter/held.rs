@@ -16,7 +16,7 @@ impl Session<'_> {
     /// Ends the rehearsal of a migration. With `may_hold`, the command has further migrations.
     pub(super) fn end(&mut self, mut request: Commit, may_hold: bool) -> Flow<Answer> {
         self.check_no_prefix()?;
-        let is_together = self.context.flag("together");
+        let is_together = self.context.flags().ways.together;
         let current = self.current.as_mut().filter(|current| current.state == State::Rehearsing);
         let current = current.ok_or_else(not_begun)?;
         if current.first_part.is_some() {
@@ -149,14 +149,14 @@ impl Session<'_> {
 
     pub(super) fn keeps_earlier_after_failure(&self) -> bool {
         !(self.hello.one_transaction
-            || self.context.flag("together")
-            || self.context.flag("prepare"))
+            || self.context.flags().ways.together
+            || self.context.flags().ways.prepare)
     }
 
     /// How many of the held migrations take effect together with the first.
     fn first_group_size(&self) -> usize {
         let given =
-            if self.context.flag("together") { self.held.len() } else { self.resumed_members };
+            if self.context.flags().ways.together { self.held.len() } else { self.resumed_members };
         let mut spans = Vec::new();
         spans.push(0..given.min(self.held.len()));
         if let Some(open) = &self.open {
@@ -173,12 +173,14 @@ impl Session<'_> {
     /// Whether the first of a group of `size` runs without the others: because of the option
     /// `skip_errors`, or because the group cannot run online for this `cause`.
     fn may_run_in_turn(&self, size: usize, cause: Option<&Cause>) -> bool {
-        if size == 1 || self.open.is_some() || self.context.flag("together") {
+        if size == 1 || self.open.is_some() || self.context.flags().ways.together {
             return false;
         }
         let members = &self.held[..size];
         let loses_nothing = || worst_risk(members.iter().map(Member::usage)) <= Risk::Stale;
-        let Some(cause) = cause else { return self.context.flag("skip-errors") && loses_nothing() };
+        let Some(cause) = cause else {
+            return self.context.flags().waivers.skip_errors && loses_nothing();
+        };
         members[0].usage().is_settled() || !self.can_lock_all(members, cause) && loses_nothing()
     }
 

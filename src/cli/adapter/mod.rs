@@ -32,9 +32,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use clap::Command;
-use clap::builder::Resettable;
-
 use self::attempts::{Attempt, Attempts};
 use self::cause::{Cause, Remedy};
 use self::channel::Line;
@@ -49,41 +46,23 @@ use super::{Context, Failure};
 use crate::cli::earlier::adapters::{self as earlier, FirstPart};
 use crate::script::group::{Loss, Sources, Tracker};
 
-/// Flags of `run` that make no sense for a framework's migration.
-const FOREIGN_FLAGS: [&str; 10] = [
-    "migration",
-    "dry-run",
-    "follow",
-    "baseline",
-    "record",
-    "deltas",
-    "derive",
-    "tool",
-    "shrink",
-    "pack",
-];
-
-/// The command, which takes the flags of `run`.
-pub(super) fn command(run: Command) -> Command {
-    let help = "Takes the flags of `run` too. `dotfill guide protocol` specifies the protocol.";
-    run.name("adapter")
-        .about("Serve a framework's adapter: JSON lines on standard input and output")
-        .mut_args(|arg| match arg.get_id().as_str() {
-            "db" => arg.help("The database"),
-            "migration" => arg.required_unless_present(Resettable::<clap::Id>::Reset).hide(true),
-            _ => arg.hide(true),
-        })
-        .after_help(help)
-        .after_long_help(help)
-}
-
 /// Answers requests until standard input ends.
 pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
-    let is_given = |flag: &&str| {
-        context.cli.args.value_source(flag) == Some(clap::parser::ValueSource::CommandLine)
-    };
-    if let Some(flag) = FOREIGN_FLAGS.into_iter().find(is_given) {
-        let what = if flag == "migration" { "a file".to_owned() } else { format!("--{flag}") };
+    let flags = context.flags();
+    // These arguments of `run` make no sense for a framework's migration.
+    let foreign = [
+        ("a file", !flags.migration.is_empty()),
+        ("--dry-run", flags.dry_run),
+        ("--follow", flags.follow),
+        ("--baseline", flags.baseline.is_some()),
+        ("--record", flags.record.is_some()),
+        ("--deltas", flags.deltas.is_some()),
+        ("--derive", flags.derive),
+        ("--tool", flags.tool.is_some()),
+        ("--shrink", flags.shrink),
+        ("--pack", flags.pack),
+    ];
+    if let Some((what, _)) = foreign.into_iter().find(|(_, is_given)| *is_given) {
         return Err(Failure::refused(format!(
             "`dotfill adapter` does not take {what}; leave it out"
         )));

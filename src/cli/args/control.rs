@@ -1,218 +1,251 @@
 //! The commands that begin, steer and end a migration.
 
-use clap::{ArgGroup, Command, arg, value_parser};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use super::EXIT_CODES;
-use super::pace::{limits, tuning, wal_bytes_max};
-use super::sets::MODES_HELP;
-use super::shared::{
-    application_sqlite, db, disk_reserve, linked, one, several, temp_dir, user_triggers,
-};
-use super::shrink::{pack_flag, shrink_flag};
-use super::sql::{deny, derive, left, online_indexes, sql_files, way_back, ways};
-use crate::cli::functions;
-use crate::cli::history::tool_arg;
+use clap::{ArgGroup, Args, value_parser};
 
-pub(super) fn begin() -> Vec<Command> {
-    vec![
-        Command::new("init")
-            .about("Generate a TOML migration for a derived column, an index or a set")
-            .args([
-                arg!(target: ["TABLE.COLUMN"]
-                    "An existing or new column; omit it to list the tables"),
-                db(),
-                arg!(--kind <KIND> "What to do with the column")
-                    .value_parser(["column", "set", "index"])
-                    .default_value("column"),
-            ]),
-        Command::new("plan")
-            .about("Preview a migration and estimate its cost; writes nothing")
-            .args(several())
-            .arg(tool_arg())
-            .args([
-                arg!(--replicas <N> "Estimate the cost for this many replicas")
-                    .value_parser(value_parser!(u64).range(1..))
-                    .default_value("1"),
-                derive(),
-                arg!(--crsqlite <PATH> "The cr-sqlite extension, which then judges the file's tables"),
-                super::shared::agent(),
-                online_indexes(),
-                arg!(--exact "Count all rows instead of sampling them"),
-                temp_dir(),
-                disk_reserve(),
-                user_triggers(),
-            ])
-            .args(sql_files())
-            .args(ways())
-            .arg(deny())
-            .arg(wal_bytes_max().help_heading("SQL files"))
-            .args(functions::args())
-            .args(application_sqlite())
-            .after_help(PLAN_HELP),
-        crate::cli::flag_groups::group_by_task(run()),
-        Command::new("status")
-            .about("Show the progress and speed of migrations, and why they are paused")
-            .args([
-                arg!(migration: [MIGRATION] ... "Only these migrations: files, a folder, or one id"),
-                arg!(--db <FILE> "The database file"),
-                tool_arg(),
-                arg!(--watch "Refresh every second until nothing is running").conflicts_with("url"),
-                arg!(--url <URL> "The server that `ensure` migrates")
-                    .requires("migration"),
-            ])
-            .group(ArgGroup::new("place").required(true).args(["db", "url"])),
-    ]
+use super::pace::{Job, Limits};
+use super::shared::{Databases, Folder, Several};
+use super::sql::{Application, UserCode, Waivers, WayBack, Ways};
+use super::{text, time, values};
+use crate::cli::files::Portion;
+use crate::job::state::Mode;
+use crate::migration::parse_bytes;
+
+const NOT_WITH_DERIVE: [&str; 5] = ["atomic", "prepare", "reversible", "in-place", "no-undo"];
+
+#[derive(Args)]
+pub struct Init {
+    /// An existing or new column; omit it to list the tables
+    #[arg(value_name = "TABLE.COLUMN")]
+    pub target: Option<String>,
+    #[command(flatten)]
+    pub db: Databases,
+    /// What to do with the column
+    #[arg(long, value_parser = ["column", "set", "index"], default_value = "column")]
+    pub kind: String,
 }
 
-/// What `run -h` shows; `--help` has the rest.
-const FIRST_FLAGS: &str = "migration db close atomic together prepare prove reversible no-undo \
-                           max-lock shrink derive crsqlite";
-
-pub(super) fn run() -> Command {
-    let [migration, db] = several();
-    let looking_on = [
-        arg!(--listen <ADDRESS>
-            "Serve a status page and Prometheus /metrics, for example at 127.0.0.1:9187"),
-        arg!(--"on-event" <PROGRAM>
-            "Start this program at each phase change, with one line of JSON on its standard input"),
-    ];
-    let many = [
-        arg!(--first <"N|N%">
-            "Migrate this many first, such as 100 or 1%, and the rest only if all succeed"),
-        arg!(--"max-failures" <"N|N%"> "Start no further database once more than this many have \
-         failed"),
-        arg!(--recheck "Also verify databases that are already done and unchanged"),
-    ];
-    Command::new("run")
-        .about("Run a migration and verify every row; repeat the command to resume")
-        .args([
-            // A node hears from the cluster which migrations there are.
-            migration.required(false).required_unless_present("node").conflicts_with("node"),
-            db,
-            arg!(--follow "Keep processing the rows that the application changes, until stopped")
-                .conflicts_with("close"),
-            arg!(--node <NAME>
-                "Run as this node of a cluster, and carry out `dotfill fleet` commands")
-            .requires("follow")
-            .conflicts_with_all(["deltas", "retry"]),
-            arg!(--"dry-run" "Show what would happen, as `plan` does; writes nothing")
-                .conflicts_with("node"),
-            arg!(--close "Close the migration once it is verified"),
-            arg!(--deltas <"DIR|-">
-                "Also export the values to a folder for `apply`; - for standard output"),
-            derive(),
-            online_indexes(),
-            shrink_flag().conflicts_with_all(["follow", "prepare"]),
-            pack_flag(),
-            arg!(--retry "Retry a migration that has failed permanently"),
-        ])
-        .args(ways())
-        .args(sql_files())
-        .arg(left().help_heading("SQL files"))
-        .args(crate::cli::history::run_args())
-        .args(functions::args())
-        .args(application_sqlite())
-        .args(looking_on.map(|arg| arg.help_heading("Monitoring")))
-        .args(many.map(|arg| arg.help_heading("Several databases")))
-        .args(tuning())
-        .mut_args(|arg| {
-            let is_first = FIRST_FLAGS.split(' ').any(|name| arg.get_id() == name);
-            arg.hide_short_help(!is_first)
-        })
-        .after_help("Example: dotfill run changes.sql --db app.db")
-        .after_long_help(format!("{RUN_HELP}\n\n{EXIT_CODES}"))
+#[derive(Args)]
+#[command(after_help = text::PLAN_HELP)]
+pub struct Plan {
+    #[command(flatten)]
+    pub target: Folder,
+    /// Estimate the cost for this many replicas
+    #[arg(long, value_name = "N", default_value = "1")]
+    #[arg(value_parser = value_parser!(u64).range(1..))]
+    pub replicas: u64,
+    #[arg(long, conflicts_with_all = NOT_WITH_DERIVE, help = text::DERIVE)]
+    pub derive: bool,
+    /// The cr-sqlite extension, which then judges the file's tables
+    #[arg(long, value_name = "PATH")]
+    pub crsqlite: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", help = text::AGENT)]
+    pub agent: Option<PathBuf>,
+    #[arg(long, id = "online-indexes", help = text::ONLINE_INDEXES)]
+    pub online_indexes: bool,
+    /// Count all rows instead of sampling them
+    #[arg(long)]
+    pub exact: bool,
+    #[arg(long, id = "temp-dir", value_name = "DIR", help = text::TEMP_DIR)]
+    pub temp_dir: Option<PathBuf>,
+    #[arg(long, id = "disk-reserve", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::DISK_RESERVE)]
+    pub disk_reserve: Option<u64>,
+    #[arg(long, id = "user-triggers", value_name = "POLICY", value_parser = ["allow", "skip"])]
+    #[arg(hide_possible_values = true, help = text::USER_TRIGGERS)]
+    pub user_triggers: Option<String>,
+    #[command(flatten)]
+    pub waivers: Waivers,
+    #[command(flatten)]
+    pub ways: Ways,
+    /// Exit with 6 if the file has one of these warnings: all, or names such as dropped-column
+    #[arg(long, value_name = "WARNINGS", value_parser = values::warning(), value_delimiter = ',')]
+    #[arg(hide_possible_values = true)]
+    pub deny: Vec<String>,
+    #[arg(long, id = "wal-bytes-max", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::WAL_BYTES_MAX)]
+    pub wal_bytes_max: Option<u64>,
+    #[command(flatten)]
+    pub code: UserCode,
+    #[command(flatten)]
+    pub application: Application,
 }
 
-pub(super) fn steer() -> Vec<Command> {
-    vec![
-        Command::new("stop")
-            .about("Stop a running migration, from any shell; `run` continues it")
-            .args(several()),
-        Command::new("pause")
-            .about("Pause a migration until `resume`, even across restarts")
-            .args(several()),
-        Command::new("resume").about("Resume a paused migration").args(several()),
-        Command::new("tune")
-            .about("Change the limits of a migration while it runs; without flags, show them")
-            .args(several())
-            .args(limits())
-            .arg(arg!(--reset "Remove all limits set by `tune`, and any pause")),
-        Command::new("wait")
-            .about("Wait until a migration is verified, without running it")
-            .args(several())
-            .arg(tool_arg())
-            .arg(arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h")),
-    ]
+/// The arguments of `run` and `adapter`. `flag_groups` arranges their help.
+#[derive(Args, Clone, Default)]
+#[command(after_help = "Example: dotfill run changes.sql --db app.db")]
+#[command(after_long_help = format!("{}\n\n{}", text::RUN_HELP, text::EXIT_CODES))]
+#[expect(clippy::struct_field_names, reason = "the flag is --dry-run")]
+pub struct Run {
+    // A node hears from the cluster which migrations there are.
+    #[arg(required_unless_present = "node", conflicts_with = "node", help = text::MIGRATIONS)]
+    pub migration: Vec<String>,
+    #[command(flatten)]
+    pub db: Databases,
+    /// Keep processing the rows that the application changes, until stopped
+    #[arg(long, conflicts_with = "close")]
+    pub follow: bool,
+    /// Run as this node of a cluster, and carry out `dotfill fleet` commands
+    #[arg(long, value_name = "NAME", requires = "follow")]
+    #[arg(conflicts_with_all = ["deltas", "retry"])]
+    pub node: Option<String>,
+    /// Show what would happen, as `plan` does; writes nothing
+    #[arg(long, id = "dry-run", conflicts_with = "node")]
+    pub dry_run: bool,
+    /// Close the migration once it is verified
+    #[arg(long)]
+    pub close: bool,
+    /// Also export the values to a folder for `apply`; - for standard output
+    #[arg(long, value_name = "DIR|-")]
+    pub deltas: Option<String>,
+    #[arg(long, conflicts_with_all = NOT_WITH_DERIVE, help = text::DERIVE)]
+    pub derive: bool,
+    #[arg(long, id = "online-indexes", help = text::ONLINE_INDEXES)]
+    pub online_indexes: bool,
+    #[arg(long, conflicts_with_all = ["follow", "prepare"], help = text::SHRINK)]
+    pub shrink: bool,
+    #[arg(long, requires = "shrink", help = text::PACK)]
+    pub pack: bool,
+    /// Retry a migration that has failed permanently
+    #[arg(long)]
+    pub retry: bool,
+    #[command(flatten)]
+    pub ways: Ways,
+    #[command(flatten)]
+    pub waivers: Waivers,
+    #[arg(long, value_name = "FILE", help = text::LEFT)]
+    pub left: Option<PathBuf>,
+    #[arg(long, value_parser = values::tool(), help = text::TOOL)]
+    pub tool: Option<String>,
+    #[expect(clippy::option_option, reason = "clap's type for a flag whose value is optional")]
+    /// Record the files up to LAST, or all, as applied; runs none
+    #[arg(long, value_name = "LAST")]
+    pub baseline: Option<Option<String>>,
+    /// Create the database if it does not exist
+    #[arg(long)]
+    pub create: bool,
+    /// Run this in the transaction that completes the file, to record it
+    #[arg(long, value_name = "SQL")]
+    pub record: Option<String>,
+    /// Run this in the transaction that completes a later rollback
+    #[arg(long, value_name = "SQL", requires = "record")]
+    pub unrecord: Option<String>,
+    /// A query that returns a row while the file is recorded
+    #[arg(long, id = "recorded-if", value_name = "SQL", requires = "record")]
+    pub recorded_if: Option<String>,
+    #[command(flatten)]
+    pub code: UserCode,
+    #[command(flatten)]
+    pub application: Application,
+    /// Serve a status page and Prometheus /metrics, for example at 127.0.0.1:9187
+    #[arg(long, value_name = "ADDRESS")]
+    pub listen: Option<SocketAddr>,
+    /// Start this program at each phase change, with one line of JSON on its standard input
+    #[arg(long, id = "on-event", value_name = "PROGRAM")]
+    pub on_event: Option<PathBuf>,
+    /// Migrate this many first, such as 100 or 1%, and the rest only if all succeed
+    #[arg(long, value_name = "N|N%")]
+    pub first: Option<Portion>,
+    /// Start no further database once more than this many have failed
+    #[arg(long, id = "max-failures", value_name = "N|N%")]
+    pub max_failures: Option<Portion>,
+    /// Also verify databases that are already done and unchanged
+    #[arg(long)]
+    pub recheck: bool,
+    #[command(flatten)]
+    pub job: Job,
 }
 
-pub(super) fn end() -> Vec<Command> {
-    vec![
-        Command::new("close")
-            .about("Finish a migration permanently; it cannot be rolled back afterwards")
-            .args(several())
-            .arg(tool_arg())
-            .args([shrink_flag(), pack_flag()])
-            .arg(arg!(--anyway "Close derived columns although a replica is known to be behind"))
-            .args(functions::args())
-            .args(tuning()),
-        Command::new("rollback")
-            .about("Undo a migration, keeping the application's own writes")
-            .args(several())
-            .arg(tool_arg())
-            .arg(
-                arg!(--to <MODE> "Only return a set to this mode, if that loses no data")
-                    .hide_possible_values(true),
-            )
-            .arg(super::sets::keep_guards().requires("to"))
-            .arg(left())
-            // Under the id that `run` uses, it would also apply to the files of `--down`.
-            .arg(arg!(one_group: --together "Refuse to undo several files unless they have run as one group"))
-            .args(way_back())
-            .args(functions::args())
-            .args(tuning())
-            .after_help(MODES_HELP),
-        Command::new("forget")
-            .about("Remove dotfill's bookkeeping for a finished migration; the data stays")
-            .args(several())
-            .arg(tool_arg())
-            .arg(arg!(--crsqlite <PATH> "The extension of cr-sqlite 0.16, to withdraw a claim on a file"))
-            .arg(super::shared::agent())
-            .arg(linked()),
-        Command::new("doctor")
-            .about("Diagnose a database and suggest the next command; writes nothing")
-            .arg(db()),
-        Command::new("report").about("Print a report on a migration as one HTML page").args(one()),
-    ]
+#[derive(Args)]
+#[command(group = ArgGroup::new("place").required(true).args(["db", "url"]))]
+pub struct Status {
+    /// Only these migrations: files, a folder, or one id
+    pub migration: Vec<String>,
+    /// The database file
+    #[arg(long, value_name = "FILE", value_parser = values::database())]
+    pub db: Vec<PathBuf>,
+    #[arg(long, value_parser = values::tool(), help = text::TOOL)]
+    pub tool: Option<String>,
+    /// Refresh every second until nothing is running
+    #[arg(long, conflicts_with = "url")]
+    pub watch: bool,
+    /// The server that `ensure` migrates
+    #[arg(long, requires = "migration")]
+    pub url: Option<String>,
 }
 
-/// The migration file of the examples.
-macro_rules! example {
-    ($rest:literal) => {
-        concat!(
-            "\
-Example: give every customer a full name. This is full-name.sql:
-
-  ALTER TABLE customers ADD COLUMN full_name TEXT;
-  UPDATE customers SET full_name = first_name || ' ' || last_name;
-
-",
-            $rest
-        )
-    };
+#[derive(Args)]
+pub struct Tune {
+    #[command(flatten)]
+    pub target: Several,
+    #[command(flatten)]
+    pub limits: Limits,
+    /// Remove all limits set by `tune`, and any pause
+    #[arg(long)]
+    pub reset: bool,
 }
 
-const PLAN_HELP: &str = example!(
-    "  $ dotfill plan full-name.sql --db shop.db
-    sample  row (1): full_name NULL -> 'Ada Lovelace'
-  .."
-);
+#[derive(Args)]
+pub struct Wait {
+    #[command(flatten)]
+    pub target: Folder,
+    /// Give up after this long, such as 90s, 10m or 2h
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub timeout: Option<Duration>,
+}
 
-const RUN_HELP: &str = example!(
-    "  $ dotfill run full-name.sql --db shop.db
-  full-name: done and verified
-  ..
-  $ sqlite3 shop.db \"SELECT full_name FROM customers WHERE id = 1\"
-  Ada Lovelace
+#[derive(Args)]
+pub struct Close {
+    #[command(flatten)]
+    pub target: Folder,
+    #[arg(long, help = text::SHRINK)]
+    pub shrink: bool,
+    #[arg(long, requires = "shrink", help = text::PACK)]
+    pub pack: bool,
+    /// Close derived columns although a replica is known to be behind
+    #[arg(long)]
+    pub anyway: bool,
+    #[command(flatten)]
+    pub code: UserCode,
+    #[command(flatten)]
+    pub job: Job,
+}
 
-To correct a file that has run: `dotfill rollback` it, edit it, and run it again."
-);
+#[derive(Args)]
+#[command(after_help = text::MODES_HELP)]
+pub struct Rollback {
+    #[command(flatten)]
+    pub target: Folder,
+    /// Only return a set to this mode, if that loses no data
+    #[arg(long, value_name = "MODE", value_parser = values::mode(), hide_possible_values = true)]
+    pub to: Option<Mode>,
+    #[arg(long, id = "keep-guards", requires = "to", help = text::KEEP_GUARDS)]
+    pub keep_guards: bool,
+    #[arg(long, value_name = "FILE", help = text::LEFT)]
+    pub left: Option<PathBuf>,
+    /// Refuse to undo several files unless they have run as one group
+    #[arg(long = "together")]
+    pub one_group: bool,
+    #[command(flatten)]
+    pub way_back: WayBack,
+    #[command(flatten)]
+    pub code: UserCode,
+    #[command(flatten)]
+    pub job: Job,
+}
+
+#[derive(Args)]
+pub struct Forget {
+    #[command(flatten)]
+    pub target: Folder,
+    /// The extension of cr-sqlite 0.16, to withdraw a claim on a file
+    #[arg(long, value_name = "PATH")]
+    pub crsqlite: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", help = text::AGENT)]
+    pub agent: Option<PathBuf>,
+    #[arg(long, help = text::LINKED)]
+    pub linked: bool,
+}

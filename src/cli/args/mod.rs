@@ -1,33 +1,36 @@
-//! Reads the command line. The submodules have the commands and their arguments, written as help shows them.
+//! Reads the command line into one struct for each command. A field's comment is its help.
+//!
+//! The `id` of a flag is its name with dashes, because callers of the public [`Cli`] look it up so.
+#![expect(clippy::struct_excessive_bools, reason = "one field for each flag")]
 
-mod control;
-mod other;
+mod commands;
+pub(super) mod control;
+pub(super) mod earlier;
+mod flag_groups;
+pub(super) mod other;
 mod pace;
-mod replicas;
-mod sets;
+mod parsed;
+mod program;
+pub(super) mod replicas;
+mod resolve;
+pub(super) mod sets;
 mod shared;
-mod shrink;
-mod sql;
+pub(super) mod sql;
+mod text;
+mod time;
 mod tips;
+mod values;
 
 use std::ffi::OsString;
-use std::fmt::Write;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::Arc;
 
-use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser, ValueParser};
-use clap::{Arg, ArgAction, ArgMatches, Command, arg, value_parser};
+use clap::ArgMatches;
 
-use self::control::{begin, end, run, steer};
-use self::other::{ensure, help};
-use self::replicas::{fleet, replicas};
-use self::sets::sets;
-use crate::cli::files::Portion;
-use crate::cli::{files, time};
-use crate::job::state::Mode;
-use crate::job::throttle::Window;
-use crate::migration::parse_bytes;
+pub(super) use self::commands::{Command, Verb};
+pub(super) use self::parsed::Args;
+pub(super) use self::program::definition;
+use crate::cli::files;
 
 /// A command line that was read.
 #[derive(Clone, Debug)]
@@ -43,16 +46,17 @@ impl Cli {
     pub fn read(args: impl IntoIterator<Item = OsString>) -> clap::error::Result<Self> {
         let args = repeat_db_flag(args);
         // Describing all commands takes longer than most of them need for a small file.
-        let mut all = GROUPS.iter().flat_map(|(_, commands)| commands());
-        let named = args.get(1).and_then(|verb| all.find(|command| verb == command.get_name()));
+        let named = args.get(1).and_then(|word| definition(word.to_str()?)).cloned();
         // The few flags of `run -h` fit one screen only without their headings.
         let is_short_help = args.iter().any(|word| word == "-h");
         let named = named.map(|command| match command.get_name() {
             "run" if is_short_help => command.mut_args(|arg| arg.help_heading(None::<&str>)),
             _ => command,
         });
-        let program = named.map_or_else(Self::command, |one| program().subcommand(typed(one)));
-        let program = program.mut_subcommands(crate::cli::earlier::with_flags);
+        let program = match named {
+            Some(command) => program::without_commands().subcommand(command),
+            None => Self::command().mut_subcommands(earlier::Hidden::add_to),
+        };
         let mut args = match (program.clone().try_get_matches_from(&args), with_id_last(&args)) {
             (Err(error), Some(moved))
                 if error.kind() == clap::error::ErrorKind::UnknownArgument =>
@@ -77,72 +81,17 @@ impl Cli {
         Ok(Self { verb: words.join(" "), args: Arc::new(args) })
     }
 
-    /// Whether a flag was given.
-    pub fn flag(&self, name: &str) -> bool {
-        self.get(name) == Some(&true)
-    }
-
-    /// All values of an argument that can be repeated.
-    pub(super) fn all<T: Clone + Send + Sync + 'static>(&self, name: &str) -> Vec<T> {
-        self.args.try_get_many(name).into_iter().flatten().flatten().cloned().collect()
-    }
-
-    /// The value of an argument, if the command has it and it was given or has a default.
-    pub fn get<T: Clone + Send + Sync + 'static>(&self, name: &str) -> Option<&T> {
-        self.args.try_contains_id(name).ok().and_then(|_| self.args.get_one(name))
-    }
-
-    /// The migration that the command is about: a file, or an id that the database knows.
-    pub fn migration(&self) -> Option<&str> {
-        self.get("migration").map(String::as_str)
-    }
-
-    /// The database that the command works on, and another one or its digest to compare it with.
-    pub fn databases(&self) -> Vec<PathBuf> {
-        ["db", "against"].into_iter().filter_map(|name| self.get(name).cloned()).collect()
-    }
-
-    /// Whether standard output carries deltas, a script, or JSON lines, one for each operation: then results go to
-    /// standard error.
-    pub fn streams(&self) -> bool {
-        let always =
-            ["admit", "completions", "quarantine export", "quarantine replay", "quarantine drop"];
-        let to = ["deltas", "snapshot"].map(|name| self.get(name).map(String::as_str));
-        always.contains(&self.verb.as_str()) || to.contains(&Some("-"))
-    }
-
     /// The program with all of its commands. Its help describes the first ones, and only names the others.
-    pub fn command() -> Command {
-        let (mut program, mut more) = (program(), String::new());
-        for (heading, commands) in GROUPS {
-            more.extend(heading.map(|heading| format!("\n  {heading:<8} ")));
-            for command in commands() {
-                if !FIRST_COMMANDS.contains(&command.get_name()) {
-                    let _ = write!(more, " {}", command.get_name());
-                }
-                program = program.subcommand(typed(command));
-            }
-        }
-        let first: String = FIRST_COMMANDS
-            .iter()
-            .filter_map(|name| {
-                Some(format!("  {name:<8}  {}\n", program.find_subcommand(name)?.get_about()?))
-            })
-            .collect();
-        program.help_template(format!(
-            "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{first}\nMore commands:{more}\n\n{FIRST_STEPS}"
-        ))
+    pub fn command() -> clap::Command {
+        program::with_all_commands()
     }
-}
 
-/// The definition of a command of one word, such as `run`, with its hidden flags.
-pub(super) fn definition(verb: &str) -> Option<&'static Command> {
-    static BUILT: [OnceLock<Vec<Command>>; GROUPS.len()] =
-        [const { OnceLock::new() }; GROUPS.len()];
-    let mut all = BUILT.iter().zip(GROUPS).flat_map(|(built, (_, commands))| {
-        built.get_or_init(|| commands().into_iter().map(crate::cli::earlier::with_flags).collect())
-    });
-    all.find(|command| command.get_name() == verb)
+    /// Converts the arguments into the struct of their command.
+    pub(super) fn parse(&self) -> clap::error::Result<Args> {
+        let verb = Verb::named(&self.verb)
+            .ok_or_else(|| clap::Error::new(clap::error::ErrorKind::InvalidSubcommand))?;
+        Args::read(verb, &self.args)
+    }
 }
 
 /// Moves the word after the command behind `--` if it may be an id that begins with a dash, as that of `_a.sql` does.
@@ -168,100 +117,4 @@ fn repeat_db_flag(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
         all.push(word);
     }
     all
-}
-
-/// Some commands, and the heading that begins with them.
-type Group = (Option<&'static str>, fn() -> Vec<Command>);
-
-const GROUPS: [Group; 8] = [
-    (Some("control"), begin),
-    (None, steer),
-    (None, end),
-    (Some("replicas"), replicas),
-    (None, || vec![fleet()]),
-    (Some("sets"), sets),
-    (Some("other"), || vec![shrink::command(), ensure(), super::adapter::command(run())]),
-    (None, help),
-];
-
-/// The commands that `dotfill --help` describes.
-const FIRST_COMMANDS: [&str; 8] =
-    ["demo", "plan", "run", "status", "rollback", "close", "doctor", "guide"];
-
-const FIRST_STEPS: &str = "\
-Examples:
-  dotfill run changes.sql --db app.db    run a SQL file
-  dotfill run migrations --db app.db     run your migration tool's folder
-
-`dotfill COMMAND -h` shows a command's flags, and `dotfill guide commands` all of them.
-`dotfill guide exit-codes` explains exit codes and --json; `dotfill --version` names the release.
-";
-
-/// The program without its commands.
-fn program() -> Command {
-    let voice = [
-        arg!(--json "Print the result, or the error, as one line of JSON"),
-        arg!(-q --quiet "Show no progress"),
-        arg!(-v --verbose ... "Log more; repeat for debug output (`RUST_LOG` overrides)")
-            .conflicts_with("quiet"),
-    ];
-    Command::new("dotfill")
-        .version(version())
-        .max_term_width(100)
-        .about("Runs SQLite migrations beside a live application, without downtime")
-        .after_help(EXIT_CODES)
-        .disable_help_subcommand(true)
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        // After those of the command.
-        .args(voice.map(|arg| arg.global(true).display_order(990)))
-}
-
-/// `0.1.0 (release 2026-12, SQLite 3.54.1)`.
-fn version() -> &'static str {
-    static VERSION: LazyLock<String> = LazyLock::new(|| {
-        let (release, sqlite) = (crate::compat::Release::Current.name(), rusqlite::version());
-        format!("{} (release {release}, SQLite {sqlite})", env!("CARGO_PKG_VERSION"))
-    });
-    &VERSION
-}
-
-const EXIT_CODES: &str = "\
-Exit codes: 0 done; 1 failed; 2 invalid usage, or refused; 3 rows differ; 4 interrupted
-or stopped; 5 another process is running it; 6 a precondition is not met; 7 a budget was exceeded.
-After 4 and 7, repeat the command to continue.";
-
-/// Has each value read as what it is, by the word that help has for it.
-fn typed(command: Command) -> Command {
-    let parser = |value: &str| {
-        Some(match value {
-            "FILE" | "DIR" | "PATH" | "PROGRAM" | "DIFF" | "FILE|DIGEST" | "DIR|FILE" => {
-                ValueParser::path_buf()
-            }
-            "N" | "MS" => value_parser!(u64).into(),
-            "SIZE" => ValueParser::new(parse_bytes),
-            "TIME" => ValueParser::new(time::parse),
-            "WINDOW" => ValueParser::new(str::parse::<Window>),
-            "N|N%" => ValueParser::new(str::parse::<Portion>),
-            "ADDRESS" => ValueParser::new(str::parse::<SocketAddr>),
-            "MODE" => {
-                let words = PossibleValuesParser::new(Mode::ALL.map(Mode::as_str));
-                words.try_map(|word| Mode::named(&word).ok_or("there is no such mode")).into()
-            }
-            _ => return None,
-        })
-    };
-    let typed = |arg: Arg| {
-        if arg.get_id() == "db" {
-            let parser = OsStringValueParser::new().try_map(files::url::resolve);
-            return arg.value_parser(parser).action(ArgAction::Append);
-        }
-        let is_text = arg.get_value_parser().type_id() == ValueParser::string().type_id();
-        let value = arg.get_value_names().filter(|_| is_text).map(|names| names[0].to_string());
-        match value.and_then(|value| parser(&value)) {
-            Some(parser) => arg.value_parser(parser),
-            None => arg,
-        }
-    };
-    command.mut_args(typed).mut_subcommands(self::typed)
 }

@@ -1,61 +1,121 @@
-//! `ensure`, and the commands that explain dotfill.
+//! `shrink`, `ensure`, and the commands that explain dotfill.
+
+use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
-use clap::{Command, arg, value_parser};
+use clap::{Args, value_parser};
 use clap_complete::Shell;
 
+use super::shared::Databases;
+use super::{text, time};
 use crate::guide::PAGES;
+use crate::job::throttle::Window;
+use crate::migration::parse_bytes;
 
-pub(super) fn ensure() -> Command {
-    let about = "Build indexes and validate constraints on PostgreSQL, once for all callers";
-    Command::new("ensure").about(about).after_help(crate::cli::ensure::HELP).args([
-        arg!(migration: <MIGRATION> "A TOML file with changes of the kinds \"index\" and \"constraint\""),
-        arg!(--url <URL> "postgres://USER@HOST:PORT/DATABASE, or env:NAME for an environment variable")
-            .required(true),
-        arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h; a running build \
-         continues"),
-        arg!(--"no-wait" "Exit with 5 instead of waiting for another process"),
-        arg!(--retry "Retry a migration that has failed permanently"),
-    ])
+#[derive(Args)]
+#[command(after_help = text::SHRINK_HELP)]
+pub struct Shrink {
+    #[command(flatten)]
+    pub db: Databases,
+    /// First merge partly empty pages, which returns about as much as VACUUM
+    #[arg(long)]
+    pub pack: bool,
+    /// List the free and the packable bytes of each table; writes nothing
+    #[arg(long, id = "dry-run")]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub job: ShrinkJob,
 }
 
-pub(super) fn help() -> Vec<Command> {
-    vec![
-        Command::new("demo")
-            .about("Compare a plain migration with dotfill, on generated databases")
-            .args([
-                arg!(scene: [SCENE] "fleet: migrate three cr-sqlite replicas instead")
-                    .value_parser(["fleet"])
-                    .hide_possible_values(true)
-                    .conflicts_with("files"),
-                arg!(--crsqlite <PATH> "The cr-sqlite extension"),
-                arg!(--rows <N> "Rows in each generated table; the fleet has 100000")
-                    .value_parser(value_parser!(u64).range(1..))
-                    .default_value("1000000"),
-                arg!(--files <N>
-                "Instead migrate this many small databases, as if one per customer")
-                .value_parser(value_parser!(u64).range(1..)),
-                arg!(--folder <DIR> "Keep the databases in this folder"),
-            ]),
-        Command::new("guide").about("Read the guide, offline; without PAGE, list its pages").arg(
-            arg!(page: [PAGE] "The page")
-                .hide_possible_values(true)
-                .value_parser(PossibleValuesParser::new(PAGES.iter().map(|page| page.name))),
-        ),
-        Command::new("completions")
-            .about("Print a shell completion script")
-            .arg(arg!(shell: <SHELL> "The shell").value_parser(value_parser!(Shell)))
-            .after_help(COMPLETIONS_HELP),
-        Command::new("man")
-            .about("Write a manual page for every command")
-            .arg(arg!(folder: <DIR> "The output folder; created if missing")),
-    ]
+/// The flags of a job that also apply to `shrink`.
+#[derive(Args)]
+#[command(next_help_heading = "Tuning")]
+pub struct ShrinkJob {
+    #[arg(long, id = "hold-ms", value_name = "MS", help = text::HOLD_MS)]
+    pub hold_ms: Option<u64>,
+    #[arg(long, id = "bytes-per-second", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::BYTES_PER_SECOND)]
+    pub bytes_per_second: Option<u64>,
+    #[arg(long, id = "wal-bytes-max", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::WAL_BYTES_MAX)]
+    pub wal_bytes_max: Option<u64>,
+    #[arg(long, id = "pause-when", value_name = "SQL", help = text::PAUSE_WHEN)]
+    pub pause_when: Option<String>,
+    #[arg(long, help = text::WINDOW)]
+    pub window: Option<Window>,
+    #[arg(long, id = "bytes-written-max", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::BYTES_WRITTEN_MAX)]
+    pub bytes_written_max: Option<u64>,
+    #[arg(long, help = text::LINKED)]
+    pub linked: bool,
+    #[arg(long, id = "disk-reserve", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::DISK_RESERVE)]
+    pub disk_reserve: Option<u64>,
+    /// Databases to shrink at once; 0 chooses by the cores
+    #[arg(long, value_name = "N", default_value = "0", display_order = 2)]
+    pub threads: usize,
 }
 
-const COMPLETIONS_HELP: &str = "\
-To install them:
-  bash        dotfill completions bash > ~/.local/share/bash-completion/completions/dotfill
-  zsh         dotfill completions zsh > \"${fpath[1]}/_dotfill\"
-  fish        dotfill completions fish > ~/.config/fish/completions/dotfill.fish
-  elvish      dotfill completions elvish >> ~/.config/elvish/rc.elv
-  powershell  dotfill completions powershell >> $PROFILE";
+#[derive(Args)]
+#[command(after_help = text::ENSURE_HELP)]
+pub struct Ensure {
+    /// A TOML file with changes of the kinds "index" and "constraint"
+    pub migration: String,
+    #[arg(long)]
+    #[arg(help = "postgres://USER@HOST:PORT/DATABASE, or env:NAME for an environment variable")]
+    pub url: String,
+    /// Give up after this long, such as 90s, 10m or 2h; a running build continues
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub timeout: Option<Duration>,
+    /// Exit with 5 instead of waiting for another process
+    #[arg(long, id = "no-wait")]
+    pub no_wait: bool,
+    /// Retry a migration that has failed permanently
+    #[arg(long)]
+    pub retry: bool,
+}
+
+#[derive(Args)]
+pub struct Demo {
+    /// fleet: migrate three cr-sqlite replicas instead
+    #[arg(value_parser = ["fleet"], hide_possible_values = true, conflicts_with = "files")]
+    pub scene: Option<String>,
+    /// The cr-sqlite extension
+    #[arg(long, value_name = "PATH")]
+    pub crsqlite: Option<PathBuf>,
+    /// Rows in each generated table; the fleet has 100000
+    #[arg(long, value_name = "N", default_value = "1000000")]
+    #[arg(value_parser = value_parser!(u64).range(1..))]
+    pub rows: u64,
+    #[arg(skip)]
+    pub has_default_rows: bool,
+    /// Instead migrate this many small databases, as if one per customer
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    pub files: Option<u64>,
+    /// Keep the databases in this folder
+    #[arg(long, value_name = "DIR")]
+    pub folder: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub struct Guide {
+    /// The page
+    #[arg(value_parser = PossibleValuesParser::new(PAGES.iter().map(|page| page.name)))]
+    #[arg(hide_possible_values = true)]
+    pub page: Option<String>,
+}
+
+#[derive(Args)]
+#[command(after_help = text::COMPLETIONS_HELP)]
+pub struct Completions {
+    /// The shell
+    pub shell: Shell,
+}
+
+#[derive(Args)]
+pub struct Man {
+    /// The output folder; created if missing
+    #[arg(value_name = "DIR")]
+    pub folder: PathBuf,
+}

@@ -1,70 +1,78 @@
 //! The flags that say how fast a job goes, and when it waits.
 
-use clap::{Arg, arg, value_parser};
+use std::path::PathBuf;
 
-use super::shared::{agent, disk_reserve, linked, temp_dir, threads, user_triggers};
+use clap::{Args, value_parser};
+use serde::Serialize;
 
-/// What may change while a job runs; each has the name of its field in [`crate::job::throttle::Tuning`].
-pub(super) fn limits() -> [Arg; 8] {
-    [
-        arg!(--"hold-ms" <MS> "How long one transaction should block other writers (1)"),
-        arg!(--"batch-rows-max" <N> "Maximum rows per transaction (20000)").value_parser(count),
-        arg!(--"records-per-transaction" <N> "Maximum change records per transaction, 1 to 1000 \
-         (200)"),
-        arg!(--"rows-per-second" <N> "Maximum rows written per second, such as 20k")
-            .value_parser(count),
-        arg!(--"bytes-per-second" <SIZE> "Maximum bytes written per second, such as 8MiB"),
-        wal_bytes_max(),
-        arg!(--"pause-when" <SQL> "Pause while this query returns true"),
-        arg!(--window <WINDOW> "Write only at these times, such as 01:00-05:00[Europe/Berlin]"),
-    ]
+use super::{text, values};
+use crate::job::throttle::Window;
+use crate::migration::parse_bytes;
+
+/// What may change while a job runs. Its JSON is that of [`crate::job::throttle::Limits`].
+#[derive(Args, Clone, Default, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Limits {
+    #[arg(long, id = "hold-ms", value_name = "MS", help = text::HOLD_MS)]
+    pub hold_ms: Option<u64>,
+    /// Maximum rows per transaction (20000)
+    #[arg(long, id = "batch-rows-max", value_name = "N", value_parser = values::count)]
+    pub batch_rows_max: Option<u64>,
+    /// Maximum change records per transaction, 1 to 1000 (200)
+    #[arg(long, id = "records-per-transaction", value_name = "N")]
+    pub records_per_transaction: Option<u64>,
+    /// Maximum rows written per second, such as 20k
+    #[arg(long, id = "rows-per-second", value_name = "N", value_parser = values::count)]
+    pub rows_per_second: Option<u64>,
+    #[arg(long, id = "bytes-per-second", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::BYTES_PER_SECOND)]
+    pub bytes_per_second: Option<u64>,
+    #[arg(long, id = "wal-bytes-max", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::WAL_BYTES_MAX)]
+    pub wal_bytes_max: Option<u64>,
+    #[arg(long, id = "pause-when", value_name = "SQL", help = text::PAUSE_WHEN)]
+    pub pause_when: Option<String>,
+    #[arg(long, help = text::WINDOW)]
+    pub window: Option<Window>,
 }
 
-pub(super) fn wal_bytes_max() -> Arg {
-    arg!(--"wal-bytes-max" <SIZE> "Maximum size of the write-ahead log (64MiB)")
-}
-
-/// How fast a job goes and when it waits.
-pub(super) fn tuning() -> impl Iterator<Item = Arg> {
-    let more = [
-        arg!(--stage <PERCENT> "Stop after this percentage of the rows")
-            .value_parser(value_parser!(f64)),
-        arg!(--"bytes-written-max" <SIZE>
-            "Exit with 7 after writing this much to the database, its WAL and temporary files"),
-        arg!(--"nodes-percent" <N> "Do nothing unless this replica is in the first N percent")
-            .value_parser(percent),
-        arg!(--"lease-seconds" <SECONDS> "Take over after this long without a heartbeat")
-            .value_parser(value_parser!(u64).range(1..=3600))
-            .default_value("10"),
-        arg!(--"no-wait" "Exit with 5 instead of waiting for another process"),
-        arg!(--crsqlite <PATH> "The cr-sqlite extension; SQL files and sets on replicated tables need it"),
-        agent(),
-        user_triggers(),
-        linked(),
-        temp_dir(),
-        disk_reserve(),
-    ];
-    let all = [threads()].into_iter().chain(limits()).chain(more);
-    all.map(|arg| arg.help_heading("Tuning"))
-}
-
-/// A number of rows: `20000`, `20k`, `1.5M`.
-fn count(text: &str) -> Result<u64, String> {
-    // As an exponent it is exact: 4.1 * 1e6 is not a whole number.
-    match text.replace(['k', 'K'], "e3").replace('M', "e6").parse::<f64>() {
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "a whole number"
-        )]
-        Ok(n) if n >= 0.0 && n.fract() == 0.0 => Ok(n as u64),
-        _ => Err(format!("{text:?} is not a number of rows; write one such as 20000 or 20k")),
-    }
-}
-
-fn percent(text: &str) -> Result<f64, String> {
-    match text.trim_end_matches('%').trim().parse::<f64>() {
-        Ok(n) if (0.0..=100.0).contains(&n) => Ok(n),
-        _ => Err(format!("{text:?} is not a percentage; write a number from 0 to 100")),
-    }
+/// The flags of every command that runs a job.
+#[derive(Args, Clone, Default)]
+#[command(next_help_heading = "Tuning")]
+pub struct Job {
+    #[arg(long, value_name = "N", default_value = "0", help = text::THREADS)]
+    pub threads: usize,
+    #[command(flatten)]
+    pub limits: Limits,
+    /// Stop after this percentage of the rows
+    #[arg(long, value_name = "PERCENT")]
+    pub stage: Option<f64>,
+    #[arg(long, id = "bytes-written-max", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::BYTES_WRITTEN_MAX)]
+    pub bytes_written_max: Option<u64>,
+    /// Do nothing unless this replica is in the first N percent
+    #[arg(long, id = "nodes-percent", value_name = "N", value_parser = values::percent)]
+    pub nodes_percent: Option<f64>,
+    /// Take over after this long without a heartbeat
+    #[arg(long, id = "lease-seconds", value_name = "SECONDS", default_value = "10")]
+    #[arg(value_parser = value_parser!(u64).range(1..=3600))]
+    pub lease_seconds: u64,
+    /// Exit with 5 instead of waiting for another process
+    #[arg(long, id = "no-wait")]
+    pub no_wait: bool,
+    /// The cr-sqlite extension; SQL files and sets on replicated tables need it
+    #[arg(long, value_name = "PATH")]
+    pub crsqlite: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", help = text::AGENT)]
+    pub agent: Option<PathBuf>,
+    #[arg(long, id = "user-triggers", value_name = "POLICY", value_parser = ["allow", "skip"])]
+    #[arg(hide_possible_values = true, help = text::USER_TRIGGERS)]
+    pub user_triggers: Option<String>,
+    #[arg(long, help = text::LINKED)]
+    pub linked: bool,
+    #[arg(long, id = "temp-dir", value_name = "DIR", help = text::TEMP_DIR)]
+    pub temp_dir: Option<PathBuf>,
+    #[arg(long, id = "disk-reserve", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::DISK_RESERVE)]
+    pub disk_reserve: Option<u64>,
 }

@@ -1,137 +1,185 @@
 //! The commands for replicas and fleets.
 
-use clap::{Command, arg, value_parser};
+use std::path::PathBuf;
 
-use super::pace::{limits, tuning};
-use super::sets::{MODES_HELP, keep_guards, named_objects, readiness};
-use super::shared::{agent, application_sqlite, db, disk_reserve, one, several, temp_dir, threads};
-use super::sql::left;
-use crate::cli::history::tool_arg;
+use clap::Args;
 
-pub(super) fn replicas() -> Vec<Command> {
-    vec![
-        Command::new("verify")
-            .about("Verify a migration again, and optionally compare with another replica")
-            .args(several())
-            .arg(tool_arg())
-            .args([
-                threads(),
-                temp_dir(),
-                left(),
-                arg!(--integrity "Look up every row in each index, instead of counting the entries"),
-                arg!(--against <"FILE|DIGEST">
-                    "Compare with another replica: its database file, or its `digest` output"),
-                arg!(--diff <FILE>
-                    "Write the keys of all rows that differ into this file, one JSON object per \
-                     line")
-                .requires("against"),
-            ]),
-        Command::new("digest")
-            .about("Print a summary of the rows, for `verify --against` on another replica")
-            .args(one())
-            .arg(threads()),
-        Command::new("schema")
-            .about("Print the SQL that a cluster's schema files need before a migration runs")
-            .args(one()),
-        Command::new("publish")
-            .about("Send the derived values of a closed migration to all replicas, once")
-            .args(one())
-            .arg(arg!(--anyway "Publish although a replica is behind, or late rows lack a value"))
-            .args(tuning()),
-        Command::new("export")
-            .about("Export derived values for replicas that join late or cannot derive them")
-            .args(one())
-            .args([
-                arg!(--deltas <"DIR|-">
-                    "A new folder, or one with an unfinished export; - for standard output")
-                .required_unless_present("snapshot"),
-                arg!(--snapshot <"FILE|-">
-                    "Instead write each set's current elements as JSON lines; - for standard \
-                     output")
-                .conflicts_with_all(["deltas", "only"]),
-                arg!(--only <DIFF> "Only the rows that this file names; `verify --diff` writes it"),
-                threads(),
-                temp_dir(),
-                disk_reserve(),
-            ]),
-        Command::new("apply")
-            .about("Apply the values from `export` or `run --deltas`; repeat the command to resume")
-            .args([
-                arg!(from: <"DIR|-">
-                    "The folder that `export` or `run --deltas` wrote; - for standard input"),
-                db(),
-                arg!(--follow "Keep applying new files in the folder, until stopped"),
-            ])
-            .args(application_sqlite())
-            .args(tuning()),
-        Command::new("inspect")
-            .about("Show the content of exported files, and check that they are complete")
-            .args([
-                arg!(path: <"DIR|FILE">
-                    "The folder that `export` or `run --deltas` wrote, or one of its files"),
-                arg!(--rows <N> "Show the first rows of each change").default_value("0"),
-            ]),
-    ]
+use super::pace::{Job, Limits};
+use super::sets::{Cohort, Readiness};
+use super::shared::{Databases, Folder, One};
+use super::sql::Application;
+use super::{text, values};
+use crate::job::state::Mode;
+use crate::migration::parse_bytes;
+
+#[derive(Args)]
+pub struct Verify {
+    #[command(flatten)]
+    pub target: Folder,
+    #[arg(long, value_name = "N", default_value = "0", help = text::THREADS)]
+    pub threads: usize,
+    #[arg(long, id = "temp-dir", value_name = "DIR", help = text::TEMP_DIR)]
+    pub temp_dir: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", help = text::LEFT)]
+    pub left: Option<PathBuf>,
+    /// Look up every row in each index, instead of counting the entries
+    #[arg(long)]
+    pub integrity: bool,
+    /// Compare with another replica: its database file, or its `digest` output
+    #[arg(long, value_name = "FILE|DIGEST")]
+    pub against: Option<PathBuf>,
+    /// Write the keys of all rows that differ into this file, one JSON object per line
+    #[arg(long, value_name = "FILE", requires = "against")]
+    pub diff: Option<PathBuf>,
 }
 
-pub(super) fn fleet() -> Command {
-    // An order for a migration, and how it reaches the cluster.
-    let order = |name: &'static str, about: &'static str| {
-        Command::new(name).about(about).args(one()).args([
-            agent(),
-            arg!(--crsqlite <PATH> "Without an agent: the cr-sqlite extension"),
-            arg!(--"no-wait" "Return without waiting for the nodes"),
-        ])
-    };
-    let start = order("start", "Start a migration on these nodes, or add nodes to it")
-        .arg(arg!(--derive "Implied for a SQL file"))
-        .arg(
-            arg!(--nodes <NAMES> ...
-            "The nodes, by the names that `run --node` gives them: edge-1,edge-2")
-            .value_delimiter(',')
-            .required(true),
-        );
-    let mode = order(
-        "mode",
-        "Advance a set to a mode, one step at a time as its preconditions \
-     are met",
-    )
-    .args([
-        arg!(to: <MODE> "The mode").hide_possible_values(true),
-        arg!(--percent <PERCENT>
-                "Refuse old writes for this share of the objects first (read-new-write-new only)")
-        .value_parser(value_parser!(u8).range(1..=100)),
-        named_objects(),
-        keep_guards(),
-        arg!(--"oldest-client" <VERSION>
-                "The oldest client that is in use anywhere, such as 4.8.0"),
-        arg!(--export <FILE>
-                "For compact-old: each node appends the removed data to this local file"),
-    ])
-    .args(readiness());
-    let tune = order("tune", "Change the limits on every node")
-        .args(limits())
-        .arg(arg!(--reset "Remove all limits, and any pause"));
-    let drop = order("drop", "Stop waiting for a node that is permanently gone");
-    Command::new("fleet")
-        .about("Control a migration on every node of a cluster, from any one of them")
-        .after_help(MODES_HELP)
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommands([
-            start,
-            Command::new("status")
-                .about("Show each node's progress, and what it is waiting for")
-                .args(one()),
-            mode,
-            order("pause", "Pause the migration on every node until `fleet resume`"),
-            order("resume", "Resume the migration on every node"),
-            tune,
-            order("close", "Finish the migration permanently on every node")
-                .arg(arg!(--anyway "Close although the cluster has nodes that have not run it")),
-            order("publish", "Send the derived values of a closed migration from this node, once")
-                .args(limits()),
-            order("remove", "Roll the migration back on every node"),
-            drop.arg(arg!(node: <NODE> "The node")),
-        ])
+#[derive(Args)]
+pub struct Digest {
+    #[command(flatten)]
+    pub target: One,
+    #[arg(long, value_name = "N", default_value = "0", help = text::THREADS)]
+    pub threads: usize,
+}
+
+#[derive(Args)]
+pub struct Publish {
+    #[command(flatten)]
+    pub target: One,
+    /// Publish although a replica is behind, or late rows lack a value
+    #[arg(long)]
+    pub anyway: bool,
+    #[command(flatten)]
+    pub job: Job,
+}
+
+#[derive(Args)]
+pub struct Export {
+    #[command(flatten)]
+    pub target: One,
+    /// A new folder, or one with an unfinished export; - for standard output
+    #[arg(long, value_name = "DIR|-", required_unless_present = "snapshot")]
+    pub deltas: Option<String>,
+    /// Instead write each set's current elements as JSON lines; - for standard output
+    #[arg(long, value_name = "FILE|-", conflicts_with_all = ["deltas", "only"])]
+    pub snapshot: Option<String>,
+    /// Only the rows that this file names; `verify --diff` writes it
+    #[arg(long, value_name = "DIFF")]
+    pub only: Option<PathBuf>,
+    #[arg(long, value_name = "N", default_value = "0", help = text::THREADS)]
+    pub threads: usize,
+    #[arg(long, id = "temp-dir", value_name = "DIR", help = text::TEMP_DIR)]
+    pub temp_dir: Option<PathBuf>,
+    #[arg(long, id = "disk-reserve", value_name = "SIZE", value_parser = parse_bytes)]
+    #[arg(help = text::DISK_RESERVE)]
+    pub disk_reserve: Option<u64>,
+}
+
+#[derive(Args)]
+pub struct Apply {
+    /// The folder that `export` or `run --deltas` wrote; - for standard input
+    #[arg(value_name = "DIR|-")]
+    pub from: String,
+    #[command(flatten)]
+    pub db: Databases,
+    /// Keep applying new files in the folder, until stopped
+    #[arg(long)]
+    pub follow: bool,
+    #[command(flatten)]
+    pub application: Application,
+    #[command(flatten)]
+    pub job: Job,
+}
+
+#[derive(Args)]
+pub struct Inspect {
+    /// The folder that `export` or `run --deltas` wrote, or one of its files
+    #[arg(value_name = "DIR|FILE")]
+    pub path: PathBuf,
+    /// Show the first rows of each change
+    #[arg(long, value_name = "N", default_value = "0")]
+    pub rows: u64,
+}
+
+/// An order for a migration, and how it reaches the cluster.
+#[derive(Args)]
+pub struct Order {
+    #[command(flatten)]
+    pub target: One,
+    #[arg(long, value_name = "FILE", help = text::AGENT)]
+    pub agent: Option<PathBuf>,
+    /// Without an agent: the cr-sqlite extension
+    #[arg(long, value_name = "PATH")]
+    pub crsqlite: Option<PathBuf>,
+    /// Return without waiting for the nodes
+    #[arg(long, id = "no-wait")]
+    pub no_wait: bool,
+}
+
+#[derive(Args)]
+pub struct FleetStart {
+    #[command(flatten)]
+    pub order: Order,
+    /// Implied for a SQL file
+    #[arg(long)]
+    pub derive: bool,
+    /// The nodes, by the names that `run --node` gives them: edge-1,edge-2
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', required = true)]
+    pub nodes: Vec<String>,
+}
+
+#[derive(Args)]
+pub struct FleetMode {
+    #[command(flatten)]
+    pub order: Order,
+    /// The mode
+    #[arg(value_name = "MODE", value_parser = values::mode(), hide_possible_values = true)]
+    pub to: Mode,
+    #[command(flatten)]
+    pub cohort: Cohort,
+    #[arg(long, id = "keep-guards", help = text::KEEP_GUARDS)]
+    pub keep_guards: bool,
+    /// The oldest client that is in use anywhere, such as 4.8.0
+    #[arg(long, id = "oldest-client", value_name = "VERSION")]
+    pub oldest_client: Option<String>,
+    /// For compact-old: each node appends the removed data to this local file
+    #[arg(long, value_name = "FILE")]
+    pub export: Option<PathBuf>,
+    #[command(flatten)]
+    pub readiness: Readiness,
+}
+
+#[derive(Args)]
+pub struct FleetTune {
+    #[command(flatten)]
+    pub order: Order,
+    #[command(flatten)]
+    pub limits: Limits,
+    /// Remove all limits, and any pause
+    #[arg(long)]
+    pub reset: bool,
+}
+
+#[derive(Args)]
+pub struct FleetClose {
+    #[command(flatten)]
+    pub order: Order,
+    /// Close although the cluster has nodes that have not run it
+    #[arg(long)]
+    pub anyway: bool,
+}
+
+#[derive(Args)]
+pub struct FleetPublish {
+    #[command(flatten)]
+    pub order: Order,
+    #[command(flatten)]
+    pub limits: Limits,
+}
+
+#[derive(Args)]
+pub struct FleetDrop {
+    #[command(flatten)]
+    pub order: Order,
+    /// The node
+    pub node: String,
 }

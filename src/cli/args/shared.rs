@@ -1,68 +1,56 @@
-//! Arguments that many commands have.
+//! The arguments that name the migrations and the databases of a command, and choose its output.
 
-use clap::{Arg, arg, value_parser};
+use std::path::PathBuf;
+
+use clap::{ArgAction, Args};
+
+use super::{text, values};
+
+/// The flags of every command. Help shows them after the command's own.
+#[derive(Args)]
+#[command(mut_args = |arg| arg.global(true).display_order(990))]
+pub struct Output {
+    /// Print the result, or the error, as one line of JSON
+    #[arg(long)]
+    pub json: bool,
+    /// Show no progress
+    #[arg(long, short)]
+    pub quiet: bool,
+    /// Log more; repeat for debug output (`RUST_LOG` overrides)
+    #[arg(long, short, action = ArgAction::Count, conflicts_with = "quiet")]
+    pub verbose: u8,
+}
+
+#[derive(Args, Clone, Default)]
+pub struct Databases {
+    #[arg(id = "db", long, value_name = "FILE", value_parser = values::database())]
+    #[arg(required = true, help = text::DB)]
+    pub paths: Vec<PathBuf>,
+}
 
 /// A migration, and a database that it is for.
-pub(super) fn one() -> [Arg; 2] {
-    [
-        arg!(migration: <MIGRATION>
-            "A .sql or .toml file, or the id of a migration that the database knows"),
-        db(),
-    ]
+#[derive(Args)]
+pub struct One {
+    /// A .sql or .toml file, or the id of a migration that the database knows
+    pub migration: String,
+    #[command(flatten)]
+    pub db: Databases,
 }
 
 /// One or more migrations, and the databases that they are for.
-pub(super) fn several() -> [Arg; 2] {
-    [
-        arg!(migration: <MIGRATION> ...
-            "A .sql or .toml file, several files, a folder of them, or the id of a migration that the database knows"),
-        db(),
-    ]
+#[derive(Args)]
+pub struct Several {
+    #[arg(required = true, help = text::MIGRATIONS)]
+    pub migration: Vec<String>,
+    #[command(flatten)]
+    pub db: Databases,
 }
 
-pub(super) fn db() -> Arg {
-    let db = arg!(--db <FILE>
-        "The database: a path, a sqlite: or file: URL, or env:NAME. Many commands also take a pattern, a folder, @LIST or -");
-    db.required(true)
-}
-
-pub(super) fn threads() -> Arg {
-    arg!(--threads <N> "Threads that read and compute; 0 is one per core")
-        .value_parser(value_parser!(usize))
-        .default_value("0")
-}
-
-pub(super) fn temp_dir() -> Arg {
-    arg!(--"temp-dir" <DIR> "Put temporary files here instead of beside the database")
-}
-
-pub(super) fn disk_reserve() -> Arg {
-    arg!(--"disk-reserve" <SIZE> "Stop before less than this is free (64MiB, or 1/32 of a small disk)")
-}
-
-pub(super) fn linked() -> Arg {
-    arg!(--linked "Allow a database that has hard links, if no program opens it through them")
-}
-
-pub(super) fn agent() -> Arg {
-    arg!(--agent <FILE>
-        "The Corrosion agent's configuration file, if it is not detected")
-}
-
-pub(super) fn user_triggers() -> Arg {
-    arg!(--"user-triggers" <POLICY>
-        "skip: do not fire your triggers; allow: fire them even if they write replicated tables")
-    .value_parser(["allow", "skip"])
-    .hide_possible_values(true)
-}
-
-pub(super) fn application_sqlite() -> [Arg; 2] {
-    let args = [
-        arg!(--"sqlite-version" <VERSION>
-            "The application's SQLite, such as 3.40.1; by default read from the database's header")
-        .value_parser(str::parse::<crate::db::SqliteVersion>),
-        arg!(--"ignore-sqlite-version"
-            "Only warn of syntax that it cannot read, or an index that it computes differently"),
-    ];
-    args.map(|arg| arg.help_heading("The application's SQLite"))
+/// Migrations that may be the folder of the application's own tool.
+#[derive(Args)]
+pub struct Folder {
+    #[command(flatten)]
+    pub files: Several,
+    #[arg(long, value_parser = values::tool(), help = text::TOOL)]
+    pub tool: Option<String>,
 }

@@ -1,72 +1,127 @@
-//! The flags that only SQL files have.
+//! The groups of flags for SQL files.
+#![expect(clippy::doc_markdown, reason = "the comments are shown as help")]
 
-use clap::builder::PossibleValuesParser;
-use clap::{Arg, ArgAction, arg};
+use std::path::PathBuf;
+use std::time::Duration;
 
-pub(super) fn online_indexes() -> Arg {
-    arg!(--"online-indexes" "Build each index in batches, even if its lock would be within --max-lock")
-}
+use clap::Args;
 
-pub(super) fn derive() -> Arg {
-    arg!(--derive "Fill a SQL file's columns on each replica, without change records")
-        .conflicts_with_all(["atomic", "prepare", "reversible", "in-place", "no-undo"])
-}
-
-pub(super) fn left() -> Arg {
-    arg!(--left <FILE> "List the rows that a SQL file has left alone, or that fail its proof, in this file as JSON lines")
-}
+use super::{time, values};
+use crate::db::SqliteVersion;
 
 /// How a SQL file is read, and which way it runs.
-pub(super) fn ways() -> [Arg; 11] {
-    [
-        arg!(--atomic "Make the file take effect at one moment, even if it could run in place"),
-        arg!(--together "Make all pending files take effect at one moment, or none").conflicts_with("in-place"),
-        arg!(--prepare "Do everything but the switch, and exit with 4; the next `run` switches"),
-        arg!(--"no-proof" "Switch without comparing the copies with the file in one go"),
-        arg!(--"no-pages" "Write copies and indexes row by row, not as finished pages"),
-        arg!(--prove "Switch only if the proof passes; after --prepare, repeat the proof").conflicts_with("no-proof"),
-        arg!(--reversible "Keep the former tables and a log of writes until `close`, so that `rollback` also undoes drops"),
-        arg!(--"in-place" "Run statement by statement; the application sees each batch")
-            .conflicts_with_all(["atomic", "prepare"]),
-        arg!(--"max-lock" <TIME> "Maximum time that a statement or a file blocks other writers (100ms)"),
-        arg!(--"foreign-keys" <"on|off"> "The setting with which a file begins (on)")
-            .value_parser(["on", "off"])
-            .hide_possible_values(true),
-        arg!(--"double-quoted-text" "Read \"word\" as a text if no column has that name"),
-    ]
-    .map(|arg| arg.help_heading("SQL files"))
+#[derive(Args, Clone, Default)]
+#[command(next_help_heading = "SQL files")]
+pub struct Ways {
+    /// Make the file take effect at one moment, even if it could run in place
+    #[arg(long)]
+    pub atomic: bool,
+    /// Make all pending files take effect at one moment, or none
+    #[arg(long, conflicts_with = "in-place")]
+    pub together: bool,
+    /// Do everything but the switch, and exit with 4; the next `run` switches
+    #[arg(long)]
+    pub prepare: bool,
+    /// Switch without comparing the copies with the file in one go
+    #[arg(long, id = "no-proof")]
+    pub no_proof: bool,
+    /// Write copies and indexes row by row, not as finished pages
+    #[arg(long, id = "no-pages")]
+    pub no_pages: bool,
+    /// Switch only if the proof passes; after --prepare, repeat the proof
+    #[arg(long, conflicts_with = "no-proof")]
+    pub prove: bool,
+    /// Keep the former tables and a log of writes until `close`, so that `rollback` also undoes
+    /// drops
+    #[arg(long)]
+    pub reversible: bool,
+    /// Run statement by statement; the application sees each batch
+    #[arg(long, id = "in-place", conflicts_with_all = ["atomic", "prepare"])]
+    pub in_place: bool,
+    /// Maximum time that a statement or a file blocks other writers (100ms)
+    #[arg(long, id = "max-lock", value_name = "TIME", value_parser = time::parse)]
+    pub max_lock: Option<Duration>,
+    /// The setting with which a file begins (on)
+    #[arg(long, id = "foreign-keys", value_name = "on|off", value_parser = ["on", "off"])]
+    #[arg(hide_possible_values = true)]
+    pub foreign_keys: Option<String>,
+    /// Read "word" as a text if no column has that name
+    #[arg(long, id = "double-quoted-text")]
+    pub double_quoted_text: bool,
+}
+
+/// The protections that the user gives up.
+#[derive(Args, Clone, Default)]
+#[command(next_help_heading = "SQL files")]
+pub struct Waivers {
+    /// Keep no copy of old values; the file cannot be rolled back
+    #[arg(long, id = "no-undo")]
+    pub no_undo: bool,
+    /// Leave a row as it is if a statement fails for it, and continue
+    #[arg(long, id = "skip-errors")]
+    pub skip_errors: bool,
+    /// Run statements that have already run under another file name
+    #[arg(long, id = "run-again")]
+    pub run_again: bool,
+    /// Drop a table or column although the application has written it since it was read
+    #[arg(long, id = "drop-anyway")]
+    pub drop_anyway: bool,
 }
 
 /// How a reversible file is rolled back.
-pub(super) fn way_back() -> [Arg; 5] {
-    [
-        arg!(--down [FILE] "SQL that translates later writes to the former schema; by default the tool's down migration"),
-        arg!(--prepare "Do everything but the switch back, and exit with 4"),
-        arg!(--"drop-anyway" "Go back although some writes have no old form; they are listed"),
-        arg!(--"assume-foreign-keys" <"on|off"> "The application's setting, which decides whether cascades reach restored rows")
-            .value_parser(["on", "off"])
-            .hide_possible_values(true),
-        arg!(--"max-lock" <TIME> "Maximum time that the rollback blocks other writers (100ms)"),
-    ]
-    .map(|arg| arg.help_heading("Files that have run with --reversible"))
+#[derive(Args)]
+#[command(next_help_heading = "Files that have run with --reversible")]
+pub struct WayBack {
+    #[expect(clippy::option_option, reason = "clap's type for a flag whose value is optional")]
+    /// SQL that translates later writes to the former schema; by default the tool's down migration
+    #[arg(long, value_name = "FILE")]
+    pub down: Option<Option<PathBuf>>,
+    /// Do everything but the switch back, and exit with 4
+    #[arg(long)]
+    pub prepare: bool,
+    /// Go back although some writes have no old form; they are listed
+    #[arg(long, id = "drop-anyway")]
+    pub drop_anyway: bool,
+    /// The application's setting, which decides whether cascades reach restored rows
+    #[arg(long, id = "assume-foreign-keys", value_name = "on|off", value_parser = ["on", "off"])]
+    #[arg(hide_possible_values = true)]
+    pub assume_foreign_keys: Option<String>,
+    /// Maximum time that the rollback blocks other writers (100ms)
+    #[arg(long, id = "max-lock", value_name = "TIME", value_parser = time::parse)]
+    pub max_lock: Option<Duration>,
 }
 
-pub(super) fn deny() -> Arg {
-    let names = crate::script::Concern::ALL.map(crate::script::Concern::as_str);
-    arg!(--deny <WARNINGS> "Exit with 6 if the file has one of these warnings: all, or names such as dropped-column")
-        .value_parser(PossibleValuesParser::new(["all"].into_iter().chain(names)))
-        .hide_possible_values(true)
-        .value_delimiter(',')
-        .action(ArgAction::Append)
-        .help_heading("SQL files")
+/// For each command that evaluates the statements of a file, or fires triggers for them.
+#[derive(Args, Clone, Default)]
+#[command(next_help_heading = "Your own functions, in .sql files")]
+pub struct UserCode {
+    /// Call the functions of this Python or JavaScript file from SQL
+    #[arg(long, value_name = "FILE")]
+    pub functions: Vec<PathBuf>,
+    /// Call a program as a function; see `dotfill guide functions`
+    #[arg(long, value_name = "NAME=COMMAND", value_parser = values::function)]
+    pub function: Vec<(String, String)>,
+    /// Load this SQLite extension
+    #[arg(long, id = "load-extension", value_name = "PATH")]
+    pub load_extension: Vec<PathBuf>,
+    /// Copies of your code that run side by side; 0 is one per core
+    #[arg(long, value_name = "N")]
+    pub workers: Option<usize>,
+    /// How long one call may take (60s)
+    #[arg(long, id = "function-timeout", value_name = "TIME", value_parser = time::parse)]
+    pub function_timeout: Option<Duration>,
+    /// Rows in one request of a program, or one call of a batch function
+    #[arg(long, id = "function-batch", value_name = "ROWS")]
+    pub function_batch: Option<usize>,
 }
 
-pub(super) fn sql_files() -> [Arg; 4] {
-    [
-        arg!(--"no-undo" "Keep no copy of old values; the file cannot be rolled back"),
-        arg!(--"skip-errors" "Leave a row as it is if a statement fails for it, and continue"),
-        arg!(--"run-again" "Run statements that have already run under another file name"),
-        arg!(--"drop-anyway" "Drop a table or column although the application has written it since it was read"),
-    ]
-    .map(|arg| arg.help_heading("SQL files"))
+#[derive(Args, Clone, Default)]
+#[command(next_help_heading = "The application's SQLite")]
+pub struct Application {
+    /// The application's SQLite, such as 3.40.1; by default read from the database's header
+    #[arg(long, id = "sqlite-version", value_name = "VERSION")]
+    pub sqlite_version: Option<SqliteVersion>,
+    /// Only warn of syntax that it cannot read, or an index that it computes differently
+    #[arg(long, id = "ignore-sqlite-version")]
+    pub ignore_sqlite_version: bool,
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Demo, INTERRUPTED, checks_json};
+use super::checks::{Demo, INTERRUPTED, checks_json};
 use crate::api::demo::Replica;
 use crate::api::demo::fleet::{self, ADD, FILL};
 use crate::cli::outcome::{Ending, Outcome};

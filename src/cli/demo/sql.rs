@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::Demo;
+use super::checks::{Demo, INTERRUPTED, checks_json};
 use crate::api::demo::shop::{BACKFILL, FILES, Shop, Trial, WRITE_INTERVAL};
 use crate::cli::outcome::Outcome;
 use crate::cli::{Failure, output, units};
@@ -48,7 +48,7 @@ impl Demo<'_> {
         };
         let measured = json!({
             "rows": orders,
-            "checks": super::checks_json(&checks),
+            "checks": checks_json(&checks),
             "plain": summary(&plain),
             "dotfill": summary(&online),
         });
@@ -76,7 +76,7 @@ impl Demo<'_> {
         )?;
         let kept = shop.writes_stored()? == earlier + trial.waits.len();
         self.check("every write since the migration was kept", kept)?;
-        let checks = super::checks_json(&std::mem::replace(&mut self.checks, others));
+        let checks = checks_json(&std::mem::replace(&mut self.checks, others));
         Ok(json!({ "checks": checks, "seconds": trial.seconds, "wait_max_seconds": longest }))
     }
 
@@ -99,7 +99,7 @@ impl Demo<'_> {
             let status = child.try_wait().map_err(failed)?;
             if self.context.is_cancelled() {
                 child.kill().and_then(|()| child.wait()).map_err(failed)?;
-                return Err(Failure::new(Outcome::Stopped, super::INTERRUPTED));
+                return Err(Failure::new(Outcome::Stopped, INTERRUPTED));
             }
             match status {
                 Some(status) if status.success() => return Ok(()),

@@ -1,12 +1,23 @@
 //! Adds the JSON keys of release 2026-11 to a result, and on request its words and shapes.
 
-use serde_json::Value;
+use std::sync::OnceLock;
+
+use serde::Serialize;
+use serde_json::{Map, Value};
 
 use self::OldKeyValue::{Chosen, Key, Unused, With};
 use super::tree::{Object, Tree};
-use super::{VERB, is_selected};
-use crate::cli::Failure;
+use crate::cli::outcome::Ending;
+use crate::compat::Release;
 use crate::compat::file::STRATEGY;
+
+/// The command that this process runs.
+pub(super) static VERB: OnceLock<String> = OnceLock::new();
+
+/// Whether the answers of 2026-11 were asked for.
+pub(super) fn is_selected() -> bool {
+    Release::First.is_selected()
+}
 
 /// Where the value of an old key comes from.
 enum OldKeyValue {
@@ -107,8 +118,13 @@ const LISTS: [(&str, &str); 2] = [("status", "migrations"), ("doctor", "findings
 /// Keys that hold users' data, where nothing is added or renamed.
 const OF_USERS: [&str; 3] = ["detail", "object", "columns"];
 
-/// The JSON of a result, for scripts of any release.
-pub fn result(json: String) -> serde_json::Result<String> {
+/// The JSON of a result and a line break, for scripts of any release.
+pub fn result(ending: &Ending<'_>, about: &impl Serialize) -> Result<String, String> {
+    let text = ending.json(about).and_then(with_old_keys);
+    text.map(|text| text + "\n").map_err(|error| format!("cannot write JSON: {error}"))
+}
+
+fn with_old_keys(json: String) -> serde_json::Result<String> {
     let verb = VERB.get().map_or("", String::as_str);
     let list = LISTS.iter().find(|(of, _)| *of == verb);
     if !NAMED.contains(&verb) && list.is_none() && !KEYS.iter().any(|(of, ..)| *of == verb) {
@@ -130,10 +146,8 @@ pub fn result(json: String) -> serde_json::Result<String> {
 }
 
 /// The same for a command that ended with an error.
-pub fn failure(failure: &Failure) -> Result<String, Failure> {
-    let json = failure.ending().json(&failure.details);
-    let json = json.and_then(|json| with_error(&json, failure.outcome.code()));
-    json.map(|json| json + "\n").map_err(|error| Failure::failed(error.to_string()))
+pub fn failure(ending: &Ending<'_>, details: &Map<String, Value>) -> serde_json::Result<String> {
+    Ok(with_error(&ending.json(details)?, ending.outcome.code())? + "\n")
 }
 
 fn with_error(json: &str, exit_code: u8) -> serde_json::Result<String> {

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-use super::File;
+use super::file::File;
 use crate::db::DbError;
 use crate::migration::input;
 

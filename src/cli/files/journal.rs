@@ -19,8 +19,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::File;
-use super::file::moment;
+use super::file::{File, moment};
 use crate::migration::input;
 
 /// A journal above this size (about four million entries) is started again.

@@ -6,8 +6,8 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::search::Search;
-use super::{File, Identity};
+use super::file::Identity;
+use super::search::{Listed, Search};
 use crate::db::DbError;
 use crate::migration::input;
 
@@ -32,20 +32,6 @@ enum Listing {
     List(PathBuf),
     /// Paths from the command line or from a pipe.
     Paths(Vec<PathBuf>),
-}
-
-/// The result of one listing.
-#[derive(Debug, Default)]
-pub(crate) struct Listed {
-    /// The databases, largest first. Includes paths that should be databases but are missing,
-    /// unreadable or damaged: opening them reports the error.
-    pub files: Vec<File>,
-    /// Databases of size zero.
-    pub empty: usize,
-    /// Folders that could not be listed, and why.
-    pub unlisted: Vec<(PathBuf, String)>,
-    /// Entries that are not databases.
-    pub skipped: Vec<PathBuf>,
 }
 
 impl Files {
@@ -96,15 +82,6 @@ impl Listing {
             }
             _ => None,
         })
-    }
-}
-
-impl Listed {
-    /// Keeps at most `files` files, the same ones every time. Missing files come first, so that a
-    /// sample does not hide them.
-    pub fn sample(&mut self, files: usize) {
-        self.files.sort_by_cached_key(|file| (file.size > 0, file.place()));
-        self.files.truncate(files + self.files.iter().filter(|file| file.size == 0).count());
     }
 }
 

@@ -17,8 +17,8 @@ use crate::db::DbError;
 
 pub(crate) use file::{File, Identity};
 pub(crate) use journal::Journal;
-pub(crate) use list::{Files, Listed};
-pub(crate) use search::is_next_match;
+pub(crate) use list::Files;
+pub(crate) use search::{Listed, is_next_match};
 
 /// Workers for each core: most of a small file's time is waiting for the disk.
 const WORKERS_PER_CORE: usize = 4;

@@ -12,13 +12,37 @@ use std::path::{Path, PathBuf};
 
 use glob::Pattern;
 
-use super::{File, Identity, Listed, control};
+use super::control;
+use super::file::{File, Identity};
 use crate::db::{self, DbError};
 
 /// A file with one of these extensions is expected to be a database.
 const EXTENSIONS: [&str; 6] = ["db", "db3", "s3db", "sl3", "sqlite", "sqlite3"];
 /// The size of every database is a multiple of the smallest page size.
 const PAGE_BYTES_MIN: u64 = 512;
+
+/// The result of one listing.
+#[derive(Debug, Default)]
+pub(crate) struct Listed {
+    /// The databases, largest first. Includes paths that should be databases but are missing,
+    /// unreadable or damaged: opening them reports the error.
+    pub files: Vec<File>,
+    /// Databases of size zero.
+    pub empty: usize,
+    /// Folders that could not be listed, and why.
+    pub unlisted: Vec<(PathBuf, String)>,
+    /// Entries that are not databases.
+    pub skipped: Vec<PathBuf>,
+}
+
+impl Listed {
+    /// Keeps at most `files` files, the same ones every time. Missing files come first, so that a
+    /// sample does not hide them.
+    pub fn sample(&mut self, files: usize) {
+        self.files.sort_by_cached_key(|file| (file.size > 0, file.place()));
+        self.files.truncate(files + self.files.iter().filter(|file| file.size == 0).count());
+    }
+}
 
 /// One listing in progress.
 pub(super) struct Search<'s> {

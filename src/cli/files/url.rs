@@ -56,8 +56,8 @@ fn from_url(text: &str, exists: &dyn Fn(&Path) -> bool) -> Result<PathBuf, Strin
     match place.strip_prefix("///").map(decode) {
         Some(other) if other.is_absolute() => Ok(other),
         Some(relative) if exists(&relative) && exists(&path) => {
-            if super::File::at(&relative)
-                .zip(super::File::at(&path))
+            if super::file::File::at(&relative)
+                .zip(super::file::File::at(&path))
                 .is_some_and(|(a, b)| a.identity == b.identity)
             {
                 return Ok(path);

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::guess::{ROWS_SEEN, guesses};
+use super::guess::{ROWS_SEEN, guesses, name};
 use crate::api::inspect::doctor::shell::dotfill;
 use crate::cli::Failure;
-use crate::cli::plan::wrap;
+use crate::cli::output::wrap;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::environment;
 use crate::db::quote::{ident, list, shown};
@@ -293,23 +293,6 @@ pub(super) fn lines(indent: &str, text: &str) -> String {
 /// `KEY = VALUE`, and what to know of it.
 fn key(key: &str, value: &str, about: &str) -> String {
     format!("{:<26} # {}\n", format!("{key} = {value}"), shown(about))
-}
-
-/// A column as it is written in an expression: in quotes if SQL would take the bare name for something
-/// else.
-pub(super) fn name(column: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let bare = || {
-        let sql = format!("SELECT {column} FROM (SELECT 7 AS {})", ident(column));
-        let read = crate::db::open_in_memory()?.query_row(&sql, [], |row| row.get::<_, i64>(0));
-        read.map(|value| value == 7)
-    };
-    let is_number = column.starts_with(|c: char| c.is_ascii_digit());
-    if !is_number && column.chars().all(plain) && bare().unwrap_or(false) {
-        column.to_owned()
-    } else {
-        ident(column)
-    }
 }
 
 #[cfg(test)]

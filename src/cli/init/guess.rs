@@ -3,7 +3,6 @@
 
 use rusqlite::Connection;
 
-use super::draft::name;
 use crate::cli::Failure;
 use crate::db::quote::{ident, text};
 use crate::db::{Affinity, Column, Datum, Sql, Table};
@@ -112,6 +111,23 @@ fn repeated(conn: &Connection, table: &Table, column: &Column) -> Result<Option<
     );
     let value: Option<Datum> = conn.first("look at the values", &sql, [], |row| row.get(0))?;
     Ok(value.map(|value| value.to_string()).filter(|value| value.len() <= 50))
+}
+
+/// A column as it is written in an expression: in quotes if SQL would take the bare name for something
+/// else.
+pub(super) fn name(column: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let bare = || {
+        let sql = format!("SELECT {column} FROM (SELECT 7 AS {})", ident(column));
+        let read = crate::db::open_in_memory()?.query_row(&sql, [], |row| row.get::<_, i64>(0));
+        read.map(|value| value == 7)
+    };
+    let is_number = column.starts_with(|c: char| c.is_ascii_digit());
+    if !is_number && column.chars().all(plain) && bare().unwrap_or(false) {
+        column.to_owned()
+    } else {
+        ident(column)
+    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use draft::{Draft, Subject, comment, lines};
 use rusqlite::Connection;
 use serde_json::json;
 
+use super::args::control::Init;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, units};
 use crate::api::inspect::doctor::shell::{dotfill, word};
@@ -36,10 +37,10 @@ words! {
 }
 
 /// Runs the command.
-pub fn run(context: &Context) -> Result<Outcome, Failure> {
+pub fn run(args: &Init, context: &Context) -> Result<Outcome, Failure> {
     let db = &context.db;
-    let kind = context.get::<String>("kind").and_then(|word| Kind::named(&word));
-    let (target, kind) = (context.get::<String>("target"), kind.unwrap_or(Kind::Column));
+    let kind = Kind::named(&args.kind).unwrap_or(Kind::Column);
+    let target = args.target.clone();
     let conn = db::open(db, Access::Read)?;
     let tables = tables(&conn)?;
     if tables.is_empty() {

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 use crate::api::inspect::standing;
+use crate::cli::args::Verb;
 use crate::cli::files::control::{Announced, Control, Requests};
 use crate::cli::{Context, Failure};
 use crate::db::threads;
@@ -34,7 +35,7 @@ pub(super) struct Gate<'g> {
 
 impl<'g> Gate<'g> {
     pub fn new(control: &'g Control, ids: &'g [String], context: &'g Context) -> Self {
-        let is_steered = matches!(context.cli.verb.as_str(), "run" | "close" | "rollback");
+        let is_steered = matches!(context.args.verb, Verb::Run | Verb::Close | Verb::Rollback);
         Self {
             control,
             ids,

@@ -9,13 +9,11 @@ mod steer;
 mod tally;
 mod work;
 
-use std::path::PathBuf;
 use std::time::Instant;
-
-use clap::parser::ValueSource;
 
 use self::gate::Gate;
 use self::work::Work;
+use super::args::Verb;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
 use crate::cli::files::control::Control;
@@ -27,42 +25,41 @@ const SAMPLE: usize = 20;
 /// The summary's word for a database on which the command succeeded; `None` if the command takes
 /// only one database.
 fn success_word(context: &Context) -> Option<&'static str> {
-    Some(match context.cli.verb.as_str() {
-        "verify" if context.get::<PathBuf>("against").is_some() => return None,
-        "run" | "wait" | "verify" => "verified",
-        "close" => "closed",
-        "rollback" => "rolled back",
-        "forget" => "forgotten",
-        "shrink" if context.flag("dry-run") => "estimated",
-        "shrink" => "shrunk",
-        "plan" => "estimated",
-        "stop" => "stopped",
-        "pause" => "paused",
-        "resume" => "resumed",
-        "tune" => "tuned",
-        "status" | "doctor" => "in order",
+    Some(match context.args.verb {
+        Verb::Verify if context.args.against().is_some() => return None,
+        Verb::Run | Verb::Wait | Verb::Verify => "verified",
+        Verb::Close => "closed",
+        Verb::Rollback => "rolled back",
+        Verb::Forget => "forgotten",
+        Verb::Shrink if context.flags().dry_run => "estimated",
+        Verb::Shrink => "shrunk",
+        Verb::Plan => "estimated",
+        Verb::Stop => "stopped",
+        Verb::Pause => "paused",
+        Verb::Resume => "resumed",
+        Verb::Tune => "tuned",
+        Verb::Status | Verb::Doctor => "in order",
         _ => return None,
     })
 }
 
 /// The databases that `--db` names, if there can be several and the command supports that.
 pub fn files(context: &Context) -> Result<Option<Files>, Failure> {
-    let arguments: Vec<PathBuf> = context.cli.all("db");
+    let arguments = &context.flags().db.paths;
     if success_word(context).is_none() {
         if arguments.len() > 1 {
-            let (verb, count) = (&context.cli.verb, arguments.len());
+            let (verb, count) = (context.args.verb.as_str(), arguments.len());
             return Err(Failure::refused(format!(
                 "`dotfill {verb}` works on one database, and --db names {count}; give one path"
             )));
         }
         return Ok(None);
     }
-    let several = Files::named_by(&arguments)?;
-    let is_given =
-        |flag: &&str| context.cli.args.value_source(flag) == Some(ValueSource::CommandLine);
+    let several = Files::named_by(arguments)?;
+
     if several.is_none()
-        && context.cli.verb == "run"
-        && ["first", "max-failures"].iter().any(is_given)
+        && context.args.verb == Verb::Run
+        && context.flags().first.or(context.flags().max_failures).is_some()
     {
         return Err(Failure::refused(
             "--first and --max-failures are for several databases: name them with --db \
@@ -74,7 +71,7 @@ pub fn files(context: &Context) -> Result<Option<Files>, Failure> {
 
 /// Runs the command on each of the databases.
 pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
-    let verb = context.cli.verb.as_str();
+    let verb = context.args.verb;
     let ids = context.ids()?;
     let mut listed = files.list(&|_| false)?;
     check_found(files, &listed)?;
@@ -86,26 +83,26 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     work.idle = steer::send(&control, &ids, &listed.files, context)?;
     let sent = Instant::now();
     gate.obey_during(|| {
-        let is_complete = work.process_all(listed, (verb != "plan").then_some(files))?;
-        if is_complete && context.flag("follow") {
+        let is_complete = work.process_all(listed, (verb != Verb::Plan).then_some(files))?;
+        if is_complete && context.follows() {
             follow::run(&work, files);
         }
         Ok(())
     })?;
-    if verb == "pause" {
+    if verb == Verb::Pause {
         steer::await_pause(&control, sent, context);
     }
     let (tally, journal) = work.finish();
     let seconds = context.part.began.elapsed().as_secs_f64();
     let mut outcome = tally.outcome();
     let mut headline = tally.headline(success_word(context).unwrap_or_default());
-    if outcome == Outcome::Done && context.flag("follow") {
+    if outcome == Outcome::Done && context.follows() {
         outcome = Outcome::Stopped;
     }
     if let Some(why) = gate.stop_reason().filter(|_| outcome != Outcome::Done) {
         headline = format!("{headline}; {why}");
     }
-    if verb == "stop" && outcome == Outcome::Done && control.has_run() {
+    if verb == Verb::Stop && outcome == Outcome::Done && control.has_run() {
         outcome = Outcome::InProgress;
         "the run was asked to stop, and is still finishing its batch".clone_into(&mut headline);
     }
@@ -113,7 +110,7 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     let reason = (outcome != Outcome::Done).then_some(headline.as_str());
     let ending = Ending { id: id.map(String::as_str), outcome, reason };
     let (about, lines) = match verb {
-        "plan" => tally.estimate(all),
+        Verb::Plan => tally.estimate(all),
         _ => (tally.json(seconds), tally.lines(verb, journal, seconds)),
     };
     context.tell(&ending, &about, || {
@@ -126,10 +123,10 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
 /// Does what a command needs before its first database, and returns the context for all of them.
 fn prepare(listed: &mut Listed, context: &Context) -> Result<Context, Failure> {
     let mut context = context.clone();
-    match context.cli.verb.as_str() {
-        "plan" => listed.sample(SAMPLE),
-        "run" => check_flags(&context, listed.files.len())?,
-        "shrink" if !context.flag("dry-run") => {
+    match context.args.verb {
+        Verb::Plan => listed.sample(SAMPLE),
+        Verb::Run => check_flags(&context, listed.files.len())?,
+        Verb::Shrink if !context.flags().dry_run => {
             let dbs = listed.files.iter().map(|file| file.path.as_path());
             context.part.shrinks_all = super::shrink::steer::announce_all(dbs);
         }
@@ -163,12 +160,12 @@ fn check_found(files: &Files, listed: &Listed) -> Result<(), Failure> {
 
 /// Refuses the flags of `run` that need a single database.
 fn check_flags(context: &Context, files: usize) -> Result<(), Failure> {
-    let has = |flag| context.cli.args.contains_id(flag);
-    let flags = if has("listen") || has("on-event") {
+    let given = context.flags();
+    let flags = if given.listen.is_some() || given.on_event.is_some() {
         "--listen and --on-event are"
-    } else if context.flag("create") {
+    } else if given.create {
         "--create is"
-    } else if has("deltas") && files > 1 {
+    } else if given.deltas.is_some() && files > 1 {
         "--deltas is"
     } else {
         return Ok(());

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::gate::PAUSE_DELAY;
 use crate::api::inspect::standing::{self, Standing};
+use crate::cli::args::Verb;
 use crate::cli::files::File;
 use crate::cli::files::control::Control;
 use crate::cli::outcome::Outcome;
@@ -50,8 +51,8 @@ pub(super) fn send(
     // An id that nothing knows is more likely a typo than a migration that is yet to start.
     let is_real =
         || !context.is_named_by_id() || control.has_run() || control.is_paused() || any(|_| true);
-    match context.cli.verb.as_str() {
-        "stop" if control.has_run() => {
+    match context.args.verb {
+        Verb::Stop if control.has_run() => {
             control.request_stop()?;
             let began = Instant::now();
             while control.has_run() && began.elapsed() < PATIENCE && !context.is_cancelled() {
@@ -59,25 +60,25 @@ pub(super) fn send(
             }
             return Ok(Idle::NotRunning);
         }
-        "stop" if any(|one| one.is_running) => return Ok(Idle::NotRunning),
-        "rollback" | "forget" if control.has_run() => {
+        Verb::Stop if any(|one| one.is_running) => return Ok(Idle::NotRunning),
+        Verb::Rollback | Verb::Forget if control.has_run() => {
             return Ok(Idle::Blocked(in_progress(context)));
         }
-        "pause" if is_real() => {
+        Verb::Pause if is_real() => {
             control.pause()?;
         }
-        "resume" if is_real() => control.resume()?,
-        "tune" if control.has_run() => {
-            let (limits, reset) = (settings::asked(context), context.flag("reset"));
+        Verb::Resume if is_real() => control.resume()?,
+        Verb::Tune if control.has_run() => {
+            let (limits, reset) = (settings::asked(context), context.args.resets_limits());
             check_limits(&Limits(limits.clone()), files)?;
             control.request_limits(limits, reset)?;
             if reset {
                 control.resume()?;
             }
         }
-        "tune" if context.flag("reset") && is_real() => control.resume()?,
-        "rollback" if is_real() => {}
-        "forget" => control.resume()?,
+        Verb::Tune if context.args.resets_limits() && is_real() => control.resume()?,
+        Verb::Rollback if is_real() => {}
+        Verb::Forget => control.resume()?,
         _ => return Ok(Idle::Never),
     }
     Ok(Idle::Unknown)

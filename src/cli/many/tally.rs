@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::cli::args::Verb;
 use crate::cli::files::workers;
 use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
@@ -256,7 +257,7 @@ impl Tally {
         })
     }
 
-    pub fn lines(&self, verb: &str, journal: Option<String>, seconds: f64) -> Lines {
+    pub fn lines(&self, verb: Verb, journal: Option<String>, seconds: f64) -> Lines {
         let time = match self.rows {
             0 => units::seconds(seconds),
             _ => {
@@ -268,14 +269,14 @@ impl Tally {
             ["skipped after an error", "left as the application wrote them"].into_iter().enumerate()
         {
             let rows: u64 = self.untouched.values().map(|counts| counts[at]).sum();
-            if rows > 0 && verb == "run" {
+            if rows > 0 && verb == Verb::Run {
                 lines.push((
                     "rows",
                     format!("{} {what}; --json has each database's count", units::count(rows)),
                 ));
             }
         }
-        if verb == "shrink" && self.free_bytes + self.packable_bytes > 0 {
+        if verb == Verb::Shrink && self.free_bytes + self.packable_bytes > 0 {
             let [free, packable] = [self.free_bytes, self.packable_bytes].map(units::bytes);
             lines.push((
                 "space",
@@ -295,10 +296,10 @@ impl Tally {
             |path| ("progress", format!("saved in {path}; a rerun skips finished databases"));
         lines.extend(journal.map(saved));
         let is_resumable = self.outcome() == Outcome::Stopped
-            && ["run", "close", "rollback", "shrink"].contains(&verb);
+            && matches!(verb, Verb::Run | Verb::Close | Verb::Rollback | Verb::Shrink);
         if is_resumable {
             lines.push(("next", "the same command continues".to_owned()));
-        } else if verb == "run" && self.failed() > 0 {
+        } else if verb == Verb::Run && self.failed() > 0 {
             lines.push((
                 "next",
                 "fix the causes, then repeat the command (for a TOML file, with --retry)"

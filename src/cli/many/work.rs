@@ -14,11 +14,12 @@ use super::steer::Idle;
 use super::tally::{State, Tally};
 use crate::api::engine;
 use crate::api::inspect::standing::{self, Standing};
-use crate::cli::files::{self, File, Files, Identity, Journal, Listed, Portion};
+use crate::cli::args::{Command, Verb};
+use crate::cli::files::{self, File, Files, Identity, Journal, Listed};
 use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
 use crate::cli::progress::Show;
-use crate::cli::{Context, Failure, dispatch, output, ramp, run};
+use crate::cli::{Context, Failure, output, ramp, run, sequence};
 use crate::db::{self, threads};
 use crate::job::error::RunError;
 use crate::job::monitor::Quiet;
@@ -69,23 +70,22 @@ impl<'w> Work<'w> {
         ids: &'w [String],
         gate: &'w Gate<'w>,
     ) -> Result<Self, Failure> {
-        let is_run = context.cli.verb == "run";
-        let is_paced = is_run || context.cli.verb == "shrink";
+        let is_run = context.args.verb == Verb::Run;
+        let is_paced = is_run || context.args.verb == Verb::Shrink;
         let tuning = if is_paced { context.options()?.tuning } else { Tuning::default() };
         let workers = match tuning.threads {
             _ if has_rate(&tuning) => 1,
             0 => files::workers(),
             threads => threads.min(files::workers_max()),
         };
-        let is_by_file =
-            is_run && !context.is_named_by_id() && context.get::<String>("deltas").is_none();
+        let is_by_file = is_run && !context.is_named_by_id() && context.flags().deltas.is_none();
         let migrations = if is_by_file { context.migrations()? } else { Vec::new() };
         // The journal is about these migrations, and a tool's folder may have others that dotfill cannot run.
         let has_journal = is_by_file
             && migrations.len() == ids.len()
-            && !context.flag("recheck")
-            && !context.flag("shrink")
-            && !context.flag("follow");
+            && !context.flags().recheck
+            && !context.flags().shrink
+            && !context.follows();
         let journal = has_journal.then(|| open_journal(&migrations, context)).transpose()?;
         Ok(Self {
             context,
@@ -107,7 +107,7 @@ impl<'w> Work<'w> {
     /// false if the run ended early.
     pub fn process_all(&self, listed: Listed, files: Option<&Files>) -> Result<bool, Failure> {
         let mut found = self.take_new(listed);
-        if let Some(first) = self.context.get::<Portion>("first") {
+        if let Some(first) = self.context.flags().first {
             found.sort_by_cached_key(File::place);
             let rest = found.split_off(first.of(found.len()).min(found.len()));
             self.share_out(&std::mem::replace(&mut found, rest))?;
@@ -166,8 +166,8 @@ impl<'w> Work<'w> {
                 !matches!(one.phase, Phase::Following | Phase::Closed | Phase::Applied)
             })
         };
-        self.context.cli.verb == "run"
-            && !self.context.flag("follow")
+        self.context.args.verb == Verb::Run
+            && !self.context.follows()
             && is_done_or_renamed()
             && self.standings(&file.path).is_some_and(|all| all.iter().any(is_unfinished))
     }
@@ -185,7 +185,7 @@ impl<'w> Work<'w> {
     /// Whether no further database may be started.
     pub fn is_over(&self) -> bool {
         let tally = self.tally.lock();
-        let most = self.context.get::<Portion>("max-failures");
+        let most = self.context.flags().max_failures;
         self.context.is_cancelled()
             || most.is_some_and(|most| tally.failed() > most.of(tally.files()))
     }
@@ -249,13 +249,13 @@ impl<'w> Work<'w> {
         };
         if is_idle {
             // The request of a steering command reaches this database through the run.
-            let is_steering = !matches!(self.context.cli.verb.as_str(), "rollback" | "forget");
+            let is_steering = !matches!(self.context.args.verb, Verb::Rollback | Verb::Forget);
             let state = if is_steering { State::Ended(Outcome::Done.code()) } else { State::Idle };
             self.tally.lock().set(&file.path, state);
             return None;
         }
         loop {
-            let awaits_run = self.context.cli.verb == "wait" && self.gate.control.has_run();
+            let awaits_run = self.context.args.verb == Verb::Wait && self.gate.control.has_run();
             let (answer, was_paused) = self.gate.pass(&file.path, |cancel| {
                 self.answer(
                     Context { db: file.path.clone(), cancel, ..self.context.clone() },
@@ -270,8 +270,11 @@ impl<'w> Work<'w> {
                         && !self.context.is_cancelled()
                         && self.standings(&file.path).is_some() =>
                 {
-                    let timeout = self.context.get::<Duration>("timeout");
-                    if timeout.is_some_and(|most| self.context.part.began.elapsed() >= most) {
+                    if let Command::Wait(wait) = &self.context.args.command
+                        && wait
+                            .timeout
+                            .is_some_and(|most| self.context.part.began.elapsed() >= most)
+                    {
                         let why = "the run has not finished it within the timeout";
                         return Some(Answer::failed(Failure::new(Outcome::InProgress, why)));
                     }
@@ -290,7 +293,7 @@ impl<'w> Work<'w> {
     fn answer(&self, mut context: Context, file: &File, turn: Turn) -> Option<Answer> {
         context.part.is_one_of_many = true;
         // A chain of deltas needs one uninterrupted follower, and has only one database.
-        if context.get::<String>("deltas").is_none() {
+        if context.flags().deltas.is_none() {
             context.part.follow = Some(turn == Turn::Following);
         }
         context.part.limits = self.gate.limits();
@@ -298,7 +301,7 @@ impl<'w> Work<'w> {
             context.check_names(&file.path)?;
             match self.single_step(file, turn) {
                 Some(migration) => run_at_once(migration, context),
-                None => crate::cli::shrink::after(context, dispatch).map(drop),
+                None => crate::cli::shrink::after(context, sequence::run).map(drop),
             }
         })
     }
@@ -306,7 +309,7 @@ impl<'w> Work<'w> {
     /// The migration, if this turn tries to run it in one transaction.
     fn single_step(&self, file: &File, turn: Turn) -> Option<&Migration> {
         let is_tried = turn == Turn::First
-            && !self.context.flag("shrink")
+            && !self.context.flags().shrink
             && self.context.part.sequence.is_none()
             && engine::may_run_at_once(file.size);
         self.migrations.first().filter(|_| is_tried)
@@ -343,7 +346,7 @@ impl<'w> Work<'w> {
             one.as_ref().is_some_and(|one| {
                 one.is_current
                     && one.digest == migration.digest
-                    && (one.phase == Phase::Closed || !self.context.flag("close"))
+                    && (one.phase == Phase::Closed || !self.context.flags().close)
             })
         };
         self.standings(db).is_some_and(|all| all.iter().zip(&self.migrations).all(is_current))
@@ -368,13 +371,13 @@ impl<'w> Work<'w> {
     fn record(&self, path: &Path, answer: &Answer, about: &Value) -> u64 {
         let mut tally = self.tally.lock();
         let is_news = tally.add(path, answer, about);
-        if self.context.flag("json") {
+        if self.context.args.output.json {
             let (path, rest) = (json!(path.to_string_lossy()), answer.json.get(1..).unwrap_or("}"));
             // If standard output fails, the summary fails too and reports it.
             let _ = output::print(&format!("{{\"db\":{path},{rest}\n"));
         }
         // A follower's summary may be days away.
-        if let Some(why) = answer.reason.as_ref().filter(|_| is_news && self.context.flag("follow"))
+        if let Some(why) = answer.reason.as_ref().filter(|_| is_news && self.context.follows())
             && !self.context.is_cancelled()
         {
             log::error!("{} is not followed: {why}", path.display());
@@ -407,7 +410,7 @@ pub(super) fn has_rate(tuning: &Tuning) -> bool {
 fn open_journal(migrations: &[Migration], context: &Context) -> Result<Journal, Failure> {
     let id = migrations.first().map(|first| first.id.as_str()).unwrap_or_default();
     let digests: Vec<String> = migrations.iter().map(|one| db::hex(&one.digest[..])).collect();
-    let close = if context.flag("close") { " closed" } else { "" };
+    let close = if context.flags().close { " closed" } else { "" };
     let path = PathBuf::from(format!("{id}.files"));
     Journal::open(&path, &format!("1 {id} {}{close}", digests.join(" "))).map_err(|error| {
         Failure::refused(format!(
@@ -423,7 +426,7 @@ fn run_at_once(migration: &Migration, context: &Context) -> Result<(), Failure> 
     if ramp::skip(context)?.is_some() {
         return Ok(());
     }
-    let options = RunOptions { close: context.flag("close"), ..context.options()? };
+    let options = RunOptions { close: context.flags().close, ..context.options()? };
     let meter = crate::db::written::WriteMeter::start();
     match engine::run_at_once(&context.db, migration, &options, &Quiet) {
         Ok(Some(report)) => run::tell(&report, &meter, context).map(drop),

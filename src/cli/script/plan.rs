@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::rows;
 use crate::api::engine::{self, SampleRow, ScriptPlan, StatementPlan};
 use crate::cli::outcome::{Ending, Outcome};
+use crate::cli::units::rows;
 use crate::cli::{Context, Failure, output, units};
 use crate::compat::Release;
 use crate::db::quote::shown;
@@ -23,7 +23,7 @@ pub(in crate::cli) fn plan_in_order(
     migrations: &[&Migration],
     options: &RunOptions,
 ) -> Result<Vec<Result<ScriptPlan, Failure>>, Failure> {
-    let is_exact = context.get::<bool>("exact").unwrap_or(false);
+    let is_exact = context.args.plan().is_some_and(|plan| plan.exact);
     let (functions, cancel) = (context.functions.clone(), context.cancel.clone());
     let options = &RunOptions { functions, cancel, ..options.clone() };
     let plans = crate::script::plan_in_order(&context.db, migrations, options, is_exact)?;
@@ -65,7 +65,7 @@ pub(in crate::cli) fn tell_plan(context: &Context, plan: &ScriptPlan) -> Result<
 
 /// Why `--deny` fails the command, if it does.
 fn denied(context: &Context, plan: &ScriptPlan) -> Option<String> {
-    let denied: Vec<String> = context.cli.all("deny");
+    let denied = &context.args.plan()?.deny;
     // An upgrade must not fail a check that passed, so `all` leaves out the later warnings.
     let later = [Concern::ReplicatedWrite, Concern::ReplicatedUnique].map(Concern::as_str);
     let is_new = |name: &str| {
@@ -121,11 +121,11 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         format!("about {alone} to the database, its WAL and temporary files{more}"),
     ));
     lines.push(match plan.point_of_no_return {
-        _ if context.flag("reversible") => (
+        _ if context.flags().ways.reversible => (
             "undo",
             "the former tables and a log of writes; `rollback` works until `close`".to_owned(),
         ),
-        _ if context.flag("no-undo") => ("undo", "not possible, because of --no-undo".to_owned()),
+        _ if context.flags().waivers.no_undo => ("undo", "not possible, because of --no-undo".to_owned()),
         None if plan.undo_bytes == 0 => ("undo", "`rollback` works until `close`".to_owned()),
         Some(line) => (
             "undo",
@@ -153,7 +153,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         "writers",
         "need a busy timeout, and BEGIN IMMEDIATE if they read before they write".to_owned(),
     ));
-    let is_final = plan.point_of_no_return.is_some() && !context.flag("reversible");
+    let is_final = plan.point_of_no_return.is_some() && !context.flags().ways.reversible;
     let effect =
         if is_final { "runs it; what it drops is then gone permanently" } else { "runs it" };
     match plan.statements.iter().find(|one| one.failure.is_some()) {
@@ -174,13 +174,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
     let statements: String = plan
         .statements
         .iter()
-        .map(|one| {
-            planned_statement(
-                one,
-                plan.switch_seconds.is_none(),
-                context.get("replicas").unwrap_or(1),
-            )
-        })
+        .map(|one| planned_statement(one, plan.switch_seconds.is_none(), context.args.replicas()))
         .collect();
     format!("{head}{statements}{}\nin all\n{}", review(plan), output::aligned(&lines))
 }
@@ -210,10 +204,10 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
         lines.push(("copies", shown(&plan.copies.join(", "))));
     }
     if plan.copy_method.is_some() {
-        lines.push(("method", super::copy_method(plan.copy_method_reason)));
+        lines.push(("method", output::copy_method(plan.copy_method_reason)));
     }
     if plan.index_method_reason.is_some() {
-        lines.push(("indexes", super::copy_method(plan.index_method_reason)));
+        lines.push(("indexes", output::copy_method(plan.index_method_reason)));
     }
     if !plan.kept_tables.is_empty() {
         let tables = shown(&plan.kept_tables.join(", "));

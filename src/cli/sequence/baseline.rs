@@ -4,10 +4,11 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::Sequence;
-use super::survey::Survey;
 use crate::api::engine;
+use crate::cli::args::Verb;
+use crate::cli::folder::Sequence;
 use crate::cli::outcome::{Ending, Outcome};
+use crate::cli::survey::Survey;
 use crate::cli::{Context, Failure};
 use crate::migration::tools::folder::{file_name, title};
 
@@ -18,7 +19,7 @@ pub(super) fn run(
     context: &Context,
 ) -> Result<Outcome, Failure> {
     survey.check_history()?;
-    let count = match context.get::<String>("baseline") {
+    let count = match context.flags().baseline.clone().flatten() {
         Some(name) => position(sequence, &name)? + 1,
         None => sequence.items.len(),
     };
@@ -37,7 +38,7 @@ pub(super) fn run(
         }
         ids.extend(survey.is_new(at).then_some(id));
     }
-    let is_preview = context.cli.verb != "run";
+    let is_preview = context.args.verb != Verb::Run;
     if !is_preview {
         engine::record_as_applied(&context.db, &rows, &files, &context.options()?)?;
     }

@@ -1,59 +1,19 @@
-//! The groups of a sequence in one database: those that a run forms, and those that are stored.
+//! Divides a sequence into the groups that a run forms in one database.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::Sequence;
 use super::step::Step;
-use super::survey::Survey;
-use crate::api::engine::{self, RunOptions};
+use super::unit::Unit;
+use crate::api::engine::RunOptions;
+use crate::cli::args::Verb;
+use crate::cli::folder::Sequence;
+use crate::cli::survey::Survey;
 use crate::cli::{Context, Failure, plan};
-use crate::migration::Migration;
 use crate::script::group::Division;
 
 /// How often files are divided again because another process has applied some of them meanwhile.
 const DIVISIONS_MAX: usize = 100;
-
-/// A group, and the positions of its members in the sequence.
-#[derive(Clone)]
-pub(super) struct Unit {
-    pub group: Arc<Migration>,
-    pub positions: Vec<usize>,
-    pub is_reversible: bool,
-}
-
-impl Unit {
-    /// The stored group of the migration at a position. Its members get their present paths.
-    pub fn stored(
-        sequence: &Sequence,
-        survey: &Survey,
-        at: usize,
-        context: &Context,
-    ) -> Result<Option<Self>, Failure> {
-        let id = &sequence.ids[at];
-        let is_member = survey.standings[at].as_ref().is_some_and(|one| one.group.is_some());
-        let stored = if is_member { engine::group::of_member(&context.db, id)? } else { None };
-        let Some((stored, roster)) = stored.as_ref().and_then(|one| Some((one, one.roster()?)))
-        else {
-            return Ok(None);
-        };
-
-        let mut files: Vec<_> = stored.members().iter().map(|member| member.file.clone()).collect();
-        let mut positions = Vec::new();
-        for file in &mut files {
-            if let Some(at) = sequence.ids.iter().position(|id| id == file.id.as_str()) {
-                file.path.clone_from(&sequence.items[at].path);
-                positions.push(at);
-            }
-        }
-        if context.cli.verb == "rollback" && positions.len() < files.len() {
-            engine::group::check_is_whole(&context.db, id)?;
-        }
-
-        let group = Migration::group(stored.id.clone(), &Vec::from_iter(&files), roster.joining)?;
-        Ok(Some(Self { group: Arc::new(group), positions, is_reversible: false }))
-    }
-}
 
 /// Refuses `rollback --together` if it would undo migrations that have taken effect separately.
 pub(super) fn check_is_one_group(
@@ -116,9 +76,9 @@ impl Groups {
         at: usize,
         context: &Context,
     ) -> Result<(), Failure> {
-        let verb = context.cli.verb.as_str();
+        let verb = context.args.verb;
         // A preview changes no schema, so it cannot get further by dividing again.
-        if verb != "run" && (verb != "plan" || self.judged > 0) {
+        if verb != Verb::Run && (verb != Verb::Plan || self.judged > 0) {
             return Ok(());
         }
 
@@ -157,7 +117,7 @@ impl Groups {
         for at in (first..self.end).filter(|at| survey.is_pending(*at)) {
             match &sequence.items[at].migration {
                 Ok(file) => files.push(file),
-                Err(error) if context.flag("together") => return Err(error.clone().into()),
+                Err(error) if context.flags().ways.together => return Err(error.clone().into()),
                 // The command ends at a file that only its tool can run.
                 Err(_) => break,
             }
@@ -165,7 +125,7 @@ impl Groups {
         }
 
         let step = Step::new(sequence, survey, first, context);
-        let mut options = if context.cli.verb == "run" {
+        let mut options = if context.args.verb == Verb::Run {
             step.context.options()?
         } else {
             let planned = plan::run_options(&step.context, &sequence.ids[first])?;
@@ -175,7 +135,7 @@ impl Groups {
 
         let Division { groups, judged, error_before_drop, warnings } =
             crate::script::divide(&context.db, &files, &options)?;
-        if let Some(error) = error_before_drop.filter(|_| context.cli.verb == "run") {
+        if let Some(error) = error_before_drop.filter(|_| context.args.verb == Verb::Run) {
             return Err(error.into());
         }
         for warning in &warnings {

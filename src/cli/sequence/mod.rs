@@ -5,53 +5,50 @@
 
 mod baseline;
 mod groups;
-mod load;
 mod newest;
 mod step;
-mod survey;
+mod unit;
 mod walk;
 
 use serde_json::{Value, json};
 
-pub(super) use self::load::Sequence;
-use self::survey::Survey;
 use self::walk::Walk;
+use super::args::{Command, Verb};
+use super::folder::Sequence;
 use super::outcome::{Ending, Outcome};
 use super::part::Answer;
-use super::{Context, Failure, status};
+use super::survey::{Survey, awaits_history_table};
+use super::{Context, Failure, dispatch, status};
 use crate::api::engine;
-use crate::db::{self, Access};
-use crate::migration::{HistoryRow, Migration};
+use crate::migration::HistoryRow;
 
-/// The commands that take several migrations.
-pub(super) const VERBS: [&str; 12] = [
-    "plan", "run", "status", "wait", "verify", "close", "rollback", "forget", "stop", "pause",
-    "resume", "tune",
-];
-
-/// Runs the command on each migration.
-pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Failure> {
-    let verb = context.cli.verb.as_str();
-    if verb == "status" {
-        return status::run(context);
+/// Runs the command on one database: on each migration, if it names several.
+pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
+    let Some(sequence) = context.part.sequence.as_deref() else { return dispatch::run(context) };
+    if let Some(outcome) = dispatch::before(context)? {
+        return Ok(outcome);
+    }
+    let verb = context.args.verb;
+    if let Command::Status(args) = &context.args.command {
+        return status::run(args, context);
     }
     let survey = Survey::read(sequence, &context.db)?;
-    if load::is_given(context, "baseline") {
+    if context.flags().baseline.is_some() {
         return baseline::run(sequence, &survey, context);
     }
-    if matches!(verb, "run" | "plan") {
+    if matches!(verb, Verb::Run | Verb::Plan) {
         survey.check(sequence, context)?;
     }
-    if verb == "run" {
+    if verb == Verb::Run {
         create_history_table(sequence, &survey, context)?;
     }
-    if verb == "rollback"
+    if verb == Verb::Rollback
         && let Some(at) = newest::position(sequence, &survey, context)?
     {
         let answers = newest::answers(sequence, &survey, at, context)?;
         return summarize(&answers, &[], (sequence, 0), context);
     }
-    if context.flag("one_group") {
+    if context.args.rollback().is_some_and(|rollback| rollback.one_group) {
         groups::check_is_one_group(sequence, &survey, context)?;
     }
 
@@ -84,32 +81,6 @@ fn create_history_table(
     Ok(())
 }
 
-/// Whether the file at a position names its tool's history table, which the database lacks.
-fn awaits_history_table(
-    sequence: &Sequence,
-    at: usize,
-    context: &Context,
-) -> Result<bool, Failure> {
-    let script = sequence.items[at].migration.as_ref().ok().and_then(Migration::script);
-    let Some((tool, script)) = sequence.tool.zip(script) else { return Ok(false) };
-    let names_table =
-        script.statements.iter().any(|one| one.text.to_lowercase().contains(tool.table));
-    Ok(names_table && !tool.has_table(&db::open(&context.db, Access::Read)?)?)
-}
-
-/// The ids of the migrations that the application's own tool has dealt with without dotfill.
-pub(super) fn foreign_ids<'s>(
-    sequence: &'s Sequence,
-    context: &Context,
-) -> Result<Vec<&'s str>, Failure> {
-    if sequence.tool.is_none() {
-        return Ok(Vec::new());
-    }
-    let survey = Survey::read(sequence, &context.db)?;
-    let foreign = (0..sequence.ids.len()).filter(|at| survey.is_foreign(*at));
-    Ok(foreign.map(|at| sequence.ids[at].as_str()).collect())
-}
-
 /// Reports the worst result, with all results under `migrations`. `foreign` migrations were applied by the tool alone.
 fn summarize(
     answers: &[Answer],
@@ -120,7 +91,7 @@ fn summarize(
     let objects: Vec<Value> = answers.iter().map(Answer::value).collect();
     let sum = |key: &str| objects.iter().filter_map(|one| one[key].as_u64()).sum::<u64>();
     let mut about = json!({ "migrations": objects, "not_started": not_started });
-    if context.cli.verb == "run" {
+    if context.args.verb == Verb::Run {
         about["rows_total"] = sum("rows_total").into();
         about["rows_written"] = sum("rows_written").into();
     }
@@ -134,7 +105,7 @@ fn summarize(
         } else {
             String::new()
         };
-        let is_complete = context.cli.verb == "run"
+        let is_complete = context.args.verb == Verb::Run
             && not_started.is_empty()
             && answers.iter().all(|answer| answer.outcome == Outcome::Done);
         let pending = if is_complete { "; none is pending" } else { "" };
@@ -147,7 +118,7 @@ fn summarize(
     let with = |outcome| answers.iter().find(|answer| answer.outcome == outcome);
     let (outcome, reason) = match Outcome::WORST_FIRST.into_iter().find_map(with) {
         Some(Answer { failure: Some(failure), .. }) => {
-            if !context.flag("json") && !context.part.is_one_of_many {
+            if !context.args.output.json && !context.part.is_one_of_many {
                 super::output::print(&text)?;
             }
             let mut failure = failure.clone();

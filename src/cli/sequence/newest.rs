@@ -1,20 +1,19 @@
 //! `rollback` of a folder that goes back one file or group at a time: once a file of it has run reversibly, or with `--down`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::groups::Unit;
 use super::step::Step;
-use super::survey::Survey;
-use super::{Sequence, load};
+use super::unit::Unit;
 use crate::api::engine;
+use crate::cli::folder::Sequence;
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::part::Answer;
+use crate::cli::survey::Survey;
 use crate::cli::{Context, Failure, group, script};
 use crate::db::{self, Access};
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
 use crate::migration::tools::{State, folder};
-use crate::script::NO_ROLLBACK;
 use crate::script::undo::reversible;
 
 /// The position of the one file to roll back; `None` if the command takes all files.
@@ -23,8 +22,7 @@ pub(super) fn position(
     survey: &Survey,
     context: &Context,
 ) -> Result<Option<usize>, Failure> {
-    let (conn, mut goes_singly) =
-        (db::open(&context.db, Access::Read)?, load::is_given(context, "down"));
+    let (conn, mut goes_singly) = (db::open(&context.db, Access::Read)?, context.args.has_down());
     for (at, id) in sequence.ids.iter().enumerate().rev() {
         // An interrupted command finishes its own file, and does not take the one before it.
         let group = survey.standings[at].as_ref().and_then(|one| one.group.as_ref());
@@ -42,14 +40,6 @@ pub(super) fn position(
     Ok((0..sequence.items.len()).rfind(is_applied).filter(|_| goes_singly))
 }
 
-/// Adds `--down` to the remedies of a file that cannot be rolled back, if its tool has a down migration.
-pub(super) fn offer_way_down(mut failure: Failure, file: &Path) -> Failure {
-    if failure.message.contains(NO_ROLLBACK) && folder::way_down(file).is_some() {
-        failure.message += "; or add --down, which runs its down migration as a new migration";
-    }
-    failure
-}
-
 /// Rolls back the file at position `at`, or its group. Ways down undo one file at a time, unless
 /// the user has asked for the group, or it is reversible.
 pub(super) fn answers(
@@ -59,7 +49,7 @@ pub(super) fn answers(
     context: &Context,
 ) -> Result<Vec<Answer>, Failure> {
     let conn = db::open(&context.db, Access::Read)?;
-    let runs_down = load::is_given(context, "down") && survey.is_verified(at)
+    let runs_down = context.args.has_down() && survey.is_verified(at)
         || engine::is_being_undone(&conn, &sequence.ids[at])?;
     let mut unit = Unit::stored(sequence, survey, at, context)?;
     if let Some(Unit { group, positions, .. }) = unit.as_ref().filter(|_| runs_down) {
@@ -87,7 +77,7 @@ fn way_down(path: &Path, context: &Context) -> Result<Migration, Failure> {
             "{path} has no down migration; write one, and name it with --down FILE"
         ))
     };
-    let named = context.get::<PathBuf>("down");
+    let named = context.args.down_file();
     let Some(whole) = context.part.group.as_ref().filter(|_| named.is_none()) else {
         let down = named.or_else(|| folder::way_down(path)).ok_or_else(|| missing(path))?;
         return Ok(Migration::load_down(&down)?);
@@ -110,10 +100,9 @@ fn roll_back(
         context.part.group.as_ref().map_or(sequence.ids[at].as_str(), |group| group.id.as_str());
     let conn = db::open(&context.db, Access::Read)?;
     if reversible::is_kept(&conn, id)? {
-        return crate::cli::dispatch(context);
+        return crate::cli::dispatch::run(context);
     }
-    let is_asked =
-        load::is_given(context, "down") && (survey.is_verified(at) || survey.is_foreign(at));
+    let is_asked = context.args.has_down() && (survey.is_verified(at) || survey.is_foreign(at));
     if !is_asked && !engine::is_being_undone(&conn, id)? {
         return step.run(context);
     }

@@ -1,23 +1,25 @@
 //! One migration of a sequence: whether the command has anything to do for it, and the command itself.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::Sequence;
-use super::groups::Unit;
-use super::survey::Survey;
+use super::unit::Unit;
 use crate::api::inspect::standing::Standing;
-use crate::cli::history::InFolder;
+use crate::cli::args::Verb;
+use crate::cli::folder::Sequence;
 use crate::cli::outcome::{Ending, Outcome};
-use crate::cli::part::Answer;
+use crate::cli::part::{Answer, InFolder};
+use crate::cli::survey::{Survey, awaits_history_table};
 use crate::cli::{Context, Failure, dispatch, run};
 use crate::db::written::WriteMeter;
 use crate::job::report::RunReport;
 
 use crate::db::threads;
 use crate::job::state::Phase;
-use crate::migration::tools::State;
+use crate::migration::tools::{State, folder};
+use crate::script::NO_ROLLBACK;
 
 /// How long `wait` gives a run to get from one migration to the next.
 const NEXT_STARTS_WITHIN: Duration = Duration::from_secs(5);
@@ -72,48 +74,51 @@ impl<'s> Step<'s> {
     /// Whether the command has to act on the group in which this migration has begun or run.
     pub fn needs_stored_group(&self) -> bool {
         self.reason_to_skip().is_none()
-            && match self.context.cli.verb.as_str() {
-                "wait" | "forget" | "plan" => false,
-                "run" => !self.survey.is_pending(self.at) && self.is_same(),
+            && match self.context.args.verb {
+                Verb::Wait | Verb::Forget | Verb::Plan => false,
+                Verb::Run => !self.survey.is_pending(self.at) && self.is_same(),
                 _ => true,
             }
     }
 
     pub fn run(&self, context: &Context) -> Result<Outcome, Failure> {
-        let verb = context.cli.verb.as_str();
-        if verb == "rollback" {
+        let verb = context.args.verb;
+        if verb == Verb::Rollback {
             self.check_is_on_top()?;
         }
         if let Some(why) = self.reason_to_skip() {
             return self.skip(why, context);
         }
         self.sequence.items[self.at].migration.as_ref().map_err(Clone::clone)?;
-        if verb == "wait" && self.standing().is_none() && self.at > 0 {
+        if verb == Verb::Wait && self.standing().is_none() && self.at > 0 {
             self.await_start();
         }
         let is_pending = |at| !self.survey.is_verified(at) && !self.survey.is_foreign(at);
-        match dispatch(context) {
+        match dispatch::run(context) {
             Err(failure) if failure.outcome != Outcome::Refused => Err(failure),
             Err(failure)
-                if verb == "plan" && self.standing().is_none() && (0..self.at).any(is_pending) =>
+                if verb == Verb::Plan
+                    && self.standing().is_none()
+                    && (0..self.at).any(is_pending) =>
             {
                 let why = "cannot be estimated until the migrations before it have run";
                 self.skip(&format!("{why} ({})", failure.message), context)
             }
             Err(failure)
-                if verb == "plan"
-                    && super::awaits_history_table(self.sequence, self.at, context)? =>
+                if verb == Verb::Plan && awaits_history_table(self.sequence, self.at, context)? =>
             {
                 let why = "cannot be estimated until `run` has created the history table";
                 self.skip(&format!("{why} ({})", failure.message), context)
             }
             // A later migration may have renamed or dropped what this one has filled.
-            Err(failure) if self.is_superseded() && matches!(verb, "run" | "plan" | "wait") => {
+            Err(failure)
+                if self.is_superseded() && matches!(verb, Verb::Run | Verb::Plan | Verb::Wait) =>
+            {
                 log::info!("{}", failure.message);
                 self.skip("finished earlier; it no longer fits the schema", context)
             }
-            Err(failure) if verb == "rollback" => {
-                Err(super::newest::offer_way_down(failure, &self.sequence.items[self.at].path))
+            Err(failure) if verb == Verb::Rollback => {
+                Err(offer_way_down(failure, &self.sequence.items[self.at].path))
             }
             done => done,
         }
@@ -127,8 +132,8 @@ impl<'s> Step<'s> {
     /// Why the command has nothing to do for this migration, if so. A file that was edited after
     /// it ran is not skipped: the command reports the difference.
     pub fn reason_to_skip(&self) -> Option<&'static str> {
-        let verb = self.context.cli.verb.as_str();
-        if self.survey.is_foreign(self.at) && (verb != "forget" || self.standing().is_none()) {
+        let verb = self.context.args.verb;
+        if self.survey.is_foreign(self.at) && (verb != Verb::Forget || self.standing().is_none()) {
             return Some(FOREIGN);
         }
         let others = || {
@@ -137,9 +142,9 @@ impl<'s> Step<'s> {
         };
         let Some(standing) = self.standing() else {
             let is_skipped = match verb {
-                "rollback" | "forget" => true,
-                "pause" | "resume" | "tune" => others().next().is_some(),
-                "stop" => others().any(|other| other.is_running),
+                Verb::Rollback | Verb::Forget => true,
+                Verb::Pause | Verb::Resume | Verb::Tune => others().next().is_some(),
+                Verb::Stop => others().any(|other| other.is_running),
                 _ => false,
             };
             return is_skipped.then_some("not started");
@@ -148,23 +153,27 @@ impl<'s> Step<'s> {
             self.survey.states[self.at].as_ref().filter(|_| self.survey.is_verified(self.at));
         let is_same = self.is_same();
         match (verb, standing.phase, state) {
-            ("run", _, Some(State::Pending | State::Passed)) => None,
-            ("plan", _, Some(State::Pending)) if standing.has_written_history => {
+            (Verb::Run, _, Some(State::Pending | State::Passed)) => None,
+            (Verb::Plan, _, Some(State::Pending)) if standing.has_written_history => {
                 Some("ran earlier, but its history row is gone or outdated: `run` runs it again")
             }
-            ("rollback", _, Some(State::Pending)) if standing.has_written_history => {
+            (Verb::Rollback, _, Some(State::Pending)) if standing.has_written_history => {
                 Some("reverted without dotfill")
             }
             // The tool has accepted the edit.
-            ("run" | "plan", _, Some(State::Applied)) if !is_same => Some("finished earlier"),
-            ("run" | "plan" | "close", Phase::Closed, _) if is_same => Some("closed earlier"),
-            ("run" | "plan", ..)
-                if is_same && standing.is_current && !self.context.flag("close") =>
+            (Verb::Run | Verb::Plan, _, Some(State::Applied)) if !is_same => {
+                Some("finished earlier")
+            }
+            (Verb::Run | Verb::Plan | Verb::Close, Phase::Closed, _) if is_same => {
+                Some("closed earlier")
+            }
+            (Verb::Run | Verb::Plan, ..)
+                if is_same && standing.is_current && !self.context.flags().close =>
             {
                 Some("finished earlier")
             }
-            ("rollback", Phase::RolledBack, _) => Some("rolled back earlier"),
-            ("stop", ..) if !standing.is_running && others().any(|other| other.is_running) => {
+            (Verb::Rollback, Phase::RolledBack, _) => Some("rolled back earlier"),
+            (Verb::Stop, ..) if !standing.is_running && others().any(|other| other.is_running) => {
                 Some("not running")
             }
             _ => None,
@@ -225,4 +234,12 @@ impl<'s> Step<'s> {
             threads::rest(Duration::from_millis(50), &self.context.cancel);
         }
     }
+}
+
+/// Adds `--down` to the remedies of a file that cannot be rolled back, if its tool has a down migration.
+fn offer_way_down(mut failure: Failure, file: &Path) -> Failure {
+    if failure.message.contains(NO_ROLLBACK) && folder::way_down(file).is_some() {
+        failure.message += "; or add --down, which runs its down migration as a new migration";
+    }
+    failure
 }

@@ -3,14 +3,16 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-use super::groups::{Groups, Unit};
+use super::groups::Groups;
 use super::step::Step;
-use super::survey::Survey;
-use super::{Sequence, awaits_history_table, load};
+use super::unit::Unit;
 use crate::api::engine::{self, RunOptions, ScriptPlan};
+use crate::cli::args::Verb;
+use crate::cli::folder::Sequence;
 use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
 use crate::cli::progress::Show;
+use crate::cli::survey::{Survey, awaits_history_table};
 use crate::cli::{Context, Failure, group, plan, script};
 use crate::migration::Migration;
 
@@ -38,16 +40,16 @@ impl<'w> Walk<'w> {
 
     /// Runs the command on the migrations at `positions`, until one does not succeed.
     pub fn run(&mut self, positions: Range<usize>, context: &Context) -> Result<(), Failure> {
-        let (verb, mut groups) = (context.cli.verb.as_str(), Groups::until(positions.end));
+        let (verb, mut groups) = (context.args.verb, Groups::until(positions.end));
         let mut previews = None;
         for at in in_order(positions, context) {
-            if self.has_failed() && verb != "verify" || context.is_cancelled() {
+            if self.has_failed() && verb != Verb::Verify || context.is_cancelled() {
                 break;
             }
             if self.passed.contains(&at) {
                 continue;
             }
-            if matches!(verb, "run" | "wait" | "forget") && self.is_stale {
+            if matches!(verb, Verb::Run | Verb::Wait | Verb::Forget) && self.is_stale {
                 self.survey.refresh(self.sequence, at, &context.db)?;
             }
 
@@ -56,10 +58,10 @@ impl<'w> Walk<'w> {
                 self.passed.insert(at);
                 break;
             }
-            if verb == "plan" && previews.is_none() && self.survey.is_pending(at) {
+            if verb == Verb::Plan && previews.is_none() && self.survey.is_pending(at) {
                 previews = Some(self.previews(&groups, context)?);
             }
-            if verb != "run" || !self.run_at_once(&groups, at, context)? {
+            if verb != Verb::Run || !self.run_at_once(&groups, at, context)? {
                 let preview = previews.as_mut().and_then(|all| all.remove(&at));
                 self.run_step(&groups, at, preview, context)?;
             }
@@ -117,7 +119,7 @@ impl<'w> Walk<'w> {
     ) -> Result<Option<usize>, Failure> {
         let message = answer.reason.as_deref().unwrap_or_default();
         let failed = unit.group.roster().and_then(|roster| roster.blamed_in(message));
-        let applies_earlier = context.cli.verb == "run"
+        let applies_earlier = context.args.verb == Verb::Run
             && answer.outcome == Outcome::Failed
             && self.sequence.tool.is_none_or(|tool| !tool.has_one_transaction());
         let Some(failed) = failed.filter(|_| applies_earlier) else { return Ok(None) };
@@ -159,8 +161,13 @@ impl<'w> Walk<'w> {
         context: &Context,
     ) -> Result<bool, Failure> {
         let (sequence, survey) = (self.sequence, &self.survey);
-        let needs_job = ["listen", "on-event", "left", "nodes-percent", "together"];
-        if !survey.is_new(first) || needs_job.iter().any(|flag| load::is_given(context, flag)) {
+        let flags = context.flags();
+        let needs_job = flags.listen.is_some()
+            || flags.on_event.is_some()
+            || flags.left.is_some()
+            || flags.job.nodes_percent.is_some()
+            || flags.ways.together;
+        if !survey.is_new(first) || needs_job {
             return Ok(false);
         }
 
@@ -168,7 +175,7 @@ impl<'w> Walk<'w> {
             let is_in_group = survey.standings[at].as_ref().is_some_and(|one| one.group.is_some());
             let file = survey.new_script(sequence, at).filter(|_| !is_in_group)?;
             let options = Step::new(sequence, survey, at, context).context.options().ok()?;
-            Some((file, RunOptions { close: context.flag("close"), ..options }))
+            Some((file, RunOptions { close: context.flags().close, ..options }))
         };
         let mut files =
             groups.spans_from(first).map_while(|span| span.map(file).collect::<Option<Vec<_>>>());
@@ -214,7 +221,7 @@ impl<'w> Walk<'w> {
 /// Commands that undo something take the last migration first.
 pub(super) fn in_order<T>(items: impl IntoIterator<Item = T>, context: &Context) -> Vec<T> {
     let mut items: Vec<T> = items.into_iter().collect();
-    if matches!(context.cli.verb.as_str(), "rollback" | "forget") {
+    if matches!(context.args.verb, Verb::Rollback | Verb::Forget) {
         items.reverse();
     }
     items

@@ -21,7 +21,7 @@ pub(super) fn render(report: &ShrinkReport, db: &Path) -> String {
     }
     if report.batches > 0 {
         lines.push(("time", units::seconds(report.seconds)));
-        lines.push(crate::cli::run::written(report.bytes_written));
+        lines.push(output::written(report.bytes_written));
     }
     if let Some(bytes) = much_packable(report) {
         let gain = format!("merges partly empty pages, and returns about {}", units::bytes(bytes));

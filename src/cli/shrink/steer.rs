@@ -13,10 +13,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use crate::cli::args::{Command, Verb};
 use crate::cli::files::Files;
 use crate::cli::files::control::{Announced, Control};
 use crate::cli::outcome::{Ending, Outcome};
-use crate::cli::{Context, Failure, settings};
+use crate::cli::{Context, Failure, settings, units};
 use crate::db::crdt::reader;
 use crate::db::threads;
 use crate::job::error::RunError;
@@ -53,7 +54,7 @@ impl Standing {
 
     pub fn line(&self) -> String {
         let pause = self.pause_reason.as_ref().map(|reason| format!(", paused: {reason}"));
-        format!("{NAME}: {}, {}{}\n", self.owner, super::pages(self), pause.unwrap_or_default())
+        format!("{NAME}: {}, {}{}\n", self.owner, pages(self), pause.unwrap_or_default())
     }
 }
 
@@ -128,10 +129,10 @@ pub(in crate::cli) fn command(
     context: &Context,
     files: Option<&Files>,
 ) -> Result<Option<Outcome>, Failure> {
-    let verb = context.cli.verb.as_str();
-    if !matches!(verb, "status" | "stop" | "pause" | "resume" | "tune")
-        || context.cli.all::<String>("migration") != [NAME]
-        || context.get::<String>("url").is_some()
+    let verb = context.args.verb;
+    if !matches!(verb, Verb::Status | Verb::Stop | Verb::Pause | Verb::Resume | Verb::Tune)
+        || context.flags().migration != [NAME]
+        || matches!(&context.args.command, Command::Status(args) if args.url.is_some())
     {
         return Ok(None);
     }
@@ -152,15 +153,15 @@ pub(in crate::cli) fn command(
             "no process is shrinking this database; `dotfill shrink --db FILE` starts or continues",
         ));
     }
-    match verb {
-        "status" => status(&control, context),
-        "stop" => stop(&control, context),
+    match &context.args.command {
+        Command::Status(args) => status(&control, args.watch, context),
+        Command::Stop(_) => stop(&control, context),
         _ => tune(&control, first, context),
     }
     .map(Some)
 }
 
-fn status(control: &Control, context: &Context) -> Result<Outcome, Failure> {
+fn status(control: &Control, watches: bool, context: &Context) -> Result<Outcome, Failure> {
     while control.has_run() {
         let (all, ending) = (
             standings(control),
@@ -169,7 +170,7 @@ fn status(control: &Control, context: &Context) -> Result<Outcome, Failure> {
         let told = context.tell(&ending, &json!({ "shrinks": all }), || {
             all.iter().map(Standing::line).collect()
         })?;
-        if !context.flag("watch") || context.is_cancelled() {
+        if !watches || context.is_cancelled() {
             return Ok(told);
         }
         threads::rest(LOOK_EVERY, &context.cancel);
@@ -198,10 +199,12 @@ fn stop(control: &Control, context: &Context) -> Result<Outcome, Failure> {
 fn tune(control: &Control, db: &Path, context: &Context) -> Result<Outcome, Failure> {
     let conn = reader(db)?;
     let paused = |by: Value| Map::from_iter([("paused".to_owned(), by)]);
-    let (asked, resets) = match context.cli.verb.as_str() {
-        "pause" => (paused(asker(&conn).map(|(by, at)| format!("{by} at {at}"))?.into()), false),
-        "resume" => (paused(Value::Null), false),
-        _ => (settings::asked(context), context.flag("reset")),
+    let (asked, resets) = match context.args.verb {
+        Verb::Pause => {
+            (paused(asker(&conn).map(|(by, at)| format!("{by} at {at}"))?.into()), false)
+        }
+        Verb::Resume => (paused(Value::Null), false),
+        _ => (settings::asked(context), context.args.resets_limits()),
     };
     let tuning = Limits(asked.clone()).over(&Tuning::default()).map_err(RunError::from)?;
     if let Some(sql) = tuning.pause_when {
@@ -220,4 +223,15 @@ fn tune(control: &Control, db: &Path, context: &Context) -> Result<Outcome, Fail
             format!("{NAME}: {limits}\n")
         }
     })
+}
+
+pub(super) fn pages(Standing { stage, pages_done, pages_total, .. }: &Standing) -> String {
+    match *pages_total {
+        0 => "starting".to_owned(),
+        total => format!(
+            "{stage} {} of {} pages",
+            units::percent(*pages_done, total),
+            units::count(total)
+        ),
+    }
 }

@@ -85,7 +85,7 @@ pub fn draw(samples: &[Sample], paused_until: Option<f64>) -> Markup {
             figcaption {
                 "Time since " (began.unwrap_or_default().strftime("%Y-%m-%d %H:%M:%S")) " UTC"
                 @for (why, time) in pause_totals(&spans) {
-                    br; "Paused for " (units::seconds(time)) ": " (super::page::without_word(why))
+                    br; "Paused for " (units::seconds(time)) ": " (without_word(why))
                 }
             }
         }
@@ -161,6 +161,11 @@ fn short(value: f64) -> String {
         _ => (value, ""),
     };
     format!("{}{suffix}", (scaled * 10.0).round() / 10.0)
+}
+
+/// The reason of a pause without its leading "paused".
+pub(super) fn without_word(why: &str) -> &str {
+    why.strip_prefix("paused ").unwrap_or(why)
 }
 
 #[cfg(test)]

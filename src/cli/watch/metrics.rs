@@ -11,6 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::page::{self, Story};
+use super::rollout::{GAUGES, Values};
 use crate::api::inspect::status::{MigrationStatus, WayStatus};
 use crate::cli::Failure;
 use crate::cli::units::float;
@@ -19,9 +20,6 @@ use crate::job::monitor::Progress;
 
 /// The format that [`read`] gives.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
-/// Numbers, each with what it is of.
-pub(super) type Values = Vec<(Vec<(&'static str, String)>, f64)>;
 
 /// The numbers of one migration, or of all that a database knows; `jobs` are those at work here.
 pub fn read(
@@ -104,7 +102,7 @@ pub fn read(
         ),
     ];
     let mut registry = Registry::with_prefix("dotfill");
-    let more = of_cut_overs(&stories).into_iter().chain(super::rollout::gauges(&stories));
+    let more = of_cut_overs(&stories).into_iter().chain(of_sets(&stories));
     for (name, help, values) in gauges.into_iter().chain(more) {
         let family = Family::<_, Gauge<f64, AtomicU64>>::default();
         for (labels, value) in values {
@@ -180,4 +178,18 @@ fn of_cut_overs(stories: &[Story]) -> [(&'static str, &'static str, Values); 7] 
             each(|way| Some((float(way.proof.rows_after?), None))),
         ),
     ]
+}
+
+/// The gauges of all set migrations.
+fn of_sets(stories: &[Story]) -> [(&'static str, &'static str, Values); 8] {
+    GAUGES.map(|(name, help, read)| {
+        let mut values = Values::new();
+        for story in stories {
+            for (mut labels, value) in story.rollout.iter().flat_map(read) {
+                labels.insert(0, ("migration", story.status.id.clone()));
+                values.push((labels, value));
+            }
+        }
+        (name, help, values)
+    })
 }

@@ -9,7 +9,7 @@ mod server;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use events::Events;
@@ -42,7 +42,7 @@ pub fn report(context: &Context) -> Result<Outcome, Failure> {
 /// With `--listen`, the estimate of a migration that is new to the database, for the page.
 pub fn estimate(migration: &Migration, context: &Context) -> Option<String> {
     let db = &context.db;
-    context.get::<SocketAddr>("listen")?;
+    context.flags().listen?;
     let is_new = StatusReader::open(db).ok()?.one(migration.id.as_str()).ok()?.is_none();
     // The job itself reports a migration that does not fit.
     let plan = is_new.then(|| plan::plan(db, migration, &PlanOptions::default()).ok()).flatten()?;
@@ -60,8 +60,8 @@ pub fn beside<T>(
         let jobs = Arc::default();
         let meter = WriteMeter::start();
         let serve = |address| serve(address, db, id, &jobs, meter.count());
-        let server = context.get("listen").map(serve).transpose()?;
-        let program = context.get::<PathBuf>("on-event");
+        let server = context.flags().listen.map(serve).transpose()?;
+        let program = context.flags().on_event.clone();
         let events = program.map(|program| Events::begin(&program, db, id));
         let watcher = Watcher { show, jobs, events: events.transpose()? };
         let done = work(&watcher).map_err(Failure::from);

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use super::{chart, rollout};
 use crate::api::fleet;
 use crate::api::inspect::status::{MigrationStatus, Rollout, StatusReader};
-use crate::cli::fleet::heard;
 use crate::cli::units;
 use crate::db::cluster::Report;
 use crate::db::{self, Access, DbError};
@@ -153,7 +152,7 @@ impl Story {
         let status = &self.status;
         let said = [&status.failure, &status.problem, &status.pause_reason];
         if let Some(why) = said.into_iter().flatten().next() {
-            return Some(without_word(why).to_owned());
+            return Some(chart::without_word(why).to_owned());
         }
         if status.is_resumable() {
             return Some(
@@ -327,7 +326,7 @@ impl Story {
                         td { (node.phase) }
                         td.number { (node.percent) " %" }
                         td { (node.mode) }
-                        td { (heard(node)) }
+                        td { (units::heard(node.updated_at)) }
                         td { (node.says) }
                     } }
                 } }
@@ -340,11 +339,6 @@ impl Story {
 /// Seconds since 1970.
 fn now() -> f64 {
     Timestamp::now().as_duration().as_secs_f64()
-}
-
-/// The reason of a pause without its leading "paused".
-pub(super) fn without_word(why: &str) -> &str {
-    why.strip_prefix("paused ").unwrap_or(why)
 }
 
 /// An event's detail as text; a JSON object becomes a list of its non-zero members.

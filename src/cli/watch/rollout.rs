@@ -2,8 +2,6 @@
 
 use maud::{Markup, html};
 
-use super::metrics::Values;
-use super::page::Story;
 use crate::api::inspect::status::{Refusals, Rollout};
 use crate::cli::units::{count, float};
 use crate::job::state::Mode;
@@ -46,10 +44,13 @@ pub(super) fn draw(rollout: &Rollout) -> Markup {
     }
 }
 
+/// Numbers, each with what it is of.
+pub(super) type Values = Vec<(Vec<(&'static str, String)>, f64)>;
+
 /// The name, the help and the values of a gauge.
 type Gauge = (&'static str, &'static str, fn(&Rollout) -> Values);
 
-const GAUGES: [Gauge; 8] = [
+pub(super) const GAUGES: [Gauge; 8] = [
     ("mode", "1 for the present mode of a set migration", |rollout| {
         let of = |mode: Mode| (vec![("mode", mode.to_string())], f64::from(mode == rollout.mode));
         Mode::ALL.map(of).into()
@@ -85,18 +86,4 @@ fn by_reason(rollout: &Rollout, value: fn(&Refusals) -> u64) -> Values {
     let labels =
         |row: &Refusals| vec![("source", row.source.clone()), ("reason", row.reason.clone())];
     rollout.refusals.iter().map(|row| (labels(row), float(value(row)))).collect()
-}
-
-/// The gauges of all set migrations.
-pub(super) fn gauges(stories: &[Story]) -> [(&'static str, &'static str, Values); 8] {
-    GAUGES.map(|(name, help, read)| {
-        let mut values = Values::new();
-        for story in stories {
-            for (mut labels, value) in story.rollout.iter().flat_map(read) {
-                labels.insert(0, ("migration", story.status.id.clone()));
-                values.push((labels, value));
-            }
-        }
-        (name, help, values)
-    })
 }

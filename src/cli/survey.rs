@@ -6,9 +6,9 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::Sequence;
+use super::folder::Sequence;
+use super::{Context, Failure};
 use crate::api::inspect::standing::{self, Standing};
-use crate::cli::{Context, Failure};
 use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
@@ -133,7 +133,7 @@ impl Survey {
         if Release::Third.is_selected() {
             return Ok(());
         }
-        if sequence.tool.is_none() && context.get::<String>("tool").is_none() {
+        if sequence.tool.is_none() && context.flags().tool.is_none() {
             self.check_order(sequence)?;
         }
         self.check_is_no_replay(sequence, context)
@@ -273,4 +273,30 @@ fn created(file: &Migration, tables: &mut HashSet<String>) -> Option<String> {
         }
     }
     None
+}
+
+/// Whether the file at a position names its tool's history table, which the database lacks.
+pub(super) fn awaits_history_table(
+    sequence: &Sequence,
+    at: usize,
+    context: &Context,
+) -> Result<bool, Failure> {
+    let script = sequence.items[at].migration.as_ref().ok().and_then(Migration::script);
+    let Some((tool, script)) = sequence.tool.zip(script) else { return Ok(false) };
+    let names_table =
+        script.statements.iter().any(|one| one.text.to_lowercase().contains(tool.table));
+    Ok(names_table && !tool.has_table(&db::open(&context.db, Access::Read)?)?)
+}
+
+/// The ids of the migrations that the application's own tool has dealt with without dotfill.
+pub(super) fn foreign_ids<'s>(
+    sequence: &'s Sequence,
+    context: &Context,
+) -> Result<Vec<&'s str>, Failure> {
+    if sequence.tool.is_none() {
+        return Ok(Vec::new());
+    }
+    let survey = Survey::read(sequence, &context.db)?;
+    let foreign = (0..sequence.ids.len()).filter(|at| survey.is_foreign(*at));
+    Ok(foreign.map(|at| sequence.ids[at].as_str()).collect())
 }

@@ -4,19 +4,35 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::VERBS;
+use super::Failure;
+use super::args::{Args, Command, Verb};
+use super::files::Files;
 use crate::api::inspect::standing;
-use crate::cli::files::Files;
-use crate::cli::{Context, Failure};
 use crate::compat::Release;
 use crate::db::{self, Access};
 use crate::migration::tools::folder::{self, Folder};
 use crate::migration::tools::{Entry, ForeignKeys, TOOLS, Tool, order};
 use crate::migration::{Migration, MigrationError, MigrationId, script};
 
+/// The commands that take several migrations.
+const VERBS: [Verb; 12] = [
+    Verb::Plan,
+    Verb::Run,
+    Verb::Status,
+    Verb::Wait,
+    Verb::Verify,
+    Verb::Close,
+    Verb::Rollback,
+    Verb::Forget,
+    Verb::Stop,
+    Verb::Pause,
+    Verb::Resume,
+    Verb::Tune,
+];
+
 /// Migrations in the order in which they run.
 #[derive(Debug)]
-pub(in crate::cli) struct Sequence {
+pub(super) struct Sequence {
     pub items: Vec<Item>,
     pub ids: Arc<[String]>,
     /// A digest of all migrations.
@@ -35,7 +51,7 @@ pub(in crate::cli) struct Sequence {
 
 /// One migration of a sequence.
 #[derive(Debug)]
-pub(in crate::cli) struct Item {
+pub(super) struct Item {
     pub path: PathBuf,
     /// A tool's file that dotfill cannot run is an error only while it is pending.
     pub migration: Result<Migration, MigrationError>,
@@ -46,30 +62,31 @@ pub(in crate::cli) struct Item {
 impl Sequence {
     /// The migrations that the arguments name; `None` for a single file or id.
     pub fn named_by(
-        context: &Context,
+        args: &Args,
+        db: &Path,
         files: Option<&Files>,
     ) -> Result<Option<Arc<Self>>, Failure> {
-        let names: Vec<String> = context.cli.all("migration");
+        let names = &args.shared.migration;
         let first_db = || {
             let first =
                 files.and_then(|files| files.list(&|_| false).ok()?.files.into_iter().next());
-            first.map_or_else(|| context.db.clone(), |file| file.path)
+            first.map_or_else(|| db.to_owned(), |file| file.path)
         };
         let is_folder = |name: &String| Path::new(name).is_dir() && !is_known_id(name, &first_db());
-        if !VERBS.contains(&context.cli.verb.as_str())
-            || names.len() < 2 && !names.iter().any(is_folder) && !is_given(context, "baseline")
+        if !VERBS.contains(&args.verb)
+            || names.len() < 2 && !names.iter().any(is_folder) && args.shared.baseline.is_none()
         {
-            return check_single(context).map(|()| None);
+            return check_single(args).map(|()| None);
         }
-        check_flags(context, files.is_some())?;
-        let (paths, folder) = find(&names)?;
-        let sequence = match (context.get::<String>("tool"), folder) {
+        check_flags(args, files.is_some())?;
+        let (paths, folder) = find(names)?;
+        let sequence = match (args.shared.tool.as_deref(), folder) {
             (Some(name), Some(folder)) => match TOOLS.into_iter().find(|tool| tool.name == name) {
                 Some(tool) => Self::of_tool(tool, &folder)?,
                 None => Self::of_files(paths)?,
             },
             (None, Some(folder)) => Self::of_folder(paths, &folder, &first_db())?,
-            (_, None) => check_single(context).and_then(|()| Self::of_files(paths))?,
+            (_, None) => check_single(args).and_then(|()| Self::of_files(paths))?,
         };
         if sequence.items.is_empty() {
             return Err(Failure::refused(format!(
@@ -254,13 +271,8 @@ fn is_known_id(name: &str, db: &Path) -> bool {
         && standing::read(db, &[name.to_owned()]).is_ok_and(|all| all.iter().any(Option::is_some))
 }
 
-pub(super) fn is_given(context: &Context, flag: &str) -> bool {
-    context.cli.args.try_contains_id(flag).unwrap_or(false)
-        && context.cli.args.value_source(flag) == Some(clap::parser::ValueSource::CommandLine)
-}
-
-fn check_single(context: &Context) -> Result<(), Failure> {
-    match context.get::<String>("tool") {
+fn check_single(args: &Args) -> Result<(), Failure> {
+    match args.shared.tool.as_deref() {
         Some(name) if name != "none" => {
             Err(Failure::refused("--tool takes the tool's whole folder; name that folder alone"))
         }
@@ -268,14 +280,19 @@ fn check_single(context: &Context) -> Result<(), Failure> {
     }
 }
 
-fn check_flags(context: &Context, has_many_databases: bool) -> Result<(), Failure> {
-    let may_follow = context.flag("together") && context.flag("prepare") && !has_many_databases;
-    let flags = ["follow", "deltas", "against", "to", "url", "record"];
-    match flags
-        .into_iter()
-        .find(|flag| is_given(context, flag) && !(*flag == "follow" && may_follow))
-    {
-        Some(flag) => Err(Failure::refused(format!(
+fn check_flags(args: &Args, has_many_databases: bool) -> Result<(), Failure> {
+    let shared = &args.shared;
+    let may_follow = shared.ways.together && shared.ways.prepare && !has_many_databases;
+    let flags = [
+        ("follow", shared.follow && !may_follow),
+        ("deltas", shared.deltas.is_some()),
+        ("against", args.against().is_some()),
+        ("to", args.rollback().is_some_and(|rollback| rollback.to.is_some())),
+        ("url", matches!(&args.command, Command::Status(status) if status.url.is_some())),
+        ("record", shared.record.is_some()),
+    ];
+    match flags.into_iter().find(|(_, is_given)| *is_given) {
+        Some((flag, _)) => Err(Failure::refused(format!(
             "--{flag} takes one migration, not a folder or several files; name its file"
         ))),
         None => Ok(()),

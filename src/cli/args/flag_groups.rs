@@ -1,8 +1,13 @@
-//! The order and the headings of the flags in `run --help`.
+//! The order and the headings of the flags in the help of `run` and `adapter`.
 //!
-//! Other commands share most of these flags, but have few enough for the headings that [`super::args`] gives them.
+//! Other commands share most of these flags, but have few enough for the headings of their structs.
 
 use clap::Command;
+use clap::builder::Resettable;
+
+/// What `run -h` shows; `--help` has the rest.
+const FIRST_FLAGS: &str = "migration db close atomic together prepare prove reversible no-undo \
+                           max-lock shrink derive crsqlite";
 
 /// Each task with its flags, the common tasks first.
 const TASKS: [(&str, &str); 13] = [
@@ -32,10 +37,26 @@ const SUPERSEDED: [&str; 2] = ["dry-run", "online-indexes"];
 
 /// Groups the flags of `run` by task, and hides the superseded ones.
 pub(super) fn group_by_task(mut run: Command) -> Command {
+    run = run.mut_args(|arg| {
+        let is_first = FIRST_FLAGS.split(' ').any(|name| arg.get_id() == name);
+        arg.hide_short_help(!is_first)
+    });
     let flags = TASKS.iter().flat_map(|(task, flags)| flags.split(' ').map(|flag| (*task, flag)));
     // `mut_arg` moves its argument to the end, and headings appear in the order of the arguments.
     for (place, (task, flag)) in flags.enumerate() {
         run = run.mut_arg(flag, |arg| arg.help_heading(task).display_order(place));
     }
     SUPERSEDED.into_iter().fold(run, |run, flag| run.mut_arg(flag, |arg| arg.hide(true)))
+}
+
+/// Hides the flags of `run` in the help of `adapter`, which needs no migration.
+pub(super) fn hide_for_adapter(run: Command) -> Command {
+    let help = "Takes the flags of `run` too. `dotfill guide protocol` specifies the protocol.";
+    run.mut_args(|arg| match arg.get_id().as_str() {
+        "db" => arg.help("The database"),
+        "migration" => arg.required_unless_present(Resettable::<clap::Id>::Reset).hide(true),
+        _ => arg.hide(true),
+    })
+    .after_help(help)
+    .after_long_help(help)
 }

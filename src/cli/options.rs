@@ -1,0 +1,142 @@
+//! Turns the flags of a command, and what its folder adds, into the options of the library.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use super::Context;
+use super::args::Command;
+use crate::api::engine::SqlOptions;
+use crate::job::error::RunError;
+use crate::job::options::RunOptions;
+use crate::job::progress::LookOptions;
+use crate::job::throttle::{Limits, Tuning};
+use crate::migration::HistoryRow;
+use crate::replica::epoch::Readiness;
+
+impl Context {
+    /// The limits that were given, by the names of their flags.
+    pub fn limits(&self) -> Map<String, Value> {
+        let all = json!(self.flags().job.limits).as_object().cloned().unwrap_or_default();
+        let given = all.into_iter().filter(|(_, value)| !value.is_null());
+        given.chain(self.part.limits.clone()).collect()
+    }
+
+    /// The options of a job.
+    pub fn options(&self) -> Result<RunOptions, RunError> {
+        let job = &self.flags().job;
+        // Of many databases several are worked on side by side.
+        let threads = if self.part.is_one_of_many { 1 } else { job.threads };
+        let limits = Limits(self.limits()).over(&Tuning::default())?;
+        Ok(RunOptions {
+            tuning: Tuning { threads, stage_percent: job.stage, ..limits },
+            crsqlite: job.crsqlite.clone(),
+            agent: job.agent.clone(),
+            user_triggers_allowed: job.user_triggers.as_deref() == Some("allow"),
+            user_triggers_skipped: job.user_triggers.as_deref() == Some("skip"),
+            lease: Duration::from_secs(job.lease_seconds),
+            no_wait: job.no_wait,
+            sql: self.sql_options(),
+            functions: self.functions.clone(),
+            cancel: Arc::clone(&self.cancel),
+            ..RunOptions::default()
+        })
+    }
+
+    /// The options of a command that looks at rows.
+    pub fn look(&self) -> LookOptions {
+        let threads = self.flags().job.threads;
+        LookOptions { threads, integrity: false, cancel: Arc::clone(&self.cancel) }
+    }
+
+    /// What is said of the time after the old form.
+    pub fn readiness(&self) -> Readiness {
+        let said = match &self.args.command {
+            Command::Ack(ack) => &ack.readiness,
+            Command::FleetMode(mode) => &mode.readiness,
+            _ => return Readiness::default(),
+        };
+        Readiness {
+            writers_on_new_form: said.writers_on_new_form,
+            old_clients_blocked: said.old_clients_blocked,
+            repair_tools_moved: said.repair_tools_moved,
+            snapshots_moved: said.snapshots_moved,
+            dashboards_moved: said.dashboards_moved,
+        }
+    }
+
+    /// The choices for SQL files that the flags make.
+    pub(super) fn sql_options(&self) -> SqlOptions {
+        let flags = self.flags();
+        let options = SqlOptions {
+            rollback: None,
+            preconditions: Vec::new(),
+            anyway: match &self.args.command {
+                Command::Close(close) => close.anyway,
+                Command::Publish(publish) => publish.anyway,
+                _ => false,
+            },
+            awaited: None,
+            no_undo: flags.waivers.no_undo,
+            skip_errors: flags.waivers.skip_errors,
+            run_again: flags.waivers.run_again,
+            drop_anyway: flags.waivers.drop_anyway,
+            online_indexes: flags.online_indexes,
+            history: None,
+            folder: None,
+            deploy: None,
+            together: flags.ways.together,
+            member_history: std::collections::BTreeMap::new(),
+            atomic: flags.ways.atomic || flags.ways.together,
+            prepare: flags.ways.prepare,
+            no_proof: flags.ways.no_proof,
+            no_pages: flags.ways.no_pages,
+            prove: flags.ways.prove,
+            reversible: flags.ways.reversible,
+            down: None,
+            assume_foreign_keys: self
+                .args
+                .rollback()
+                .and_then(|rollback| rollback.way_back.assume_foreign_keys.as_ref())
+                .map(|setting| setting == "on"),
+            now: None,
+            in_place: flags.ways.in_place,
+            max_lock: flags.ways.max_lock,
+            foreign_keys: flags.ways.foreign_keys.as_ref().map(|setting| setting == "on"),
+            foreign_keys_doubt: None,
+            double_quoted_text: flags.ways.double_quoted_text,
+            allow_attach: true,
+            bytes_written_max: flags.job.bytes_written_max,
+            sqlite_version: flags.application.sqlite_version,
+            ignore_sqlite_version: flags.application.ignore_sqlite_version,
+            // Over many databases `--follow` is a series of short runs.
+            tracks_writes: flags.follow,
+            request: super::advice::to_remember(&self.args),
+        };
+        self.with_history(options)
+    }
+
+    /// Adds the history row and the tool's settings to the options of the file that the command runs. Flags come first.
+    fn with_history(&self, mut options: SqlOptions) -> SqlOptions {
+        let delete = self.flags().unrecord.clone();
+        let exists = self.flags().recorded_if.clone();
+        options.history =
+            self.flags().record.clone().map(|insert| HistoryRow { insert, delete, exists });
+        if let Some(folder) = self.part.in_folder.clone() {
+            options.history = folder.history;
+            let is_assumed = options.foreign_keys.is_none() && folder.foreign_keys.is_some();
+            options.foreign_keys_doubt = folder.foreign_keys_doubt.filter(|_| is_assumed);
+            options.foreign_keys = options.foreign_keys.or(folder.foreign_keys);
+            options.double_quoted_text |= folder.double_quoted_text;
+            options.folder = Some(folder.ids);
+            options.deploy = Some(folder.digest);
+            options.member_history = folder.member_history;
+            options.reversible |= folder.is_reversible;
+        }
+        if self.part.precedes_failed_file {
+            options.precede_failed_file();
+        }
+        options
+    }
+}
