@@ -110,12 +110,12 @@ def zig_build(target: str) -> tuple[list[str], dict[str, str]]:
 
 
 def build(own_glibc: bool, crate: Path = ROOT, target: str | None = None) -> Path:
-    """Builds the optimised binary for `target` or this machine, and returns its path."""
+    """Builds the optimised and stripped binary for `target` or this machine, and returns its path."""
     target = target or host()
     uses_zig = target.endswith("-linux-gnu") and not own_glibc
     command, variables = zig_build(target) if uses_zig else (["cargo", "build"], {})
     variables |= standard_library(target)
-    command += ["--release", "--locked", "--message-format=json-render-diagnostics"]
+    command += ["--profile=shipped", "--locked", "--message-format=json-render-diagnostics"]
     messages = output_of(*command, folder=crate, variables=variables)
     paths = (json.loads(line).get("executable") for line in messages.splitlines())
     binary = Path(next(path for path in paths if path))
