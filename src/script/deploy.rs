@@ -1,11 +1,15 @@
 //! What a deploy needs to know of a whole group: whether it has an online way, and whether the
-//! application has written its tables since the switch.
+//! application has written its tables since the switch. [`separate`] takes its newest file out.
+
+mod entries;
+mod separate;
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use rusqlite::Connection;
 
+pub(crate) use self::separate::Share;
 use super::analyse::Verb;
 use super::analyse::rehearse::statements;
 use super::check::judge;
@@ -45,11 +49,7 @@ pub(crate) fn has_later_writes(
     conn: &Connection,
     group: &Migration,
 ) -> Result<Option<bool>, DbError> {
-    let Some(ledger) = Ledger::read(conn, group.id.as_str())? else { return Ok(None) };
-    if !ledger.cuts_over() || ledger.is_reversible || rollback_obstacle(conn, &ledger)?.is_some() {
-        return Ok(None);
-    }
-
+    let Some(ledger) = undoable_switch(conn, group)? else { return Ok(None) };
     let mut tables = Tables::default();
     for end in &ledger.table_ends {
         let Some(table) = tables.get(conn, &end.table)? else { return Ok(Some(true)) };
@@ -65,6 +65,14 @@ pub(crate) fn has_later_writes(
             || has_new_matches(conn, &ledger, group)?
             || has_written_copies(conn, &ledger, is_idle)?,
     ))
+}
+
+/// The ledger of `group`, if it has run as a cut-over that its undo log can roll back.
+fn undoable_switch(conn: &Connection, group: &Migration) -> Result<Option<Ledger>, DbError> {
+    let Some(ledger) = Ledger::read(conn, group.id.as_str())? else { return Ok(None) };
+    let is_undoable =
+        ledger.cuts_over() && !ledger.is_reversible && rollback_obstacle(conn, &ledger)?.is_none();
+    Ok(is_undoable.then_some(ledger))
 }
 
 /// How many rows of each table, in lower case, have an undo record. `None` if one of them no longer
@@ -135,18 +143,16 @@ fn has_new_matches(conn: &Connection, ledger: &Ledger, group: &Migration) -> Res
     let all = earlier.flat_map(|member| statements(&member.file));
     for clauses in all.filter(|one| one.action == Action::Rows).map(|one| one.text.clauses()) {
         let condition = match &clauses.body {
-            Body::Delete(filter) => filter.condition.as_deref().unwrap_or("1"),
+            Body::Delete(filter) => Some(filter.condition.as_deref().unwrap_or("1")),
             Body::Update { sets, filter, from: None } => {
-                let condition = filter.condition.as_deref().unwrap_or("0");
                 let columns: Vec<&str> =
                     sets.iter().flat_map(|set| &set.columns).map(String::as_str).collect();
-                if ParsedSql::new(condition).mentions(&columns) { condition } else { "0" }
+                filter.condition.as_deref().filter(|text| ParsedSql::new(*text).mentions(&columns))
             }
-            _ => "0",
+            _ => None,
         };
-        if condition == "0" || copies_of(ledger, &clauses.table).next().is_some() {
-            continue;
-        }
+        let has_copy = copies_of(ledger, &clauses.table).next().is_some();
+        let Some(condition) = condition.filter(|_| !has_copy) else { continue };
         let sql = format!(
             "{} SELECT 1 FROM {} AS {} WHERE ({condition}\n)",
             clauses.with,

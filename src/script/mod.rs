@@ -35,7 +35,7 @@ mod way;
 pub(crate) use analyse::references::children_with_actions;
 pub(crate) use check::{Checked, check, ways_back_in_the_way};
 pub use conflicts::left::{LeftRow, rows_left};
-pub(crate) use deploy::{divide, has_later_writes};
+pub(crate) use deploy::{Share, divide, has_later_writes};
 pub(crate) use end::{close, forget, why_only_forget};
 pub(crate) use in_place::calls::bottleneck;
 pub(crate) use in_place::follow::has_pending_rows;

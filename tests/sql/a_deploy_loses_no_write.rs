@@ -439,10 +439,42 @@ fn a_file_that_earlier_ones_cannot_affect_is_rolled_back_alone_after_any_write()
 }
 
 #[test]
+fn a_file_that_fills_its_own_column_leaves_its_group_after_any_write() {
+    let label = "ALTER TABLE goods ADD label; UPDATE goods SET label = 'p' || euros";
+    let tag = "ALTER TABLE goods ADD tag; UPDATE goods SET tag = label || '!'";
+    let program = folder(&["UPDATE goods SET euros = euros * 100", label, tag]);
+    program.ends(0, RUN).says(&["(1-m, 2-m, 3-m)"]);
+    program.ask(&format!("{WRITES}; UPDATE goods SET label = 'mine' WHERE id = 2"));
+    let rows = "SELECT * FROM goods WHERE id IN (1, 2, 9000)";
+    for (file, history, wanted) in [
+        (3, "1,2", "1|a|7||p100\n2|a|100||mine\n9000||7||"),
+        (2, "1", "1|a|7||\n2|a|100||mine\n9000||7||"),
+        (1, "", "1|a|7||\n2|a|1||mine\n9000||7||"),
+    ] {
+        program.ends(0, "verify f/1_m.sql");
+        program.ends(0, &format!("rollback f/{file}_m.sql"));
+        assert_eq!([program.ask(HISTORY), program.ask(rows)], [history, wanted]);
+    }
+}
+
+#[test]
+fn a_fill_leaves_the_group_of_its_trigger_after_an_insert() {
+    let trigger = "CREATE TRIGGER t AFTER INSERT ON goods
+        BEGIN UPDATE goods SET cents = euros * 100 WHERE id = NEW.id; END";
+    let program = folder(&[trigger, FILL]);
+    program.ends(0, RUN).says(&["(1-m, 2-m)"]);
+    program.ask("INSERT INTO goods (id, euros) VALUES (9000, 7)");
+    program.ends(0, "rollback f/2_m.sql");
+    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["700", "1"]);
+    program.ends(0, RUN);
+    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["100,700", "1,2"]);
+}
+
+#[test]
 fn only_writes_that_the_earlier_files_would_change_keep_the_newest_from_going_back() {
     let first = "ALTER TABLE goods ADD c; ALTER TABLE goods ADD spare; CREATE TABLE new (a);
         UPDATE goods SET c = euros * 100; DELETE FROM few WHERE a = 1; UPDATE few SET a = 3 WHERE a = 2";
-    let second = "ALTER TABLE goods ADD label; UPDATE goods SET label = 'p' || c";
+    let second = "ALTER TABLE goods ADD label; UPDATE goods SET label = 'p' || c, c = c + 1";
     for (written, code) in [
         (WRITES, 0),
         ("DELETE FROM goods WHERE id = 5; UPDATE few SET a = 4", 0),

@@ -12,12 +12,12 @@ use crate::db::{self, Access, Doing};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
-use crate::job::report::Outcome;
+use crate::job::report::{Cleared, Outcome};
 use crate::job::state::{self, MigrationRow, Part, Phase};
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
-use crate::script;
 use crate::script::history::members::{self, StoredGroup, has_taken_effect};
+use crate::script::{self, Share};
 
 /// The event of a group whose rollback is only meant for the member that the event names.
 const SPLIT: &str = "split";
@@ -166,6 +166,9 @@ pub(crate) fn to_roll_back(db: &Path, id: &str) -> Result<Option<Migration>> {
     let is_newest = group.phase == Phase::Following
         && group.roster.joining == Joining::Dependent
         && group.roster.members.last().is_some_and(|member| member.id == id);
+    if is_newest && Share::find(&conn, &group.migration(&conn)?)?.is_some() {
+        return Ok(None);
+    }
     match if is_newest { script::has_later_writes(&conn, &group.migration(&conn)?)? } else { None }
     {
         Some(false) => Ok(None),
@@ -202,8 +205,8 @@ fn is_being_split(conn: &Connection, group: &StoredGroup, id: &str) -> Result<bo
         && split.is_some_and(|(number, member)| number > started && member == id))
 }
 
-/// Rolls back the newest member of a group. The state before it has never existed, so this undoes
-/// the group, and runs the other members again. `None` if the migration is in no group.
+/// Rolls back the newest member of a group by undoing the group, and running the other members again.
+/// `None` if the migration has an undo log of its own, which it gets here if that is possible.
 pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>> {
     let Call { db, options, monitor, .. } = *call;
     let id = call.migration.id.as_str();
@@ -216,10 +219,28 @@ pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>
     let mut earlier: Vec<_> = group.members().iter().map(|member| &member.file).collect();
     earlier.pop();
     let again = members::options_to_repeat(&conn, &stored, &earlier, options)?;
-
-    super::history::write(db, options, |conn| Ok(state::event(conn, &stored.id, SPLIT, id)?))?;
+    let earlier = match earlier[..] {
+        [only] => only.clone(),
+        _ => Migration::recorded_group(&earlier, Joining::Dependent)?,
+    };
     let mut whole = options.clone();
     whole.sql.history = None;
+
+    if stored.phase == Phase::Following
+        && let Some(share) = Share::find(&conn, &group)?
+    {
+        let mut job =
+            super::script::claim_known(&Call { migration: &group, options: &whole, ..*call })?;
+        let separated = share.separate(&mut job, &earlier);
+        let report = super::rollback::end(&mut job, separated, Cleared::default())?;
+        if report.outcome != Outcome::Complete {
+            return Ok(Some(RollbackReport { migration: id.to_owned(), ..report }));
+        }
+        drop(job);
+        return super::forget_with(db, &stored.id, &whole).map(|_| None);
+    }
+
+    super::history::write(db, options, |conn| Ok(state::event(conn, &stored.id, SPLIT, id)?))?;
     let report = super::rollback(db, &group, &whole, monitor)?;
     let report = RollbackReport { migration: id.to_owned(), ..report };
     if report.outcome != Outcome::Complete {
@@ -233,10 +254,6 @@ pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>
         ));
     }
 
-    let earlier = match earlier[..] {
-        [only] => only.clone(),
-        _ => Migration::recorded_group(&earlier, Joining::Dependent)?,
-    };
     let name = earlier.id.as_str();
     monitor.note(&format!("{id} took effect in a group, so the files before it run again"));
     let unfinished = || {

@@ -179,7 +179,7 @@ impl Engine for ScriptEngine {
 }
 
 /// Takes the lease of a file that the database has run.
-fn claim_known<'a>(call: &Call<'a>) -> Result<Job<'a>> {
+pub(super) fn claim_known<'a>(call: &Call<'a>) -> Result<Job<'a>> {
     let job = Unclaimed::open_known(call.db, call.migration, call.options)?;
     job.claim(Claiming::of(call.options), Start::default(), call.monitor)
 }

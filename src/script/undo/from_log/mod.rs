@@ -213,7 +213,10 @@ pub(crate) fn finish_way_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Resul
 }
 
 /// After a switch: stops if a row that the application has written is unknown, and lists those that it has inserted.
-fn look_at_later_writes(runner: &mut Runner<'_, '_>, phase: Option<Phase>) -> Result<()> {
+pub(crate) fn look_at_later_writes(
+    runner: &mut Runner<'_, '_>,
+    phase: Option<Phase>,
+) -> Result<()> {
     if phase == Some(Phase::RolledBack) {
         let sql =
             format!("DELETE FROM {} WHERE position = {INSERTED}", runner.ledger.table("left"));
