@@ -14,6 +14,8 @@
 //!
 //! Each batch reads the cursor under the write lock, so even two processes visit no row twice.
 
+use std::collections::BTreeMap;
+
 use rusqlite::Connection;
 
 use crate::cli::Failure;
@@ -26,7 +28,6 @@ use crate::job::Job;
 use crate::job::error::RunError;
 use crate::job::state::{self, ChangeRow};
 use crate::job::track::Triggers;
-use crate::script::group::Tables;
 
 const FRONTIER: &str = "frontier";
 const BATCH: &str = "reship";
@@ -47,6 +48,14 @@ pub(super) enum Pass {
     Both,
     /// All that is left, and the end of the triggers.
     Last,
+}
+
+/// Which of the application's writes mark a table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Marked {
+    /// The deletion of a visited row of the loop's own table.
+    Deletes,
+    Writes,
 }
 
 /// What the framework's connection has seen at the end of a batch.
@@ -165,21 +174,26 @@ impl Cursor {
     }
 
     /// The tables that have the triggers of [`Self::mark_sql`].
-    pub fn marked_tables(&self, conn: &Connection) -> Result<Tables, DbError> {
-        let triggers =
-            Objects::triggers(conn).prefixed(&(self.trigger_prefix() + "mark_")).all()?;
-        Ok(triggers.iter().map(|trigger| trigger.table.to_ascii_lowercase()).collect())
+    pub fn marked_tables(&self, conn: &Connection) -> Result<BTreeMap<String, Marked>, DbError> {
+        let mut tables = BTreeMap::new();
+        for trigger in Objects::triggers(conn).prefixed(&(self.trigger_prefix() + "mark_")).all()? {
+            let marked =
+                tables.entry(trigger.table.to_ascii_lowercase()).or_insert(Marked::Deletes);
+            if !trigger.name.ends_with(EVENTS[0]) {
+                *marked = Marked::Writes;
+            }
+        }
+        Ok(tables)
     }
 
-    /// Creates the triggers that mark `table` when the application writes it. In the loop's own table,
-    /// only the deletion of a visited row counts.
-    pub fn mark_sql(&self, table: &str) -> Vec<String> {
+    /// Creates the triggers that mark `table` when the application writes it.
+    pub fn mark_sql(&self, table: &str, marked: Marked) -> Vec<String> {
         let marks = self.side(MARKS);
         let name = db::hex(table.as_bytes());
-        let is_own = self.table.name.eq_ignore_ascii_case(table);
+        let only_deletes = marked == Marked::Deletes;
         let is_new = format!("NOT EXISTS (SELECT 1 FROM {marks} WHERE name = '{name}')");
         let is_theirs = format!("NOT EXISTS (SELECT 1 FROM {})", self.side(BATCH));
-        let is_passed = if is_own { self.is_passed("OLD") } else { String::new() };
+        let is_passed = if only_deletes { self.is_passed("OLD") } else { String::new() };
 
         let create = |event: &&str| {
             let mut trigger = Triggers::new(self.mark_prefix(table));
@@ -188,7 +202,7 @@ impl Cursor {
             trigger.add(event, &format!("AFTER {event}"), &ident(table), &when, &body);
             trigger.sql().trim_end().to_owned()
         };
-        EVENTS[..if is_own { 1 } else { EVENTS.len() }].iter().map(create).collect()
+        EVENTS[..if only_deletes { 1 } else { EVENTS.len() }].iter().map(create).collect()
     }
 
     pub fn unmark_sql(&self, table: &str) -> [String; 3] {

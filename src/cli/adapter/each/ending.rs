@@ -157,6 +157,8 @@ impl Session<'_> {
             );
         }
 
+        open.warn_of_lookups(report);
+
         // No trigger has noted the writes since an earlier command ended this loop.
         if open.cursor.change.filled && !self.sources.has(migration) {
             self.sources.add_written(migration, open.usage().values_read(table), String::new());

@@ -1,11 +1,12 @@
 //! A loop whose triggers exist: exchanges its batches, and learns what its function reads and writes.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::cursor::{Cursor, Pass, Report};
+use super::cursor::{Cursor, Marked, Pass, Report};
 use super::stored::Stored;
 use crate::cli::Failure;
 use crate::cli::adapter::channel::{self, Line};
@@ -15,6 +16,7 @@ use crate::cli::adapter::scratch::Scratch;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::awaited::Awaited;
+use crate::migration::script::ParsedSql;
 use crate::migration::script::tokens::Tokens;
 use crate::script::group::{ColumnName, Columns, Sources, Tables, Usage};
 
@@ -31,7 +33,9 @@ pub(in crate::cli::adapter) struct Loop {
     /// The application's ordinary tables.
     tables: Tables,
     /// Those whose writes or deletes triggers mark.
-    marked: Tables,
+    marked: BTreeMap<String, Marked>,
+    /// What it reads in its own table, of rows that may be others than the visited one.
+    looked_up: Columns,
     /// Creates the newest of those triggers, in case the adapter has not.
     unconfirmed: Vec<String>,
     /// The position of its migration, once that waits.
@@ -64,8 +68,11 @@ impl Loop {
         let marked = cursor.marked_tables(conn)?;
         if cursor.change.counters.rows_passed > 0 {
             // An earlier command has seen the function's statements.
-            footprint.note_unseen(&scratch, &(&marked | &Tables::from([stored.table.clone()])));
+            footprint
+                .note_unseen(&scratch, &marked.keys().chain([&stored.table]).cloned().collect());
         }
+        let mut looked_up = footprint.usage.values_read(&stored.table);
+        looked_up.retain(|_| marked.get(&stored.table) == Some(&Marked::Writes));
         Ok(Self {
             stored,
             cursor,
@@ -73,6 +80,7 @@ impl Loop {
             footprint,
             tables,
             marked,
+            looked_up,
             unconfirmed: Vec::new(),
             first_held: None,
             batch_rows: 1,
@@ -105,7 +113,7 @@ impl Loop {
         batch.before.append(&mut self.unconfirmed);
         let ends_loop = batch.ends_loop;
         if ends_loop {
-            batch.after.extend(self.marked.iter().flat_map(|table| self.cursor.unmark_sql(table)));
+            batch.after.extend(self.marked.keys().flat_map(|table| self.cursor.unmark_sql(table)));
         }
         self.send(kind(batch))?;
 
@@ -121,6 +129,7 @@ impl Loop {
                     // A failure would have to end the job, which needs the lock that the adapter holds.
                     let noted = check_stays_in_batch(&sql).and_then(|()| {
                         self.footprint.note(&mut self.scratch, &sql);
+                        self.note_lookups(&sql, sql.contains(&self.cursor.batch_table()));
                         guard(self.usage())
                     });
                     let first = if ends_loop { Vec::new() } else { self.mark_new_tables() };
@@ -133,6 +142,27 @@ impl Loop {
         }
     }
 
+    /// Notes what a statement reads in the loop's table, unless it is known to use one row at a time:
+    /// the loop's own query, or a write, that selects from the table nowhere else.
+    pub(super) fn note_lookups(&mut self, sql: &str, is_own_query: bool) {
+        let (own, sql) = (&self.stored.table, ParsedSql::new(sql));
+        let mut read = Usage::default();
+        self.footprint.tracker.clone().note_query(&mut read, &mut self.scratch.conn, &sql);
+
+        let tokens = sql.tokens();
+        let is_source = |at: &usize| {
+            let name = tokens.qualified_name(at + 1).0;
+            let views = || Objects::of(&self.scratch.conn).kinds(&["view"]).named(&name);
+            name.eq_ignore_ascii_case(own) || views().exists().unwrap_or(true)
+        };
+        let clauses = tokens.all().skip_while(|at| !tokens.is(*at, "from"));
+        let sources = clauses.filter(|at| tokens.is_any(*at, "from join ,"));
+        let deletes_own = tokens.is(0, "delete") && is_source(&1);
+        if sources.filter(is_source).count() > usize::from(is_own_query || deletes_own) {
+            self.looked_up.extend(read.read.into_iter().filter(|name| name.table == *own));
+        }
+    }
+
     /// The statements that mark the writes which no second visit could follow: those to a table that
     /// the function looks up, and deletes if it writes other rows than its own.
     fn mark_new_tables(&mut self) -> Vec<String> {
@@ -141,11 +171,21 @@ impl Loop {
         let looked_up = usage.read.iter().map(|name| &name.table).filter(|table| *table != own);
         let writes_others = usage.written.iter().any(|name| name.table != *own);
 
+        let of_own = if self.looked_up.is_empty() {
+            writes_others.then_some(Marked::Deletes)
+        } else {
+            Some(Marked::Writes)
+        };
+
         let mut statements = Vec::new();
-        for table in looked_up.chain(writes_others.then_some(own)) {
-            if self.tables.contains(table) && self.marked.insert(table.clone()) {
+        for (table, marked) in
+            looked_up.map(|table| (table, Marked::Writes)).chain(Some(own).zip(of_own))
+        {
+            if self.tables.contains(table)
+                && self.marked.insert(table.clone(), marked) != Some(marked)
+            {
                 statements.extend(self.cursor.unmark_sql(table));
-                statements.extend(self.cursor.mark_sql(table));
+                statements.extend(self.cursor.mark_sql(table, marked));
             }
         }
         self.unconfirmed.extend(statements.iter().cloned());
@@ -155,9 +195,23 @@ impl Loop {
     /// What a mark of `table` makes outdated.
     fn marked_columns(&self, table: &str) -> Columns {
         let is_own = table == self.stored.table;
-        let mut columns = if is_own { Columns::new() } else { self.usage().values_read(table) };
+        let mut columns =
+            if is_own { self.looked_up.clone() } else { self.usage().values_read(table) };
         columns.insert(ColumnName::rows_of(table));
         columns
+    }
+
+    /// Warns if the application has written a table that the function looks up, according to `report`.
+    pub(super) fn warn_of_lookups(&self, report: &Report) {
+        for (table, marked) in &self.marked {
+            if *marked == Marked::Writes && report.has_mark(table) {
+                log::warn!(
+                    "{}: the application has written {table} while `each` was looking up rows there; \
+                     check the values that the function has computed from them",
+                    self.stored.migration
+                );
+            }
+        }
     }
 
     /// Tells `sources` of the writes that the function has missed, according to a last report.
@@ -167,8 +221,8 @@ impl Loop {
             let hint = format!(" (table {} has their keys)", report.left_table);
             sources.add_written(migration, self.usage().values_read(table), hint);
         }
-        for marked in self.marked.iter().filter(|table| report.has_mark(table)) {
-            let hint = if marked == table { " (it has deleted some)" } else { "" };
+        for (marked, writes) in self.marked.iter().filter(|(table, _)| report.has_mark(table)) {
+            let hint = if *writes == Marked::Deletes { " (it has deleted some)" } else { "" };
             sources.add_written(migration, self.marked_columns(marked), hint.to_owned());
         }
     }
