@@ -240,6 +240,46 @@ class Django(Deploys, Promise, Scene):
                 self.rows("DELETE FROM shop_shelf")
         self.assertEqual(self.rows("SELECT DISTINCT price FROM item"), [(1,)])
 
+    def test_a_loop_follows_a_write_to_another_row_that_it_looks_up(self) -> None:
+        self.shrink()
+        write = "sqlite3.connect('online.db', isolation_level=None).execute('UPDATE item SET old = 7 WHERE id = 300')"
+        copy = "items(apps, editor).filter(id=item.id).update(name=items(apps, editor).get(id=300).old)"
+        visit = f"lambda item: ({copy}, os.environ.pop('WRITE', '') and editor.connection.on_commit(lambda: {write}))"
+        loop = f"RunPython(lambda apps, editor: each(items(apps, editor), {visit}, repeatable=True))"
+        self.deploy(loop)
+        self.assertIn("while `each` was looking up rows", self.python(*self.UP, WRITE="1"))
+
+        self.copy("alone.db", "online.db")
+        self.deploy(loop, self.REMOVE)
+        self.assertIn("has visited all rows again", self.python(*self.UP, WRITE="1"))
+        self.assertEqual(self.rows("SELECT DISTINCT name FROM item"), [("7",)])
+
+    def locked(self, *migrations: str) -> list[str]:
+        """Applies the migrations, and returns those that Django has run itself."""
+        self.deploy(*migrations)
+        return re.findall(r"shop.(m\d) runs on", self.both(*self.UP))
+
+    def test_code_that_only_adds_rows_keeps_no_other_migration_under_the_lock(self) -> None:
+        add = 'RunPython(lambda apps, _: apps.get_model("shop", "Shelf").objects.using("live").get_or_create(id={}))'
+        self.assertEqual(self.locked(add.format(1), self.DOUBLE, add.format(2)), ["m2", "m4"])
+
+    def test_a_write_between_migrations_that_only_add_rows_is_kept_and_reported(self) -> None:
+        add = 'RunPython(lambda apps, _: apps.get_model("shop", "Shelf").objects.using("live").get_or_create(id={}))'
+        self.deploy(add.format(1), self.DOUBLE, add.format(2))
+        process = self.start(*self.UP, **options(pause_when="SELECT max(id) < 9 FROM shop_shelf"))
+        self.wait_until("SELECT 1 FROM sqlite_master WHERE name = '_dotfill_lease'", process)
+        self.rows("INSERT INTO shop_shelf VALUES (9)")
+        self.assertIn("shop_shelf between shop.m2 and shop.m4", self.finish(process))
+        self.assertEqual(self.rows("SELECT id FROM shop_shelf"), [(1,), (2,), (9,)])
+
+    def test_a_group_before_the_migrations_that_need_the_lock_stays_online(self) -> None:
+        count = 'RunPython(lambda apps, _: print(apps.get_model("shop", "Shelf").objects.using("live").update(id=1)))'
+        self.assertEqual(self.locked(self.DOUBLE, self.sql("UPDATE shop_shelf SET id = -id"), count), ["m4"])
+
+    def test_a_write_through_a_helper_is_foreseen(self) -> None:
+        add = 'RunPython(lambda apps, _: apps.get_model("shop", "Shelf").objects.using("live").create())'
+        self.assertEqual(self.locked(self.DOUBLE, add, self.COUNTED), ["m2", "m3", "m4"])
+
     def test_max_lock_keeps_a_loop_from_filling_a_new_table_again(self) -> None:
         self.copy_beside_a_delete('DeleteModel("Item")')
         self.assertIn("it has deleted some", self.python(*self.UP, code=6, DELETE="1", **options(max_lock="0s")))

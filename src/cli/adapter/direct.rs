@@ -14,7 +14,7 @@ use crate::cli::{Failure, units};
 use crate::db::quote::ident;
 use crate::db::{self, Sql};
 use crate::job::precondition::Precondition;
-use crate::script::group::{Risk, Sources, Usage};
+use crate::script::group::{Risk, Source, Sources, Usage};
 
 /// A statement that rewrites or indexes more rows than this per millisecond of `max_lock` is not
 /// started, because some drivers cannot interrupt it. It is a bound, not an estimate.
@@ -107,7 +107,7 @@ impl Session<'_> {
     }
 
     /// Ends the wait of the held migrations, because the current one needs their result. They run
-    /// online, unless that would let the application write a table that this or a later one uses too.
+    /// online, unless that would let the application write a table that this or a later one needs.
     pub(super) fn settle_held(&mut self) -> Flow<()> {
         if self.held.is_empty() {
             return Ok(());
@@ -120,16 +120,19 @@ impl Session<'_> {
         }
 
         let usage = &current.rehearsal.footprint.usage;
-        let ahead = self.hello.migrations.iter().skip(current.position);
-        let ahead: Vec<_> = ahead.map(|text| Code::new(text)).collect();
+        let ahead = Code::steps(self.hello.migrations.iter().skip(current.position));
         let is_unknown = self.bypassing.contains(name);
-        let held = self.held.iter().flat_map(|member| self.sources.exposed_by(member.usage()));
-        let shared = held.chain(self.sources.locked().map(|(_, table)| table)).find(|table| {
-            is_unknown
-                || usage.tables.contains(*table)
-                || ahead.iter().any(|code| code.may_change(table))
+        let needed_table = |source: &Source| {
+            let is_foreseen = || ahead.iter().any(|code| code.may_need(source));
+            (is_unknown || source.is_needed_by(usage) || is_foreseen())
+                .then(|| source.table.clone())
+        };
+        let locked = self.sources.locked().find_map(needed_table).map(|table| (0, table));
+        let held = self.held.iter().enumerate().find_map(|(at, member)| {
+            let sources = self.sources.left_by(&member.name, member.usage());
+            Some((at, sources.iter().find_map(needed_table)?))
         });
-        let Some(table) = shared else { return self.apply_earlier() };
+        let Some((first, table)) = locked.or(held) else { return self.apply_earlier() };
 
         let cause = Remedy::SharedTable.because(format!(
             "several migrations of this command use {table}, and {name} cannot share a cut-over with \
@@ -137,6 +140,9 @@ impl Session<'_> {
         ));
         let drops = self.sources.is_removed_by(usage)
             || self.held.iter().any(|member| usage.risk_after(member.usage()) == Risk::Dropped);
+        if self.first_group_size() <= first {
+            self.apply_all_but(self.held.len() - first)?;
+        }
         if !drops && !self.can_lock_all(&self.held, &cause) {
             return self.apply_earlier();
         }
@@ -274,6 +280,11 @@ impl Session<'_> {
     pub(super) fn end_direct(&mut self) -> Result<(), Failure> {
         if let Some(current) = self.current.take_if(|current| current.state == State::Direct) {
             let rehearsal = current.rehearsal;
+            if let Some(warning) =
+                self.sources.warning(&rehearsal.migration, &rehearsal.footprint.usage)
+            {
+                log::warn!("{warning}");
+            }
             self.sources.add(&rehearsal.migration, &rehearsal.footprint.usage);
             self.tracker = rehearsal.footprint.tracker;
         }

@@ -4,25 +4,52 @@
 //! database. The guess only chooses between two ways that lose no value. After a wrong yes, earlier
 //! migrations run under the lock. After a wrong no, the command may stop before a removal.
 
+use crate::script::group::{ColumnName, Columns, Source};
+
 /// How the words begin with which code changes a definition.
 const SCHEMA_VERBS: &str = "drop remove rename alter changecolumn changetable unique trigger view";
 /// The same for rows, and for a loop or a model that may write them.
-const ROW_VERBS: &str =
-    "del destroy truncate update save insert replace constraint each findeach inbatches getmodel";
+const ROW_VERBS: &str = "destroy truncate update bulkupdate save insert replace constraint each \
+                         findeach inbatches getmodel";
+/// These are whole words, because many names of variables and permissions begin with them.
+const DELETES: [&str; 4] = ["del", "delete", "deleteall", "deleteby"];
+/// Calls whose arguments name columns without changing an existing value.
+const LOOKUPS: [&str; 5] = ["filter", "exclude", "where", "get", "getorcreate"];
 
-/// The words of a migration's code, in lower case and without underscores.
+/// The words of one step of a migration, in lower case and without underscores.
 pub(super) struct Code {
     words: Vec<String>,
+    /// For each word, whether it is an argument of one of [`LOOKUPS`].
+    is_lookup: Vec<bool>,
     /// The index of the first word that may be a verb.
     start: usize,
     counts_rows: bool,
 }
 
 impl Code {
+    /// The steps of `migrations`. An adapter that can tell them apart puts form feeds between them.
+    pub fn steps<'t>(migrations: impl IntoIterator<Item = &'t String>) -> Vec<Self> {
+        migrations.into_iter().flat_map(|text| text.split('\x0c')).map(Self::new).collect()
+    }
+
     pub fn new(text: &str) -> Self {
-        let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
-        let words = words.filter(|word| !word.is_empty()).map(normalise).collect();
-        Self { words, start: 0, counts_rows: true }
+        let ends_word = |c: char| !c.is_alphanumeric() && c != '_';
+        let (mut words, mut is_lookup, mut calls) = (Vec::new(), Vec::new(), Vec::new());
+        // Django joins fields and operators by two underscores.
+        for piece in text.replace("__", " ").split_inclusive(ends_word) {
+            let word = normalise(piece.trim_end_matches(ends_word));
+            let is_argument = calls.last() == Some(&true);
+            if piece.ends_with('(') {
+                calls.push(LOOKUPS.contains(&word.as_str()));
+            } else if piece.ends_with(')') {
+                calls.pop();
+            }
+            if !word.is_empty() {
+                words.push(word);
+                is_lookup.push(is_argument);
+            }
+        }
+        Self { words, is_lookup, start: 0, counts_rows: true }
     }
 
     /// Only the changes of the schema after the first `each`, whose function writes rows itself.
@@ -36,19 +63,53 @@ impl Code {
         // A model's name lacks the prefix and the plural ending of its table.
         let endings = table.match_indices('_').map(|(at, _)| &table[at..]);
         let models: Vec<_> = endings.chain([table]).map(normalise).collect();
-        let is_table = |word: &String| models.iter().any(|model| stem(model) == stem(word));
-        self.words.iter().any(is_table) && (self.start..self.words.len()).any(|at| self.is_verb(at))
+        let is_table = |at: usize| {
+            self.word(at.wrapping_sub(1)) != "field"
+                && models.iter().any(|model| stem(model) == stem(self.word(at)))
+        };
+        (0..self.words.len()).any(is_table) && self.verbs().next().is_some()
     }
 
-    fn is_verb(&self, at: usize) -> bool {
-        let word = |at: usize| self.words.get(at).map_or("", String::as_str);
-        let is_harmless = word(at.wrapping_sub(1)) == "on"
-            || word(at) == "altertable"
-            || word(at).ends_with("index")
-            || word(at + 1) == "index" && word(at) != "unique";
-        let mut verbs =
-            SCHEMA_VERBS.split(' ').chain(ROW_VERBS.split(' ').filter(|_| self.counts_rows));
-        !is_harmless && verbs.any(|verb| word(at).starts_with(verb))
+    /// Whether it may use what an earlier migration has converted, or change what that has read.
+    pub fn may_need(&self, source: &Source) -> bool {
+        let changes_read = |verb: usize| match (self.word(verb), self.word(verb + 1)) {
+            (word, _) if word.starts_with("getmodel") => false,
+            ("update" | "updateall", _) | ("alter" | "remove" | "rename", "field") => {
+                self.mentions(&source.columns).any(|at| at > verb && !self.is_lookup[at])
+            }
+            _ => true,
+        };
+        self.may_change(&source.table)
+            && (source.converted.iter().any(ColumnName::is_rows)
+                || self.mentions(&source.converted).next().is_some()
+                || self.verbs().any(changes_read))
+    }
+
+    /// Where it names one of `columns`. Django omits `_id` after a field.
+    fn mentions(&self, columns: &Columns) -> impl Iterator<Item = usize> {
+        let fields = columns.iter().filter_map(|name| name.column.strip_suffix("_id"));
+        let names = fields.chain(columns.iter().map(|name| name.column.as_str()));
+        let names: Vec<_> = names.map(normalise).collect();
+        (0..self.words.len()).filter(move |at| names.contains(&self.words[*at]))
+    }
+
+    fn word(&self, at: usize) -> &str {
+        self.words.get(at).map_or("", String::as_str)
+    }
+
+    fn verbs(&self) -> impl Iterator<Item = usize> {
+        (self.start..self.words.len()).filter(|&at| {
+            let word = self.word(at);
+            let is_harmless = self.word(at.wrapping_sub(1)) == "on"
+                || self.is_lookup[at]
+                || word == "altertable"
+                || word.ends_with("index")
+                || self.word(at + 1) == "index" && word != "unique";
+            let mut verbs =
+                SCHEMA_VERBS.split(' ').chain(ROW_VERBS.split(' ').filter(|_| self.counts_rows));
+            let deletes = self.counts_rows && DELETES.contains(&word);
+            !is_harmless && (deletes || verbs.any(|verb| word.starts_with(verb)))
+        })
     }
 }
 

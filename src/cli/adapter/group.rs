@@ -152,6 +152,7 @@ impl Monitor for Observer<'_> {
                 |table| footprint.usage.tables.contains(table),
                 |digest| !digest.has_failed(),
             );
+            self.promises.lock().extend(sources.warning(name, &footprint.usage));
             sources.add(name, &footprint.usage);
         }
         sources.watch(&conn);

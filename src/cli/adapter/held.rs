@@ -7,7 +7,7 @@ use super::protocol::{Answer, Commit};
 use super::{Flow, Interruption, Reads, Session, State, edited, not_begun};
 use crate::cli::Failure;
 use crate::cli::outcome::Outcome;
-use crate::script::group::{Risk, find_groups, worst_risk};
+use crate::script::group::{Risk, Source, find_groups, worst_risk};
 
 /// Statements are taken to fit `max_lock` up to so many rows for each millisecond.
 const ROWS_PER_MS: u64 = 200;
@@ -57,7 +57,7 @@ impl Session<'_> {
         if waits {
             return Ok(Answer::Waiting { settings });
         }
-        match self.apply_groups(may_hold || self.hello.protocol == 1)? {
+        match self.apply_groups(0, may_hold || self.hello.protocol == 1)? {
             None => Ok(Answer::Done { settings }),
             Some((_, cause)) if self.held.len() == 1 => {
                 self.held.clear();
@@ -69,8 +69,8 @@ impl Session<'_> {
 
     /// Why `member` has to run under the lock that the framework has kept since an earlier migration.
     fn joins_locked_group(&mut self, member: &Member) -> Option<Cause> {
-        let is_used = |(_, table): &(&str, &String)| member.usage().tables.contains(*table);
-        let (earlier, table) = self.sources.locked().find(is_used).filter(|_| member.has_work)?;
+        let is_needed = |source: &&Source| member.has_work && source.is_needed_by(member.usage());
+        let Source { migration: earlier, table, .. } = self.sources.locked().find(is_needed)?;
         let cause = Remedy::SharedTable.because(format!(
             "it uses {table}, as {earlier} has just done, and nothing would convert what the \
              application wrote there meanwhile"
@@ -87,22 +87,30 @@ impl Session<'_> {
 
     /// Applies the held migrations in the middle of the current one, which needs their result.
     pub(super) fn apply_earlier(&mut self) -> Flow<()> {
-        if let Some((members, cause)) = self.apply_groups(true)? {
-            return Err(self.start_again(members, &cause));
-        }
+        self.apply_all_but(0)?;
         self.current()?.rehearsal.unchanged_by_earlier = None;
         Ok(())
     }
 
-    /// Applies all held migrations, or stops at a group that the framework has to run, and returns
-    /// its size. `has_successors` says whether the command continues afterwards.
-    pub(super) fn apply_groups(&mut self, has_successors: bool) -> Flow<Option<(usize, Cause)>> {
+    /// Applies the groups that end before the `last` held migrations.
+    pub(super) fn apply_all_but(&mut self, last: usize) -> Flow<()> {
+        let stopped = self.apply_groups(last, true)?;
+        stopped.map_or(Ok(()), |(members, cause)| Err(self.start_again(members, &cause)))
+    }
+
+    /// Applies the groups that end before the `last` held migrations, or stops at one that the framework
+    /// has to run, and returns its size. `has_successors` says whether the command continues afterwards.
+    pub(super) fn apply_groups(
+        &mut self,
+        last: usize,
+        has_successors: bool,
+    ) -> Flow<Option<(usize, Cause)>> {
         self.release()?;
         if has_successors {
             self.sources.watch(&self.attempts().reader()?);
         }
 
-        while !self.held.is_empty() {
+        while self.first_group_size() + last <= self.held.len() {
             let mut size = self.first_group_size();
             let has_loop = self.open.is_some();
             let mut ended = self.apply_first(size, has_successors)?;
@@ -154,7 +162,7 @@ impl Session<'_> {
     }
 
     /// How many of the held migrations take effect together with the first.
-    fn first_group_size(&self) -> usize {
+    pub(super) fn first_group_size(&self) -> usize {
         let given =
             if self.context.flags().ways.together { self.held.len() } else { self.resumed_members };
         let mut spans = Vec::new();

@@ -386,7 +386,7 @@ impl<'c> Session<'c> {
         // A loop's migration is only recorded together with those that depend on it.
         let has_loop = self.open.take().is_some();
         if !self.held.is_empty() && !has_loop && self.keeps_earlier_after_failure() {
-            self.apply_groups(false)?;
+            self.apply_groups(0, false)?;
         }
         if let Some(first) = self.held.first() {
             log::warn!("{} and the migrations after it are not applied", first.name);

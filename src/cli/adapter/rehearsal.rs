@@ -297,19 +297,13 @@ impl Rehearsal {
         if !self.sees_everything() && has(&|word| word.eq_ignore_ascii_case("exists")) {
             return direct("depends on objects that only that connection can see");
         }
+        // The table that a foreign key refers to is only looked up.
+        let own = tokens.all().filter(|at| !tokens.is(at.wrapping_sub(1), "references"));
         let mut names: BTreeSet<String> =
-            tokens.all().map(|at| tokens.name(at).to_ascii_lowercase()).collect();
+            own.map(|at| tokens.name(at).to_ascii_lowercase()).collect();
         let compiled = self.scratch.compile(text)?;
         let mut needs = Needs::default();
         add_needs(tokens, &mut needs);
-        // The table that a foreign key refers to is only looked up.
-        for at in tokens.all().filter(|at| tokens.is(*at, "references")) {
-            let parent = tokens.name(at + 1);
-            if tokens.all().filter(|at| tokens.name(*at).eq_ignore_ascii_case(&parent)).count() == 1
-            {
-                names.remove(&parent.to_ascii_lowercase());
-            }
-        }
         names.extend(compiled.written);
         self.scratch.add_needs_of(&names.union(&compiled.read).cloned().collect(), &mut needs)?;
         self.check_results()?;

@@ -17,7 +17,7 @@ use rusqlite::Connection;
 use self::apart::{Obstacle, has_toml_file, is_small_and_idle, names_replicated_table};
 pub(crate) use self::dependencies::find_groups;
 use self::dependencies::{Rehearsed, find_file_groups, merge, rehearse_file};
-pub(crate) use self::sources::{Loss, Sources};
+pub(crate) use self::sources::{Loss, Source, Sources};
 pub(crate) use self::tracker::Tracker;
 pub(crate) use self::usage::{ColumnName, Columns, Risk, Tables, Usage, worst_risk};
 use super::analyse::rehearse::{copy_schema, statements};

@@ -1,6 +1,6 @@
 //! The tables that the applied migrations of a framework's command have used.
 //!
-//! A later migration that uses one of them runs while the framework still has the write lock. If
+//! A later migration that needs one of them runs while the framework still has the write lock. If
 //! the application has had the lock in between, that migration may remove only what is unchanged.
 
 use std::sync::OnceLock;
@@ -23,10 +23,12 @@ enum Since {
 }
 
 /// One table that one migration has used, and the columns that it has read there.
-struct Source {
-    migration: String,
-    table: String,
-    columns: Columns,
+pub(crate) struct Source {
+    pub migration: String,
+    pub table: String,
+    pub columns: Columns,
+    /// See [`Usage::converted`].
+    pub converted: Columns,
     since: Since,
 }
 
@@ -60,33 +62,57 @@ impl Sources {
         usage.unsettled_tables().filter(|table| self.tables.contains(*table))
     }
 
+    /// The sources that a migration leaves when it takes effect.
+    pub fn left_by(&self, migration: &str, usage: &Usage) -> Vec<Source> {
+        let source = |table: &String| Source {
+            migration: migration.to_owned(),
+            table: table.clone(),
+            columns: usage.values_read(table),
+            converted: usage.converted(table),
+            since: Since::Locked,
+        };
+        self.exposed_by(usage).map(source).collect()
+    }
+
     /// Adds a migration that has taken effect, before the application gets the lock.
     pub fn add(&mut self, migration: &str, usage: &Usage) {
-        let tables: Tables = self.exposed_by(usage).cloned().collect();
-        for table in tables {
-            let columns = usage.values_read(&table);
-            let migration = migration.to_owned();
-            self.list.push(Source { migration, table, columns, since: Since::Locked });
-        }
+        self.list.extend(self.left_by(migration, usage));
+    }
+
+    /// The warning for a migration that has used a table after a write which an earlier one has missed.
+    pub fn warning(&self, migration: &str, usage: &Usage) -> Option<String> {
+        let mut written = self.list.iter().filter(|source| source.hint().is_some());
+        let Source { migration: earlier, table, .. } = written.find(|source| {
+            source.migration != migration
+                && usage.unsettled_tables().any(|own| *own == source.table)
+        })?;
+        Some(format!(
+            "the application may have written {table} between {earlier} and {migration}; such rows \
+             got only the later migration, so check them"
+        ))
     }
 
     /// Adds `columns` of one table that the application has written behind a migration.
     pub fn add_written(&mut self, migration: &str, columns: Columns, hint: String) {
         let Some(table) = columns.first().map(|name| name.table.clone()) else { return };
-        let migration = migration.to_owned();
-        self.list.push(Source { migration, table, columns, since: Since::Written(hint) });
+        let (migration, converted) = (migration.to_owned(), Columns::new());
+        self.list.push(Source {
+            migration,
+            table,
+            columns,
+            converted,
+            since: Since::Written(hint),
+        });
     }
 
-    /// Each table that only the framework's lock protects, after the migration that has used it.
-    pub fn locked(&self) -> impl Iterator<Item = (&str, &String)> {
-        let locked = self.list.iter().filter(|source| matches!(source.since, Since::Locked));
-        locked.map(|source| (source.migration.as_str(), &source.table))
+    /// Those that only the framework's lock protects.
+    pub fn locked(&self) -> impl Iterator<Item = &Source> {
+        self.list.iter().filter(|source| matches!(source.since, Since::Locked))
     }
 
     /// Whether `usage` removes values that a locked source has read.
     pub fn is_removed_by(&self, usage: &Usage) -> bool {
-        let mut locked = self.list.iter().filter(|source| matches!(source.since, Since::Locked));
-        locked.any(|source| source.removed_by(usage).is_some())
+        self.locked().any(|source| source.removed_by(usage).is_some())
     }
 
     /// Takes the digests of the locked sources, because the application is about to get the lock.
@@ -132,12 +158,7 @@ impl Sources {
     /// Stops a migration that would remove values which an earlier one has not converted.
     pub fn check(&self, migration: &str, usage: &Usage) -> Result<(), Loss> {
         for source in &self.list {
-            let hint = match &source.since {
-                Since::Written(hint) => hint,
-                Since::Watched(digest) if digest.has_failed() => "",
-                Since::Watched(_) | Since::Locked => continue,
-            };
-            if let Some(column) = source.removed_by(usage) {
+            if let Some((hint, column)) = source.hint().zip(source.removed_by(usage)) {
                 let Source { migration: earlier, table, .. } = source;
                 // The same migration would find the same rows again.
                 let split = if earlier == migration {
@@ -164,6 +185,24 @@ impl Sources {
 }
 
 impl Source {
+    /// Whether the application should not write the table until a `later` migration has taken effect.
+    /// It may if both leave its rows as they are, because every value then survives in its form.
+    pub fn is_needed_by(&self, later: &Usage) -> bool {
+        later.tables.contains(&self.table)
+            && (!self.converted.is_empty()
+                || later.altered.contains(&self.table)
+                || later.updated_by_key.contains(&self.table))
+    }
+
+    /// How to find the rows that the application has written since; `None` if none is known.
+    fn hint(&self) -> Option<&str> {
+        match &self.since {
+            Since::Written(hint) => Some(hint),
+            Since::Watched(digest) => digest.has_failed().then_some(""),
+            Since::Locked => None,
+        }
+    }
+
     fn removed_by(&self, usage: &Usage) -> Option<&ColumnName> {
         self.columns.iter().find(|name| usage.removes(name))
     }

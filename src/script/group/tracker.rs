@@ -87,7 +87,7 @@ impl Tracker {
 
     /// Notes code that reads and writes `tables` by statements that dotfill does not see.
     pub fn note_unseen(&mut self, usage: &mut Usage, scratch: &Connection, tables: &Tables) {
-        if self.admit(usage, tables) {
+        if self.admit(usage, tables, tables) {
             let columns = all_columns(scratch, tables);
             usage.read.extend(columns.iter().cloned());
             usage.written.extend(columns);
@@ -101,13 +101,15 @@ impl Tracker {
         usage.changes_schema = true;
     }
 
-    /// Adds the `tables` of one statement. Returns false if the statement is harmless, because none
-    /// of them is live, and the migration's code has no rows that it could write there.
-    fn admit(&mut self, usage: &mut Usage, tables: &Tables) -> bool {
+    /// Adds the `tables` of one statement, and the `altered` ones among them. Returns false if the
+    /// statement is harmless, because none of them is live, and the migration's code has no rows
+    /// that it could write there.
+    fn admit(&mut self, usage: &mut Usage, tables: &Tables, altered: &Tables) -> bool {
         let is_used = tables.iter().any(|table| self.is_live(table)) || !usage.read.is_empty();
         if is_used {
             self.live.extend(tables.iter().cloned());
             usage.tables.extend(tables.iter().cloned());
+            usage.altered.extend(altered.iter().cloned());
         }
         is_used
     }
@@ -115,7 +117,7 @@ impl Tracker {
 
 impl Noting<'_> {
     fn admit(&mut self, tables: &Tables) -> bool {
-        self.tracker.admit(self.usage, tables)
+        self.tracker.admit(self.usage, tables, tables)
     }
 
     /// The objects of the schema. The copy is in memory, so only a broken schema has none.

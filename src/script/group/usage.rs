@@ -54,6 +54,13 @@ pub(crate) enum Risk {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
     pub tables: Tables,
+    /// Those among them that it uses in any other way than these: it looks rows up, inserts given
+    /// values, or updates one row by a unique key.
+    pub(super) altered: Tables,
+    /// Those in which it updates a row by a unique key.
+    pub(super) updated_by_key: Tables,
+    /// Those that its code has queried for more than one row.
+    pub(super) scanned: Tables,
     /// What its result may be computed from.
     pub read: Columns,
     pub written: Columns,
@@ -103,7 +110,16 @@ impl Usage {
     /// The tables that the application should not write until the later migrations that use them
     /// have taken effect too.
     pub fn unsettled_tables(&self) -> impl Iterator<Item = &String> {
-        self.tables.iter().filter(|_| !self.is_settled())
+        self.tables.iter().filter(|table| !self.is_settled() && !self.only_rebuilds(table))
+    }
+
+    fn only_rebuilds(&self, table: &str) -> bool {
+        let Rebuilds { freed, missing, copied, .. } = &self.rebuilds;
+        let mut used = [&self.read, &self.written, &self.overwritten, copied].into_iter().flatten();
+        freed.contains(table)
+            && !missing.contains(table)
+            && !self.relaxed.contains(table)
+            && used.all(|name| name.table != table)
     }
 
     pub fn depends_on(&self, earlier: &Self) -> bool {
@@ -153,6 +169,21 @@ impl Usage {
         read.filter(|name| name.table == table && !name.is_rows()).cloned().collect()
     }
 
+    /// What it leaves in another form than the old version writes in `table`. The rows stand for
+    /// all columns. Updates by a key count only if they may be those of a loop over rows.
+    pub(super) fn converted(&self, table: &str) -> Columns {
+        let loops = self.updated_by_key.contains(table) && !self.scanned.is_empty();
+        if !loops && !self.altered.contains(table) {
+            return Columns::new();
+        }
+        let all = self.written.iter().chain(&self.maintained).chain(&self.constrained);
+        let mut columns: Columns = all.filter(|name| name.table == table).cloned().collect();
+        if columns.is_empty() || self.relaxed.contains(table) {
+            columns.insert(ColumnName::rows_of(table));
+        }
+        columns
+    }
+
     pub fn has_created(&self, table: &str) -> bool {
         self.rebuilds.created.contains(&table.to_ascii_lowercase())
     }
@@ -160,6 +191,7 @@ impl Usage {
     /// Notes that the migration continues with writes that dotfill does not see.
     pub fn assume_writes(&mut self) {
         self.leaves_gap = true;
+        self.altered.clone_from(&self.tables);
     }
 
     pub fn risk_after(&self, earlier: &Self) -> Risk {

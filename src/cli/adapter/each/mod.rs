@@ -138,19 +138,21 @@ impl Session<'_> {
         let rest = request.rest.as_deref().map_or_else(|| Code::after_each(own_code), Code::new);
         let follows_own_step = current.has_step_after_loop;
         current.has_step_after_loop |= rest.may_change(&stored.table);
-        let later = self.hello.migrations.iter().skip(current.position + 1);
-        let later: Vec<_> = later.map(|text| Code::new(text)).chain([rest]).collect();
+        let mut later = Code::steps(self.hello.migrations.iter().skip(current.position + 1));
+        later.push(rest);
         let is_changed = |table: &String| later.iter().any(|code| code.may_change(table));
         current.is_loop_followed = query.usage.tables.iter().any(is_changed);
 
         let current = self.current.as_ref().ok_or_else(not_begun)?;
-        let locked =
-            self.sources.locked().filter(|(name, _)| follows_own_step || *name != stored.migration);
+        let locked = self
+            .sources
+            .locked()
+            .filter(|one| follows_own_step || one.migration != stored.migration);
         let usages = self.held.iter().map(Member::usage);
         let waiting = usages.chain([&current.rehearsal.footprint.usage]);
         let shared = waiting
             .flat_map(|usage| self.sources.exposed_by(usage))
-            .chain(locked.map(|(_, table)| table))
+            .chain(locked.map(|source| &source.table))
             .find(|table| query.usage.tables.contains(*table) || is_changed(table));
         let followed = self.sources.exposed_by(&query.usage).find(|table| is_changed(table));
 
@@ -236,10 +238,11 @@ impl Session<'_> {
         let definitions = scratch::definitions(&rehearsal.scratch.conn)?;
         let mut scratch = Scratch::new(&definitions, &self.context.functions)?;
         let mut footprint = rehearsal.footprint.clone();
+        footprint.note(&mut scratch, request.sql.as_deref().unwrap_or_default());
         // The function may be called for no row in this command, and for some later.
         footprint.usage.assume_writes();
-        footprint.note(&mut scratch, request.sql.as_deref().unwrap_or_default());
         let mut open = Loop::new(job.conn(), stored, cursor, scratch, footprint, &self.sources)?;
+        open.note_lookups(request.sql.as_deref().unwrap_or_default(), true);
         open.is_followed = *is_loop_followed;
         open.is_filtered =
             request.sql.as_deref().is_none_or(|sql| ParsedSql::new(sql).has_clause("where join"));

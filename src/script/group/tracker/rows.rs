@@ -42,7 +42,11 @@ impl Noting<'_> {
         let objects = self.objects();
         let mut read = self.compile(&objects).unwrap_or_else(|| self.guess(&objects, "")).read;
         read.retain(|name| self.tracker.is_live(&name.table));
-        self.admit(&read.iter().map(|name| name.table.clone()).collect());
+        let tables = read.iter().map(|name| name.table.clone()).collect();
+        self.tracker.admit(self.usage, &tables, &Tables::new());
+        if !self.is_for_one_row() {
+            self.usage.scanned.extend(tables);
+        }
         self.usage.queried.extend(read.iter().cloned());
         self.usage.read.extend(read);
     }
@@ -71,7 +75,19 @@ impl Noting<'_> {
             tables = reach(&objects, names(self.sql));
         }
         let is_constant = self.usage.read.is_empty() && inserts_constants(self.sql, &access);
-        if !self.admit(&tables) || target == "sqlite_sequence" {
+        let only_updates =
+            self.sql.tokens().is(0, "update") && !access.has_triggers && access.deleted.is_empty();
+        let updated = access.updated.iter().map(|name| name.table.clone());
+        let altered = match () {
+            () if inserts_constants(self.sql, &access) => Tables::new(),
+            () if !only_updates || target == "sqlite_sequence" => tables.clone(),
+            () if self.is_for_one_row() => {
+                self.usage.updated_by_key.extend(updated);
+                Tables::new()
+            }
+            () => updated.collect(),
+        };
+        if !self.tracker.admit(self.usage, &tables, &altered) || target == "sqlite_sequence" {
             return;
         }
 
@@ -84,6 +100,16 @@ impl Noting<'_> {
             self.usage.read.extend(tables.iter().map(|table| ColumnName::rows_of(table)));
             self.add_access(access);
         }
+    }
+
+    /// Whether the statement's program is known to have no loop over rows, and to count none.
+    fn is_for_one_row(&self) -> bool {
+        let explain = format!("EXPLAIN {}", self.sql.as_str());
+        self.scratch.prepare(&explain).is_ok_and(|mut program| {
+            let mut opcodes = program.raw_query().mapped(|row| row.get::<_, String>(1));
+            let ranges = ["Next", "Prev", "VNext", "Rewind", "Last", "Count"];
+            opcodes.all(|opcode| opcode.is_ok_and(|name| !ranges.contains(&name.as_str())))
+        })
     }
 
     fn add_access(&mut self, access: Access) {

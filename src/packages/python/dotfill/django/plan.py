@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -42,16 +43,32 @@ def code_of(operations: list[Any], is_backwards: bool, tables: set[tuple[str, st
     parts = []
     for operation in leaves(operations):
         if isinstance(operation, migrations.RunPython):
-            parts.append(source_of(operation.reverse_code if is_backwards else operation.code))
+            parts.append(source_with_helpers(operation.reverse_code if is_backwards else operation.code))
         elif isinstance(operation, migrations.RunSQL):
             parts.append(str(operation.reverse_sql if is_backwards else operation.sql))
         elif not is_backwards:
             parts.append(operation.describe())
         elif not operation.describe().startswith(("Remove", "Delete")):
             parts.append(operation.describe().replace("Add ", "Remove ").replace("Create model", "Delete model"))
-    code = "\n".join(part[:SOURCE_LENGTH_MAX] for part in parts)[: 5 * SOURCE_LENGTH_MAX]
-    words = set(re.findall(r"\w+", code.lower()))
-    return " ".join([code, *sorted(table for model, table in tables if model in words)])
+    steps = []
+    for part in parts:
+        words = set(re.findall(r"\w+", part.lower()))
+        steps.append(" ".join([*sorted(table for model, table in tables if model in words), part[:SOURCE_LENGTH_MAX]]))
+    return "\f".join(steps)[: 5 * SOURCE_LENGTH_MAX]
+
+
+def source_with_helpers(function: Any) -> str:
+    """The code of a function, and of the project's global functions that it names, directly or through others."""
+    functions, code = [function], ""
+    for caller in functions:
+        source = source_of(caller)
+        code += source
+        for name in re.findall(r"(?<![.\w])\w+", source) if len(code) < SOURCE_LENGTH_MAX else []:
+            helper = getattr(caller, "__globals__", {}).get(name)
+            is_own = inspect.isfunction(helper) and not str(helper.__module__).startswith(("django.", "dotfill."))
+            if is_own and helper not in functions:
+                functions.append(helper)
+    return code
 
 
 @contextlib.contextmanager
