@@ -10,8 +10,8 @@
 //! - The write of a commit frame returns only after everything before it is written, and reports its error.
 //! - Everything is written before the WAL is read, synced, measured or truncated.
 //! - Nothing is held once the write lock is released. Frames that are held then were never committed.
-//! - Writes to the database file are not gathered: a partial checkpoint records its progress without any later call
-//!   that could report a failed write.
+//! - Writes to the database file never wait: a partial checkpoint records its progress without any later call
+//!   that could report a failed write. Only [`new_pages`] are written early.
 //! - What was read ahead is dropped whenever this connection takes or releases a lock, or changes that file. In between,
 //!   it has one snapshot, and nobody changes the bytes that belong to it; other bytes are not asked for.
 #![expect(unsafe_code, reason = "a VFS is a table of C functions")]
@@ -23,6 +23,7 @@ mod clock;
 mod data_sync;
 mod gather;
 mod nameless;
+mod new_pages;
 mod overlay;
 mod own_pages;
 mod wal_growth;
@@ -42,6 +43,7 @@ pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
 pub(crate) use self::clock::ShiftedClock;
 use self::data_sync::DataSync;
 use self::gather::Gather;
+use self::new_pages::NewPages;
 pub(crate) use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
 use self::own_pages::OwnPages;
 use self::wal_growth::WalGrowth;
@@ -100,12 +102,16 @@ struct Buffers {
     wal_growth: RefCell<WalGrowth>,
     /// Set while the WAL is open. Only checkpoints write the database file then.
     own_pages: RefCell<Option<Arc<OwnPages>>>,
+    wal: Cell<Option<*mut sqlite3_file>>,
+    /// Set during a checkpoint that makes the database file grow.
+    new_pages: RefCell<Option<NewPages>>,
 }
 
 impl Buffers {
     fn forget_reads(&self) {
         self.db_ahead.borrow_mut().forget();
         self.wal_ahead.borrow_mut().forget();
+        self.new_pages.take();
     }
 }
 
@@ -159,6 +165,7 @@ unsafe extern "C" fn open(
             ours.xWrite = Some(write_db);
             ours.xTruncate = Some(truncate_db);
             ours.xSync = Some(sync_data);
+            ours.xFileControl = Some(control_db);
             ours.xLock = Some(lock_db);
             ours.xUnlock = Some(unlock_db);
             ours.xShmLock = real.xShmLock.and(Some(lock_index));
@@ -175,6 +182,7 @@ unsafe extern "C" fn open(
             buffers.forget_reads();
             buffers.wal_growth.replace(WalGrowth::new(CStr::from_ptr(name)));
             buffers.own_pages.replace(Some(OwnPages::of(CStr::from_ptr(name))));
+            buffers.wal.set(Some(file));
             buffers
         } else {
             ours.xWrite = Some(write_journal);
@@ -194,6 +202,7 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
         (*file).pMethods = methods.real;
         if methods.is_wal {
             methods.buffers.own_pages.take();
+            methods.buffers.wal.take();
         }
         methods.real.xClose.map_or(ffi::SQLITE_OK, |close| close(file))
     }
@@ -239,6 +248,24 @@ unsafe extern "C" fn unlock_db(db: *mut sqlite3_file, level: c_int) -> c_int {
     }
 }
 
+unsafe extern "C" fn control_db(
+    db: *mut sqlite3_file,
+    operation: c_int,
+    value: *mut c_void,
+) -> c_int {
+    // SAFETY: see `methods`; the value of a hint is a size.
+    unsafe {
+        let buffers = &methods(db).buffers;
+        let mut bytes = 0;
+        // With a WAL, only a checkpoint gives that hint. Its last operation ends the state again.
+        let grows = operation == ffi::SQLITE_FCNTL_SIZE_HINT
+            && buffers.wal.get().is_some()
+            && real!(xFileSize(db, &raw mut bytes)) == ffi::SQLITE_OK;
+        buffers.new_pages.replace(grows.then(|| NewPages::new(bytes, *value.cast::<i64>())));
+        real!(xFileControl(db, operation, value))
+    }
+}
+
 unsafe extern "C" fn truncate_db(db: *mut sqlite3_file, bytes: i64) -> c_int {
     // SAFETY: see `methods`.
     unsafe {
@@ -253,7 +280,7 @@ unsafe extern "C" fn write_db(
     n: c_int,
     at: i64,
 ) -> c_int {
-    // SAFETY: see `methods`; the other arguments are passed on.
+    // SAFETY: see `methods`; SQLite passes `n` readable bytes, and the WAL is open while it is set.
     unsafe {
         // A checkpoint continues to read the WAL, so only the database's buffer is dropped.
         methods(db).buffers.db_ahead.borrow_mut().forget();
@@ -261,7 +288,18 @@ unsafe extern "C" fn write_db(
         if own_pages.as_ref().is_none_or(|pages| pages.take(at, n.into())) {
             written::add(usize::try_from(n).unwrap_or(0));
         }
-        real!(xWrite(db, from, n, at))
+        let mut new_pages = methods(db).buffers.new_pages.borrow_mut();
+        let Some((new_pages, wal)) = new_pages.as_mut().zip(methods(db).buffers.wal.get()) else {
+            return real!(xWrite(db, from, n, at));
+        };
+        let page = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
+        let read_wal = &mut |to: &mut [u8], at| match read_through(wal, to, at) {
+            ffi::SQLITE_IOERR_SHORT_READ => Ok(()),
+            code => check(code),
+        };
+        let written =
+            new_pages.write(page, at, read_wal, &mut |data, at| write_through(db, data, at));
+        written.err().unwrap_or(ffi::SQLITE_OK)
     }
 }
 
@@ -276,11 +314,20 @@ unsafe fn read_with(
     // SAFETY: see above. The bytes may be uninitialised, and are only written.
     unsafe {
         let to = std::slice::from_raw_parts_mut(to.cast(), usize::try_from(n).unwrap_or(0));
-        ahead.borrow_mut().read(to, at, &mut |to, at| {
-            let Ok(length) = c_int::try_from(to.len()) else { return ffi::SQLITE_IOERR_READ };
-            real!(xRead(file, to.as_mut_ptr().cast(), length, at))
-        })
+        let mut new_pages = methods(file).buffers.new_pages.borrow_mut();
+        if methods(file).is_wal && new_pages.as_mut().is_some_and(|pages| pages.read(to, at)) {
+            return ffi::SQLITE_OK;
+        }
+        ahead.borrow_mut().read(to, at, &mut |to, at| read_through(file, to, at))
     }
+}
+
+/// # Safety
+/// See [`methods`].
+unsafe fn read_through(file: *mut sqlite3_file, to: &mut [u8], offset: i64) -> c_int {
+    let Ok(length) = c_int::try_from(to.len()) else { return ffi::SQLITE_IOERR_READ };
+    // SAFETY: `to` has `length` bytes.
+    unsafe { real!(xRead(file, to.as_mut_ptr().cast(), length, offset)) }
 }
 
 unsafe extern "C" fn read_db(db: *mut sqlite3_file, to: *mut c_void, n: c_int, at: i64) -> c_int {
@@ -290,10 +337,10 @@ unsafe extern "C" fn read_db(db: *mut sqlite3_file, to: *mut c_void, n: c_int, a
 
 /// # Safety
 /// See [`methods`].
-unsafe fn write_through(wal: *mut sqlite3_file, data: &[u8], offset: i64) -> Result<(), c_int> {
+unsafe fn write_through(file: *mut sqlite3_file, data: &[u8], offset: i64) -> Result<(), c_int> {
     let length = c_int::try_from(data.len()).map_err(|_| ffi::SQLITE_IOERR_WRITE)?;
     // SAFETY: `data` has `length` bytes.
-    check(unsafe { real!(xWrite(wal, data.as_ptr().cast(), length, offset)) })
+    check(unsafe { real!(xWrite(file, data.as_ptr().cast(), length, offset)) })
 }
 
 /// Writes what is held, and if that succeeds calls `then`.
