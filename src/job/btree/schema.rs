@@ -114,5 +114,9 @@ pub(crate) fn edit(
     let edited = statements()
         .and_then(|()| conn.pragma_update(None, "schema_version", version.wrapping_add(1)));
     conn.execute_batch("PRAGMA writable_schema = RESET").and(edited).doing(WHAT)?;
-    crate::db::schema::parse(conn).doing(WHAT)
+    crate::db::schema::parse(conn).doing(WHAT)?;
+    let shared_root =
+        "SELECT 1 FROM main.sqlite_schema WHERE rootpage GROUP BY rootpage HAVING count(*) > 1";
+    debug_assert!(!conn.has(WHAT, shared_root, [])?, "each b-tree has one owner");
+    Ok(())
 }

@@ -74,6 +74,10 @@ impl<'s> Switch<'s> {
     /// Returns what is left to do if the file is the way back from another.
     pub fn run(&mut self, ledger: &mut Ledger) -> Result<Option<SwitchBack>> {
         let (conn, plan, steps) = (self.conn, self.file.plan, self.file.steps);
+        assert!(!conn.is_autocommit(), "the file takes effect in one transaction");
+        let open = ledger.cutover.as_ref().filter(|state| state.is_open());
+        let copies = &open.expect("a cut-over switches once").copies;
+        assert!(copies.iter().all(|copy| copy.is_copied), "only complete copies replace tables");
         track::drop_all(conn, &self.tables.prefix)?;
         let back = SwitchBack::begin(conn, self.file.migration)?;
         let keeper = plan.keeper(conn, ledger, steps)?;
@@ -119,6 +123,7 @@ impl<'s> Switch<'s> {
         dangling::check_references(self.tables, conn, self.file)?;
         kept_records::hand_over(conn, self.tables)?;
         self.exchange()?;
+        assert!(!conn.is_autocommit(), "no statement of the file ends the transaction");
         for at in late {
             self.begin_step(at, ledger)?;
             statement::run_whole(conn, ledger, &steps[at], (&mut counts, is_undoable))?;

@@ -195,7 +195,9 @@ pub(crate) fn retire(
     ));
     conn.execute_batch(&storage.placeholder(twin, Twin::WithIndexes)).doing(WHAT)?;
     let (mut own, mut others) = (Object::of_table(conn, table)?, storage.described(conn, twin)?);
+    assert!(own.len() <= others.len(), "the twin takes every b-tree of the table");
     for (one, other) in own.iter_mut().zip(&mut others) {
+        assert_eq!(one.kind, other.kind, "rows go to a table, and entries to an index");
         std::mem::swap(&mut one.root_page, &mut other.root_page);
         if let Some(heir) = heirs.iter().find(|heir| heir.rowid == one.rowid) {
             let NewIndex { name, table, sql } = heir.becomes.clone();
