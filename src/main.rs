@@ -7,6 +7,7 @@ use dotfill::cli;
 fn main() -> ExitCode {
     dotfill::db::without_memory_statistics();
     dotfill::db::with_large_statement_journals();
+    dotfill::db::with_reused_memory();
     match cli::parse() {
         Ok(arguments) => ExitCode::from(cli::run(&arguments)),
         Err(code) => ExitCode::from(code),

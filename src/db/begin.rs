@@ -101,6 +101,11 @@ pub(super) fn busy(db: Option<&Path>, what: &str, began: Instant) -> DbError {
     }
 }
 
+/// Begins a read transaction that lasts as long as the result, unless `conn` is in one already.
+pub(crate) fn ensure_snapshot(conn: &Connection) -> Result<Option<Transaction<'_>>, DbError> {
+    conn.is_autocommit().then(|| conn.unchecked_transaction()).transpose().doing("begin a snapshot")
+}
+
 /// Begins a transaction, and fixes at once what it sees.
 pub(crate) fn begin_snapshot(conn: &Connection) -> Result<(), DbError> {
     conn.execute_batch("BEGIN").doing("begin a snapshot")?;

@@ -30,6 +30,28 @@ pub(crate) fn release_free_memory() {
     }
 }
 
+/// Lets each thread keep a few MiB of freed memory. glibc would return the pages of each private
+/// database to the system, and ask for them again for the next one.
+///
+/// Only for the start of the `dotfill` program, since it applies to the whole process.
+#[doc(hidden)]
+#[cfg_attr(target_env = "gnu", expect(unsafe_code, reason = "only the C library can do this"))]
+pub fn with_reused_memory() {
+    #[cfg(target_env = "gnu")]
+    {
+        use std::ffi::c_int;
+
+        const M_TRIM_THRESHOLD: c_int = -1;
+        const M_MMAP_THRESHOLD: c_int = -3;
+        // SAFETY: this is glibc's declaration, and the call takes only numbers.
+        unsafe extern "C" {
+            safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
+        }
+        mallopt(M_TRIM_THRESHOLD, 16 << 20);
+        mallopt(M_MMAP_THRESHOLD, 4 << 20);
+    }
+}
+
 /// A larger statement journal goes to a temporary file.
 pub(crate) const JOURNAL_BYTES_MAX: u32 = 8 << 20;
 

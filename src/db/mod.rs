@@ -55,8 +55,8 @@ pub(crate) mod witness;
 pub(crate) mod written;
 
 pub use application::SqliteVersion;
-pub(crate) use begin::begin_snapshot;
 pub(crate) use begin::{begin, begin_unless, end_waits_with, until_free};
+pub(crate) use begin::{begin_snapshot, ensure_snapshot};
 pub use datum::{Datum, encode, from_json};
 pub(crate) use datum::{decode, encoded, hex, order, to_json, unhex};
 pub(crate) use default::default_value;
@@ -69,7 +69,7 @@ pub(crate) use file::{
 };
 pub(crate) use inserts::{Inserts, Lending};
 pub(crate) use memory::{JOURNAL_BYTES_MAX, PagesWritten, release_free_memory};
-pub use memory::{with_large_statement_journals, without_memory_statistics};
+pub use memory::{with_large_statement_journals, with_reused_memory, without_memory_statistics};
 pub(crate) use names::{NamedFile, PinnedFile, check_single};
 pub use open::{Access, open};
 pub(crate) use open::{
@@ -83,7 +83,7 @@ pub(crate) use sql::{Sql, cells, each_row, encode_row, json_column};
 pub(crate) use sql_tokens::with_column;
 pub use table::{Affinity, Table};
 pub(crate) use table::{
-    COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition,
-    has_table, relation, rows_of, spelled_column,
+    COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
+    definition, has_table, relation, rows_of, spelled_column,
 };
 pub(crate) use vfs::{Overlay, Piece, ReadShared, ShiftedClock, Snapshot, keep_checkpoint_lock};

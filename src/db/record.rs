@@ -1,4 +1,4 @@
-//! Reads values from the stored records of a table with rowids, as `SQLite` would return them.
+//! Reads values from the stored records of a table, as `SQLite` would return them.
 //!
 //! It never writes a record. Where a value would need more than the record, it gives up, and the
 //! caller asks `SQLite`. Texts keep the encoding of their database.
@@ -34,10 +34,14 @@ pub(crate) struct RecordReader {
 }
 
 impl RecordReader {
-    /// Returns `None` unless the table has rowids, and stores each of `columns`.
+    /// Returns `None` unless the table stores each of `columns`.
     pub fn new(conn: &Connection, table: &str, columns: &[&str]) -> Result<Option<Self>, DbError> {
         let table = Table::read_to_index(conn, table)?;
-        let sql = "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden <> 2 ORDER BY cid";
+        let sql = if table.key_kind == KeyKind::WithoutRowid {
+            "SELECT name FROM pragma_index_xinfo(?1, 'main') ORDER BY seqno"
+        } else {
+            "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden <> 2 ORDER BY cid"
+        };
         let stored: Vec<String> = conn.all(WHAT, sql, [&table.name], |row| row.get(0))?;
         let place = |name: &&str| {
             let is_named = |own: &str| own.eq_ignore_ascii_case(name);
@@ -54,7 +58,7 @@ impl RecordReader {
             })
         };
         let places: Option<Vec<Place>> = columns.iter().map(place).collect();
-        Ok(places.filter(|_| table.key_kind != KeyKind::WithoutRowid).map(|places| {
+        Ok(places.map(|places| {
             let ends = places.iter().map(|place| match place {
                 Place::Rowid => 0,
                 Place::Field { number, .. } => number + 1,
@@ -109,6 +113,10 @@ fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueRef<'_>> {
     let bytes = rest.get(..size_of_value(kind)?)?;
     let integer = match kind {
         0 => return Some(ValueRef::Null),
+        // Most integers are followed by enough bytes to be read as one word.
+        1..=6 if let Some(word) = rest.first_chunk() => {
+            i64::from_be_bytes(*word) >> (64 - 8 * bytes.len())
+        }
         1..=6 => {
             let sign = i64::from(bytes[0].cast_signed());
             bytes[1..].iter().fold(sign, |number, byte| number << 8 | i64::from(*byte))
@@ -128,6 +136,16 @@ fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueRef<'_>> {
 /// Reads the variable-length integer at `at`, and moves `at` past it.
 #[inline]
 fn read_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
+    let first = *bytes.get(*at)?;
+    if first >= 0x80 {
+        return read_long_varint(bytes, at);
+    }
+    *at += 1;
+    Some(first.into())
+}
+
+#[inline(never)]
+fn read_long_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
     let mut value = 0;
     for _ in 0..8 {
         let byte = *bytes.get(*at)?;

@@ -193,10 +193,9 @@ impl Range {
         (Self { after: self.after, through, rows: rows.min(self.rows) }, rest)
     }
 
-    /// The rows of a table that have these rowids.
-    pub(crate) fn of_rowids(rowids: &RangeInclusive<i64>) -> Self {
-        let at = |rowid: i64| Position(vec![Datum::Integer(rowid)]);
-        Self { after: rowids.start().checked_sub(1).map(at), through: at(*rowids.end()), rows: 0 }
+    /// The rows between two positions, whose number is not known.
+    pub(crate) fn between(after: Option<&Position>, through: &Position) -> Self {
+        Self { after: after.cloned(), through: through.clone(), rows: 0 }
     }
 
     /// Its rowids, if its positions are integers.

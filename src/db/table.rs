@@ -141,6 +141,19 @@ pub struct Table {
 /// The names of the rowid, unless a column has them.
 pub(crate) const ROWID: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
+/// Counts the rows of the table that `sql` names.
+pub(crate) fn count_rows(conn: &Connection, sql: &str) -> Result<u64, DbError> {
+    let count = |how: &str| {
+        conn.query_row(&format!("SELECT count(*) FROM {sql}{how}"), [], |row| row.get(0))
+    };
+    // The smallest index answers, unless its collation is one that only the application has.
+    match count("") {
+        Err(error) if plain(&error).starts_with("no such collation") => count(" NOT INDEXED"),
+        counted => counted,
+    }
+    .doing(format!("count the rows of {sql}"))
+}
+
 impl Table {
     /// Reads the description of `name`, whatever its case.
     pub fn read(conn: &Connection, name: &str) -> Result<Self, DbError> {
@@ -308,17 +321,7 @@ impl Table {
 
     /// How many rows it has.
     pub fn count_rows(&self, conn: &Connection) -> Result<u64, DbError> {
-        let count = |how: &str| {
-            conn.query_row(&format!("SELECT count(*) FROM {}{how}", self.sql()), [], |row| {
-                row.get(0)
-            })
-        };
-        // The smallest index answers, unless its collation is one that only the application has.
-        match count("") {
-            Err(error) if plain(&error).starts_with("no such collation") => count(" NOT INDEXED"),
-            counted => counted,
-        }
-        .doing(format!("count the rows of {}", self.sql()))
+        count_rows(conn, &self.sql())
     }
 
     /// The number of its rows, or `limit` if it has more.

@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
+
 use crate::db::DbError;
 use crate::db::written::inheriting;
 
@@ -24,8 +27,11 @@ pub(crate) fn default_count() -> usize {
         let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
         count_by_memory(Path::new("/sys/fs/cgroup"), &groups)
     });
-    let cores = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
-    cores.min(BY_MEMORY.unwrap_or(cores))
+    cores().min(BY_MEMORY.unwrap_or(usize::MAX))
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(2, std::num::NonZero::get)
 }
 
 /// `groups` lists the control groups of a process below `root`. Their ancestors' limits apply too.
@@ -106,6 +112,31 @@ pub(crate) fn yield_to_others() {
         // A sandbox may refuse that, which costs only latency.
         let _ = rustix::process::nice(10);
     }
+}
+
+/// Rests for a moment if this process has lately used nearly all of its cores. A thread that yields
+/// calls that between two pieces of work, outside any snapshot.
+///
+/// A low priority is not enough for the application. A container or a virtual machine that has used
+/// up its quota of processor time is stopped as a whole.
+pub(crate) fn leave_headroom() {
+    /// The share of one core that stays free, in percent.
+    const FREE_PERCENT: u32 = 40;
+    const REST_MAX: Duration = Duration::from_millis(10);
+    static CORES: LazyLock<u32> = LazyLock::new(|| cores().try_into().unwrap_or(1));
+    /// The processor time at the last call, and the moment at which the process may have used that.
+    static USED: Mutex<Option<(Duration, Instant)>> = Mutex::new(None);
+
+    let mut last = USED.lock();
+    let used = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+    let now = Instant::now();
+    let (used_before, due_before) = last.unwrap_or((used, now));
+    let allowed_percent = (*CORES * 100 - FREE_PERCENT).max(100);
+    let due = due_before + used.saturating_sub(used_before) * 100 / allowed_percent;
+    let due = due.clamp(now.checked_sub(REST_MAX).unwrap_or(now), now + REST_MAX);
+    *last = Some((used, due));
+    drop(last);
+    std::thread::sleep(due.saturating_duration_since(now));
 }
 
 /// Sleeps so long, or until the flag is set.

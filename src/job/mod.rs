@@ -181,7 +181,13 @@ impl<'a> Job<'a> {
         (self.threads() - usize::from(self.pace.has_neighbour())).max(1)
     }
 
-    /// The same, while the job only reads. An application that is writing gets a core.
+    /// Whether threads that make pages must [yield](db::threads::yield_to_others) to an application.
+    /// They may then use all [`Self::threads`], since the writer of pages is mostly idle.
+    pub(crate) fn page_makers_yield(&self) -> bool {
+        db::threads::CAN_YIELD && self.pace.has_neighbour()
+    }
+
+    /// As [`Self::threads`], while the job only reads. An application that is writing gets a core.
     pub(crate) fn threads_beside_writers(&self) -> usize {
         if self.session.has_seen_writer() { self.threads_while_writing() } else { self.threads() }
     }

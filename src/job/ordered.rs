@@ -1,6 +1,9 @@
 //! Work in parallel, results in order.
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::Scope;
 use std::time::{Duration, Instant};
 
@@ -30,14 +33,18 @@ pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
     for _ in 0..ahead {
         let _ = give.try_send(());
     }
+    let threads_max = Arc::new(AtomicUsize::new(threads));
+    let allowed = Arc::clone(&threads_max);
     threads::spawn(scope, move || {
         let worker = || {
             let send = send.clone();
             move |(number, item)| send.send((number, caught("reading rows", || work(item)))).is_ok()
         };
         let (mut number, mut has_workers, alone) = (0, false, worker());
+        let mut started = 0;
         let mut hand_out = |item| {
-            if number < threads {
+            if started < allowed.load(Relaxed) {
+                started += 1;
                 let (items, work) = (items.clone(), worker());
                 has_workers |= threads::spawn(scope, move || _ = items.iter().all(work)).is_ok();
             }
@@ -50,7 +57,7 @@ pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
             let _ = send.send((number, Err(error)));
         }
     })?;
-    Ok(Ordered { results, tickets: give, next: 0, early: HashMap::new() })
+    Ok(Ordered { results, tickets: give, threads_max, next: 0, early: HashMap::new() })
 }
 
 /// Takes items; false if nobody wants more.
@@ -62,11 +69,17 @@ pub type Cut<'c, I> = &'c (dyn Fn(HandOut<'_, I>) -> Result<()> + Sync);
 pub(crate) struct Ordered<T> {
     results: Receiver<Numbered<T>>,
     tickets: Sender<()>,
+    threads_max: Arc<AtomicUsize>,
     next: usize,
     early: HashMap<usize, Result<T>>,
 }
 
 impl<T> Ordered<T> {
+    /// Has further workers start with the next items, until there are so many `threads`.
+    pub fn allow_threads(&self, threads: usize) {
+        self.threads_max.store(threads, Relaxed);
+    }
+
     /// Waits at most `time`; true if [`Iterator::next`] will return at once.
     pub fn is_ready_within(&mut self, time: Duration) -> bool {
         let deadline = Instant::now() + time;

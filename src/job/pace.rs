@@ -1,6 +1,7 @@
 //! When the next batch may be written, and how large it may be: one place that asks the limits,
 //! the signals, the neighbours, the WAL, the operator and the budget.
 
+mod placing;
 mod progress;
 
 use std::path::Path;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+pub(crate) use self::placing::Placed;
 use self::progress::Reporter;
 use super::budget::TransactionBudget;
 use super::disk::Disk;
@@ -94,6 +96,8 @@ pub(crate) struct Pace<'a> {
     gap: Gap,
     /// What a row weighs that is written, in bytes.
     row_bytes: u64,
+    /// The finished pages that fit into the time of a transaction.
+    placing_bytes: u64,
     /// How often the lease's row is looked at while nothing is written.
     listens: Duration,
     listened: Duration,
@@ -156,6 +160,7 @@ impl<'a> Pace<'a> {
             budget_bytes: options.sql.bytes_written_max,
             gap: Gap::new(SystemClock::new()),
             row_bytes: ROW_BYTES_FIRST,
+            placing_bytes: placing::BYTES_MIN,
             listens: options.lease / 4,
             listened: Duration::ZERO,
             told: (Duration::ZERO, NEWS),
@@ -230,6 +235,11 @@ impl<'a> Pace<'a> {
         self.wal.next_batch_bytes(self.has_neighbour()).min(of_rate)
     }
 
+    /// What `--bytes-written-max` allows one transaction. The last one may exceed it, and is written twice.
+    fn budget_batch_bytes(&self) -> u64 {
+        self.budget_bytes.map_or(u64::MAX, |budget| budget / 16)
+    }
+
     /// The most rows that the rates and `--batch-rows-max` allow the next transaction.
     fn batch_rows_max(&self) -> u64 {
         let sample = if self.limits_estimate { &self.work } else { &self.last_batch };
@@ -271,8 +281,7 @@ impl<'a> Pace<'a> {
         self.has_seen_neighbour |= has_neighbour;
         self.politeness.observe(now, has_neighbour, foreign, busy);
         let rows = self.politeness.batch_rows().min(self.batch_rows_max());
-        // The last batch may exceed a budget, and is written twice.
-        let of_budget = self.budget_bytes.map_or(u64::MAX, |budget| budget / 16);
+        let of_budget = self.budget_batch_bytes();
         let light = self.wal.next_batch_bytes(has_neighbour).min(of_budget) / self.row_bytes.max(1);
         Ok(rows.min(light).max(1))
     }

@@ -171,12 +171,14 @@ impl Wal {
     }
 
     /// As [`Self::expect_batch`], after a transaction that has placed so many finished `pages`.
-    pub(crate) fn note_placed(&mut self, pages: u64) {
+    /// About `bytes_left` of them are known to follow.
+    pub(crate) fn note_placed(&mut self, pages: u64, bytes_left: u64) {
         self.expect_batch(pages);
         self.placed_pages += pages;
         // Litestream checkpoints by itself.
         if self.floor_bytes == 0 {
-            self.checkpointer.postpone((self.placed_pages / PLACED_SHARE).min(PLACING_PAGES_MAX));
+            let all = self.placed_pages + bytes_left / self.page_bytes;
+            self.checkpointer.postpone((all / PLACED_SHARE).min(PLACING_PAGES_MAX));
         }
     }
 

@@ -4,7 +4,7 @@
 //! discards the writes learns how many pages the same call will allocate.
 
 use super::access::{DEPTH_MAX, write_u32};
-use super::builder::{Builder, varint_bytes, write_varint};
+use super::builder::{Builder, rowid_divider};
 use super::format::Shape;
 use super::pack::{Leaves, PackedLeaf};
 use super::{Format, PageStore, damaged};
@@ -96,10 +96,8 @@ impl<'s> Edge<'s> {
             return Ok(());
         }
 
-        if let Some(rowid) = last_rowid.filter(|_| has_rowids).map(i64::cast_unsigned) {
-            let mut divider = [0; 9];
-            write_varint(rowid, &mut divider);
-            self.add_sibling(0, &divider[..varint_bytes(rowid)], next)
+        if let Some(rowid) = last_rowid.filter(|_| has_rowids) {
+            self.add_sibling(0, &rowid_divider(rowid), next)
         } else if last.count() > 1 {
             *is_written = false;
             let divider = last.pop();

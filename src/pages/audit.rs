@@ -222,7 +222,11 @@ pub fn bytes_before_overflow(payload: usize, usable: usize, is_table: bool) -> O
     })
 }
 
+#[inline]
 pub fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    if let [only @ ..0x80, rest @ ..] = bytes {
+        return Some(((*only).into(), rest));
+    }
     let continued = bytes.iter().take(8).take_while(|byte| **byte >= 0x80).count();
     let (last, rest) = bytes[continued..].split_first()?;
     let high = bytes[..continued].iter().fold(0, |sum, byte| sum << 7 | usize::from(byte - 0x80));

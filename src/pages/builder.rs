@@ -161,6 +161,13 @@ impl Builder {
     }
 }
 
+/// The divider after a leaf whose last row has that `rowid`.
+pub(super) fn rowid_divider(rowid: i64) -> Vec<u8> {
+    let mut divider = vec![0; varint_bytes(rowid.cast_unsigned())];
+    write_varint(rowid.cast_unsigned(), &mut divider);
+    divider
+}
+
 /// The length of `value` as a varint.
 #[inline]
 pub(super) fn varint_bytes(value: u64) -> usize {

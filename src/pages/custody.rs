@@ -85,6 +85,11 @@ impl Placement {
     }
 }
 
+/// The places at which a leaf refers to overflow pages. A plan to free it must find the same ones.
+pub(super) fn chain_offsets(page: u32, leaf: &[u8]) -> Option<Vec<usize>> {
+    Some(audit::pointers(page, leaf)?.into_iter().map(|(offset, _)| offset).collect())
+}
+
 /// The state before pages of a b-tree are freed.
 pub(super) struct Release {
     header: Header,
@@ -94,7 +99,7 @@ pub(super) struct Release {
 }
 
 impl Release {
-    /// `parents` include each b-tree page with pointers that is freed or lies above such a page.
+    /// `parents` include each interior page that is freed or lies above such a page.
     pub fn begin(
         pages: &Pages<'_>,
         root: u32,
@@ -104,15 +109,20 @@ impl Release {
         Ok(Self { header: pages.header, root, parents: parents.collect::<Result<_, DbError>>()? })
     }
 
-    /// `freed` is in ascending order. Overflow chains are not followed again, which would take as
-    /// long as the plan did.
-    pub fn finish(self, pages: &Pages<'_>, freed: &[u32], written: &[u32]) -> Result<(), DbError> {
+    /// `freed` is in ascending order. `chained` are the overflow pages that the plan has found. Those
+    /// and the leaves are not read again, which would take as long as the plan did: see [`chain_offsets`].
+    pub fn finish(
+        self,
+        pages: &Pages<'_>,
+        freed: &[u32],
+        chained: &[u32],
+        written: &[u32],
+    ) -> Result<(), DbError> {
         let is_freed = |page: u32| freed.binary_search(&page).is_ok();
         let mut reached = vec![self.root];
-        let mut has_chains = false;
+        reached.extend(chained);
         for (page, before) in &self.parents {
             reached.extend(targets(before));
-            has_chains |= before.iter().any(|(_, kind)| *kind == Kind::Overflow);
             let kept = targets(before).filter(|page| !is_freed(*page));
             let after =
                 if is_freed(*page) { Vec::new() } else { references(pages, *page, Kind::Node)? };
@@ -126,7 +136,7 @@ impl Release {
         if is_freed(self.root)
             || !self.parents.keys().all(is_reached)
             || !written.iter().all(|page| self.parents.contains_key(page))
-            || !has_chains && !freed.iter().all(is_reached)
+            || !freed.iter().all(is_reached)
         {
             return Err(pages.failed_audit("a page does not belong to the b-tree"));
         }

@@ -72,7 +72,8 @@ impl Shape {
     }
 
     /// Decodes the cell at `at`. Returns `None` unless all of it lies within `bytes`.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "a caller with a constant shape loses most branches")]
+    #[inline(always)]
     pub fn cell(self, bytes: &[u8], mut at: usize, usable: usize) -> Option<Cell> {
         let mut child = 0;
         if !self.is_leaf {
@@ -197,6 +198,22 @@ pub fn read_u16(page: &[u8], at: usize) -> Option<usize> {
 
 #[inline]
 pub fn read_varint(page: &[u8], at: &mut usize) -> Option<u64> {
+    // Nearly all sizes and most rowids have one of these lengths.
+    if let Some(bytes) = page.get(*at..)?.first_chunk() {
+        let [first, second, third] = bytes.map(u64::from);
+        let (value, length) = match bytes {
+            [..0x80, _, _] => (first, 1),
+            [_, ..0x80, _] => ((first & 0x7f) << 7 | second, 2),
+            [_, _, ..0x80] => ((first & 0x7f) << 14 | (second & 0x7f) << 7 | third, 3),
+            _ => return read_any_varint(page, at),
+        };
+        *at += length;
+        return Some(value);
+    }
+    read_any_varint(page, at)
+}
+
+fn read_any_varint(page: &[u8], at: &mut usize) -> Option<u64> {
     let (mut value, ninth) = (0, *at + 8);
     loop {
         let byte = u64::from(*page.get(*at)?);

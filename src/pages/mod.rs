@@ -42,7 +42,7 @@ pub(crate) use self::place::Placing;
 pub use self::place::place;
 pub(crate) use self::prune::Pruning;
 pub(crate) use self::reader::{PageReader, pages_of, temporary_pages_of};
-pub(crate) use self::walk::{Visit, walk};
+pub(crate) use self::walk::{walk, walk_around};
 use crate::db::raw_pages::RawPages;
 use crate::db::{DbError, Sql, reserved};
 
@@ -119,7 +119,7 @@ pub(crate) fn obstacle(conn: &Connection) -> Result<Option<&'static str>, DbErro
 /// The error for a page that cannot be part of its b-tree. `SQLite` reports its own findings with
 /// the same code.
 #[cold]
-fn damaged(page: u32, problem: &str) -> DbError {
+pub(crate) fn damaged(page: u32, problem: &str) -> DbError {
     let message = Some(format!("page {page} {problem}"));
     let source = rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CORRUPT), message);
     DbError::Sql { doing: "read a b-tree".to_owned(), source }

@@ -12,7 +12,7 @@ use super::builder::Builder;
 use super::custody::Placement;
 use super::format::{Pointer, Shape, parse_overflow};
 use super::{Leaves, PageSource, PageStore, append};
-use crate::db::{DbError, Doing, Lending, Sql};
+use crate::db::{DbError, Lending, Sql};
 
 /// It has rowids, and neither an index nor a constraint. `SQLite` does not expand a `zeroblob` in
 /// the last column.
@@ -51,8 +51,7 @@ impl<'p> Placing<'p> {
         if all_leaves.clone().all(|leaves| leaves.is_empty()) {
             return Ok(placing);
         }
-        let snapshot = conn.is_autocommit().then(|| conn.unchecked_transaction());
-        let _snapshot = snapshot.transpose().doing("begin a snapshot")?;
+        let _snapshot = crate::db::ensure_snapshot(conn)?;
         let pages = Pages::open(conn, Purpose::Migrating)?;
         if all_leaves.any(|leaves| leaves.format != pages.header.format()) {
             return Err(pages.refusal("its page size has changed meanwhile", "repeat the command"));

@@ -5,16 +5,16 @@
 //! interior page, and is left to `DROP TABLE`.
 //!
 //! Only a leaf tells where its overflow pages are, so a step is planned in a snapshot, outside the
-//! write lock. The caller keeps `shrink` from moving pages meanwhile, and plans again after a
-//! change of the schema.
+//! write lock. Nobody may write the tree meanwhile. The caller also keeps `shrink` from moving
+//! pages, and plans again after a change of the schema.
 
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::access::{DEPTH_MAX, FIRST_TRUNK, FREE_COUNT, Header, Pages, Purpose, write_u32};
 use super::builder::Builder;
-use super::custody::Release;
-use super::format::{Node, Pointer};
+use super::custody::{Release, chain_offsets};
+use super::format::{Node, Pointer, Shape};
 use super::freelist::Trunk;
 use super::place::collect_chain;
 use crate::db::DbError;
@@ -27,8 +27,11 @@ pub(crate) struct Pruning {
     freed: Vec<u32>,
     /// The interior pages that lose children, and stay.
     rewritten: Vec<(u32, Builder)>,
-    /// The hash of each b-tree page that was read and has pointers.
+    /// The hash of each interior page that was read.
     witnesses: Vec<(u32, u128)>,
+    /// The overflow pages below those.
+    chained: Vec<u32>,
+    is_last: bool,
 }
 
 /// What is left of a subtree.
@@ -47,17 +50,40 @@ impl Pruning {
     pub fn plan(conn: &Connection, tree: &str, pages_max: usize) -> Result<Option<Self>, DbError> {
         let pages = Pages::open(conn, Purpose::Migrating)?;
         let root = pages.own_root(tree)?;
-        let mut planner =
-            Planner { pages: &pages, pages_max, freed: Vec::new(), witnesses: Vec::new() };
-        let rewritten = planner.thin(root, 1)?.rewritten;
+        let mut planner = Planner {
+            pages: &pages,
+            pages_max,
+            freed: Vec::new(),
+            witnesses: Vec::new(),
+            chained: Vec::new(),
+        };
+        let Remains { rewritten, is_thin: is_last, .. } = planner.thin(root, 1)?;
 
-        let Planner { mut freed, witnesses, .. } = planner;
+        let Planner { mut freed, witnesses, chained, .. } = planner;
         freed.sort_unstable();
         if let Some(pair) = freed.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(pages.damaged(pair[0], "is referred to twice"));
         }
         let tree = tree.to_owned();
-        Ok((!freed.is_empty()).then_some(Self { tree, root, freed, rewritten, witnesses }))
+        Ok((!freed.is_empty()).then_some(Self {
+            tree,
+            root,
+            freed,
+            rewritten,
+            witnesses,
+            chained,
+            is_last,
+        }))
+    }
+
+    /// Whether the step leaves only the few pages that no step can free.
+    pub fn is_last(&self) -> bool {
+        self.is_last
+    }
+
+    /// How many pages [`Self::apply`] reads.
+    pub fn pages_read(&self) -> usize {
+        self.witnesses.len()
     }
 
     /// Frees the pages within a write transaction. Returns false, and writes nothing, if the tree
@@ -80,7 +106,12 @@ impl Pruning {
         }
         push_trunks(&pages, &pages.header, &self.freed)?;
         let rewritten: Vec<u32> = self.rewritten.iter().map(|(number, _)| *number).collect();
-        release.finish(&Pages::open(conn, Purpose::Migrating)?, &self.freed, &rewritten)?;
+        release.finish(
+            &Pages::open(conn, Purpose::Migrating)?,
+            &self.freed,
+            &self.chained,
+            &rewritten,
+        )?;
         pages.reparse(rewritten).map(|()| true)
     }
 }
@@ -106,6 +137,13 @@ struct Planner<'p> {
     pages_max: usize,
     freed: Vec<u32>,
     witnesses: Vec<(u32, u128)>,
+    chained: Vec<u32>,
+}
+
+/// What a plan needs of one page.
+enum Content {
+    Chains(Vec<Pointer>),
+    Interior(Builder),
 }
 
 impl Planner<'_> {
@@ -117,23 +155,28 @@ impl Planner<'_> {
         if depth > DEPTH_MAX || self.witnesses.len() > pages.header.page_count as usize {
             return Err(invalid());
         }
-        let (node, builder) = pages.inspect(number, |bytes| {
-            let node = Node::parse(number, bytes);
-            if node.as_ref().is_some_and(|node| !node.pointers.is_empty()) {
-                self.witnesses.push((number, xxh3_128(bytes)));
+        match pages.inspect(number, |bytes| self.decode(number, bytes))?.ok_or_else(invalid)? {
+            Content::Interior(page) => self.thin_interior(number, page, depth),
+            Content::Chains(chains) => {
+                let mut remains =
+                    Remains { pages: vec![number], is_thin: true, ..Remains::default() };
+                self.collect_chains(chains, &mut remains.pages)?;
+                Ok(remains)
             }
-            let is_interior = node.as_ref().is_some_and(|node| !node.is_leaf);
-            let format = pages.header.format();
-            (node, is_interior.then(|| Builder::rebuild(format, number, bytes)).flatten())
-        })?;
-        let node = node.ok_or_else(invalid)?;
-        if !node.is_leaf {
-            let page = builder.filter(|page| page.count() > 0).ok_or_else(invalid)?;
-            return self.thin_interior(number, page, depth);
         }
-        let mut remains = Remains { pages: vec![number], is_thin: true, ..Remains::default() };
-        self.collect_chains(node.pointers, &mut remains.pages)?;
-        Ok(remains)
+    }
+
+    /// Returns `None` if the page is damaged.
+    fn decode(&mut self, number: u32, bytes: &[u8]) -> Option<Content> {
+        if !Shape::of(bytes[0])?.is_leaf {
+            self.witnesses.push((number, xxh3_128(bytes)));
+            let page = Builder::rebuild(self.pages.header.format(), number, bytes)?;
+            return (page.count() > 0).then_some(Content::Interior(page));
+        }
+        let offsets = chain_offsets(number, bytes)?;
+        let chains =
+            if offsets.is_empty() { Vec::new() } else { Node::parse(number, bytes)?.pointers };
+        chains.iter().map(|chain| chain.offset).eq(offsets).then_some(Content::Chains(chains))
     }
 
     fn thin_interior(
@@ -171,12 +214,15 @@ impl Planner<'_> {
     }
 
     fn collect_chains(
-        &self,
+        &mut self,
         chains: impl IntoIterator<Item = Pointer>,
         found: &mut Vec<u32>,
     ) -> Result<(), DbError> {
-        chains.into_iter().try_for_each(|chain| {
-            collect_chain(self.pages, chain.page, chain.chain_pages.unwrap_or(0), found)
-        })
+        let before = found.len();
+        for chain in chains {
+            collect_chain(self.pages, chain.page, chain.chain_pages.unwrap_or(0), found)?;
+        }
+        self.chained.extend(&found[before..]);
+        Ok(())
     }
 }

@@ -17,7 +17,10 @@ pub(crate) struct PageReader(Connection);
 impl PageReader {
     /// Opens the application's database, read-only.
     pub fn open(db: &Path) -> Result<Self, DbError> {
-        db::crdt::reader(db).map(Self)
+        let conn = db::crdt::reader(db)?;
+        // Each page is read once. Few buffers stay in the processor's cache.
+        conn.execute_batch("PRAGMA cache_size = 16").doing(WHAT)?;
+        Ok(Self(conn))
     }
 
     /// Creates an empty database in memory.

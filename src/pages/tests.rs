@@ -305,8 +305,10 @@ fn the_audits_find_foreign_and_lost_pages() {
 
     let release = || Release::begin(&pages, root, [root].into_iter()).expect("a root");
     let (node, mut bytes) = pages.read_node(root).expect("a root");
-    assert!(problem(release().finish(&pages, &[node.pointers[0].page], &[])).contains("both in"));
-    assert!(problem(release().finish(&pages, &[], &[1])).contains("does not belong"));
+    assert!(
+        problem(release().finish(&pages, &[node.pointers[0].page], &[], &[])).contains("both in")
+    );
+    assert!(problem(release().finish(&pages, &[], &[], &[1])).contains("does not belong"));
 
     let placement = begin();
     access::write_u32(&mut bytes, 8, node.pointers[0].page);

@@ -1,5 +1,6 @@
 //! Reads the records of a b-tree from its pages, in the order of their keys.
 
+use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
@@ -8,7 +9,12 @@ use super::format::{Cell, FILE_HEADER_BYTES, Shape, parse_overflow, read_u16, re
 use super::{Format, PageSource, damaged};
 use crate::db::DbError;
 
-pub(crate) type Visit<'v> = &'v mut dyn FnMut(i64, &[u8]) -> Result<(), DbError>;
+const TABLE_LEAF: Shape = Shape { is_leaf: true, has_rowids: true };
+const INVALID: &str = "is not a valid b-tree page";
+
+type Visit<'v> = &'v mut dyn FnMut(i64, &[u8]) -> Result<(), DbError>;
+/// Tells whether a record comes before the wanted ones, among them, or after them.
+type Locate<'l> = &'l mut dyn FnMut(&[u8]) -> Ordering;
 
 /// Shows `visit` the rowid and the whole record of each row in `rowids`, and reads only the pages
 /// that these need. A tree without rowids is read whole, and each rowid is 0.
@@ -22,18 +28,20 @@ pub(crate) fn walk(
     rowids: RangeInclusive<i64>,
     visit: Visit<'_>,
 ) -> Result<(), DbError> {
-    let mut walk = Walk {
-        source,
-        format,
-        rowids,
-        visit,
-        buffers: Vec::new(),
-        record: Vec::new(),
-        has_rowids: None,
-        leaf_depth: None,
-        interior_pages: HashSet::new(),
-    };
-    walk.visit_page(root, 0, Bounds { after: None, through: i64::MAX })
+    Walk { rowids, ..Walk::new(source, format, visit) }.visit_root(root)
+}
+
+/// The same for a tree without rowids. It skips the subtrees that have no wanted record, so `visit`
+/// also sees some records on both sides of the wanted ones.
+pub(crate) fn walk_around(
+    source: &mut dyn PageSource,
+    format: Format,
+    root: u32,
+    locate: Locate<'_>,
+    visit: Visit<'_>,
+) -> Result<(), DbError> {
+    let walk = Walk::new(source, format, visit);
+    Walk { locate: Some(locate), has_rowids: Some(false), ..walk }.visit_root(root)
 }
 
 /// The rowids that the dividers above a page allow.
@@ -43,10 +51,22 @@ struct Bounds {
     through: i64,
 }
 
+impl Bounds {
+    /// Takes the next rowid of page `number`.
+    #[inline]
+    fn pass(&mut self, number: u32, rowid: i64) -> Result<(), DbError> {
+        if self.after.replace(rowid) >= Some(rowid) || rowid > self.through {
+            return Err(damaged(number, "has a rowid that is out of order"));
+        }
+        Ok(())
+    }
+}
+
 struct Walk<'w> {
     source: &'w mut dyn PageSource,
     format: Format,
     rowids: RangeInclusive<i64>,
+    locate: Option<Locate<'w>>,
     visit: Visit<'w>,
     /// Buffers for a page that are not in use.
     buffers: Vec<Vec<u8>>,
@@ -58,7 +78,26 @@ struct Walk<'w> {
     interior_pages: HashSet<u32>,
 }
 
-impl Walk<'_> {
+impl<'w> Walk<'w> {
+    fn new(source: &'w mut dyn PageSource, format: Format, visit: Visit<'w>) -> Self {
+        Self {
+            source,
+            format,
+            rowids: i64::MIN..=i64::MAX,
+            locate: None,
+            visit,
+            buffers: Vec::new(),
+            record: Vec::new(),
+            has_rowids: None,
+            leaf_depth: None,
+            interior_pages: HashSet::new(),
+        }
+    }
+
+    fn visit_root(mut self, root: u32) -> Result<(), DbError> {
+        self.visit_page(root, 0, Bounds { after: None, through: i64::MAX })
+    }
+
     fn take_buffer(&mut self) -> Vec<u8> {
         self.buffers.pop().unwrap_or_else(|| vec![0; self.format.page_bytes])
     }
@@ -78,7 +117,7 @@ impl Walk<'_> {
         depth: usize,
         mut bounds: Bounds,
     ) -> Result<(), DbError> {
-        let invalid = || damaged(number, "is not a valid b-tree page");
+        let invalid = || damaged(number, INVALID);
         let header = &page[if number == 1 { FILE_HEADER_BYTES } else { 0 }..];
         let shape = Shape::of(header[0]).ok_or_else(invalid)?;
         let count = read_u16(header, 3).ok_or_else(invalid)?;
@@ -87,28 +126,28 @@ impl Walk<'_> {
             return Err(damaged(number, "does not fit its b-tree"));
         }
 
-        for offset in offsets.ok_or_else(invalid)? {
+        let offsets = offsets.ok_or_else(invalid)?;
+        if shape == TABLE_LEAF {
+            return self.visit_rows(number, page, offsets, bounds);
+        }
+        for offset in offsets {
             let offset = usize::from(u16::from_be_bytes(*offset));
             let cell = shape.cell(page, offset, page.len()).ok_or_else(invalid)?;
             if !shape.has_rowids {
-                if !shape.is_leaf {
+                let divider = (!shape.is_leaf).then(|| self.locate(page, &cell)).transpose()?;
+                if divider.is_some_and(Ordering::is_ge) {
                     self.visit_page(cell.child, depth + 1, bounds)?;
                 }
                 self.visit_record(page, &cell)?;
+                if divider == Some(Ordering::Greater) {
+                    return Ok(());
+                }
                 continue;
             }
 
-            if bounds.after >= Some(cell.rowid) || cell.rowid > bounds.through {
-                return Err(damaged(number, "has a rowid that is out of order"));
-            }
-            if shape.is_leaf {
-                if self.rowids.contains(&cell.rowid) {
-                    self.visit_record(page, &cell)?;
-                }
-            } else {
-                self.visit_child(cell.child, depth, Bounds { through: cell.rowid, ..bounds })?;
-            }
-            bounds.after = Some(cell.rowid);
+            let below = Bounds { through: cell.rowid, ..bounds };
+            bounds.pass(number, cell.rowid)?;
+            self.visit_child(cell.child, depth, below)?;
         }
         if shape.is_leaf {
             return Ok(());
@@ -121,11 +160,40 @@ impl Walk<'_> {
         }
     }
 
+    /// Nearly all cells are in such pages, so their loop is compiled for that one shape.
+    fn visit_rows(
+        &mut self,
+        number: u32,
+        page: &[u8],
+        offsets: &[[u8; 2]],
+        mut bounds: Bounds,
+    ) -> Result<(), DbError> {
+        let (first, last) = self.rowids.clone().into_inner();
+        for offset in offsets {
+            let cell = TABLE_LEAF.cell(page, u16::from_be_bytes(*offset).into(), page.len());
+            let cell = cell.ok_or_else(|| damaged(number, INVALID))?;
+            bounds.pass(number, cell.rowid)?;
+            if (first..=last).contains(&cell.rowid) {
+                self.visit_record(page, &cell)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Skips a child that has none of the wanted rowids.
     fn visit_child(&mut self, child: u32, depth: usize, bounds: Bounds) -> Result<(), DbError> {
         let is_wanted =
             bounds.through >= *self.rowids.start() && bounds.after < Some(*self.rowids.end());
         if is_wanted { self.visit_page(child, depth + 1, bounds) } else { Ok(()) }
+    }
+
+    fn locate(&mut self, page: &[u8], cell: &Cell) -> Result<Ordering, DbError> {
+        let mut record = &page[cell.local.clone()];
+        if self.locate.is_some() && cell.spilled_bytes > 0 {
+            self.join_record(page, cell)?;
+            record = &self.record;
+        }
+        Ok(self.locate.as_mut().map_or(Ordering::Equal, |locate| locate(record)))
     }
 
     /// Whether a page of that shape may come next.

@@ -28,7 +28,7 @@ use serde::Serialize;
 
 pub use self::survey::TableSpace;
 use crate::db::raw_pages::RawPages;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::{self, DbError, Sql};
 use crate::job::application::litestream_warning;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Monitor, Progress, Stage};
@@ -168,8 +168,7 @@ pub(crate) fn run(
 }
 
 fn in_snapshot<T>(conn: &Connection, work: impl FnOnce(&Pages<'_>) -> Result<T>) -> Result<T> {
-    let snapshot = conn.is_autocommit().then(|| conn.unchecked_transaction());
-    let _snapshot = snapshot.transpose().doing("begin a snapshot")?;
+    let _snapshot = crate::db::ensure_snapshot(conn)?;
     work(&Pages::open(conn, Purpose::Shrinking)?)
 }
 

@@ -41,26 +41,24 @@ const DROP: &str = "ALTER TABLE t DROP COLUMN kind";
 const LOOK_UP: &str = "ALTER TABLE t ADD COLUMN label TEXT;
     UPDATE t SET label = (SELECT name FROM kinds WHERE id = t.kind)";
 
-/// Each file, and whether its rows are computed once.
-const FILES: [(&str, bool); 9] = [
-    (DROP, true),
-    (LOOK_UP, true),
-    ("DELETE FROM t WHERE id % 8; UPDATE t SET body = substr(body, 1, 3), n = -n", true),
-    (
-        "CREATE TABLE r (id INTEGER PRIMARY KEY AUTOINCREMENT, n, cents INT NOT NULL, late);
-         INSERT INTO r SELECT id, n, price * 100, late FROM t WHERE kind <> 5;
-         DROP TABLE t; ALTER TABLE r RENAME TO t; CREATE INDEX t_n ON t (n)",
-        true,
-    ),
-    (
-        "CREATE TABLE r (name TEXT PRIMARY KEY, n REAL); INSERT INTO r SELECT name, n FROM docs;
-         DROP TABLE docs; ALTER TABLE r RENAME TO docs; CREATE INDEX docs_n ON docs (n)",
-        true,
-    ),
-    ("CREATE TABLE r AS SELECT name, n + 1 AS n FROM docs WHERE n % 3", true),
-    ("UPDATE t SET price = price * 2; UPDATE docs SET old = n; UPDATE kinds SET name = id", true),
-    ("ALTER TABLE pairs DROP COLUMN old", false),
-    ("UPDATE pairs SET old = n; UPDATE t SET body = 'x'", false),
+/// Files whose rows are computed once.
+const FILES: [&str; 12] = [
+    DROP,
+    LOOK_UP,
+    "DELETE FROM t WHERE id % 8; UPDATE t SET body = substr(body, 1, 3), n = -n",
+    "CREATE TABLE r (id INTEGER PRIMARY KEY AUTOINCREMENT, n, cents INT NOT NULL, late);
+     INSERT INTO r SELECT id, n, price * 100, late FROM t WHERE kind <> 5;
+     DROP TABLE t; ALTER TABLE r RENAME TO t; CREATE INDEX t_n ON t (n)",
+    "CREATE TABLE r (name TEXT PRIMARY KEY, n REAL); INSERT INTO r SELECT name, n FROM docs;
+     DROP TABLE docs; ALTER TABLE r RENAME TO docs; CREATE INDEX docs_n ON docs (n)",
+    "CREATE TABLE r AS SELECT name, n + 1 AS n FROM docs WHERE n % 3",
+    "UPDATE t SET price = price * 2; UPDATE docs SET old = n; UPDATE kinds SET name = id",
+    "ALTER TABLE pairs DROP COLUMN old",
+    "UPDATE pairs SET old = n; UPDATE t SET body = 'x'",
+    "DELETE FROM pairs WHERE n IN (SELECT -id FROM kinds) OR n IS NULL",
+    "UPDATE pairs SET old = (SELECT name FROM kinds WHERE id = -n)",
+    "CREATE TABLE r (n TEXT, name TEXT PRIMARY KEY) WITHOUT ROWID;
+     INSERT INTO r SELECT n, name FROM pairs; DROP TABLE pairs; ALTER TABLE r RENAME TO pairs",
 ];
 
 fn scene(format: &str, sql: &str) -> Scene {
@@ -108,7 +106,7 @@ impl Dice {
 fn random_formats_stay_sound_after_every_commit() {
     for seed in 0..seed_count(FILES.len() as u64) {
         let mut dice = Dice(seed);
-        let (sql, is_once) = FILES[usize::try_from(seed).unwrap() % FILES.len()];
+        let sql = FILES[usize::try_from(seed).unwrap() % FILES.len()];
         let page_bytes = dice.pick(&[512, 1024, 4096, 4096, 65536]);
         let encoding = dice.pick(&["UTF-8", "UTF-8", "UTF-16le", "UTF-16be"]);
         let format = format!("PRAGMA page_size = {page_bytes}; PRAGMA encoding = '{encoding}';");
@@ -146,6 +144,7 @@ fn random_formats_stay_sound_after_every_commit() {
         assert_eq!(report.copy_method, Some("pages"), "{about}");
         assert_eq!(report.proof.outcome, Some("passed"), "{about}");
         if stop_at.is_none() {
+            let is_once = encoding == "UTF-8" || !sql.contains("pairs");
             let scope = report.proof.scope;
             assert_eq!(scope == Some("changed parts"), is_once, "{about}: {:?}", report.proof);
         }
@@ -154,7 +153,7 @@ fn random_formats_stay_sound_after_every_commit() {
 
 #[test]
 fn an_idle_database_has_few_rows_computed_again_and_exact_counts() {
-    for (sql, _) in FILES.into_iter().filter(|(_, is_once)| *is_once) {
+    for sql in FILES {
         let [by_pages, by_rows] = [false, true].map(|no_pages| {
             let mut scene = scene("", sql);
             scene.options.sql.no_pages = no_pages;
@@ -207,7 +206,7 @@ fn run_with(scene: &Scene, is_due: &str, act: impl Fn() + Send) -> Result<RunRep
 #[test]
 fn a_write_that_no_trigger_saw_is_not_hidden_by_what_parts_remember() {
     let is_copied = format!("SELECT 1 FROM _dotfill_cut_1_copy0 LIMIT 1 OFFSET {ROWS} - 1");
-    for (write, is_seen) in [
+    let with_rowids = [
         ("UPDATE t SET price = -1 WHERE id = 7006", true),
         ("DELETE FROM t WHERE id = 7006", true),
         ("INSERT INTO t (id) VALUES (7007)", true),
@@ -216,8 +215,16 @@ fn a_write_that_no_trigger_saw_is_not_hidden_by_what_parts_remember() {
         ("UPDATE kinds SET name = 'other' WHERE id = 299", true),
         ("UPDATE _dotfill_cut_1_copy0 SET label = 'damaged' WHERE id = 7006", false),
         ("DELETE FROM _dotfill_cut_1_copy0 WHERE id = 7006", false),
-    ] {
-        let scene = scene("", LOOK_UP);
+    ];
+    let without_rowids = [
+        ("UPDATE pairs SET n = -1 WHERE name = '7006'", true),
+        ("INSERT INTO pairs (name) VALUES ('z')", true),
+        ("DELETE FROM _dotfill_cut_1_copy0 WHERE name = '7006'", false),
+    ];
+    let with_rowids = with_rowids.map(|case| (LOOK_UP, case));
+    let without_rowids = without_rowids.map(|case| ("UPDATE pairs SET old = n", case));
+    for (sql, (write, is_seen)) in with_rowids.into_iter().chain(without_rowids) {
+        let scene = scene("", sql);
         let mirror = scene.folder.path().join("mirror.db");
         std::fs::copy(&scene.db, &mirror).unwrap();
         let db = scene.db.clone();
@@ -229,7 +236,7 @@ fn a_write_that_no_trigger_saw_is_not_hidden_by_what_parts_remember() {
         let report = script(run_with(&scene, &is_copied, write_unseen).expect(write));
 
         let write = if is_seen { write } else { "" };
-        connect(&mirror).execute_batch(&format!("{write}; {LOOK_UP}")).unwrap();
+        connect(&mirror).execute_batch(&format!("{write}; {sql}")).unwrap();
         assert_same(&contents(&scene.db), &contents(&mirror), &write);
         assert_eq!(report.proof.scope, Some("whole file"), "{write}");
     }
@@ -257,6 +264,7 @@ fn a_damaged_page_or_divider_is_found_before_the_switch() {
         (DROP, "internal", lower_divider),
         (DROP, "leaf", wipe),
         ("ALTER TABLE pairs DROP COLUMN old", "leaf", swap_rows),
+        ("ALTER TABLE pairs DROP COLUMN old", "internal", |page| page[12..16].rotate_left(2)),
     ] {
         let mut scene = scene("", sql);
         scene.options.sql.no_proof = true;

@@ -166,7 +166,7 @@ fn a_former_table_is_freed_without_being_written() {
         let schema = format!(
             "CREATE TABLE t ({key}, a, b) {end}; CREATE INDEX t_b ON t (b);
              {} INSERT INTO t SELECT x, x, iif(x % 50, zeroblob(iif(x % 9, 200, 9000)), NULL) FROM n",
-            numbers(5000)
+            numbers(8000)
         );
         let [by_pages, by_rows] = [false, true].map(|no_pages| {
             let mut scene = Scene::new(&schema, "DROP TABLE t");
@@ -176,6 +176,29 @@ fn a_former_table_is_freed_without_being_written() {
             free_beside_an_application(&scene).script.unwrap().bytes_written
         });
         assert!(by_pages < by_rows, "{by_pages} and {by_rows} bytes");
+    }
+}
+
+#[test]
+fn an_older_sqlite_finds_no_fault_while_a_former_index_with_nulls_is_freed() {
+    // The first index is freed as pages, and the second by the statement.
+    for (setting, max_lock) in
+        [("", Some(Duration::ZERO)), ("PRAGMA auto_vacuum = FULL; VACUUM", None)]
+    {
+        let schema = format!(
+            "CREATE TABLE t (a); CREATE INDEX t_a ON t (a);
+             {} INSERT INTO t SELECT iif(x % 50, zeroblob(100), NULL) FROM n; {setting}",
+            numbers(8000)
+        );
+        let mut scene = Scene::new(&schema, "DROP TABLE t");
+        scene.options.close = true;
+        scene.options.sql.atomic = true;
+        scene.options.sql.max_lock = max_lock;
+        let wanted = scene.in_one_go();
+        let mut older = Older::open(&scene.db);
+        let check = AfterCommit(Mutex::new(|| older.assert_sound()));
+        engine::run(&scene.db, &scene.migration(), &scene.options, &check).unwrap();
+        assert_eq!(Some(contents(&scene.db)), wanted);
     }
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::crsqlite::CrTable;
 use super::{corrosion, environment};
-use crate::db::{DbError, Doing, Sql};
+use crate::db::{DbError, Sql};
 
 pub use abridged::Present;
 
@@ -24,10 +24,8 @@ pub struct Position(BTreeMap<String, i64>);
 impl Position {
     /// The position of this replica.
     pub fn received(conn: &Connection) -> Result<Self, DbError> {
-        let what = "read the replication position";
         // Versions and gaps change in one transaction, and must be read in one.
-        let snapshot = conn.is_autocommit().then(|| conn.unchecked_transaction());
-        let _snapshot = snapshot.transpose().doing(what)?;
+        let _snapshot = crate::db::ensure_snapshot(conn)?;
         if !environment(conn)?.site_versions {
             return Ok(Self::default());
         }

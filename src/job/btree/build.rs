@@ -34,9 +34,9 @@ const WHAT: &str = "build an index";
 const SMALL_PAGES: u64 = 32;
 /// The same for an index with NULLs, which may take some milliseconds; and the least `--max-lock` that allows them.
 const NULL_INDEX_PAGES: u64 = 256;
-const NULL_INDEX_LOCK: Duration = Duration::from_millis(100);
-/// The largest index with NULLs that a copy gets in one transaction.
-const NULL_INDEX_BYTES: u64 = 4 << 20;
+pub(super) const NULL_INDEX_LOCK: Duration = Duration::from_millis(100);
+/// The largest index with NULLs that a copy gets, or a table loses, in one transaction.
+pub(super) const NULL_INDEX_BYTES: u64 = 4 << 20;
 /// What `CREATE INDEX` takes for each row on a fast machine.
 const ENTRY_TIME_MIN: Duration = Duration::from_micros(1);
 /// Threads that sort or compare, at most. Each opens files of its own.
@@ -317,12 +317,11 @@ fn build_all(
     let (readers, db, leave) =
         (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
     let folder = &crate::db::scratch::folder_for_rows(&db);
-    // The writer of pages is mostly idle, and the application comes before threads that yield.
-    let yields = format.is_some() && job.pace.has_neighbour() && threads::CAN_YIELD;
+    let yields = format.is_some() && job.page_makers_yield();
     let threads = if yields { job.threads() } else { job.threads_while_writing() }.min(THREADS_MAX);
     // One worker scans an index while the other merges the one before.
     let (workers, mut last_scan) = (threads.min(2), None);
-    let sorter = Sorter { readers: &readers, folder, threads, format, leave: &leave };
+    let sorter = Sorter { readers: &readers, folder, threads, format, yields, leave: &leave };
     let data_version = job.session.data_version()?;
     let (mut tasks, mut receivers) = ([Vec::new(), Vec::new()], Vec::new());
     for (at, (index, holder)) in indexes.iter().zip(holders.iter()).enumerate() {

@@ -17,11 +17,12 @@ use super::build::THREADS_MAX;
 use super::definition::Definition;
 use super::entry::{Checksum, Form};
 use super::holder::Holder;
+use super::order::RowOrder;
 use super::schema::Object;
 use super::write_log::WriteLog;
 use crate::db::crdt::reader;
 use crate::db::raw_pages::RawPages;
-use crate::db::{self, Datum, DbError, Doing, Position, Range};
+use crate::db::{self, DbError, Doing, Range};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
@@ -251,44 +252,25 @@ impl Reading<'_> {
     fn walk_rows(&self, conn: &Connection, range: &Range) -> Result<Option<Vec<Checksum>>> {
         let readers = self.indexes.iter().map(|(index, _)| index.stored.clone());
         let Some(mut readers) = readers.collect::<Option<Vec<_>>>() else { return Ok(None) };
-        let Some(format) = self.format else { return Ok(None) };
-        let rowid = |position: &Position| match position.0[..] {
-            [Datum::Integer(rowid)] => Some(rowid),
-            _ => None,
-        };
-        let Some(first) =
-            range.after.as_ref().map_or(Some(i64::MIN), |at| rowid(at)?.checked_add(1))
-        else {
-            return Ok(None);
-        };
-        let rowids = first..=rowid(&range.through).unwrap_or(i64::MAX);
+        let table = &self.indexes[0].0.table;
+        let order = RowOrder::of(conn, table)?.filter(|_| self.format.is_some());
+        let Some(order) = order else { return Ok(None) };
 
         let mut found = vec![Checksum::default(); readers.len()];
         let mut entry = Vec::new();
         let mut is_complete = true;
-        Self::walk(conn, format, &self.indexes[0].0.table.name, rowids, |rowid, record| {
+        let root = Object::existing(conn, &table.name)?.root();
+        // The statement that reads the pages notices when the job is cancelled.
+        order.walk(&mut pages::pages_of(conn)?, root, range, |row| {
             for (reader, checksum) in readers.iter_mut().zip(&mut found) {
                 entry.clear();
-                is_complete = is_complete && reader.read(rowid, record, &mut entry).is_some();
+                is_complete =
+                    is_complete && reader.read(row.rowid, row.record, &mut entry).is_some();
                 self.add(checksum, &entry);
             }
+            Ok(())
         })?;
         Ok(is_complete.then_some(found))
-    }
-
-    fn walk(
-        conn: &Connection,
-        format: Format,
-        tree: &str,
-        rowids: std::ops::RangeInclusive<i64>,
-        mut visit: impl FnMut(i64, &[u8]),
-    ) -> Result<(), DbError> {
-        let root = Object::existing(conn, tree)?.root();
-        // The statement that reads the pages notices when the job is cancelled.
-        pages::walk(&mut pages::pages_of(conn)?, format, root, rowids, &mut |rowid, record| {
-            visit(rowid, record);
-            Ok(())
-        })
     }
 
     fn read_entries(
@@ -312,8 +294,19 @@ impl Reading<'_> {
             (Held::In(name), Some(format)) => {
                 assert!(offset == 0 && limit.is_none(), "pages are walked by one thread");
                 let mut entry = Vec::new();
-                let visit = |_, record: &[u8]| add(index.read_held(record, &mut entry));
-                Self::walk(conn, format, name, i64::MIN..=i64::MAX, visit).map(|()| true)?
+                let mut visit = |_, record: &[u8]| {
+                    add(index.read_held(record, &mut entry));
+                    Ok(())
+                };
+                let root = Object::existing(conn, name)?.root();
+                pages::walk(
+                    &mut pages::pages_of(conn)?,
+                    format,
+                    root,
+                    i64::MIN..=i64::MAX,
+                    &mut visit,
+                )?;
+                true
             }
             (Held::In(name), None) => {
                 let imposter = index.layout.open(conn, Object::existing(conn, name)?.root_page)?;

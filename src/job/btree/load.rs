@@ -14,11 +14,9 @@ use super::merge::Chunk;
 use crate::db::{DbError, Doing, Inserts};
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::pace::Placed;
 use crate::pages::{self, Leaves};
 
-/// The bounds of the pages that one transaction places. Fewer would be mostly its fixed cost, and
-/// more would leave the checkpointer idle for long.
-const PLACED_BYTES: (u64, u64) = (96 << 10, 2 << 20);
 /// How long a transaction of pages waits to become full, before it takes the lock.
 const GATHER_TIME: Duration = Duration::from_millis(20);
 /// The entries of one statement.
@@ -89,8 +87,6 @@ struct Loader<'l> {
     inserter: Inserter<'l>,
     /// Whether each entry counts as a row for the job's limits.
     counts_rows: bool,
-    /// The bytes of pages that fit into the time of a transaction.
-    room_bytes: u64,
 }
 
 /// Loads all that `feed` delivers. Returns the checksum of the entries that were read from the table.
@@ -104,7 +100,7 @@ pub(super) fn load(
     counts_rows: bool,
 ) -> Result<Checksum> {
     let inserter = Inserter::new(index);
-    let mut loader = Loader { holder, feed, inserter, counts_rows, room_bytes: PLACED_BYTES.0 };
+    let mut loader = Loader { holder, feed, inserter, counts_rows };
     let mut done = 0;
     while loader.holder.stage == Stage::Loading {
         let first = loader.feed.wait(job)?;
@@ -180,14 +176,13 @@ impl Loader<'_> {
     /// As [`Self::insert`], for chunks of pages.
     fn place(&mut self, job: &mut Job<'_>, first: Chunk) -> Result<u64> {
         job.turn()?;
-        let budget = job.pace.budget();
-        let bytes_max = self.room_bytes.min(job.pace.next_batch_bytes());
+        let room = job.pace.placing_room();
         let deadline = Instant::now() + GATHER_TIME;
         let mut bytes = first.bytes() as u64;
         let mut rows = self.rows_of(&first);
         let mut chunks = vec![first];
-        while bytes + bytes / chunks.len() as u64 / 2 < bytes_max
-            && rows < budget.rows
+        while bytes + bytes / chunks.len() as u64 / 2 < room.bytes
+            && rows < room.rows
             && let Some(chunk) = self.feed.next(deadline)?
         {
             bytes += chunk.bytes() as u64;
@@ -200,11 +195,8 @@ impl Loader<'_> {
             Ok(self.save_end(conn)?)
         });
         let done = done.map_err(|error| job.explain_interruption(error))?;
-        let fitting = u128::from(bytes) * budget.time.as_nanos() / done.hold.as_nanos().max(1);
-        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX);
-        self.room_bytes = self.room_bytes.midpoint(fitting).clamp(PLACED_BYTES.0, PLACED_BYTES.1);
-        job.pace.after_transaction(done, rows);
-        job.pace.wal.note_placed(done.pages);
+        job.pace.after_placing(done, Placed { bytes, rows }, 0);
+        job.pace.finish_gap();
         Ok(chunks.iter().map(|chunk| chunk.skipped + chunk.count as u64).sum())
     }
 

@@ -3,15 +3,16 @@
 //! Deleting a table's rows dirties a page of each index for each row. So one short transaction turns every b-tree into a
 //! holder of its own. Its pages then go to the freelist without being written; where that is not possible, it is emptied
 //! from its first key on. `DROP` frees pages without writing them too, and is used as soon as it delays nobody.
+//! A b-tree whose pages that first transaction can [free](super::free) needs no holder.
 
-use std::fs::File;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::Method;
 use super::batch::{self, count_pages};
+use super::build::{NULL_INDEX_BYTES, NULL_INDEX_LOCK};
+use super::free::{WholeTrees, free_in_steps};
 use super::holder::{Holder, Stage, has_orphans, remove_orphans};
 use super::layout::{Field, Layout, close_imposters};
 use super::schema::{self, Object};
@@ -21,7 +22,6 @@ use crate::db::{self, Datum, DbError, Doing, Sql};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
-use crate::pages::Pruning;
 
 const WHAT: &str = "drop a table or an index";
 
@@ -41,12 +41,21 @@ const WATCH: Duration = Duration::from_secs(1);
 /// Drops a table that only we use, if it exists. It may have indexes, but neither triggers nor foreign keys.
 pub(crate) fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
     job.retry_after_schema_change(|job| {
-        let objects = Object::of_table(job.conn(), name)?;
+        let mut objects = Object::of_table(job.conn(), name)?;
         if objects.is_empty() {
             return Ok(());
         }
-        let (id, large) = (job.id(), Large::find(job, &objects)?);
+        job.turn()?;
+        let mut whole = WholeTrees::default();
+        let mut large = Vec::new();
+        if let Some(pages) = fit_one_drop(job, objects.iter().map(|object| object.name.as_str()))? {
+            whole = WholeTrees::plan(job, &objects, pages)?;
+            objects.retain(|object| !whole.has(object));
+            large = Large::find(job, &objects)?;
+        }
+        let id = job.id();
         batch::transact(job, |conn, _| {
+            whole.free(conn)?;
             take_records(conn, id, &large)?;
             Ok(conn.execute_batch(&format!("DROP TABLE {}", ident(name))).doing(WHAT)?)
         })
@@ -128,10 +137,22 @@ impl Large {
         if fit_one_drop(job, objects.iter().map(|object| object.name.as_str()))?.is_none() {
             return Ok(found);
         }
+        // The statement drops small indexes with NULLs, whose holders an older SQLite would report.
+        let may_wait = job.options.sql.effective_max_lock() >= NULL_INDEX_LOCK;
+        let mut spare_pages = if may_wait {
+            NULL_INDEX_BYTES.min(job.pace.wal.batch_bytes()) / job.pace.wal.bytes(1)
+        } else {
+            0
+        };
         for Object { name, kind, .. } in objects {
             if let Some(layout) = Layout::read(job.conn(), name)? {
                 let has_nulls = kind == "index" && has_nulls(job, name, &layout)?;
-                found.push(Self { name: name.clone(), layout, has_nulls });
+                let pages =
+                    has_nulls.then(|| count_pages(job.conn(), name, spare_pages)).transpose()?;
+                match pages.filter(|pages| *pages < spare_pages) {
+                    Some(pages) => spare_pages -= pages,
+                    None => found.push(Self { name: name.clone(), layout, has_nulls }),
+                }
             }
         }
         Ok(found)
@@ -232,33 +253,6 @@ pub(super) fn discard(job: &mut Job<'_>, chosen: &dyn Fn(&Holder) -> bool) -> Re
     discarded
 }
 
-/// Moves nearly all pages of the b-tree of `owner` to the freelist, `pages_max` at a time.
-/// Does nothing if its rows must be deleted instead.
-fn free_pages(job: &mut Job<'_>, owner: &str, pages_max: usize) -> Result<()> {
-    if job.conn().setting::<i64>("secure_delete")? != 0
-        || Method::choose(job.conn(), &job.options.sql)? != Method::Pages
-    {
-        return Ok(());
-    }
-    // `dotfill shrink` holds this lock while it moves pages, which would outdate a plan unnoticed.
-    let path = db::beside(&job.db, "-wal");
-    let wal = File::open(&path).map_err(DbError::io(&path, "lock it"))?;
-    if wal.try_lock_shared().is_err() {
-        return Ok(());
-    }
-    loop {
-        let snapshot = job.conn().unchecked_transaction().doing("begin a snapshot")?;
-        if job.session.schema_changed()? {
-            return Err(RunError::SchemaChanged);
-        }
-        let Some(pruning) = Pruning::plan(&snapshot, owner, pages_max)? else { return Ok(()) };
-        drop(snapshot);
-        if !batch::transact(job, |conn, _| Ok(pruning.apply(conn)?))? {
-            return Ok(());
-        }
-    }
-}
-
 /// Makes the b-tree of `owner` smaller until one transaction may drop the rest.
 fn shrink(
     job: &mut Job<'_>,
@@ -267,7 +261,7 @@ fn shrink(
     open: &dyn Fn(&Connection) -> Result<String, DbError>,
 ) -> Result<()> {
     let Some(pages_max) = fit_one_drop(job, [owner])? else { return Ok(()) };
-    free_pages(job, owner, usize::try_from(pages_max).unwrap_or(usize::MAX))?;
+    free_in_steps(job, owner, usize::try_from(pages_max).unwrap_or(usize::MAX))?;
     let (page_bytes, mut step) = (job.pace.wal.bytes(1), 1_u64);
     while let Some(limit) = fit_one_drop(job, [owner])? {
         // Counting pages costs about as much as emptying them. So they are counted again only when

@@ -8,11 +8,13 @@ use super::entry::{self, Checksum, Form, KeyFacts};
 use super::holder::{Holder, Stage};
 use super::layout::{Collation, Field, Layout, close_imposters};
 use super::load::Inserter;
+use super::order::RowOrder;
 use super::remove::delete_first;
 use super::runs::{Merge, Runs, divide};
 use super::schema::Object;
 use super::write_log::{self, WriteLog};
-use crate::db::{self, Datum, Range, Sql};
+use crate::db::{self, Datum, Range, Splitter, Sql, Table};
+use crate::pages;
 
 /// Values of every type, with those that differ only by a collation, and the numbers at which a double loses digits.
 const VALUES: &str = "(NULL), (-9e999), (-9223372036854775808), (-1.5), (-0.0), (0), (1), (1.0), (9007199254740992.0),
@@ -45,6 +47,38 @@ fn scanned(conn: &Connection, index: &Definition) -> Vec<Vec<u8>> {
 
 fn shown(entry: &[u8]) -> String {
     entry::values(entry).map(|value| Datum::from(value).to_string()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn the_pages_of_a_range_have_the_rows_that_sqlite_finds_there() {
+    for key in ["a, b", "b DESC, a COLLATE NOCASE", "a COLLATE RTRIM DESC, b DESC", "r, a"] {
+        let conn = database(&format!(
+            "PRAGMA page_size = 512; CREATE TABLE v (v); INSERT INTO v VALUES {VALUES}, (hex(zeroblob(400)));
+             CREATE TABLE t (a, b, r REAL, id, PRIMARY KEY ({key})) WITHOUT ROWID;
+             INSERT OR IGNORE INTO t SELECT x.v, y.v, y.v, x.rowid * 100 + y.rowid FROM v AS x, v AS y"
+        ));
+        let table = Table::read(&conn, "t").expect(key);
+        let order = RowOrder::of(&conn, &table).expect(key).expect(key);
+        let root = Object::existing(&conn, "t").expect(key).root();
+        let mut source = pages::pages_of(&conn).expect("pages");
+        for rows in [1, 7, 200] {
+            let mut splitter = Splitter::new(&table, rows, None);
+            let mut total = 0;
+            while let Some(range) = splitter.next_range(&conn).expect(key) {
+                let mut walked = Vec::new();
+                let walk = order.walk(&mut source, root, &range, |row| {
+                    walked.extend(db::record::values(row.record).last().map(Datum::from));
+                    Ok(())
+                });
+                walk.expect(key);
+                let sql = table.select("id", db::Pick::Range(&range));
+                let bounds = rusqlite::params_from_iter(range.parameters());
+                assert_eq!(walked, conn.all("", &sql, bounds, db::cells).expect(key).concat());
+                total += walked.len() as u64;
+            }
+            assert_eq!(total, table.count_rows(&conn).expect(key), "{key}");
+        }
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ mod run;
 mod tests;
 
 use super::access::{Pages, Purpose};
-use super::builder::{Builder, varint_bytes, write_varint};
+use super::builder::{Builder, rowid_divider};
 use super::format::{Shape, parse_trunk};
 use super::freelist::Trunk;
 use super::opened::Opened;
@@ -227,10 +227,7 @@ impl LeafLevel {
         let mut page = Builder::new(self.format, last.shape);
         let divider = if last.shape.has_rowids {
             page.push(cell);
-            let rowid = last.cell(last.count() - 1).rowid.cast_unsigned();
-            let mut divider = vec![0; varint_bytes(rowid)];
-            write_varint(rowid, &mut divider);
-            divider
+            rowid_divider(last.cell(last.count() - 1).rowid)
         } else {
             cell.to_vec()
         };

@@ -1,6 +1,6 @@
 //! What a proof costs: for `plan`, for its progress, and to tell whether the disk suffices.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
@@ -37,6 +37,31 @@ impl Cost {
     }
 }
 
+/// The sizes that this run has already measured, by the names of the b-trees. They may be outdated,
+/// so they decide only what a proof costs, and never its verdict.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Measured {
+    pub rows: BTreeMap<String, u64>,
+    bytes: BTreeMap<String, u64>,
+}
+
+impl Measured {
+    pub(super) fn count_rows(&mut self, live: &Connection, table: &str) -> Result<u64, DbError> {
+        if !self.rows.contains_key(table) {
+            let rows = db::count_rows(live, &format!("main.{}", db::quote::ident(table)))?;
+            self.rows.insert(table.to_owned(), rows);
+        }
+        Ok(self.rows[table])
+    }
+
+    fn estimate_bytes(&mut self, live: &Connection, trees: &[String]) -> Result<Vec<u64>, DbError> {
+        if !trees.iter().all(|tree| self.bytes.contains_key(tree)) {
+            self.bytes.extend(trees.iter().cloned().zip(db::size::estimated(live, trees)?));
+        }
+        Ok(trees.iter().map(|tree| self.bytes[tree]).collect())
+    }
+}
+
 impl Proof<'_> {
     /// Its cost if it may run in parts, which write nothing. The disk remains that of the whole
     /// proof, which has to decide if they do not pass.
@@ -53,7 +78,7 @@ impl Proof<'_> {
         live: &Connection,
         copied: &BTreeSet<TableId>,
     ) -> Result<Cost, DbError> {
-        let sizes = db::size::estimated(live, &self.trees)?;
+        let sizes = self.measured.estimate_bytes(live, &self.trees)?;
         let snapshot_bytes: u64 = sizes.iter().sum();
         for source in self.sources.values_mut() {
             let own = self.trees.iter().position(|tree| *tree == source.name);

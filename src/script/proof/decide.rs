@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
+use rusqlite::Connection;
 
 use super::copies::{CopyReader, Digests};
 use super::coverage::{Contents, Coverage};
@@ -58,10 +59,8 @@ impl Proof<'_> {
         if !matches!(method, Method::Whole(_)) {
             match self.divide() {
                 Ok(division) => {
-                    self.count_remembered_sources()?;
-                    self.reader.execute_batch("COMMIT").doing(WHAT)?;
-                    drop(of_reader);
-                    let verdict = self.compare_parts(&division, resources, of_pages, method);
+                    let verdict =
+                        self.compare_parts(&division, resources, [of_pages, of_reader], method);
                     return verdict.map_err(|halt| Halt::NotInParts(why_not_in_parts(halt)));
                 }
                 Err(halt) => *method = Method::Whole(why_not_in_parts(halt)),
@@ -100,24 +99,37 @@ impl Proof<'_> {
         &mut self,
         division: &Division<'_>,
         Resources { readers, threads, .. }: Resources<'_>,
-        of_pages: SnapshotGuard,
+        [of_pages, of_reader]: [SnapshotGuard; 2],
         method: &mut Method,
     ) -> Result<Verdict, Halt> {
         let subjects = &self.take_subjects(readers)?;
         let (file, candidate, watch) = (self.file, self.candidate, &self.watch);
         let runner = PartRunner { division, file, usage: &self.usage, candidate, subjects, watch };
         let remembered = self.memory.map(|memory| self.remembered(&runner, memory));
+        let reader = &mut self.reader;
+        let end_reading = |reader: &Connection| {
+            reader.execute_batch("COMMIT").doing(WHAT).map(|()| drop(of_reader))
+        };
         let (plain, copies) = if let Some(copies) = remembered.transpose()?.flatten() {
             let format = Format::of(&self.scratch)?;
             let snapshot = OverlayPages(self.overlay.clone());
-            let recall = Recall { runner: &runner, copies, readers, threads, format, snapshot };
-            let repeated = with_snapshot(&self.overlay, watch, of_pages, || {
-                recall.repeat(self.cost.rows).inspect(|_| self.overlay.abandon())
-            })?;
+            let recall = &Recall { runner: &runner, copies, readers, threads, format, snapshot };
+            let count = move || {
+                let counted = recall.count_sources(reader)?;
+                end_reading(reader)?;
+                Ok(counted)
+            };
+            let repeat = || recall.repeat(self.cost.rows).inspect(|_| self.overlay.abandon());
+            let (counted, repeated) =
+                beside(count, || with_snapshot(&self.overlay, watch, of_pages, repeat))?;
+            if counted != repeated.source_rows {
+                return Err(Halt::NotInParts("the parts did not have all rows".to_owned()));
+            }
             *method = Method::ChangedParts(repeated.rows);
             let copies = recall.read_copies(&repeated)?;
             (repeated.digests, copies)
         } else {
+            end_reading(reader)?;
             let run =
                 || runner.run_all(threads, self.cost.rows).inspect(|_| self.overlay.abandon());
             let plain = with_snapshot(&self.overlay, watch, of_pages, run)?;

@@ -48,7 +48,7 @@ use std::sync::Arc;
 
 use rusqlite::{Connection, ErrorCode};
 
-pub(crate) use self::cost::Cost;
+pub(crate) use self::cost::{Cost, Measured};
 use self::coverage::{Coverage, Results};
 pub(crate) use self::decide::{Method, Resources};
 pub(crate) use self::differences::{Difference, Differences};
@@ -75,10 +75,12 @@ pub(crate) struct File<'f> {
 }
 
 /// What a cut-over claims to be the file's result.
+#[derive(Default)]
 pub(crate) struct Candidate {
     pub copies: Vec<CopiedTable>,
     /// The numbers of the steps that write rows, and that the switch does not run.
     pub left_out_steps: BTreeSet<usize>,
+    pub measured: Measured,
 }
 
 pub(crate) struct CopiedTable {
@@ -213,8 +215,7 @@ pub(crate) struct Proof<'p> {
     pub rewritten: BTreeSet<usize>,
     /// What the parts that have made the copies remember. The caller sets it.
     pub memory: Option<&'p Memory>,
-    /// The rows of the sources of those copies in the snapshot, by the names of the sources.
-    source_rows: BTreeMap<String, u64>,
+    measured: Measured,
     pub cost: Cost,
     watch: Arc<Watch>,
 }
@@ -273,7 +274,9 @@ impl<'p> Proof<'p> {
         let used =
             usage.steps.iter().flat_map(|step| step.reads.union(&step.writes)).chain(&copied);
         let used: BTreeSet<TableId> = used.copied().collect();
-        let sources = scratch::choose_sources(&scratch, live, &usage, used.into_iter())?;
+        let mut measured = candidate.measured.clone();
+        let sources =
+            scratch::choose_sources(&scratch, live, &usage, used.into_iter(), &mut measured)?;
         let mut for_snapshot = db::crdt::reader(Path::new(live.path().unwrap_or_default()))?;
         for_snapshot.execute_batch("PRAGMA cache_size = -256").doing(WHAT)?;
         watch.end_with(&mut for_snapshot)?;
@@ -292,7 +295,7 @@ impl<'p> Proof<'p> {
             narrowed: BTreeMap::new(),
             rewritten: BTreeSet::new(),
             memory: None,
-            source_rows: BTreeMap::new(),
+            measured,
             cost: Cost::default(),
             watch: Arc::clone(watch),
         };

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use rusqlite::Connection;
 
 use super::usage::{TableId, Usage};
-use super::{File, Halt, WHAT};
+use super::{File, Halt, Measured, WHAT};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Overlay, Sql};
 use crate::script::analyse::rehearse::copy_schema_to;
@@ -41,6 +41,7 @@ pub(super) fn choose_sources(
     live: &Connection,
     usage: &Usage,
     wanted: impl Iterator<Item = TableId>,
+    measured: &mut Measured,
 ) -> Result<BTreeMap<TableId, Source>, Halt> {
     let sql = "SELECT name FROM main.sqlite_schema WHERE type = 'index' AND sql NOT NULL";
     for name in conn.all(WHAT, sql, [], |row| row.get::<_, String>(0))? {
@@ -54,8 +55,7 @@ pub(super) fn choose_sources(
             continue;
         };
         if table.module.is_none() {
-            let rows =
-                live.value(WHAT, &format!("SELECT count(*) FROM main.{}", ident(name)), [])?;
+            let rows = measured.count_rows(live, name)?;
             sources.insert(id, Source { name: name.clone(), rows, bytes: 0 });
             continue;
         }

@@ -11,6 +11,7 @@ use rusqlite::ffi::SQLITE_CORRUPT;
 use super::file::{OverlayFile, TABLE_LEAF};
 
 const TABLE_INTERIOR: u8 = 5;
+const INDEX_LEAF: u8 = 10;
 /// Fields of the header of a b-tree page. The offsets of the cells follow them.
 const CELL_COUNT: Range<usize> = 3..5;
 const CONTENT_START: Range<usize> = 5..7;
@@ -22,8 +23,13 @@ const DEPTH_MAX: usize = 20;
 #[derive(Clone, Debug)]
 pub(crate) enum Piece {
     Empty,
+    /// The same for a table without rowids, which cannot be divided in this way.
+    EmptyWithoutRowids,
     All,
-    Children { parent: u64, places: Range<usize> },
+    Children {
+        parent: u64,
+        places: Range<usize>,
+    },
 }
 
 struct Child {
@@ -65,6 +71,7 @@ impl OverlayFile {
         let page = match piece {
             Piece::All => return Ok(()),
             Piece::Empty => self.new_root(&[])?,
+            Piece::EmptyWithoutRowids => [&[INDEX_LEAF], &self.new_root(&[])?[1..]].concat(),
             Piece::Children { parent, places } => {
                 match self.children(*parent)?.get(places.clone()).ok_or(SQLITE_CORRUPT)? {
                     // An interior page needs two children.

@@ -56,10 +56,12 @@ impl PageStore {
     }
 
     pub fn write(&mut self, page: u64, data: &[u8]) -> Result<(), c_int> {
+        if let Some(stored) = self.in_memory.get_mut(&page) {
+            stored.copy_from_slice(data);
+            return Ok(());
+        }
         self.bytes += if self.has(page) { 0 } else { data.len() as u64 };
-        if self.bytes <= self.memory_bytes.unwrap_or(MEMORY_BYTES)
-            || self.in_memory.contains_key(&page)
-        {
+        if self.bytes <= self.memory_bytes.unwrap_or(MEMORY_BYTES) {
             self.in_memory.insert(page, data.to_vec());
             return Ok(());
         }

@@ -82,7 +82,10 @@ fn fill_by_ranges(
 
     let file =
         File { steps: slices.steps, equipment: slices.equipment, functions: slices.functions };
-    let candidate = prove::candidate(plan, Some(tables));
+    let mut candidate = prove::candidate(plan, Some(tables));
+    for (copy, progress) in plan.copies.iter().zip(&progress).filter(|(_, own)| own.by_ranges) {
+        candidate.measured.rows.insert(plan.root_table(copy).name.clone(), progress.rows_total);
+    }
     let watch = Arc::<Watch>::default();
     let maker = match format {
         Some(_) => parts::prepare(runner.job, slices, &file, &candidate, &watch)?,
@@ -101,8 +104,7 @@ fn fill_by_ranges(
             has_pages &= Object::of_table(conn, name)?.len() == 1;
         }
         let parts = maker.as_ref().filter(|_| has_pages);
-        let parts =
-            parts.map(|maker| CopyParts::new(conn, slices, maker, copy_table, progress.rows_total));
+        let parts = parts.map(|maker| CopyParts::new(conn, slices, maker, copy_table));
         let parts = parts.transpose()?.flatten();
         let means = Means {
             format: format.filter(|_| has_pages),

@@ -27,6 +27,12 @@ pub(super) struct Batch {
     pub counts: Counts,
 }
 
+impl Batch {
+    pub fn bytes(&self) -> u64 {
+        (self.rows.bytes() + self.fingerprints.as_ref().map_or(0, Leaves::bytes)) as u64
+    }
+}
+
 /// The range of the source that has given some rows.
 pub(super) struct Covered<'c> {
     pub through: &'c Position,
@@ -81,8 +87,8 @@ impl<'b> Batcher<'b> {
         })
     }
 
-    /// Returns at least one batch. `rows` has the values of all records, unless the copy has
-    /// rowids and no fingerprints.
+    /// Returns at least one batch. For each record, `rows` has that of its fingerprints. If the copy
+    /// keeps none, they need only begin with its key, and are not used if that is a rowid.
     pub fn finish(
         mut self,
         slices: &SliceRunner<'_>,
@@ -128,7 +134,9 @@ impl<'b> Batcher<'b> {
         let Some(fingerprints) = &self.copy_table.fingerprints else { return Ok(Vec::new()) };
         let fill = |conn: &Connection| {
             fingerprints.create(conn, &self.copy_table.copy.shape.table)?;
-            fingerprints.store(conn, fingerprints.compute(rows.iter()).iter())
+            // Rows are appended without a search once the table has one.
+            fingerprints.store(conn, rows.iter().take(1))?;
+            fingerprints.store(conn, rows.iter().skip(1))
         };
         let mut packers: Vec<Packer> =
             self.packed.iter().map(|_| Packer::new(self.format, self.keys)).collect();

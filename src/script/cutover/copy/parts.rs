@@ -27,6 +27,7 @@ use crate::script::cutover::special::counters::{Counts, Passed};
 use crate::script::cutover::special::utf16;
 use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::cutover::tables::rows::RowBuffer;
+use crate::script::cutover::undo::Fingerprints;
 use crate::script::proof::{Candidate, CopyMaker, File, Memory, PartMaker, Proof, Rewrites, Watch};
 
 /// After so many failed parts, slices compute all further ranges.
@@ -71,30 +72,49 @@ pub(super) struct CopyParts<'c> {
     maker: CopyMaker<'c>,
     copy_table: &'c CopyTable<'c>,
     format: Format,
-    /// Reads the values of its fingerprints, where that needs no query.
+    /// How many values of each row [`Batcher::finish`] needs.
+    needed_values: usize,
+    /// Reads those, where that needs no query.
     values: Option<RecordReader>,
     failures: AtomicU32,
 }
 
 impl<'c> CopyParts<'c> {
-    /// `None` unless the bytecode agrees with the lineage. The source has about so many `rows`.
+    /// `None` unless the bytecode agrees with the lineage.
     pub fn new(
         conn: &Connection,
         slices: &SliceRunner<'_>,
         maker: &'c PartMaker<'c>,
         copy_table: &'c CopyTable<'c>,
-        rows: u64,
     ) -> Result<Option<Self>> {
         let copy = copy_table.copy;
         let source = &slices.plan.root_table(copy).name;
-        let Some(maker) = maker.for_copy(conn, &copy.name, source, rows)? else { return Ok(None) };
+        let Some(maker) = maker.for_copy(conn, &copy.name, source)? else { return Ok(None) };
         let mut values = None;
-        if copy_table.fingerprints.is_some() && slices.encoding == "UTF-8" {
-            let names = copy.columns.iter().map(|at| copy.shape.columns[*at].name.as_str());
+        let needed_values = match copy.shape.table.key_kind {
+            _ if copy_table.fingerprints.is_some() => copy.columns.len(),
+            KeyKind::WithoutRowid => copy_table.key,
+            KeyKind::Integer | KeyKind::Rowid => 0,
+        };
+        if needed_values > 0 && slices.encoding == "UTF-8" {
+            let names = copy.columns[..needed_values]
+                .iter()
+                .map(|at| copy.shape.columns[*at].name.as_str());
             values = RecordReader::new(conn, &copy_table.name, &names.collect::<Vec<_>>())?;
         }
         let format = Format::of(conn)?;
-        Ok(Some(Self { maker, copy_table, format, values, failures: AtomicU32::new(0) }))
+        Ok(Some(Self {
+            maker,
+            copy_table,
+            format,
+            needed_values,
+            values,
+            failures: AtomicU32::new(0),
+        }))
+    }
+
+    pub fn part_rows(&self) -> u64 {
+        self.maker.part_rows()
     }
 
     /// The batches of a range; `None` if slices must compute it.
@@ -114,16 +134,27 @@ impl<'c> CopyParts<'c> {
         let mut reader = self.values.clone();
         let mut rows = RowBuffer::default();
         let mut kept = 0;
-        let mut take = |rowid: i64, record: &[u8]| {
+        let mut values = Vec::new();
+        let mut recorder = copy_table.fingerprints.as_ref().map(Fingerprints::recorder);
+        let mut note = |values: &[u8], rows: &mut RowBuffer| match &mut recorder {
+            Some(record) => record(values, rows),
+            None => rows.push(values),
+        };
+        let take = |rowid: i64, record: &[u8]| {
             batcher.push(rowid, record);
             kept += 1;
-            reader
-                .take_if(|reader| rows.push_with(|out| reader.read(rowid, record, out)).is_none());
+            values.clear();
+            reader.take_if(|reader| reader.read(rowid, record, &mut values).is_none());
+            if reader.is_some() {
+                note(&values, &mut rows);
+            }
         };
-        let part = self.maker.make(&slices.readers, &range.rowids()?, &mut take).ok()?;
+        let part = self.maker.make(&slices.readers, range, take).ok()?;
         utf16::check_texts(file, &part.conn, copy_table.copy).ok()?;
-        if copy_table.fingerprints.is_some() && reader.is_none() {
-            rows = copy_table.read_range(&part.conn, &copy_table.in_slice(), range).ok()?;
+        if self.needed_values > 0 && reader.is_none() {
+            let all = copy_table.read_range(&part.conn, &copy_table.in_slice(), range).ok()?;
+            rows = RowBuffer::default();
+            all.iter().for_each(|values| note(values, &mut rows));
         }
 
         let mut counts = Counts::default();

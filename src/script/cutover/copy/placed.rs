@@ -1,7 +1,8 @@
 //! Checks the b-trees that have got finished pages, before any statement changes them.
 //!
-//! `SQLite` reads every record, and counts the rows. With rowids, a walk of the pages also checks
-//! the order of the keys and the dividers above them. Without rowids, `SQLite` must find each row again by its key.
+//! `SQLite` reads every record, and counts the rows. A walk of the pages also checks the order of the
+//! keys and the dividers above them. Where only `SQLite` can compare the keys, it must find each row
+//! again by its key.
 
 use std::sync::Arc;
 
@@ -10,15 +11,18 @@ use rusqlite::{Connection, params_from_iter};
 use crate::db::quote::{all, ident};
 use crate::db::{DbError, Doing, KeyKind, Range, Splitter, Sql, Table};
 use crate::job::Job;
+use crate::job::btree::order::RowOrder;
 use crate::job::btree::schema::Object;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::{HandOut, ordered};
-use crate::pages::{self, Format};
+use crate::pages;
 use crate::script::cutover::pace;
 
 const WHAT: &str = "check the pages of a copy";
 /// The walk finds the pages of so many ordinary rows in the cache, after the query has read them.
 const RANGE_ROWS: u64 = 4096;
+/// So many ranges may be checked before the job's own thread gets a core to take their results.
+const RANGES_AHEAD: usize = 32;
 
 /// Reads all of dotfill's table `name`, on several threads.
 ///
@@ -50,7 +54,7 @@ fn read_all(job: &mut Job<'_>, name: &str) -> Result<bool> {
     let readers = &*Arc::clone(&job.pace.readers);
     let table = Table::read_to_index(job.conn(), name)?;
     let has_rowids = table.key_kind != KeyKind::WithoutRowid;
-    let check = RangeCheck { table: &table, format: Format::of(job.conn())? };
+    let check = RangeCheck { table: &table, order: RowOrder::of(job.conn(), &table)? };
     // Without rowids, only the count shows that the ranges have all rows.
     let total = if has_rowids { None } else { Some(table.count_rows(job.conn())?) };
     let cut = |hand_out: HandOut<'_, Range>| {
@@ -62,7 +66,7 @@ fn read_all(job: &mut Job<'_>, name: &str) -> Result<bool> {
     let work = |range: Range| readers.read(|conn| Ok(check.run(conn, &range)?));
     let threads = job.threads_in_snapshot();
     std::thread::scope(|scope| {
-        let mut results = ordered(scope, (threads, threads + 2), &cut, &work)?;
+        let mut results = ordered(scope, (threads, threads + RANGES_AHEAD), &cut, &work)?;
         let mut read = 0;
         loop {
             pace::await_next(job, &mut results)?;
@@ -78,7 +82,7 @@ fn read_all(job: &mut Job<'_>, name: &str) -> Result<bool> {
 
 struct RangeCheck<'r> {
     table: &'r Table,
-    format: Format,
+    order: Option<RowOrder>,
 }
 
 impl RangeCheck<'_> {
@@ -89,15 +93,14 @@ impl RangeCheck<'_> {
         let (read, found): (u64, u64) = snapshot
             .first(WHAT, &self.query(range), bounds, |row| row.try_into())?
             .unwrap_or_default();
-        let rowids = range.rowids().filter(|_| self.table.key_kind != KeyKind::WithoutRowid);
-        let Some(rowids) = rowids else { return Ok((read == found).then_some(read)) };
-        if rowids.is_empty() {
+        let Some(order) = &self.order else { return Ok((read == found).then_some(read)) };
+        if order.start_of(range) >= order.sort_key(&range.through) {
             return Ok(None);
         }
 
         let mut walked = 0;
         let root = Object::existing(&snapshot, &self.table.name)?.root();
-        pages::walk(&mut pages::pages_of(conn)?, self.format, root, rowids, &mut |_, _| {
+        order.walk(&mut pages::pages_of(conn)?, root, range, |_| {
             walked += 1;
             Ok(())
         })?;
@@ -112,7 +115,7 @@ impl RangeCheck<'_> {
         };
         let last = table.stored_columns().filter(is_field).last();
         let last = last.map_or("NULL".to_owned(), |column| ident(&column.name));
-        let found = if table.key_kind == KeyKind::WithoutRowid {
+        let found = if self.order.is_none() {
             let terms = table.scan.terms.iter();
             let is_same =
                 all(terms.map(|term| format!("b.{0}{1} = a.{0}", term.sql, term.collate)));

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::Sender;
 
@@ -14,6 +14,7 @@ use crate::db::{Position, Range, Splitter, threads};
 use crate::job::budget::rows_within;
 use crate::job::error::Result;
 use crate::job::ordered::{HandOut, Ordered, ordered};
+use crate::job::pace::Placed;
 use crate::job::verifiers::Verifiers;
 use crate::pages::{Format, Leaves, Placing};
 use crate::script::cutover::analyse::file::PlannedFile;
@@ -34,7 +35,9 @@ const PACKED_BYTES_MAX: usize = 4 << 20;
 /// The finished ranges that may wait for the writer. Those of parts are small, and so many keep the
 /// threads busy while the WAL restarts.
 const SLICES_AHEAD: usize = 4;
-const PARTS_AHEAD: usize = 10;
+const PARTS_AHEAD: usize = 18;
+/// After so long, it is known whether the writer mostly waits for the threads.
+const TRIAL: Duration = Duration::from_millis(60);
 
 /// How the ranges of one copy are computed and written.
 #[derive(Clone, Copy, Default)]
@@ -72,7 +75,7 @@ pub(super) fn copy_ranges(
     let (copy, after) = (copy_table.copy, checkpoint(runner, at));
     let (slices, limit) = (slices.for_first_copy(copy), SliceLimit::default());
     let rows = match means.parts {
-        Some(_) => sizing::slice_rows(runner.job),
+        Some(parts) => parts.part_rows(),
         None => sizing::root_rows(runner.job, &slices, copy)?,
     };
     let rows_total = state::of(runner).copies[at].rows_total;
@@ -81,12 +84,12 @@ pub(super) fn copy_ranges(
         let splitter = slices.readers.read(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
         slices.readers.split(splitter, hand_out).map(drop)
     };
-    // Even workers that yield delay an application's writes if they take every core for seconds.
+    let yields = means.format.is_some() && runner.job.page_makers_yield();
     let threads = runner.job.threads_while_writing();
-    let yields = means.format.is_some() && runner.job.pace.has_neighbour();
     let work = |range: Range| {
         if yields {
             threads::yield_to_others();
+            threads::leave_headroom();
         }
         compute(&slices, copy_table, means, &range, &limit)
     };
@@ -138,6 +141,7 @@ fn compute(
         return as_pages(batches);
     }
     let result = compute_range(slices, copy_table, range, limit)?;
+    let fingerprints = copy_table.fingerprints_of(result.rows.iter());
     let is_plain = result.failure.is_none()
         && result.skipped.is_empty()
         && result.rows.bytes() <= PACKED_BYTES_MAX;
@@ -146,13 +150,13 @@ fn compute(
         let covered =
             Covered { through: &range.through, passed: result.passed, counts: &result.counts };
         let encoded = batcher.encode(slices, &result.rows);
-        match encoded.and_then(|()| batcher.finish(slices, &result.rows, &covered)) {
+        let keys = if fingerprints.is_empty() { &result.rows } else { &fingerprints };
+        match encoded.and_then(|()| batcher.finish(slices, keys, &covered)) {
             // A private database may lack a function or a collation that the job's own has.
             Err(error) if error.is_row_error() => {}
             batches => return as_pages(batches?),
         }
     }
-    let fingerprints = copy_table.fingerprints_of(result.rows.iter());
     Ok(vec![Computed::Rows(Box::new(ComputedRows { result, fingerprints }))])
 }
 
@@ -170,10 +174,14 @@ fn store_ranges(
     to_verify: &Sender<Stored>,
 ) -> Result<Option<RowFailure>> {
     let mut waiting = VecDeque::new();
+    let began = Instant::now();
+    let mut idle = Duration::ZERO;
     loop {
         match waiting.pop_front() {
             None => {
+                let asked = Instant::now();
                 pace::await_next(runner.job, results)?;
+                idle += asked.elapsed();
                 let Some(computed) = results.next().transpose()? else { return Ok(None) };
                 waiting.extend(computed);
             }
@@ -185,31 +193,41 @@ fn store_ranges(
                 }
             }
             Some(Computed::Pages(first)) => {
+                // A thread on the last core delays some writes, so it starts only if the copy gains much.
+                if 2 * idle > began.elapsed().max(TRIAL) && runner.job.page_makers_yield() {
+                    results.allow_threads(runner.job.threads());
+                }
                 writer.prepare(runner.job)?;
-                let granted = runner.job.turn_without_gap()?;
-                let batches = take_batches(first, granted, &mut waiting, results)?;
+                runner.job.turn_without_gap()?;
+                let room = runner.job.pace.placing_room();
+                let batches = take_batches(first, room, &mut waiting, results)?;
                 place(runner, writer, at, &batches)?;
             }
         }
     }
 }
 
-/// `first` and the batches after it that are ready, with about `granted` rows in all.
+/// `first` and the batches after it that are ready, and about fit into `room`.
 fn take_batches(
     first: Batch,
-    granted: u64,
+    room: Placed,
     waiting: &mut VecDeque<Computed>,
     results: &mut Ordered<Vec<Computed>>,
 ) -> Result<Vec<Batch>> {
     let mut rows = first.rows.rows();
+    let mut bytes = first.bytes();
     let mut batches = vec![first];
     loop {
         if waiting.is_empty() && results.is_ready_within(Duration::ZERO) {
             waiting.extend(results.next().transpose()?.into_iter().flatten());
         }
-        let fits = |next: &mut Computed| matches!(next, Computed::Pages(batch) if rows + batch.rows.rows() / 2 < granted);
+        let fits = |next: &mut Computed| {
+            let Computed::Pages(batch) = next else { return false };
+            rows + batch.rows.rows() <= room.rows && bytes + batch.bytes() / 2 < room.bytes
+        };
         let Some(Computed::Pages(batch)) = waiting.pop_front_if(fits) else { return Ok(batches) };
         rows += batch.rows.rows().max(1);
+        bytes += batch.bytes();
         batches.push(batch);
     }
 }
@@ -226,7 +244,7 @@ fn place(
     let fingerprints: Vec<&Leaves> = batches.iter().flat_map(|batch| &batch.fingerprints).collect();
     let mut trees = vec![(copy_table.name.as_str(), &leaves[..])];
     trees.extend(copy_table.fingerprints.iter().map(|one| (one.name.as_str(), &fingerprints[..])));
-    let passed = batches.iter().map(|batch| batch.passed).sum();
+    let passed: u64 = batches.iter().map(|batch| batch.passed).sum();
     let placing = Placing::prepare(runner.job.conn(), &trees)?;
     runner.job.pace.finish_gap();
     let done = writer.counters.transact(runner, at, |conn, _, tally| {
@@ -239,8 +257,12 @@ fn place(
         tally.progress.has_pages = true;
         Ok(())
     })?;
-    runner.job.pace.after_tight_batch(done, leaves.iter().map(|one| one.rows()).sum(), 0);
-    runner.job.pace.wal.note_placed(done.pages);
+    let progress = &state::of(runner).copies[at];
+    let bytes: u64 = batches.iter().map(Batch::bytes).sum();
+    let bytes_left = progress.rows_total.saturating_sub(progress.rows_done).saturating_mul(bytes)
+        / passed.max(1);
+    let rows = leaves.iter().map(|own| own.rows()).sum();
+    runner.job.pace.after_placing(done, Placed { bytes, rows }, bytes_left);
     super::count_passed(runner, passed);
     Ok(())
 }

@@ -39,15 +39,10 @@ impl RowBuffer {
         self.ends.push(self.bytes.len());
     }
 
-    /// Appends the row that `write` adds to the bytes, unless that gives up.
-    pub fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Option<()>) -> Option<()> {
-        let before = self.bytes.len();
-        let written = write(&mut self.bytes);
-        match written {
-            Some(()) => self.ends.push(self.bytes.len()),
-            None => self.bytes.truncate(before),
-        }
-        written
+    /// Appends the row that `write` adds to the bytes.
+    pub fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        write(&mut self.bytes);
+        self.ends.push(self.bytes.len());
     }
 
     /// The size of all rows.

@@ -114,27 +114,41 @@ impl Fingerprints {
 
     /// One record for each of `rows`.
     pub fn compute<'r>(&self, rows: impl Iterator<Item = &'r [u8]>) -> RowBuffer {
-        let (mut records, mut cells) = (RowBuffer::default(), Vec::new());
-        let (mut record, mut bytes) = (Vec::new(), Vec::new());
-        for row in rows {
-            cells.clear();
-            cells.extend(rows::cells(row).map(|(_, bytes)| bytes));
-            rows::split(row, self.key).0.clone_into(&mut record);
-            for (columns, is_kept) in
-                [(&self.whole, true), (&self.written, !self.updated.is_empty())]
-            {
-                bytes.clear();
-                for at in columns {
-                    bytes.extend_from_slice(cells[*at]);
-                }
-                let value =
-                    if is_kept { ValueRef::Integer(number(&bytes)) } else { ValueRef::Null };
-                db::encode(value, &mut record);
-            }
-            record.extend(self.declared_key.iter().flat_map(|at| cells[*at]));
-            records.push(&record);
-        }
+        let mut records = RowBuffer::default();
+        let mut add = self.recorder();
+        rows.for_each(|row| add(row, &mut records));
         records
+    }
+
+    /// Returns a function that adds the record of one row to a buffer.
+    pub fn recorder(&self) -> impl FnMut(&[u8], &mut RowBuffer) + '_ {
+        let mut offsets = vec![0];
+        let mut joined = Vec::new();
+        move |row, records| {
+            offsets.truncate(1);
+            for (_, cell) in rows::cells(row) {
+                offsets.push(offsets[offsets.len() - 1] + cell.len());
+            }
+            let cells = |first: usize, count: usize| &row[offsets[first]..offsets[first + count]];
+            let mut hash = |columns: &[usize]| {
+                joined.clear();
+                for run in columns.chunk_by(|at, next| at + 1 == *next) {
+                    joined.extend_from_slice(cells(run[0], run.len()));
+                }
+                ValueRef::Integer(number(&joined))
+            };
+            let whole = hash(&self.whole);
+            let written =
+                if self.updated.is_empty() { ValueRef::Null } else { hash(&self.written) };
+            records.push_with(|record| {
+                record.extend_from_slice(cells(0, self.key));
+                db::encode(whole, record);
+                db::encode(written, record);
+                for at in &self.declared_key {
+                    record.extend_from_slice(cells(*at, 1));
+                }
+            });
+        }
     }
 
     pub fn forget(&self, conn: &Connection, key: &[u8]) -> Result<(), DbError> {

@@ -54,7 +54,9 @@ pub(super) fn find_differing_keys(
 ) -> Result<HashSet<Vec<u8>>> {
     // Other bounds than those of the first copy reveal a slice that has lacked rows.
     let rows = copy::root_rows(job, slices, copy_table.copy)? * 3 / 2 + 1;
-    let (threads, limit) = (job.threads_beside_writers(), SliceLimit::default());
+    let threads =
+        if only.is_some() { job.threads_in_snapshot() } else { job.threads_beside_writers() };
+    let limit = SliceLimit::default();
     let cut = |hand_out: HandOut<'_, Range>| {
         if let Some(ranges) = only {
             let _ = ranges.iter().cloned().all(hand_out);

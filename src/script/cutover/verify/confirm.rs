@@ -1,7 +1,6 @@
 //! Has `SQLite` confirm the failure of a slice, by running the file in one go on a snapshot. A slice
 //! may lack a row that would have prevented the failure.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::supervisor::Supervisor;
@@ -63,7 +62,7 @@ pub(crate) fn describe_obstacle(
 
 /// Returns false also if the file cannot be tried.
 fn succeeds(job: &mut Job<'_>, file: &File<'_>) -> Result<bool> {
-    let candidate = Candidate { copies: Vec::new(), left_out_steps: BTreeSet::new() };
+    let candidate = Candidate::default();
     let (watch, readers) = (Arc::<Watch>::default(), Arc::clone(&job.pace.readers));
     let prepared = run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| {
         readers.read_long(|live| Ok(Proof::prepare_for_failures(live, file, &candidate, &watch)))

@@ -26,7 +26,8 @@ use crate::script::cutover::tables::activity::ProgressOf;
 use crate::script::cutover::{pace, switch};
 use crate::script::ledger::proof::{NO_PROOF, Outcome, Record};
 use crate::script::proof::{
-    Candidate, CopiedTable, File, Halt, Ids, Memory, Method, Proof, Resources, Verdict, Watch,
+    Candidate, CopiedTable, File, Halt, Ids, Measured, Memory, Method, Proof, Resources, Verdict,
+    Watch,
 };
 use crate::script::runner::Runner;
 use crate::script::runner::wal_limit::SNAPSHOTS_MAX;
@@ -51,6 +52,7 @@ pub(crate) fn candidate(plan: &Plan, tables: Option<&CutoverTables<'_>>) -> Cand
     Candidate {
         copies: plan.copies.iter_enumerated().map(copied).collect(),
         left_out_steps: computed.map(|one| one.step.index()).collect(),
+        measured: Measured::default(),
     }
 }
 
@@ -330,7 +332,8 @@ fn attempt(
     let (tables, slices) = (catch_up.tables, catch_up.slices);
     let steps = &slices.plan.seeded_steps(slices.steps);
     let file = File { steps, equipment: slices.equipment, functions: slices.functions };
-    let candidate = candidate(slices.plan, Some(tables));
+    let measured = memory.measured.clone();
+    let candidate = Candidate { measured, ..candidate(slices.plan, Some(tables)) };
     db::release_free_memory();
     let prepared = run_cancellable(runner.job, &watch.leave, &mut |_| Ok(()), |_| {
         slices.readers.read_long(|live| Ok(Proof::prepare(live, &file, &candidate, watch)))

@@ -4,7 +4,6 @@
 //! took rows for independent, the rows beside a cut are those that would differ.
 
 use super::compare;
-use crate::db::Range;
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::catch_up::CatchUp;
 use crate::script::proof::Memory;
@@ -17,8 +16,7 @@ pub(super) fn agrees(
     memory: &Memory,
 ) -> Result<bool> {
     for (at, copy_table) in catch_up.tables.copies.iter_enumerated() {
-        let cuts = memory.across_cuts(&copy_table.copy.name);
-        let ranges: Vec<Range> = cuts.iter().map(Range::of_rowids).collect();
+        let ranges = memory.across_cuts(&copy_table.copy.name);
         if ranges.is_empty() {
             continue;
         }

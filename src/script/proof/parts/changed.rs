@@ -7,41 +7,38 @@
 //! reads both results. So bytes that differ cost time, and only values that differ fail.
 
 use std::collections::{BTreeMap, HashSet};
-use std::ops::RangeInclusive;
 
 use parking_lot::Mutex;
+use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::memory::{ChunkSums, CopyMemory, Memory, Span};
 use super::run::{PartRunner, Totals};
-use super::template::{OverlayPages, Part};
+use super::template::{OverlayPages, Part, SplitTable};
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Range, Sql};
+use crate::db::{self, DbError, Doing, Range};
 use crate::job::btree::schema::Object;
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
 use crate::job::unordered::share;
-use crate::pages::{self, Format, Keys, Packer, PageSource};
+use crate::pages::{self, Format, Packer, PageSource};
 use crate::script::proof::copies::{CopyReader, Digests};
 use crate::script::proof::usage::TableId;
 use crate::script::proof::{Halt, Proof, WHAT};
 
 /// The file runs again on the first chunk of one of so many spans, whether it has changed or not.
 const SAMPLED_SPAN_EVERY: usize = 8;
-/// About so many ranges of rowids go into one part.
+/// About so many ranges go into one part.
 const RANGES_PER_TASK: usize = 128;
-
-type Rowids = RangeInclusive<i64>;
 
 /// A copy that has a memory.
 pub(in crate::script::proof) struct Remembered<'r> {
     /// Its place among the subjects.
     subject: usize,
     source: TableId,
+    split: &'r SplitTable,
     stored_in: &'r str,
     memory: &'r CopyMemory,
-    /// The rows of its source in the snapshot.
-    source_rows: u64,
 }
 
 /// What the threads share.
@@ -57,16 +54,18 @@ pub(in crate::script::proof) struct Recall<'r> {
 /// The results of the parts that ran again.
 pub(in crate::script::proof) struct Repeated {
     pub digests: Digests,
-    /// For each subject that has a memory, the rowids that those parts had.
+    /// For each subject that has a memory, the ranges that those parts had.
     pub ranges: BTreeMap<usize, Vec<Range>>,
     pub rows: u64,
+    /// For each copy, all source rows that were read, whether they ran again or not.
+    pub source_rows: Vec<u64>,
 }
 
 impl Proof<'_> {
     /// The copies in `memory`; `None` unless they account for every table that is split.
     pub(in crate::script::proof) fn remembered<'r>(
-        &'r self,
-        runner: &PartRunner<'_>,
+        &self,
+        runner: &PartRunner<'r>,
         memory: &'r Memory,
     ) -> Result<Option<Vec<Remembered<'r>>>, DbError> {
         let (division, trees) = (runner.division, self.shared_trees()?);
@@ -79,9 +78,9 @@ impl Proof<'_> {
                 memory.copies.iter().find(|(own, _)| own.eq_ignore_ascii_case(name))?;
             let source = division.origins.get(&id)?.source;
             let is_same = self.sources.get(&source)?.name.eq_ignore_ascii_case(&memory.source);
-            let stored_in = self.candidate.copy_of(name)?;
-            let source_rows = *self.source_rows.get(&memory.source)?;
-            is_same.then_some(Remembered { subject, source, stored_in, memory, source_rows })
+            let stored_in = runner.candidate.copy_of(name)?;
+            let split = &division.template.tables[&source];
+            is_same.then_some(Remembered { subject, source, split, stored_in, memory })
         });
         // The file may fail for a row of any source, so each must have passed through it.
         let has_all_sources = |copies: &Vec<Remembered<'_>>| {
@@ -91,21 +90,15 @@ impl Proof<'_> {
         let has_same_trees = memory.trees.iter().all(|tree| trees.contains(tree));
         Ok(copies.collect::<Option<_>>().filter(has_all_sources).filter(|_| has_same_trees))
     }
-
-    /// Has `SQLite` count the rows of each remembered source in the snapshot. The reader can use the
-    /// smallest index for that, unless its collation is one that only the application has.
-    pub(in crate::script::proof) fn count_remembered_sources(&mut self) -> Result<(), DbError> {
-        for copy in self.memory.iter().flat_map(|memory| memory.copies.values()) {
-            let sql = format!("SELECT count(*) FROM live.{}", ident(&copy.source));
-            let counted = self.reader.value(WHAT, &sql, []);
-            let rows = counted.or_else(|_| self.reader.value(WHAT, &(sql + " NOT INDEXED"), []))?;
-            self.source_rows.insert(copy.source.clone(), rows);
-        }
-        Ok(())
-    }
 }
 
 impl Recall<'_> {
+    /// Has `SQLite` count the rows of each source in the snapshot of `reader`.
+    pub fn count_sources(&self, reader: &Connection) -> Result<Vec<u64>, DbError> {
+        let names = self.copies.iter().map(|copy| format!("live.{}", ident(&copy.memory.source)));
+        names.map(|name| db::count_rows(reader, &name)).collect()
+    }
+
     /// Runs the file where it must. All sources together count as `progress` rows.
     pub fn repeat(&self, progress: u64) -> Result<Repeated, Halt> {
         let runner = self.runner;
@@ -119,9 +112,10 @@ impl Recall<'_> {
 
         let mut ranges = BTreeMap::new();
         let mut rows = 0;
+        let mut source_rows = Vec::new();
         for copy in &self.copies {
             let (due, unchanged) = self.find_due(copy, progress / self.copies.len() as u64)?;
-            let tasks: Vec<&[Rowids]> =
+            let tasks: Vec<&[Range]> =
                 due.chunks(due.len().div_ceil(self.threads).clamp(1, RANGES_PER_TASK)).collect();
             let repeated = Mutex::new(0);
             share::<_, _, Halt>(vec![(); self.threads], &tasks, &|(), ranges| {
@@ -130,11 +124,9 @@ impl Recall<'_> {
                 Ok(())
             })?;
             let repeated = repeated.into_inner();
-            if unchanged + repeated != copy.source_rows {
-                return Err(Halt::NotInParts("the parts did not have all rows".to_owned()));
-            }
+            source_rows.push(unchanged + repeated);
             rows += repeated;
-            ranges.insert(copy.subject, due.iter().map(Range::of_rowids).collect());
+            ranges.insert(copy.subject, due);
         }
 
         let spans = self.copies.iter().flat_map(|copy| copy.memory.spans.values());
@@ -142,29 +134,29 @@ impl Recall<'_> {
         {
             return Err(Halt::NotInParts("the rows with the highest ids have changed".to_owned()));
         }
-        Ok(Repeated { digests: totals.into_digests(runner.subjects), ranges, rows })
+        Ok(Repeated { digests: totals.into_digests(runner.subjects), ranges, rows, source_rows })
     }
 
-    /// The rowids on which the file must run again, and how many other rows the source has.
-    fn find_due(&self, copy: &Remembered<'_>, progress: u64) -> Result<(Vec<Rowids>, u64), Halt> {
+    /// The ranges on which the file must run again, and how many other rows the source has.
+    fn find_due(&self, copy: &Remembered<'_>, progress: u64) -> Result<(Vec<Range>, u64), Halt> {
         let changed_pages = self.find_changed_pages(copy.memory);
-        let spans: Vec<_> = copy.memory.spans.iter().enumerate().collect();
+        let spans: Vec<_> = copy.memory.spans.values().enumerate().collect();
         // Rowids ascend, so the last span that has raised a counter decides it.
         let deciding: BTreeMap<&[u8], usize> = spans
             .iter()
-            .flat_map(|(at, (_, span))| span.counters.iter().map(|(name, _)| (&name[..], *at)))
+            .flat_map(|(at, span)| span.counters.iter().map(|(name, _)| (&name[..], *at)))
             .collect();
 
         let found = Mutex::new((Vec::new(), 0));
         share::<_, _, Halt>(vec![(); self.threads], &spans, &|(), task| {
-            let (at, (first, span)) = *task;
+            let (at, span) = *task;
             let is_due = span.is_unproven
                 || span.looked_up.iter().any(|page| changed_pages.contains(page))
                 || deciding.values().any(|own| *own == at);
             let (due, unchanged) = if is_due {
-                (vec![*first..=span.through()], 0)
+                (vec![span.range()], 0)
             } else {
-                self.compare_span(copy, *first, span, at % SAMPLED_SPAN_EVERY == 0)?
+                self.compare_span(copy, span, at % SAMPLED_SPAN_EVERY == 0)?
             };
             self.runner.watch.pass(progress / spans.len() as u64);
             let mut found = found.lock();
@@ -174,9 +166,8 @@ impl Recall<'_> {
         })?;
 
         let (mut due, unchanged) = found.into_inner();
-        let end = spans.last().and_then(|(_, (_, span))| span.through().checked_add(1));
-        due.extend(end.map(|first| first..=i64::MAX));
-        due.sort_by_key(|rowids| *rowids.start());
+        due.push(Range::beyond(spans.last().map(|(_, span)| span.through().clone())));
+        due.sort_by_cached_key(|range| copy.split.order.start_of(range));
         Ok((due, unchanged))
     }
 
@@ -195,55 +186,41 @@ impl Recall<'_> {
     fn compare_span(
         &self,
         copy: &Remembered<'_>,
-        first: i64,
         span: &Span,
         is_sampled: bool,
-    ) -> Result<(Vec<Rowids>, u64), Halt> {
+    ) -> Result<(Vec<Range>, u64), Halt> {
         if self.runner.watch.wait() {
             return Err(Halt::NotInParts("it was interrupted".to_owned()));
         }
-        let rowids = first..=span.through();
-        let mut source = ChunkSums::new(&span.chunks);
-        self.walk_source(copy, rowids.clone(), &mut |rowid, record| {
-            source.add(rowid, record);
-            Ok(())
-        })?;
-
-        let mut stored = ChunkSums::new(&span.chunks);
-        self.readers.read(|conn| {
+        let SplitTable { order, root, .. } = copy.split;
+        let range = span.range();
+        let add_up = |pages: &mut dyn PageSource, root: u32| {
+            let mut sums = ChunkSums::new(order, &span.chunks);
+            order.walk(pages, root, &range, |row| {
+                sums.add(row);
+                Ok(())
+            })?;
+            Ok::<_, DbError>(sums)
+        };
+        let source = add_up(&mut self.snapshot.clone(), *root)?;
+        let stored = self.readers.read(|conn| {
             let snapshot = conn.unchecked_transaction().doing(WHAT)?;
             let root = Object::existing(&snapshot, copy.stored_in)?.root();
-            let mut add = |rowid: i64, record: &[u8]| {
-                stored.add(rowid, record);
-                Ok(())
-            };
-            Ok(pages::walk(&mut pages::pages_of(&snapshot)?, self.format, root, rowids, &mut add)?)
+            Ok(add_up(&mut pages::pages_of(&snapshot)?, root)?)
         })?;
 
-        let mut due: Vec<Rowids> = Vec::new();
+        let mut due: Vec<Range> = Vec::new();
         let mut unchanged = 0;
-        let mut from = first;
         for (at, chunk) in span.chunks.iter().enumerate() {
             let is_same = (source.sums[at], stored.sums[at]) == (chunk.source, chunk.result);
-            if is_same && (at > 0 || !is_sampled) {
-                unchanged += source.rows[at];
-            } else {
-                let joined = due.pop_if(|last| last.end().checked_add(1) == Some(from));
-                due.push(joined.map_or(from, |last| *last.start())..=chunk.through);
+            let after = span.before_chunk(at);
+            match due.last_mut() {
+                _ if is_same && (at > 0 || !is_sampled) => unchanged += source.rows[at],
+                Some(last) if Some(&last.through) == after => last.through = chunk.through.clone(),
+                _ => due.push(Range::between(after, &chunk.through)),
             }
-            from = chunk.through.saturating_add(1);
         }
         Ok((due, unchanged))
-    }
-
-    fn walk_source(
-        &self,
-        copy: &Remembered<'_>,
-        rowids: Rowids,
-        visit: pages::Visit<'_>,
-    ) -> Result<(), DbError> {
-        let root = self.runner.division.template.root_of(copy.source);
-        pages::walk(&mut self.snapshot.clone(), self.format, root, rowids, visit)
     }
 
     /// Runs the file on the source rows in `ranges`, in as many parts as they need. Returns how
@@ -251,25 +228,25 @@ impl Recall<'_> {
     fn run_again(
         &self,
         copy: &Remembered<'_>,
-        ranges: &[Rowids],
+        ranges: &[Range],
         totals: &Totals,
     ) -> Result<u64, Halt> {
         let run = |packer: Packer| {
             let rows = packer.finish();
             let template = &self.runner.division.template;
-            let mut part = template.open_with_rows(self.format, copy.source, &rows, None)?;
+            let mut part = template.open_with_rows(copy.source, &rows, None)?;
             self.runner.run_part(&mut part.conn, &|at| at == copy.subject, totals)
         };
-        let new_packer = || Packer::new(self.format, Keys::Rowids);
-        let mut packer = new_packer();
+        let SplitTable { order, root, .. } = copy.split;
+        let mut packer = order.new_packer();
         let mut rows = 0;
         let mut halt = None;
-        for rowids in ranges {
-            let walked = self.walk_source(copy, rowids.clone(), &mut |rowid, record| {
-                if (packer.bytes() + record.len()) as u64 > thresholds().part_bytes {
-                    halt = run(std::mem::replace(&mut packer, new_packer())).err();
+        for range in ranges {
+            let walked = order.walk(&mut self.snapshot.clone(), *root, range, |row| {
+                if (packer.bytes() + row.record.len()) as u64 > thresholds().part_bytes {
+                    halt = run(std::mem::replace(&mut packer, order.new_packer())).err();
                 }
-                packer.push(rowid, record);
+                packer.push(row.rowid, row.record);
                 rows += 1;
                 if halt.is_some() {
                     Err(db::DbError::unusable("", "a part failed", ""))

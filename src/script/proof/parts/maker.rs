@@ -3,23 +3,29 @@
 //! Each part reads its rows, and what it looks up, in a short snapshot of its own. A write that it
 //! misses is in the cut-over's log. The part also leaves a [`Span`] for the proof.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::memory::{Chunk, ChunkSums, CopyMemory, Memory, SharedTree, Span, chunk_rows, hash_row};
-use super::template::{OpenPart, ROWS_BYTES_MAX};
+use super::memory::{Chunk, ChunkSums, Chunker, CopyMemory, Memory, SharedTree, Span};
+use super::template::{OpenPart, SplitTable};
 use super::{Division, Rewrites};
 use crate::db::record::RecordReader;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::{self, DbError, Doing, Range, Sql, Table};
+use crate::job::btree::order::{RowOrder, SortKey, StoredRow};
 use crate::job::readers::Readers;
-use crate::pages::{self, Format, Keys, Leaves, Packer, PageReader, PageSource};
+use crate::job::thresholds::thresholds;
+use crate::pages::{Leaves, PageReader, PageSource};
 use crate::script::proof::subject::name_value;
 use crate::script::proof::usage::{TableId, Usage};
-use crate::script::proof::{Candidate, File, Halt, Proof, WHAT, Watch};
+use crate::script::proof::{Candidate, File, Halt, Measured, Proof, WHAT, Watch};
+
+/// About the size of the source rows of a part. Larger ones leave the processor's cache.
+const PART_BYTES: u64 = 640 << 10;
+/// A part has more rows than a slice only if that leaves so many parts for the threads.
+const PARTS_MIN: u64 = 32;
 
 /// Makes the parts of all copies of one file. Any thread may use it.
 pub(crate) struct PartMaker<'p> {
@@ -28,10 +34,10 @@ pub(crate) struct PartMaker<'p> {
     usage: Usage,
     division: Division<'p>,
     watch: Arc<Watch>,
-    format: Format,
     /// The version of the schema from which the template has its root pages.
     schema_version: i64,
     trees: Vec<SharedTree>,
+    measured: Measured,
     /// Whether a part may read other pages of the application than those of its own rows.
     looks_up: bool,
     idle: Mutex<Vec<Arc<Mutex<Reading>>>>,
@@ -48,21 +54,42 @@ pub(crate) struct CopyMaker<'m> {
     maker: &'m PartMaker<'m>,
     table: &'m str,
     source: TableId,
-    chunk_rows: u64,
-    /// The readers of the columns that must stay as they are: in the source and in the result.
-    kept: Kept,
+    split: &'m SplitTable,
+    /// The columns that must stay as they are, in the source and in the result.
+    kept_before: Option<ColumnHash>,
+    kept_after: Option<ColumnHash>,
     memory: Mutex<CopyMemory>,
 }
 
+/// The hash of some columns of consecutive rows.
 #[derive(Clone)]
-enum Kept {
-    Nothing,
-    Columns {
-        source: RecordReader,
-        result: RecordReader,
-    },
-    /// Only `SQLite` can read them.
-    Unknown,
+struct ColumnHash {
+    /// `None` once a value needs more than its record.
+    reader: Option<RecordReader>,
+    /// The hash of the earlier rows, followed by the values of the later ones.
+    bytes: Vec<u8>,
+}
+
+impl ColumnHash {
+    /// So many bytes stay in the processor's cache.
+    const BYTES_MAX: usize = 8 << 10;
+
+    fn new(live: &Connection, table: &str, columns: &[&str]) -> Result<Self, DbError> {
+        Ok(Self { reader: RecordReader::new(live, table, columns)?, bytes: Vec::new() })
+    }
+
+    fn add(&mut self, row: &StoredRow<'_>) {
+        self.reader.take_if(|own| own.read(row.rowid, row.record, &mut self.bytes).is_none());
+        if self.bytes.len() > Self::BYTES_MAX {
+            let hash = xxh3_128(&self.bytes);
+            self.bytes.clear();
+            self.bytes.extend(hash.to_le_bytes());
+        }
+    }
+
+    fn may_differ(&self, other: &Self) -> bool {
+        self.reader.is_none() || other.reader.is_none() || self.bytes != other.bytes
+    }
 }
 
 /// A part in which the file has run.
@@ -72,7 +99,7 @@ pub(crate) struct MadePart {
     pub source_rows: u64,
     /// For each step, the rows that it has written.
     pub written: Vec<u64>,
-    first: i64,
+    start: SortKey,
     span: Span,
     looked_up: Vec<(u32, u128)>,
 }
@@ -81,8 +108,7 @@ pub(crate) struct MadePart {
 struct SourceRows {
     leaves: Leaves,
     chunks: Vec<Chunk>,
-    /// The values of their kept columns; `None` if the records alone do not give them.
-    kept: Option<Vec<u8>>,
+    kept: Option<ColumnHash>,
 }
 
 impl<'p> Proof<'p> {
@@ -101,12 +127,12 @@ impl<'p> Proof<'p> {
             file: self.file,
             candidate: self.candidate,
             looks_up: has_statistics || self.sources.keys().any(|id| !division.split.contains(id)),
-            format: Format::of(&self.scratch)?,
             usage: self.usage,
             division,
             watch: self.watch,
             schema_version,
             trees,
+            measured: self.measured,
             idle: Mutex::default(),
         })
     }
@@ -123,42 +149,45 @@ impl<'p> Proof<'p> {
 impl PartMaker<'_> {
     /// An empty memory for the copies that this makes.
     pub fn new_memory(&self) -> Memory {
-        Memory { trees: self.trees.clone(), ..Memory::default() }
+        Memory { trees: self.trees.clone(), measured: self.measured.clone(), ..Memory::default() }
     }
 
     /// The maker of the copy of `table`, if the bytecode confirms that each of its rows has the
-    /// rowid of the one row of `source` from which it derives. `source` has about so many `rows`.
+    /// key of the one row of `source` from which it derives.
     pub fn for_copy(
         &self,
         live: &Connection,
         table: &str,
         source: &str,
-        rows: u64,
     ) -> Result<Option<CopyMaker<'_>>, DbError> {
         let copy = self.candidate.copies.iter().find(|copy| copy.table == table);
         let origin = self.usage.find(table).and_then(|id| self.division.origins.get(&id));
         let origin = origin.filter(|origin| {
             let name = self.usage.table(origin.source).before.as_deref();
-            origin.keeps_rowids && name.is_some_and(|name| name.eq_ignore_ascii_case(source))
+            origin.keeps_keys && name.is_some_and(|name| name.eq_ignore_ascii_case(source))
         });
         let Some((copy, origin)) = copy.zip(origin) else { return Ok(None) };
+        let split = &self.division.template.tables[&origin.source];
+        if !has_same_key(live, split, &copy.stored_in)? {
+            return Ok(None);
+        }
 
-        let mut kept = Kept::Nothing;
+        let mut kept_before = None;
+        let mut kept_after = None;
         if let Some(claim) = &copy.kept {
             let names = claim.columns.iter().map(|(old, new)| (old.as_str(), new.as_str()));
             let (old, new): (Vec<&str>, Vec<&str>) = names.unzip();
-            let in_source = RecordReader::new(live, source, &old)?;
-            let in_result = RecordReader::new(live, &copy.stored_in, &new)?;
-            let readers = in_source.zip(in_result);
-            kept =
-                readers.map_or(Kept::Unknown, |(source, result)| Kept::Columns { source, result });
+            kept_before = Some(ColumnHash::new(live, source, &old)?);
+            kept_after = Some(ColumnHash::new(live, &copy.stored_in, &new)?);
         }
         Ok(Some(CopyMaker {
             maker: self,
             table: &copy.table,
             source: origin.source,
-            chunk_rows: chunk_rows(rows),
-            kept,
+            split,
+
+            kept_before,
+            kept_after,
             memory: Mutex::new(CopyMemory::of_source(source)),
         }))
     }
@@ -194,7 +223,16 @@ impl PartMaker<'_> {
 }
 
 impl CopyMaker<'_> {
-    /// Runs the file on the source rows with these `rowids`, and shows the resulting records to
+    /// How many source rows a part should have. Each part changes the schema, which takes about as
+    /// long as a thousand short rows.
+    pub fn part_rows(&self) -> u64 {
+        let SplitTable { rows, bytes, .. } = *self.split;
+        let fitting = PART_BYTES / (bytes / rows.max(1)).max(1);
+        let usual = thresholds().slice_rows;
+        fitting.clamp(1, (rows / PARTS_MIN).clamp(usual, 2 * usual))
+    }
+
+    /// Runs the file on the source rows in `range`, and shows the resulting records to
     /// `visit` in their order.
     ///
     /// # Errors
@@ -202,15 +240,12 @@ impl CopyMaker<'_> {
     pub fn make(
         &self,
         readers: &Readers,
-        rowids: &RangeInclusive<i64>,
-        visit: &mut dyn FnMut(i64, &[u8]),
+        range: &Range,
+        mut visit: impl FnMut(i64, &[u8]),
     ) -> Result<MadePart, Halt> {
         let maker = self.maker;
-        let mut kept = self.kept.clone();
-        let mut read = |reading: &Arc<Mutex<Reading>>| {
-            self.read_source(&reading.lock().reader, rowids, &mut kept)
-        };
-        let (rows, (mut part, written), looked_up) = if maker.looks_up {
+        let read = |reading: &Arc<Mutex<Reading>>| self.read_source(&reading.lock().reader, range);
+        let (mut rows, (mut part, written), looked_up) = if maker.looks_up {
             maker.in_snapshot(readers, |reading| {
                 let rows = read(reading)?;
                 let ran = self.run(&rows.leaves, Some(look_up_by(Arc::clone(reading))))?;
@@ -223,84 +258,60 @@ impl CopyMaker<'_> {
             (rows, ran, Vec::new())
         };
 
-        let mut sums = ChunkSums::new(&rows.chunks);
-        let mut kept_values = rows.kept.as_ref().map(|old| Vec::with_capacity(old.len()));
+        let order = &self.split.order;
+        let start = order.start_of(range);
+        let end = order.sort_key(&range.through);
+        let mut sums = ChunkSums::new(order, &rows.chunks);
+        let mut kept = self.kept_after.clone();
         let mut is_inside = true;
-        part.walk(self.table, &mut |rowid, record| {
-            is_inside &= rowids.contains(&rowid);
-            sums.add(rowid, record);
-            if let (Kept::Columns { result, .. }, Some(out)) = (&mut kept, &mut kept_values)
-                && result.read(rowid, record, out).is_none()
-            {
-                kept_values = None;
+        part.walk(self.table, order, |row| {
+            is_inside &= row.follows(&start) && !row.follows(&end);
+            sums.add(row);
+            if let Some(kept) = &mut kept {
+                kept.add(row);
             }
-            visit(rowid, record);
+            visit(row.rowid, row.record);
         })?;
         if !is_inside {
             return Err(Halt::NotInParts("a row has left its part".to_owned()));
         }
 
-        let results = rows.chunks.iter().zip(sums.sums);
+        for (chunk, result) in rows.chunks.iter_mut().zip(sums.sums) {
+            chunk.result = result;
+        }
         let span = Span {
-            chunks: results.map(|(chunk, result)| Chunk { result, ..*chunk }).collect(),
+            after: range.after.clone(),
+            chunks: rows.chunks,
             looked_up: Vec::new(),
             counters: read_counters(&part.conn)?,
-            is_unproven: kept_values.is_none() || kept_values != rows.kept,
+            is_unproven: rows
+                .kept
+                .zip(kept)
+                .is_some_and(|(before, after)| before.may_differ(&after)),
         };
         let source_rows = rows.leaves.rows();
-        Ok(MadePart {
-            conn: part.conn,
-            source_rows,
-            written,
-            first: *rowids.start(),
-            span,
-            looked_up,
-        })
+        Ok(MadePart { conn: part.conn, source_rows, written, start, span, looked_up })
     }
 
     /// Remembers a part whose records go into the copy.
     pub fn remember(&self, part: MadePart) {
-        self.memory.lock().add(part.first, part.span, &part.looked_up);
+        self.memory.lock().add(part.start, part.span, &part.looked_up);
     }
 
     pub fn into_memory(self) -> CopyMemory {
         self.memory.into_inner()
     }
 
-    fn read_source(
-        &self,
-        reader: &PageReader,
-        rowids: &RangeInclusive<i64>,
-        kept: &mut Kept,
-    ) -> Result<SourceRows, Halt> {
-        let format = self.maker.format;
-        let root = self.maker.division.template.root_of(self.source);
-        let mut packer = Packer::new(format, Keys::Rowids).expecting(ROWS_BYTES_MAX / 2);
-        let mut kept_values = (!matches!(kept, Kept::Unknown)).then(Vec::new);
-        let mut chunks = Vec::new();
-        let mut open = Chunk::default();
-        let mut open_rows = 0;
-        pages::walk(&mut reader.pages()?, format, root, rowids.clone(), &mut |rowid, record| {
-            if packer.bytes() + record.len() > ROWS_BYTES_MAX {
-                return Err(DbError::unusable("", "its rows are too large for a part", ""));
+    fn read_source(&self, reader: &PageReader, range: &Range) -> Result<SourceRows, Halt> {
+        let mut kept = self.kept_before.clone();
+        let mut chunker = Chunker::new(&self.split.order, self.split.rows);
+        let leaves = self.split.pack(&mut reader.pages()?, range, |row| {
+            if let Some(kept) = &mut kept {
+                kept.add(row);
             }
-            packer.push(rowid, record);
-            if let (Kept::Columns { source, .. }, Some(out)) = (&mut *kept, &mut kept_values)
-                && source.read(rowid, record, out).is_none()
-            {
-                kept_values = None;
-            }
-            if open_rows == self.chunk_rows {
-                chunks.push(std::mem::take(&mut open));
-                open_rows = 0;
-            }
-            open.source = open.source.wrapping_add(hash_row(rowid, record));
-            open.through = rowid;
-            open_rows += 1;
-            Ok(())
+            chunker.add(row);
         })?;
-        chunks.push(Chunk { through: *rowids.end(), ..open });
-        Ok(SourceRows { leaves: packer.finish(), chunks, kept: kept_values })
+        Ok(SourceRows { leaves, chunks: chunker.finish(range.through.clone()), kept })
     }
 
     fn run(
@@ -308,13 +319,21 @@ impl CopyMaker<'_> {
         rows: &Leaves,
         look_up: Option<db::ReadShared>,
     ) -> Result<(OpenPart, Vec<u64>), Halt> {
-        let PartMaker { division, file, usage, watch, format, .. } = self.maker;
-        let mut part = division.template.open_with_rows(*format, self.source, rows, look_up)?;
+        let PartMaker { division, file, usage, watch, .. } = self.maker;
+        let mut part = division.template.open_with_rows(self.source, rows, look_up)?;
         watch.end_with(&mut part.conn)?;
         let written = division.run_file(&part.conn, file, usage)?;
         part.conn.execute_batch("COMMIT").doing(WHAT)?;
         Ok((part, written))
     }
+}
+
+/// Whether table `copy` stores the keys of `source` unchanged, and in the same order.
+fn has_same_key(live: &Connection, source: &SplitTable, copy: &str) -> Result<bool, DbError> {
+    let copy = Table::read_to_index(live, copy)?;
+    let mut columns = source.table.key.iter().zip(&copy.key);
+    Ok(RowOrder::of(live, &copy)?.as_ref() == Some(&source.order)
+        && (source.order.has_rowids() || columns.all(|(old, new)| old.affinity == new.affinity)))
 }
 
 /// Lets a part read the application's pages in the snapshot of `reading`, which notes each.

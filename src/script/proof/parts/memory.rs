@@ -1,29 +1,35 @@
 //! What the parts that have made a copy remember, so that its proof need not run them again.
 //!
-//! A *span* is the range of rowids of one part, and a *chunk* is a few of its rows. The file gives
+//! A *span* is the range of one part, and a *chunk* is a few of its rows. The file gives
 //! a chunk the same result for as long as its source rows, and the pages that its part has looked
 //! up, stay the same. All of this lives in the process: a run that continues has no memory.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
-use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::db::{Position, Range};
+use crate::job::btree::order::{RowOrder, SortKey, StoredRow};
+use crate::script::proof::Measured;
+
 /// The rows of a chunk: at least so many, and more in a table that would have too many chunks.
 const CHUNK_ROWS_MIN: u64 = 16;
-const CHUNKS_MAX: u64 = 1 << 17;
+const CHUNKS_MAX: u64 = 1 << 16;
+/// A chunk keeps its last key, so it has that many rows again for every so many bytes of that.
+const KEY_BYTES: usize = 64;
 /// The most looked-up pages that all spans of a copy list, and the most different ones. The proof
 /// repeats the spans beyond that.
 const LISTED_PAGES_MAX: usize = 1 << 21;
 const HASHED_PAGES_MAX: usize = 1 << 18;
 /// Slices compute the rows around one of so many cuts between spans: a share of each neighbour.
-const SAMPLED_CUT_EVERY: usize = 4;
-const SAMPLED_SHARE: usize = 32;
+const SAMPLED_CUT_EVERY: usize = 8;
+const SAMPLED_SHARE: usize = 16;
 
 /// The memory of all copies of one cut-over.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
+    pub measured: Measured,
     /// The name, the root page and the definition of each b-tree that the parts could read.
     pub(super) trees: Vec<SharedTree>,
     /// By the name of the table after the file.
@@ -37,8 +43,8 @@ pub(super) type SharedTree = (String, i64, Option<String>);
 pub(crate) struct CopyMemory {
     /// The name of its source before the file.
     pub(super) source: String,
-    /// By their first rowid.
-    pub(super) spans: BTreeMap<i64, Span>,
+    /// By the key after which they begin.
+    pub(super) spans: BTreeMap<SortKey, Span>,
     /// The hash of each page that a part has looked up; `None` if parts have seen several.
     pub(super) pages: HashMap<u32, Option<u128>>,
     listed_pages: usize,
@@ -46,6 +52,7 @@ pub(crate) struct CopyMemory {
 
 #[derive(Debug, Default)]
 pub(super) struct Span {
+    pub after: Option<Position>,
     /// There is at least one, and the last ends where the span does.
     pub chunks: Vec<Chunk>,
     pub looked_up: Vec<u32>,
@@ -55,55 +62,99 @@ pub(super) struct Span {
     pub is_unproven: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct Chunk {
-    /// Its last rowid. It begins after the previous chunk.
-    pub through: i64,
-    /// The sums of [`hash_row`] in the source and in the result.
+    /// Its last position. It begins after the previous chunk.
+    pub through: Position,
+    /// The checksums by [`hash_row`], in the source and in the result.
     pub source: u128,
     pub result: u128,
 }
 
-/// How many rows a chunk of a table of `rows` rows has.
-pub(super) fn chunk_rows(rows: u64) -> u64 {
-    (rows / CHUNKS_MAX).max(CHUNK_ROWS_MIN)
-}
-
-/// The rowid is no seed, because xxh3 only adds a seed to a short input.
+/// Extends the `hash` of a chunk's earlier rows. Each step can be inverted, so it loses no difference.
 #[inline]
-pub(super) fn hash_row(rowid: i64, record: &[u8]) -> u128 {
-    let mut both = [0; 24];
-    both[..16].copy_from_slice(&xxh3_128(record).to_le_bytes());
-    both[16..].copy_from_slice(&rowid.to_le_bytes());
-    xxh3_128(&both)
+fn hash_row(hash: u128, row: &StoredRow<'_>) -> u128 {
+    const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+    let with_rowid = hash ^ u128::from(row.rowid.cast_unsigned());
+    with_rowid.wrapping_mul(ODD).rotate_left(64) ^ xxh3_128(row.record)
 }
 
-/// Adds up the hashes of ascending rows, for each chunk of a span.
-pub(super) struct ChunkSums<'s> {
-    chunks: &'s [Chunk],
+/// Divides the source rows of a span into chunks, which have no result yet.
+pub(super) struct Chunker<'c> {
+    order: &'c RowOrder,
+    chunk_rows: u64,
+    chunks: Vec<Chunk>,
+    /// The rows after the last chunk, and their checksum.
+    rows: u64,
+    sum: u128,
+}
+
+impl<'c> Chunker<'c> {
+    pub fn new(order: &'c RowOrder, table_rows: u64) -> Self {
+        let chunk_rows = (table_rows / CHUNKS_MAX).max(CHUNK_ROWS_MIN);
+        Self { order, chunk_rows, chunks: Vec::new(), rows: 0, sum: 0 }
+    }
+
+    #[inline]
+    pub fn add(&mut self, row: &StoredRow<'_>) {
+        self.sum = hash_row(self.sum, row);
+        self.rows += 1;
+        if self.rows >= self.chunk_rows * (1 + row.key_bytes() / KEY_BYTES) as u64 {
+            self.end_chunk(self.order.position(row));
+        }
+    }
+
+    fn end_chunk(&mut self, through: Position) {
+        self.chunks.push(Chunk { through, source: std::mem::take(&mut self.sum), result: 0 });
+        self.rows = 0;
+    }
+
+    pub fn finish(mut self, through: Position) -> Vec<Chunk> {
+        match self.chunks.last_mut() {
+            Some(last) if self.rows == 0 => last.through = through,
+            _ => self.end_chunk(through),
+        }
+        self.chunks.shrink_to_fit();
+        self.chunks
+    }
+}
+
+/// Computes the checksums of ascending rows, for each chunk of a span.
+pub(super) struct ChunkSums {
+    ends: Vec<SortKey>,
     at: usize,
     pub sums: Vec<u128>,
     pub rows: Vec<u64>,
 }
 
-impl<'s> ChunkSums<'s> {
-    pub fn new(chunks: &'s [Chunk]) -> Self {
-        Self { chunks, at: 0, sums: vec![0; chunks.len()], rows: vec![0; chunks.len()] }
+impl ChunkSums {
+    pub fn new(order: &RowOrder, chunks: &[Chunk]) -> Self {
+        let ends = chunks.iter().map(|chunk| order.sort_key(&chunk.through)).collect();
+        Self { ends, at: 0, sums: vec![0; chunks.len()], rows: vec![0; chunks.len()] }
     }
 
     #[inline]
-    pub fn add(&mut self, rowid: i64, record: &[u8]) {
-        while self.at + 1 < self.chunks.len() && self.chunks[self.at].through < rowid {
+    pub fn add(&mut self, row: &StoredRow<'_>) {
+        while self.at + 1 < self.ends.len() && row.follows(&self.ends[self.at]) {
             self.at += 1;
         }
-        self.sums[self.at] = self.sums[self.at].wrapping_add(hash_row(rowid, record));
+        self.sums[self.at] = hash_row(self.sums[self.at], row);
         self.rows[self.at] += 1;
     }
 }
 
 impl Span {
-    pub fn through(&self) -> i64 {
-        self.chunks.last().expect("a span has a chunk").through
+    pub fn through(&self) -> &Position {
+        &self.chunks.last().expect("a span has a chunk").through
+    }
+
+    /// The position after which chunk number `at` begins.
+    pub fn before_chunk(&self, at: usize) -> Option<&Position> {
+        self.chunks[..at].last().map(|chunk| &chunk.through).or(self.after.as_ref())
+    }
+
+    pub fn range(&self) -> Range {
+        Range::between(self.after.as_ref(), self.through())
     }
 }
 
@@ -112,8 +163,8 @@ impl CopyMemory {
         Self { source: source.to_owned(), ..Self::default() }
     }
 
-    /// Adds the span that begins at rowid `first`, whose part has read the pages in `looked_up`.
-    pub(super) fn add(&mut self, first: i64, mut span: Span, looked_up: &[(u32, u128)]) {
+    /// Adds the span that begins after `start`, whose part has read the pages in `looked_up`.
+    pub(super) fn add(&mut self, start: SortKey, mut span: Span, looked_up: &[(u32, u128)]) {
         span.is_unproven |= self.listed_pages + looked_up.len() > LISTED_PAGES_MAX
             || self.pages.len() + looked_up.len() > HASHED_PAGES_MAX;
         for &(page, hash) in looked_up.iter().filter(|_| !span.is_unproven) {
@@ -124,15 +175,14 @@ impl CopyMemory {
             span.looked_up.push(page);
         }
         self.listed_pages += span.looked_up.len();
-        self.spans.insert(first, span);
+        self.spans.insert(start, span);
     }
 
-    /// Whether its spans leave no rowid out, up to the last of them.
+    /// Whether its spans leave no key out, up to the last of them.
     pub(super) fn is_complete(&self) -> bool {
-        let next = |first: Option<i64>, (own, span): (&i64, &Span)| {
-            (first == Some(*own)).then(|| span.through().checked_add(1))
-        };
-        !self.spans.is_empty() && self.spans.iter().try_fold(Some(i64::MIN), next).is_some()
+        let ends = [None].into_iter().chain(self.spans.values().map(|span| Some(span.through())));
+        !self.spans.is_empty()
+            && ends.zip(self.spans.values()).all(|(end, next)| end == next.after.as_ref())
     }
 }
 
@@ -148,18 +198,17 @@ impl Memory {
         self.copies.is_empty()
     }
 
-    /// Ranges of rowids, each of which has rows of two parts of the copy of `table`. A copy that
+    /// Ranges, each of which has rows of two parts of the copy of `table`. A copy that
     /// one part has made gets a range within that.
-    pub(crate) fn across_cuts(&self, table: &str) -> Vec<RangeInclusive<i64>> {
+    pub(crate) fn across_cuts(&self, table: &str) -> Vec<Range> {
         let Some(copy) = self.copies.get(table) else { return Vec::new() };
-        let spans: Vec<(&i64, &Span)> = copy.spans.iter().collect();
+        let spans: Vec<&Span> = copy.spans.values().collect();
         let share = |span: &Span| span.chunks.len().div_ceil(SAMPLED_SHARE);
         let around = |at: usize| {
-            let (first, span) = spans[at];
-            let before = span.chunks.len().checked_sub(share(span) + 1);
-            let from = before.map_or(*first, |at| span.chunks[at].through.saturating_add(1));
-            let next = spans.get(at + 1).map(|(_, next)| next.chunks[share(next) - 1].through);
-            from..=next.unwrap_or(span.through())
+            let span = spans[at];
+            let after = span.before_chunk(span.chunks.len() - share(span));
+            let next = spans.get(at + 1).map(|next| &next.chunks[share(next) - 1].through);
+            Range::between(after, next.unwrap_or(span.through()))
         };
         (0..spans.len()).step_by(SAMPLED_CUT_EVERY).map(around).collect()
     }

@@ -81,7 +81,7 @@ impl Effect {
             | "FinishSeek" | "Delete" => own,
             "OpenEphemeral" => own.write(contents_of(p1), 1),
             "Column" | "VColumn" => own.write(p3, 1),
-            "Rowid" | "IdxRowid" | "NewRowid" => own.write(p2, 1),
+            "Rowid" | "IdxRowid" | "NewRowid" | "RowData" => own.write(p2, 1),
             "Rewind" | "Last" | "Next" | "Prev" | "VNext" | "IfEmpty" => own.jump(p2),
             "IfNullRow" => own.write(p3, 1).jump(p2),
             "SeekRowid" | "NotExists" | "NoConflict" | "Found" | "NotFound" | "SeekGE"

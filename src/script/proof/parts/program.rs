@@ -23,14 +23,23 @@ pub(super) enum Tree {
     Private,
 }
 
+/// What orders a b-tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TreeKey {
+    Rowid,
+    /// It is a table without rowids, whose records begin with so many fields of its key.
+    Fields(u16),
+    /// It is an index, or private.
+    Other,
+}
+
 pub(super) struct Op<'p> {
     pub name: &'p str,
     pub operands: [i64; 3],
     pub effect: Effect,
     /// What its cursor is open on.
     pub tree: Option<Tree>,
-    /// Whether that is ordered by another key than a rowid.
-    pub has_key: bool,
+    pub key: TreeKey,
     /// The last address of the outermost subquery, or block that runs once, to which it belongs.
     pub subquery_end: Option<usize>,
 }
@@ -67,7 +76,7 @@ impl<'p> Program<'p> {
     /// `tree` describes a b-tree by the number of its database and its root page.
     pub fn read(
         instructions: &'p [Instruction],
-        tree: &dyn Fn(i64, i64) -> Option<Tree>,
+        tree: &dyn Fn(i64, i64) -> Option<(Tree, TreeKey)>,
     ) -> Checked<Self> {
         let (mut ops, mut cursors, mut subquery_end) = (Vec::new(), HashMap::new(), None);
         let tree = |database, root| tree(database, root).ok_or("uses an internal table");
@@ -75,23 +84,24 @@ impl<'p> Program<'p> {
             let (name, operands @ [p1, p2, p3]) =
                 (instruction.opcode.as_str(), instruction.operands);
             if instruction.is_any(OPENS_TREE) {
-                cursors.insert(p1, (tree(p3, p2)?, instruction.text.starts_with("k(")));
+                cursors.insert(p1, tree(p3, p2)?);
             } else if instruction.is_any(OPENS_PRIVATE) {
-                cursors.insert(p1, (Tree::Private, false));
+                cursors.insert(p1, (Tree::Private, TreeKey::Other));
             }
             subquery_end = subquery_end.filter(|end| at <= *end);
             subquery_end = subquery_end.or_else(|| find_subquery_end(instructions, at));
 
             let unknown = || format!("may combine rows (instruction {name})");
             let (effect, open) = if name == "Clear" {
-                (Effect::default(), Some((tree(p2, p1)?, false)))
+                (Effect::default(), Some(tree(p2, p1)?))
             } else {
                 let effect = Effect::of(instruction).ok_or_else(unknown)?;
                 let open = effect.cursor.map(|own| cursors.get(&own).copied().ok_or_else(unknown));
                 (effect, open.transpose()?)
             };
-            let (tree, has_key) = (open.map(|open| open.0), open.is_some_and(|open| open.1));
-            ops.push(Op { name, operands, effect, tree, has_key, subquery_end });
+            let (tree, key) = open.unzip();
+            let key = key.unwrap_or(TreeKey::Other);
+            ops.push(Op { name, operands, effect, tree, key, subquery_end });
         }
 
         let mut program = Self { ops };
@@ -171,19 +181,34 @@ impl<'p> Program<'p> {
         Ok(Loop { first, next, body })
     }
 
+    /// Whether the instruction at `at` tests the key that was just read from a split table.
+    fn tests_key(&self, at: usize) -> bool {
+        let last = &self.ops[at - 1];
+        let (name, count) = match last.key {
+            TreeKey::Rowid => ("Rowid", 1),
+            TreeKey::Fields(count) => ("Column", usize::from(count)),
+            TreeKey::Other => return false,
+        };
+        let Some(first) = at.checked_sub(count) else { return false };
+        let reads_key = |(op, field): (&Op<'_>, i64)| {
+            (op.name, op.effect.cursor) == (name, last.effect.cursor)
+                && (name == "Rowid" || op.operands[1] == field)
+        };
+        let mut jumps = self.ops.iter().flat_map(|op| &op.effect.jumps);
+        last.split_table().is_some()
+            && self.ops[first..at].iter().zip(0..).all(reads_key)
+            && self.ops[at].effect.reads == [self.ops[first].effect.writes.start]
+            && !jumps.any(|to| (first + 1..=at).contains(to))
+    }
+
     fn successors(&self, at: usize) -> Checked<Vec<usize>> {
-        let (op, previous) = (&self.ops[at], &self.ops[at - 1]);
-        // An UPDATE ends if the rowid of its row is NULL, which it never is during a scan.
-        let tests_rowid = previous.name == "Rowid"
-            && previous.split_table().is_some()
-            && op.effect.reads == [previous.operands[1]];
+        let op = &self.ops[at];
         Ok(match op.name {
             "Halt" if op.fails() => Vec::new(),
             "Halt" | "EndCoroutine" | "InitCoroutine" => Err("may leave its scan early")?,
             "Goto" => op.effect.jumps.clone(),
-            "IsNull" if tests_rowid && !self.ops.iter().any(|op| op.effect.jumps.contains(&at)) => {
-                vec![at + 1]
-            }
+            // An UPDATE ends if the key of its row is NULL, which it never is during a scan.
+            "IsNull" if self.tests_key(at) => vec![at + 1],
             // An INSERT and its SELECT take turns.
             "Yield" => {
                 let others = self.outer().filter(|(other, op)| op.name == "Yield" && *other != at);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use rusqlite::Connection;
 
 use super::outline::KeyChecks;
-use super::program::{Program, Tree};
+use super::program::{Program, Tree, TreeKey};
 use super::row_wise::{self, Change, NewRowids};
 use super::{Checked, require};
 use crate::db::{DbError, Doing, Sql};
@@ -39,8 +39,8 @@ pub(super) struct PartStep {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
     pub source: TableId,
-    /// Whether each row has the rowid of the row from which it derives.
-    pub keeps_rowids: bool,
+    /// Whether each row has the rowid, or else the key, of the row from which it derives.
+    pub keeps_keys: bool,
 }
 
 pub(super) struct Rehearsal<'r> {
@@ -68,7 +68,7 @@ impl<'r> Rehearsal<'r> {
                    AND name NOT IN ('current_date', 'current_time', 'current_timestamp')";
         let impure = conn.all(WHAT, sql, [], |row| row.get(0))?;
         let (written, unchecked_keys, defers_foreign_keys) = Default::default();
-        let origins = split.iter().map(|id| (*id, Origin { source: *id, keeps_rowids: true }));
+        let origins = split.iter().map(|id| (*id, Origin { source: *id, keeps_keys: true }));
         let origins = origins.collect();
         Ok(Self {
             proof,
@@ -170,14 +170,20 @@ impl<'r> Rehearsal<'r> {
             format!(
                 "SELECT {number}, rootpage, lower(tbl_name), \
                  EXISTS (SELECT 1 FROM pragma_table_info(tbl_name, '{schema}') WHERE pk) AND NOT \
-                 EXISTS (SELECT 1 FROM pragma_index_list(tbl_name, '{schema}') WHERE origin = 'pk') \
+                 EXISTS (SELECT 1 FROM pragma_index_list(tbl_name, '{schema}') WHERE origin = 'pk'), \
+                 iif(type = 'table', (SELECT count(*) FROM pragma_index_info(tbl_name, '{schema}')), NULL) \
                  FROM {schema}.sqlite_schema WHERE rootpage"
             )
         };
         let sql = format!("{} UNION ALL {}", of(0, "main"), of(1, "temp"));
         let trees = self.conn.all(WHAT, &sql, [], |row| {
-            let (database, root, name, declares_rowid) = row.try_into()?;
-            Ok(((database, root), TreeOwner { name: (database, name), declares_rowid }))
+            let (database, root, name, declares_rowid, key_fields) = row.try_into()?;
+            let key = match key_fields {
+                None => TreeKey::Other,
+                Some(0) => TreeKey::Rowid,
+                Some(count) => TreeKey::Fields(count),
+            };
+            Ok(((database, root), TreeOwner { name: (database, name), declares_rowid, key }))
         })?;
         Ok(trees.into_iter().collect())
     }
@@ -207,11 +213,12 @@ impl<'r> Rehearsal<'r> {
         let id_of = |owner: &TreeOwner| used.outline.tables.get(&owner.name).copied();
         let program = Program::read(instructions, &|database, root| {
             let owner = trees.get(&(database, root))?;
-            Some(match id_of(owner)? {
+            let tree = match id_of(owner)? {
                 _ if owner.name.1 == "sqlite_sequence" => Tree::Counters,
                 id if self.split.contains(&id) => Tree::Split(id),
                 id => Tree::Shared { is_large: self.is_large_and_shared(id) },
-            })
+            };
+            Some((tree, owner.key))
         })?;
         if !uses_split {
             return row_wise::check_cost(&program, usize::MAX).map(|()| None);
@@ -230,8 +237,10 @@ impl<'r> Rehearsal<'r> {
                 let origin = self.origins.get(&from).copied().filter(|_| is_empty);
                 self.origins.remove(&target);
                 self.origins.extend(origin.map(|origin| {
-                    let keeps_rowids = origin.keeps_rowids && rowids == NewRowids::Kept;
-                    (target, Origin { keeps_rowids, ..origin })
+                    // The affinity of a table in between could change a key.
+                    let keeps_key = rowids == NewRowids::KeptKey && from == origin.source;
+                    let keeps_keys = origin.keeps_keys && (keeps_key || rowids == NewRowids::Kept);
+                    (target, Origin { keeps_keys, ..origin })
                 }));
                 let is_declared = trees
                     .values()
@@ -252,7 +261,7 @@ impl<'r> Rehearsal<'r> {
 
         // Distinct rowids stay distinct. The source's may not be, but then they have their check.
         let may_repeat_rowid = match insert.rowids {
-            NewRowids::None => false,
+            NewRowids::None | NewRowids::KeptKey => false,
             NewRowids::Kept => !insert.is_empty,
             NewRowids::Computed => true,
             NewRowids::Assigned => {
@@ -283,6 +292,7 @@ struct TreeOwner {
     /// The number of the table's database, and its name in lower case.
     name: (i64, String),
     declares_rowid: bool,
+    key: TreeKey,
 }
 
 struct Insert {

@@ -2,7 +2,7 @@
 //!
 //! It does if all of this holds:
 //! - One loop scans the table from its first row to its last, and runs once. An `UPDATE` or a
-//!   `DELETE` may list rowids there, and change those rows in a second loop.
+//!   `DELETE` may list keys there, and change those rows in a second loop.
 //! - No register carries a value from one row to the next, or out of a loop.
 //! - It writes only inside a loop: the current row, or new rows of one other table.
 //! - It sees no other row of a split table, except to fail on a duplicate key.
@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use super::opcodes::contents_of;
-use super::program::{Loop, OPENS_TREE, Op, Program, Tree};
+use super::program::{Loop, OPENS_TREE, Op, Program, Tree, TreeKey};
 use super::{Checked, require};
 use crate::script::proof::usage::TableId;
 
@@ -38,6 +38,8 @@ pub(super) enum Change {
 pub(super) enum NewRowids {
     /// The table has none.
     None,
+    /// It has none, and each row gets the key of its source row.
+    KeptKey,
     Assigned,
     /// Each is the rowid of its source row.
     Kept,
@@ -95,7 +97,7 @@ struct Statement<'s> {
     /// The instruction that begins the scan.
     scan: &'s Op<'s>,
     target: TableId,
-    /// The scan, and the loop over the rowids that it has listed, if there is one.
+    /// The scan, and the loop over the keys that it has listed, if there is one.
     loops: Vec<Loop>,
     /// The registers that change in a loop.
     changing: BTreeSet<i64>,
@@ -106,7 +108,7 @@ impl<'s> Statement<'s> {
         let is_scan = |op: &Op<'_>| op.name == "Rewind" && op.split_table().is_some();
         let (first, scan) = program
             .outer()
-            .find(|(_, op)| is_scan(op) && !op.has_key)
+            .find(|(_, op)| is_scan(op) && op.key != TreeKey::Other)
             .ok_or("does not scan a table that is split")?;
         let mut loops = vec![program.follow_loop(first)?];
 
@@ -129,10 +131,23 @@ impl<'s> Statement<'s> {
     }
 
     fn is_on_current_row(&self, op: &Op<'_>) -> bool {
-        (op.effect.cursor, op.tree) == (self.scan.effect.cursor, self.scan.tree)
+        let mut cursors = self.listed_row_search().into_iter().chain([self.scan]);
+        cursors.any(|own| (op.effect.cursor, op.tree) == (own.effect.cursor, own.tree))
     }
 
-    /// Whether `op` uses the list of rowids, which is a cursor or a register.
+    /// Without rowids, the second loop begins by moving a cursor of its own to the listed key.
+    fn listed_row_search(&self) -> Option<&Op<'s>> {
+        let second = self.loops.get(1)?;
+        let [key, search] = self.program.ops[second.first + 1..].first_chunk()?;
+        let is_search = (key.name, search.name) == ("RowData", "NotFound")
+            && self.is_on_list(key)
+            && (search.tree, search.key) == (self.scan.tree, self.scan.key)
+            && search.effect.reads == [key.operands[1]]
+            && search.effect.jumps == [second.next];
+        is_search.then_some(search)
+    }
+
+    /// Whether `op` uses the list of keys, which is a cursor or a register.
     fn is_on_list(&self, op: &Op<'_>) -> bool {
         let list = self.loops.get(1).map(|second| &self.program.ops[second.first]);
         list.is_some_and(|list| (op.operands[0], op.tree) == (list.operands[0], list.tree))
@@ -179,7 +194,10 @@ impl<'s> Statement<'s> {
             ("RowSetAdd", _) => self.is_on_list(op) && is_own_rowid(1),
             ("Insert", None) => self.is_on_list(op) && is_own_rowid(2),
             ("RowSetRead", _) => false,
-            (name, None) if op.tree.is_some() && self.is_on_list(op) => name == "Rowid",
+            ("IdxInsert", None) if self.is_on_list(op) => self.inserts_own_key(inside, op),
+            (_, None) if op.tree.is_some() && self.is_on_list(op) => {
+                op.is_any(&["Rowid", "RowData"])
+            }
             // A CHECK builds the list of its IN anew for each row.
             ("IdxInsert", None) => contents.is_some_and(|own| self.changing.contains(&own)),
             (_, None) => !op.is_any(WRITES),
@@ -187,7 +205,9 @@ impl<'s> Statement<'s> {
             (_, Some(table)) if table != self.target => false,
             ("Insert" | "IdxInsert" | "NewRowid", _) if self.inserts() => true,
             ("NotExists" | "NoConflict", _) if self.inserts() => self.program.ops[at + 1].fails(),
-            ("IdxInsert" | "IdxDelete", _) => !self.inserts(),
+            ("IdxInsert" | "IdxDelete", _) if op.key == TreeKey::Other => !self.inserts(),
+            ("IdxInsert", _) => self.is_on_current_row(op) && self.inserts_own_key(inside, op),
+            ("NotFound", _) => self.listed_row_search().is_some_and(|own| std::ptr::eq(own, op)),
             ("Delete", _) => self.is_on_current_row(op),
             ("Insert" | "NotExists", _) => self.is_on_current_row(op) && is_own_rowid(2),
             _ => false,
@@ -244,13 +264,36 @@ impl<'s> Statement<'s> {
             && (self.is_on_current_row(op) || self.is_on_list(op)))
     }
 
+    /// Whether the record of an `IdxInsert` begins with the key of the current row.
+    fn inserts_own_key(&self, inside: &Loop, insert: &Op<'_>) -> bool {
+        let TreeKey::Fields(count) = self.scan.key else { return false };
+        (0..count.into()).all(|field| self.holds_field(inside, insert.operands[2] + field, field))
+    }
+
+    /// Whether `register` holds that `field` of the current row, directly or as a copy.
+    fn holds_field(&self, inside: &Loop, mut register: i64, field: i64) -> bool {
+        const COPIES_MAX: usize = 3;
+        for _ in 0..=COPIES_MAX {
+            let converts = |op: &Op<'_>| op.name == "Cast" && op.operands[0] == register;
+            let [op] = self.writers(inside, register)[..] else { break };
+            match op.name {
+                _ if self.program.ops.iter().any(converts) => break,
+                "Column" => return self.is_on_current_row(op) && op.operands[1] == field,
+                "Copy" | "SCopy" => register += op.operands[0] - op.operands[1],
+                _ => break,
+            }
+        }
+        false
+    }
+
     fn change(&self) -> Checked<Change> {
         let find = |name: &str| {
             let is_it = |op: &Op<'_>| op.name == name && op.split_table() == Some(self.target);
             self.program.ops.iter().find(|op| is_it(op))
         };
         if !self.inserts() {
-            return Ok(if find("Insert").is_some() { Change::Update } else { Change::Delete });
+            let writes_row = find("Insert").or_else(|| find("IdxInsert")).is_some();
+            return Ok(if writes_row { Change::Update } else { Change::Delete });
         }
 
         let from = self.scan.split_table().expect("the scan is one of a split table");
@@ -258,7 +301,12 @@ impl<'s> Statement<'s> {
         let Some(new) = find("NewRowid").map(|op| op.operands[1]) else {
             // REPLACE into a table without rowids overwrites a row without looking for it.
             require(find("NoConflict").is_some(), SEES_OTHER_ROWS)?;
-            return insert(NewRowids::None);
+            let keeps_key = |op: &Op<'_>| {
+                (op.name, op.key) == ("IdxInsert", self.scan.key)
+                    && self.inserts_own_key(&self.loops[0], op)
+            };
+            let is_kept = self.program.ops.iter().any(keeps_key);
+            return insert(if is_kept { NewRowids::KeptKey } else { NewRowids::None });
         };
         if self.writers(&self.loops[0], new).is_empty() {
             return insert(NewRowids::Assigned);

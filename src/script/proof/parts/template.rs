@@ -8,14 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::Connection;
 
 use crate::db::crdt::crsqlite;
-use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, KeyKind, Overlay, Piece, ReadShared, Sql};
+use crate::db::{
+    self, DbError, Doing, KeyKind, Overlay, Piece, Range, ReadShared, Splitter, Sql, Table,
+};
+use crate::job::btree::order::{RowOrder, StoredRow};
 use crate::job::btree::schema::{self, Object};
 use crate::job::thresholds::thresholds;
-use crate::pages::{self, Format, Leaves, PageSource, PageStore};
+use crate::pages::{self, Leaves, PageSource, PageStore};
 use crate::script::analyse::keyless::without_keys;
 use crate::script::connection::Equipment;
-use crate::script::proof::layout::Layout;
+use crate::script::proof::scratch::Source;
 use crate::script::proof::usage::TableId;
 use crate::script::proof::{Halt, Proof, WHAT};
 
@@ -24,20 +26,54 @@ use crate::script::proof::{Halt, Proof, WHAT};
 const CACHE_KIB: u32 = 6 << 10;
 const STORE_BYTES: u64 = 6 << 20;
 /// The most that the rows of a part may take if they are among those pages.
-pub(super) const ROWS_BYTES_MAX: usize = 5 << 19;
+const ROWS_BYTES_MAX: usize = 5 << 19;
+
+const UNKNOWN_ORDER: &str = "has no rowids, and only SQLite can order its keys";
 
 /// The rows of one part, by the root pages of their tables. Other split tables are empty there.
 #[derive(Default)]
 pub(super) struct Part {
     pieces: BTreeMap<u64, Piece>,
     bytes: u64,
+    /// Rows of a table without rowids, in place of pieces.
+    range: Option<(TableId, Range)>,
+}
+
+/// A split table that exists before the file.
+pub(super) struct SplitTable {
+    pub table: Table,
+    pub order: RowOrder,
+    pub root: u32,
+    /// About its rows and its size.
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+impl SplitTable {
+    /// Packs the rows in `range` for one part, and shows each to `visit`.
+    pub fn pack(
+        &self,
+        pages: &mut dyn PageSource,
+        range: &Range,
+        mut visit: impl FnMut(&StoredRow<'_>),
+    ) -> Result<Leaves, DbError> {
+        let mut packer = self.order.new_packer().expecting(ROWS_BYTES_MAX / 2);
+        self.order.walk(pages, self.root, range, |row| {
+            if packer.bytes() + row.record.len() > ROWS_BYTES_MAX {
+                return Err(DbError::unusable("", "its rows are too large for a part", ""));
+            }
+            packer.push(row.rowid, row.record);
+            visit(row);
+            Ok(())
+        })?;
+        Ok(packer.finish())
+    }
 }
 
 pub(super) struct Template<'t> {
     overlay: Overlay,
     equipment: &'t Equipment,
-    /// The root page and the size of each split table.
-    tables: BTreeMap<TableId, (u64, u64)>,
+    pub tables: BTreeMap<TableId, SplitTable>,
     /// The length of its definitions.
     pub schema_bytes: usize,
 }
@@ -49,12 +85,13 @@ impl<'t> Template<'t> {
         let (mut old, mut new) = (Vec::new(), Vec::new());
         for (id, source) in split.iter().map(|id| (*id, &proof.sources[id])) {
             let objects = Object::of_table(&conn, &source.name)?;
-            let key = Layout::of_table(&conn, &source.name)?.key_kind;
-            let bare = without_indexes(&objects, key).ok_or_else(|| {
-                let table = ident(&source.name);
-                Halt::NotInParts(format!("table {table} has no rowids, or has a conflict clause"))
-            })?;
-            tables.insert(id, (bare.root_page.cast_unsigned(), source.bytes));
+            let table = Table::read_to_index(&conn, &source.name)?;
+            let bare = without_indexes(&objects, table.key_kind);
+            let bare = bare.ok_or_else(|| refuse(&table, "has a conflict clause"))?;
+            let order =
+                RowOrder::of(&conn, &table)?.ok_or_else(|| refuse(&table, UNKNOWN_ORDER))?;
+            let Source { rows, bytes, .. } = *source;
+            tables.insert(id, SplitTable { table, order, root: bare.root(), rows, bytes });
             new.push(bare);
             old.extend(objects);
         }
@@ -62,19 +99,26 @@ impl<'t> Template<'t> {
         remove_unreachable(&conn, proof)?;
         schema::replace(&conn, &old, &new)?;
         conn.execute_batch("COMMIT").doing(WHAT)?;
+        for SplitTable { table, order, .. } in tables.values() {
+            // A UNIQUE constraint on the columns of the key may have decided its direction.
+            if RowOrder::of(&conn, table)?.as_ref() != Some(order) {
+                return Err(refuse(table, UNKNOWN_ORDER));
+            }
+        }
         let schema_bytes = conn.value(WHAT, "SELECT sum(length(sql)) FROM sqlite_schema", [])?;
         Ok(Self { overlay, equipment, tables, schema_bytes })
     }
 
     /// Gives each row of the split tables to one part. A part has at most one piece of a table.
     pub fn divide(&self) -> Result<Vec<Part>, DbError> {
-        let (mut parts, part_bytes) = (Vec::<Part>::new(), thresholds().part_bytes);
-        for (root, table_bytes) in self.tables.values().copied() {
-            let wanted = usize::try_from(table_bytes.div_ceil(part_bytes)).unwrap_or(usize::MAX);
+        let (mut parts, part_bytes) = (vec![Part::default()], thresholds().part_bytes);
+        for split in self.tables.values().filter(|split| split.order.has_rowids()) {
+            let root = split.root.into();
+            let wanted = usize::try_from(split.bytes.div_ceil(part_bytes)).unwrap_or(usize::MAX);
             let pieces = self.overlay.divide(root, wanted.max(2))?;
-            let (bytes, mut next) = (table_bytes / pieces.len() as u64, 0);
+            let (bytes, mut next) = (split.bytes / pieces.len() as u64, 0);
             for piece in pieces {
-                let is_full = |part: &&Part| part.bytes + bytes > part_bytes;
+                let is_full = |part: &&Part| part.bytes > 0 && part.bytes + bytes > part_bytes;
                 next += parts[next..].iter().take_while(is_full).count();
                 if next == parts.len() {
                     parts.push(Part::default());
@@ -84,32 +128,41 @@ impl<'t> Template<'t> {
                 next += 1;
             }
         }
+        for (id, split) in self.tables.iter().filter(|(_, split)| !split.order.has_rowids()) {
+            let conn = self.connect(&self.overlay.fork(STORE_BYTES))?;
+            // These are other bounds than those of the copy.
+            let rows = (split.rows / 2).clamp(1, thresholds().slice_rows * 7 / 8);
+            let mut splitter = Splitter::new(&split.table, rows, None).weighing(8);
+            while let Some(range) = splitter.next_range(&conn)? {
+                parts.push(Part { range: Some((*id, range)), ..Part::default() });
+            }
+        }
         Ok(parts)
     }
 
     /// A database with the rows of `part`, inside a transaction.
     pub fn open(&self, part: &Part) -> Result<Connection, DbError> {
-        self.connect(&self.fork(part)?)
+        let Some((source, range)) = &part.range else { return self.connect(&self.fork(part)?) };
+        let rows =
+            self.tables[source].pack(&mut OverlayPages(self.overlay.clone()), range, |_| ())?;
+        if rows.rows() != range.rows {
+            return Err(DbError::unusable("", "it did not have all rows of its range", ""));
+        }
+        Ok(self.open_with_rows(*source, &rows, None)?.conn)
     }
 
     /// The same with `rows` as the only rows of the split tables, in table `source`. With
     /// `look_up` it reads the other tables by that, and not from the snapshot.
     pub fn open_with_rows(
         &self,
-        format: Format,
         source: TableId,
         rows: &Leaves,
         look_up: Option<ReadShared>,
     ) -> Result<OpenPart, DbError> {
         let mut pages = OverlayPages(self.fork(&Part::default())?);
-        pages::append(&mut pages, self.root_of(source), &[rows])?;
+        pages::append(&mut pages, self.tables[&source].root, &[rows])?;
         pages.0.read_shared_by(look_up);
-        Ok(OpenPart { conn: self.connect(&pages.0)?, pages, format })
-    }
-
-    /// The root page of a split table that exists before the file.
-    pub fn root_of(&self, source: TableId) -> u32 {
-        u32::try_from(self.tables[&source].0).expect("a page number has 32 bits")
+        Ok(OpenPart { conn: self.connect(&pages.0)?, pages })
     }
 
     /// See [`Overlay::can_share`].
@@ -119,8 +172,10 @@ impl<'t> Template<'t> {
 
     fn fork(&self, part: &Part) -> Result<Overlay, DbError> {
         let overlay = self.overlay.fork(STORE_BYTES);
-        for (root, _) in self.tables.values() {
-            overlay.restrict(*root, part.pieces.get(root).unwrap_or(&Piece::Empty))?;
+        for SplitTable { root, order, .. } in self.tables.values() {
+            let root = u64::from(*root);
+            let empty = if order.has_rowids() { Piece::Empty } else { Piece::EmptyWithoutRowids };
+            overlay.restrict(root, part.pieces.get(&root).unwrap_or(&empty))?;
         }
         Ok(overlay)
     }
@@ -137,7 +192,6 @@ impl<'t> Template<'t> {
 pub(super) struct OpenPart {
     pub conn: Connection,
     pages: OverlayPages,
-    format: Format,
 }
 
 impl OpenPart {
@@ -146,19 +200,18 @@ impl OpenPart {
         self.pages.0.read_shared_by(None);
     }
 
-    /// Shows the committed records of a table with rowids, in their order.
-    pub fn walk(&mut self, table: &str, visit: &mut dyn FnMut(i64, &[u8])) -> Result<(), DbError> {
+    /// Shows the committed rows of a table, which has that `order`.
+    pub fn walk(
+        &mut self,
+        table: &str,
+        order: &RowOrder,
+        mut visit: impl FnMut(&StoredRow<'_>),
+    ) -> Result<(), DbError> {
         let root = Object::existing(&self.conn, table)?.root();
-        pages::walk(
-            &mut self.pages,
-            self.format,
-            root,
-            i64::MIN..=i64::MAX,
-            &mut |rowid, record| {
-                visit(rowid, record);
-                Ok(())
-            },
-        )
+        order.walk(&mut self.pages, root, &Range::beyond(None), |row| {
+            visit(row);
+            Ok(())
+        })
     }
 }
 
@@ -182,6 +235,10 @@ impl PageStore for OverlayPages {
     }
 }
 
+fn refuse(table: &Table, problem: &str) -> Halt {
+    Halt::NotInParts(format!("table {} {problem}", table.sql()))
+}
+
 fn connect(overlay: &Overlay, equipment: &Equipment) -> Result<Connection, DbError> {
     let conn = overlay.connect()?;
     crsqlite::register(&conn)?;
@@ -194,7 +251,7 @@ fn connect(overlay: &Overlay, equipment: &Equipment) -> Result<Connection, DbErr
 
 /// The first of `objects` as a table without indexes, since those have the entries of all parts.
 fn without_indexes(objects: &[Object], key: KeyKind) -> Option<Object> {
-    let (table, indexes) = objects.split_first().filter(|_| key != KeyKind::WithoutRowid)?;
+    let (table, indexes) = objects.split_first()?;
     if indexes.iter().all(|index| index.sql.is_some()) {
         return Some(table.clone());
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::db::{self, Sql};
+use crate::db::{self, Datum, Position, Range, Sql};
 use crate::function::AskOptions;
 use crate::job::options::RunOptions;
 use crate::job::readers::Readers;
@@ -21,7 +21,7 @@ use crate::script::proof::{
 
 const SCHEMA: &str = "PRAGMA page_size = 512; PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL;
     CREATE TABLE p (id INTEGER PRIMARY KEY, word TEXT UNIQUE, g INT);
-    CREATE TABLE t (id INTEGER PRIMARY KEY, k TEXT UNIQUE, g INT REFERENCES p, n);
+    CREATE TABLE t (id INTEGER PRIMARY KEY, k TEXT UNIQUE, g INT REFERENCES p, n) /* kind */;
     CREATE INDEX t_g ON t (g);
     CREATE VIEW v AS SELECT id, n + 1 AS n FROM t;
     WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 20)
@@ -29,15 +29,18 @@ const SCHEMA: &str = "PRAGMA page_size = 512; PRAGMA synchronous = OFF; PRAGMA j
     WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 150)
     INSERT INTO t SELECT i * 3, 'k' || i, nullif(i % 7, 0), i % 5 FROM c;";
 
+/// What may follow the definition of table `t`.
+const KINDS: [&str; 2] = ["", "WITHOUT ROWID"];
+
 /// The table that the file leaves as its result.
 fn result_table(plain: &Connection) -> &'static str {
     if db::has_table(plain, "r").expect("a schema") { "r" } else { "t" }
 }
 
 /// Stores the result of `sql` as table `copy` of the database at `path`.
-fn store_plain_result(path: &Path, sql: &str) -> Connection {
+fn store_plain_result(path: &Path, schema: &str, sql: &str) -> Connection {
     let plain = Connection::open_in_memory().expect("a database");
-    plain.execute_batch(&format!("{SCHEMA} BEGIN; {sql}; COMMIT")).expect(sql);
+    plain.execute_batch(&format!("{schema} BEGIN; {sql}; COMMIT")).expect(sql);
 
     let table = result_table(&plain);
     let columns = Layout::of_table(&plain, table).expect(sql).columns.join(", ");
@@ -54,18 +57,19 @@ fn store_plain_result(path: &Path, sql: &str) -> Connection {
 
 /// Proves `sql` against the result of `copied`. Returns why the parts have not passed.
 fn prove_against(sql: &str, copied: &str) -> Result<(), String> {
-    prove_with(sql, copied, None).map(drop)
+    prove_with("", sql, copied, None).map(drop)
 }
 
 type Harm = fn(&mut Memory);
 
 /// With `harm`, parts first compute the result, and `harm` changes what they remember.
-fn prove_with(sql: &str, copied: &str, harm: Option<Harm>) -> Result<Method, String> {
+fn prove_with(kind: &str, sql: &str, copied: &str, harm: Option<Harm>) -> Result<Method, String> {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     let live = Connection::open(&path).expect("a database");
-    live.execute_batch(SCHEMA).expect("a schema");
-    let plain = store_plain_result(&path, copied);
+    let schema = &SCHEMA.replace("/* kind */", kind);
+    live.execute_batch(schema).expect("a schema");
+    let plain = store_plain_result(&path, schema, copied);
 
     let (options, ledger) = (RunOptions::default(), Ledger::new(&live).expect("a ledger"));
     let (equipment, functions) =
@@ -76,7 +80,8 @@ fn prove_with(sql: &str, copied: &str, harm: Option<Harm>) -> Result<Method, Str
 
     let (table, stored_in) = (result_table(&plain).to_owned(), "copy".to_owned());
     let copies = vec![CopiedTable { table, stored_in, kept: None }];
-    let candidate = Candidate { copies, left_out_steps: (0..steps.len()).collect() };
+    let candidate =
+        Candidate { copies, left_out_steps: (0..steps.len()).collect(), ..Candidate::default() };
     let file = File { steps, equipment, functions };
     let readers = &Readers::new(&path);
     let begin = || {
@@ -86,12 +91,15 @@ fn prove_with(sql: &str, copied: &str, harm: Option<Harm>) -> Result<Method, Str
     };
     let memory = harm.map(|harm| {
         let maker = begin().into_maker(&Rewrites::new()).ok().expect(sql);
-        let copy = maker.for_copy(&live, "t", "t", 150).expect(sql).expect(sql);
-        for rowids in [i64::MIN..=200, 201..=450] {
-            copy.remember(copy.make(readers, &rowids, &mut |_, _| ()).ok().expect(sql));
-        }
         let mut memory = maker.new_memory();
-        memory.keep("t", copy.into_memory());
+        let table = result_table(&plain);
+        if let Some(copy) = maker.for_copy(&live, table, "t").expect(sql) {
+            let [cut, end] = [200, 450].map(|id| Position(vec![Datum::Integer(id)]));
+            for range in [Range::between(None, &cut), Range::between(Some(&cut), &end)] {
+                copy.remember(copy.make(readers, &range, |_, _| ()).ok().expect(sql));
+            }
+            memory.keep(table, copy.into_memory());
+        }
         harm(&mut memory);
         memory
     });
@@ -109,8 +117,8 @@ fn prove_with(sql: &str, copied: &str, harm: Option<Harm>) -> Result<Method, Str
 }
 
 /// Whether `sql` passes in parts. If not, the rule must have refused it.
-fn splits(sql: &str) -> Result<(), String> {
-    prove_against(sql, sql).inspect_err(|why| {
+fn splits(kind: &str, sql: &str) -> Result<(), String> {
+    prove_with(kind, sql, sql, None).map(drop).inspect_err(|why| {
         assert!(why.starts_with("line ") || why.starts_with("no existing"), "{why}: {sql}");
     })
 }
@@ -129,6 +137,7 @@ fn files_that_treat_each_row_by_itself_pass_in_parts() {
         "UPDATE t SET n = (SELECT max(word) FROM p WHERE p.g = t.n)",
         "UPDATE p SET g = g + 1; UPDATE t SET n = (SELECT g FROM p WHERE id = t.g)",
         "DELETE FROM t WHERE n > 2; DROP INDEX t_g; CREATE UNIQUE INDEX i ON t (k, n)",
+        "UPDATE t SET n = -n WHERE n IN (SELECT id FROM p)",
         "DELETE FROM t WHERE n NOT IN (SELECT id FROM p)",
         "CREATE TEMP TABLE old AS SELECT * FROM t; DROP VIEW v; DROP TABLE t;
          CREATE TABLE r (id INTEGER PRIMARY KEY, k); INSERT INTO r SELECT id, k FROM old",
@@ -141,8 +150,11 @@ fn files_that_treat_each_row_by_itself_pass_in_parts() {
         &fill("(k, word)", "SELECT k, word FROM t LEFT JOIN p ON p.id = t.g"),
         &fill("(k, tag)", "SELECT k, value FROM t, json_each(json_array(n, g))"),
     ];
-    let refused: Vec<_> = files.iter().filter_map(|sql| Some((sql, splits(sql).err()?))).collect();
-    assert!(refused.is_empty(), "{refused:#?}");
+    for kind in KINDS {
+        let refused: Vec<_> =
+            files.iter().filter_map(|sql| Some((sql, splits(kind, sql).err()?))).collect();
+        assert!(refused.is_empty(), "{kind} {refused:#?}");
+    }
 }
 
 #[test]
@@ -151,6 +163,7 @@ fn files_whose_rows_depend_on_each_other_are_refused() {
         "UPDATE t SET n = (SELECT count(*) FROM t)",
         "UPDATE t SET n = (SELECT n FROM t AS o WHERE o.id = t.id + 3)",
         "UPDATE t SET id = id + 1",
+        "UPDATE OR REPLACE t SET id = id / 2",
         "UPDATE OR IGNORE t SET k = n",
         "UPDATE t SET n = random()",
         "UPDATE t SET n = 0; INSERT INTO t VALUES (1, 'new', 1, 1)",
@@ -174,7 +187,9 @@ fn files_whose_rows_depend_on_each_other_are_refused() {
             "SELECT k, n FROM t; INSERT INTO r SELECT k, word FROM p LEFT JOIN t ON t.id + 0 = p.id WHERE p.id = 3",
         ),
     ] {
-        assert!(splits(sql).is_err(), "{sql}");
+        for kind in KINDS {
+            assert!(splits(kind, sql).is_err(), "{kind} {sql}");
+        }
     }
 }
 
@@ -210,7 +225,7 @@ fn a_wrong_copy_or_a_violated_constraint_does_not_pass() {
 #[test]
 fn a_damaged_memory_has_its_rows_computed_again() {
     fn span(memory: &mut Memory) -> &mut super::memory::Span {
-        memory.copies.get_mut("t").and_then(|copy| copy.spans.get_mut(&201)).expect("a span")
+        memory.copies.get_mut("t").and_then(|copy| copy.spans.values_mut().nth(1)).expect("a span")
     }
     let sql = "UPDATE t SET n = n + 1";
     let wrong = format!("{sql}; UPDATE t SET n = 9 WHERE id = 252");
@@ -222,9 +237,28 @@ fn a_damaged_memory_has_its_rows_computed_again() {
         (|memory| span(memory).is_unproven = true, 100),
     ];
     for (harm, rows) in cases {
-        assert_eq!(prove_with(sql, sql, Some(harm)), Ok(Method::ChangedParts(rows)));
-        let why = prove_with(sql, &wrong, Some(harm)).expect_err("a row is wrong");
-        assert_eq!(why, "the parts differed from the copies");
+        for kind in KINDS {
+            assert_eq!(prove_with(kind, sql, sql, Some(harm)), Ok(Method::ChangedParts(rows)));
+            let why = prove_with(kind, sql, &wrong, Some(harm)).expect_err("a row is wrong");
+            assert_eq!(why, "the parts differed from the copies");
+        }
+    }
+}
+
+#[test]
+fn parts_make_a_copy_without_rowids_only_if_its_rows_keep_their_keys() {
+    for (key, value, is_kept) in [
+        ("INT PRIMARY KEY", "id", true),
+        ("INT PRIMARY KEY", "453 - id", false),
+        ("INT PRIMARY KEY", "CAST(id AS BLOB)", false),
+        ("INT PRIMARY KEY", "k", false),
+        ("INT PRIMARY KEY DESC", "id", false),
+        ("TEXT PRIMARY KEY", "id", false),
+    ] {
+        let sql =
+            &fill(&format!("(n, id {key}) WITHOUT ROWID"), &format!("SELECT n, {value} FROM t"));
+        let method = if is_kept { Method::ChangedParts(16) } else { Method::Parts };
+        assert_eq!(prove_with("WITHOUT ROWID", sql, sql, Some(|_| ())), Ok(method), "{sql}");
     }
 }
 
@@ -276,6 +310,8 @@ fn random_queries_that_split_give_the_rows_of_the_whole_file() {
         // The first statement has `t` split, whichever table the query opens first.
         fill("(n)", &format!("SELECT k FROM t; INSERT INTO r {}", clauses.join(" ")))
     };
-    let passed = (0..seeds).filter(|seed| splits(&file(*seed)).is_ok()).count() as u64;
-    assert!(passed > seeds / 5, "only {passed} of {seeds} split");
+    for kind in KINDS {
+        let passed = (0..seeds).filter(|seed| splits(kind, &file(*seed)).is_ok()).count() as u64;
+        assert!(passed > seeds / 5, "only {passed} of {seeds} split {kind}");
+    }
 }

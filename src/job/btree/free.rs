@@ -1,0 +1,109 @@
+//! Moves the pages of former b-trees to the freelist, without writing them.
+
+use std::fs::File;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use super::schema::Object;
+use super::{Method, batch};
+use crate::db::crdt::reader;
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::Job;
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::{Result, RunError};
+use crate::job::unordered::share;
+use crate::pages::Pruning;
+
+/// A planned step reads only interior pages under the lock. So it may free this many times the pages
+/// that a `DROP` may: of a table, and of all its indexes, which then need no [holder](super::holder).
+const TABLE_FACTOR: u64 = 8;
+const INDEX_FACTOR: u64 = 64;
+
+/// Keeps `dotfill shrink` from moving pages, which would outdate a plan unnoticed. Returns `None`
+/// if rows must be deleted instead.
+fn pin_pages(job: &Job<'_>) -> Result<Option<File>, DbError> {
+    if job.conn().setting::<i64>("secure_delete")? != 0
+        || Method::choose(job.conn(), &job.options.sql)? != Method::Pages
+    {
+        return Ok(None);
+    }
+    let path = db::beside(&job.db, "-wal");
+    let wal = File::open(&path).map_err(DbError::io(&path, "lock it"))?;
+    Ok(wal.try_lock_shared().is_ok().then_some(wal))
+}
+
+/// Frees nearly all pages of the b-tree of `owner`, `pages_max` at a time, if that is possible.
+pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) -> Result<()> {
+    let Some(_pinned) = pin_pages(job)? else { return Ok(()) };
+    loop {
+        let snapshot = job.conn().unchecked_transaction().doing("begin a snapshot")?;
+        if job.session.schema_changed()? {
+            return Err(RunError::SchemaChanged);
+        }
+        let Some(pruning) = Pruning::plan(&snapshot, owner, pages_max)? else { return Ok(()) };
+        drop(snapshot);
+        if !batch::transact(job, |conn, _| Ok(pruning.apply(conn)?))? {
+            return Ok(());
+        }
+    }
+}
+
+/// The b-trees of a table that are freed whole, in the transaction that drops it.
+#[derive(Default)]
+pub(super) struct WholeTrees {
+    plans: Vec<(String, Pruning)>,
+    _pinned: Option<File>,
+}
+
+impl WholeTrees {
+    /// Plans for as many `objects` as take no longer under the lock than a `DROP` of `drop_pages`.
+    pub fn plan(job: &mut Job<'_>, objects: &[Object], drop_pages: u64) -> Result<Self> {
+        let Some(pinned) = pin_pages(job)? else { return Ok(Self::default()) };
+        let indexes = objects.iter().filter(|object| object.kind == "index").count() as u64;
+        let index_pages = drop_pages * INDEX_FACTOR / indexes.max(1);
+        let page_bytes = job.pace.wal.bytes(1);
+        let plans = Mutex::new(Vec::new());
+        let plan = |conn: &Connection, Object { name, kind, .. }: &Object| -> Result<()> {
+            let pages_max = if kind == "index" { index_pages } else { drop_pages * TABLE_FACTOR };
+            let _snapshot = db::ensure_snapshot(conn)?;
+            if db::size::guessed(conn, name)? <= pages_max * page_bytes {
+                let plan = Pruning::plan(conn, name, pages_max.try_into().unwrap_or(usize::MAX))?;
+                plans.lock().extend(plan.filter(Pruning::is_last).map(|own| (name.clone(), own)));
+            }
+            Ok(())
+        };
+
+        let threads = job.threads_in_snapshot().min(objects.len());
+        let mut readers = (0..threads).map(|_| reader(&job.db)).collect::<Result<Vec<_>, _>>()?;
+        run_cancellable(job, &Arc::default(), &mut |_| Ok(()), |progress| {
+            readers.iter_mut().try_for_each(|conn| progress.guard(conn))?;
+            share(readers, objects, &plan)
+        })?;
+
+        // A b-tree with long keys has many interior pages.
+        let mut plans = plans.into_inner();
+        let mut pages_read = 0;
+        plans.sort_by_key(|(_, plan)| plan.pages_read());
+        plans.retain(|(_, plan)| {
+            pages_read += plan.pages_read() as u64;
+            pages_read <= drop_pages
+        });
+        Ok(Self { plans, _pinned: Some(pinned) })
+    }
+
+    pub fn has(&self, object: &Object) -> bool {
+        self.plans.iter().any(|(name, _)| *name == object.name)
+    }
+
+    /// The caller must drop the table in the same transaction, since its indexes no longer fit it.
+    pub fn free(&self, conn: &Connection) -> Result<()> {
+        for (_, plan) in &self.plans {
+            if !plan.apply(conn)? {
+                return Err(RunError::SchemaChanged);
+            }
+        }
+        Ok(())
+    }
+}
