@@ -1,6 +1,7 @@
 //! The bytecode of one statement, with the table of each cursor, its subqueries, and its loops.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 
 use super::opcodes::Effect;
 use super::{Checked, require};
@@ -106,6 +107,7 @@ impl<'p> Program<'p> {
 
         let mut program = Self { ops };
         program.hide_counters();
+        program.turn_ranges_into_filters();
         Ok(program)
     }
 
@@ -123,6 +125,41 @@ impl<'p> Program<'p> {
         }
     }
 
+    /// Rewrites the scan of a range of rowids as one of the whole table that skips the other rows.
+    /// Rowids ascend, so that is the same if the bounds are constant, which the rule then checks.
+    fn turn_ranges_into_filters(&mut self) {
+        for next in 0..self.ops.len() {
+            let Some((first, top)) = self.find_rowid_scan(next) else { continue };
+            self.ops[first].name = "Rewind";
+            self.ops[next].effect.jumps = vec![first + 1];
+            let cursor = self.ops[next].effect.cursor;
+            if let [rowid, test, ..] = &mut self.ops[top..next]
+                && (rowid.name, rowid.effect.cursor) == ("Rowid", cursor)
+                && test.is_any(&["Ge", "Gt"])
+                && test.operands[2] == rowid.operands[1]
+                && test.effect.jumps == [next + 1]
+            {
+                test.effect.jumps = vec![next];
+            }
+        }
+    }
+
+    /// If the instruction at `next` continues a scan of a split table by its rowids: the one that
+    /// begins it, and the first one for each row. Only values are computed between those.
+    fn find_rowid_scan(&self, next: usize) -> Option<(usize, usize)> {
+        let end = &self.ops[next];
+        let top = *end.effect.jumps.first().filter(|top| end.name == "Next" && **top <= next)?;
+        let is_value = |op: &Op<'_>| {
+            op.effect.cursor.is_none() && !op.effect.writes.is_empty() && op.effect.jumps.is_empty()
+        };
+        let first = self.ops[..top].iter().rposition(|op| !is_value(op))?;
+        let start = &self.ops[first];
+        let is_scan = start.is_any(&["Rewind", "SeekGE", "SeekGT"])
+            && start.split_table().is_some()
+            && (start.key, start.effect.cursor) == (TreeKey::Rowid, end.effect.cursor);
+        is_scan.then_some((first, top))
+    }
+
     /// The instructions outside subqueries, each with its address.
     pub fn outer(&self) -> impl Iterator<Item = (usize, &Op<'p>)> {
         self.ops.iter().enumerate().filter(|(_, op)| op.subquery_end.is_none())
@@ -134,13 +171,25 @@ impl<'p> Program<'p> {
         self.ops[..at].iter().any(|op| op.name == guard && skips(op))
     }
 
-    /// Whether the instruction at `at` follows a jump, and nothing leads to it.
+    /// Whether a jump precedes the instruction at `at`, and nothing leads behind that jump.
     pub fn is_unreachable(&self, at: usize) -> bool {
-        let leads_there = |op: &Op<'_>| {
-            op.effect.jumps.contains(&at)
-                || op.name == "Yield" && usize::try_from(op.operands[1]) == Ok(at)
+        let Some(jump) = self.ops[..at].iter().rposition(|op| op.name == "Goto") else {
+            return false;
         };
-        at > 0 && self.ops[at - 1].name == "Goto" && !self.ops.iter().any(leads_there)
+        !self.is_entered(&(jump + 1..=at))
+    }
+
+    /// Whether an instruction outside these `addresses` may jump to one of them.
+    fn is_entered(&self, addresses: &RangeInclusive<usize>) -> bool {
+        let mut others = self.ops.iter().enumerate().filter(|(at, _)| !addresses.contains(at));
+        others.any(|(_, op)| {
+            let called = match op.name {
+                "Yield" | "Gosub" => usize::try_from(op.operands[1]).ok(),
+                "InitCoroutine" => usize::try_from(op.operands[2]).ok(),
+                _ => None,
+            };
+            op.effect.jumps.iter().chain(&called).any(|to| addresses.contains(to))
+        })
     }
 
     /// Follows every path through the loop that begins at `first`. Each must end in an error or
@@ -181,24 +230,21 @@ impl<'p> Program<'p> {
         Ok(Loop { first, next, body })
     }
 
-    /// Whether the instruction at `at` tests the key that was just read from a split table.
+    /// Whether the instruction at `at` tests a key that was read from a split table.
     fn tests_key(&self, at: usize) -> bool {
-        let last = &self.ops[at - 1];
-        let (name, count) = match last.key {
-            TreeKey::Rowid => ("Rowid", 1),
-            TreeKey::Fields(count) => ("Column", usize::from(count)),
-            TreeKey::Other => return false,
-        };
-        let Some(first) = at.checked_sub(count) else { return false };
-        let reads_key = |(op, field): (&Op<'_>, i64)| {
-            (op.name, op.effect.cursor) == (name, last.effect.cursor)
-                && (name == "Rowid" || op.operands[1] == field)
-        };
-        let mut jumps = self.ops.iter().flat_map(|op| &op.effect.jumps);
-        last.split_table().is_some()
-            && self.ops[first..at].iter().zip(0..).all(reads_key)
-            && self.ops[at].effect.reads == [self.ops[first].effect.writes.start]
-            && !jumps.any(|to| (first + 1..=at).contains(to))
+        let writes = |op: &Op<'_>| op.effect.writes.contains(&self.ops[at].operands[0]);
+        let Some(last) = self.ops[..at].iter().rposition(writes) else { return false };
+        let read = &self.ops[last];
+        let is_key = matches!(
+            (read.name, read.key, read.operands[1]),
+            ("Rowid", TreeKey::Rowid, _) | ("Column", TreeKey::Fields(_), 0)
+        );
+        let has_unlisted_writes =
+            |op: &Op<'_>| op.effect.combines_rows || op.is_any(&["Yield", "Gosub"]);
+        is_key
+            && read.split_table().is_some()
+            && !self.ops[last..at].iter().any(has_unlisted_writes)
+            && !self.is_entered(&(last + 1..=at))
     }
 
     fn successors(&self, at: usize) -> Checked<Vec<usize>> {

@@ -1,8 +1,9 @@
 //! Decides from its bytecode whether a statement treats each row of a split table by itself.
 //!
 //! It does if all of this holds:
-//! - One loop scans the table from its first row to its last, and runs once. An `UPDATE` or a
-//!   `DELETE` may list keys there, and change those rows in a second loop.
+//! - One loop scans the table from its first row to its last, or between two constant rowids,
+//!   and runs once. An `UPDATE` or a `DELETE` may list keys there, and change those rows in a
+//!   second loop.
 //! - No register carries a value from one row to the next, or out of a loop.
 //! - It writes only inside a loop: the current row, or new rows of one other table.
 //! - It sees no other row of a split table, except to fail on a duplicate key.
@@ -135,15 +136,16 @@ impl<'s> Statement<'s> {
         cursors.any(|own| (op.effect.cursor, op.tree) == (own.effect.cursor, own.tree))
     }
 
-    /// Without rowids, the second loop begins by moving a cursor of its own to the listed key.
+    /// The second loop begins by moving a cursor to the listed key. That need not be the one of the scan.
     fn listed_row_search(&self) -> Option<&Op<'s>> {
         let second = self.loops.get(1)?;
         let [key, search] = self.program.ops[second.first + 1..].first_chunk()?;
-        let is_search = (key.name, search.name) == ("RowData", "NotFound")
-            && self.is_on_list(key)
-            && (search.tree, search.key) == (self.scan.tree, self.scan.key)
-            && search.effect.reads == [key.operands[1]]
-            && search.effect.jumps == [second.next];
+        let is_search =
+            matches!((key.name, search.name), ("RowData", "NotFound") | ("Rowid", "NotExists"))
+                && self.is_on_list(key)
+                && (search.tree, search.key) == (self.scan.tree, self.scan.key)
+                && search.effect.reads == [key.operands[1]]
+                && search.effect.jumps == [second.next];
         is_search.then_some(search)
     }
 
@@ -151,6 +153,11 @@ impl<'s> Statement<'s> {
     fn is_on_list(&self, op: &Op<'_>) -> bool {
         let list = self.loops.get(1).map(|second| &self.program.ops[second.first]);
         list.is_some_and(|list| (op.operands[0], op.tree) == (list.operands[0], list.tree))
+    }
+
+    fn has_inner_loop(&self) -> bool {
+        let repeats = |at: &usize| self.program.ops[*at].effect.jumps.iter().any(|to| to <= at);
+        self.loops[0].body.keys().any(repeats)
     }
 
     fn check_in_subquery(&self, at: usize, end: usize) -> Checked<()> {
@@ -194,6 +201,10 @@ impl<'s> Statement<'s> {
             ("RowSetAdd", _) => self.is_on_list(op) && is_own_rowid(1),
             ("Insert", None) => self.is_on_list(op) && is_own_rowid(2),
             ("RowSetRead", _) => false,
+            // UPDATE FROM lists the new values too. Of several matches, the query's plan would choose one.
+            ("Column", None) if self.is_on_list(op) => {
+                at > self.loops[0].next && !self.has_inner_loop()
+            }
             ("IdxInsert", None) if self.is_on_list(op) => self.inserts_own_key(inside, op),
             (_, None) if op.tree.is_some() && self.is_on_list(op) => {
                 op.is_any(&["Rowid", "RowData"])

@@ -158,12 +158,31 @@ fn files_that_treat_each_row_by_itself_pass_in_parts() {
 }
 
 #[test]
+fn a_range_of_rowids_and_a_join_with_one_match_pass_in_parts() {
+    for sql in [
+        "UPDATE t SET n = -1 WHERE id > 100",
+        "UPDATE t SET n = -1 WHERE id BETWEEN 99 AND 3 * 111 AND n",
+        "DELETE FROM t WHERE id < 400",
+        "UPDATE t SET n = upper(word) FROM p WHERE p.id = t.g",
+        &fill("(n)", "SELECT k FROM t WHERE id >= (SELECT max(id) FROM p)"),
+    ] {
+        assert_eq!(splits("", sql), Ok(()), "{sql}");
+    }
+}
+
+#[test]
 fn files_whose_rows_depend_on_each_other_are_refused() {
     for sql in [
         "UPDATE t SET n = (SELECT count(*) FROM t)",
         "UPDATE t SET n = (SELECT n FROM t AS o WHERE o.id = t.id + 3)",
         "UPDATE t SET id = id + 1",
         "UPDATE OR REPLACE t SET id = id / 2",
+        "UPDATE t SET n = word FROM p WHERE +p.g = t.n",
+        "UPDATE t SET n = o.k FROM t AS o WHERE o.id = t.id + 3",
+        "DELETE FROM t WHERE id < (SELECT max(id) FROM t)",
+        "DELETE FROM t WHERE id > (SELECT min(id) FROM t)",
+        &fill("(n)", "SELECT n FROM t WHERE id > 9 LIMIT 3"),
+        &fill("(n)", "SELECT min(id) FROM t WHERE id > 9"),
         "UPDATE OR IGNORE t SET k = n",
         "UPDATE t SET n = random()",
         "UPDATE t SET n = 0; INSERT INTO t VALUES (1, 'new', 1, 1)",
@@ -292,6 +311,7 @@ const CLAUSES: [&[&str]; 5] = [
         "",
         "WHERE t.n = 2",
         "WHERE t.id < 300",
+        "WHERE t.id > 90 AND t.id <= 330",
         "WHERE t.g IS NULL OR t.k > 'k5'",
         "WHERE EXISTS (SELECT 1 FROM p WHERE id = t.n)",
         "WHERE EXISTS (SELECT 1 FROM t AS o WHERE o.k = 'k1')",
