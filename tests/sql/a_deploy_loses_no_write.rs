@@ -458,6 +458,34 @@ fn a_file_that_fills_its_own_column_leaves_its_group_after_any_write() {
 }
 
 #[test]
+fn a_fill_after_a_drop_is_rolled_back_alone() {
+    let (fill, drop) = (
+        "ALTER TABLE goods ADD c; UPDATE goods SET c = euros * 100",
+        "ALTER TABLE goods DROP euros",
+    );
+    let label = "ALTER TABLE goods ADD label; UPDATE goods SET label = 'p' || c";
+    let both = format!("{fill}; {drop}");
+    for files in [&[&both, label][..], &[fill, drop, label]] {
+        let program = folder(files);
+        let row = "SELECT * FROM goods WHERE id = 1";
+        program.ends(0, RUN);
+        program.ask("UPDATE goods SET c = 5 WHERE id = 1");
+        program.ends(0, &format!("rollback f/{}_m.sql", files.len()));
+        assert_eq!(program.ask(row), "1|a||5");
+        program.ends(0, RUN);
+        assert_eq!(program.ask(row), "1|a||5|p5");
+    }
+
+    // After these, the old version can still write what the label would be computed from.
+    for (schema, first) in [
+        ("ALTER TABLE goods ADD c", format!("UPDATE goods SET c = c * 100; {drop}")),
+        ("CREATE TABLE x (a)", format!("{fill}; DROP TABLE x")),
+    ] {
+        assert!(form_a_group(schema, &[&first, label]), "{first}");
+    }
+}
+
+#[test]
 fn a_fill_leaves_the_group_of_its_trigger_after_an_insert() {
     let trigger = "CREATE TRIGGER t AFTER INSERT ON goods
         BEGIN UPDATE goods SET cents = euros * 100 WHERE id = NEW.id; END";

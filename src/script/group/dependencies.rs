@@ -126,25 +126,24 @@ fn follow(
 
 /// The migrations that depend on each other, with those between them. `given` ranges stay together.
 pub(crate) fn find_groups(usages: &[&Usage], mut given: Vec<Range<usize>>) -> Vec<Range<usize>> {
-    given.extend(spans(usages, Usage::depends_on));
+    given.extend(spans(usages.len(), |later, earlier| usages[later].depends_on(usages[earlier])));
     merge(given)
 }
 
 /// The same for files, which a script may roll back one by one. Only a file that runs by itself has
 /// its own undo log, so a file that earlier ones cannot affect does not join them.
 pub(super) fn find_file_groups(usages: &[Usage]) -> Vec<Range<usize>> {
-    let joins = |later: &Usage, earlier: &Usage| {
-        later.depends_on(earlier) && !later.is_unaffected_by(earlier)
-    };
-    merge(spans(&Vec::from_iter(usages), joins))
+    merge(spans(usages.len(), |at, first| {
+        let (later, earlier) = (&usages[at], &usages[first]);
+        later.depends_on(earlier)
+            && !later.is_unaffected_by(earlier)
+            && !later.only_fills_after_drop(&usages[first..at])
+    }))
 }
 
-/// For each migration, the range from the first one that it `joins`.
-fn spans(usages: &[&Usage], joins: impl Fn(&Usage, &Usage) -> bool) -> Vec<Range<usize>> {
-    let span = |(at, usage): (usize, &&Usage)| {
-        Some(usages[..at].iter().position(|earlier| joins(usage, earlier))?..at + 1)
-    };
-    usages.iter().enumerate().filter_map(span).collect()
+/// For each of `count` migrations, the range from the first one that it `joins`.
+fn spans(count: usize, joins: impl Fn(usize, usize) -> bool) -> Vec<Range<usize>> {
+    (0..count).filter_map(|at| Some((0..at).find(|first| joins(at, *first))?..at + 1)).collect()
 }
 
 /// Unites the ranges that overlap, and leaves out those of a single migration.

@@ -156,6 +156,31 @@ impl Usage {
             || deletes && self.changes_schema)
     }
 
+    /// Whether it only fills new columns, and each table that it shares with the first of the files
+    /// `before` it has lost a column in them. Inserts of the old version fail from then on, so it
+    /// meets no unconverted value unless it reads a column that was converted under its own name.
+    pub(super) fn only_fills_after_drop(&self, before: &[Self]) -> bool {
+        let earlier = &before[0];
+        let dropped = || before.iter().flat_map(|one| &one.dropped);
+        let is_mixed = |name: &ColumnName| {
+            earlier.overwritten.contains(name) && earlier.read.contains(name)
+                || earlier.maintained.contains(name)
+                || dropped().any(|one| one == name)
+        };
+        self.overwritten.is_empty()
+            && self.dropped.is_empty()
+            && self.relaxed.is_empty()
+            && !self.written.iter().chain(&self.constrained).any(ColumnName::is_rows)
+            && self.written.is_disjoint(&earlier.written)
+            && self.written.is_disjoint(&earlier.read)
+            && self.risk_after(earlier) <= Risk::Stale
+            && self
+                .tables
+                .intersection(&earlier.tables)
+                .all(|table| dropped().any(|name| name.table == *table))
+            && !self.read.iter().filter(|name| !name.is_rows() || self.combines_rows).any(is_mixed)
+    }
+
     /// Whether it may remove the values of a column. Code that saves an object writes back what it has
     /// queried.
     pub fn removes(&self, name: &ColumnName) -> bool {
