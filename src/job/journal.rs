@@ -21,6 +21,12 @@ const STAYS_IN_WAL_MODE: &str = "the database was switched to WAL mode and stays
 /// The size up to which a database that no other program has open keeps its journal mode.
 pub(crate) const SMALL_BYTES_MAX: u64 = 8 << 20;
 
+pub(crate) fn is_small_and_idle(conn: &Connection) -> bool {
+    let db = Path::new(conn.path().unwrap_or_default());
+    std::fs::metadata(db).is_ok_and(|file| file.len() <= SMALL_BYTES_MAX)
+        && !LockWatch::new(db).is_in_use()
+}
+
 /// What to do with the journal mode when the job ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Journal {

@@ -227,6 +227,14 @@ impl Ledger {
         self.done.is_empty() && self.cuts_over() && !self.awaits_requested_cut_over()
     }
 
+    /// Ends the stored reason of a cut-over that only avoids mixed values. Do not reword it.
+    pub const MIXED_VALUES: &str = "which the file converts";
+
+    /// Release 2026-12.5 ran such a file in place, and its scripts rely on that rollback.
+    pub fn rolls_back_as_in_place(&self) -> bool {
+        self.way.as_ref().is_some_and(|way| way.reason.ends_with(Self::MIXED_VALUES))
+    }
+
     /// The ledgers of all files, with their ids.
     pub fn all(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
         Self::select(conn, "?1 IS NULL", None)

@@ -244,16 +244,58 @@ fn run_warns_of_what_a_rebuild_loses() {
     }
 }
 
+const GOODS: &str = "PRAGMA journal_mode = WAL; CREATE TABLE u AS SELECT 1 AS one;
+    CREATE TABLE t (id INTEGER PRIMARY KEY, n, note, a, b);
+    INSERT INTO t SELECT value, value, 'a', 0, 0 FROM generate_series(1, 1500)";
+const RUN: &str = "run m.sql --max-lock 0s --json";
+
 #[test]
-fn a_value_is_not_computed_in_place_from_a_column_that_the_file_converts() {
-    let more = "INSERT INTO t SELECT a.id * 1000 + b.id, a.n, 'a' FROM t AS a, t AS b LIMIT 300;";
-    for (sql, way) in [
-        ("UPDATE t SET n = n * 10; UPDATE t SET note = n", "cut-over"),
-        ("UPDATE t SET n = n * 10; UPDATE t SET note = 'b' WHERE n > 50", "cut-over"),
-        ("UPDATE t SET n = n * 10; UPDATE t SET n = n + 1", "in place"),
-        ("UPDATE t SET note = n; UPDATE t SET n = n * 10", "in place"),
+fn a_value_is_not_computed_in_place_from_a_column_that_may_have_mixed_values() {
+    for (sql, is_in_use, way) in [
+        ("UPDATE t SET n = n * 10; UPDATE t SET note = n", true, "cut-over"),
+        ("UPDATE t SET n = n * 10; UPDATE t SET note = n", false, "in place"),
+        ("UPDATE t SET n = n * 10; UPDATE t SET note = 'b' WHERE n > 50", true, "cut-over"),
+        ("UPDATE t SET n = n * 10; UPDATE t SET n = n + 1", true, "in place"),
+        ("UPDATE t SET note = n; UPDATE t SET n = n * 10", true, "in place"),
+        (
+            "ALTER TABLE t ADD c DEFAULT 1; UPDATE t SET c = c * n; UPDATE t SET a = c",
+            true,
+            "in place",
+        ),
     ] {
-        assert_eq!(way_of(more, sql), way, "{sql}");
+        let program = Program::new(GOODS);
+        program.write("m.sql", sql);
+        let application = connect(&program.path("a.db"));
+        application.execute_batch("UPDATE u SET one = 1").unwrap();
+        let _open = is_in_use.then_some(application);
+        assert_eq!(program.ends(0, RUN).json()["way"], way, "{sql}");
+    }
+}
+
+#[test]
+fn a_cut_over_for_mixed_values_is_rolled_back_as_in_place() {
+    for (later, written, back, again) in [
+        ("ALTER TABLE t ADD l; UPDATE t SET l = n", "n = 5", "1|5|a|0|0", "1|50|a|0|0|50"),
+        ("UPDATE t SET note = n", "note = 5", "1|1|5|0|0", "1|10|10|0|0"),
+        ("UPDATE t SET note = n + a", "note = 5, a = 1", "1|1|5|1|0", "1|10|11|1|0"),
+        ("UPDATE t SET note = n, a = 1", "note = 5", "1|1|5|1|0", "1|10|10|1|0"),
+        (
+            "UPDATE t SET a = n + (SELECT one FROM u WHERE rowid = 1)",
+            "n = 5",
+            "1|5|a|0|0",
+            "1|50|a|51|0",
+        ),
+    ] {
+        let program = Program::new(GOODS);
+        program.write("m.sql", &format!("UPDATE t SET n = n * 10; {later}"));
+        let application = connect(&program.path("a.db"));
+        application.execute_batch("UPDATE u SET one = 1").unwrap();
+        assert_eq!(program.ends(0, RUN).json()["way"], "cut-over", "{later}");
+        program.ask(&format!("UPDATE t SET {written} WHERE id = 1"));
+        for (command, wanted) in [("rollback m.sql", back), (RUN, again)] {
+            program.ends(0, command);
+            assert_eq!(program.ask("SELECT * FROM t WHERE id = 1"), wanted, "{later}");
+        }
     }
 }
 

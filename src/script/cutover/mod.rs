@@ -51,6 +51,6 @@ pub(crate) use tables::activity::Activity;
 pub(crate) use tables::write_log::backlog;
 pub(crate) use undo::complete_log;
 pub(super) use undo::{
-    INSERTED, Moved, check_rowids, check_rows_are_known, complete_log_at_once, copied_tables,
-    has_written_copies, list_inserted, rollback_obstacle,
+    INSERTED, Moved, Updates, check_rowids, check_rows_are_known, complete_log_at_once,
+    copied_tables, has_written_copies, list_inserted, rollback_obstacle,
 };

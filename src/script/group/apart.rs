@@ -1,15 +1,12 @@
 //! Decides whether dependent files run one by one instead of as a group, as earlier releases ran them.
 
-use std::path::Path;
-
 use rusqlite::Connection;
 
 use super::usage::Risk;
 use crate::compat::Release;
-use crate::db::locks::LockWatch;
 use crate::db::schema::Objects;
 use crate::job::error::{Result, RunError};
-use crate::job::journal::SMALL_BYTES_MAX;
+use crate::job::journal::is_small_and_idle;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::script::analyse::rehearse::statements;
@@ -97,12 +94,6 @@ impl Obstacle {
         );
         Some(RunError::Blocked { at: files[files.len() - 1].path.display().to_string(), problem })
     }
-}
-
-pub(super) fn is_small_and_idle(conn: &Connection) -> bool {
-    let db = Path::new(conn.path().unwrap_or_default());
-    std::fs::metadata(db).is_ok_and(|file| file.len() <= SMALL_BYTES_MAX)
-        && !LockWatch::new(db).is_in_use()
 }
 
 pub(super) fn has_toml_file(files: &[&Migration]) -> bool {

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use self::apart::{Obstacle, has_toml_file, is_small_and_idle, names_replicated_table};
+use self::apart::{Obstacle, has_toml_file, names_replicated_table};
 pub(crate) use self::dependencies::find_groups;
 use self::dependencies::{Rehearsed, find_file_groups, merge, rehearse_file};
 pub(crate) use self::sources::{Loss, Source, Sources};
@@ -28,6 +28,7 @@ use crate::db::crdt::reader;
 use crate::db::schema::Objects;
 use crate::db::{Doing, Sql};
 use crate::job::error::{Result, RunError};
+use crate::job::journal::is_small_and_idle;
 use crate::job::options::RunOptions;
 use crate::job::state::Phase;
 use crate::migration::Migration;

@@ -6,8 +6,11 @@ use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::job::disk::space_for_rows;
 use crate::job::error::Result;
+use crate::job::journal::is_small_and_idle;
+use crate::migration::script::Ddl;
 use crate::script::analyse::Verb;
 use crate::script::in_place::cascade::Cascade;
+use crate::script::ledger::Ledger;
 
 impl Pending<'_> {
     /// The cascade of a deleted row that would exceed an explicit `--max-lock` in place.
@@ -23,6 +26,7 @@ impl Pending<'_> {
 
     /// The first update that computes other cells from a column which an earlier one has converted.
     /// In place, a value that the application writes there meanwhile may be in either form.
+    /// `None` if no such write is expected: the column is new, or the database is small and idle.
     fn first_reading_mixed_values(&self) -> Option<Reason> {
         if Release::Sixth.is_selected() || self.options.sql.skip_errors {
             return None;
@@ -33,17 +37,30 @@ impl Pending<'_> {
                 continue;
             };
             let Some(table) = &batched.target else { continue };
-            for column in &batched.own_reads {
+            for column in batched.own_reads.iter().filter(|name| !self.creates(&table.name, name)) {
                 let name = format!("{}.{}", table.sql(), ident(column));
                 if batched.query.sets.contains(column) {
                     converted.extend(batched.value_reads.contains(column).then_some(name));
                 } else if converted.contains(&name) {
-                    let predicate = format!("computes from column {name}, which the file converts");
-                    return Some(Reason::of_step(step, &predicate));
+                    let predicate =
+                        format!("computes from column {name}, {}", Ledger::MIXED_VALUES);
+                    return (!is_small_and_idle(self.conn))
+                        .then(|| Reason::of_step(step, &predicate));
                 }
             }
         }
         None
+    }
+
+    /// Whether the file adds this column, or its table.
+    fn creates(&self, table: &str, column: &str) -> bool {
+        self.steps.iter().filter(|step| step.is_effective).any(|step| match step.ddl() {
+            Some(Ddl::AddColumn { table: owner, column: name }) => {
+                owner.eq_ignore_ascii_case(table) && name.eq_ignore_ascii_case(column)
+            }
+            Some(Ddl::Create { kind, name }) => kind == "table" && name.eq_ignore_ascii_case(table),
+            _ => false,
+        })
     }
 
     /// The cut-over for either reason. `None` unless its copies can catch up, and clearly fit on the

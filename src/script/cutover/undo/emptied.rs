@@ -22,10 +22,12 @@ use crate::script::undo::log::likeness::{END_ROWS_MAX, Reuse, Signs, reuses_ids}
 
 /// What the switch has stored in a row.
 #[derive(Clone, Copy)]
-pub(super) struct Stored {
+pub(super) struct Stored<'s> {
     /// The fingerprints of all cells, and of those that the file may have updated.
     pub whole: i64,
     pub written: i64,
+    /// The latter cells, if they have changed since and were computed again.
+    pub cells: Option<&'s [u8]>,
     /// Whether other rows have the same values in the latter cells, so that a new row may have them too.
     pub is_common: bool,
 }
@@ -98,8 +100,13 @@ impl<'t> Emptied<'t> {
 
     /// The shape of the rows in which a cell was emptied.
     pub fn shape(&self) -> Shape {
-        let guards = self.plain.guards.iter().chain(self.others.iter().map(|(name, _)| name));
+        let guards = self.plain.guards.iter().chain(self.names());
         Shape { guards: guards.cloned().collect(), ..self.plain.clone() }
+    }
+
+    /// The names of the other columns.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.others.iter().map(|(name, _)| name)
     }
 
     /// The names of the other columns among the former rows.
@@ -114,14 +121,15 @@ impl<'t> Emptied<'t> {
         conn: &Connection,
         key: &Key,
         (old, old_others): (&[u8], &[u8]),
-        Stored { whole, written, is_common }: Stored,
+        Stored { whole, written, cells: known, is_common }: Stored<'_>,
     ) -> Result<Option<Fingerprint>, DbError> {
         let mut now = Vec::new();
         read_rows(conn, self.table, &self.reading, &[key], &mut |_, row| now = row.to_vec())
             .doing(WHAT)?;
         let count = self.plain.guards.len();
         let (own, rest) = rows::split(&now, count + self.plain.columns.len());
-        let Some(stored) = self.stored(own, old, written) else { return Ok(None) };
+        let stored = known.map(<[u8]>::to_vec).or_else(|| self.stored(own, old, written));
+        let Some(stored) = stored else { return Ok(None) };
         let (guards, new) = rows::split(&stored, count);
         let (others, row) = rows::split(rest, self.others.len());
         let is_emptied = self.defaults.is_emptied(rows::split(old, count).1, values(new));
@@ -129,7 +137,7 @@ impl<'t> Emptied<'t> {
         if !is_emptied {
             let cells = values(others).zip(values(old_others)).zip(&self.is_sign);
             let changed = cells.filter(|((now, old), is_sign)| **is_sign && now != old).count();
-            if is_unchanged || !self.may_be_new(conn, key, changed, is_common)? {
+            if is_unchanged || !self.may_be_new(conn, key, changed, is_common, known.is_some())? {
                 return Ok(None);
             }
         }
@@ -144,9 +152,13 @@ impl<'t> Emptied<'t> {
         key: &Key,
         changed: usize,
         is_common: bool,
+        is_partial: bool,
     ) -> Result<bool, DbError> {
         let cells = self.is_sign.iter().filter(|is_sign| **is_sign).count();
-        Signs { changed, cells, is_common, is_cut_over: true }.may_be_new(self.table, key, || {
+        // Where only some cells are restored, their values may be common although the whole is not.
+        let signs =
+            Signs { changed, cells, is_common: is_common || is_partial, is_cut_over: !is_partial };
+        signs.may_be_new(self.table, key, || {
             let known = self.reuse.get().copied();
             let reuse = known.map_or_else(|| self.last_unchanged(conn), Ok)?;
             Ok(*self.reuse.get_or_init(|| reuse))

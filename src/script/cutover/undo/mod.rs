@@ -16,6 +16,7 @@
 //! - Statements in the switch, and those that are appended to the file later, have undo records anyway. One log orders them all.
 //! - Release 2026-12.3 has stored these passes and fingerprints, and its files must still roll back.
 
+mod cells;
 mod emptied;
 mod fingerprints;
 mod keys;
@@ -26,6 +27,7 @@ mod since;
 
 use rusqlite::Connection;
 
+pub(crate) use self::cells::Updates;
 pub(crate) use self::fingerprints::Fingerprints;
 pub(crate) use self::moved::Moved;
 pub(crate) use self::since::{
@@ -192,7 +194,8 @@ impl Next {
         if let Some(pass) = undo.passes.first() {
             check_usable(conn, id, ledger, pass)?;
             let after = undo.checkpoint.as_deref().and_then(Position::from_text);
-            if let Some((block, through)) = pass.next_block(conn, after, later)? {
+            let updates = Updates::to_undo(conn, id, ledger, &pass.shape.table)?;
+            if let Some((block, through)) = pass.next_block(conn, after, later, &updates)? {
                 record = (!block.entries.is_empty())
                     .then(|| block.encode(true).map(|data| (pass.position, data)))
                     .transpose()?;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use rusqlite::Connection;
 
+use super::cells::Updates;
 use super::fingerprints::number;
 use super::{WHAT, check_usable};
 use crate::db::foreign_keys::ForeignKey;
@@ -137,7 +138,9 @@ impl Moved {
 impl Pass {
     pub(super) fn has_entries(&self, conn: &Connection) -> Result<bool, DbError> {
         let mut after = None;
-        while let Some((block, through)) = self.next_block(conn, after, &LaterUpdates::default())? {
+        while let Some((block, through)) =
+            self.next_block(conn, after, &LaterUpdates::default(), &Updates::default())?
+        {
             if !block.entries.is_empty() {
                 return Ok(true);
             }

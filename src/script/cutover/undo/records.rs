@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::cells::Updates;
 use super::emptied::{Emptied, Stored};
 use super::fingerprints::{number, of_number};
 use super::keys::{Place, is_as_stored};
@@ -27,6 +28,7 @@ impl Pass {
         conn: &Connection,
         after: Option<Position>,
         later: &LaterUpdates,
+        updates: &Updates,
     ) -> Result<Option<(Block, Position)>, DbError> {
         let read = |name: &String| Table::read_to_index(conn, name);
         let (prints, table) = (read(&self.fingerprints)?, read(&self.shape.table)?);
@@ -45,9 +47,9 @@ impl Pass {
         block.shapes.extend(emptied.iter().map(Emptied::shape));
         let others = emptied.iter().flat_map(Emptied::origins).cloned().map(Some);
         let origins: Vec<Option<String>> = self.origins.iter().cloned().chain(others).collect();
-        let defaults =
-            Defaults::of(&table, &[&self.shape.guards[..], &self.shape.columns].concat());
-        let defaults = db::encoded(defaults.values());
+        let mut names = [&self.shape.guards[..], &self.shape.columns].concat();
+        let defaults = db::encoded(Defaults::of(&table, &names).values());
+        names.extend(emptied.iter().flat_map(Emptied::names).cloned());
         let found = self.read(conn, &prints, (former.as_ref(), &origins), &range)?;
         let uses = count_uses(&found, walked.scan.terms.len() + 1);
         let places =
@@ -59,7 +61,6 @@ impl Pass {
             let numbers: Vec<i64> =
                 rows::cells(numbers).map(|(value, _)| value.as_i64().unwrap_or(0)).collect();
             let (whole, written) = (numbers[0], numbers[1]);
-            let stored = Stored { whole, written, is_common: uses[&written] > 1 };
             let (values, others) = rows::split(values, self.origins.len());
             let old = self.with_defaults(values, &defaults);
             let (key, own) =
@@ -67,6 +68,13 @@ impl Pass {
             let place =
                 if let Key::Integer(rowid) = key { places.get(&rowid).copied() } else { None };
             let key = place.map_or(key, Place::key);
+            let changed =
+                updated.filter(|_| matches!(place, None | Some(Place::Same(_)))).and_then(|_| {
+                    let row = (&key, of_number(written));
+                    updates.recompute(conn, (&table, &self.shape), row, (&names, &[&old, others]))
+                });
+            let cells = changed.as_ref().map(|row| row.stored.as_slice());
+            let stored = Stored { whole, written, cells, is_common: uses[&written] > 1 };
             let (shape, fingerprint) = match (self.shape.verb, &emptied) {
                 (Verb::Insert, _) => (0, of_number(whole)),
                 (Verb::Delete, _) => (0, [0; 5]),
@@ -88,6 +96,8 @@ impl Pass {
                 let values = [guards, if shape == 0 { &[] } else { others }, own].concat();
                 let shape = without_guards(&mut block, shape);
                 block.push(shape, (key, None), &values, fingerprint);
+            } else if let Some(row) = changed.filter(|_| shape == 0) {
+                updates.push_apart(&mut block, &table, &key, own, &row);
             } else {
                 let values = if self.shape.verb == Verb::Insert { &[] } else { own };
                 block.push(shape, (key, None), values, fingerprint);
@@ -185,8 +195,5 @@ fn without_guards(block: &mut Block, number: usize) -> usize {
     let plain = &block.shapes[number];
     let columns = [&plain.guards[..], &plain.columns].concat();
     let shape = Shape { columns, guards: Vec::new(), ..plain.clone() };
-    block.shapes.iter().position(|one| *one == shape).unwrap_or_else(|| {
-        block.shapes.push(shape);
-        block.shapes.len() - 1
-    })
+    block.number_of(shape)
 }

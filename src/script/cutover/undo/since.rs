@@ -3,6 +3,7 @@
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::cells::Updates;
 use super::fingerprints::number;
 use super::keys::Place;
 use super::moved::undo_of;
@@ -105,6 +106,9 @@ pub(crate) fn has_written_copies(
 /// Lists the rows that the application has inserted into tables whose values the file has changed. They stay, in the
 /// form of the new version.
 pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
+    if runner.ledger.rolls_back_as_in_place() {
+        return Ok(());
+    }
     let passes = undo_of(&runner.ledger).map(|undo| undo.passes.clone()).unwrap_or_default();
     for pass in passes.iter().filter(|pass| pass.shape.verb == Verb::Update) {
         let (conn, name) = (runner.job.conn(), &pass.shape.table);
@@ -283,7 +287,9 @@ impl Pass {
     /// The first row with an entry that is no longer as the switch has left it.
     fn first_written(&self, conn: &Connection) -> Result<Option<Position>, DbError> {
         let (mut after, mut tables) = (None, Tables::default());
-        while let Some((block, through)) = self.next_block(conn, after, &LaterUpdates::default())? {
+        while let Some((block, through)) =
+            self.next_block(conn, after, &LaterUpdates::default(), &Updates::default())?
+        {
             let mut rows = block.entries.iter().zip(block.read_back(conn, &mut tables)?);
             if let Some((entry, _)) = rows.find(|(entry, now)| *now != Some(entry.fingerprint)) {
                 return Ok(Some(entry.key.position()));

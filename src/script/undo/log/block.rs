@@ -139,6 +139,14 @@ impl Block {
         });
     }
 
+    /// The number of `shape`, which is added if it is new.
+    pub fn number_of(&mut self, shape: Shape) -> usize {
+        self.shapes.iter().position(|one| *one == shape).unwrap_or_else(|| {
+            self.shapes.push(shape);
+            self.shapes.len() - 1
+        })
+    }
+
     /// The shapes that have entries.
     pub fn used_shapes(&self) -> impl Iterator<Item = &Shape> {
         let is_used = |number: usize| self.entries.iter().any(|entry| entry.shape == number);

@@ -1,0 +1,156 @@
+//! Tells which cells of a row the application has changed since the switch.
+//!
+//! The switch has kept one fingerprint for all updated cells. Repeating the file's updates on the
+//! former values gives a guess of these cells, which counts only if that fingerprint confirms it.
+
+use std::path::Path;
+
+use rusqlite::{Connection, params_from_iter};
+
+use crate::db::keys::parameters;
+use crate::db::quote::{ident, list};
+use crate::db::{self, Datum, Table};
+use crate::job::error::Result;
+use crate::job::state::MigrationRow;
+use crate::migration::Migration;
+use crate::migration::script::clauses::Body;
+use crate::migration::script::{Action, Statement};
+use crate::script::analyse::rehearse::statements;
+use crate::script::cutover::tables::rows;
+use crate::script::key::{Key, values};
+use crate::script::ledger::Ledger;
+use crate::script::undo::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::script::undo::log::emptied::Defaults;
+
+/// The `UPDATE`s of one table, each with the columns that it sets.
+#[derive(Default)]
+pub(crate) struct Updates(Vec<(String, Vec<String>)>);
+
+/// The encoded guards and columns of a row that has changed since the switch.
+pub(crate) struct Changed {
+    pub stored: Vec<u8>,
+    now: Vec<u8>,
+}
+
+impl Updates {
+    pub fn new(statements: &[Statement], table: &str) -> Self {
+        let update = |statement: &Statement| {
+            let clauses = statement.text.clauses();
+            let Body::Update { sets, .. } = &clauses.body else { return None };
+            let columns = sets.iter().flat_map(|set| set.columns.clone()).collect();
+            clauses.table.eq_ignore_ascii_case(table).then(|| (statement.text.to_string(), columns))
+        };
+        Self(
+            statements.iter().filter(|one| one.action == Action::Rows).filter_map(update).collect(),
+        )
+    }
+
+    /// Those that a rollback undoes one by one. After any other cut-over, a changed row stays whole.
+    pub(super) fn to_undo(
+        conn: &Connection,
+        id: &str,
+        ledger: &Ledger,
+        table: &str,
+    ) -> Result<Self> {
+        if ledger.rolls_back_as_in_place()
+            && let Some(row) = MigrationRow::read(conn, id)?
+        {
+            return Ok(Self::new(statements(&Migration::parse(&row.text, Path::new(id))?), table));
+        }
+        Ok(Self::default())
+    }
+
+    /// `None` if the row at `key` still has the fingerprint `written`, or no guess has it. `former`
+    /// are the names and encoded values of the cells that are known from before the file.
+    pub fn recompute(
+        &self,
+        conn: &Connection,
+        (table, shape): (&Table, &Shape),
+        (key, written): (&Key, Fingerprint),
+        former: (&[String], &[&[u8]]),
+    ) -> Option<Changed> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let read = |shape: &Shape| {
+            let mut found = None;
+            read_rows(conn, table, shape, &[key], &mut |_, row| found = Some(row.to_vec())).ok()?;
+            found
+        };
+        let now = read(shape).filter(|now| fingerprint(now) != written)?;
+        let guards = table.stored_columns().map(|column| column.name.clone()).collect();
+        let whole = Shape { guards, columns: Vec::new(), ..shape.clone() };
+        let mut before: Vec<_> = values(&read(&whole)?).map(Datum::from).collect();
+        for (name, value) in former.0.iter().zip(values(&former.1.concat())) {
+            before[whole.guards.iter().position(|one| one == name)?] = value.into();
+        }
+
+        let names =
+            |one: &Shape| list(one.guards.iter().chain(&one.columns).map(|name| ident(name)));
+        let scratch = db::open_in_memory().ok()?;
+        let definition = db::definition(conn, "table", &table.name).ok()??;
+        scratch.execute_batch(&format!("PRAGMA foreign_keys = OFF; {definition}")).ok()?;
+        let (name, marks) = (table.sql(), parameters(before.len()));
+        let insert = format!("INSERT INTO {name} ({}) VALUES ({marks})", names(&whole));
+        scratch.execute(&insert, params_from_iter(before)).ok()?;
+        for (sql, _) in &self.0 {
+            // One that needs other tables fails here, but the row may still have its result.
+            let _ = scratch.execute_batch(sql);
+        }
+        let select = format!("SELECT {} FROM {name}", names(shape));
+        let computed = db::encoded(&scratch.query_row(&select, [], db::cells).ok()?);
+        let with_one_cell = rows::cells(&computed).enumerate().map(|(at, (_, cell))| {
+            let (first, rest) = rows::split(&now, at);
+            [first, cell, rows::split(rest, 1).1].concat()
+        });
+        let stored =
+            with_one_cell.chain([computed.clone()]).find(|row| fingerprint(row) == written)?;
+        Some(Changed { stored, now })
+    }
+
+    /// Adds two entries for a row of the first shape of `block`: one for the updates of which the
+    /// application has changed a cell, and one for the others. `old` has the former columns.
+    /// A row in which the file has emptied a cell stays whole: the others may have its only copy.
+    pub(super) fn push_apart(
+        &self,
+        block: &mut Block,
+        table: &Table,
+        key: &Key,
+        old: &[u8],
+        row: &Changed,
+    ) {
+        let whole = block.shapes[0].clone();
+        let (guards, stored) = rows::split(&row.stored, whole.guards.len());
+        if Defaults::of(table, &whole.columns).is_emptied(old, values(stored)) {
+            return block.push(0, (key.clone(), None), old, fingerprint(&row.stored));
+        }
+        let pairs = values(stored).zip(values(&row.now).skip(whole.guards.len()));
+        let changed = whole.columns.iter().zip(pairs).filter(|(_, (stored, now))| stored != now);
+        let mut kept =
+            Shape { columns: changed.map(|(name, _)| name.clone()).collect(), ..whole.clone() };
+        for (_, sets) in self.0.iter().rev() {
+            if sets.iter().any(|name| kept.has_column(name)) {
+                kept.columns.extend_from_slice(sets);
+            }
+        }
+
+        for stays in [true, false] {
+            let mut part = whole.clone();
+            part.columns.retain(|name| kept.has_column(name) == stays);
+            let [old, stored] = [old, stored].map(|row| -> Vec<u8> {
+                let own =
+                    rows::cells(row).zip(&whole.columns).filter(|(_, name)| part.has_column(name));
+                own.flat_map(|((_, cell), _)| cell).copied().collect()
+            });
+            if old != stored {
+                let number = block.number_of(part);
+                block.push(
+                    number,
+                    (key.clone(), None),
+                    &old,
+                    fingerprint(&[guards, &stored].concat()),
+                );
+            }
+        }
+    }
+}
