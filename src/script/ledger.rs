@@ -52,6 +52,9 @@ const VERSION_MAX: u32 = 5;
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
 
+pub(super) const UNDO_COLUMNS: &str = "id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, \
+    foreign_keys INTEGER, undone INTEGER DEFAULT 0, hash BLOB, data BLOB";
+
 /// Where a file stands.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -305,8 +308,7 @@ impl Ledger {
         let [undo, staged, answers, left, rowids, indexed] =
             TABLES.map(|name| format!("{schema}.{}", self.table(name)));
         conn.execute_batch(&format!(
-            "CREATE TABLE {undo} (id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, foreign_keys INTEGER, \
-                                  undone INTEGER DEFAULT 0, hash BLOB, data BLOB);
+            "CREATE TABLE {undo} ({UNDO_COLUMNS});
              CREATE TABLE {staged} (first INTEGER PRIMARY KEY, data BLOB);
              CREATE TABLE {answers} (position INTEGER, data BLOB);
              CREATE TABLE {left} (position INTEGER, line INTEGER, table_name TEXT, key TEXT, reason TEXT, \
@@ -492,8 +494,19 @@ impl Ledger {
         kind: &str,
         data: &[u8],
     ) -> Result<i64, DbError> {
-        let sql =
-            format!("INSERT INTO {} VALUES (NULL, ?1, ?2, ?3, 0, ?4, ?5)", self.table("undo"));
+        Self::append_to(conn, &self.table("undo"), position, foreign_keys, kind, data)
+    }
+
+    /// The same for any `table` that has the [`UNDO_COLUMNS`].
+    pub fn append_to(
+        conn: &Connection,
+        table: &str,
+        position: usize,
+        foreign_keys: bool,
+        kind: &str,
+        data: &[u8],
+    ) -> Result<i64, DbError> {
+        let sql = format!("INSERT INTO {table} VALUES (NULL, ?1, ?2, ?3, 0, ?4, ?5)");
         let hash = blake3::hash(data);
         conn.run(
             "write the undo log",

@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use super::entries::divide_entries;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::Job;
+use crate::job::btree::{self, schema, twin};
 use crate::job::error::{Result, RunError};
 use crate::job::state::proof::Proof;
 use crate::job::state::{MigrationRow, Phase};
@@ -20,7 +21,8 @@ use crate::script::analyse::rehearse::statements;
 use crate::script::cutover::{self, Moved};
 use crate::script::group::{ColumnName, Columns};
 use crate::script::history;
-use crate::script::ledger::{Ledger, Record};
+use crate::script::ledger::cutover::prefix;
+use crate::script::ledger::{Ledger, Record, UNDO_COLUMNS};
 use crate::script::runner::Runner;
 use crate::script::undo::from_log::look_at_later_writes;
 use crate::script::undo::log::block::{Block, Shape};
@@ -91,29 +93,46 @@ impl Share {
         history::check_roll_back(job)?;
         let mut runner = Runner::new(job, ledger)?;
         look_at_later_writes(&mut runner, Some(Phase::Following))?;
+        // With that prefix, whatever ends the cut-over also removes what a kill has left of these.
+        let logs = ["newest", "others"].map(|name| prefix(runner.ledger.n) + name);
         runner.retry_on_schema_change(|runner| {
             cutover::complete_log(runner)?;
-            let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-            for number in 1..=runner.ledger.last_record(runner.job.conn())? {
-                runner.job.turn()?;
-                let record = runner.ledger.record(runner.job.conn(), number)?;
-                let record = record.filter(|record| record.data.is_some()).ok_or_else(|| {
-                    RunError::refused(id, "its undo log is damaged", "restore a backup")
-                })?;
-                let [own, other] = self.divide(runner.job.conn(), group, &record)?;
-                ours.push(Record { data: own, position: record.position - self.start, ..record });
-                theirs.push(Record {
-                    data: other,
-                    position: record.position.min(self.start - 1),
-                    ..record
-                });
-            }
+            self.divide_log(runner, &logs)?;
             let moved = runner.transact(|conn, ledger| {
-                self.hand_over(conn, (id, ledger), (&newest.file, &ours), (rest, &theirs))?;
+                self.hand_over(conn, id, ledger, [&newest.file, rest], &logs)?;
                 Ok(MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?)
             });
             moved.map(drop)
-        })
+        })?;
+        logs.iter().try_for_each(|log| btree::drop_table(runner.job, log))
+    }
+
+    /// Fills two new `logs`, for the newest file and for the others, with one record at a time.
+    fn divide_log(&self, runner: &mut Runner<'_, '_>, logs: &[String; 2]) -> Result<()> {
+        let job = &mut *runner.job;
+        for log in logs {
+            btree::drop_table(job, log)?;
+            let create = format!("CREATE TABLE {log} ({UNDO_COLUMNS})");
+            btree::transact(job, |conn, _| Ok(conn.execute_batch(&create).doing(WHAT)?))?;
+        }
+        for number in 1..=runner.ledger.last_record(job.conn())? {
+            let record = runner.ledger.record(job.conn(), number)?;
+            let record = record.filter(|record| record.data.is_some()).ok_or_else(|| {
+                RunError::refused(job.id(), "its undo log is damaged", "restore a backup")
+            })?;
+            let parts = self.divide(job.conn(), job.migration, &record)?;
+            let positions = [record.position - self.start, record.position.min(self.start - 1)];
+            let kind = if record.is_rows { "rows" } else { "schema" };
+            btree::transact(job, |conn, _| {
+                for ((log, data), position) in logs.iter().zip(parts).zip(positions) {
+                    let Some(data) = data else { continue };
+                    let position = usize::try_from(position).unwrap_or(0);
+                    Ledger::append_to(conn, log, position, record.foreign_keys, kind, &data)?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     /// The data of a record for the newest file, and for the others.
@@ -161,9 +180,10 @@ impl Share {
     fn hand_over(
         &self,
         conn: &Connection,
-        (id, group): (&str, &Ledger),
-        (newest, ours): (&Migration, &[Record]),
-        (rest, theirs): (&Migration, &[Record]),
+        id: &str,
+        group: &Ledger,
+        [newest, rest]: [&Migration; 2],
+        [ours, theirs]: &[String; 2],
     ) -> Result<(), DbError> {
         let (start, proof) = (self.start, Proof::read(conn, id)?);
         let mut own = group.clone();
@@ -192,15 +212,9 @@ impl Share {
         conn.run(WHAT, sql, (id, rest.id.as_str()))?;
         let sql = "UPDATE _dotfill_scripts SET state = json_set(state, '$.group', ?2) WHERE state ->> 'group' = ?1";
         conn.run(WHAT, sql, (id, rest.id.as_str()))?;
-        conn.run(WHAT, &format!("DELETE FROM {}", group.table("undo")), [])?;
 
-        for (file, mut ledger, records) in [(newest, own, ours), (rest, group.clone(), theirs)] {
-            for record in records {
-                let Some(data) = &record.data else { continue };
-                let position = usize::try_from(record.position).unwrap_or(0);
-                let kind = if record.is_rows { "rows" } else { "schema" };
-                ledger.append(conn, (position, record.foreign_keys), kind, data)?;
-            }
+        for (file, mut ledger, log) in [(newest, own, ours), (rest, group.clone(), theirs)] {
+            schema::write(conn, &twin::swapped(conn, &ledger.table("undo"), log)?)?;
             ledger.done = statements(file).iter().map(|one| one.digest.clone()).collect();
             ledger.verified = ledger.last_record(conn)?;
             if let Some(way) = &mut ledger.way {
