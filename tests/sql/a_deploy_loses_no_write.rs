@@ -458,6 +458,18 @@ fn a_file_that_fills_its_own_column_leaves_its_group_after_any_write() {
 }
 
 #[test]
+fn a_group_can_run_again_after_a_write_and_its_rollback() {
+    let label = "ALTER TABLE goods ADD label; UPDATE goods SET label = 'p' || euros";
+    let program = folder(&["UPDATE goods SET euros = euros * 100", label]);
+    program.ends(0, RUN).says(&["(1-m, 2-m)"]);
+    program.ask("UPDATE goods SET euros = 7 WHERE id = 1");
+    for (command, wanted) in [("rollback f", "1|a|7|"), (RUN, "1|a|700||p700")] {
+        program.ends(0, command);
+        assert_eq!(program.ask("SELECT * FROM goods WHERE id = 1"), wanted);
+    }
+}
+
+#[test]
 fn a_fill_after_a_drop_is_rolled_back_alone() {
     let (fill, drop) = (
         "ALTER TABLE goods ADD c; UPDATE goods SET c = euros * 100",

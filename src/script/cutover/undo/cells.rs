@@ -14,6 +14,7 @@ use crate::job::error::Result;
 use crate::job::state::MigrationRow;
 use crate::migration::Migration;
 use crate::migration::script::clauses::Body;
+use crate::migration::script::group::{Joining, Roster};
 use crate::migration::script::{Action, Statement};
 use crate::script::analyse::rehearse::statements;
 use crate::script::cutover::tables::rows;
@@ -52,12 +53,16 @@ impl Updates {
         ledger: &Ledger,
         table: &str,
     ) -> Result<Self> {
-        if ledger.rolls_back_as_in_place()
-            && let Some(row) = MigrationRow::read(conn, id)?
-        {
-            return Ok(Self::new(statements(&Migration::parse(&row.text, Path::new(id))?), table));
-        }
-        Ok(Self::default())
+        let is_apart = |row: &MigrationRow| {
+            // Release 2026-12.5 ran most dependent files one by one.
+            ledger.rolls_back_as_in_place()
+                || Roster::read(&row.text)
+                    .is_some_and(|(group, _)| group.joining == Joining::Dependent)
+        };
+        let Some(row) = MigrationRow::read(conn, id)?.filter(is_apart) else {
+            return Ok(Self::default());
+        };
+        Ok(Self::new(statements(&Migration::parse(&row.text, Path::new(id))?), table))
     }
 
     /// `None` if the row at `key` still has the fingerprint `written`, or no guess has it. `former`
