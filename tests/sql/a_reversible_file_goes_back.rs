@@ -508,3 +508,18 @@ fn a_write_that_changes_only_the_type_is_a_write() {
         .write("UPDATE settings SET value = 50.0 WHERE id = 10", &first)
         .goes_back();
 }
+
+#[test]
+fn a_key_may_have_a_column_twice() {
+    for kind in ["", "WITHOUT ROWID"] {
+        let program = Program::new(&format!(
+            "CREATE TABLE t (a TEXT, x, PRIMARY KEY (a COLLATE NOCASE, a)) {kind};
+             INSERT INTO t VALUES ('a', 1), ('A', 2), ('b', 3)"
+        ));
+        program.write("m.sql", "ALTER TABLE t DROP COLUMN x");
+        program.ends(0, "run m.sql --reversible");
+        program.ask("UPDATE t SET a = 'c' WHERE a = 'A'");
+        program.ends(0, "rollback m.sql");
+        assert_eq!(program.ask("SELECT * FROM t ORDER BY a"), "a|1\nb|3\nc|2");
+    }
+}
