@@ -115,8 +115,12 @@ pub(crate) fn edit(
         .and_then(|()| conn.pragma_update(None, "schema_version", version.wrapping_add(1)));
     conn.execute_batch("PRAGMA writable_schema = RESET").and(edited).doing(WHAT)?;
     crate::db::schema::parse(conn).doing(WHAT)?;
-    let shared_root =
-        "SELECT 1 FROM main.sqlite_schema WHERE rootpage GROUP BY rootpage HAVING count(*) > 1";
-    debug_assert!(!conn.has(WHAT, shared_root, [])?, "each b-tree has one owner");
+    debug_assert!(has_distinct_roots(conn)?, "each b-tree has one owner");
     Ok(())
+}
+
+fn has_distinct_roots(conn: &Connection) -> Result<bool, DbError> {
+    let mut roots = HashSet::new();
+    let objects = Objects::of(conn).all()?;
+    Ok(objects.iter().all(|object| object.root_page == 0 || roots.insert(object.root_page)))
 }
