@@ -127,6 +127,14 @@ impl Log {
         }
     }
 
+    /// The numbers of the key's columns, each once. A key may have a column twice, with two collations.
+    pub fn distinct_key(&self) -> Vec<usize> {
+        let mut numbers = self.key.clone();
+        numbers.sort_unstable();
+        numbers.dedup();
+        numbers
+    }
+
     /// The columns of the log for one side.
     pub fn side(&self, side: Side) -> String {
         list((0..self.recorded().len()).map(|at| side.column(at)))

@@ -49,12 +49,7 @@ struct Rewinder<'r> {
 impl Rewinder<'_> {
     /// The numbers of the recorded values that identify a row.
     fn identity(&self) -> Vec<usize> {
-        let mut numbers =
-            if self.by_rowid { self.log.scan_columns() } else { self.log.key.clone() };
-        // A key may have a column twice, with two collations.
-        numbers.sort_unstable();
-        numbers.dedup();
-        numbers
+        if self.by_rowid { self.log.scan_columns() } else { self.log.distinct_key() }
     }
 
     /// The condition that a row has the identity that `value` gives for those numbers.

@@ -27,7 +27,7 @@ impl<'w> Written<'w> {
     }
 
     fn key(&self, prefix: &str) -> String {
-        list(self.log.key.iter().map(|at| format!("{prefix}{at}")))
+        list(self.log.distinct_key().iter().map(|at| format!("{prefix}{at}")))
     }
 
     /// Creates and fills the table.
