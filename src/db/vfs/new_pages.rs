@@ -9,6 +9,7 @@
 use std::ffi::c_int;
 
 use super::gather::{FRAME_HEADER_BYTES, Sink};
+use crate::db::written;
 
 /// A write ends at a multiple of this, so that the system can cache it in one piece.
 const BLOCK_BYTES: i64 = 64 << 10;
@@ -28,6 +29,16 @@ pub(super) struct NewPages {
     pages: Vec<u8>,
     in_wal: i64,
     in_file: i64,
+    /// The bytes that were written early, and those of them that `SQLite` has asked for since.
+    early_bytes: usize,
+    used_bytes: usize,
+}
+
+impl Drop for NewPages {
+    /// The VFS counts only the writes that `SQLite` asks for.
+    fn drop(&mut self) {
+        written::add(self.early_bytes.saturating_sub(self.used_bytes));
+    }
 }
 
 impl NewPages {
@@ -40,6 +51,8 @@ impl NewPages {
             pages: Vec::new(),
             in_wal: 0,
             in_file: 0,
+            early_bytes: 0,
+            used_bytes: 0,
         }
     }
 
@@ -65,13 +78,16 @@ impl NewPages {
         file: Sink<'_>,
     ) -> Result<(), c_int> {
         if self.held(offset - self.in_file, page.len(), page.len()) == Some(page) {
+            self.used_bytes += page.len();
             return Ok(());
         }
         let end = ((offset / BLOCK_BYTES + 1) * BLOCK_BYTES).min(self.final_bytes);
         let count = usize::try_from(end - offset).unwrap_or(0) / page.len();
         let is_new = offset >= self.file_bytes;
         self.file_bytes = self.file_bytes.max(offset.saturating_add_unsigned(page.len() as u64));
-        if !is_new || count < 2 {
+        // Later transactions may have replaced many of those pages, which are then written twice.
+        let is_wasteful = self.early_bytes > self.used_bytes + self.used_bytes / 8 + 4 * page.len();
+        if !is_new || is_wasteful || count < 2 {
             return file(page, offset);
         }
 
@@ -97,6 +113,7 @@ impl NewPages {
             return file(page, offset);
         }
         self.file_bytes = offset.saturating_add_unsigned(self.pages.len() as u64);
+        self.early_bytes += self.pages.len() - page.len();
         file(&self.pages, offset).inspect_err(|_| self.pages.clear())
     }
 }
@@ -162,6 +179,14 @@ mod tests {
     #[test]
     fn a_page_ends_with_its_newest_content() {
         assert_eq!(checkpoint(&[&[3, 4, 5, 7], &[4, 6]], 2, 7), (vec![0, 0, 1, 2, 1, 2, 1], 4));
+    }
+
+    #[test]
+    fn early_writes_end_once_many_pages_were_replaced() {
+        let all: Vec<u8> = (3..=40).collect();
+        let (pages, writes) = checkpoint(&[&all, &all[1..14]], 2, 40);
+        assert_eq!(pages, [&[0, 0, 1][..], &[2; 13], &[1; 24]].concat());
+        assert_eq!(writes, all.len());
     }
 
     #[test]
