@@ -143,8 +143,6 @@ fn imports_within_cli() -> BTreeMap<String, BTreeSet<String>> {
         [_, name, ..] if name == "Context" || name == "Failure" => {
             format!("cli/{}", name.to_lowercase())
         }
-        // The adapter's files implement one `Session` together.
-        [_, name, ..] if name == "adapter" => "cli/adapter".to_owned(),
         _ => modules.keys().rfind(|module| path.starts_with(module)).expect("in cli").join("/"),
     };
 

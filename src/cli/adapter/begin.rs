@@ -7,7 +7,7 @@ use super::connection::{Profile, describe};
 use super::protocol::{Answer, Begin, Fallback, Hello, VERSION};
 use super::rehearsal::Rehearsal;
 use super::scratch::{self, Scratch};
-use super::{Current, Flow, Reads, Session, State};
+use super::session::{Current, Flow, Reads, Session, State};
 use crate::cli::Failure;
 use crate::cli::earlier::adapters::{self as earlier, Earlier, FirstPart};
 use crate::cli::outcome::Outcome;

@@ -8,7 +8,7 @@ use super::footprint::Footprint;
 use super::foresight::Code;
 use super::protocol::{Answer, Fallback, Leave, LockLimit};
 use super::queries::observe;
-use super::{Flow, Interruption, Session, State, not_begun};
+use super::session::{Flow, Interruption, Session, State, not_begun};
 use crate::cli::outcome::Outcome;
 use crate::cli::{Failure, units};
 use crate::db::quote::ident;
@@ -292,16 +292,6 @@ impl Session<'_> {
             self.sources.watch(&self.attempts().reader()?);
         }
         Ok(())
-    }
-
-    /// Whether the next migration begins under the framework's lock, as it would without dotfill.
-    pub(super) fn keeps_lock(&self) -> bool {
-        let direct = self.current.iter().filter(|current| current.state == State::Direct);
-        let mut exposed =
-            direct.flat_map(|current| self.sources.exposed_by(&current.rehearsal.footprint.usage));
-        !self.forced.is_empty()
-            || self.sources.locked().next().is_some()
-            || exposed.next().is_some()
     }
 }
 

@@ -4,7 +4,7 @@ use super::cause::{Cause, Remedy};
 use super::commit::{self, Committed};
 use super::member::Member;
 use super::protocol::{Answer, Commit};
-use super::{Flow, Interruption, Reads, Session, State, edited, not_begun};
+use super::session::{Flow, Interruption, Reads, Session, State, edited, not_begun};
 use crate::cli::Failure;
 use crate::cli::outcome::Outcome;
 use crate::script::group::{Risk, Source, find_groups, worst_risk};

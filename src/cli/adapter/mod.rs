@@ -25,26 +25,24 @@ mod protocol;
 mod queries;
 mod rehearsal;
 mod scratch;
+mod session;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
 use std::os::unix::process::parent_id;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use self::attempts::{Attempt, Attempts};
-use self::cause::{Cause, Remedy};
+use self::cause::Remedy;
 use self::channel::Line;
 use self::connection::SETTINGS;
-pub(super) use self::each::before_forget;
-use self::member::Member;
+pub(super) use self::each::stored::before_forget;
 pub(super) use self::outside::{group_members, why_only_framework};
-use self::protocol::{Answer, Envelope, Hello, LINE_BYTES_MAX, LockLimit, Offer, Request};
-use self::rehearsal::{Kind, Rehearsal, Verdict};
+use self::protocol::{Answer, LINE_BYTES_MAX, Offer, Request};
+use self::rehearsal::{Kind, Verdict};
+use self::session::{Current, Flow, Interruption, Reads, Session, edited, not_begun};
 use super::outcome::Outcome;
 use super::{Context, Failure};
-use crate::cli::earlier::adapters::{self as earlier, FirstPart};
-use crate::script::group::{Loss, Sources, Tracker};
+use crate::cli::earlier::adapters as earlier;
 
 /// Answers requests until standard input ends.
 pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
@@ -97,117 +95,7 @@ fn cancel_with_parent(context: &Context) {
     });
 }
 
-/// The migration since the last `begin`.
-struct Current {
-    rehearsal: Rehearsal,
-    position: usize,
-    /// Statements at its start that an earlier release has applied.
-    first_part: Option<FirstPart>,
-    /// Removes what that release has stored of it.
-    forget_sql: Option<String>,
-    state: State,
-    reads: Reads,
-    limit: Option<LockLimit>,
-    /// The number that the next loop over each table has at least.
-    next_loops: BTreeMap<String, usize>,
-    /// Whether a step after one of its loops seems to change the table of that loop.
-    has_step_after_loop: bool,
-    /// Whether a later step of the command seems to change a table that its last loop reads.
-    is_loop_followed: bool,
-    /// The warning for the first change after a loop that has ended under the lock.
-    after_loop: Option<Cause>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    Rehearsing,
-    /// The framework runs it.
-    Direct,
-    /// It is held or applied.
-    Ended,
-}
-
-/// Whether a migration's code has queried rows, and still has the transaction of those queries.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Reads {
-    None,
-    InTransaction,
-    Released,
-}
-
-/// Why a request does not get its usual answer.
-enum Interruption {
-    /// The framework has to repeat the held migrations and the current one.
-    Again,
-    Failed(Failure),
-}
-
-impl<E: Into<Failure>> From<E> for Interruption {
-    fn from(error: E) -> Self {
-        Self::Failed(error.into())
-    }
-}
-
-impl From<Loss> for Failure {
-    fn from(loss: Loss) -> Self {
-        Self::new(Outcome::Blocked, loss.message)
-    }
-}
-
-type Flow<T> = Result<T, Interruption>;
-
-/// One command of a framework.
-struct Session<'c> {
-    context: &'c Context,
-    /// Its protocol is 0 before the first request.
-    hello: Hello,
-    current: Option<Current>,
-    held: Vec<Member>,
-    /// How many migrations an earlier command has begun as one group, which this one continues.
-    resumed_members: usize,
-    sources: Sources,
-    /// As the migrations before the current one leave it.
-    tracker: Tracker,
-    /// The loop that still notes writes. Its migration is the first held one, or else the current one.
-    open: Option<each::Loop>,
-    /// The migrations whose loops end under the lock when the framework repeats them, each with the
-    /// tables to empty if its loop may begin again.
-    ending_locked: HashMap<String, Option<Vec<String>>>,
-    /// A stop that the database does not have yet, because the framework holds the lock.
-    unsaved_stop: Option<each::Stored>,
-    /// The migrations that the framework has to run itself when it repeats them.
-    forced: HashMap<String, Cause>,
-    /// Those among them whose statements the adapter cannot report.
-    bypassing: HashSet<String>,
-    /// Those among them that hold the lock too briefly for a warning.
-    brief: HashSet<String>,
-    /// The loops and stops that earlier commands have recorded.
-    stored_loops: Vec<each::Stored>,
-    /// Whether the database is known to have no unfinished attempt.
-    is_tidy: bool,
-}
-
-impl<'c> Session<'c> {
-    fn new(context: &'c Context) -> Self {
-        Self {
-            context,
-            hello: Hello::default(),
-            current: None,
-            held: Vec::new(),
-            resumed_members: 0,
-            sources: Sources::default(),
-            tracker: Tracker::default(),
-            open: None,
-            ending_locked: HashMap::new(),
-            unsaved_stop: None,
-            forced: HashMap::new(),
-            bypassing: HashSet::new(),
-            brief: HashSet::new(),
-            stored_loops: Vec::new(),
-            is_tidy: false,
-        }
-    }
-
+impl Session<'_> {
     fn serve(&mut self) -> Result<(), Failure> {
         loop {
             let answer = match channel::receive()? {
@@ -233,14 +121,6 @@ impl<'c> Session<'c> {
                 }
             }
         }
-    }
-
-    fn send(&self, answer: Answer) -> Result<(), Failure> {
-        if self.hello.protocol < 2 {
-            return channel::send(&answer);
-        }
-        let first_held = self.held.first().map(|member| member.position);
-        channel::send(&Envelope { answer, first_held, keeps_lock: self.keeps_lock() })
     }
 
     fn answer(&mut self, request: Request) -> Flow<Answer> {
@@ -271,48 +151,6 @@ impl<'c> Session<'c> {
                 refused("dotfill has not asked for this request")
             }
         }
-    }
-
-    fn attempts(&self) -> Attempts<'c> {
-        Attempts(self.context)
-    }
-
-    fn current(&mut self) -> Result<&mut Current, Failure> {
-        self.current.as_mut().ok_or_else(not_begun)
-    }
-
-    fn rehearsing(&mut self) -> Result<&mut Current, Failure> {
-        self.current
-            .as_mut()
-            .filter(|current| current.state == State::Rehearsing)
-            .ok_or_else(not_begun)
-    }
-
-    /// Has the framework end its transaction, so that dotfill can write. Protocol 1 does so unasked.
-    fn release(&mut self) -> Result<(), Failure> {
-        if let Some(current) = self.current.as_mut().filter(|current| current.reads != Reads::None)
-        {
-            current.reads = Reads::Released;
-        }
-        if self.hello.protocol < 2 {
-            return Ok(());
-        }
-        self.send(Answer::Release)?;
-        match channel::receive()? {
-            Line::Request(Request::Released) => Ok(()),
-            _ => Err(Failure::refused("the request after the answer `release` must be `released`")),
-        }
-    }
-
-    /// Rolls back the unfinished attempts that `is_kept` does not name.
-    fn tidy(&mut self, is_kept: impl Fn(&Attempt) -> bool) -> Result<(), Failure> {
-        let attempts = if self.is_tidy { Vec::new() } else { self.attempts().list()? };
-        if !attempts.iter().all(&is_kept) {
-            self.release()?;
-            self.attempts().abandon(&is_kept)?;
-        }
-        self.is_tidy = !attempts.iter().any(is_kept);
-        Ok(())
     }
 
     /// Says where the framework starts again, and undoes the pragmas of the held migrations.
@@ -431,12 +269,4 @@ fn skip_applied(current: &mut Current, offer: &Offer) -> Result<Answer, Failure>
         None => {}
     }
     Ok(if is_setting { Answer::Held } else { Answer::Skipped })
-}
-
-fn not_begun() -> Failure {
-    Failure::refused("no migration is being rehearsed; send `begin` first")
-}
-
-fn edited(current: &Current) -> Failure {
-    Failure::new(Outcome::Blocked, earlier::edited(&current.rehearsal.migration))
 }

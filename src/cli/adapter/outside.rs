@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::each::describe_loop;
+use super::each::stored::describe_loop;
 use super::file::{HAS_QUERIES, migration_names};
 use crate::db::{self, Access};
 use crate::job::state::{MigrationRow, Phase};

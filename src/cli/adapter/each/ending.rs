@@ -12,7 +12,7 @@ use crate::cli::adapter::commit::{self, Committed};
 use crate::cli::adapter::direct::blocked;
 use crate::cli::adapter::member::Member;
 use crate::cli::adapter::protocol::{Answer, Batch};
-use crate::cli::adapter::{Flow, Interruption, Session};
+use crate::cli::adapter::session::{Flow, Interruption, Session};
 use crate::script::group::Sources;
 
 impl Session<'_> {

@@ -9,15 +9,16 @@ mod ending;
 mod pacing;
 mod prefix;
 mod query;
+mod records;
 mod restart;
-mod stored;
-mod visits;
+pub(super) mod stored;
+pub(super) mod visits;
 
 use self::cursor::{Cursor, Pass};
 use self::pacing::Pacing;
-pub(super) use self::stored::Stored;
-pub(in crate::cli) use self::stored::{before_forget, describe_loop};
-pub(super) use self::visits::Loop;
+use self::restart::ROWS_PER_MS;
+use self::stored::Stored;
+use self::visits::Loop;
 use super::cause::{Cause, Remedy};
 use super::direct::{blocked, guard_sources};
 use super::footprint::Footprint;
@@ -26,7 +27,7 @@ use super::group::named_context;
 use super::member::Member;
 use super::protocol::{Answer, Each, Fallback};
 use super::scratch::{self, Scratch};
-use super::{Current, Flow, Reads, Session, State, not_begun};
+use super::session::{Current, Flow, Reads, Session, State, not_begun};
 use crate::cli::outcome::Outcome;
 use crate::cli::{Failure, watch};
 use crate::db::Table;
@@ -41,9 +42,6 @@ const ROWS_SPARE: u64 = 1000;
 
 /// The least size of the batches that visit written rows beside a cut-over.
 const BATCH_ROWS_MIN: u64 = 32;
-
-/// A plain loop is taken to fit `max_lock` up to so many rows for each millisecond.
-const ROWS_PER_MS: u64 = 2;
 
 impl Session<'_> {
     pub(super) fn each(&mut self, request: &Each) -> Flow<Answer> {

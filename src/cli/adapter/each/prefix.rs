@@ -3,9 +3,7 @@
 //! They are a cut-over whose switch stores the loop's record in place of a history row. A later
 //! command rehearses them on the schema that this record keeps, and then skips them.
 
-use serde::{Deserialize, Serialize};
-
-use super::stored::Stored;
+use super::stored::{Prefix, Stored};
 use crate::cli::Failure;
 use crate::cli::adapter::direct::blocked;
 use crate::cli::adapter::footprint::Footprint;
@@ -13,19 +11,11 @@ use crate::cli::adapter::member::Member;
 use crate::cli::adapter::protocol::{Commit, Each};
 use crate::cli::adapter::queries::shape;
 use crate::cli::adapter::rehearsal::Rehearsal;
-use crate::cli::adapter::{Flow, Session, State, not_begun};
+use crate::cli::adapter::session::{Flow, Session, State, not_begun};
 use crate::db::{self, quote};
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::script::tokens::Tokens;
-
-#[derive(Clone, Deserialize, Serialize)]
-pub(in crate::cli::adapter) struct Prefix {
-    /// The schema before the statements.
-    pub definitions: Vec<String>,
-    /// Of the statements without their values, which may include the current time.
-    digest: String,
-}
 
 impl Session<'_> {
     /// What an earlier command has applied of `migration`, until this one has rehearsed it.

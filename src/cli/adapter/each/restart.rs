@@ -8,15 +8,17 @@
 
 use rusqlite::Connection;
 
-use super::ROWS_PER_MS;
 use super::visits::Loop;
-use crate::cli::adapter::Session;
 use crate::cli::adapter::cause::{Cause, Remedy};
+use crate::cli::adapter::session::Session;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, Sql};
 use crate::script::group::{Sources, Tables};
+
+/// A plain loop is taken to fit `max_lock` up to so many rows for each millisecond.
+pub(super) const ROWS_PER_MS: u64 = 2;
 
 impl Loop {
     /// Call it before the first batch of a command.

@@ -1,0 +1,156 @@
+//! Finds, adds and removes a command's records of loops and stops. `stored.rs` has their format.
+
+use std::time::Duration;
+
+use super::stored::Stored;
+use crate::cli::Failure;
+use crate::cli::adapter::direct::blocked;
+use crate::cli::adapter::protocol::Each;
+use crate::cli::adapter::session::{Session, not_begun};
+use crate::db::{self, Access, Doing, Sql};
+use crate::script::group::Loss;
+
+const STOP_WAIT: Duration = Duration::from_millis(200);
+
+impl Session<'_> {
+    /// Waits for loops that other processes run, and removes those of recorded migrations.
+    pub(in crate::cli::adapter) fn tidy_loops(&mut self) -> Result<(), Failure> {
+        let attempts = self.attempts();
+        let conn = attempts.reader()?;
+        self.stored_loops.clear();
+        for stored in Stored::all(&conn)? {
+            attempts.wait_for(&stored.id())?;
+            if conn.has("read the framework's history", &stored.recorded_if, [])? {
+                attempts.forget(&stored.id())?;
+            } else {
+                self.stored_loops.push(stored);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the records again, because this command repeats a loop that it has begun.
+    pub(super) fn read_stored(&mut self) -> Result<(), Failure> {
+        let conn = self.attempts().reader()?;
+        self.stored_loops.clear();
+        for stored in Stored::all(&conn)? {
+            if !conn.has("read the framework's history", &stored.recorded_if, [])? {
+                self.stored_loops.push(stored);
+            }
+        }
+        Ok(())
+    }
+
+    /// The record of the loop that `request` begins or continues. The code may leave out loops that an
+    /// earlier command has finished, so the query decides which one it is.
+    pub(super) fn identify_loop(&mut self, request: &Each) -> Result<Stored, Failure> {
+        let current = self.current.as_mut().ok_or_else(not_begun)?;
+        let mut stored = Stored {
+            migration: current.rehearsal.migration.clone(),
+            table: request.table.to_ascii_lowercase(),
+            recorded_if: request.recorded_if.clone(),
+            query: digest_query(request),
+            ..Stored::default()
+        };
+        let next = current.next_loops.entry(stored.table.clone()).or_default();
+        let mut begun: Vec<_> = self
+            .stored_loops
+            .iter()
+            .filter(|begun| {
+                begun.migration == stored.migration
+                    && begun.table == stored.table
+                    && begun.number >= *next
+            })
+            .collect();
+        begun.sort_by_key(|begun| begun.number);
+
+        let is_repeated = self.ending_locked.contains_key(&stored.migration);
+        let is_unknown = |begun: &&&Stored| {
+            begun.number == *next
+                && (is_repeated || begun.query.is_none() || stored.query.is_none())
+        };
+        let same = begun.iter().find(|begun| begun.query.is_some() && begun.query == stored.query);
+        stored.number = match (same.or_else(|| begun.iter().find(is_unknown)), begun.last()) {
+            (Some(same), _) => same.number,
+            (None, Some(other))
+                if other.number == *next && other.is_at_start(&self.context.db)? =>
+            {
+                *next
+            }
+            (None, Some(other)) if other.query.is_some() => {
+                let state = other.describe(&self.context.db);
+                return Err(blocked(format!(
+                    "the query of `each` has changed; restore it, because {state}"
+                )));
+            }
+            (None, _) => *next,
+        };
+        *next = stored.number + 1;
+        Ok(stored)
+    }
+
+    /// Makes a stop before a loss last until the user ends it. Returns the message, which says how.
+    pub(in crate::cli::adapter) fn keep_stop(&mut self) -> Option<String> {
+        let Loss { migration, message } = self.sources.take_loss()?;
+        let recorded_if = "SELECT 1 WHERE 0".to_owned();
+        let stop = Stored { migration, recorded_if, stop: Some(message), ..Stored::default() };
+        let message = stop.describe(&self.context.db);
+        self.unsaved_stop = Some(stop);
+        // The framework may have the lock until its command ends.
+        let _ = self.save_stop(Some(STOP_WAIT));
+        Some(message)
+    }
+
+    pub(in crate::cli::adapter) fn save_stop(
+        &mut self,
+        wait: Option<Duration>,
+    ) -> Result<(), Failure> {
+        let Some(stop) = &self.unsaved_stop else { return Ok(()) };
+        let conn = db::open(&self.context.db, Access::Write)?;
+        wait.map_or(Ok(()), |wait| conn.busy_timeout(wait)).doing("configure the connection")?;
+        stop.insert(&conn)?;
+        self.unsaved_stop = None;
+        Ok(())
+    }
+
+    pub(in crate::cli::adapter) fn warn_of_loops(&self) {
+        for stored in &self.stored_loops {
+            log::warn!("{}", stored.describe(&self.context.db));
+        }
+    }
+
+    /// Refuses a migration that has been stopped, and a command that does not begin with the migration
+    /// of an unfinished loop. Another migration could undo what the loop has done, and the cursor
+    /// would then skip those rows.
+    pub(in crate::cli::adapter) fn check_no_other_loop(
+        &self,
+        migration: &str,
+        position: usize,
+    ) -> Result<(), Failure> {
+        let all = || self.stored_loops.iter();
+        if let Some(stop) =
+            all().find(|stored| stored.stop.is_some() && stored.migration == migration)
+        {
+            return Err(blocked(stop.describe(&self.context.db)));
+        }
+        match all().find(|one| one.is_loop() && position == 0 && one.migration != migration) {
+            None => Ok(()),
+            Some(stored) => Err(blocked(format!(
+                "{migration} is not applied, because {}",
+                stored.describe(&self.context.db)
+            ))),
+        }
+    }
+}
+
+/// The same for two runs of one query. A point in time is left out, because it is usually the present.
+fn digest_query(request: &Each) -> Option<String> {
+    let text =
+        format!("{}\n{}", request.sql.as_deref().unwrap_or_default(), request.parameters.as_ref()?);
+    let is_time = |piece: &str| {
+        let mut pattern = "0000-00-00 00:00".bytes().zip(piece.bytes());
+        piece.len() >= 16 && pattern.all(|(wanted, byte)| (wanted == b'0') == byte.is_ascii_digit())
+    };
+    let pieces: Vec<_> = text.split(['\'', '"']).filter(|piece| !is_time(piece)).collect();
+    Some(blake3::hash(pieces.join("'").as_bytes()).to_hex()[..32].to_owned())
+}

@@ -1,0 +1,196 @@
+//! What the adapter knows during one command of a framework. Other files handle the requests.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use super::attempts::{Attempt, Attempts};
+use super::cause::Cause;
+use super::channel::{self, Line};
+use super::each::stored::Stored;
+use super::each::visits::Loop;
+use super::member::Member;
+use super::protocol::{Answer, Envelope, Hello, LockLimit, Request};
+use super::rehearsal::Rehearsal;
+use crate::cli::earlier::adapters::{self as earlier, FirstPart};
+use crate::cli::outcome::Outcome;
+use crate::cli::{Context, Failure};
+use crate::script::group::{Loss, Sources, Tracker};
+
+/// The migration since the last `begin`.
+pub(super) struct Current {
+    pub rehearsal: Rehearsal,
+    pub position: usize,
+    /// Statements at its start that an earlier release has applied.
+    pub first_part: Option<FirstPart>,
+    /// Removes what that release has stored of it.
+    pub forget_sql: Option<String>,
+    pub state: State,
+    pub reads: Reads,
+    pub limit: Option<LockLimit>,
+    /// The number that the next loop over each table has at least.
+    pub next_loops: BTreeMap<String, usize>,
+    /// Whether a step after one of its loops seems to change the table of that loop.
+    pub has_step_after_loop: bool,
+    /// Whether a later step of the command seems to change a table that its last loop reads.
+    pub is_loop_followed: bool,
+    /// The warning for the first change after a loop that has ended under the lock.
+    pub after_loop: Option<Cause>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Rehearsing,
+    /// The framework runs it.
+    Direct,
+    /// It is held or applied.
+    Ended,
+}
+
+/// Whether a migration's code has queried rows, and still has the transaction of those queries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reads {
+    None,
+    InTransaction,
+    Released,
+}
+
+/// Why a request does not get its usual answer.
+pub(super) enum Interruption {
+    /// The framework has to repeat the held migrations and the current one.
+    Again,
+    Failed(Failure),
+}
+
+impl<E: Into<Failure>> From<E> for Interruption {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl From<Loss> for Failure {
+    fn from(loss: Loss) -> Self {
+        Self::new(Outcome::Blocked, loss.message)
+    }
+}
+
+pub(super) type Flow<T> = Result<T, Interruption>;
+
+/// One command of a framework.
+pub(super) struct Session<'c> {
+    pub context: &'c Context,
+    /// Its protocol is 0 before the first request.
+    pub hello: Hello,
+    pub current: Option<Current>,
+    pub held: Vec<Member>,
+    /// How many migrations an earlier command has begun as one group, which this one continues.
+    pub resumed_members: usize,
+    pub sources: Sources,
+    /// As the migrations before the current one leave it.
+    pub tracker: Tracker,
+    /// The loop that still notes writes. Its migration is the first held one, or else the current one.
+    pub open: Option<Loop>,
+    /// The migrations whose loops end under the lock when the framework repeats them, each with the
+    /// tables to empty if its loop may begin again.
+    pub ending_locked: HashMap<String, Option<Vec<String>>>,
+    /// A stop that the database does not have yet, because the framework holds the lock.
+    pub unsaved_stop: Option<Stored>,
+    /// The migrations that the framework has to run itself when it repeats them.
+    pub forced: HashMap<String, Cause>,
+    /// Those among them whose statements the adapter cannot report.
+    pub bypassing: HashSet<String>,
+    /// Those among them that hold the lock too briefly for a warning.
+    pub brief: HashSet<String>,
+    /// The loops and stops that earlier commands have recorded.
+    pub stored_loops: Vec<Stored>,
+    /// Whether the database is known to have no unfinished attempt.
+    pub is_tidy: bool,
+}
+
+impl<'c> Session<'c> {
+    pub fn new(context: &'c Context) -> Self {
+        Self {
+            context,
+            hello: Hello::default(),
+            current: None,
+            held: Vec::new(),
+            resumed_members: 0,
+            sources: Sources::default(),
+            tracker: Tracker::default(),
+            open: None,
+            ending_locked: HashMap::new(),
+            unsaved_stop: None,
+            forced: HashMap::new(),
+            bypassing: HashSet::new(),
+            brief: HashSet::new(),
+            stored_loops: Vec::new(),
+            is_tidy: false,
+        }
+    }
+
+    pub fn attempts(&self) -> Attempts<'c> {
+        Attempts(self.context)
+    }
+
+    pub fn current(&mut self) -> Result<&mut Current, Failure> {
+        self.current.as_mut().ok_or_else(not_begun)
+    }
+
+    pub fn rehearsing(&mut self) -> Result<&mut Current, Failure> {
+        self.current
+            .as_mut()
+            .filter(|current| current.state == State::Rehearsing)
+            .ok_or_else(not_begun)
+    }
+
+    /// Has the framework end its transaction, so that dotfill can write. Protocol 1 does so unasked.
+    pub fn release(&mut self) -> Result<(), Failure> {
+        if let Some(current) = self.current.as_mut().filter(|current| current.reads != Reads::None)
+        {
+            current.reads = Reads::Released;
+        }
+        if self.hello.protocol < 2 {
+            return Ok(());
+        }
+        self.send(Answer::Release)?;
+        match channel::receive()? {
+            Line::Request(Request::Released) => Ok(()),
+            _ => Err(Failure::refused("the request after the answer `release` must be `released`")),
+        }
+    }
+
+    /// Rolls back the unfinished attempts that `is_kept` does not name.
+    pub fn tidy(&mut self, is_kept: impl Fn(&Attempt) -> bool) -> Result<(), Failure> {
+        let attempts = if self.is_tidy { Vec::new() } else { self.attempts().list()? };
+        if !attempts.iter().all(&is_kept) {
+            self.release()?;
+            self.attempts().abandon(&is_kept)?;
+        }
+        self.is_tidy = !attempts.iter().any(is_kept);
+        Ok(())
+    }
+
+    pub fn send(&self, answer: Answer) -> Result<(), Failure> {
+        if self.hello.protocol < 2 {
+            return channel::send(&answer);
+        }
+        let first_held = self.held.first().map(|member| member.position);
+        channel::send(&Envelope { answer, first_held, keeps_lock: self.keeps_lock() })
+    }
+
+    /// Whether the next migration begins under the framework's lock, as it would without dotfill.
+    fn keeps_lock(&self) -> bool {
+        let direct = self.current.iter().filter(|current| current.state == State::Direct);
+        let mut exposed =
+            direct.flat_map(|current| self.sources.exposed_by(&current.rehearsal.footprint.usage));
+        !self.forced.is_empty()
+            || self.sources.locked().next().is_some()
+            || exposed.next().is_some()
+    }
+}
+
+pub(super) fn not_begun() -> Failure {
+    Failure::refused("no migration is being rehearsed; send `begin` first")
+}
+
+pub(super) fn edited(current: &Current) -> Failure {
+    Failure::new(Outcome::Blocked, earlier::edited(&current.rehearsal.migration))
+}
