@@ -7,10 +7,10 @@ use clap::builder::PossibleValuesParser;
 use clap::{Args, value_parser};
 use clap_complete::Shell;
 
+use super::pace::WriteLimits;
 use super::shared::Databases;
 use super::{text, time};
 use crate::guide::PAGES;
-use crate::job::throttle::Window;
 use crate::migration::parse_bytes;
 
 #[derive(Args)]
@@ -34,16 +34,8 @@ pub struct Shrink {
 pub struct ShrinkJob {
     #[arg(long, id = "hold-ms", value_name = "MS", help = text::HOLD_MS)]
     pub hold_ms: Option<u64>,
-    #[arg(long, id = "bytes-per-second", value_name = "SIZE", value_parser = parse_bytes)]
-    #[arg(help = text::BYTES_PER_SECOND)]
-    pub bytes_per_second: Option<u64>,
-    #[arg(long, id = "wal-bytes-max", value_name = "SIZE", value_parser = parse_bytes)]
-    #[arg(help = text::WAL_BYTES_MAX)]
-    pub wal_bytes_max: Option<u64>,
-    #[arg(long, id = "pause-when", value_name = "SQL", help = text::PAUSE_WHEN)]
-    pub pause_when: Option<String>,
-    #[arg(long, help = text::WINDOW)]
-    pub window: Option<Window>,
+    #[command(flatten)]
+    pub writes: WriteLimits,
     #[arg(long, id = "bytes-written-max", value_name = "SIZE", value_parser = parse_bytes)]
     #[arg(help = text::BYTES_WRITTEN_MAX)]
     pub bytes_written_max: Option<u64>,

@@ -24,6 +24,15 @@ pub struct Limits {
     /// Maximum rows written per second, such as 20k
     #[arg(long, id = "rows-per-second", value_name = "N", value_parser = values::count)]
     pub rows_per_second: Option<u64>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub writes: WriteLimits,
+}
+
+/// How much a job or `shrink` may write, and when.
+#[derive(Args, Clone, Default, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct WriteLimits {
     #[arg(long, id = "bytes-per-second", value_name = "SIZE", value_parser = parse_bytes)]
     #[arg(help = text::BYTES_PER_SECOND)]
     pub bytes_per_second: Option<u64>,

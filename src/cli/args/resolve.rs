@@ -5,7 +5,7 @@
 use super::commands::Command;
 use super::control::{Plan, Rollback, Run};
 use super::other::Shrink;
-use super::pace::{Job, Limits};
+use super::pace::{Job, Limits, WriteLimits};
 use super::sets::{QuarantineDrop, QuarantineReplay};
 use super::shared::{Databases, Folder, One, Several};
 
@@ -48,7 +48,10 @@ fn partial_job(command: &Command) -> Job {
             Job { crsqlite: args.crsqlite.clone(), agent: args.agent.clone(), ..none }
         }
         Command::Plan(args) => Job {
-            limits: Limits { wal_bytes_max: args.wal_bytes_max, ..Limits::default() },
+            limits: Limits {
+                writes: WriteLimits { wal_bytes_max: args.wal_bytes_max, ..WriteLimits::default() },
+                ..Limits::default()
+            },
             crsqlite: args.crsqlite.clone(),
             agent: args.agent.clone(),
             user_triggers: args.user_triggers.clone(),
@@ -60,10 +63,7 @@ fn partial_job(command: &Command) -> Job {
             threads: job.threads,
             limits: Limits {
                 hold_ms: job.hold_ms,
-                bytes_per_second: job.bytes_per_second,
-                wal_bytes_max: job.wal_bytes_max,
-                pause_when: job.pause_when.clone(),
-                window: job.window.clone(),
+                writes: job.writes.clone(),
                 ..Limits::default()
             },
             bytes_written_max: job.bytes_written_max,
