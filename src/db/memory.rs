@@ -48,7 +48,8 @@ pub fn with_reused_memory() {
             safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
         }
         mallopt(M_TRIM_THRESHOLD, 16 << 20);
-        mallopt(M_MMAP_THRESHOLD, 4 << 20);
+        // SQLite allocates a statement journal in one piece of its largest size, for each savepoint.
+        mallopt(M_MMAP_THRESHOLD, JOURNAL_BYTES_MAX.cast_signed() + (1 << 20));
     }
 }
 
