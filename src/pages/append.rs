@@ -63,23 +63,40 @@ impl<'s> Edge<'s> {
     }
 
     fn add_leaf(&mut self, packed: &Leaves, leaf: &PackedLeaf<'_>) -> Result<(), DbError> {
-        let usable = self.format.usable_bytes;
+        let divider = leaf.divider.map(|own| self.finish_divider(packed, own)).transpose()?;
+        // Most leaves are written as they are, without a copy. The edge then has an outdated leaf,
+        // which only `join` would read, and the next leaf has a divider.
+        if let Some(divider) = divider.as_ref().filter(|_| leaf.is_final && !leaf.has_overflow) {
+            let number = self.link_sibling(0, divider)?;
+            return self.store.write(number, leaf.page);
+        }
+
         let mut page = Builder::resume(self.format, packed.shape, leaf.page);
         if leaf.has_overflow {
             for index in 0..page.count() {
-                if let Some(chain) = page.cell(index).chain(page.bytes(), usable) {
+                if let Some(chain) = page.cell(index).chain(page.bytes(), self.format.usable_bytes)
+                {
                     page.set_pointer(chain.offset, self.write_chain(packed.spill(chain.page))?);
                 }
             }
         }
-
-        let Some(divider) = leaf.divider else { return self.join(page) };
-        let mut divider = divider.to_vec();
-        let cell = packed.shape.cell(&divider, 0, usable).expect("a packed cell is valid");
-        if let Some(chain) = cell.chain(&divider, usable) {
-            write_u32(&mut divider, chain.offset, self.write_chain(packed.spill(chain.page))?);
+        match divider {
+            Some(divider) => self.add_sibling(0, &divider, page),
+            None => self.join(page),
         }
-        self.add_sibling(0, &divider, page)
+    }
+
+    /// Writes the overflow pages of a divider that has some, and returns it with their number.
+    fn finish_divider(&mut self, packed: &Leaves, divider: &[u8]) -> Result<Vec<u8>, DbError> {
+        let usable = self.format.usable_bytes;
+        let mut divider = divider.to_vec();
+        if !packed.shape.has_rowids {
+            let cell = packed.shape.cell(&divider, 0, usable).expect("a packed cell is valid");
+            if let Some(chain) = cell.chain(&divider, usable) {
+                write_u32(&mut divider, chain.offset, self.write_chain(packed.spill(chain.page))?);
+            }
+        }
+        Ok(divider)
     }
 
     /// Adds a leaf that has no divider yet.
@@ -113,25 +130,32 @@ impl<'s> Edge<'s> {
     /// Makes `page` the last one of its level, with `divider` between it and its neighbour.
     fn add_sibling(&mut self, level: usize, divider: &[u8], page: Builder) -> Result<(), DbError> {
         assert!(page.count() > 0, "only a root may be empty");
+        let number = self.link_sibling(level, divider)?;
+        self.levels[level] = Level { number, page, is_written: false };
+        Ok(())
+    }
+
+    /// Writes the last page of `level`, and gives its parent another child after `divider`.
+    /// Returns the number of that child, which the caller must write.
+    fn link_sibling(&mut self, level: usize, divider: &[u8]) -> Result<u32, DbError> {
         if level + 1 == self.levels.len() {
             self.deepen()?;
         }
         self.flush(level)?;
         let number = self.store.allocate()?;
-        self.levels[level] = Level { number, page, is_written: false };
 
         let parent = &mut self.levels[level + 1];
         parent.is_written = false;
         if parent.page.fits(4 + divider.len()) {
             parent.page.push_child(divider, number);
-            return Ok(());
+            return Ok(number);
         }
         // An interior page needs two children, so the new one takes the last of the full one.
         let mut sibling = Builder::new(self.format, parent.page.shape);
         sibling.set_right_child(parent.page.right_child());
         sibling.push_child(divider, number);
         let promoted = parent.page.pop_child();
-        self.add_sibling(level + 1, &promoted, sibling)
+        self.add_sibling(level + 1, &promoted, sibling).map(|()| number)
     }
 
     /// Moves the content of the root to a new page, which becomes its only child.
@@ -150,8 +174,11 @@ impl<'s> Edge<'s> {
     }
 
     fn flush(&mut self, level: usize) -> Result<(), DbError> {
-        let Level { number, page, is_written } = &self.levels[level];
-        if *is_written { Ok(()) } else { self.store.write(*number, page.bytes()) }
+        let Level { number, page, is_written } = &mut self.levels[level];
+        if std::mem::replace(is_written, true) {
+            return Ok(());
+        }
+        self.store.write(*number, page.bytes())
     }
 
     /// Writes the overflow pages of one record, and returns the first.

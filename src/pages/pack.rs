@@ -23,8 +23,8 @@ pub struct Leaves {
 
 #[derive(Default)]
 struct Leaf {
-    /// Without rowids, the record between two leaves is stored in their parent. This is the one
-    /// before the leaf, if it is known.
+    /// What the parent stores before the leaf, if that is known: the last rowid of the previous
+    /// leaf, or without rowids the record between the two.
     divider: Option<Range<usize>>,
     has_overflow: bool,
 }
@@ -34,6 +34,8 @@ pub(super) struct PackedLeaf<'l> {
     pub page: &'l [u8],
     pub divider: Option<&'l [u8]>,
     pub has_overflow: bool,
+    /// Whether a divider follows it, so that it neither gains nor loses a cell.
+    pub is_final: bool,
 }
 
 impl Leaves {
@@ -53,10 +55,12 @@ impl Leaves {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = PackedLeaf<'_>> {
-        self.pages.chunks(self.format.page_bytes).zip(&self.notes).map(|(page, leaf)| PackedLeaf {
+        let pages = self.pages.chunks(self.format.page_bytes);
+        pages.zip(&self.notes).zip(1..).map(|((page, leaf), next)| PackedLeaf {
             page,
             divider: leaf.divider.clone().map(|divider| &self.loose[divider]),
             has_overflow: leaf.has_overflow,
+            is_final: self.notes.get(next).is_some_and(|next| next.divider.is_some()),
         })
     }
 
@@ -116,7 +120,7 @@ impl Packer {
         let has_rowids = self.done.shape.has_rowids;
         let rowid = has_rowids.then_some(rowid);
         assert!(!has_rowids || self.last_rowid < rowid, "rowids are packed in ascending order");
-        self.last_rowid = rowid;
+        let previous = std::mem::replace(&mut self.last_rowid, rowid);
         self.done.rows += 1;
 
         let Size { local_bytes, cell_bytes } = self.measure(rowid.unwrap_or(0), record);
@@ -125,12 +129,12 @@ impl Packer {
         let is_full = !self.page.fits(cell_bytes);
         if is_full {
             self.end_leaf();
+            if let Some(last) = previous.map(i64::cast_unsigned) {
+                write_varint(last, self.add_divider(varint_bytes(last)));
+            }
         }
         let cell = if is_full && !has_rowids {
-            let start = self.done.loose.len();
-            self.leaf.divider = Some(start..start + cell_bytes);
-            self.done.loose.resize(start + cell_bytes, 0);
-            &mut self.done.loose[start..]
+            self.add_divider(cell_bytes)
         } else {
             self.leaf.has_overflow |= spill.is_some();
             self.page.add(cell_bytes)
@@ -172,6 +176,14 @@ impl Packer {
         let pointer_bytes = if local_bytes < record.len() { 4 } else { 0 };
         let head_bytes = varint_bytes(record.len() as u64) + rowid_bytes;
         Size { local_bytes, cell_bytes: head_bytes + local_bytes + pointer_bytes }
+    }
+
+    /// Gives the current leaf a divider of so many `bytes`, which the caller fills.
+    fn add_divider(&mut self, bytes: usize) -> &mut [u8] {
+        let start = self.done.loose.len();
+        self.leaf.divider = Some(start..start + bytes);
+        self.done.loose.resize(start + bytes, 0);
+        &mut self.done.loose[start..]
     }
 
     fn keep_spilled(&mut self, spilled: &[u8]) -> u32 {

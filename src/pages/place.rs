@@ -20,6 +20,8 @@ const LENDER: &str = "_dotfill_changes";
 const LEND: &str = "INSERT INTO main._dotfill_changes (was_plain) VALUES (zeroblob(?1))";
 /// The largest BLOB that is inserted, well within the limit of `SQLite`.
 const LOAN_BYTES_MAX: usize = 64 << 20;
+/// Binding fewer pages with a copy is faster than searching for the handle of their statement.
+const MANY_PAGES: usize = 100;
 
 /// Appends leaves to dotfill's own b-trees of those names, each of which is named once.
 ///
@@ -76,7 +78,7 @@ impl<'p> Placing<'p> {
         let lent = borrow(&before, self.lender, self.new_pages)?;
 
         let pages = Pages::open(conn, Purpose::Migrating)?;
-        let statement = pages.writing(true)?;
+        let statement = pages.writing(lent.len() >= MANY_PAGES)?;
         let mut writer =
             Writer { pages: &pages, statement, unused: lent.iter(), written: Vec::new() };
         self.append_all(&mut writer)?;
@@ -100,6 +102,7 @@ fn borrow(before: &Pages<'_>, root: u32, count: usize) -> Result<Vec<u32>, DbErr
     let empty = Builder::new(format, Shape { is_leaf: true, has_rowids: true });
 
     let mut lent = Vec::with_capacity(count);
+    let mut earlier = before.header;
     while lent.len() < count {
         let wanted = (count - lent.len()).min(LOAN_BYTES_MAX / format.page_bytes);
         before.write_whole(root, empty.bytes())?;
@@ -110,12 +113,21 @@ fn borrow(before: &Pages<'_>, root: u32, count: usize) -> Result<Vec<u32>, DbErr
         let pages = Pages::open(before.conn, Purpose::Migrating)?;
         match pages.read_node(root)?.0.pointers[..] {
             [Pointer { page, chain_pages: Some(length), .. }] if length as usize == wanted => {
-                collect_chain(&pages, page, length, &mut lent)?;
+                // If the file has grown by the length of the chain, those pages need not be read.
+                if pages.header.free_count == earlier.free_count
+                    && pages.header.pages_after(earlier.page_count) == length
+                {
+                    let added = earlier.page_count + 1..=pages.header.page_count;
+                    lent.extend(added.filter(|page| pages.exists(*page)));
+                } else {
+                    collect_chain(&pages, page, length, &mut lent)?;
+                }
             }
             _ => return Err(pages.failed_audit("SQLite has allocated other pages than expected")),
         }
         pages.write(root, original.clone())?;
         pages.reparse([root])?;
+        earlier = pages.header;
     }
     lent.sort_unstable();
     Ok(lent)
