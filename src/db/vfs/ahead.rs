@@ -1,5 +1,5 @@
-//! Reads ahead in a file that is being read in order, so that a scan makes one system call for eight pages. Knows
-//! nothing of `SQLite`'s C interface; the caller says when bytes may have changed.
+//! Reads ahead in a file that is being read in order, forwards or backwards, so that a scan makes one system call for
+//! eight pages. Knows nothing of `SQLite`'s C interface; the caller says when bytes may have changed.
 
 use std::ffi::c_int;
 
@@ -18,8 +18,8 @@ pub(super) type ReadFile<'s> = &'s mut dyn FnMut(&mut [u8], i64) -> c_int;
 /// One place in the file.
 #[derive(Debug, Default)]
 struct Stream {
-    /// The offset after its last read, and how many of its reads came in order.
-    next: i64,
+    /// The offset of its last read, and how many of its reads came in order.
+    last: i64,
     run: u32,
     /// The offset of `bytes`, while these are valid.
     start: Option<i64>,
@@ -31,9 +31,9 @@ impl Stream {
         self.bytes.get(usize::try_from(offset - self.start?).ok()?..)?.get(..length)
     }
 
-    /// Whether a read at `offset` continues it. It may skip a page or two.
+    /// Whether a read at `offset` continues it, in either direction. It may skip a page or two.
     fn is_continued(&self, offset: i64, length: usize) -> bool {
-        usize::try_from(offset - self.next).is_ok_and(|gap| gap < 3 * length)
+        (1..4 * length as u64).contains(&offset.abs_diff(self.last))
     }
 }
 
@@ -53,10 +53,12 @@ impl Ahead {
         self.0[..=found.unwrap_or(STREAMS - 1)].rotate_right(1);
         let stream = &mut self.0[0];
         stream.run = found.map_or(0, |_| stream.run.saturating_add(1));
-        stream.next = offset.saturating_add_unsigned(length as u64);
+        let is_backwards = offset < std::mem::replace(&mut stream.last, offset);
         if holds.is_none() && stream.run >= RUN_MIN {
             stream.bytes.resize(WINDOW_BYTES, 0);
-            stream.start = (source(&mut stream.bytes, offset) == 0).then_some(offset);
+            let before = if is_backwards { WINDOW_BYTES - length } else { 0 };
+            let start = offset.saturating_sub_unsigned(before as u64).max(0);
+            stream.start = (source(&mut stream.bytes, start) == 0).then_some(start);
             // The file ends within the window, or a page there cannot be read. Only the page asked for may fail.
             stream.run *= u32::from(stream.start.is_some());
         }
@@ -118,6 +120,13 @@ mod tests {
             assert_eq!(disk.page(&mut ahead, number), Ok(number));
         }
         assert_eq!(disk.1, 2 * (2 + 96 / 8));
+    }
+
+    #[test]
+    fn a_scan_backwards_gets_its_pages_from_few_reads() {
+        let (mut disk, mut ahead) = (Disk::new(100), Ahead::default());
+        assert!((0..100).rev().all(|number| disk.page(&mut ahead, number) == Ok(number)));
+        assert_eq!(disk.1, 2 + 98_usize.div_ceil(8));
     }
 
     #[test]
