@@ -160,7 +160,7 @@ impl<'a> Pace<'a> {
             budget_bytes: options.sql.bytes_written_max,
             gap: Gap::new(SystemClock::new()),
             row_bytes: ROW_BYTES_FIRST,
-            placing_bytes: placing::BYTES_MIN,
+            placing_bytes: placing::BYTES_FIRST,
             listens: options.lease / 4,
             listened: Duration::ZERO,
             told: (Duration::ZERO, NEWS),

@@ -3,9 +3,11 @@
 use super::Pace;
 use crate::job::session::Committed;
 
-/// The bounds of the pages that one transaction places. Fewer would be mostly its fixed cost, and
-/// more would leave the checkpointer idle for long.
-pub(super) const BYTES_MIN: u64 = 96 << 10;
+/// The pages that the first transaction places, before anything is measured.
+pub(super) const BYTES_FIRST: u64 = 96 << 10;
+/// The bounds of the later ones. Fewer would be mostly the fixed cost of a transaction, so a slow
+/// machine exceeds `--hold-ms` instead. More would leave the checkpointer idle for long.
+const BYTES_MIN: u64 = 256 << 10;
 const BYTES_MAX: u64 = 2 << 20;
 
 /// The pages of one transaction.
@@ -28,9 +30,10 @@ impl Pace<'_> {
         self.politeness.set_tight(false);
         let time = self.politeness.hold().as_nanos();
         let fitting = u128::from(placed.bytes) * time / done.hold.as_nanos().max(1);
+        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).max(BYTES_MIN);
         // All pages cost about the same, so one long hold has usually had another cause.
-        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).min(2 * self.placing_bytes);
-        self.placing_bytes = self.placing_bytes.midpoint(fitting).clamp(BYTES_MIN, BYTES_MAX);
+        let next = self.placing_bytes.midpoint(fitting.min(2 * self.placing_bytes));
+        self.placing_bytes = next.min(BYTES_MAX);
 
         self.politeness.set_tight(true);
         self.leave_turn(done, placed.rows, 0);
