@@ -44,7 +44,7 @@ impl Fill {
         let share = size.saturating_mul(sample_leaves) / used;
         // A small tree gets more than its share, since it is reported by itself.
         let leaves = share.clamp(sample_leaves / 128, sample_leaves);
-        Sampler { pages, leaf_depth, room: 0 }.visit(root, 0, leaves)
+        Sampler { pages, leaf_depth, room: leaf_room(pages) }.visit(root, 0, leaves)
     }
 
     fn add(&mut self, other: &Self, weight: f64) {
@@ -54,6 +54,16 @@ impl Fill {
         self.freed += other.freed * weight;
         self.freed_leaves += other.freed_leaves * weight;
     }
+}
+
+/// The bytes that an empty leaf has for cells and their offsets.
+fn leaf_room(pages: &Pages<'_>) -> usize {
+    pages.header.usable_bytes as usize - 8
+}
+
+/// The bytes that each cell of `page` needs, with its offset.
+fn cell_sizes(page: &Opened) -> impl Iterator<Item = usize> {
+    page.cells().map(|cell| cell.len().max(CELL_BYTES_MIN) + 2)
 }
 
 struct Sampler<'p> {
@@ -71,7 +81,7 @@ impl Sampler<'_> {
         if page.shape.is_leaf != (depth == self.leaf_depth) {
             return Err(self.pages.damaged(number, "does not fit its b-tree"));
         }
-        let sizes = || page.cells().map(|cell| cell.len().max(CELL_BYTES_MIN) + 2);
+        let sizes = || cell_sizes(&page);
         let room = self.pages.header.usable_bytes as usize - page.shape.header_bytes();
         let used = sizes().sum::<usize>() as f64 / room as f64;
 
@@ -105,7 +115,13 @@ impl Sampler<'_> {
         let taken = wanted.clamp(1, count);
         let weight = count as f64 / taken as f64;
         let hash = usize::from(xxh3_64(&number.to_le_bytes()).to_le_bytes()[0]);
-        let first = if taken == count { 0 } else { hash * count / 256 };
+        // A run begins an empty leaf, since the room that another place has left would seem to be
+        // a gain. The leaf after the run has the same parent.
+        let is_run = has_leaves && taken < count;
+        let first = hash * if is_run || taken == count { count - taken } else { count } / 256;
+        if is_run {
+            self.room = leaf_room(self.pages);
+        }
 
         let mut fill = Fill::default();
         for step in 0..taken {
@@ -119,15 +135,29 @@ impl Sampler<'_> {
             }
             fill.add(&child, weight);
         }
+        if is_run && page.shape.has_rowids {
+            let unused = self.end_run(children[first + taken])? * weight;
+            fill.freed -= unused;
+            fill.freed_leaves -= unused;
+        }
         if has_leaves && fill.freed * LEAVES_PER_FREED < fill.leaves {
             fill = Fill { freed: 0.0, freed_leaves: 0.0, ..fill };
         }
         Ok(fill)
     }
 
+    /// The share of the packed leaf that stays unused, because the first row of `next` is too large.
+    fn end_run(&mut self, next: u32) -> Result<f64, DbError> {
+        let whole = leaf_room(self.pages);
+        let room = std::mem::replace(&mut self.room, whole);
+        let next = Opened::read(self.pages, next)?;
+        let is_full = cell_sizes(&next).next().is_some_and(|bytes| bytes > room);
+        Ok(if is_full { room as f64 / whole as f64 } else { 0.0 })
+    }
+
     /// The share of a packed leaf that a cell takes, with the room that it leaves unused.
     fn pack(&mut self, bytes: usize, has_rowids: bool) -> f64 {
-        let whole = self.pages.header.usable_bytes as usize - 8;
+        let whole = leaf_room(self.pages);
         let taken = if bytes <= self.room {
             self.room -= bytes;
             bytes

@@ -118,6 +118,22 @@ fn the_estimate_is_within_a_fifth_of_the_gain() {
 }
 
 #[test]
+fn a_sample_of_full_leaves_promises_nothing() {
+    let folder = Folder::with_rows(10);
+    let db = folder.path("a.db");
+    let sql = "PRAGMA page_size = 512;
+        CREATE TABLE events (id INTEGER PRIMARY KEY, body);
+        WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n LIMIT 16000)
+        INSERT INTO events SELECT x, zeroblob(x * x % 401) FROM n;
+        PRAGMA journal_mode = WAL";
+    connect(&db).execute_batch(sql).unwrap();
+
+    let report = dotfill::shrink(&db, &Options::new()).unwrap();
+    assert!(report.bytes_after / 512 > 4000, "premise");
+    assert_eq!(report.bytes_packable, Some(0));
+}
+
+#[test]
 fn large_rows_that_fill_their_pages_by_half_promise_nothing() {
     let folder = Folder::with_rows(10);
     folder.conn().execute_batch(&format!("{}; VACUUM", events(300, "zeroblob(2100)"))).unwrap();
