@@ -1,7 +1,7 @@
 //! Turns the result of a range into batches of finished pages. Any thread may do that.
 //!
-//! `SQLite` has encoded every record: in the part that ran the file, or in a private twin of the
-//! copy into which the rows of a slice are inserted. This module only packs records into leaves.
+//! `SQLite` has encoded every record of the copy: in the part that ran the file, or in a private twin
+//! into which the rows of a slice are inserted. This module only packs records into leaves.
 
 use rusqlite::Connection;
 
@@ -13,6 +13,7 @@ use crate::script::cutover::special::counters::Counts;
 use crate::script::cutover::tables::copy_table::{CopyTable, WHAT};
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::cutover::tables::storage::Twin;
+use crate::script::cutover::undo::Fingerprints;
 
 /// About the size of one batch. Beside an application, a transaction has a few of them.
 const BATCH_BYTES: usize = 60 << 10;
@@ -132,24 +133,28 @@ impl<'b> Batcher<'b> {
         rows: &RowBuffer,
     ) -> Result<Vec<Leaves>, DbError> {
         let Some(fingerprints) = &self.copy_table.fingerprints else { return Ok(Vec::new()) };
-        let fill = |conn: &Connection| {
-            fingerprints.create(conn, &self.copy_table.copy.shape.table)?;
-            // Rows are appended without a search once the table has one.
-            fingerprints.store(conn, rows.iter().take(1))?;
-            fingerprints.store(conn, rows.iter().skip(1))
-        };
         let mut packers: Vec<Packer> =
             self.packed.iter().map(|_| Packer::new(self.format, self.keys)).collect();
         let mut at = 0;
         let mut taken = 0;
-        encode(slices, self.format, &fingerprints.name, &fill, &mut |rowid, record| {
+        let mut push = |rowid: i64, record: &[u8]| {
             if taken == self.packed[at].0.rows() && at + 1 < packers.len() {
                 at += 1;
                 taken = 0;
             }
             packers[at].push(rowid, record);
             taken += 1;
-        })?;
+        };
+        let table = &self.copy_table.copy.shape.table;
+        if fingerprints.has_only_numbers(table) {
+            rows.iter().for_each(|record| Fingerprints::with_stored_form(record, &mut push));
+        } else {
+            let fill = |conn: &Connection| {
+                fingerprints.create(conn, table)?;
+                fingerprints.store(conn, rows.iter())
+            };
+            encode(slices, self.format, &fingerprints.name, &fill, &mut push)?;
+        }
         let all: Vec<Leaves> = packers.into_iter().map(Packer::finish).collect();
         let is_paired = all.iter().zip(&self.packed).all(|(own, (of, _))| own.rows() == of.rows());
         assert!(is_paired, "each row of a copy has one fingerprint");

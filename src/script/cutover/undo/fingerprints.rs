@@ -151,6 +151,32 @@ impl Fingerprints {
         }
     }
 
+    /// Whether a row of the table is a rowid and the two fingerprints, which [`Self::with_stored_form`] needs.
+    pub fn has_only_numbers(&self, table: &Table) -> bool {
+        table.key_kind != KeyKind::WithoutRowid && self.declared_key.is_empty()
+    }
+
+    /// Shows the rowid and the stored bytes of a `record` of [`Self::compute`], if the table
+    /// [has only numbers](Self::has_only_numbers). No affinity or constraint applies to those, so this
+    /// needs no statement of `SQLite`.
+    pub fn with_stored_form(record: &[u8], visit: impl FnOnce(i64, &[u8])) {
+        /// The serial type of an integer of six bytes, which every fingerprint fits.
+        const SIX_BYTES: u8 = 5;
+
+        let mut values = rows::cells(record).map(|(value, _)| value.as_i64().ok());
+        let mut next = || values.next().flatten();
+        let rowid = next().expect("the key is a rowid");
+        let whole = next().expect("each row has this fingerprint");
+        // The header has its own length, and NULL in place of the rowid.
+        let mut bytes = [0; 16];
+        bytes[..4].copy_from_slice(&[4, 0, SIX_BYTES, 0]);
+        bytes[4..10].copy_from_slice(&whole.to_be_bytes()[2..]);
+        let Some(written) = next() else { return visit(rowid, &bytes[..10]) };
+        bytes[3] = SIX_BYTES;
+        bytes[10..].copy_from_slice(&written.to_be_bytes()[2..]);
+        visit(rowid, &bytes);
+    }
+
     pub fn forget(&self, conn: &Connection, key: &[u8]) -> Result<(), DbError> {
         let sql = format!("DELETE FROM {} WHERE {}", self.name, self.is_at);
         conn.run(WHAT, &sql, params_from_iter(rows::position(key).0)).map(drop)
@@ -164,4 +190,46 @@ pub(super) fn number(encoded: &[u8]) -> i64 {
 pub(super) fn of_number(number: i64) -> [u8; 5] {
     let [low @ .., _, _, _] = number.to_le_bytes();
     low
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::encode;
+    use crate::pages::{self, Format, Keys, Packer};
+
+    #[test]
+    fn sqlite_reads_the_stored_form_as_its_values() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let conn = Connection::open(folder.path().join("a.db")).expect("a database");
+        conn.execute_batch(
+            "PRAGMA journal_mode = WAL; CREATE TABLE _dotfill_changes (was_plain);
+             CREATE TABLE _dotfill_prints (k1 INTEGER PRIMARY KEY, whole, written); BEGIN IMMEDIATE",
+        )
+        .expect("tables");
+        let highest = (1 << 40) - 1;
+        let expected = vec![
+            (i64::MIN, 0, None),
+            (-1, 1, Some(0)),
+            (0, highest, Some(1 << 39)),
+            (300, 1 << 31, None),
+            (i64::MAX, 0x01_0203_0405, Some(highest)),
+        ];
+
+        let mut packer = Packer::new(Format::of(&conn).expect("a format"), Keys::Rowids);
+        for (rowid, whole, written) in &expected {
+            let mut record = Vec::new();
+            for value in [Some(*rowid), Some(*whole), *written] {
+                encode(value.map_or(ValueRef::Null, ValueRef::Integer), &mut record);
+            }
+            Fingerprints::with_stored_form(&record, |rowid, bytes| packer.push(rowid, bytes));
+        }
+        pages::place(&conn, &[("_dotfill_prints", &[&packer.finish()])]).expect("placed pages");
+
+        let sql = "SELECT * FROM _dotfill_prints";
+        let stored: Vec<(i64, i64, Option<i64>)> =
+            conn.all(WHAT, sql, [], |row| row.try_into()).expect("rows");
+        assert_eq!(stored, expected);
+        assert_eq!(conn.setting::<String>("integrity_check").expect("a verdict"), "ok");
+    }
 }
