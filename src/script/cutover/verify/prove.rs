@@ -250,7 +250,7 @@ fn prove_and_repair(
             Attempt::Ended(Ok(Verdict::Equal { left_out, .. })) => {
                 record.left_out = left_out;
                 repair::forget_differences(runner)?;
-                (Outcome::Passed, claim(catch_up.tables).to_owned())
+                (Outcome::Passed, claim(catch_up.tables, record).to_owned())
             }
             Attempt::Ended(Ok(Verdict::Differs { differences, .. })) if !is_repaired => {
                 repair::repair(runner, catch_up, &differences)?;
@@ -288,9 +288,11 @@ fn prove_and_repair(
 }
 
 /// What a proof that has passed has shown.
-fn claim(tables: &CutoverTables<'_>) -> &'static str {
+fn claim(tables: &CutoverTables<'_>, record: &Record) -> &'static str {
     if tables.copies.is_empty() {
         "the switch writes the same rows and values as the file in one go on all rows"
+    } else if record.rows_repeated.is_some() {
+        "the copies have what the file gave in parts, which ran again where rows had changed"
     } else {
         "the copies equal the result of the file in one go on all rows"
     }
