@@ -133,10 +133,11 @@ impl Release {
 
         reached.sort_unstable();
         let is_reached = |page: &u32| reached.binary_search(page).is_ok();
+        let mut later = reached.iter();
         if is_freed(self.root)
             || !self.parents.keys().all(is_reached)
             || !written.iter().all(|page| self.parents.contains_key(page))
-            || !freed.iter().all(is_reached)
+            || !freed.iter().all(|page| later.any(|own| own == page))
         {
             return Err(pages.failed_audit("a page does not belong to the b-tree"));
         }
