@@ -48,6 +48,17 @@ fn rails() {
     unittest("test_rails");
 }
 
+/// `knex` and `rails` include these, but run only with `tools/test --long`.
+#[test]
+fn one_migration_of_knex() {
+    unittest("test_knex.Knex.test_forwards_and_backwards_beside_a_writer");
+}
+
+#[test]
+fn one_migration_of_rails() {
+    unittest("test_rails.Rails.test_forwards_and_backwards_beside_a_writer");
+}
+
 #[test]
 fn random_deploys() {
     unittest("test_random_deploys");
