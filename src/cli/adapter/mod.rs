@@ -1,6 +1,6 @@
 //! `adapter`: serves one framework's migrations over standard input and output, as JSON lines.
 //!
-//! An adapter offers each statement of a migration. [`rehearsal`] holds it or answers it, [`held`]
+//! An adapter offers each statement of a migration. [`examine`] holds it or answers it, [`held`]
 //! collects dependent migrations, and [`commit`] runs them as one cut-over with their history rows.
 //! Whenever that cannot give the framework's own result, [`direct`] leaves the migration to the
 //! framework. The page `protocol` of the manual specifies the protocol.
@@ -13,6 +13,7 @@ mod commit;
 mod connection;
 mod direct;
 mod each;
+mod examine;
 mod file;
 mod footprint;
 mod foresight;

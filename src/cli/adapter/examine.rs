@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 
 use rusqlite::config::DbConfig;
 
-use super::{Held, Kind, Rehearsal, Verdict, is_trigger};
-use crate::cli::adapter::cause::{Cause, Remedy};
-use crate::cli::adapter::connection::{Needs, SETTINGS};
-use crate::cli::adapter::parameters::{inline, is_parameter};
-use crate::cli::adapter::protocol::{Answer, Offer};
-use crate::cli::adapter::queries::Queries;
-use crate::cli::adapter::scratch::{Compiled, add_needs};
+use super::cause::{Cause, Remedy};
+use super::connection::{Needs, SETTINGS};
+use super::parameters::{inline, is_parameter};
+use super::protocol::{Answer, Offer};
+use super::queries::Queries;
+use super::rehearsal::{Held, Kind, Rehearsal, Verdict, is_trigger};
+use super::scratch::{Compiled, add_needs};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError};
 use crate::migration::script::tokens::Tokens;

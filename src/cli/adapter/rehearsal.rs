@@ -1,8 +1,6 @@
 //! What the statements of one migration have done so far, on a copy of the schema.
 //!
-//! [`examine`] decides about each statement that the framework offers.
-
-mod examine;
+//! [`examine`](super::examine) decides about each statement that the framework offers.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -52,8 +50,8 @@ pub(super) struct Rehearsal {
     pub held: Vec<Held>,
     /// The settings that are on before the first of `held`, and after the last.
     pub first_settings: BTreeSet<String>,
-    settings: BTreeSet<String>,
-    has_attached: bool,
+    pub settings: BTreeSet<String>,
+    pub has_attached: bool,
     pub open_savepoints: i64,
     /// The tables and views whose rows no held statement changes, in lower case.
     pub unchanged: BTreeSet<String>,
@@ -63,9 +61,9 @@ pub(super) struct Rehearsal {
     /// The schema before its first statement.
     pub first_definitions: Vec<String>,
     pub first_tracker: Tracker,
-    db: PathBuf,
+    pub db: PathBuf,
     pub queries: Option<Queries>,
-    bytes: usize,
+    pub bytes: usize,
 }
 
 impl Rehearsal {
@@ -157,6 +155,6 @@ impl Rehearsal {
     }
 }
 
-fn is_trigger(tokens: &Tokens<'_>) -> bool {
+pub(super) fn is_trigger(tokens: &Tokens<'_>) -> bool {
     tokens.is(0, "create") && (1..3).any(|at| tokens.is(at, "trigger"))
 }
