@@ -1,5 +1,5 @@
-//! The only code that reads and writes raw pages. `SQLite` encodes every record; this module
-//! arranges records in b-trees.
+//! The only code that reads and writes raw pages. `SQLite` encodes every record of the application;
+//! this module arranges records in b-trees.
 //!
 //! ```text
 //! any thread:  walk --> records --> Packer --> Leaves
