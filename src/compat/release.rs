@@ -22,18 +22,21 @@ pub(crate) enum Release {
     Fifth,
     /// 2026-12.5, the first with groups.
     Sixth,
+    /// 2026-12.6, the first with publications.
+    Seventh,
     /// The release that this source builds.
     Current,
 }
 
 impl Release {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::First,
         Self::Second,
         Self::Third,
         Self::Fourth,
         Self::Fifth,
         Self::Sixth,
+        Self::Seventh,
         Self::Current,
     ];
 
@@ -46,7 +49,8 @@ impl Release {
             Self::Fourth => "2026-12.3",
             Self::Fifth => "2026-12.4",
             Self::Sixth => "2026-12.5",
-            Self::Current => "2026-12.6",
+            Self::Seventh => "2026-12.6",
+            Self::Current => "2026-12.7",
         }
     }
 
@@ -59,6 +63,7 @@ impl Release {
             Self::Fourth => Some("bcd8b598"),
             Self::Fifth => Some("ffefeacb"),
             Self::Sixth => Some("057e0a7a"),
+            Self::Seventh => Some("e8031acb"),
             Self::Current => None,
         }
     }
