@@ -66,6 +66,7 @@ mod pages;
 mod replica;
 mod script;
 mod shrink;
+mod text;
 
 #[doc(inline)]
 pub use api::engine::{

@@ -16,8 +16,8 @@ use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::inspect::doctor::shell::word;
 use crate::job::monitor::Quiet;
-use crate::migration::input;
 use crate::replica::admit::{Admission, AdmitLimits, Admitted, LINE_BYTES_MAX, Operation};
+use crate::text::input;
 
 /// The most lines that are answered together: the disk is waited for once for all of them.
 const BATCH_LINES_MAX: usize = 1000;

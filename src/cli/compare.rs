@@ -16,10 +16,10 @@ use crate::db::quote::shown;
 use crate::derived::kind::contents::Held;
 use crate::exchange::digest::DigestReport;
 use crate::job::progress::LookOptions;
-use crate::migration::input;
 use crate::replica::compare::against::{Against, CompareOptions, Comparison};
 use crate::replica::compare::difference::{Difference, RowVerdict};
 use crate::replica::compare::verify::{Verdict, VerifyReport};
+use crate::text::input;
 
 /// Bytes of a digest that are read: many times what it takes.
 const BYTES_MAX: u64 = 4 << 20;

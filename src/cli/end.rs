@@ -11,7 +11,7 @@ use crate::db::{self, Access};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::tools::folder;
-use crate::script::undo::reversible;
+use crate::script::reversible;
 
 /// Runs `close`: derives what has changed, verifies, and stops following.
 pub fn close(context: &Context) -> Result<Outcome, Failure> {

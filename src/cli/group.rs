@@ -13,7 +13,7 @@ use crate::db::{self, Access};
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
 use crate::migration::tools::folder;
-use crate::script::history::members::StoredGroup;
+use crate::script::statement::history::members::StoredGroup;
 
 /// The keys of results whose value is a line, each with the key that names the member.
 const LINES: [(&str, &str); 4] = [

@@ -283,7 +283,7 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
     ];
     let conn = crate::db::open(&context.db, crate::db::Access::Read);
     let was_reversible = conn.as_ref().is_ok_and(|conn| {
-        crate::script::undo::reversible::was_reversible(conn, &report.migration).unwrap_or(false)
+        crate::script::reversible::was_reversible(conn, &report.migration).unwrap_or(false)
     });
     // The rollback of a reversible file also lists the writes that it has lost.
     let label = if was_reversible { "note" } else { "kept" };

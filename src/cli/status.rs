@@ -12,7 +12,7 @@ use crate::api::inspect::doctor::{self, Finding, Severity};
 use crate::api::inspect::status::{Chosen, MigrationStatus, StatusReader, WayStatus};
 use crate::job::state::{Mode, Phase};
 use crate::job::throttle::describe_pause;
-use crate::script::undo::reversible;
+use crate::script::reversible;
 
 /// Time between two looks while somebody watches.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

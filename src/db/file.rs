@@ -60,7 +60,7 @@ pub(super) fn open(path: &Path) -> io::Result<Arc<File>> {
     if let Some((file, _)) = held.get(&(meta.dev(), meta.ino())) {
         return Ok(Arc::clone(file));
     }
-    let file = Arc::new(crate::migration::input::open(path)?);
+    let file = Arc::new(crate::text::input::open(path)?);
     let now = file.metadata()?;
     held.insert((now.dev(), now.ino()), (Arc::clone(&file), path.to_owned()));
     Ok(file)

@@ -6,7 +6,7 @@
 use rusqlite::Connection;
 
 use super::{DbError, Sql};
-use crate::migration::script::tokens::Tokens;
+use crate::text::tokens::Tokens;
 
 /// The endings of the inner tables in which FTS5 can store its index and its content. Its options are in another.
 pub(crate) const FTS5_TABLES: [&str; 4] = ["data", "idx", "docsize", "content"];

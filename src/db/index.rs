@@ -9,7 +9,7 @@ use rusqlite::Connection;
 use super::quote::ident;
 use super::sql_tokens::{Token, items, spelling, tokens};
 use super::{DbError, Sql};
-use crate::migration::Term;
+use crate::text::term::Term;
 
 /// The definition of an index.
 #[derive(Clone, Debug, PartialEq, Eq)]

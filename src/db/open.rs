@@ -132,7 +132,7 @@ pub(super) fn open_with_our_vfs(path: &Path, flags: OpenFlags) -> rusqlite::Resu
 /// with zeros.
 pub(super) fn is_cut_short(path: &Path) -> bool {
     let mut first = [0];
-    match crate::migration::input::open(&beside(path, "-journal")) {
+    match crate::text::input::open(&beside(path, "-journal")) {
         Ok(mut journal) => journal.read(&mut first).is_err() || first != [0],
         Err(error) => error.kind() != ErrorKind::NotFound,
     }
@@ -199,7 +199,7 @@ pub fn is_database(path: &Path) -> Result<bool, DbError> {
 /// As [`is_database`], of a file to which this process has no connection; false if it cannot be
 /// read.
 pub(crate) fn begins_as_database(path: &Path) -> bool {
-    crate::migration::input::open(path)
+    crate::text::input::open(path)
         .and_then(|file| read_head(&file))
         .is_ok_and(|h| h.starts_with(MAGIC))
 }

@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use super::quote::ident;
-use crate::migration::lexer::{self, Malformed};
+use crate::text::lexer::{self, Malformed};
 
 /// Words that mean something else in an expression when they stand without quotes.
 const WORDS: &str = " and as between case cast collate current_date current_time current_timestamp \

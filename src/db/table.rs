@@ -7,7 +7,7 @@ use super::expr::plain;
 use super::quote::{ident, list};
 use super::sql_tokens::{Token, items, spelling, tokens};
 use super::{DbError, Doing, Sql};
-use crate::migration::one_spelling;
+use crate::text::type_name::one_spelling;
 
 /// The most columns that `SQLite` allows a table, and also the result of a query.
 pub(crate) const COLUMNS_MAX: usize = 2000;

@@ -124,14 +124,14 @@ impl Provider {
 }
 
 fn is_javascript(path: &Path) -> bool {
-    ["js", "mjs", "cjs"].iter().any(|end| crate::migration::input::has_extension(path, end))
+    ["js", "mjs", "cjs"].iter().any(|end| crate::text::input::has_extension(path, end))
 }
 
 /// The interpreter on `PATH` for a file, its flag for source text, and the worker's source.
 fn interpreter_for(path: &Path) -> Result<(PathBuf, &'static str, &'static str), String> {
     let (names, flag, source): (&[&str], _, _) = if is_javascript(path) {
         (&["node", "nodejs"], "-e", include_str!("worker.cjs"))
-    } else if crate::migration::input::has_extension(path, "py") {
+    } else if crate::text::input::has_extension(path, "py") {
         (&["python3", "python"], "-c", include_str!("worker.py"))
     } else {
         return Err("the name must end in .py, .js, .mjs or .cjs; for another language, use \
@@ -139,7 +139,7 @@ fn interpreter_for(path: &Path) -> Result<(PathBuf, &'static str, &'static str),
             .to_owned());
     };
     let mut start = Vec::new();
-    crate::migration::input::open(path)
+    crate::text::input::open(path)
         .and_then(|file| file.take(4).read_to_end(&mut start))
         .map_err(|error| format!("cannot read the file: {error}"))?;
     if start.contains(&0) || matches!(start[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {

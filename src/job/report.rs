@@ -1,5 +1,6 @@
 //! What a run did.
 
+pub(crate) mod planned;
 mod script;
 
 use std::collections::BTreeMap;

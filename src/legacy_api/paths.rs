@@ -4,7 +4,7 @@ pub use crate::api::inspect::{doctor, status};
 pub use crate::api::{demo, engine};
 pub use crate::exchange::{digest, segment};
 pub use crate::job::{monitor, state, throttle};
-pub use crate::migration::input;
+pub use crate::text::input;
 
 /// The plans of both engines.
 #[doc(hidden)]
@@ -14,7 +14,7 @@ pub mod plan {
         PlanOptions, SchemaStatement, SetPlan, UserTrigger, Way, build_cost, plan,
         predicted_growth, schema,
     };
-    pub use crate::script::planned::{
+    pub use crate::job::report::planned::{
         FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan, Warning,
     };
 

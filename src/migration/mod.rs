@@ -7,33 +7,31 @@
 mod words;
 
 #[doc(hidden)]
-pub mod input;
+pub use crate::text::input;
 
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 mod change;
 mod constraint;
-pub(crate) mod lexer;
 mod parse;
 pub(crate) mod script;
 mod section;
-mod term;
 #[cfg(test)]
 mod tests;
 mod text;
 pub(crate) mod tools;
 pub(crate) mod translated;
 
+pub(crate) use crate::text::term::Term;
 pub use change::{
     Change, ColumnChange, IndexChange, IndexTerms, Malformed, OldWrites, OnError, OnFailure,
     OrSetChange, SetFormat, SetSource, Strategy,
 };
 pub use constraint::{Action, ConstraintChange, Deferrable, ForeignKey, Match, Rule};
 pub use script::Script;
-pub(crate) use term::Term;
+pub(crate) use text::nearest;
 pub use text::{MigrationId, parse_bytes};
-pub(crate) use text::{nearest, one_spelling};
 pub use tools::HistoryRow;
 
 #[doc(hidden)]
@@ -106,7 +104,7 @@ impl Migration {
     fn read(path: &Path) -> Result<String, MigrationError> {
         let mut bytes = Vec::new();
         let refused = |line, problem| MigrationError { at: place(path, line), problem };
-        crate::migration::input::open_stream(path)
+        input::open_stream(path)
             .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
             .map_err(|error| {
                 let problem = match error.kind() {

@@ -5,6 +5,8 @@ use std::fmt;
 use rusqlite::Connection;
 use serde::Serialize;
 
+use crate::text::type_name::one_spelling;
+
 /// The name of a migration: 1 to 64 characters of `a-z`, `0-9` and `-`.
 ///
 /// Safe to put into SQL literals, file names and messages without quoting.
@@ -43,14 +45,6 @@ pub(super) fn is_free_name(name: &str) -> bool {
         && !name.contains('\0')
         && !lower.contains("__crsql_")
         && !reserved.iter().any(|prefix| lower.starts_with(prefix))
-}
-
-/// A declared type with the white space that it needs: `DECIMAL(10,2)` for `DECIMAL (10, 2)`.
-pub(crate) fn one_spelling(type_name: &str) -> String {
-    let words = type_name.split_whitespace().collect::<Vec<_>>().join(" ");
-    ["(", ",", ")"].iter().fold(words, |words, mark| {
-        words.replace(&format!(" {mark}"), mark).replace(&format!("{mark} "), mark)
-    })
 }
 
 /// The type in one spelling; `None` if `text` is more or less than a type. `SQLite` knows: of

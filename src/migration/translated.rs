@@ -7,8 +7,8 @@
 
 use std::path::Path;
 
-use super::script::tokens::Tokens;
 use super::{Migration, MigrationError};
+use crate::text::tokens::Tokens;
 
 const MARKER: &str = "# dotfill derived sql 1 ";
 const CHANGE: &str = "[[change]] # line ";

@@ -3,9 +3,6 @@
 
 use rusqlite::Connection;
 
-use super::analyse::rehearse::{Step, place, refused};
-use super::analyse::{Refusal, nested_json};
-use super::warning::Concern;
 use super::way::{Decision, Way};
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
@@ -19,6 +16,9 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
+use crate::script::statement::analyse::rehearse::{Step, place, refused};
+use crate::script::statement::analyse::{Refusal, nested_json};
+use crate::script::statement::warning::Concern;
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
 /// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
@@ -126,7 +126,7 @@ fn quoted_json<'d>(
 pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<String> {
     let placed = |step: &Step| {
         let place = place(migration, &step.statement);
-        let shown = |warning: &super::planned::Warning| match &warning.name {
+        let shown = |warning: &crate::job::report::planned::Warning| match &warning.name {
             // These may be intended, so it gives the name by which a file allows them.
             name if name.starts_with("replicated-") || name.starts_with("lost-") => {
                 format!("{place}: warning {name}: {warning}")

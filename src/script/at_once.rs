@@ -11,14 +11,10 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-use super::analyse::rehearse::Step;
-use super::analyse::settings;
 use super::check::{judge, judge_with_losses};
-use super::ledger::Ledger;
 use super::locked::statement;
-use super::undo::log::capture;
 use super::way::{Recorded, Way};
-use super::{application, history, locked, review};
+use super::{application, locked, review};
 use crate::db::locks::LockWatch;
 use crate::db::schema::Objects;
 use crate::db::written::WriteMeter;
@@ -36,6 +32,11 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
 use crate::job::throttle::SystemClock;
 use crate::job::throttle::Tuning;
 use crate::migration::Migration;
+use crate::script::runner::log::capture;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::analyse::settings;
+use crate::script::statement::history;
+use crate::script::statement::ledger::Ledger;
 
 /// A file with its options.
 type File<'m> = (&'m Migration, RunOptions);

@@ -5,17 +5,9 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::analyse::attached::check_is_other;
-use super::analyse::references::{check_dangling, check_independent_of_keys};
-use super::analyse::rehearse::{Step, copy_schema, place, refused, rehearse, statements};
-use super::conflicts::checks::{check_is_free, lost};
-use super::connection::Equipment;
-use super::history::members::StoredGroup;
 use super::in_place::follow;
-use super::ledger::Ledger;
 use super::locked::deadline::until_cancelled;
 use super::review;
-use super::warning::Concern;
 use super::way::{Decision, Occasion, Pending};
 use crate::db::Doing;
 use crate::db::application::Definition;
@@ -27,9 +19,19 @@ use crate::job::error::{Result, RunError};
 use crate::job::known::rolled_back;
 use crate::job::options::RunOptions;
 use crate::job::progress::listen;
+use crate::job::report::planned::Warning;
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
-use crate::script::planned::Warning;
+use crate::script::runner::conflicts::checks::{check_is_free, lost};
+use crate::script::statement::analyse::attached::check_is_other;
+use crate::script::statement::analyse::references::{check_dangling, check_independent_of_keys};
+use crate::script::statement::analyse::rehearse::{
+    Step, copy_schema, place, refused, rehearse, statements,
+};
+use crate::script::statement::connection::Equipment;
+use crate::script::statement::history::members::StoredGroup;
+use crate::script::statement::ledger::Ledger;
+use crate::script::statement::warning::Concern;
 
 /// What the check before a run has found out.
 #[derive(Default)]
@@ -46,9 +48,12 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
         let (_, steps, decision) = judge_with_losses(&snapshot, &mut None, migration, options)?;
         let mut warnings = super::application::warnings(migration, &steps);
-        let allowed = super::warning::allowed(migration);
+        let allowed = crate::script::statement::warning::allowed(migration);
         let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
-        for warning in states.into_iter().take(1).chain(super::warning::unclosed_comment(migration))
+        for warning in states
+            .into_iter()
+            .take(1)
+            .chain(crate::script::statement::warning::unclosed_comment(migration))
         {
             if !allowed.contains(&warning.name.as_str()) {
                 warnings.push(format!("{}:{}: {warning}", migration.path.display(), warning.line));
@@ -72,7 +77,7 @@ pub(crate) fn ways_back_in_the_way(
         return Ok(Vec::new());
     }
     let (_, steps, _) = judge(&conn, &mut None, migration, options)?;
-    Ok(super::undo::reversible::holders(&conn, migration, &steps)?
+    Ok(crate::script::reversible::holders(&conn, migration, &steps)?
         .into_iter()
         .map(|(id, _)| id)
         .collect())
@@ -114,7 +119,9 @@ pub(super) fn judge_with_losses(
     listen(&mut before, Some(&options.cancel))?;
 
     let losses = review::losses(&before, &steps)?;
-    for warning in losses.into_iter().filter(super::warning::is_not_allowed(migration)) {
+    for warning in
+        losses.into_iter().filter(crate::script::statement::warning::is_not_allowed(migration))
+    {
         if let Some(step) = steps.iter_mut().find(|step| step.statement.line == warning.line) {
             step.warnings.push(warning);
         }
@@ -131,7 +138,7 @@ pub(super) fn judge(
     options: &RunOptions,
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
     crate::db::marker::check_triggers(conn)?;
-    let migration = &*super::replicated::local_share(conn, migration, options)?;
+    let migration = &*crate::script::runner::replicated::local_share(conn, migration, options)?;
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;
@@ -144,14 +151,19 @@ pub(super) fn judge(
     listen(schema, Some(&options.cancel))?;
     let before = Definition::all(schema)?;
     let mut steps = rehearse(schema, migration, &ledger, options)?;
-    super::undo::reversible::check_reversible(conn, migration, &ledger, &steps)?;
+    crate::script::reversible::check_reversible(conn, migration, &ledger, &steps)?;
     let closable = ids_of_folder(conn, options)?;
-    super::undo::reversible::check_is_free(conn, migration, &steps, &closable)?;
+    crate::script::reversible::check_is_free(conn, migration, &steps, &closable)?;
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     check_assumed_keys(conn, schema, migration, &steps, options)?;
-    super::replicated::check_sources(conn, schema, migration, &steps, options)?;
-    super::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
+    crate::script::runner::replicated::check_sources(conn, schema, migration, &steps, options)?;
+    crate::script::runner::replicated::check(
+        (conn, found.as_ref()),
+        migration,
+        &mut steps,
+        options,
+    )?;
     super::in_place::crsql::check_locks(conn, migration, &mut steps, options)?;
     if options.follows_rows() || ledger.follows {
         follow::check(migration)?;
@@ -307,7 +319,7 @@ fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) 
     };
     for other in MigrationRow::ids_with_digest(conn, &migration.digest)?.into_iter().filter(is_gone)
     {
-        if !super::history::is_reverted(conn, &other)? {
+        if !crate::script::statement::history::is_reverted(conn, &other)? {
             return Err(RunError::refused(
                 id,
                 format!(

@@ -10,15 +10,9 @@ use std::path::Path;
 use rusqlite::Connection;
 
 pub(crate) use self::separate::Share;
-use super::analyse::Verb;
-use super::analyse::rehearse::statements;
 use super::check::judge;
 use super::cutover::{copied_tables, has_written_copies};
 use super::group::{self, Division};
-use super::ledger::Ledger;
-use super::undo::from_log::rollback_obstacle;
-use super::undo::log::block::{Block, Shape, Tables};
-use super::undo::log::schema_undo::{Inverse, is_written};
 use super::way::Way;
 use crate::db::locks::LockWatch;
 use crate::db::quote::ident;
@@ -26,8 +20,14 @@ use crate::db::{self, DbError, Position, Range, Sql};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, ParsedSql};
+use crate::script::rollback::rollback_obstacle;
+use crate::script::runner::log::block::{Block, Shape, Tables};
+use crate::script::runner::log::schema_undo::{Inverse, is_written};
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::rehearse::statements;
+use crate::script::statement::ledger::Ledger;
+use crate::text::clauses::Body;
 
 const WHAT: &str = "look for writes since the switch";
 

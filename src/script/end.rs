@@ -2,14 +2,8 @@
 
 use rusqlite::Connection;
 
-use super::conflicts::checks::check_intact;
-use super::conflicts::rules::RowStates;
 use super::in_place::{follow, stale};
-use super::ledger::Ledger;
-use super::ledger::phase::not_finished;
 use super::runner::Runner;
-use super::undo::from_log::purge_log;
-use super::undo::from_log::rollback_obstacle;
 use crate::db::DbError;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
@@ -17,6 +11,12 @@ use crate::job::known::check_unedited;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
+use crate::script::rollback::purge_log;
+use crate::script::rollback::rollback_obstacle;
+use crate::script::runner::conflicts::checks::check_intact;
+use crate::script::runner::conflicts::rules::RowStates;
+use crate::script::statement::ledger::Ledger;
+use crate::script::statement::ledger::phase::not_finished;
 
 /// How often a followed file tries to find a moment without new writes.
 const TRIES: u32 = 200;
@@ -111,13 +111,13 @@ pub(crate) fn why_only_forget(conn: &Connection, migration: &Migration) -> Resul
 pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
     crate::job::earlier::rebuilds::forget(conn, id)?;
     crate::job::btree::forget(conn, id)?;
-    super::history::forget(conn, id)?;
+    crate::script::statement::history::forget(conn, id)?;
     Ledger::read(conn, id)?.map_or(Ok(()), |ledger| remove_all(conn, &ledger))
 }
 
 /// Drops the copies, the triggers and the records of a file. The caller holds a write transaction.
 pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
-    super::undo::reversible::forget(conn, ledger)?;
+    crate::script::reversible::forget(conn, ledger)?;
     super::cutover::forget(conn, ledger)?;
     ledger.write_logs.iter().try_for_each(|write_log| write_log.remove(conn))?;
     ledger.remove(conn)

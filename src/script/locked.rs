@@ -13,22 +13,22 @@ use rusqlite::Connection;
 pub(crate) use self::deadline::Limit;
 use self::deadline::Timer;
 pub(crate) use self::estimate::estimate;
-use super::analyse::counts::Counts;
-use super::analyse::rehearse::{Step, place, statements};
-use super::analyse::schema_edits::SchemaEdits;
-use super::analyse::{attached, settings};
-use super::conflicts::virtual_tables;
-use super::history;
-use super::ledger::Ledger;
-use super::replicated;
 use super::runner::Runner;
-use super::undo::log::capture;
-use super::undo::reversible::{Gate, SwitchBack};
 use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::state::{self, ChangeRow, Counters, Phase};
-use crate::script::connection;
+use crate::script::reversible::{Gate, SwitchBack};
+use crate::script::runner::conflicts::virtual_tables;
+use crate::script::runner::log::capture;
+use crate::script::runner::replicated;
+use crate::script::statement::analyse::counts::Counts;
+use crate::script::statement::analyse::rehearse::{Step, place, statements};
+use crate::script::statement::analyse::schema_edits::SchemaEdits;
+use crate::script::statement::analyse::{attached, settings};
+use crate::script::statement::connection;
+use crate::script::statement::history;
+use crate::script::statement::ledger::Ledger;
 
 /// How the locked way has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,16 +11,16 @@ use self::shape::{Shape, children, dependents};
 use self::table::{Change, Finding, subject};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Table};
+use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Upkeep};
-use crate::script::analyse::creation::Creation;
-use crate::script::analyse::rehearse::{How, Step, run_to_end, statements};
-use crate::script::analyse::schema_edits::SchemaEdits;
-use crate::script::analyse::{attached, settings};
-use crate::script::connection::enforce_foreign_keys;
 use crate::script::locked::afterwards::blocking_name;
-use crate::script::planned::Warning;
-use crate::script::warning::Concern;
+use crate::script::statement::analyse::creation::Creation;
+use crate::script::statement::analyse::rehearse::{How, Step, run_to_end, statements};
+use crate::script::statement::analyse::schema_edits::SchemaEdits;
+use crate::script::statement::analyse::{attached, settings};
+use crate::script::statement::connection::enforce_foreign_keys;
+use crate::script::statement::warning::Concern;
 
 const WHAT: &str = "review the file";
 

@@ -6,20 +6,11 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
 use super::check::{Checked, continued};
-use super::conflicts::checks::check_intact;
-use super::conflicts::rules::RowStates;
-use super::conflicts::virtual_tables;
-use super::conflicts::write_log;
-use super::history::members;
 use super::in_place::{batches, follow, overtaken, rebuild};
 use super::in_place::{plain, virtual_rows};
-use super::ledger::Ledger;
 use super::plan::warning_if_wasteful;
-use super::replicated;
 use super::runner::Runner;
-use super::undo::log::schema_undo::Inverse;
 use super::way::{self, Decision, Fallback, Occasion, Pending};
 use super::{cutover, end};
 use crate::db::{self, DbError, Sql};
@@ -33,6 +24,15 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::job::{Job, btree};
 use crate::migration::Migration;
 use crate::migration::script::Action;
+use crate::script::runner::conflicts::checks::check_intact;
+use crate::script::runner::conflicts::rules::RowStates;
+use crate::script::runner::conflicts::virtual_tables;
+use crate::script::runner::conflicts::write_log;
+use crate::script::runner::log::schema_undo::Inverse;
+use crate::script::runner::replicated;
+use crate::script::statement::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
+use crate::script::statement::history::members;
+use crate::script::statement::ledger::Ledger;
 
 impl Runner<'_, '_> {
     /// Runs the statements that are left, and records that the file is verified.
@@ -41,7 +41,7 @@ impl Runner<'_, '_> {
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
         let mut steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
-        super::undo::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
+        crate::script::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
         let (conn, options) = (self.job.conn(), self.job.options);
         let pending = Pending { conn, schema: None, migration, ledger, steps: &steps, options };
         let decision = pending.decide(Occasion::Run(checked))?;
@@ -187,7 +187,7 @@ impl Runner<'_, '_> {
         self.transact(|conn, ledger| {
             // Of two files that have both passed their first check, the one without triggers gives way.
             if ledger.write_logs.is_empty() {
-                super::conflicts::checks::check_is_free(conn, migration, steps)?;
+                crate::script::runner::conflicts::checks::check_is_free(conn, migration, steps)?;
             }
             ledger.track_writes(conn, &wanted)?;
             for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)
@@ -222,7 +222,7 @@ impl Runner<'_, '_> {
             if self.ledger.follows { follow::tables(self.job.migration) } else { Vec::new() };
         let (migration, options) = (self.job.migration, self.job.options);
         self.transact(|conn, ledger| {
-            super::history::complete(conn, migration, options)?;
+            crate::script::statement::history::complete(conn, migration, options)?;
             let is_followed =
                 |table: &str| followed.iter().any(|other| other.eq_ignore_ascii_case(table));
             let (kept, ended): (Vec<_>, Vec<_>) =
@@ -238,7 +238,7 @@ impl Runner<'_, '_> {
             )?;
             Ok(proof.save(conn, id, Phase::Following)?)
         })?;
-        if self.ledger.keeps_undo { Ok(()) } else { super::undo::from_log::purge_log(self) }
+        if self.ledger.keeps_undo { Ok(()) } else { crate::script::rollback::purge_log(self) }
     }
 }
 
@@ -424,7 +424,7 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         ledger.adopt(conn, id, options)?;
         ledger.follows |= options.follows_rows() && !ledger.is_cutting_over();
         ledger.save(conn)?;
-        super::history::begin(conn, id, options)?;
+        crate::script::statement::history::begin(conn, id, options)?;
         let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
         conn.run("record the file", sql, (id, migration.digest, &migration.text))?;
         if !is_finished {

@@ -1,23 +1,26 @@
 //! What every way to run a file, and its rollback, works with: the job, the ledger, and transactions that save both.
 
+pub(super) mod conflicts;
 mod counters;
+pub(super) mod log;
 pub(crate) mod reading;
+pub(super) mod replicated;
 pub(crate) mod wal_limit;
 
 use std::cell::Cell;
 
 use rusqlite::Connection;
 
-use super::conflicts::rules::{Pass, RowStates, drain_all};
-use super::conflicts::write_log;
-use super::ledger::Ledger;
-use super::replicated::{self, Route};
-use super::undo::log::capture;
 use crate::db::{self, Sql};
 use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;
 use crate::job::session::Committed;
 use crate::job::{Job, restart};
+use crate::script::runner::conflicts::rules::{Pass, RowStates, drain_all};
+use crate::script::runner::conflicts::write_log;
+use crate::script::runner::log::capture;
+use crate::script::runner::replicated::Route;
+use crate::script::statement::ledger::Ledger;
 
 /// A job that works on a SQL file.
 pub(super) struct Runner<'r, 'a> {
@@ -48,7 +51,7 @@ impl<'r, 'a> Runner<'r, 'a> {
         let conn = job.session.conn_mut();
         equipment.equip(conn)?;
         write_log::hide_own_writes(conn, &ledger)?;
-        super::analyse::settings::delete_securely(conn, job.migration)?;
+        crate::script::statement::analyse::settings::delete_securely(conn, job.migration)?;
         // The application's triggers fire unless they are skipped, and other migrations see these writes as the application's.
         job.session.set_fire_triggers(false, false)?;
         if equipment.skips_triggers {

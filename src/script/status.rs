@@ -3,16 +3,16 @@
 use rusqlite::Connection;
 use serde::Serialize;
 
-use super::analyse::rehearse::statements;
 use super::cutover;
-use super::ledger::Ledger;
-use super::ledger::proof::{Outcome, Record};
-use super::undo::reversible::WayBackStatus;
 use crate::db::DbError;
 use crate::job::monitor::Progress;
 use crate::job::report::CopyProof;
 use crate::job::state::Phase;
 use crate::migration::Migration;
+use crate::script::reversible::WayBackStatus;
+use crate::script::statement::analyse::rehearse::statements;
+use crate::script::statement::ledger::Ledger;
+use crate::script::statement::ledger::proof::{Outcome, Record};
 
 /// How a SQL file runs.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -10,16 +10,11 @@ use rusqlite::Connection;
 pub(crate) use self::at_one_moment::{cut_over_or_lock, run_locked, try_cut_over};
 pub(crate) use self::decision::{Decision, Fallback, Reason, Way};
 pub(crate) use self::in_place::why_not_in_place;
-use super::analyse::Refusal;
-use super::analyse::counts;
-use super::analyse::rehearse::{Step, refused};
 use super::cutover::{self, Shortcuts, Survey};
 use super::in_place::cascade::Cascade;
-use super::ledger::Ledger;
 use super::locked;
 use super::locked::afterwards::blocking_name;
 use super::locked::long::LongLock;
-use super::replicated;
 use crate::compat::Release;
 use crate::db::DbError;
 use crate::db::quote::ident;
@@ -28,7 +23,12 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::Action;
-pub(crate) use crate::script::ledger::forms::Recorded;
+use crate::script::runner::replicated;
+use crate::script::statement::analyse::Refusal;
+use crate::script::statement::analyse::counts;
+use crate::script::statement::analyse::rehearse::{Step, refused};
+use crate::script::statement::ledger::Ledger;
+pub(crate) use crate::script::statement::ledger::forms::Recorded;
 
 /// The statements of a file that are left to run, with all that their way depends on.
 pub(crate) struct Pending<'p> {
@@ -196,7 +196,7 @@ impl Pending<'_> {
             return lock(step, "it attaches another database file");
         }
 
-        let shortcuts = if super::undo::reversible::is_way_back(&self.migration.text) {
+        let shortcuts = if crate::script::reversible::is_way_back(&self.migration.text) {
             Shortcuts::Forbidden
         } else {
             Shortcuts::of_file(ledger, options)

@@ -1,5 +1,5 @@
 //! The guide lists the parts of `src` in an order in which each uses only its own row and those before it. A part is a folder or a file,
-//! at any depth. The two engines share only the types in `script/planned`.
+//! at any depth. The two engines share only the row in a tool's history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -100,7 +100,7 @@ fn each_part_uses_only_those_before_it() {
             checked += 1;
             let crosses_engines = module[0] == "derived"
                 && used[0] == "script"
-                && used.get(1).is_none_or(|part| part != "planned");
+                && !(module[1] == "commands" && used.iter().any(|part| part == "history"));
             // What is in no part is a re-export of `lib.rs`, which would hide the part that it comes from.
             if crosses_engines || place(&used).is_none_or(|other| other > own) {
                 wrong.push(format!("{} uses {}", name.display(), used.join("::")));

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::derived::revert::{failed, outstanding};
 use super::{Attested, attest};
 use crate::db::{self, Access, DbError, Doing, NamedFile};
+use crate::derived::commands::revert::{failed, outstanding};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::known::{check_same, rolled_back};
 use crate::job::monitor::{Monitor, Progress, Stage};

@@ -16,7 +16,7 @@ use crate::job::report::{Cleared, Outcome};
 use crate::job::state::{self, MigrationRow, Part, Phase};
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
-use crate::script::history::members::{self, StoredGroup, has_taken_effect};
+use crate::script::statement::history::members::{self, StoredGroup, has_taken_effect};
 use crate::script::{self, Share};
 
 /// The event of a group whose rollback is only meant for the member that the event names.

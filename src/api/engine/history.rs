@@ -11,7 +11,8 @@ use crate::job::options::RunOptions;
 use crate::job::session::connect;
 use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
 use crate::migration::{HistoryRow, Migration};
-use crate::script::{self, history};
+use crate::script::statement::history;
+use crate::script::{self};
 
 /// What is to be done about a file that dotfill has finished.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -29,6 +29,9 @@ pub use crate::replica::compare::verify::{ChangeVerdict, IndexVerdict, Verdict, 
 pub use crate::replica::replicas::apply::ApplyReport;
 pub use crate::replica::replicas::apply::{Deltas, apply};
 
+pub(crate) use crate::derived::commands::at_once::may_run_at_once;
+pub(crate) use crate::derived::commands::close::derive_dirty_rows;
+pub use crate::derived::commands::revert::failure;
 #[doc(hidden)]
 pub use crate::job::state::percent;
 pub use crate::replica::replicas::export::{Destination, ExportOptions, ExportReport, export};
@@ -39,10 +42,7 @@ pub(crate) use choice::run_at_once;
 pub use choice::verify;
 pub(crate) use choice::{check_options, check_runnable, plan};
 pub use close::{CloseReport, close};
-pub(crate) use derived::at_once::may_run_at_once;
-pub(crate) use derived::derive_dirty_rows;
-pub use derived::revert::failure;
-pub use derived::run::run_with_deltas;
+pub use derived::run_with_deltas;
 pub use forget::{ForgetReport, forget, forget_with};
 pub(crate) use history::record_as_applied;
 pub(crate) use member_names::member_reports;
@@ -65,10 +65,10 @@ pub use crate::replica::epoch::{advance_objects, roll_back_keeping_guards};
 pub use crate::derived::kind::contents::Held;
 pub use crate::exchange::segment::SegmentSize;
 pub use crate::job::options::{RunOptions, SqlOptions};
+pub use crate::job::report::planned::{
+    FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan, Warning,
+};
 pub use crate::job::report::{ChangeReport, IndexReport, Outcome, RunReport, SetReport};
 pub use crate::job::report::{CopyProof, ScriptReport, StatementReport};
 pub(crate) use crate::script::at_once::run as run_files_at_once;
-pub use crate::script::planned::{
-    FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan, Warning,
-};
 pub use crate::script::{LeftRow, plan as plan_script, rows_left};

@@ -11,11 +11,11 @@ use std::path::Path;
 use serde::Serialize;
 
 use self::route::Route;
-use super::derived::others;
 use crate::db::Splitter;
 use crate::db::cluster::Milestone;
 use crate::db::crdt::crsqlite::publication::{Publication, RANGE_ROWS, Unpublished};
 use crate::db::crdt::crsqlite::record::Records;
+use crate::derived::commands::others;
 use crate::derived::pipeline::rule::{self, DerivedColumn};
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop, split_stop};

@@ -13,8 +13,8 @@ use crate::job::options::{RunOptions, SqlOptions};
 use crate::job::report::Outcome;
 use crate::job::state::Phase;
 use crate::migration::{HistoryRow, Migration, MigrationId, script};
-use crate::script::history::members::StoredGroup;
-use crate::script::undo::reversible;
+use crate::script::reversible;
+use crate::script::statement::history::members::StoredGroup;
 
 /// The id under which the way down of the file `id` runs.
 fn own_id(id: &str) -> Option<MigrationId> {

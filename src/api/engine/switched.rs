@@ -9,7 +9,7 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Monitor;
 use crate::job::state::Phase;
 use crate::migration::Migration;
-use crate::script::{self, undo::reversible};
+use crate::script::{self, reversible};
 
 pub(crate) const SWITCHED: &str = "the file has switched, so the application's tables have changed";
 pub(crate) const ROLLED_BACK: &str = "the rollback has taken effect";

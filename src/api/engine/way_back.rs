@@ -1,4 +1,4 @@
-//! Rolls a reversible file back, by running the migration that [`crate::script::undo::reversible`] writes for it.
+//! Rolls a reversible file back, by running the migration that [`crate::script::reversible`] writes for it.
 //!
 //! That migration has its own id, lease and record while it exists. The job of the reversible file holds its lease meanwhile.
 
@@ -14,7 +14,7 @@ use crate::job::report::{Cleared, Outcome};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::script;
-use crate::script::undo::reversible;
+use crate::script::reversible;
 
 /// Rolls a SQL file back under its lease: by its way back if it has one, else by its undo log.
 pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {

@@ -14,7 +14,7 @@ use crate::job::state::{MigrationRow, Phase};
 use crate::migration::translated;
 use crate::replica::epoch::rows_waiting;
 use crate::script;
-use crate::script::history::members::StoredGroup;
+use crate::script::statement::history::members::StoredGroup;
 
 /// A migration that the database knows.
 #[derive(Clone, Debug)]
@@ -76,7 +76,7 @@ fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
         is_current,
         is_running: Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()),
         is_paused: Settings::read(conn, id)?.asked.0.contains_key("paused"),
-        has_written_history: script::history::is_written(conn, id)?,
+        has_written_history: script::statement::history::is_written(conn, id)?,
         group: None,
     }))
 }

@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use super::doctor::shell::{operand, place, word};
 use crate::db::DbError;
 use crate::job::request::{Flag, Request};
-use crate::script::history::members::StoredGroup;
+use crate::script::statement::history::members::StoredGroup;
 
 /// The flags without which no job may be able to work on the database.
 const ACCESS: [&str; 12] = [

@@ -17,7 +17,7 @@ use crate::db::{self, Access, DbError};
 use crate::job::state::lease::Holder;
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
-use crate::script::history;
+use crate::script::statement::history;
 
 /// A file that an adapter has begun, and that dotfill still knows.
 pub(super) struct Attempt {

@@ -16,7 +16,7 @@ use super::rehearsal::{Held, Kind, Rehearsal, Verdict, is_trigger};
 use super::scratch::{Compiled, add_needs};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError};
-use crate::migration::script::tokens::Tokens;
+use crate::text::tokens::Tokens;
 
 /// More than this is a loop over rows, and does not fit into one file.
 const STATEMENTS_MAX: usize = 2000;

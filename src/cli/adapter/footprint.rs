@@ -1,9 +1,9 @@
 //! Follows the statements of a migration: what it uses, and what it does under the framework's lock.
 
 use super::scratch::Scratch;
-use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::script::group::{Tables, Tracker, Usage};
+use crate::text::tokens::Tokens;
 
 #[derive(Clone, Default)]
 pub(super) struct Footprint {

@@ -12,7 +12,7 @@ use crate::job::monitor::{Monitor, Progress};
 use crate::migration::script::group::Joining;
 use crate::migration::{Migration, MigrationId};
 use crate::script::group::Sources;
-use crate::script::history;
+use crate::script::statement::history;
 
 pub(super) struct Group<'m> {
     pub members: &'m [Member],

@@ -12,8 +12,8 @@ use crate::cli::{Context, Failure};
 use crate::db::{DbError, SqliteVersion};
 use crate::job::precondition::Precondition;
 use crate::migration::Migration;
-use crate::migration::script::tokens::Tokens;
 use crate::script::group::{Risk, Tracker, Usage};
+use crate::text::tokens::Tokens;
 
 pub(super) struct Member {
     pub name: String,

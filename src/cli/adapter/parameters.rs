@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use serde_json::Value;
 
 use crate::db::{self, Datum};
-use crate::migration::script::tokens::Tokens;
+use crate::text::tokens::Tokens;
 
 /// The statement with literals for its parameters, and a space for each comment. `None` if a value is missing, or no
 /// literal means the same.

@@ -17,8 +17,8 @@ use super::scratch::{Compiled, Scratch};
 use crate::db::locks::LockWatch;
 use crate::db::{self, Access, DbError};
 use crate::job::precondition::Precondition;
-use crate::migration::script::tokens::Tokens;
 use crate::script::group::ColumnName;
+use crate::text::tokens::Tokens;
 
 /// The switch repeats at most so many queries of a migration.
 const RESULTS_MAX: usize = 100;

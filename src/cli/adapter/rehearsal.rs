@@ -12,8 +12,8 @@ use super::protocol::Answer;
 use super::queries::Queries;
 use super::scratch::Scratch;
 use crate::db::{DbError, Doing};
-use crate::migration::script::tokens::Tokens;
 use crate::script::group::Tracker;
+use crate::text::tokens::Tokens;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {

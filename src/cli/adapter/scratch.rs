@@ -16,8 +16,8 @@ use crate::db::quote::{ident, list};
 use crate::db::schema::{DEFINITIONS, Objects};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::function::Functions;
-use crate::migration::script::tokens::Tokens;
 use crate::script::group::ColumnName;
+use crate::text::tokens::Tokens;
 
 const WHAT: &str = "rehearse the migration";
 

@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::db::{self, Access, DbError, Doing, Sql};
 use crate::job::state::{MigrationRow, Phase};
-use crate::migration::script::tokens::Tokens;
+use crate::text::tokens::Tokens;
 
 const TABLE: &str = "dotfill_progress";
 const WHAT: &str = "read the table dotfill_progress";

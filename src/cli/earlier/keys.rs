@@ -18,7 +18,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Table, cells, each_row, encoded, hex, to_json};
 use crate::job::error::RunError;
 use crate::migration::Change;
-use crate::migration::input;
+use crate::text::input;
 
 /// Bytes that the ranges of all tables take at most, so that a digest stays below 16 KiB.
 const RANGES_BYTES: usize = 12 << 10;

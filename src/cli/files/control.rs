@@ -25,7 +25,7 @@ use serde_json::{Map, Value};
 
 use super::file::File;
 use crate::db::DbError;
-use crate::migration::input;
+use crate::text::input;
 
 /// The name of the folder.
 pub(super) const FOLDER: &str = ".dotfill-runs";

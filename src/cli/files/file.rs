@@ -70,7 +70,7 @@ impl File {
     /// not have the database open.
     pub fn commit_count(&self) -> Option<u32> {
         let mut head = [0; 28];
-        crate::migration::input::open(&self.path)
+        crate::text::input::open(&self.path)
             .and_then(|file| file.read_exact_at(&mut head, 0))
             .ok()?;
         (head[18] == 1).then(|| u32::from_be_bytes([head[24], head[25], head[26], head[27]]))

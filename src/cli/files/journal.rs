@@ -20,7 +20,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::file::{File, moment};
-use crate::migration::input;
+use crate::text::input;
 
 /// A journal above this size (about four million entries) is started again.
 const BYTES_MAX: u64 = 256 << 20;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::file::Identity;
 use super::search::{Listed, Search};
 use crate::db::DbError;
-use crate::migration::input;
+use crate::text::input;
 
 /// The size limit of a list: room for a million paths.
 const LIST_BYTES_MAX: u64 = 64 << 20;

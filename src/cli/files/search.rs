@@ -209,7 +209,7 @@ impl<'s> Search<'s> {
 /// pattern that the shell has expanded, and not a migration.
 pub(crate) fn is_next_match(first: &Path, word: &Path) -> bool {
     let is_migration =
-        ["toml", "sql"].iter().any(|end| crate::migration::input::has_extension(word, end));
+        ["toml", "sql"].iter().any(|end| crate::text::input::has_extension(word, end));
     let is_like_first = word.extension().is_some() && word.extension() == first.extension();
     !is_migration
         && !word.is_dir()
@@ -238,8 +238,7 @@ fn is_desktop_file(path: &Path) -> bool {
 /// Whether a regular file starts with a database header, or cannot be read to find out.
 fn may_be_database(path: &Path) -> bool {
     db::begins_as_database(path)
-        || crate::migration::input::open(path)
-            .is_err_and(|error| error.kind() != ErrorKind::NotFound)
+        || crate::text::input::open(path).is_err_and(|error| error.kind() != ErrorKind::NotFound)
 }
 
 /// Whether `SQLite` keeps this file beside a database. A database may itself be called `a-journal`.

@@ -14,7 +14,7 @@ use crate::db::{self, Access};
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
 use crate::migration::tools::{State, folder};
-use crate::script::undo::reversible;
+use crate::script::reversible;
 
 /// The position of the one file to roll back; `None` if the command takes all files.
 pub(super) fn position(

@@ -12,7 +12,7 @@ use rusqlite::config::DbConfig::SQLITE_DBCONFIG_DQS_DML;
 use super::settings::Choice;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Sql};
-use crate::migration::script::ParsedSql;
+use crate::text::parsed::ParsedSql;
 
 const WHAT: &str = "look for double-quoted text in views";
 

@@ -69,8 +69,8 @@ impl Agent {
     }
 
     fn read(config: &Path, process: Option<&Process>) -> Result<Self, DbError> {
-        let text = crate::migration::input::open_stream(config)
-            .and_then(crate::migration::input::read_settings)
+        let text = crate::text::input::open_stream(config)
+            .and_then(crate::text::input::read_settings)
             .map_err(DbError::io(config, "read the agent's configuration"))?;
         let unusable = |problem: &str| {
             let remedy =

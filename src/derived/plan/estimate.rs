@@ -62,7 +62,7 @@ pub struct Plan {
     pub indexes: Vec<IndexPlan>,
     /// The statements of a SQL file, which `plan` adds.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub script: Option<crate::script::planned::ScriptPlan>,
+    pub script: Option<crate::job::report::planned::ScriptPlan>,
     /// What the application needs in order to keep working meanwhile.
     pub application: Vec<String>,
 }

@@ -237,8 +237,8 @@ impl Params {
 
 /// Reads a file that a parameter names, without its byte order mark.
 pub(in crate::ensure) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    crate::migration::input::open_stream(path)
-        .and_then(|file| crate::migration::input::read_text(file, FILE_BYTES_MAX))
+    crate::text::input::open_stream(path)
+        .and_then(|file| crate::text::input::read_text(file, FILE_BYTES_MAX))
 }
 
 /// Splits off `USER:PASSWORD`. Unlike `libpq`, accepts `/` and `@` in a password without escapes, as

@@ -17,7 +17,7 @@ use super::place::{ChainInput, show};
 use super::{
     ChainHeader, ChainStats, DeltaError, DirectorySink, EncodedBlock, Fault, Segment, Sink,
 };
-use crate::migration::input;
+use crate::text::input;
 
 /// What comes after the header.
 #[derive(Debug)]

@@ -19,7 +19,7 @@ use super::{ChainStats, DeltaError, FILE_BYTES_MAX};
 use crate::db::DbError;
 use crate::db::output::{self, NewFile, unfinished};
 use crate::db::threads;
-use crate::migration::input;
+use crate::text::input;
 
 /// Takes the files of a chain, in order.
 pub trait Sink: Send {

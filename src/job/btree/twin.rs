@@ -6,7 +6,7 @@ use super::NewIndex;
 use super::schema::Object;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql};
-use crate::migration::script::tokens::Tokens;
+use crate::text::tokens::Tokens;
 
 const WHAT: &str = "read the definition of an index";
 

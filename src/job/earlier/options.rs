@@ -9,8 +9,8 @@ use std::sync::OnceLock;
 use serde_json::json;
 
 use crate::job::throttle::{Limits, Tuning, TuningError};
-use crate::migration::input;
 use crate::migration::parse_bytes;
+use crate::text::input;
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 

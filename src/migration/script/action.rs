@@ -2,8 +2,8 @@
 
 use super::attach::{self, Attachment};
 use super::pragma::Pragmas;
-use super::tokens::{Span, Tokens};
 use super::transactions::{Control, RolledBack};
+use crate::text::tokens::{Span, Tokens};
 
 /// What a statement does.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,7 +131,7 @@ impl Action {
 fn classify(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Meaning {
     let mut at = span.start;
     if tokens.is(at, "with") {
-        at = super::clauses::after_with(tokens, span.clone());
+        at = crate::text::clauses::after_with(tokens, span.clone());
     }
     let verb = tokens.word(at).to_ascii_lowercase();
     match verb.as_str() {

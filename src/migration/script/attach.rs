@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::action::{Action, Meaning};
-use super::tokens::{Span, Tokens};
+use crate::text::tokens::{Span, Tokens};
 
 /// Another database file, which later statements read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! What the text of a statement says about cr-sqlite: whether it needs the extension, and which
 //! tables it makes replicated or alters.
 
-use super::tokens::Span;
 use super::{Action, Ddl, Statement};
+use crate::text::tokens::Span;
 
 /// The functions of the extension that a file may call, besides those of [`Control`].
 const FUNCTIONS: &str = "crsql_config_get crsql_config_set crsql_db_version crsql_get_ts \

@@ -4,17 +4,14 @@
 
 mod action;
 mod attach;
-pub(crate) mod clauses;
 pub(crate) mod crsql;
 pub(crate) mod directive;
 pub(crate) mod group;
-mod parsed;
 mod pragma;
 pub(super) mod saved;
 mod temporary;
 #[cfg(test)]
 mod tests;
-pub(crate) mod tokens;
 mod transactions;
 
 use std::path::Path;
@@ -22,15 +19,15 @@ use std::path::Path;
 use self::action::Meaning;
 pub(crate) use self::action::{Action, Ddl, Upkeep};
 pub(crate) use self::attach::Attachment;
-pub(crate) use self::parsed::ParsedSql;
 use self::pragma::{Pragmas, Settings};
 use self::temporary::Temporaries;
 pub(crate) use self::temporary::Temporary;
-use self::tokens::{Span, Tokens};
 pub(crate) use self::transactions::RolledBack;
 use self::transactions::{Control, Transactions};
 use super::tools::down;
 use super::{Budget, FILE_BYTES_MAX, Migration, MigrationError, MigrationId, place};
+pub(crate) use crate::text::parsed::ParsedSql;
+use crate::text::tokens::{Span, Tokens};
 
 /// The first line of the text that a database stores of a SQL file: tells it from TOML, and names its version.
 pub(crate) const MARKER: &str = "-- dotfill sql 1\n";

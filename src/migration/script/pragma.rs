@@ -1,7 +1,7 @@
 //! What each of `SQLite`'s pragmas means in a migration, and the settings that they leave for later statements.
 
 use super::action::{Action, Meaning, Upkeep};
-use super::tokens::{Span, Tokens};
+use crate::text::tokens::{Span, Tokens};
 
 /// Settings that change what a statement does, each with its default.
 const EFFECTIVE: [(&str, i64); 5] = [

@@ -1,9 +1,9 @@
 //! A SQL file as people save it: line ends, characters that word processors put in, and what generators leave in
 //! comments. Such a file reads like a clean one, or is refused with the cause.
 
-use super::tokens::Tokens;
-use crate::migration::lexer::{self, Malformed};
 use crate::migration::tools::down;
+use crate::text::lexer::{self, Malformed};
+use crate::text::tokens::Tokens;
 
 /// What Django's `sqlmigrate` prints in place of a `RunPython` step.
 const UNPRINTABLE: &str = "CANNOT BE WRITTEN AS SQL";

@@ -1,7 +1,7 @@
 //! Follows the temporary tables, views, indexes and triggers of a file from statement to statement.
 
 use super::action::{Action, Ddl};
-use super::tokens::{Span, Tokens};
+use crate::text::tokens::{Span, Tokens};
 
 /// What a statement has to do with temporary objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,7 +89,7 @@ fn target(tokens: &Tokens<'_>, span: Span, action: &Action) -> Option<usize> {
         return Some(tokens.skip(tokens.skip(kind + 1, "if not exists"), "if exists"));
     }
     let has_with = tokens.is(span.start, "with");
-    let verb = if has_with { super::clauses::after_with(tokens, span) } else { span.start };
+    let verb = if has_with { crate::text::clauses::after_with(tokens, span) } else { span.start };
     let at = if tokens.is(verb + 1, "or") { verb + 3 } else { verb + 1 };
     Some(tokens.skip(tokens.skip(at, "into"), "from"))
 }

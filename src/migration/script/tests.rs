@@ -1,8 +1,8 @@
 use std::path::Path;
 
-use super::clauses::{Assignment, Body, Clauses, Filter, RowByRow};
-use super::tokens::Tokens;
 use crate::migration::Migration;
+use crate::text::clauses::{Assignment, Body, Clauses, Filter, RowByRow};
+use crate::text::tokens::Tokens;
 
 fn statements(text: &str) -> Vec<(usize, String)> {
     let migration = Migration::parse(text, Path::new("m.sql")).expect("a file");

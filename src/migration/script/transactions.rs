@@ -3,7 +3,7 @@
 use super::Statement;
 use super::action::{Action, Upkeep};
 use super::temporary::{Temporaries, Temporary};
-use super::tokens::{Span, Tokens};
+use crate::text::tokens::{Span, Tokens};
 
 /// The most transactions and savepoints that are open at once.
 const DEPTH_MAX: usize = 100;

@@ -7,7 +7,7 @@ use super::folder::{self, Folder, file_name, title};
 use super::{Claim, Entry, ForeignKeys, Tool};
 use crate::compat::Release;
 use crate::db::quote::text;
-use crate::migration::script::tokens::Tokens;
+use crate::text::tokens::Tokens;
 
 pub(super) const TOOL: Tool = Tool {
     name: "diesel",

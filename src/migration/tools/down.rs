@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::migration::input::{self, file_name, has_extension};
-use crate::migration::lexer::{self, Malformed};
-use crate::migration::script::tokens::Tokens;
+use crate::text::input::{self, file_name, has_extension};
+use crate::text::lexer::{self, Malformed};
+use crate::text::tokens::Tokens;
 
 /// The words by which names and headings mark a way down.
 const DOWN: [&str; 6] = ["down", "downs", "downgrade", "undo", "rollback", "revert"];

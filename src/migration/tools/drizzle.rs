@@ -11,7 +11,8 @@ use super::folder::{self, Folder};
 use super::settings::SettingsFile;
 use super::{Claim, Entry, ForeignKeys, READ, State, Tool, checksums, down, refused};
 use crate::db::{DbError, Sql};
-use crate::migration::{MigrationError, input};
+use crate::migration::MigrationError;
+use crate::text::input;
 
 pub(super) const TOOL: Tool = Tool {
     name: "drizzle",

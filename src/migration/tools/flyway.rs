@@ -14,7 +14,8 @@ use crate::compat::Release;
 use crate::db::quote::text;
 use crate::db::schema::other_table_condition;
 use crate::db::{DbError, Sql};
-use crate::migration::{MigrationError, input};
+use crate::migration::MigrationError;
+use crate::text::input;
 
 pub(super) const TOOL: Tool = Tool {
     name: "flyway",

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::folder::{self, Folder};
 use super::settings::{SettingsFile, unsupported_variable, variables};
-use crate::migration::input;
+use crate::text::input;
 
 /// Settings that may have any value. The last two are judged with the migrations.
 const HARMLESS: &str = "url user password driver locations schemas defaultSchema createSchemas \

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use super::settings::SettingsFile;
 use super::{down, order, refused};
 use crate::db::DbError;
-pub(crate) use crate::migration::input::{file_name, has_extension};
-use crate::migration::{MigrationError, input};
+use crate::migration::MigrationError;
+use crate::text::input;
+pub(crate) use crate::text::input::{file_name, has_extension};
 
 /// The names of a migration file that has a folder to itself.
 const IN_OWN_FOLDER: [&str; 2] = ["up.sql", "migration.sql"];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::folder::Folder;
-use crate::migration::input;
+use crate::text::input;
 
 /// A file of settings.
 pub(super) struct SettingsFile {

@@ -38,7 +38,7 @@ use crate::job::panics::caught;
 use crate::job::session::connect;
 use crate::job::state::{FleetRow, Mode, ModeRow};
 use crate::migration::Migration;
-use crate::migration::input;
+use crate::text::input;
 
 const ID_CHARS_MAX: usize = 64;
 

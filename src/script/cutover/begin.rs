@@ -14,9 +14,9 @@ use super::verify::drift;
 use super::{clean_up, copy, pace};
 use crate::db::Sql;
 use crate::job::error::Result;
-use crate::script::analyse::rehearse::Step;
-use crate::script::connection::{Equipment, read_clock, set_instant};
 use crate::script::runner::Runner;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::connection::{Equipment, read_clock, set_instant};
 
 /// A run catches up with fewer images than these, however small the tables are.
 const SHORT_BACKLOG: u64 = 20_000;
@@ -167,7 +167,7 @@ fn begin_new<'c>(
     let mut counters = Counters::new(file, &state);
     runner.job.turn()?;
     let done = runner.transact(|conn, ledger| {
-        crate::script::conflicts::checks::check_is_free(conn, file.migration, file.steps)?;
+        crate::script::runner::conflicts::checks::check_is_free(conn, file.migration, file.steps)?;
         tables.create(conn)?;
         tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?;
         counters.create(conn, ledger)?;

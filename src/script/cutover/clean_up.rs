@@ -8,8 +8,8 @@ use crate::db::schema::Objects;
 use crate::db::{DbError, Doing};
 use crate::job::error::Result;
 use crate::job::{btree, track};
-use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
+use crate::script::statement::ledger::Ledger;
 
 const WHAT: &str = "remove the copies";
 

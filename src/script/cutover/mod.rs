@@ -28,7 +28,6 @@ mod begin;
 mod catch_up;
 mod clean_up;
 mod copy;
-mod index_types;
 mod pace;
 mod related;
 mod run;

@@ -23,10 +23,10 @@ use super::verify::{self, confirm, drift, prove};
 use super::{clean_up, copy};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
-use crate::script::analyse::rehearse::{Step, place};
-use crate::script::ledger::proof::{self, Record};
 use crate::script::proof::Memory;
 use crate::script::runner::Runner;
+use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::script::statement::ledger::proof::{self, Record};
 
 /// How often the stages run for a later instant, and how often after a failure that has vanished.
 const ATTEMPTS_MAX: usize = 3;

@@ -1,7 +1,7 @@
 //! Why one pass through the stages of a cut-over ends early, although nothing has failed.
 
-use super::index_types::StepId;
 use crate::job::error::RunError;
+use crate::script::lineage::index_types::StepId;
 
 /// The rows have contradicted the plan. [`super::run()`] corrects it, and begins another pass.
 #[derive(Clone, Copy, Debug, thiserror::Error)]

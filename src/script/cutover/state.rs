@@ -2,8 +2,8 @@
 
 use super::tables::activity::{Activity, ProgressOf};
 use crate::job::error::Result;
-pub(crate) use crate::script::ledger::cutover::*;
 use crate::script::runner::Runner;
+pub(crate) use crate::script::statement::ledger::cutover::*;
 
 pub(crate) fn of<'r>(runner: &'r Runner<'_, '_>) -> &'r State {
     runner.ledger.cutover.as_ref().expect("a cut-over that has begun has a state")

@@ -4,10 +4,10 @@ use rusqlite::Connection;
 
 use crate::db::{self, DbError, Doing, Table};
 use crate::migration::script::Statement;
-use crate::script::analyse::Verb;
 use crate::script::cutover::Updates;
-use crate::script::key::values;
-use crate::script::undo::log::block::{Block, Shape, Tables, fingerprint, read_rows};
+use crate::script::runner::log::block::{Block, Shape, Tables, fingerprint, read_rows};
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::key::values;
 
 const WHAT: &str = "divide the undo log";
 

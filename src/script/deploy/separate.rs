@@ -14,18 +14,18 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::proof::Proof;
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
-use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, Ddl, Statement};
-use crate::script::analyse::Verb;
-use crate::script::analyse::rehearse::statements;
 use crate::script::cutover::{self, Moved};
 use crate::script::group::{ColumnName, Columns};
-use crate::script::history;
-use crate::script::ledger::cutover::prefix;
-use crate::script::ledger::{Ledger, Record, UNDO_COLUMNS};
+use crate::script::rollback::look_at_later_writes;
 use crate::script::runner::Runner;
-use crate::script::undo::from_log::look_at_later_writes;
-use crate::script::undo::log::block::{Block, Shape};
+use crate::script::runner::log::block::{Block, Shape};
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::rehearse::statements;
+use crate::script::statement::history;
+use crate::script::statement::ledger::cutover::prefix;
+use crate::script::statement::ledger::{Ledger, Record, UNDO_COLUMNS};
+use crate::text::clauses::Body;
 
 const WHAT: &str = "take a file out of its group";
 

@@ -9,7 +9,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::journal::is_small_and_idle;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::script::analyse::rehearse::statements;
+use crate::script::statement::analyse::rehearse::statements;
 
 /// Why files cannot be a group.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -12,10 +12,10 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, Statement};
 use crate::migration::{Change, Migration};
-use crate::script::analyse::creation::Creation;
-use crate::script::analyse::rehearse::{copy_schema, rehearse, run_to_end, statements};
-use crate::script::analyse::settings;
-use crate::script::ledger::Ledger;
+use crate::script::statement::analyse::creation::Creation;
+use crate::script::statement::analyse::rehearse::{copy_schema, rehearse, run_to_end, statements};
+use crate::script::statement::analyse::settings;
+use crate::script::statement::ledger::Ledger;
 
 /// What the pending files use.
 #[derive(Default)]

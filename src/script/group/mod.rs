@@ -20,9 +20,6 @@ use self::dependencies::{Rehearsed, find_file_groups, merge, rehearse_file};
 pub(crate) use self::sources::{Loss, Source, Sources};
 pub(crate) use self::tracker::Tracker;
 pub(crate) use self::usage::{ColumnName, Columns, Risk, Tables, Usage, worst_risk};
-use super::analyse::rehearse::{copy_schema, statements};
-use super::history::members::{StoredGroup, has_taken_effect};
-use super::ledger::Ledger;
 use crate::compat::Release;
 use crate::db::crdt::reader;
 use crate::db::schema::Objects;
@@ -34,6 +31,9 @@ use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
 use crate::migration::script::{Action, Statement};
+use crate::script::statement::analyse::rehearse::{copy_schema, statements};
+use crate::script::statement::history::members::{StoredGroup, has_taken_effect};
+use crate::script::statement::ledger::Ledger;
 
 /// Says whether a group has an online way. Its second argument is an empty database with the schema
 /// that the group will find, unless that is the present one.

@@ -20,17 +20,17 @@ use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::state::{ChangeRow, Counters, Phase};
 use crate::migration::script::ParsedSql;
-use crate::script::analyse::constants::constants;
-use crate::script::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
-use crate::script::analyse::{Batched, Reads, Refusal, Verb, analyse};
-use crate::script::conflicts::rules::{Pass, RowStates};
-use crate::script::conflicts::write_log;
-use crate::script::connection::enforce_foreign_keys;
-use crate::script::key::Key;
-use crate::script::ledger::{Current, Ledger};
 use crate::script::runner::Runner;
+use crate::script::runner::conflicts::rules::{Pass, RowStates};
+use crate::script::runner::conflicts::write_log;
+use crate::script::runner::log::capture;
 use crate::script::runner::reading::Reading;
-use crate::script::undo::log::capture;
+use crate::script::statement::analyse::constants::constants;
+use crate::script::statement::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
+use crate::script::statement::analyse::{Batched, Reads, Refusal, Verb, analyse};
+use crate::script::statement::connection::enforce_foreign_keys;
+use crate::script::statement::key::Key;
+use crate::script::statement::ledger::{Current, Ledger};
 
 /// The rows of the first ranges, and of the largest.
 const GRAIN_FIRST: u64 = 16;
@@ -58,7 +58,7 @@ pub(crate) fn run(
     advise: Advise,
 ) -> Result<()> {
     let step = &steps[0];
-    crate::script::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
+    crate::script::statement::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
     let pins = Pins::of(runner.job.conn(), &runner.ledger, steps, rehearsed)?;
     let batched = begin(runner, steps, rehearsed, create, pins.needs_snapshot())?;
     batched.query.calls.register(runner.job.conn()).doing("register functions")?;
@@ -194,9 +194,12 @@ pub(super) fn with_constants(
         return Ok(step.sql.clone());
     }
     let scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
-    let (sql, calls) =
-        crate::script::analyse::calls::find(&scratch, &runner.job.options.functions, &step.sql)
-            .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
+    let (sql, calls) = crate::script::statement::analyse::calls::find(
+        &scratch,
+        &runner.job.options.functions,
+        &step.sql,
+    )
+    .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
     let tokens = sql.tokens();
     let constants = constants(&scratch, &tokens, with);
     let reading = Reading::new(runner);
@@ -263,7 +266,11 @@ fn accept_correction(
             marks.put(
                 conn,
                 &key,
-                &crate::script::conflicts::rules::RowState { is_held: false, hold: None, ..mark },
+                &crate::script::runner::conflicts::rules::RowState {
+                    is_held: false,
+                    hold: None,
+                    ..mark
+                },
             )?;
         }
         ledger.current.iter_mut().for_each(|current| current.failed_row = None);
@@ -283,7 +290,7 @@ struct Walk<'w> {
     keeps_undo: bool,
     /// If the statement calls the user's functions.
     supply: Option<Supply>,
-    /// See [`Query::called_value`](crate::script::analyse::query::Query::called_value).
+    /// See [`Query::called_value`](crate::script::statement::analyse::query::Query::called_value).
     called_value: Option<usize>,
     /// The rows of the next range, and their limit.
     grain: AtomicU64,

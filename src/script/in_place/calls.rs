@@ -11,10 +11,10 @@ use crate::function::{AskOptions, Calls, Functions, Journal, Work};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::monitor::Bottleneck;
-use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
+use crate::script::runner::log::block::{compress, decompress};
 use crate::script::runner::reading::Reading;
-use crate::script::undo::log::block::{compress, decompress};
+use crate::script::statement::ledger::Ledger;
 
 /// The most readers of a statement with calls. They mostly wait, and each can keep many workers busy.
 const READERS_MAX: usize = 8;

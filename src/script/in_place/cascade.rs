@@ -11,10 +11,10 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::job::options::RunOptions;
 use crate::migration::script::ParsedSql;
-use crate::migration::script::clauses::Body;
-use crate::script::analyse::rehearse::Step;
-use crate::script::analyse::{Batched, Verb};
 use crate::script::locked::{deadline, estimate};
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::analyse::{Batched, Verb};
+use crate::text::clauses::Body;
 
 /// A shorter lock is not worth a word.
 const LOCK_MIN: Duration = Duration::from_millis(15);

@@ -16,18 +16,18 @@ use crate::job::track;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::{Control, ControlCall};
-use crate::script::analyse::rehearse::{Step, place, run_to_end};
-use crate::script::analyse::settings;
-use crate::script::conflicts::write_log;
-use crate::script::ledger::Ledger;
 use crate::script::locked::deadline::Timer;
 use crate::script::locked::statement::{check_drop, failure, record};
 use crate::script::locked::{self, Limit, long};
-use crate::script::replicated::{self, ReplicatedTables, Unit};
 use crate::script::runner::Runner;
-use crate::script::undo::log::capture;
-use crate::script::undo::log::schema_undo::Inverse;
-use crate::script::warning::Concern;
+use crate::script::runner::conflicts::write_log;
+use crate::script::runner::log::capture;
+use crate::script::runner::log::schema_undo::Inverse;
+use crate::script::runner::replicated::{self, ReplicatedTables, Unit};
+use crate::script::statement::analyse::rehearse::{Step, place, run_to_end};
+use crate::script::statement::analyse::settings;
+use crate::script::statement::ledger::Ledger;
+use crate::script::statement::warning::Concern;
 
 /// Warns of each unit that is expected to exceed `--max-lock`. Refuses the file before its first
 /// write if one has no chance to keep to a limit that the user has given.

@@ -13,11 +13,11 @@ use crate::db;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::script::analyse::Verb;
-use crate::script::analyse::rehearse::{Step, place};
 use crate::script::locked::{self, Limit};
 use crate::script::runner::Runner;
-use crate::script::warning::Concern;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::script::statement::warning::Concern;
 
 /// Fewer dependent rows are not worth a word.
 const ROWS_MIN: u32 = 5000;

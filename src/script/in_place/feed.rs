@@ -18,8 +18,8 @@ pub(crate) use self::update::Update;
 use super::proposal::Piece;
 use super::write::Source;
 use crate::db::DbError;
-use crate::script::analyse::{Batched, Verb};
-use crate::script::undo::log::block::dense;
+use crate::script::runner::log::block::dense;
+use crate::script::statement::analyse::{Batched, Verb};
 
 /// The most columns of a statement that is fed: `SQLite` limits arguments and parameters.
 const COLUMNS_MAX: usize = 99;

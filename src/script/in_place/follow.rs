@@ -13,22 +13,22 @@ use crate::db::application::quoted_text::with_strict_names;
 use crate::db::{self, DbError, Pick, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::{Action, Statement};
 use crate::migration::{Migration, MigrationError};
-use crate::script::analyse::constants::with_one_instant;
-use crate::script::analyse::creation::Creation;
-use crate::script::analyse::rehearse::{
+use crate::script::runner::Runner;
+use crate::script::runner::conflicts::left::shown;
+use crate::script::runner::conflicts::rules::RowStates;
+use crate::script::runner::reading::Reading;
+use crate::script::statement::analyse::constants::with_one_instant;
+use crate::script::statement::analyse::creation::Creation;
+use crate::script::statement::analyse::rehearse::{
     How, Step, copy_schema, place, prepared, refused, statements,
 };
-use crate::script::analyse::{Refusal, analyse};
-use crate::script::conflicts::left::shown;
-use crate::script::conflicts::rules::RowStates;
-use crate::script::connection::enforce_foreign_keys;
-use crate::script::key::Key;
-use crate::script::ledger::Ledger;
-use crate::script::runner::Runner;
-use crate::script::runner::reading::Reading;
+use crate::script::statement::analyse::{Refusal, analyse};
+use crate::script::statement::connection::enforce_foreign_keys;
+use crate::script::statement::key::Key;
+use crate::script::statement::ledger::Ledger;
+use crate::text::clauses::{Body, Clauses};
 
 /// The time between two looks for new writes.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -93,9 +93,9 @@ pub(crate) fn check_settled(
     keys: &[Key],
 ) -> Result<()> {
     let batched = writer.batched;
-    let driver = batched
-        .driver()
-        .filter(|_| runner.ledger.follows && batched.verb == crate::script::analyse::Verb::Update);
+    let driver = batched.driver().filter(|_| {
+        runner.ledger.follows && batched.verb == crate::script::statement::analyse::Verb::Update
+    });
     let Some(marks) = driver.and_then(|driver| RowStates::of(&runner.marks, &driver.name)) else {
         return Ok(());
     };
@@ -107,7 +107,7 @@ pub(crate) fn check_settled(
             return Ok(true);
         }
         // The application may have written the old form again.
-        let is_ours = |mark: crate::script::conflicts::rules::RowState| {
+        let is_ours = |mark: crate::script::runner::conflicts::rules::RowState| {
             !mark.is_held && mark.follow_from > position
         };
         Ok(marks.has_note(conn, key)? || !marks.get(conn, key)?.is_none_or(is_ours))
@@ -232,14 +232,16 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         let from =
             steps[..number].iter().rfind(is_same_table).map_or(0, |earlier| earlier.position + 1);
         enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
-        runner.route(crate::script::replicated::written(runner.job.conn(), step)?.is_some())?;
+        runner.route(
+            crate::script::runner::replicated::written(runner.job.conn(), step)?.is_some(),
+        )?;
         let mut writer = Writer::new(runner, step, batched, Source::Followed)?;
         let condition = format!("follow BETWEEN {from} AND {}", step.position);
         is_behind |= verifying(runner, &mut writer, |runner, writer| {
             store_picked(runner, writer, reading, &condition, ROUNDS)
         })?
         .0;
-        crate::script::undo::log::capture::uninstall(runner.job.conn())?;
+        crate::script::runner::log::capture::uninstall(runner.job.conn())?;
         if !steps[number + 1..].iter().any(|later| is_same_table(&later)) {
             let sql = format!("DELETE FROM {} WHERE follow > ?1", marks.write_log.marks());
             runner.transact(|conn, ledger| {
@@ -249,7 +251,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         }
     }
     if !runner.ledger.keeps_undo {
-        crate::script::undo::from_log::purge_log(runner)?;
+        crate::script::rollback::purge_log(runner)?;
     }
     Ok(is_behind)
 }

@@ -3,12 +3,12 @@
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::migration::script::Ddl;
-use crate::script::analyse::rehearse::{Step, place};
-use crate::script::conflicts::rules::RowStates;
-use crate::script::conflicts::write_log;
 use crate::script::locked;
 use crate::script::locked::statement::{change_schema, failure};
 use crate::script::runner::Runner;
+use crate::script::runner::conflicts::rules::RowStates;
+use crate::script::runner::conflicts::write_log;
+use crate::script::statement::analyse::rehearse::{Step, place};
 
 /// Runs the first of `steps` if it creates an index that is to be built online. Returns whether it has.
 pub(super) fn build_online(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bool> {

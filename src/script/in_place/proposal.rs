@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::db::Range;
 use crate::function::Resolver;
-use crate::script::key::Key;
+use crate::script::statement::key::Key;
 
 /// One proposed change. Its values are in [`Proposals::bytes`].
 #[derive(Clone, Debug)]

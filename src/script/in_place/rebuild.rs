@@ -6,15 +6,15 @@ use crate::db::Table;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::script::analyse::Refusal;
-use crate::script::analyse::rebuild::Part;
-use crate::script::analyse::rehearse::{Step, place, refused};
-use crate::script::conflicts::rules::drain_all;
-use crate::script::conflicts::write_log;
 use crate::script::cutover::{self, Outcome, Survey};
-use crate::script::ledger::Ledger;
 use crate::script::locked::statement::check_no_write_is_lost;
 use crate::script::runner::Runner;
+use crate::script::runner::conflicts::rules::drain_all;
+use crate::script::runner::conflicts::write_log;
+use crate::script::statement::analyse::Refusal;
+use crate::script::statement::analyse::rebuild::Part;
+use crate::script::statement::analyse::rehearse::{Step, place, refused};
+use crate::script::statement::ledger::Ledger;
 
 /// The steps of the rebuild that begins with the first of `steps`, its copy, and the later steps.
 fn group<'s>(steps: &'s [Step], part: &Part) -> (&'s [Step], &'s Step, &'s [Step]) {

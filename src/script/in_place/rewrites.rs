@@ -5,16 +5,16 @@
 
 use crate::db::quote::{ident, list};
 use crate::job::error::Result;
+use crate::job::report::planned::Warning;
 use crate::migration::Migration;
-use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, Ddl};
-use crate::script::analyse::Verb;
-use crate::script::analyse::rehearse::{Step, place, statements};
-use crate::script::conflicts::rules::RowStates;
-use crate::script::planned::Warning;
-use crate::script::replicated::Route;
 use crate::script::runner::Runner;
-use crate::script::warning::{self, Concern};
+use crate::script::runner::conflicts::rules::RowStates;
+use crate::script::runner::replicated::Route;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::rehearse::{Step, place, statements};
+use crate::script::statement::warning::{self, Concern};
+use crate::text::clauses::Body;
 
 /// The warning for `step` if it runs in place, unless the file allows that.
 pub(crate) fn warning(migration: &Migration, step: &Step) -> Option<Warning> {

@@ -25,14 +25,14 @@ use crate::db::{self, DbError, Pick, Range, Splitter, Sql};
 use crate::function;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::script::analyse::query::Rows;
-use crate::script::analyse::rehearse::place;
-use crate::script::conflicts::left::{LeftRow, shown};
-use crate::script::conflicts::rules::{RowState, RowStates};
-use crate::script::key::{Key, take};
 use crate::script::runner::Runner;
+use crate::script::runner::conflicts::left::{LeftRow, shown};
+use crate::script::runner::conflicts::rules::{RowState, RowStates};
+use crate::script::runner::log::block::{compress, decompress};
 use crate::script::runner::reading::Reading;
-use crate::script::undo::log::block::{compress, decompress};
+use crate::script::statement::analyse::query::Rows;
+use crate::script::statement::analyse::rehearse::place;
+use crate::script::statement::key::{Key, take};
 
 /// The proposals of one stored row, unless they are large.
 const FRAME_ROWS: usize = 2000;

@@ -11,12 +11,12 @@ use super::recheck::{matching, others_seen};
 use super::write::{Source, Writer};
 use crate::db::{DbError, Pick, Range};
 use crate::job::error::Result;
-use crate::script::analyse::Batched;
-use crate::script::conflicts::left::{LeftRow, shown};
-use crate::script::conflicts::rules::RowStates;
-use crate::script::key::Key;
 use crate::script::runner::Runner;
+use crate::script::runner::conflicts::left::{LeftRow, shown};
+use crate::script::runner::conflicts::rules::RowStates;
 use crate::script::runner::reading::Reading;
+use crate::script::statement::analyse::Batched;
+use crate::script::statement::key::Key;
 
 /// The rows that are picked at once.
 const KEYS: usize = 256;
@@ -116,7 +116,7 @@ pub(crate) fn list_left(
     let (batched, step) = (writer.batched, writer.step);
     let marks = RowStates::of_driver(&runner.marks, batched).cloned();
     let (Some(marks), Some(pass)) = (marks, &writer.pass) else { return Ok(()) };
-    let is_left = |mark: &crate::script::conflicts::rules::RowState| {
+    let is_left = |mark: &crate::script::runner::conflicts::rules::RowState| {
         pass.why_left(mark).filter(|_| mark.done_by != Some(pass.position))
     };
     let Some(last) = marks.last_key(runner.job.conn())? else { return Ok(()) };

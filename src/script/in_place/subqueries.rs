@@ -10,12 +10,12 @@ use crate::db::effects::is_application_trigger;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::job::error::Result;
-use crate::migration::script::clauses::Body;
-use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl};
-use crate::script::analyse::constants::uncorrelated;
-use crate::script::analyse::rehearse::Step;
 use crate::script::runner::Runner;
+use crate::script::statement::analyse::constants::uncorrelated;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::text::clauses::Body;
+use crate::text::tokens::Tokens;
 
 /// A table with fewer rows is read under the lock.
 const ROWS_MIN: u64 = 20_000;

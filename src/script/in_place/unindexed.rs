@@ -6,10 +6,10 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError};
 use crate::job::options::RunOptions;
-use crate::script::analyse::references::changes_parents;
-use crate::script::analyse::rehearse::Step;
 use crate::script::locked::estimate;
-use crate::script::warning::Concern;
+use crate::script::statement::analyse::references::changes_parents;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::warning::Concern;
 
 /// No table of a smaller database takes long to read.
 const DATABASE_BYTES_MIN: u64 = 64 << 10;

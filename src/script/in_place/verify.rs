@@ -27,15 +27,15 @@ use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
 use crate::job::verifiers::Verifiers;
 use crate::migration::Migration;
-use crate::script::analyse::{Batched, Verb};
-use crate::script::conflicts::left::shown;
-use crate::script::conflicts::rules::RowStates;
-use crate::script::key::{Key, values};
-use crate::script::ledger::phase::not_finished;
-use crate::script::ledger::{Ledger, Record};
 use crate::script::runner::Runner;
+use crate::script::runner::conflicts::left::shown;
+use crate::script::runner::conflicts::rules::RowStates;
+use crate::script::runner::log::block::{Block, Entry, Tables};
 use crate::script::runner::reading::Reading;
-use crate::script::undo::log::block::{Block, Entry, Tables};
+use crate::script::statement::analyse::{Batched, Verb};
+use crate::script::statement::key::{Key, values};
+use crate::script::statement::ledger::phase::not_finished;
+use crate::script::statement::ledger::{Ledger, Record};
 
 /// How many rows that differ a thread collects before it looks for their later records.
 const SUSPECTS_MAX: usize = 1 << 16;

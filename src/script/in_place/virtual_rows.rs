@@ -16,15 +16,15 @@ use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
 use crate::job::state::{self, ChangeRow, Phase};
-use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, ParsedSql, Temporary};
-use crate::script::analyse::rehearse::{How, Step};
-use crate::script::analyse::{Verb, counts, settings};
-use crate::script::ledger::{Current, Ledger};
 use crate::script::locked::deadline;
 use crate::script::locked::statement::{failure, note_unrecorded};
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
+use crate::script::statement::analyse::rehearse::{How, Step};
+use crate::script::statement::analyse::{Verb, counts, settings};
+use crate::script::statement::ledger::{Current, Ledger};
+use crate::text::clauses::Body;
 
 const WHAT: &str = "run a statement on a virtual table";
 /// The rowids that are in memory at once.

@@ -21,17 +21,17 @@ use crate::job::budget::{TransactionBudget, rows_within};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
 use crate::job::state::ChangeRow;
-use crate::script::analyse::Batched;
-use crate::script::analyse::explain::with_remedy;
-use crate::script::analyse::rehearse::{Step, place};
-use crate::script::conflicts::left::shown;
-use crate::script::conflicts::rules::{Frontier, Pass};
-use crate::script::key::Key;
 use crate::script::locked::Limit;
 use crate::script::locked::deadline::Timer;
-use crate::script::replicated::{Route, records_per_row};
 use crate::script::runner::Runner;
-use crate::script::undo::log::capture::{self, Capture};
+use crate::script::runner::conflicts::left::shown;
+use crate::script::runner::conflicts::rules::{Frontier, Pass};
+use crate::script::runner::log::capture::{self, Capture};
+use crate::script::runner::replicated::{Route, records_per_row};
+use crate::script::statement::analyse::Batched;
+use crate::script::statement::analyse::explain::with_remedy;
+use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::script::statement::key::Key;
 
 /// How long the writer waits for further proposals while it has some.
 const GATHER_TIME: Duration = Duration::from_millis(100);

@@ -17,13 +17,13 @@ use crate::job::options::RunOptions;
 use crate::job::session::without_waiting;
 use crate::migration::Migration;
 use crate::migration::script::Upkeep;
-use crate::script::analyse::Refusal;
-use crate::script::analyse::rehearse::{Step, place, refused, run_to_end};
-use crate::script::analyse::settings;
 use crate::script::locked;
+use crate::script::reversible::keeping_statistics;
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
-use crate::script::undo::reversible::keeping_statistics;
+use crate::script::statement::analyse::Refusal;
+use crate::script::statement::analyse::rehearse::{Step, place, refused, run_to_end};
+use crate::script::statement::analyse::settings;
 
 /// The pages that one transaction of `incremental_vacuum` frees.
 const PAGES_PER_STEP: u64 = 128;
@@ -202,8 +202,10 @@ fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
 /// Warns that old values, which are deleted only later, keep a file from shrinking.
 fn why_file_stays_large(runner: &Runner<'_, '_>) -> Result<Option<String>> {
     let (conn, ledger) = (runner.job.conn(), &runner.ledger);
-    let former =
-        ledger.cutover.as_ref().map_or(0, crate::script::ledger::cutover::State::kept_bytes);
+    let former = ledger
+        .cutover
+        .as_ref()
+        .map_or(0, crate::script::statement::ledger::cutover::State::kept_bytes);
     let kept = ledger.summarise_log(conn)?.1 + former;
     let matters = ledger.keeps_undo && kept >= (db::used_bytes(conn)? / 10).max(NEGLIGIBLE_BYTES);
     Ok(matters.then(|| format!(

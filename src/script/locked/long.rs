@@ -13,14 +13,14 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, busy_handler};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::report::planned::Warning;
 use crate::migration::Migration;
-use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, Ddl, Temporary, Upkeep};
-use crate::script::analyse::Verb;
-use crate::script::analyse::rehearse::{Step, place};
-use crate::script::planned::Warning;
 use crate::script::runner::Runner;
-use crate::script::warning::Concern;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::script::statement::warning::Concern;
+use crate::text::clauses::Body;
 
 /// A statement that is expected to exceed the limit.
 pub(crate) struct LongLock {

@@ -9,17 +9,19 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Temporary};
-use crate::script::analyse::counts::{self, Counts};
-use crate::script::analyse::creation::Creation;
-use crate::script::analyse::references::check_dangling;
-use crate::script::analyse::rehearse::{Step, place, run_to_end, with_foreign_key_hint};
-use crate::script::analyse::{Refusal, attached, queries, rolled_back, settings, strict};
-use crate::script::conflicts::rules::{RowState, RowStates};
-use crate::script::conflicts::virtual_tables;
-use crate::script::conflicts::write_log::label;
-use crate::script::ledger::Ledger;
-use crate::script::undo::log::capture::{self, Capture};
-use crate::script::undo::log::schema_undo::Inverse;
+use crate::script::runner::conflicts::rules::{RowState, RowStates};
+use crate::script::runner::conflicts::virtual_tables;
+use crate::script::runner::conflicts::write_log::label;
+use crate::script::runner::log::capture::{self, Capture};
+use crate::script::runner::log::schema_undo::Inverse;
+use crate::script::statement::analyse::counts::{self, Counts};
+use crate::script::statement::analyse::creation::Creation;
+use crate::script::statement::analyse::references::check_dangling;
+use crate::script::statement::analyse::rehearse::{Step, place, run_to_end, with_foreign_key_hint};
+use crate::script::statement::analyse::{
+    Refusal, attached, queries, rolled_back, settings, strict,
+};
+use crate::script::statement::ledger::Ledger;
 
 /// Stops before `step` drops writes that the file has not seen, or a table to which rows refer.
 pub(crate) fn check_drop(
@@ -302,7 +304,7 @@ pub(crate) fn check_no_write_is_lost(
                 || format!("table {}", ident(table)),
                 |column| format!("column {}.{}", ident(table), ident(column)),
             );
-            let key = db::quote::shown(&crate::script::conflicts::left::shown(
+            let key = db::quote::shown(&crate::script::runner::conflicts::left::shown(
                 conn,
                 Some(&marks.table),
                 &key,

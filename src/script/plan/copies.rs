@@ -7,11 +7,11 @@ use super::trial::scaled;
 use super::written::{built_indexes, by_copy, by_search_copy};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::job::report::planned::StatementPlan;
 use crate::migration::script::Ddl;
-use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::Survey;
 use crate::script::locked::estimate::ratio;
-use crate::script::planned::StatementPlan;
+use crate::script::statement::analyse::rehearse::Step;
 
 /// How many times as long as `SQLite` in memory a cut-over takes to copy rows, and to build their indexes. It also
 /// verifies both, and writes them to the disk.

@@ -11,14 +11,14 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Table, size};
 use crate::job::disk::unused_bytes;
 use crate::job::options::RunOptions;
+use crate::job::report::planned::StatementPlan;
 use crate::job::wal;
 use crate::migration::script::Upkeep;
-use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::Survey;
 use crate::script::in_place::rebuild;
-use crate::script::ledger::Ledger;
 use crate::script::locked::estimate::{self, ratio};
-use crate::script::planned::StatementPlan;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::ledger::Ledger;
 use crate::script::way::Decision;
 
 /// What dotfill's own tables add to the WAL of a short run in batches, and what a cut-over adds to that.

@@ -3,9 +3,9 @@
 use rusqlite::Connection;
 
 use crate::job::options::RunOptions;
+use crate::job::report::planned::{ScriptPlan, StatementPlan};
 use crate::migration::Migration;
 use crate::script::check::judge;
-use crate::script::planned::{ScriptPlan, StatementPlan};
 use crate::script::way::{Decision, Way};
 
 /// With fewer written rows, either way takes a fraction of a second.

@@ -23,17 +23,11 @@ use self::matches::Live;
 use self::stamps::Stamps;
 use self::step::{try_step, write_cost};
 pub(super) use self::wasteful::warning_if_wasteful;
-use super::analyse::counts;
-use super::analyse::rehearse::{Step, copy_schema};
-use super::analyse::schema_edits::SchemaEdits;
-use super::analyse::{attached, settings};
 use super::check::judge;
-use super::ledger::Ledger;
 use super::locked::deadline::{is_cancelled, until_cancelled};
 use super::locked::estimate;
 use super::plan::sample::{Extent, Sample};
 use super::review;
-use super::warning::Concern;
 use super::way::{Decision, Way};
 use crate::db::crdt::reader;
 use crate::db::effects::describe_writes;
@@ -44,9 +38,15 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::progress::listen;
+use crate::job::report::planned::{ScriptPlan, StatementPlan, Warning};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Temporary};
-use crate::script::planned::{ScriptPlan, StatementPlan, Warning};
+use crate::script::statement::analyse::counts;
+use crate::script::statement::analyse::rehearse::{Step, copy_schema};
+use crate::script::statement::analyse::schema_edits::SchemaEdits;
+use crate::script::statement::analyse::{attached, settings};
+use crate::script::statement::ledger::Ledger;
+use crate::script::statement::warning::Concern;
 
 /// The assumed lock of a batch in which a full-text table merges a part of its index.
 const MERGE_SECONDS: f64 = 0.025;
@@ -125,7 +125,8 @@ fn plan_each(
             plans.push(planned.and_then(|mut plan| {
                 tried.describe(&decision, &mut plan)?;
                 plan.warnings.extend(reviewed);
-                plan.warnings.extend(super::warning::unclosed_comment(migration));
+                plan.warnings
+                    .extend(crate::script::statement::warning::unclosed_comment(migration));
                 // Later files would find other tables than the database has now.
                 plan.is_faster_with_atomic =
                     is_first && faster::is_faster_as_cut_over(conn, migration, options, &plan);
@@ -133,7 +134,7 @@ fn plan_each(
                 let mut seen = std::collections::BTreeSet::new();
                 plan.warnings.retain(|warning| seen.insert((warning.line, warning.to_string())));
                 plan.warnings.sort_by_key(|warning| warning.line);
-                plan.warnings.retain(super::warning::is_not_allowed(migration));
+                plan.warnings.retain(crate::script::statement::warning::is_not_allowed(migration));
                 Ok(ScriptPlan {
                     migration: migration.id.to_string(),
                     database: db.display().to_string(),

@@ -16,12 +16,12 @@ use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, Datum, DbError, Doing, KeyKind, Splitter, Sql, Table};
 use crate::migration::script::ParsedSql;
-use crate::script::analyse::rehearse::{How, Step, copy_schema};
-use crate::script::connection::Equipment;
-use crate::script::key::Key;
-use crate::script::ledger::AddedColumn;
 use crate::script::locked::deadline;
 use crate::script::locked::estimate::ratio;
+use crate::script::statement::analyse::rehearse::{How, Step, copy_schema};
+use crate::script::statement::connection::Equipment;
+use crate::script::statement::key::Key;
+use crate::script::statement::ledger::AddedColumn;
 
 /// The rows that are copied of a table, in so many runs of neighbours.
 const ROWS: u64 = 4000;
@@ -133,7 +133,7 @@ impl Sample {
             unseen: Unseen::default(),
             scales: HashMap::new(),
         };
-        crate::script::connection::enforce_foreign_keys(&sample.conn, false)?;
+        crate::script::statement::connection::enforce_foreign_keys(&sample.conn, false)?;
         db::fire_triggers(&sample.conn, false)?;
         let (mut changed, mut looked_up): (Vec<String>, Vec<String>) = Default::default();
         for step in steps {

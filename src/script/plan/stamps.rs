@@ -14,11 +14,11 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::given;
 use crate::db::quote::{ident, list};
 use crate::db::{self, Affinity, Column, Datum, DbError, Doing, Sql, Table};
+use crate::job::report::planned::FleetCost;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::Control;
-use crate::script::analyse::rehearse::Step;
-use crate::script::planned::FleetCost;
-use crate::script::replicated::{RECORD_BYTES, Stamping};
+use crate::script::runner::replicated::{RECORD_BYTES, Stamping};
+use crate::script::statement::analyse::rehearse::Step;
 
 const WHAT: &str = "count the change records of a schema change";
 

@@ -9,12 +9,12 @@ use crate::db::expr::row_error;
 use crate::db::{self, DbError, used_bytes};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::report::planned::{FleetCost, SampleRow, StatementPlan, Warning};
 use crate::migration::script::Statement;
-use crate::script::analyse::rehearse::{How, Step};
-use crate::script::analyse::{counts, settings};
 use crate::script::in_place::cascade::{Cascade, Search};
-use crate::script::planned::{FleetCost, SampleRow, StatementPlan, Warning};
-use crate::script::replicated;
+use crate::script::runner::replicated;
+use crate::script::statement::analyse::rehearse::{How, Step};
+use crate::script::statement::analyse::{counts, settings};
 
 /// Tries step number `at`. Returns the seconds that computing its rows takes without storing them, and its disk in place.
 pub(super) fn try_step(

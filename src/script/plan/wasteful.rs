@@ -10,13 +10,13 @@ use super::written::indexes;
 use crate::db::{self, Access, Doing, KeyKind, threads};
 use crate::job::error::Result;
 use crate::job::panics::caught;
+use crate::job::report::planned::StatementPlan;
 use crate::job::state::ChangeRow;
-use crate::script::analyse::rehearse::{Step, place};
-use crate::script::analyse::{Batched, Verb};
 use crate::script::in_place::batches::Work;
-use crate::script::planned::StatementPlan;
-use crate::script::replicated::Route;
 use crate::script::runner::Runner;
+use crate::script::runner::replicated::Route;
+use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::script::statement::analyse::{Batched, Verb};
 
 /// With fewer rows, the estimate costs about as much as the statement.
 const ROWS_MIN: u64 = 10_000;

@@ -7,17 +7,17 @@ use rusqlite::Connection;
 use crate::job::btree::Method;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::report::planned::ScriptPlan;
 use crate::migration::Migration;
-use crate::script::analyse::rehearse::{Step, place};
 use crate::script::check::intermediate_states;
-use crate::script::connection::Equipment;
 use crate::script::cutover::Survey;
 use crate::script::in_place::rewrites;
 use crate::script::locked;
 use crate::script::locked::long::LongLock;
-use crate::script::planned::ScriptPlan;
-use crate::script::replicated;
-use crate::script::warning::Concern;
+use crate::script::runner::replicated;
+use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::script::statement::connection::Equipment;
+use crate::script::statement::warning::Concern;
 use crate::script::way::{Decision, Reason};
 
 /// The time of a cut-over whose rows are computed once and placed as pages, as a share of the

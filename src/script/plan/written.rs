@@ -20,14 +20,14 @@ use super::sample::Sample;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
+use crate::job::report::planned::Warning;
 use crate::job::throttle::{Politeness, Tuning};
 use crate::migration::script::Upkeep;
-use crate::script::analyse::rehearse::Step;
-use crate::script::analyse::{Batched, Verb};
-use crate::script::key::Key;
-use crate::script::planned::Warning;
-use crate::script::undo::log::block::Block;
-use crate::script::warning::Concern;
+use crate::script::runner::log::block::Block;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::analyse::{Batched, Verb};
+use crate::script::statement::key::Key;
+use crate::script::statement::warning::Concern;
 
 /// What the writer takes for a row in one b-tree, and for a page that it dirties. They give the size of a batch.
 const ROW_SECONDS: f64 = 1e-6;

@@ -9,7 +9,7 @@ use super::usage::{StepUsage, TableId};
 use super::{Ids, Proof, plain};
 use crate::db::{self, DbError};
 use crate::migration::script::Ddl;
-use crate::script::analyse::rehearse::Step;
+use crate::script::statement::analyse::rehearse::Step;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cost {

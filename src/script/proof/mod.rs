@@ -58,12 +58,12 @@ use self::scratch::Source;
 use self::usage::{TableId, Usage};
 use self::watch::SnapshotGuard;
 pub(crate) use self::watch::Watch;
-use super::analyse::rehearse::Step;
-use super::connection::Equipment;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Overlay, Snapshot, Sql};
 use crate::function::{FunctionError, Remembered};
 use crate::job::error::{Result, RunError};
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::connection::Equipment;
 
 const WHAT: &str = "prove the copies";
 

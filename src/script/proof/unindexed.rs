@@ -13,7 +13,7 @@ use super::usage::{COPIES_RECORD, Instruction};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::schema::{Object, replace};
-use crate::script::analyse::keyless::without_keys;
+use crate::script::statement::analyse::keyless::without_keys;
 
 /// The threads that sort beside the one that reads and writes.
 const SORTER_THREADS: u64 = 1;

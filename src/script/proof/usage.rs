@@ -17,9 +17,9 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::migration::script::Ddl;
-use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::rehearse::Step;
-use crate::script::analyse::settings;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::analyse::settings;
+use crate::text::tokens::Tokens;
 
 /// A table, whatever its name is at one statement. It indexes [`Usage::tables`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

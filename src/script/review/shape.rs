@@ -8,7 +8,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
-use crate::migration::script::tokens::Tokens;
+use crate::text::tokens::Tokens;
 
 const WHAT: &str = "read the schema";
 

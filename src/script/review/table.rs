@@ -4,9 +4,9 @@ use super::shape::{Index, Shape};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::migration::script::Ddl;
-use crate::script::analyse::Verb;
-use crate::script::analyse::rehearse::Step;
-use crate::script::warning::Concern;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::warning::Concern;
 
 /// A warning, with the statement that it is about.
 pub(super) type Finding<'s> = (&'s Step, Concern, String, String);

@@ -12,7 +12,7 @@ use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
-use crate::script::connection::Equipment;
+use crate::script::statement::connection::Equipment;
 
 /// Instructions of `SQLite` between two looks at the flags that end a reader.
 const INSTRUCTIONS: i32 = 10_000;

@@ -6,11 +6,11 @@ use super::{Reason, Way, has_run_locked};
 use crate::db;
 use crate::job::error::{Result, RunError, Stop};
 use crate::migration::script::Action;
-use crate::script::analyse::counts;
-use crate::script::analyse::rehearse::{Step, place};
 use crate::script::cutover::{self, Outcome, Survey};
 use crate::script::locked::{self, Limit, Locked, long};
 use crate::script::runner::Runner;
+use crate::script::statement::analyse::counts;
+use crate::script::statement::analyse::rehearse::{Step, place};
 
 /// Runs `steps`, which have no online way, under the lock. `warning` is given before that.
 pub(crate) fn run_locked(

@@ -1,9 +1,9 @@
 //! How a file runs, as one value: `plan` describes it, and `run` carries it out.
 
-use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::Survey;
 use crate::script::in_place::cascade::Cascade;
-use crate::script::ledger::forms::Recorded;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::ledger::forms::Recorded;
 
 words! {
     /// The name of a way, as users see it.

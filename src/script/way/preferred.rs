@@ -8,9 +8,9 @@ use crate::job::disk::space_for_rows;
 use crate::job::error::Result;
 use crate::job::journal::is_small_and_idle;
 use crate::migration::script::Ddl;
-use crate::script::analyse::Verb;
 use crate::script::in_place::cascade::Cascade;
-use crate::script::ledger::Ledger;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::ledger::Ledger;
 
 impl Pending<'_> {
     /// The cascade of a deleted row that would exceed an explicit `--max-lock` in place.

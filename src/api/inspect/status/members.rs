@@ -6,7 +6,7 @@ use super::{MigrationStatus, status};
 use crate::db::DbError;
 use crate::job::state::{ChangeRow, MigrationRow};
 use crate::migration::script::group::Listed;
-use crate::script::history::members::StoredGroup;
+use crate::script::statement::history::members::StoredGroup;
 
 /// The status of `rows`, which are all, or the one of `id`. A group's members replace it, unless
 /// it is named.

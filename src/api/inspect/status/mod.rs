@@ -23,11 +23,11 @@ use crate::job::state::{
 };
 use crate::migration::Migration;
 use crate::replica::epoch::{OutcomeCount, disagreements, old_write_count, outcomes};
-use crate::script::history::members::StoredGroup;
+use crate::script::statement::history::members::StoredGroup;
 
 pub(crate) use self::rollout::{Chosen, Refusals, Rollout};
 pub use crate::script::WayStatus;
-pub use crate::script::undo::reversible::WayBackStatus;
+pub use crate::script::reversible::WayBackStatus;
 
 /// The newest events that are shown.
 const EVENTS: u32 = 10;

@@ -15,7 +15,7 @@ use crate::cli::adapter::session::{Flow, Session, State, not_begun};
 use crate::db::{self, quote};
 use crate::job::state::Phase;
 use crate::migration::Migration;
-use crate::migration::script::tokens::Tokens;
+use crate::text::tokens::Tokens;
 
 impl Session<'_> {
     /// What an earlier command has applied of `migration`, until this one has rehearsed it.

@@ -5,8 +5,8 @@ use rusqlite::Connection;
 use crate::cli::adapter::cause::{Cause, Remedy};
 use crate::cli::adapter::protocol::Each;
 use crate::db::{DbError, Sql, Table};
-use crate::migration::script::clauses::aggregates;
-use crate::migration::script::tokens::{Span, Tokens};
+use crate::text::clauses::aggregates;
+use crate::text::tokens::{Span, Tokens};
 
 const COMBINING: &str = "limit union except intersect right full";
 

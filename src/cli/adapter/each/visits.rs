@@ -17,8 +17,8 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::awaited::Awaited;
 use crate::migration::script::ParsedSql;
-use crate::migration::script::tokens::Tokens;
 use crate::script::group::{ColumnName, Columns, Sources, Tables, Usage};
+use crate::text::tokens::Tokens;
 
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 

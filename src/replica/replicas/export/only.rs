@@ -23,7 +23,7 @@ use crate::db::keys::row_keys;
 use crate::db::quote::list;
 use crate::db::{Datum, DbError, Position, Sql, Table, cells, from_json};
 use crate::job::error::{Result, RunError};
-use crate::migration::input;
+use crate::text::input;
 
 /// Rows that are read in one snapshot.
 const CHUNK_ROWS: usize = 4096;

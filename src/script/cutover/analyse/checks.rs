@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::flow::Flow;
-use super::lineage::{Anchor, Cause, Facts, Node, Part, Reach, Risk, Role, Use};
 use super::plan::{CopyPlan, Plan};
 use crate::db::DbError;
-use crate::script::analyse::fallible::index_may_fail;
-use crate::script::analyse::rehearse::Step;
-use crate::script::cutover::index_types::SourceId;
+use crate::script::lineage::index_types::SourceId;
+use crate::script::lineage::{Anchor, Cause, Facts, Node, Part, Reach, Risk, Role, Use};
+use crate::script::statement::analyse::fallible::index_may_fail;
+use crate::script::statement::analyse::rehearse::Step;
 
 /// An operation that runs only to see whether it fails.
 #[derive(Debug)]

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use super::lineage::{self, Kind, Operation, Role, RowAccess, Use};
 use super::plan::{Obstacle, Plan, PlanInput};
 use crate::db::{COLUMNS_MAX, KeyKind};
-use crate::script::analyse::fallible::index_may_fail;
-use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::autoincrement;
 use crate::script::cutover::special::dangling::Reference;
+use crate::script::lineage::index_types::{ObjectId, StepId};
+use crate::script::lineage::{self, Kind, Operation, Role, RowAccess, Use};
+use crate::script::statement::analyse::fallible::index_may_fail;
 
 impl Plan {
     pub(crate) fn is_small(&self, object: ObjectId) -> bool {

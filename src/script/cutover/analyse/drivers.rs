@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::flow::Flow;
-use super::lineage::{DriverChoice, Facts, Node, Reach};
 use super::plan::{Plan, PlanInput};
 use crate::db::Sql;
 use crate::db::quote::list;
 use crate::job::error::Result;
+use crate::script::lineage::{DriverChoice, Facts, Node, Reach};
 
 /// The most other plans that are made for one file.
 const TRIES_MAX: usize = 16;

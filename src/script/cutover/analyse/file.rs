@@ -1,10 +1,10 @@
 //! A plan together with the statements to which it refers.
 
-use super::lineage::Use;
 use super::plan::{CopyPlan, Plan};
 use crate::migration::Migration;
-use crate::script::analyse::rehearse::{Step, place};
-use crate::script::cutover::index_types::StepId;
+use crate::script::lineage::Use;
+use crate::script::lineage::index_types::StepId;
+use crate::script::statement::analyse::rehearse::{Step, place};
 
 #[derive(Clone, Copy)]
 pub(crate) struct PlannedFile<'f> {

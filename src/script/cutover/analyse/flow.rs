@@ -5,13 +5,15 @@
 
 use rusqlite::Connection;
 
-use super::lineage::{Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape};
 use super::matching::{Direction, filter, matching, reached, transitive};
 use crate::db::quote::{ident, list};
 use crate::db::{COLLATIONS, DbError, KeyKind, Range, Sql};
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::rows::RowBuffer;
+use crate::script::lineage::index_types::SourceId;
+use crate::script::lineage::{
+    Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape,
+};
 
 /// The table that holds the values of the partition key in a slice.
 pub(crate) const VALUES: &str = "temp._dotfill_values";

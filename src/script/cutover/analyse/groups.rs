@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::lineage::{Kind, Operation, Role};
 use super::plan::Plan;
 use crate::migration::script::ParsedSql;
-use crate::script::analyse::rehearse::Step;
-use crate::script::cutover::index_types::ObjectId;
+use crate::script::lineage::index_types::ObjectId;
+use crate::script::lineage::{Kind, Operation, Role};
+use crate::script::statement::analyse::rehearse::Step;
 
 /// The beginnings of the names by which SQL can read a table without naming it.
 const CATALOGS: [&str; 3] = ["sqlite_", "pragma_", "dbstat"];

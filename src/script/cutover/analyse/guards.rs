@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::lineage::{Kind, Operation, Role};
 use super::plan::{Obstacle, Plan};
 use crate::db::quote::ident;
-use crate::script::analyse::rehearse::Step;
-use crate::script::cutover::index_types::{ObjectId, StepId};
+use crate::script::lineage::index_types::{ObjectId, StepId};
+use crate::script::lineage::{Kind, Operation, Role};
+use crate::script::statement::analyse::rehearse::Step;
 
 /// The pragmas whose tables read the rows of the application's tables.
 const CHECKS: [&str; 3] =

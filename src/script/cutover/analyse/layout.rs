@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::flow::{Flow, Slicing};
-use super::lineage::{Facts, Kind, Operation, Role, TableShape, Use};
 use super::plan::{CopyLayout, CopyPlan, Plan, Prebuilt};
 use crate::db::quote::ident;
 use crate::db::{self, Doing};
@@ -13,12 +12,13 @@ use crate::job::btree::schema;
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::migration::script::ParsedSql;
-use crate::script::analyse::rehearse::copy_schema;
-use crate::script::connection::Equipment;
-use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::inherited_indexes::Inheritance;
 use crate::script::cutover::special::{assigned_ids, search_index};
 use crate::script::cutover::tables::storage::Storage;
+use crate::script::lineage::index_types::{ObjectId, StepId};
+use crate::script::lineage::{Facts, Kind, Operation, Role, TableShape, Use};
+use crate::script::statement::analyse::rehearse::copy_schema;
+use crate::script::statement::connection::Equipment;
 
 impl Plan {
     pub(crate) fn add_copies(

@@ -2,9 +2,9 @@
 
 use rusqlite::Connection;
 
-use super::lineage::{Key, Node, Reach, Source};
 use crate::db::DbError;
 use crate::db::quote::{all, ident, list};
+use crate::script::lineage::{Key, Node, Reach, Source};
 
 /// The direction in which a key is followed.
 #[derive(Clone, Copy)]

@@ -25,7 +25,6 @@ pub(super) mod groups;
 mod guards;
 mod keys;
 pub(super) mod layout;
-pub(super) mod lineage;
 pub(super) mod matching;
 pub(super) mod plan;
 pub(super) mod refills;

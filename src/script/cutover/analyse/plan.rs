@@ -10,21 +10,13 @@ use typed_index_collections::TiVec;
 use super::checks::Check;
 use super::flow::Flow;
 use super::groups::Groups;
-use super::lineage::{
-    self, Anchor, DriverChoice, Facts, Numbering, Object, Operation, Role, Search, Sources,
-    TableShape, Trace, TraceOptions, Use,
-};
 use super::variant::Variant;
 use crate::db::schema::Objects;
 use crate::db::{self, Doing, Table};
 use crate::function::Remembered;
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
-use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{ParsedSql, Temporary};
-use crate::script::analyse::rehearse::{Step, copy_schema};
-use crate::script::connection::Equipment;
-use crate::script::cutover::index_types::{CopyId, ObjectId, SourceId, StepId};
 use crate::script::cutover::shortcut::Shortcuts;
 use crate::script::cutover::special::assigned_ids;
 use crate::script::cutover::special::dangling::Reference;
@@ -34,6 +26,14 @@ use crate::script::cutover::special::inherited_indexes::Inheritance;
 use crate::script::cutover::special::kept_records::{self, KeptRecords};
 use crate::script::cutover::special::row_counts::CountQuery;
 use crate::script::cutover::tables::storage::Storage;
+use crate::script::lineage::index_types::{CopyId, ObjectId, SourceId, StepId};
+use crate::script::lineage::{
+    self, Anchor, DriverChoice, Facts, Numbering, Object, Operation, Role, Search, Sources,
+    TableShape, Trace, TraceOptions, Use,
+};
+use crate::script::statement::analyse::rehearse::{Step, copy_schema};
+use crate::script::statement::connection::Equipment;
+use crate::text::tokens::Tokens;
 
 /// The most rows of a table that a statement may go through in the switch.
 pub(crate) const SMALL_ROWS_MAX: u64 = crate::job::thresholds::Thresholds::USUAL.small_rows;

@@ -2,13 +2,13 @@
 //!
 //! It counts as a shortcut: unless the proof shows that the index was current, the file has no online way after all.
 
-use super::lineage::{Facts, Kind, Object, Operation, Role, why_not_copied};
 use super::plan::{Obstacle, Plan, PlanInput};
 use super::variant::Variant;
 use crate::job::error::Result;
-use crate::script::analyse::rehearse::Step;
-use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::shortcut::Shortcuts;
+use crate::script::lineage::index_types::{ObjectId, StepId};
+use crate::script::lineage::{Facts, Kind, Object, Operation, Role, why_not_copied};
+use crate::script::statement::analyse::rehearse::Step;
 
 impl Plan {
     /// That variant, if it removes the obstacle of this plan. Otherwise this plan, with the obstacle that remains.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use rusqlite::Connection;
 
-use super::lineage::{Facts, Role};
 use super::plan::{Plan, PlanInput, SMALL_ROWS_MAX};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
@@ -17,17 +16,18 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
 use crate::migration::Migration;
-use crate::script::analyse::rehearse::Step;
-use crate::script::connection::Equipment;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::copy;
-use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::shortcut::{self, Shortcuts};
 use crate::script::cutover::special::inherited_indexes;
 use crate::script::cutover::state::{self, UnchangedIndexes};
 use crate::script::cutover::verify::prove;
-use crate::script::ledger::Ledger;
+use crate::script::lineage::index_types::{ObjectId, StepId};
+use crate::script::lineage::{Facts, Role};
 use crate::script::proof::{Cost, File, Proof};
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::connection::Equipment;
+use crate::script::statement::ledger::Ledger;
 
 /// The room for the WAL that copies need, unless they are smaller.
 const WAL_BYTES: u64 = 64 << 20;

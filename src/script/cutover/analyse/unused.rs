@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 
 use typed_index_collections::TiVec;
 
-use super::lineage::{Anchor, Node, Role, Source};
 use super::plan::{Plan, SchemaEntry};
 use crate::db::{Affinity, COLLATIONS};
 use crate::migration::script::ParsedSql;
-use crate::script::cutover::index_types::{ObjectId, SourceId};
+use crate::script::lineage::index_types::{ObjectId, SourceId};
+use crate::script::lineage::{Anchor, Node, Role, Source};
 
 /// For each source, the numbers of its unused columns.
 pub(crate) fn columns(plan: &Plan) -> TiVec<SourceId, BTreeSet<usize>> {

@@ -6,13 +6,13 @@ use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
 use crate::job::error::Result;
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::input::SliceLimit;
 use crate::script::cutover::special::assigned_ids::{IdTracker, SpentRange};
 use crate::script::cutover::special::{instant, utf16};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::write_log::{self, Dirty, Images};
+use crate::script::lineage::index_types::CopyId;
 
 /// The work of one round.
 pub(super) struct Affected<'t> {

@@ -5,10 +5,10 @@ use crate::job::Job;
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::Result;
 use crate::script::cutover::analyse::flow::{Flow, Lookup};
-use crate::script::cutover::analyse::lineage::Sources;
 use crate::script::cutover::analyse::matching::is_indexed;
 use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::tables::CutoverTables;
+use crate::script::lineage::Sources;
 
 pub(super) fn build(job: &mut Job<'_>, plan: &Plan, tables: &CutoverTables<'_>) -> Result<()> {
     let prefix = &tables.prefix;

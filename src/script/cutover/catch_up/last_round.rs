@@ -12,7 +12,6 @@ use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::job::throttle::SystemClock;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::failure::{OnFailure, RowFailure, describe_partition};
 use crate::script::cutover::slice::input::{SliceInput, SliceLimit};
@@ -23,6 +22,7 @@ use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::cutover::tables::write_log::Dirty;
 use crate::script::cutover::tables::writer::CopyWriter;
+use crate::script::lineage::index_types::CopyId;
 
 /// What the last round may take on, which runs under the write lock.
 pub(crate) const LAST_IMAGES: u64 = 256;

@@ -16,7 +16,6 @@ use self::affected::{Affected, remove_images};
 use self::checking::Checker;
 use self::last_round::LAST_IMAGES;
 use super::analyse::plan::CopyPlan;
-use super::index_types::CopyId;
 use super::slice::SliceRunner;
 use super::slice::input::SliceLimit;
 use super::slice::partitions::compute_partitions;
@@ -33,6 +32,7 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
 use crate::script::cutover::setback::Setback;
+use crate::script::lineage::index_types::CopyId;
 use crate::script::runner::Runner;
 
 /// What one round has done.

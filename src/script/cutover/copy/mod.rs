@@ -28,7 +28,6 @@ use self::parts::CopyParts;
 use self::ranges::Means;
 pub(super) use self::sizing::{initial_progress, root_rows};
 pub(super) use self::whole::copy_whole;
-use super::index_types::CopyId;
 use super::slice::SliceRunner;
 use super::state;
 use super::tables::writer::{CopyWriter, Purpose};
@@ -37,6 +36,7 @@ use crate::job::btree::schema::Object;
 use crate::job::error::Result;
 use crate::job::monitor;
 use crate::pages::Format;
+use crate::script::lineage::index_types::CopyId;
 use crate::script::proof::{File, Memory, PartMaker, Watch};
 use crate::script::runner::Runner;
 

@@ -18,9 +18,7 @@ use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::Result;
 use crate::pages::Format;
-use crate::script::cutover::analyse::lineage::Role;
 use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::pace;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::special::counters::{Counts, Passed};
@@ -28,6 +26,8 @@ use crate::script::cutover::special::utf16;
 use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::cutover::undo::Fingerprints;
+use crate::script::lineage::Role;
+use crate::script::lineage::index_types::ObjectId;
 use crate::script::proof::{Candidate, CopyMaker, File, Memory, PartMaker, Proof, Rewrites, Watch};
 
 /// After so many failed parts, slices compute all further ranges.

@@ -18,7 +18,6 @@ use crate::job::pace::Placed;
 use crate::job::verifiers::Verifiers;
 use crate::pages::{Format, Leaves, Placing};
 use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::cutover::slice::input::SliceLimit;
@@ -28,6 +27,7 @@ use crate::script::cutover::tables::rows;
 use crate::script::cutover::tables::skipped::check_may_skip;
 use crate::script::cutover::tables::writer::{CopyWriter, read_back};
 use crate::script::cutover::{pace, state};
+use crate::script::lineage::index_types::CopyId;
 use crate::script::runner::Runner;
 
 /// Larger results stay rows, because pages would hold them in memory twice more.

@@ -7,12 +7,12 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
 use crate::script::cutover::analyse::flow::{Lookup, Selection};
-use crate::script::cutover::analyse::lineage::{Anchor, Reach};
 use crate::script::cutover::analyse::matching::is_indexed;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::state::CopyProgress;
+use crate::script::lineage::index_types::SourceId;
+use crate::script::lineage::{Anchor, Reach};
 
 /// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
 pub(crate) fn initial_progress(

@@ -4,12 +4,12 @@ use super::sizing;
 use crate::db::{Range, Splitter};
 use crate::job::error::Result;
 use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::pace;
 use crate::script::cutover::slice::blame::compute_whole;
 use crate::script::cutover::slice::{Slice, SliceRunner};
 use crate::script::cutover::tables::rows;
 use crate::script::cutover::tables::writer::{CopyWriter, Purpose, read_back};
+use crate::script::lineage::index_types::CopyId;
 use crate::script::runner::Runner;
 
 pub(crate) fn copy_whole(

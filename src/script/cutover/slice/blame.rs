@@ -12,10 +12,10 @@ use super::{Slice, SliceRunner};
 use crate::db::Range;
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::analyse::flow::{Flow, Selection};
-use crate::script::cutover::analyse::lineage::{Anchor, Node, Part, Reach};
 use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::rows::RowBuffer;
+use crate::script::lineage::index_types::SourceId;
+use crate::script::lineage::{Anchor, Node, Part, Reach};
 
 /// The most rows of a table that each try may load whole.
 const WHOLE_ROWS_MAX: u64 = 50_000;

@@ -12,12 +12,12 @@ use crate::db::{self, DbError, Doing};
 use crate::function::FunctionError;
 use crate::job::error::{Result, RunError};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::script::analyse::lookups::LookupIndexes;
-use crate::script::analyse::rehearse::run_to_end;
-use crate::script::analyse::settings;
-use crate::script::cutover::analyse::lineage::{Operation, Role, Use};
-use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::{assigned_ids, autoincrement};
+use crate::script::lineage::index_types::{ObjectId, StepId};
+use crate::script::lineage::{Operation, Role, Use};
+use crate::script::statement::analyse::lookups::LookupIndexes;
+use crate::script::statement::analyse::rehearse::run_to_end;
+use crate::script::statement::analyse::settings;
 
 /// A statement's failure.
 struct Failed(RunError);

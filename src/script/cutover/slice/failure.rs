@@ -7,8 +7,8 @@ use crate::job::readers::Readers;
 use crate::migration::script::ParsedSql;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::tables::rows;
+use crate::script::lineage::index_types::StepId;
 
 const REMEDY: &str = "correct the row or the statement, and the same command continues";
 
@@ -35,7 +35,7 @@ impl From<RowFailure> for RunError {
         let row = key.map_or(String::new(), |key| {
             format!("table {}, row ({}): ", ident(&table), shown(&key))
         });
-        let message = crate::script::analyse::rehearse::with_foreign_key_hint(&message);
+        let message = crate::script::statement::analyse::rehearse::with_foreign_key_hint(&message);
         let problem = format!("{row}{message}; the application's tables are unchanged: {REMEDY}");
         Self::Statement { at, problem }
     }

@@ -17,13 +17,13 @@ use crate::job::error::{Result, RunError};
 use crate::script::cutover::analyse::checks::Check;
 use crate::script::cutover::analyse::flow::{Flow, Selection, VALUES};
 use crate::script::cutover::analyse::groups::Group;
-use crate::script::cutover::analyse::lineage::{Reach, Role, Use};
 use crate::script::cutover::analyse::plan::{Plan, SchemaEntry};
 use crate::script::cutover::analyse::unused::{filler, first_column};
-use crate::script::cutover::index_types::{SourceId, StepId};
 use crate::script::cutover::special::assigned_ids::SliceIds;
 use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::key::bind;
+use crate::script::lineage::index_types::{SourceId, StepId};
+use crate::script::lineage::{Reach, Role, Use};
+use crate::script::statement::key::bind;
 
 /// A private database with `input`, before the file; and what must run there.
 pub(super) fn prepare<'s>(

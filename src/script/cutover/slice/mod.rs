@@ -27,7 +27,6 @@ use self::input::{SliceInput, SliceLimit};
 use super::analyse::file::PlannedFile;
 use super::analyse::groups::Group;
 use super::analyse::plan::{CopyPlan, Plan};
-use super::index_types::StepId;
 use super::special::assigned_ids::{KeptIds, SliceIds};
 use super::special::inherited_indexes::SliceCheck;
 use super::special::utf16;
@@ -40,8 +39,9 @@ use crate::job::error::Result;
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
 use crate::migration::Migration;
-use crate::script::analyse::rehearse::Step;
-use crate::script::connection::Equipment;
+use crate::script::lineage::index_types::StepId;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::connection::Equipment;
 
 pub(crate) const WHAT: &str = "compute a slice of the rows";
 

@@ -14,9 +14,9 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::{self, DbError, Doing, Position, Sql, Table};
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::lineage::{Object, Use};
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::special::inherited_indexes::SliceCheck;
+use crate::script::lineage::{Object, Use};
 
 const WHAT: &str = "look for a row without its parent";
 /// The references that had no parent before the file.

@@ -16,10 +16,10 @@ use super::WHAT;
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, Range};
 use crate::job::btree::schema;
-use crate::script::cutover::analyse::lineage::{Source, TableShape};
 use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::storage::{Storage, Twin};
+use crate::script::lineage::index_types::SourceId;
+use crate::script::lineage::{Source, TableShape};
 
 /// How the rows get into their table.
 #[derive(Clone, Copy, PartialEq, Eq)]

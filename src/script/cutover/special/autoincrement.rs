@@ -9,13 +9,13 @@ use rusqlite::Connection;
 
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Sql, Table};
-use crate::script::cutover::analyse::lineage::{Counter, Operation, Role, RowAccess};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::ledger::Ledger;
+use crate::script::lineage::index_types::ObjectId;
+use crate::script::lineage::{Counter, Operation, Role, RowAccess};
 use crate::script::locked::statement;
+use crate::script::statement::ledger::Ledger;
 
 const WHAT: &str = "keep the counter of an AUTOINCREMENT table";
 

@@ -12,14 +12,14 @@ use crate::job::Job;
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
-use crate::script::analyse::references::{Dangling, refers};
-use crate::script::analyse::rehearse::{Step, place};
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::matching::indexed_by;
 use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::verify::drift;
+use crate::script::lineage::index_types::{CopyId, StepId};
+use crate::script::statement::analyse::references::{Dangling, refers};
+use crate::script::statement::analyse::rehearse::{Step, place};
 
 const WHAT: &str = "look for rows that refer to a dropped table";
 

@@ -13,12 +13,8 @@ use rusqlite::Connection;
 
 use crate::db::DbError;
 use crate::job::error::{Result, RunError};
-use crate::script::analyse::rehearse::Step;
-use crate::script::connection::{Equipment, read_clock, set_instant};
 use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::lineage::Use;
 use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::setback::Setback;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::input::SliceLimit;
@@ -27,6 +23,10 @@ use crate::script::cutover::special::assigned_ids;
 use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::cutover::tables::write_log::{Dirty, Images};
+use crate::script::lineage::Use;
+use crate::script::lineage::index_types::StepId;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::connection::{Equipment, read_clock, set_instant};
 
 /// Why such a file has no online way beside this application.
 pub(crate) const OUTDATED: &str =

@@ -9,9 +9,9 @@ use crate::db::{self, Datum, DbError, KeyKind, Position, Sql};
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::cutover::tables::write_log::SourceLog;
+use crate::script::lineage::index_types::StepId;
 
 const WHAT: &str = "look for invalid UTF-16";
 const PROBLEM: &str =

@@ -3,12 +3,12 @@
 use rusqlite::Connection;
 
 use crate::db::{DbError, KeyKind};
-use crate::script::analyse::rehearse::Step;
-use crate::script::cutover::analyse::lineage::{Kind, Object, Role};
 use crate::script::cutover::analyse::plan::Plan;
-use crate::script::ledger::Ledger;
-use crate::script::ledger::cutover::prefix;
-use crate::script::undo::reversible::{Former, Keeper, Touched};
+use crate::script::lineage::{Kind, Object, Role};
+use crate::script::reversible::{Former, Keeper, Touched};
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::ledger::Ledger;
+use crate::script::statement::ledger::cutover::prefix;
 
 impl Plan {
     /// Called at the beginning of the switch. `None` unless the file is reversible.

@@ -10,9 +10,9 @@ use crate::job::btree::schema::Hidden;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::Ddl;
 use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::lineage::Kind;
-use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::tables::CutoverTables;
+use crate::script::lineage::Kind;
+use crate::script::lineage::index_types::StepId;
 
 pub(super) struct Hiding {
     /// For each step, whether the tables are hidden from it.

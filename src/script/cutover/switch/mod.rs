@@ -12,17 +12,17 @@ use rusqlite::Connection;
 use self::transaction::Switch;
 use super::analyse::file::PlannedFile;
 use super::catch_up::{CatchUp, repeat};
-use super::index_types::StepId;
 use super::pace;
 use super::special::instant;
 use crate::db::{self, Doing, Sql};
 use crate::job::error::Result;
-use crate::script::connection::read_clock;
-use crate::script::ledger::Ledger;
+use crate::script::lineage::index_types::StepId;
 use crate::script::locked::statement;
+use crate::script::reversible::Gate;
 use crate::script::runner::Runner;
-use crate::script::undo::log::capture;
-use crate::script::undo::reversible::Gate;
+use crate::script::runner::log::capture;
+use crate::script::statement::connection::read_clock;
+use crate::script::statement::ledger::Ledger;
 
 const WHAT: &str = "switch to the copies";
 

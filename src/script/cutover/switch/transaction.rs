@@ -19,23 +19,23 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::track;
 use crate::migration::script::Temporary;
-use crate::script::analyse::counts::Counts;
-use crate::script::analyse::rehearse::{Step, run_to_end, statements};
-use crate::script::analyse::settings;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::layout::stored_index;
-use crate::script::cutover::analyse::lineage::{Kind, Operation, Role};
 use crate::script::cutover::analyse::plan::CopyLayout;
-use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::instant;
 use crate::script::cutover::special::{autoincrement, dangling, kept_records, search_index};
 use crate::script::cutover::state::{Rollback, Stage, Undo};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::cutover::tables::storage::{Heir, retire};
-use crate::script::ledger::Ledger;
+use crate::script::lineage::index_types::{ObjectId, StepId};
+use crate::script::lineage::{Kind, Operation, Role};
 use crate::script::locked::statement;
-use crate::script::undo::reversible::SwitchBack;
+use crate::script::reversible::SwitchBack;
+use crate::script::statement::analyse::counts::Counts;
+use crate::script::statement::analyse::rehearse::{Step, run_to_end, statements};
+use crate::script::statement::analyse::settings;
+use crate::script::statement::ledger::Ledger;
 
 pub(super) struct Switch<'s> {
     conn: &'s Connection,
@@ -153,7 +153,7 @@ impl<'s> Switch<'s> {
             == ledger.done.len()
                 + self.file.steps.iter().rev().take_while(|step| step.upkeep().is_some()).count()
         {
-            crate::script::history::complete(self.conn, self.file.migration, options)?;
+            crate::script::statement::history::complete(self.conn, self.file.migration, options)?;
         }
         Ok(())
     }

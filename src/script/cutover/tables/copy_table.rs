@@ -12,11 +12,11 @@ use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::job::btree::{NewIndex, schema};
 use crate::job::error::RunError;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::special::autoincrement;
 use crate::script::cutover::special::search_index::Finder;
 use crate::script::cutover::undo::Fingerprints;
-use crate::script::key::bind;
+use crate::script::lineage::index_types::CopyId;
+use crate::script::statement::key::bind;
 
 pub(crate) const WHAT: &str = "write the copy of a table";
 

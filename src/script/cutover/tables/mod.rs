@@ -19,7 +19,6 @@ use self::skipped::SkippedRows;
 use self::unique::{Suspects, UniqueIndex, UniqueIndexes};
 use self::write_log::SourceLog;
 use super::analyse::plan::{CopyPlan, Plan};
-use super::index_types::CopyId;
 use super::special::assigned_ids::KeptIds;
 use super::special::few_changes::Candidates;
 use super::special::inherited_indexes::InheritedIndexes;
@@ -30,7 +29,8 @@ use super::undo::Fingerprints;
 use crate::db::{self, DbError, Doing};
 use crate::job::btree::NewIndex;
 use crate::job::error::Result;
-use crate::script::ledger::Ledger;
+use crate::script::lineage::index_types::CopyId;
+use crate::script::statement::ledger::Ledger;
 
 /// The names and definitions of those objects, which follow from the plan.
 pub(crate) struct CutoverTables<'p> {

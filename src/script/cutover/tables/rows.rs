@@ -9,7 +9,7 @@ use rusqlite::{Connection, Params};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::db::{self, DbError, Inserts, Position};
-use crate::script::key::values;
+use crate::script::statement::key::values;
 
 /// The rows of one `INSERT`.
 const STATEMENT_ROWS: usize = 64;

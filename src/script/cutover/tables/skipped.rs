@@ -6,11 +6,11 @@ use super::rows::RowBuffer;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
-use crate::script::conflicts::left::LeftRow;
 use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::failure::RowFailure;
-use crate::script::ledger::Ledger;
+use crate::script::lineage::index_types::CopyId;
+use crate::script::runner::conflicts::left::LeftRow;
+use crate::script::statement::ledger::Ledger;
 
 const WHAT: &str = "list a skipped row";
 

@@ -8,8 +8,8 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::{self, Hidden, Object};
 use crate::job::btree::twin::{Index, swapped, unsound};
-use crate::migration::script::tokens::Tokens;
-use crate::script::cutover::analyse::lineage::{Column, TableShape};
+use crate::script::lineage::{Column, TableShape};
+use crate::text::tokens::Tokens;
 
 pub(crate) const WHAT: &str = "exchange a table with its copy";
 

@@ -11,9 +11,9 @@ use crate::db::{self, DbError, Position, Sql, Table};
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::cutover::special::utf16;
+use crate::script::lineage::index_types::{CopyId, StepId};
 
 pub(super) const WHAT: &str = "look for duplicates";
 

@@ -92,7 +92,7 @@ impl UniqueIndex<'_> {
 mod tests {
     use super::*;
     use crate::job::btree::twin::Index;
-    use crate::script::cutover::index_types::StepId;
+    use crate::script::lineage::index_types::StepId;
 
     /// Each value is in two rows, so a bound is always a duplicate too.
     const ROWS: &str = "WITH n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 99),

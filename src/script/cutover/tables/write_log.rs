@@ -14,11 +14,11 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::job::track::Triggers;
 use crate::script::cutover::analyse::flow::{Dependents, Flow};
-use crate::script::cutover::analyse::lineage::{Anchor, Key, Node, Reach, Source, Sources};
 use crate::script::cutover::analyse::matching::{Direction, compared, filter};
-use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::special::utf16;
 use crate::script::cutover::state;
+use crate::script::lineage::index_types::SourceId;
+use crate::script::lineage::{Anchor, Key, Node, Reach, Source, Sources};
 
 const WHAT: &str = "read the application's writes";
 

@@ -12,10 +12,10 @@ use crate::db::{DbError, Range};
 use crate::job::Job;
 use crate::job::budget::rows_within;
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::pace;
 use crate::script::cutover::special::counters::Counters;
 use crate::script::cutover::special::search_index;
+use crate::script::lineage::index_types::CopyId;
 use crate::script::runner::Runner;
 
 /// By how much transactions may exceed their target time while catching up does not gain on the application.

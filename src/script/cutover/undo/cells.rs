@@ -13,15 +13,15 @@ use crate::db::{self, Datum, Table};
 use crate::job::error::Result;
 use crate::job::state::MigrationRow;
 use crate::migration::Migration;
-use crate::migration::script::clauses::Body;
 use crate::migration::script::group::{Joining, Roster};
 use crate::migration::script::{Action, Statement};
-use crate::script::analyse::rehearse::statements;
 use crate::script::cutover::tables::rows;
-use crate::script::key::{Key, values};
-use crate::script::ledger::Ledger;
-use crate::script::undo::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
-use crate::script::undo::log::emptied::Defaults;
+use crate::script::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::script::runner::log::emptied::Defaults;
+use crate::script::statement::analyse::rehearse::statements;
+use crate::script::statement::key::{Key, values};
+use crate::script::statement::ledger::Ledger;
+use crate::text::clauses::Body;
 
 /// The `UPDATE`s of one table, each with the columns that it sets.
 #[derive(Default)]

@@ -6,11 +6,11 @@ use rusqlite::{Connection, params_from_iter};
 use super::WHAT;
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
-use crate::script::analyse::query::guards;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::script::cutover::tables::appends::Appends;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::undo::log::block::fingerprint;
+use crate::script::runner::log::block::fingerprint;
+use crate::script::statement::analyse::query::guards;
 
 /// The table `(k1, .., whole, written)` that has two fingerprints for each row of a copy: of all its columns, and of those
 /// that the file may have updated. If the file changes hidden rowids, the declared key follows as `d1, ..`.

@@ -11,10 +11,10 @@ use super::WHAT;
 use super::emptied::has_fingerprint;
 use crate::db::quote::{all, ident};
 use crate::db::{DbError, Doing, KeyKind, Range, Sql, Table};
-use crate::script::analyse::Verb;
 use crate::script::cutover::state::Pass;
-use crate::script::key::Key;
-use crate::script::undo::log::block::{Shape, read_rows, vacant_key};
+use crate::script::runner::log::block::{Shape, read_rows, vacant_key};
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::key::Key;
 
 /// Where the row of an entry is now.
 #[derive(Clone, Copy)]

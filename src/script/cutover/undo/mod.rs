@@ -4,7 +4,7 @@
 //! fingerprints says what the switch has stored. The run therefore writes no undo records for copies. A rollback first
 //! turns the difference into ordinary records, and then replays the log as it does for any file.
 //!
-//! # Why [`crate::script::undo::reversible`] does not replace this
+//! # Why [`crate::script::reversible`] does not replace this
 //! A reversible file uses none of this module. For any other file, the way back lacks its input and has another contract:
 //!
 //! - It rewinds a log of writes to get the rows that the switch has stored. Without `--reversible` no trigger stays, so
@@ -42,13 +42,13 @@ use crate::job::btree::schema::Object;
 use crate::job::error::{Result, RunError};
 use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
-use crate::script::analyse::Verb;
-use crate::script::analyse::query::guards;
-use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
-use crate::script::undo::log::block::Shape;
-use crate::script::undo::log::later::LaterUpdates;
-use crate::script::undo::log::schema_undo::Inverse;
+use crate::script::runner::log::block::Shape;
+use crate::script::runner::log::later::LaterUpdates;
+use crate::script::runner::log::schema_undo::Inverse;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::query::guards;
+use crate::script::statement::ledger::Ledger;
 
 const WHAT: &str = "record what a cut-over has changed";
 

@@ -7,9 +7,9 @@
 use rusqlite::Connection;
 
 use crate::db::{DbError, Sql};
-use crate::script::analyse::Verb;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::state::Pass;
+use crate::script::statement::analyse::Verb;
 
 const WHAT: &str = "order the undo log";
 

@@ -10,13 +10,13 @@ use super::fingerprints::{number, of_number};
 use super::keys::{Place, is_as_stored};
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Position, Range, Splitter, Table};
-use crate::script::analyse::Verb;
 use crate::script::cutover::state::Pass;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::key::Key;
-use crate::script::undo::log::block::{Block, Shape};
-use crate::script::undo::log::emptied::Defaults;
-use crate::script::undo::log::later::LaterUpdates;
+use crate::script::runner::log::block::{Block, Shape};
+use crate::script::runner::log::emptied::Defaults;
+use crate::script::runner::log::later::LaterUpdates;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::key::Key;
 
 /// The rows that one record of the undo log covers at most.
 const BLOCK_ROWS: u64 = 1000;

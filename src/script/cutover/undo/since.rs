@@ -11,17 +11,17 @@ use super::{Moved, WHAT, check_usable};
 use crate::db::quote::{all, ident, shown};
 use crate::db::{self, DbError, Position, Splitter, Sql, Table};
 use crate::job::error::{Result, RunError};
-use crate::script::analyse::Verb;
-use crate::script::conflicts::left::{INSERTED_SINCE, LeftRow};
 use crate::script::cutover::analyse::flow::IdOrigin;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::state::Pass;
 use crate::script::cutover::tables::rows;
-use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
-use crate::script::undo::log::block::{Shape, Tables};
-use crate::script::undo::log::emptied::Defaults;
-use crate::script::undo::log::later::LaterUpdates;
+use crate::script::runner::conflicts::left::{INSERTED_SINCE, LeftRow};
+use crate::script::runner::log::block::{Shape, Tables};
+use crate::script::runner::log::emptied::Defaults;
+use crate::script::runner::log::later::LaterUpdates;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::ledger::Ledger;
 
 /// The position under which the list of left rows has those that were inserted since the switch.
 pub(crate) const INSERTED: i64 = -5;

@@ -9,13 +9,13 @@ use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::{Job, monitor};
 use crate::migration::Migration;
-use crate::script::analyse::rehearse::{Step, place};
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::Obstacle;
 use crate::script::cutover::analyse::survey::Survey;
 use crate::script::cutover::slice::failure::cause_of;
 use crate::script::proof::{Candidate, File, Ids, Method, Proof, Resources, Watch};
 use crate::script::runner::Runner;
+use crate::script::statement::analyse::rehearse::{Step, place};
 
 /// Whether `error` is the failure of a slice, and the file is known to succeed on all rows.
 pub(crate) fn is_refuted(

@@ -11,10 +11,10 @@ use crate::db::{self, DbError, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::Object;
 use crate::migration::script::ParsedSql;
-use crate::script::cutover::analyse::lineage::Source;
 use crate::script::cutover::state::{Filled, State, Verification, Work};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::write_log::SourceLog;
+use crate::script::lineage::Source;
 
 const WHAT: &str = "look for changes of the schema";
 

@@ -21,7 +21,6 @@ use std::collections::HashSet;
 
 use super::catch_up::CatchUp;
 use super::copy;
-use super::index_types::CopyId;
 use super::slice::failure::OnFailure;
 use super::state::{self, Stage, Verification};
 use super::tables::rows::{RowBuffer, RowChange};
@@ -30,6 +29,7 @@ use super::tables::writer::{Purpose, check_same};
 use crate::db::Doing;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor;
+use crate::script::lineage::index_types::CopyId;
 use crate::script::runner::Runner;
 
 /// Verifies every copy, unless that is done. Rows that differ are computed again, once.

@@ -14,7 +14,6 @@ use crate::job::thresholds::thresholds;
 use crate::job::{Job, monitor};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::catch_up::CatchUp;
-use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::setback::Setback;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::blame::find_failing_row;
@@ -24,13 +23,14 @@ use crate::script::cutover::state::{self, Stage, Verification};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::activity::ProgressOf;
 use crate::script::cutover::{pace, switch};
-use crate::script::ledger::proof::{NO_PROOF, Outcome, Record};
+use crate::script::lineage::index_types::{CopyId, StepId};
 use crate::script::proof::{
     Candidate, CopiedTable, File, Halt, Ids, Measured, Memory, Method, Proof, Resources, Verdict,
     Watch,
 };
 use crate::script::runner::Runner;
 use crate::script::runner::wal_limit::SNAPSHOTS_MAX;
+use crate::script::statement::ledger::proof::{NO_PROOF, Outcome, Record};
 
 /// How one attempt has ended.
 enum Attempt {

@@ -12,14 +12,14 @@ use crate::job::thresholds::thresholds;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
 use crate::script::cutover::catch_up::CatchUp;
-use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::pace;
 use crate::script::cutover::special::assigned_ids;
 use crate::script::cutover::state::{self, Verification};
 use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::ledger::cutover::differences_table;
+use crate::script::lineage::index_types::{CopyId, StepId};
 use crate::script::proof::{Difference, Differences};
 use crate::script::runner::Runner;
+use crate::script::statement::ledger::cutover::differences_table;
 
 const WHAT: &str = "list the rows that differ";
 

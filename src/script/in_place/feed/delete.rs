@@ -7,10 +7,10 @@ use rusqlite::Connection;
 
 use super::Written;
 use crate::db::{DbError, Doing, KeyKind, Sql, Table};
-use crate::script::analyse::Verb;
 use crate::script::in_place::proposal::Proposals;
-use crate::script::key::Key;
-use crate::script::undo::log::block::{Block, Entry, Fingerprint, Shape, read_rows};
+use crate::script::runner::log::block::{Block, Entry, Fingerprint, Shape, read_rows};
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::key::Key;
 
 /// The most rows that are deleted between two looks at the clock.
 const STEP_ROWS_MAX: usize = 128;

@@ -11,12 +11,12 @@ use rusqlite::types::ValueRef;
 use super::{COLUMNS_MAX, Written};
 use crate::db::quote::list;
 use crate::db::{Affinity, DbError, Doing, KeyKind, Table};
-use crate::migration::script::clauses::Body;
-use crate::script::analyse::{Batched, Verb};
 use crate::script::in_place::proposal::Proposals;
 use crate::script::in_place::propose::encode_as_stored;
-use crate::script::key::{Key, bind, values};
-use crate::script::undo::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::script::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::script::statement::analyse::{Batched, Verb};
+use crate::script::statement::key::{Key, bind, values};
+use crate::text::clauses::Body;
 
 /// The rows of the statements. Larger ones take longer to compile, and gain nothing.
 const STATEMENT_ROWS: [usize; 3] = [128, 8, 1];

@@ -12,15 +12,15 @@ use super::{COLUMNS_MAX, Written};
 use crate::db::feed::Fed;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, KeyKind, Sql, Table};
-use crate::script::analyse::Verb;
-use crate::script::analyse::query::Query;
-use crate::script::connection::register_once;
 use crate::script::in_place::proposal::Proposals;
-use crate::script::key::{Key, take, values};
-use crate::script::ledger::AddedColumn;
-use crate::script::undo::log::block::{Block, Shape, Tables, fingerprint};
-use crate::script::undo::log::emptied::Defaults;
-use crate::script::undo::log::likeness::Describer;
+use crate::script::runner::log::block::{Block, Shape, Tables, fingerprint};
+use crate::script::runner::log::emptied::Defaults;
+use crate::script::runner::log::likeness::Describer;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::query::Query;
+use crate::script::statement::connection::register_once;
+use crate::script::statement::key::{Key, take, values};
+use crate::script::statement::ledger::AddedColumn;
 
 /// The proposals that the statement of this thread stores.
 #[derive(Default)]
@@ -113,7 +113,7 @@ impl Update {
         })
     }
 
-    /// Has its blocks get [likenesses](crate::script::undo::log::likeness), if they need any.
+    /// Has its blocks get [likenesses](crate::script::runner::log::likeness), if they need any.
     pub fn add_likenesses(
         &mut self,
         conn: &Connection,

@@ -8,11 +8,11 @@ use rusqlite::Connection;
 use super::Batch;
 use crate::db::{DbError, Sql};
 use crate::job::state::ChangeRow;
-use crate::script::conflicts::left::{LeftRow, shown};
-use crate::script::conflicts::rules::RowState;
 use crate::script::in_place::proposal::{Piece, Verdict};
 use crate::script::in_place::stale::Unmatched;
 use crate::script::in_place::write::Source;
+use crate::script::runner::conflicts::left::{LeftRow, shown};
+use crate::script::runner::conflicts::rules::RowState;
 
 impl Batch<'_> {
     /// Records the verdicts before `end`, and moves the checkpoint there.

@@ -8,10 +8,10 @@ use super::WHAT;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql, Table};
 use crate::migration::script::Ddl;
-use crate::script::analyse::Verb;
-use crate::script::analyse::rehearse::Step;
-use crate::script::key::Key;
 use crate::script::plan::disk::Footprint;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::key::Key;
 
 #[derive(Default)]
 pub(in crate::script::plan) struct Unseen(Vec<Value>);

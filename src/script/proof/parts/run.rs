@@ -12,12 +12,12 @@ use super::template::Part;
 use crate::db::{self, ShiftedClock};
 use crate::job::error::RunError;
 use crate::job::unordered::share;
-use crate::script::analyse::settings;
 use crate::script::proof::copies::Digests;
 use crate::script::proof::plain::{execute, noting_ids};
 use crate::script::proof::subject::{PlainRows, References, Source, Subject};
 use crate::script::proof::usage::Usage;
 use crate::script::proof::{Candidate, File, Halt, Watch, kept};
+use crate::script::statement::analyse::settings;
 
 /// What the threads share.
 pub(in crate::script::proof) struct PartRunner<'r> {

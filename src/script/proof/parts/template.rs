@@ -15,11 +15,11 @@ use crate::job::btree::order::{RowOrder, StoredRow};
 use crate::job::btree::schema::{self, Object};
 use crate::job::thresholds::thresholds;
 use crate::pages::{self, Leaves, PageSource, PageStore};
-use crate::script::analyse::keyless::without_keys;
-use crate::script::connection::Equipment;
 use crate::script::proof::scratch::Source;
 use crate::script::proof::usage::TableId;
 use crate::script::proof::{Halt, Proof, WHAT};
+use crate::script::statement::analyse::keyless::without_keys;
+use crate::script::statement::connection::Equipment;
 
 /// The page cache of a part, and the memory for the pages that leave it. A part that needs more
 /// fails as if its disk were full.

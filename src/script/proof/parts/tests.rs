@@ -12,12 +12,12 @@ use crate::function::AskOptions;
 use crate::job::options::RunOptions;
 use crate::job::readers::Readers;
 use crate::migration::Migration;
-use crate::script::analyse::rehearse::{copy_schema, rehearse};
-use crate::script::ledger::Ledger;
 use crate::script::proof::layout::Layout;
 use crate::script::proof::{
     Candidate, CopiedTable, File, Halt, Ids, Memory, Method, Proof, Resources, Rewrites, Verdict,
 };
+use crate::script::statement::analyse::rehearse::{copy_schema, rehearse};
+use crate::script::statement::ledger::Ledger;
 
 const SCHEMA: &str = "PRAGMA page_size = 512; PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL;
     CREATE TABLE p (id INTEGER PRIMARY KEY, word TEXT UNIQUE, g INT);

@@ -9,10 +9,10 @@ use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
 use crate::job::error::Result;
 use crate::script::cutover::analyse::flow::IdOrigin;
-use crate::script::cutover::analyse::lineage::{Operation, Use};
-use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::slice::input::SliceInput;
 use crate::script::cutover::slice::{SliceRunner, WHAT};
+use crate::script::lineage::index_types::ObjectId;
+use crate::script::lineage::{Operation, Use};
 
 /// Follows the ids that `SQLite` assigns while the file runs in one slice.
 pub(crate) struct SliceIds {

@@ -16,13 +16,13 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::lineage::{Numbering, Use};
 use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::pace;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::blame::compute_whole;
 use crate::script::cutover::special::autoincrement::counter;
+use crate::script::lineage::index_types::ObjectId;
+use crate::script::lineage::{Numbering, Use};
 
 const WHAT: &str = "keep the ids of new rows";
 

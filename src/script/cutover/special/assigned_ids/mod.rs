@@ -23,10 +23,10 @@ pub(crate) use self::spent::{SpentRange, last_spent_id};
 pub(crate) use self::tracker::IdTracker;
 use crate::job::error::Result;
 use crate::script::cutover::analyse::flow::{Flow, IdOrigin};
-use crate::script::cutover::analyse::lineage::{Role, TableShape, Use};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::index_types::{CopyId, ObjectId};
 use crate::script::cutover::state::{self, State, Work};
+use crate::script::lineage::index_types::{CopyId, ObjectId};
+use crate::script::lineage::{Role, TableShape, Use};
 use crate::script::runner::Runner;
 
 /// Whether the ids that slices give the rows of `copy` are provisional, so that [`IdTracker`] must choose the real ones.

@@ -9,13 +9,13 @@ use typed_index_collections::TiVec;
 use crate::db::{Datum, DbError, Position, Range};
 use crate::job::error::Result;
 use crate::script::cutover::analyse::flow::IdOrigin;
-use crate::script::cutover::analyse::lineage::{Operation, Role};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::special::autoincrement::{counter, sets_counter};
 use crate::script::cutover::state::{self, State};
 use crate::script::cutover::tables::copy_table::CopyTables;
 use crate::script::cutover::tables::write_log::Dirty;
+use crate::script::lineage::index_types::CopyId;
+use crate::script::lineage::{Operation, Role};
 use crate::script::runner::Runner;
 
 /// The table from whose counter, if it has one, the new rows of `copy` take ids that no statement reads.

@@ -8,7 +8,6 @@ use super::order::{Placement, Placer, pass_between_partitions};
 use super::spent::SpentIds;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::input::SliceLimit;
 use crate::script::cutover::state::{self, State};
@@ -16,6 +15,7 @@ use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::rows::{RowBuffer, RowChange};
 use crate::script::cutover::tables::write_log::Dirty;
 use crate::script::cutover::tables::writer::{CopyWriter, Purpose};
+use crate::script::lineage::index_types::CopyId;
 use crate::script::runner::Runner;
 
 pub(crate) struct IdTracker<'c> {

@@ -17,16 +17,16 @@ use crate::job::error::Result;
 use crate::job::session::Committed;
 use crate::job::state::{ChangeRow, Phase, next_change_number};
 use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::slice::Slice;
 use crate::script::cutover::state::{self, CopyProgress, State};
 use crate::script::cutover::tables::copy_table::Applied;
 use crate::script::cutover::tables::rows::RowChange;
 use crate::script::cutover::tables::skipped::Heading;
 use crate::script::cutover::tables::writer::Purpose;
-use crate::script::ledger::Ledger;
+use crate::script::lineage::index_types::{CopyId, StepId};
 use crate::script::locked;
 use crate::script::runner::Runner;
+use crate::script::statement::ledger::Ledger;
 
 /// The counters of all statements that copies stand for, as they were last committed.
 #[derive(Clone)]

@@ -3,15 +3,15 @@
 use super::StatementCounters;
 use crate::db::Table;
 use crate::job::state::ChangeRow;
-use crate::migration::script::clauses::{Body, Filter};
-use crate::script::analyse::Verb;
-use crate::script::analyse::rebuild::REBUILD;
-use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::lineage::{Role, RowAccess, Use};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::index_types::{CopyId, ObjectId, StepId};
 use crate::script::cutover::state::State;
+use crate::script::lineage::index_types::{CopyId, ObjectId, StepId};
+use crate::script::lineage::{Role, RowAccess, Use};
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::rebuild::REBUILD;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::text::clauses::{Body, Filter};
 
 /// A row of counters for each statement that a copy computes.
 pub(super) fn list_counters(file: PlannedFile<'_>, state: &State) -> Vec<StatementCounters> {

@@ -4,14 +4,14 @@ use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
 use crate::db::{DbError, Range};
-use crate::script::analyse::Verb;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::slice::Slice;
 use crate::script::cutover::special::autoincrement;
 use crate::script::cutover::state::CopyProgress;
 use crate::script::cutover::tables::skipped::Heading;
+use crate::script::lineage::index_types::StepId;
+use crate::script::statement::analyse::Verb;
 
 /// What the slices of a range have counted.
 #[derive(Default)]

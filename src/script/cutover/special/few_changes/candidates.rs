@@ -17,16 +17,16 @@ use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::progress::listen;
 use crate::migration::script::ParsedSql;
-use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::catch_up::{CatchUp, repeat};
-use crate::script::cutover::index_types::{SourceId, StepId};
 use crate::script::cutover::pace;
 use crate::script::cutover::setback::Setback;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
+use crate::script::lineage::index_types::{SourceId, StepId};
 use crate::script::proof::{NarrowedStep, with_sorted_sets};
 use crate::script::runner::Runner;
+use crate::script::statement::analyse::rehearse::Step;
 
 const WHAT: &str = "find the rows that a statement changes";
 const TOO_MANY: &str = "the file changes more than fits into the switch";

@@ -15,16 +15,16 @@ use crate::db::{self, DbError, Sql};
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::migration::script::ParsedSql;
-use crate::migration::script::clauses::Body;
-use crate::migration::script::tokens::{Span, Tokens};
-use crate::script::analyse::counts;
-use crate::script::analyse::fallible::index_may_fail;
-use crate::script::analyse::rehearse::Step;
-use crate::script::cutover::analyse::lineage::{Column, Operation, Role, TableShape, Use};
 use crate::script::cutover::analyse::plan::{Plan, PlanInput};
-use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::shortcut::Shortcuts;
 use crate::script::cutover::tables::storage::Storage;
+use crate::script::lineage::index_types::ObjectId;
+use crate::script::lineage::{Column, Operation, Role, TableShape, Use};
+use crate::script::statement::analyse::counts;
+use crate::script::statement::analyse::fallible::index_may_fail;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::text::clauses::Body;
+use crate::text::tokens::{Span, Tokens};
 
 const WHAT: &str = "estimate how many rows a statement changes";
 

@@ -21,7 +21,7 @@ pub(crate) use self::matching::narrow;
 use crate::db::Table;
 use crate::db::quote::list;
 use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::index_types::{SourceId, StepId};
+use crate::script::lineage::index_types::{SourceId, StepId};
 
 /// A statement that the switch runs on the candidates of its table.
 #[derive(Clone, Debug)]

@@ -12,11 +12,11 @@ use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::job::options::SqlOptions;
 use crate::migration::script::ParsedSql;
-use crate::script::analyse::lookups::Compiled;
-use crate::script::analyse::rehearse::{Step, copy_schema};
-use crate::script::analyse::{counts, settings};
-use crate::script::cutover::analyse::lineage::{Column, Facts, Operation, Role, RowAccess, Source};
 use crate::script::cutover::analyse::plan::{Plan, PlanInput};
+use crate::script::lineage::{Column, Facts, Operation, Role, RowAccess, Source};
+use crate::script::statement::analyse::lookups::Compiled;
+use crate::script::statement::analyse::rehearse::{Step, copy_schema};
+use crate::script::statement::analyse::{counts, settings};
 
 /// The most rows that one constant selects, and that all statements write.
 const ROWS_MAX: u64 = 1000;

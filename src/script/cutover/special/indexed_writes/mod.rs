@@ -15,8 +15,8 @@ use rusqlite::Connection;
 pub(crate) use self::matching::find;
 use crate::db::DbError;
 use crate::job::error::Result;
-use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::setback::Setback;
+use crate::script::lineage::index_types::StepId;
 use crate::script::locked::deadline;
 
 /// The statements on large tables that the switch runs as they are written.

@@ -21,15 +21,15 @@ use crate::job::options::RunOptions;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::script::cutover::analyse::survey::{with_wal, without_wal};
-use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::setback::Setback;
 use crate::script::cutover::state::{self, Stage, UnchangedIndexes, Verification};
 use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
 use crate::script::cutover::tables::rows;
 use crate::script::cutover::tables::storage::Heir;
-use crate::script::ledger::Ledger;
+use crate::script::lineage::index_types::StepId;
 use crate::script::proof::KeptColumns;
 use crate::script::runner::Runner;
+use crate::script::statement::ledger::Ledger;
 
 /// Whether this run lets copies inherit indexes. A skipped row would leave its entries behind.
 pub(crate) fn choose(ledger: &Ledger, options: &RunOptions) -> UnchangedIndexes {

@@ -12,7 +12,6 @@ use crate::job::error::Result;
 use crate::job::monitor;
 use crate::job::ordered::{HandOut, Ordered, ordered};
 use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::setback::Setback;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::input::SliceLimit;
@@ -22,6 +21,7 @@ use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::cutover::tables::writer::CopyWriter;
 use crate::script::cutover::{copy, pace};
+use crate::script::lineage::index_types::CopyId;
 use crate::script::runner::Runner;
 
 const WHAT: &str = "check the rows of a rebuilt table";

@@ -8,8 +8,8 @@ use crate::db::quote::chain;
 use crate::db::{self, Affinity, DbError};
 use crate::job::btree::twin::unqualified;
 use crate::migration::script::{ParsedSql, Statement};
-use crate::script::cutover::analyse::lineage::TableShape;
 use crate::script::cutover::tables::storage::Storage;
+use crate::script::lineage::TableShape;
 
 /// The functions that mean the same in a query as in a `CHECK`, and the tokens that a parenthesis may follow.
 const SAME_IN_QUERIES: &str = "abs coalesce ifnull iif instr json_type json_valid length lower ltrim nullif rtrim substr \

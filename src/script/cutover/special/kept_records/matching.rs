@@ -14,15 +14,15 @@ use super::conditions::{self, Hop};
 use crate::db::quote::ident;
 use crate::db::{self, Affinity, DbError, Sql};
 use crate::job::btree::twin::Index;
-use crate::migration::script::clauses::{Body, Filter, RowByRow};
-use crate::migration::script::tokens::{Span, Tokens};
 use crate::migration::script::{Action, Ddl, ParsedSql};
-use crate::script::analyse::fallible::index_may_fail;
-use crate::script::analyse::rehearse::Step;
-use crate::script::cutover::analyse::lineage::{Column, Operation, Role, TableShape, Use};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan, PlanInput};
-use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::tables::storage::Storage;
+use crate::script::lineage::index_types::ObjectId;
+use crate::script::lineage::{Column, Operation, Role, TableShape, Use};
+use crate::script::statement::analyse::fallible::index_may_fail;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::text::clauses::{Body, Filter, RowByRow};
+use crate::text::tokens::{Span, Tokens};
 
 /// The rows that planning searches for a value that would change. `run` searches all.
 const SAMPLE_ROWS: u64 = 2000;

@@ -15,15 +15,15 @@ use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind};
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::migration::script::tokens::{Span, Tokens};
 use crate::migration::script::{Action, ParsedSql};
-use crate::script::analyse::rehearse::Step;
-use crate::script::cutover::analyse::lineage::{Object, Role};
 use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::index_types::{SourceId, StepId};
 use crate::script::cutover::pace;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
+use crate::script::lineage::index_types::{SourceId, StepId};
+use crate::script::lineage::{Object, Role};
+use crate::script::statement::analyse::rehearse::Step;
+use crate::text::tokens::{Span, Tokens};
 
 /// The tokens `count(*) FROM table` at the end of a query whose other columns are literals.
 #[derive(Clone, Debug)]

@@ -15,7 +15,6 @@ use crate::job::error::{Result, RunError};
 use crate::job::progress::ReadProgress;
 use crate::job::thresholds::thresholds;
 use crate::job::{Job, monitor};
-use crate::script::cutover::analyse::lineage::Search;
 use crate::script::cutover::analyse::plan::CopyLayout;
 use crate::script::cutover::pace;
 use crate::script::cutover::slice::input::SliceLimit;
@@ -23,8 +22,9 @@ use crate::script::cutover::slice::{Capacity, SliceRunner};
 use crate::script::cutover::state::{self, Stage};
 use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
 use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::key::bind;
+use crate::script::lineage::Search;
 use crate::script::runner::Runner;
+use crate::script::statement::key::bind;
 
 /// The name of the index in the private database.
 const PRIVATE: &str = "search";

@@ -14,8 +14,8 @@ use crate::job::monitor::Quiet;
 use crate::job::options::RunOptions;
 use crate::job::{Start, Unclaimed, session};
 use crate::migration::Migration;
-use crate::script::cutover::analyse::lineage::{Anchor, Use};
 use crate::script::cutover::analyse::plan::Plan;
+use crate::script::lineage::{Anchor, Use};
 use crate::script::way::Decision;
 
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;

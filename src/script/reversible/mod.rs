@@ -1,0 +1,128 @@
+//! The way back from a reversible file: it restores the former tables, with each later write in its
+//! old form, and stops where that form is unknown.
+//!
+//! Call the database just before the switch A, just after it B, and now C. The result is **A + (down(C) - down(B))**, cell
+//! by cell, in the schema of A. Without a down file, `down` only carries cells by their names.
+//!
+//! Where down(B) equals A, that is simply down(C). So a rollback first finds the *loss*: the cells and rows in which
+//! down(B) differs from A. An ordinary migration then runs the down file, and builds each former table from its result and
+//! its loss. That migration is what makes the rollback online, resumable and atomic.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`check`] | refuses a file that has no way back, and a later file on the same tables |
+//! | [`keep`], [`log`] | in the file's switch: keep A, and record the writes from then on |
+//! | [`schema`], [`down`] | the former schema, and what the down file does to each table |
+//! | [`flow`], [`meaning`] | which columns the statements of both files copy, and which they set |
+//! | [`intact`] | compares the tables whose cells are only carried, without copying them |
+//! | [`patch`] | applies the writes to the former rows of such a table, so that no loss is stored and nothing is copied |
+//! | [`scratch`], [`rewind`] | compute down(B) in a private database; B is C without the recorded writes |
+//! | [`loss`], [`probe`] | compare that with A, and find out which writes concern the lost values |
+//! | [`follow`], [`unexplained`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
+//! | [`behaviour`] | notes the writes that have met a changed trigger or foreign key |
+//! | [`script`], [`redefine`] | the SQL of the migration that goes back, and the tables that it need not copy |
+//! | [`mod@confirm`], [`related`] | have `SQLite` check the result of that migration before it switches |
+//! | [`statistics`] | undoes the file's `ANALYZE` |
+//! | [`taken`] | names the rows for which a unique key has refused that migration |
+//! | [`prepare`], [`switch`], [`end`] | before that migration, in its switch, and after it |
+//!
+//! [`crate::script::statement::ledger::way_back`] specifies what is stored.
+
+mod behaviour;
+mod check;
+mod confirm;
+mod down;
+mod end;
+mod flow;
+mod follow;
+mod intact;
+mod keep;
+mod log;
+mod loss;
+mod meaning;
+mod patch;
+mod prepare;
+mod probe;
+mod redefine;
+mod references;
+pub(crate) mod related;
+mod rewind;
+mod schema;
+mod scratch;
+mod script;
+mod statistics;
+mod switch;
+mod taken;
+mod unexplained;
+
+use rusqlite::Connection;
+
+pub(in crate::script) use self::check::{check_is_free, check_reversible, holders};
+pub(in crate::script) use self::confirm::Gate;
+pub(crate) use self::confirm::confirm;
+pub use self::end::WayBackStatus;
+pub(crate) use self::end::abandon;
+pub(in crate::script) use self::end::{finish, forget, release};
+pub(in crate::script) use self::keep::{Former, Keeper, Touched};
+pub(in crate::script) use self::prepare::runner;
+pub(crate) use self::prepare::{prepare, prepared};
+pub(crate) use self::script::{is_named_after, is_way_back, migration, path};
+pub(in crate::script) use self::statistics::keeping_statistics;
+pub(crate) use self::switch::NEEDS_DOWN_FILE;
+pub(in crate::script) use self::switch::SwitchBack;
+pub(crate) use self::taken::blame_taken_keys;
+use crate::db::DbError;
+use crate::job::error::RunError;
+use crate::script::statement::ledger::Ledger;
+use crate::script::statement::ledger::way_back::Kept;
+pub(crate) use crate::script::statement::ledger::way_back::Rollback;
+
+/// The names of what the file with this number keeps.
+#[derive(Clone, Copy)]
+struct Names(i64);
+
+impl Names {
+    /// A table that exists from the switch on.
+    fn kept(self, what: &str) -> String {
+        format!("{}back_{what}", crate::script::statement::ledger::cutover::prefix(self.0))
+    }
+
+    /// A table of a rollback.
+    fn work(self, what: &str) -> String {
+        format!("{WORK}{}_{what}", self.0)
+    }
+
+    fn trigger(self, what: &str) -> String {
+        format!("_dotfill_back_{}_{what}", self.0)
+    }
+}
+
+/// How the names of a rollback's tables begin.
+const WORK: &str = "__dotfill_back_";
+
+/// Whether the file `id` has switched reversibly, and is neither closed nor completely rolled back.
+pub(crate) fn is_kept(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.way_back.is_some()))
+}
+
+/// Whether the file `id` has switched reversibly, even if it is closed or rolled back.
+pub(crate) fn was_reversible(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    Ok(Ledger::read(conn, id)?
+        .is_some_and(|ledger| ledger.is_reversible && !ledger.needs_way_back()))
+}
+
+/// The error of a rollback that has no known right answer.
+fn blocked(id: &str, problem: &str) -> RunError {
+    let problem = format!("it is not rolled back, and nothing has changed: {problem}");
+    RunError::Blocked { at: format!("migration {id}"), problem }
+}
+
+/// `SQLite`'s comparison of names.
+fn is_same(one: &str, other: &str) -> bool {
+    one.eq_ignore_ascii_case(other)
+}
+
+/// What a ledger keeps; the caller has checked that it keeps something.
+fn kept_of(ledger: &Ledger) -> &Kept {
+    ledger.way_back.as_ref().expect("only a reversible file that has switched goes back")
+}

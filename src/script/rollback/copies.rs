@@ -1,0 +1,143 @@
+//! Recognises the inserted rows that are copies of values which a rollback could not restore. Those rows are not deleted.
+//!
+//! The undo log does not say which row an inserted row was made from, so this goes by values, and errs towards keeping a
+//! row. A row counts as a copy if it has the lost row's key, or its values in all other columns of the same names.
+
+use std::collections::{HashMap, HashSet};
+
+use rusqlite::types::ValueRef;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::db::Datum;
+use crate::script::runner::log::block::Shape;
+use crate::script::statement::key::values;
+
+/// The rows of one table that have lost their values in the same columns.
+#[derive(Debug)]
+struct Lost {
+    table: String,
+    /// In lower case.
+    columns: Vec<String>,
+    /// The numbers of the key's columns.
+    key: Vec<usize>,
+    /// The hashes of the values of all rows, row by row.
+    cells: Vec<u64>,
+}
+
+/// One way in which an inserted row can match a lost one.
+#[derive(Debug, Default)]
+struct Probe {
+    /// The columns that must be equal: of the lost row, and of the inserted one.
+    pairs: Vec<(usize, usize)>,
+    /// The lost rows that `hashes` has so far.
+    indexed: usize,
+    hashes: HashSet<u64>,
+}
+
+/// The values that were not restored.
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    lost: Vec<Lost>,
+    /// By the columns of the inserted rows, and the number in `lost`.
+    probes: HashMap<Vec<String>, Vec<Vec<Probe>>>,
+}
+
+impl Copies {
+    /// Adds a row of `table`, whose `key` columns may be among its `cells`.
+    pub fn add<'v>(
+        &mut self,
+        table: &str,
+        key: &[&String],
+        cells: impl Iterator<Item = (&'v String, ValueRef<'v>)>,
+    ) {
+        let (columns, hashes): (Vec<String>, Vec<u64>) =
+            cells.map(|(name, value)| (name.to_ascii_lowercase(), hash(value))).unzip();
+        match self.lost.iter_mut().find(|lost| lost.table == table && lost.columns == columns) {
+            Some(lost) => lost.cells.extend(hashes),
+            None if columns.is_empty() => {}
+            None => {
+                let number =
+                    |name: &&String| columns.iter().position(|one| one.eq_ignore_ascii_case(name));
+                let key = key.iter().filter_map(number).collect();
+                self.lost.push(Lost { table: table.to_owned(), columns, key, cells: hashes });
+            }
+        }
+    }
+
+    /// The table of a lost row that an inserted row may be a copy of. `row` has the encoded guards of `shape`.
+    pub fn source_of(&mut self, shape: &Shape, row: &[u8]) -> Option<&str> {
+        if self.lost.is_empty() {
+            return None;
+        }
+        let cells: Vec<u64> = values(row).map(hash).collect();
+        let probes = self.probes.entry(shape.guards.clone()).or_default();
+        let new = self.lost[probes.len()..].iter().map(|lost| lost.probes(&shape.guards));
+        probes.extend(new);
+        let mut all = self.lost.iter().zip(probes);
+        all.find_map(|(lost, probes)| {
+            probes
+                .iter_mut()
+                .any(|probe| probe.matches(lost, &cells))
+                .then_some(lost.table.as_str())
+        })
+    }
+}
+
+impl Lost {
+    fn probes(&self, inserted: &[String]) -> Vec<Probe> {
+        let inserted: Vec<String> = inserted.iter().map(|name| name.to_ascii_lowercase()).collect();
+        let same_name =
+            |at: usize| Some((at, inserted.iter().position(|name| *name == self.columns[at])?));
+        let others = (0..self.columns.len()).filter(|at| !self.key.contains(at));
+        let mut ways: Vec<Vec<(usize, usize)>> = vec![others.filter_map(same_name).collect()];
+        if let [key] = self.key[..] {
+            // `id` is also copied as `job_id` or `old_id`.
+            let named =
+                (0..inserted.len()).filter(|at| inserted[*at].ends_with(&self.columns[key]));
+            ways.extend(named.map(|at| vec![(key, at)]));
+        } else {
+            ways.extend(self.key.iter().map(|at| same_name(*at)).collect::<Option<Vec<_>>>());
+        }
+        ways.retain(|pairs| !pairs.is_empty());
+        if ways.is_empty() {
+            let from = if self.key.is_empty() {
+                (0..self.columns.len()).collect()
+            } else {
+                self.key.clone()
+            };
+            ways.extend(
+                from.into_iter()
+                    .flat_map(|from| (0..inserted.len()).map(move |to| vec![(from, to)])),
+            );
+        }
+        ways.into_iter().map(|pairs| Probe { pairs, ..Probe::default() }).collect()
+    }
+}
+
+impl Probe {
+    fn matches(&mut self, lost: &Lost, inserted: &[u64]) -> bool {
+        for row in lost.cells.chunks(lost.columns.len()).skip(self.indexed) {
+            self.hashes.extend(combine(self.pairs.iter().map(|(from, _)| row[*from])));
+            self.indexed += 1;
+        }
+        combine(self.pairs.iter().map(|(_, to)| inserted[*to]))
+            .is_some_and(|hash| self.hashes.contains(&hash))
+    }
+}
+
+/// 0 for NULL. A number equals its text, because the copy's column may have another affinity.
+fn hash(value: ValueRef<'_>) -> u64 {
+    match value {
+        ValueRef::Null => 0,
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => xxh3_64(bytes),
+        ValueRef::Integer(_) | ValueRef::Real(_) => {
+            let text = Datum::from(value).to_string();
+            xxh3_64(text.strip_suffix(".0").unwrap_or(&text).as_bytes())
+        }
+    }
+}
+
+/// `None` if all values are NULL.
+fn combine(hashes: impl Iterator<Item = u64>) -> Option<u64> {
+    Some(hashes.fold(0_u64, |sum, hash| sum.rotate_left(7) ^ hash)).filter(|sum| *sum != 0)
+}

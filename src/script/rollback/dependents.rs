@@ -1,0 +1,119 @@
+//! Finds a later SQL file that builds on what a file has done. Its results would be wrong after that file's rollback.
+//!
+//! What the file has done is in its undo log. What a later one uses is told from the names in its statements, and in the
+//! views that they name.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use crate::db::quote::ident;
+use crate::db::{self, DbError};
+use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
+use crate::script::runner::log::block::Shape;
+use crate::script::runner::log::later::LaterFile;
+use crate::script::runner::log::schema_undo::Inverse;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::ledger::Ledger;
+
+/// A later file, and what it uses.
+pub(super) struct Dependent {
+    pub id: String,
+    pub is_closed: bool,
+    pub uses: String,
+}
+
+/// The latest file that depends on the one whose undo log has these `shapes` and `inverses`.
+pub(super) fn find(
+    conn: &Connection,
+    ledger: &Ledger,
+    shapes: &[Shape],
+    inverses: &[(i64, Inverse)],
+) -> Result<Option<Dependent>, DbError> {
+    for LaterFile { id, is_closed, statements } in ledger.later_files(conn)? {
+        for statement in &statements {
+            let names = Names::of(conn, statement)?;
+            let uses = inverses.iter().find_map(|(_, inverse)| names.uses_object(inverse));
+            if let Some(uses) =
+                uses.or_else(|| shapes.iter().find_map(|shape| names.uses_rows(shape)))
+            {
+                return Ok(Some(Dependent { id, is_closed, uses }));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The names in a statement, in lower case.
+struct Names {
+    all: BTreeSet<String>,
+    /// Whether its result depends on rows.
+    reads_rows: bool,
+}
+
+impl Names {
+    fn of(conn: &Connection, statement: &Statement) -> Result<Self, DbError> {
+        let (mut all, mut texts) = (BTreeSet::new(), vec![statement.text.clone()]);
+        while let Some(text) = texts.pop() {
+            let tokens = text.tokens();
+            // Literals can be many, and the `*` of `count(*)` is no column.
+            let is_name = |at: &usize| {
+                !tokens.word(*at).starts_with(|first: char| first == '\'' || first.is_ascii_digit())
+                    && (!tokens.is(*at, "*")
+                        || *at > 0 && tokens.is_any(at - 1, "select distinct all , ."))
+            };
+            for name in tokens.all().filter(is_name).map(|at| tokens.name(at).to_ascii_lowercase())
+            {
+                if all.insert(name.clone())
+                    && let Some([kind, name, _]) = db::relation(conn, &name)?
+                    && kind == "view"
+                {
+                    texts.extend(db::definition(conn, "view", &name)?.map(ParsedSql::new));
+                }
+            }
+        }
+        let reads_rows = match &statement.action {
+            Action::Rows => {
+                ["select", "update", "delete", "replace"].iter().any(|word| all.contains(*word))
+            }
+            Action::Schema(Ddl::Create { kind, .. }) => kind == "index" && all.contains("unique"),
+            Action::Schema(ddl) => ddl.removes_from().is_some(),
+            _ => false,
+        };
+        // These take whole rows.
+        if all.contains("delete")
+            || all.contains("table") && !all.contains("column") && !all.contains("select")
+        {
+            all.insert("*".to_owned());
+        }
+        Ok(Self { all, reads_rows })
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.all.contains(&name.to_ascii_lowercase())
+    }
+
+    fn uses_object(&self, inverse: &Inverse) -> Option<String> {
+        let column = |table: &str, column: &str| {
+            (self.has(table) && self.has(column))
+                .then(|| format!("column {}.{}", ident(table), ident(column)))
+        };
+        match (inverse, inverse.rename()) {
+            (Inverse::Drop { kind, name }, _) => {
+                self.has(name).then(|| format!("{kind} {}", ident(name)))
+            }
+            (Inverse::DropColumn { table, column: name }, _) => column(table, name),
+            (_, Some(rename)) => match &rename.table {
+                Some(table) => column(table, &rename.from),
+                None => self.has(&rename.from).then(|| format!("table {}", ident(&rename.from))),
+            },
+            _ => None,
+        }
+    }
+
+    fn uses_rows(&self, shape: &Shape) -> Option<String> {
+        let has_cell = || shape.columns.iter().any(|column| self.has(column) || self.has("*"));
+        (self.reads_rows && self.has(&shape.table) && (shape.verb != Verb::Update || has_cell()))
+            .then(|| format!("the rows that it has written in table {}", ident(&shape.table)))
+    }
+}

@@ -1,0 +1,263 @@
+//! Rolls a SQL file back: decides whether that is possible, and reports what stays. [`replay`] does the work.
+
+mod copies;
+mod dependents;
+mod guard;
+mod moved;
+mod replaced;
+mod replay;
+mod restore;
+
+use rusqlite::Connection;
+
+use self::restore::ROLLBACK;
+use crate::db::{self, DbError, Sql};
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::job::report::Cleared;
+use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::script::cutover::{INSERTED, Moved};
+use crate::script::runner::Runner;
+use crate::script::runner::log::block::{Block, Shape, Tables};
+use crate::script::runner::log::schema_undo::{Inverse, Rename};
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::ledger::Ledger;
+
+/// The rows that stay which the result names; `--left` lists all.
+const EXAMPLES: usize = 10;
+
+/// How the refusal of a rollback that is impossible begins.
+pub(crate) const NO_ROLLBACK: &str = "it cannot be rolled back";
+
+/// The shapes of the undo log. The blocks of one statement have the same, apart from their guards. Each follows
+/// those of `renames` whose records come after it.
+fn shapes(
+    conn: &Connection,
+    ledger: &Ledger,
+    renames: &[(i64, Rename)],
+) -> Result<Vec<Shape>, DbError> {
+    let firsts = format!(
+        "SELECT min(id) FROM {} WHERE kind = 'rows' GROUP BY position, iif(position < 0, id, 0)",
+        ledger.table("undo")
+    );
+    let mut shapes = Vec::new();
+    for id in conn.all("read the undo log", &firsts, [], |row| row.get(0))? {
+        let block = ledger.record(conn, id)?.and_then(|record| Block::decode(&record.data?));
+        let Some(mut block) = block else { continue };
+        // A kept record has the present names.
+        for (_, rename) in renames.iter().filter(|(at, _)| (0..*at).contains(&id)) {
+            block.rename(rename);
+        }
+        for shape in block.shapes {
+            if !shape.is_witness() && !shapes.contains(&shape) {
+                shapes.push(shape);
+            }
+        }
+    }
+    Ok(shapes)
+}
+
+/// Why a file cannot be rolled back, if it cannot.
+pub(crate) fn rollback_obstacle(
+    conn: &Connection,
+    ledger: &Ledger,
+) -> Result<Option<String>, DbError> {
+    if let Some(line) = ledger.dropped_at {
+        return Ok(Some(format!(
+            "its statement in line {line} has dropped a table or a column, or edited sqlite_schema"
+        )));
+    }
+    if !ledger.keeps_undo {
+        return Ok(Some("it ran with --no-undo".to_owned()));
+    }
+    if let Some(table) = ledger.missing_table(conn)? {
+        return Ok(Some(format!("table {table} was dropped")));
+    }
+    why_renumbered(conn, ledger)?.map_or_else(
+        || crate::script::cutover::rollback_obstacle(conn, ledger),
+        |why| Ok(Some(why)),
+    )
+}
+
+/// Why the rowids in the undo log no longer tell which row is which.
+fn why_renumbered(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
+    let mut tables = Tables::default();
+    let inverses = Inverse::all(conn, ledger)?.into_iter().rev();
+    let renames: Vec<_> =
+        inverses.filter_map(|(id, inverse)| Some((id, inverse.undone_rename()?))).collect();
+    for shape in shapes(conn, ledger, &renames)?.iter().filter(|shape| shape.verb != Verb::Delete) {
+        if let Some(table) = tables.fitting(conn, shape)?
+            && ledger.was_renumbered(conn, &table)?
+        {
+            let table = table.sql();
+            return Ok(Some(format!(
+                "a VACUUM or a restored dump may have renumbered the rows of {table}"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Refuses a rollback that is impossible, or that would falsify the results of a later file.
+fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledger>) -> Result<()> {
+    let why = match (phase, ledger) {
+        (Some(Phase::Closed), _) => Some("it is closed".to_owned()),
+        (_, Some(ledger)) => rollback_obstacle(conn, ledger)?,
+        (_, None) => {
+            (!ChangeRow::of(conn, id)?.is_empty()).then(|| "its undo log was dropped".to_owned())
+        }
+    };
+    if let Some(why) = why {
+        let remedy = format!(
+            "restore a backup, or undo it with a new file; `dotfill forget {id} --db FILE` ends it and keeps the rows as they are"
+        );
+        let problem = format!("{NO_ROLLBACK}: {why}");
+        if let Some(ledger) = ledger.filter(|one| one.can_roll_back())
+            && ledger.missing_table(conn)?.is_none()
+        {
+            crate::script::cutover::check_rowids(conn, id, ledger)?;
+            if ledger.cuts_over() && why_renumbered(conn, ledger)? == Some(why) {
+                let (at, problem) = (format!("migration {id}"), format!("{problem}; {remedy}"));
+                return Err(RunError::Blocked { at, problem });
+            }
+        }
+        return Err(RunError::refused(id, problem, remedy));
+    }
+    let Some(ledger) = ledger.filter(|_| !crate::compat::rollback::is_lenient()) else {
+        return Ok(());
+    };
+    let (shapes, inverses) = (shapes(conn, ledger, &[])?, Inverse::all(conn, ledger)?);
+    let Some(later) = dependents::find(conn, ledger, &shapes, &inverses)? else { return Ok(()) };
+    let other = &later.id;
+    let remedy = if later.is_closed {
+        format!(
+            "that one is closed: undo both with a new file, or `dotfill forget {other} --db FILE` to roll this one back regardless"
+        )
+    } else {
+        format!(
+            "first `dotfill rollback {other} --db FILE`; or close and forget that one, to roll this one back regardless"
+        )
+    };
+    let problem = format!("it is not rolled back: the later migration {other} uses {}", later.uses);
+    Err(RunError::refused(id, problem, remedy))
+}
+
+/// Rolls a file back under its lease, and says in `cleared` what it has done. If it was rolled back earlier, tries again
+/// to restore what stayed.
+pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+    let (id, phase) = (job.id(), job.phase()?);
+    let ledger = Ledger::read(job.conn(), id)?;
+    if let Some(ledger) = ledger.as_ref().filter(|_| phase == Some(Phase::RolledBack))
+        && !ledger.has_kept(job.conn())?
+    {
+        return Ok(list_left(job.conn(), ledger, cleared)?);
+    }
+    check(job.conn(), id, phase, ledger.as_ref())?;
+    crate::script::statement::history::check_roll_back(job)?;
+    if let Some(ledger) = ledger {
+        let mut runner = Runner::new(job, ledger)?;
+        let is_replicated = ChangeRow::of(runner.job.conn(), id)?
+            .iter()
+            .any(|change| change.counters.change_records_written > 0);
+        look_at_later_writes(&mut runner, phase)?;
+        // Where keys have moved, the replay completes the log in its one transaction, which cannot be replicated.
+        if runner.ledger.cutover.is_some()
+            && (is_replicated || Moved::all(runner.job.conn(), id, &runner.ledger)?.is_empty())
+        {
+            runner.retry_on_schema_change(crate::script::cutover::complete_log)?;
+            check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
+        }
+        // Refused before the first write if it cannot be replicated.
+        runner.route(is_replicated)?;
+        let mut is_retry = false;
+        let done = runner.retry_on_schema_change(|runner| {
+            // The change of the schema may have been a `VACUUM`.
+            if std::mem::replace(&mut is_retry, true) {
+                check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
+            }
+            replay::undo_all(runner, &mut cleared.removed)
+        });
+        if let Err(error @ RunError::Blocked { .. }) = &done {
+            runner.transact(|conn, ledger| {
+                ledger.is_blocked = Phase::of(conn, id)? == Some(Phase::RollingBack);
+                Ok(state::event(conn, id, "blocked", &error.to_string())?)
+            })?;
+        }
+        done?;
+        crate::script::cutover::discard(&mut runner)?;
+        list_left(runner.job.conn(), &runner.ledger, cleared)?;
+    }
+    crate::script::runner::replicated::release(job)?;
+    let detail = [format!("{} rows restored", cleared.removed)]
+        .into_iter()
+        .chain(cleared.kept.clone())
+        .collect::<Vec<_>>()
+        .join("; ");
+    job.session.transact_again(|conn| {
+        ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
+        MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
+        crate::script::statement::history::roll_back(conn, id)?;
+        Ok(state::event(conn, id, "rolled-back", &detail)?)
+    })?;
+    Ok(())
+}
+
+/// Completes the rollback of a reversible file after it has switched back: frees what was kept, and reports what is lost.
+pub(crate) fn finish_way_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+    let mut runner = crate::script::reversible::runner(job)?;
+    runner.retry_on_schema_change(|runner| {
+        crate::script::reversible::finish(runner, cleared)?;
+        purge_log(runner)
+    })?;
+    Ok(list_left(runner.job.conn(), &runner.ledger, cleared)?)
+}
+
+/// After a switch: stops if a row that the application has written is unknown, and lists those that it has inserted.
+pub(crate) fn look_at_later_writes(
+    runner: &mut Runner<'_, '_>,
+    phase: Option<Phase>,
+) -> Result<()> {
+    if phase == Some(Phase::RolledBack) {
+        let sql =
+            format!("DELETE FROM {} WHERE position = {INSERTED}", runner.ledger.table("left"));
+        runner.transact(|conn, _| Ok(conn.run("update the list of rows", &sql, [])?))?;
+    }
+    runner.retry_on_schema_change(|runner| {
+        crate::script::cutover::check_rows_are_known(
+            runner.job.conn(),
+            runner.job.id(),
+            &runner.ledger,
+        )?;
+        crate::script::cutover::list_inserted(runner)
+    })
+}
+
+fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Result<(), DbError> {
+    let mut rows = ledger.count_left(conn, ROLLBACK)?.0 + ledger.count_left(conn, INSERTED)?.0;
+    let mut named = 0;
+    ledger.each_left(conn, &mut |row| {
+        if row.line == 0 && row.table.is_empty() {
+            cleared.kept.push(row.reason);
+        } else if row.line == 0 && named < EXAMPLES {
+            cleared
+                .kept
+                .push(db::quote::shown(&format!("{} ({}): {}", row.table, row.key, row.reason)));
+            (rows, named) = (rows - 1, named + 1);
+        }
+        row.line == 0
+    })?;
+    cleared.kept.extend((rows > 0).then(|| format!("{rows} more rows; --left FILE lists all")));
+    Ok(())
+}
+
+/// Deletes the undo log and the former rows of a cut-over, after which no rollback is possible.
+pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
+    crate::script::reversible::release(runner)?;
+    crate::script::cutover::discard(runner)?;
+    runner.empty_in_batches(&runner.ledger.table("undo"))?;
+    runner.transact(|_, ledger| {
+        ledger.verified = 0;
+        Ok(())
+    })?;
+    Ok(())
+}

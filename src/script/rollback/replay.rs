@@ -1,0 +1,447 @@
+//! Goes through the undo log from its end. A record is deleted, or says how many of its entries are done, in the
+//! transaction that undoes them; that transaction also keeps the entries that stay ([`crate::script::runner::log::kept`]).
+//!
+//! After an obstacle the rest of that statement is undone, and no earlier one: those may rely on what is missing.
+//!
+//! The log of a cut-over is ordered by table, not by statement, so an entry may wait for one that is undone later: an inserted
+//! parent for the update of its child. Such entries are kept, and tried again before the schema changes and at the end.
+
+mod entries;
+
+use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use super::moved;
+use super::replaced::replacements;
+use super::restore::{Cycles, ROLLBACK, Restorer};
+use crate::compat::rollback::is_lenient;
+use crate::db::quote::{ident, shown};
+use crate::db::{DbError, Sql};
+use crate::job::btree::{self, LargeIndexes};
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::{Monitor, Stage};
+use crate::job::state::{ChangeRow, MigrationRow, Phase};
+use crate::script::cutover::Moved;
+use crate::script::runner::Runner;
+use crate::script::runner::conflicts::left::LeftRow;
+use crate::script::runner::log::block::Block;
+use crate::script::runner::log::kept::KEPT;
+use crate::script::runner::log::schema_undo::{Applied, Inverse};
+use crate::script::runner::replicated::Route;
+use crate::script::statement::connection::set_foreign_keys;
+use crate::script::statement::ledger::{Ledger, Record};
+
+/// How often entries that wait for others are tried again, while that helps.
+const RETRIES: u32 = 16;
+
+/// The rows that one transaction takes off the list before such a retry.
+const FORGET_ROWS: u64 = 2000;
+
+/// Above this many rows, the user is warned of a rollback in one transaction.
+const ROWS_UNNOTICED: u64 = 20_000;
+
+/// How much of a block one transaction undoes.
+#[derive(Clone, Copy)]
+struct Limit {
+    rows: u64,
+    time: Duration,
+    /// Whether it continues beyond these while an entry waits for others.
+    may_wait: bool,
+}
+
+/// Whether it can help to try the kept records again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waiting {
+    Nothing,
+    /// An entry was kept because other rows were in its way.
+    Kept,
+    /// Rows have been restored since then.
+    MayBeFree,
+}
+
+/// One pass through the log.
+struct Replay<'r> {
+    id: &'r str,
+    restorer: Restorer,
+    /// The records that drop a replacement ([`super::replaced`]).
+    replacements: HashSet<i64>,
+    moved: Vec<Moved>,
+    /// Whether the whole log is undone in one transaction.
+    is_atomic: bool,
+    /// The first obstacle that a row has met.
+    obstacle: Option<String>,
+    /// The tables that have got old values without a check of their foreign keys.
+    unchecked: BTreeSet<String>,
+    large: LargeIndexes,
+    waiting: Waiting,
+    /// Whether an update was kept because other rows were in its way.
+    may_have_cycles: bool,
+    /// How often the kept records may still be tried again.
+    retries: u32,
+}
+
+/// Undoes the whole log, and adds the rows that it restores to `restored`.
+pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
+    let (id, conn) = (runner.job.id(), runner.job.conn());
+    let inverses = Inverse::all(conn, &runner.ledger)?;
+    let replacements = if is_lenient() { HashSet::new() } else { replacements(&inverses) };
+    let moved = Moved::all(conn, id, &runner.ledger)?;
+    let is_atomic = !moved.is_empty()
+        || !replacements.is_empty()
+            && matches!(runner.route, Route::Local)
+            && !runner.ledger.has_kept(conn)?;
+    let (restorer, unchecked) = (Restorer::new(conn, &runner.ledger)?, BTreeSet::new());
+    let total = ChangeRow::rows_written(conn, id)?;
+    let indexes = inverses.iter().filter_map(|(_, inverse)| inverse.dropped_index());
+    let large = LargeIndexes::find(runner.job, indexes)?;
+    let mut replay = Replay {
+        id,
+        restorer,
+        replacements,
+        moved,
+        is_atomic,
+        obstacle: None,
+        unchecked,
+        large,
+        waiting: Waiting::Nothing,
+        may_have_cycles: false,
+        retries: RETRIES,
+    };
+    runner.marks.clear();
+    runner.job.pace.stage(Stage::Clearing, 0, total);
+    runner.job.pace.wal.checkpointer().beside(|| {
+        if is_atomic {
+            *restored += replay.undo_at_once(runner, total)?;
+        } else {
+            runner.transact(|conn, ledger| begin(conn, ledger, id))?;
+        }
+        runner.empty_in_batches(&runner.ledger.table("staged"))?;
+        crate::job::earlier::rebuilds::discard(runner.job)?;
+        btree::abandon(runner.job)?;
+        if !is_atomic {
+            replay.undo_in_batches(runner, restored)?;
+        }
+        btree::finish_drops(runner.job)
+    })?;
+    let orphans = "SELECT count(*) FROM pragma_foreign_key_check(?1)";
+    for table in &replay.unchecked {
+        // The table may be gone, or have a foreign key that `SQLite` cannot check.
+        if let Ok(rows @ 1..) =
+            runner.job.conn().value::<u64>("check foreign keys", orphans, [table])
+        {
+            let table = shown(&ident(table));
+            runner
+                .job
+                .monitor
+                .warn(&format!("{rows} rows of {table} refer to rows that do not exist"));
+        }
+    }
+    Ok(())
+}
+
+/// Ends the run, and forgets what an earlier pass has listed: the kept records will be tried again.
+fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
+    (ledger.follows, ledger.is_blocked) = (false, false);
+    // Restored rows would pass for inserted ones.
+    ledger.table_ends.clear();
+    ledger.drop_pins(conn)?;
+    ledger.stop_tracking(conn)?;
+    Restorer::forget_stays(conn, ledger, u64::MAX)?;
+    Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?)
+}
+
+/// Moves the kept records back to the end of the log.
+fn reinstate_in_batches(runner: &mut Runner<'_, '_>) -> Result<()> {
+    while runner.ledger.has_kept(runner.job.conn())? {
+        runner.job.turn()?;
+        let done = runner.transact(|conn, ledger| Ok(ledger.reinstate_one(conn)?))?;
+        runner.job.pace.after_transaction(done, 0);
+    }
+    Ok(())
+}
+
+fn forget_stays_in_batches(runner: &mut Runner<'_, '_>) -> Result<()> {
+    loop {
+        runner.job.turn()?;
+        let done = runner
+            .transact(|conn, ledger| Ok(Restorer::forget_stays(conn, ledger, FORGET_ROWS)?))?;
+        if runner.job.pace.after_transaction(done, 0) < FORGET_ROWS {
+            return Ok(());
+        }
+    }
+}
+
+/// Warns once of a cycle whose transaction the application may notice.
+fn cycle_warning(monitor: &dyn Monitor) -> impl FnMut(u64) {
+    let mut has_warned = false;
+    move |rows| {
+        if rows > ROWS_UNNOTICED && !std::mem::replace(&mut has_warned, true) {
+            monitor.warn(&format!(
+                "the file has exchanged the unique values of {rows} rows in a cycle, so they are rolled back in one \
+                 transaction; the application cannot write meanwhile"
+            ));
+        }
+    }
+}
+
+/// The last record that is not kept.
+fn last_record(conn: &Connection, ledger: &Ledger) -> Result<Option<Record>, DbError> {
+    ledger.record(conn, ledger.last_record(conn)?.max(0))
+}
+
+/// Records that the last `undone` of a record's `entries` are dealt with.
+fn save(
+    conn: &Connection,
+    ledger: &Ledger,
+    record: &Record,
+    undone: usize,
+    entries: usize,
+) -> Result<(), DbError> {
+    let (what, log) = ("write the checkpoint", ledger.table("undo"));
+    if undone < entries {
+        return conn
+            .run(what, &format!("UPDATE {log} SET undone = ?2 WHERE id = ?1"), (record.id, undone))
+            .map(drop);
+    }
+    conn.run(what, &format!("DELETE FROM {log} WHERE id = ?1"), [record.id]).map(drop)
+}
+
+impl Replay<'_> {
+    /// Whether the kept records are tried again before the `next` one. If so, forgets what it knows about them.
+    fn begin_retry(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        next: Option<&Record>,
+    ) -> Result<bool, DbError> {
+        let is_due = self.waiting == Waiting::MayBeFree
+            && self.retries > 0
+            && self.obstacle.is_none()
+            && next.is_none_or(|record| !record.is_rows);
+        if is_due {
+            (self.waiting, self.retries) = (Waiting::Nothing, self.retries - 1);
+            self.restorer = Restorer::new(conn, ledger)?;
+            // The kept records get the ids of those that are undone.
+            self.replacements.retain(|id| next.is_some_and(|record| *id <= record.id));
+        }
+        Ok(is_due)
+    }
+
+    /// The kept updates, if they are to be searched for cycles before the `next` record. Only a cut-over merges the
+    /// statements that have exchanged values.
+    fn cycles(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        next: Option<&Record>,
+    ) -> Result<Option<Cycles>, DbError> {
+        let is_due = next.is_none_or(|record| !record.is_rows)
+            && ledger.cutover.is_some()
+            && self.retries > 0
+            && self.obstacle.is_none()
+            && std::mem::take(&mut self.may_have_cycles);
+        is_due.then(|| Cycles::read(conn, ledger)).transpose()
+    }
+
+    fn restore_cycles(&mut self, runner: &mut Runner<'_, '_>, mut cycles: Cycles) -> Result<()> {
+        let mut warn = cycle_warning(runner.job.monitor);
+        while !cycles.is_finished() {
+            runner.job.turn()?;
+            let time = runner.job.pace.budget().time;
+            match runner.transact(|conn, ledger| {
+                Ok(cycles.restore((conn, ledger), &mut self.restorer, time, &mut warn)?)
+            }) {
+                Err(RunError::TakenBack { .. }) => cycles.abandon_path(),
+                done => runner.job.pace.after_transaction(done?, 0),
+            }
+        }
+        self.note_cycles(&cycles);
+        Ok(())
+    }
+
+    fn note_cycles(&mut self, cycles: &Cycles) {
+        if cycles.restored > 0 {
+            self.waiting = Waiting::MayBeFree;
+        }
+    }
+
+    fn undo_in_batches(&mut self, runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
+        reinstate_in_batches(runner)?;
+        let mut position = None;
+        loop {
+            let next = last_record(runner.job.conn(), &runner.ledger)?;
+            if matches!(runner.route, Route::Local)
+                && let Some(cycles) =
+                    self.cycles(runner.job.conn(), &runner.ledger, next.as_ref())?
+            {
+                self.restore_cycles(runner, cycles)?;
+            }
+            if self.begin_retry(runner.job.conn(), &runner.ledger, next.as_ref())? {
+                runner.route(false)?;
+                forget_stays_in_batches(runner)?;
+                reinstate_in_batches(runner)?;
+                continue;
+            }
+            let Some(record) = next else { break };
+            if self.obstacle.is_some() && (!record.is_rows || position != Some(record.position)) {
+                break;
+            }
+            position = Some(record.position);
+            if record.is_rows {
+                let block = self.block(runner.job.conn(), &runner.ledger, &record)?;
+                self.undo_block(runner, (&record, &block), restored)?;
+            } else {
+                runner.route(false)?;
+                runner.job.turn()?;
+                let done = runner.transact(|conn, ledger| self.undo_schema(conn, ledger))?;
+                runner.job.pace.after_transaction(done, 0);
+            }
+        }
+        self.obstacle.take().map_or(Ok(()), |obstacle| Err(self.blocked(&obstacle)))
+    }
+
+    /// Undoes the whole log in one transaction; returns the rows that were restored.
+    fn undo_at_once(&mut self, runner: &mut Runner<'_, '_>, rows: u64) -> Result<u64> {
+        if rows > ROWS_UNNOTICED {
+            let cause = if self.moved.is_empty() {
+                "replaced a table or a column"
+            } else {
+                "changed the keys of parent rows"
+            };
+            runner.job.monitor.warn(&format!(
+                "the file has {cause}, so its {rows} rows are rolled back in one transaction; \
+                 the application cannot write meanwhile"
+            ));
+        }
+        runner.job.turn()?;
+        let limit = Limit { rows: u64::MAX, time: Duration::MAX, may_wait: true };
+        let done = runner.transact(|conn, ledger| {
+            if !self.moved.is_empty() {
+                moved::prepare(conn, self.id, ledger, &self.moved)?;
+            }
+            begin(conn, ledger, self.id)?;
+            let mut restored = 0;
+            loop {
+                let next = last_record(conn, ledger)?;
+                if let Some(mut cycles) = self.cycles(conn, ledger, next.as_ref())? {
+                    cycles.restore((conn, ledger), &mut self.restorer, limit.time, &mut |_| {})?;
+                    self.note_cycles(&cycles);
+                }
+                if self.begin_retry(conn, ledger, next.as_ref())? {
+                    Restorer::forget_stays(conn, ledger, u64::MAX)?;
+                    while ledger.reinstate_one(conn)? {}
+                    continue;
+                }
+                let Some(record) = next else { break };
+                if record.is_rows {
+                    let block = self.block(conn, ledger, &record)?;
+                    restored += self.undo_entries(
+                        conn,
+                        ledger,
+                        (&record, &block, record.undone),
+                        limit,
+                        &mut 0,
+                    )?;
+                } else {
+                    self.undo_schema(conn, ledger)?;
+                }
+                if let Some(obstacle) = self.obstacle.take() {
+                    return Err(self.blocked(&obstacle));
+                }
+            }
+            moved::check_restored(conn, self.id, ledger, &self.moved)?;
+            Ok(restored)
+        });
+        match done {
+            Err(RunError::TakenBack { message }) => Err(self.blocked(&message)),
+            done => Ok(runner.job.pace.after_batch(done?, rows, 0)),
+        }
+    }
+
+    fn blocked(&self, obstacle: &str) -> RunError {
+        let id = self.id;
+        let end = if self.is_atomic { "close" } else { "forget" };
+        RunError::Blocked {
+            at: format!("migration {id}"),
+            problem: format!(
+                "the rollback cannot be completed: {}; the undo log keeps all that is not restored: remove the cause and repeat \
+                 the command; to give those values up instead, `dotfill {end} {id} --db FILE`",
+                shown(obstacle)
+            ),
+        }
+    }
+
+    fn damaged(&self, record: &Record) -> RunError {
+        RunError::refused(
+            self.id,
+            format!("block {} of its undo log is damaged", record.id),
+            "restore a backup",
+        )
+    }
+
+    /// The entries of a record that are to be undone. Fails if a table or a column for their old values is missing.
+    fn block(&mut self, conn: &Connection, ledger: &Ledger, record: &Record) -> Result<Block> {
+        let mut block =
+            record.data.as_deref().and_then(Block::decode).ok_or_else(|| self.damaged(record))?;
+        let is_wanted: Vec<bool> = block
+            .shapes
+            .iter()
+            .map(|shape| {
+                !shape.is_witness()
+                    && (record.position == KEPT || !ledger.is_discarded(&shape.table, record.id))
+            })
+            .collect();
+        block.entries.retain(|entry| is_wanted[entry.shape]);
+        // A kept record may be about a table or a column that the rollback itself has dropped since.
+        for shape in block.used_shapes().filter(|_| record.position != KEPT && !is_lenient()) {
+            if let Some(missing) = self.restorer.missing_for(conn, shape)? {
+                return Err(self.blocked(&format!("{missing} was dropped or renamed")));
+            }
+        }
+        self.restorer.find_lost_parents(conn, ledger)?;
+        Ok(block)
+    }
+
+    /// Undoes the changes of the schema at the end of the log together, so that the application misses no table.
+    fn undo_schema(&mut self, conn: &Connection, ledger: &Ledger) -> Result<()> {
+        while let Some(record) = last_record(conn, ledger)?.filter(|record| !record.is_rows) {
+            let data = record.data.as_deref().unwrap_or_default();
+            let inverse: Inverse =
+                serde_json::from_slice(data).map_err(|_| self.damaged(&record))?;
+            set_foreign_keys(conn, false)?;
+            save(conn, ledger, &record, 0, 0)?;
+            if let Some(name) = inverse.dropped_index() {
+                self.large.take_entries(conn, self.id, name)?;
+            }
+            match crate::script::runner::replicated::undo_schema(conn, &inverse)? {
+                Applied::Done => {
+                    ledger.adapt_kept(conn, &inverse)?;
+                    inverse
+                        .rename()
+                        .map_or(Ok(()), |rename| Restorer::follow_rename(conn, ledger, &rename))?;
+                }
+                Applied::Stays(why) if self.replacements.contains(&record.id) => {
+                    return Err(RunError::Blocked {
+                        at: format!("migration {}", self.id),
+                        problem: format!(
+                            "it is not rolled back, because the application has written to what replaces a renamed table or column, \
+                             and those writes would disappear ({}); undo the file with a new one, which carries them over",
+                            shown(&why)
+                        ),
+                    });
+                }
+                Applied::Failed(why) if !is_lenient() => return Err(self.blocked(&why)),
+                Applied::Stays(reason) | Applied::Failed(reason) => {
+                    let key = record.id.to_string();
+                    let stays =
+                        LeftRow { line: 0, table: String::new(), key, reason, matches: None };
+                    ledger.leave(conn, ROLLBACK, &stays)?;
+                    ledger.keep(conn, ("schema", false), data)?;
+                }
+            }
+        }
+        Ok(self.restorer.read_schema_again(conn)?)
+    }
+}

@@ -1,0 +1,180 @@
+//! Undoes the entries of one record of rows, and keeps those that stay.
+
+use std::time::Instant;
+
+use rusqlite::Connection;
+
+use super::{Limit, RETRIES, Replay, Waiting, save};
+use crate::db::DbError;
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::quote::ident;
+use crate::job::error::{Result, RunError};
+use crate::script::rollback::guard;
+use crate::script::rollback::restore::{Restored, Stay};
+use crate::script::runner::Runner;
+use crate::script::runner::log::block::{Block, Entry};
+use crate::script::runner::log::kept::KEPT;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::connection::set_foreign_keys;
+use crate::script::statement::ledger::{Ledger, Record};
+
+impl Replay<'_> {
+    pub(super) fn undo_block(
+        &mut self,
+        runner: &mut Runner<'_, '_>,
+        (record, block): (&Record, &Block),
+        restored: &mut u64,
+    ) -> Result<()> {
+        let (mut undone, mut suspects, mut refusal) = (record.undone, u64::MAX, None::<String>);
+        let is_replicated = |table: &str| CrTable::exists(runner.job.conn(), table).unwrap_or(true);
+        runner.route(block.shapes.iter().any(|shape| is_replicated(&shape.table)))?;
+        let records =
+            block.shapes.iter().map(|shape| shape.columns.len() as u64).max().unwrap_or(1);
+        loop {
+            let limit = Limit {
+                rows: runner
+                    .job
+                    .turn()?
+                    .min(suspects)
+                    .min(runner.route.rows_max(runner.job, records)),
+                time: runner.job.pace.budget().time,
+                may_wait: suspects >= block.entries.len() as u64,
+            };
+            let (ledger, mut tried, obstacle) = (&runner.ledger, 0, self.obstacle.clone());
+            let done = runner.route.transact(runner.job, ledger, |conn| {
+                let rest = &block.entries[..block.entries.len().saturating_sub(undone)];
+                let Some((message, entry)) = refusal.take().zip(rest.last()) else {
+                    return Ok(self.undo_entries(
+                        conn,
+                        ledger,
+                        (record, block, undone),
+                        limit,
+                        &mut tried,
+                    )?);
+                };
+                let stay = self.restorer.judge_error(&block.shapes[entry.shape], message);
+                self.leave(conn, ledger, block, entry, stay)?;
+                let enforces = self.enforces_foreign_keys(ledger, record, block);
+                ledger.keep(
+                    conn,
+                    ("rows", enforces),
+                    &block.part([entry].into_iter()).encode(true)?,
+                )?;
+                tried = 1;
+                Ok(save(conn, ledger, record, undone + 1, block.entries.len()).map(|()| 0)?)
+            });
+            if !matches!(done, Ok(Some(_))) {
+                self.obstacle = obstacle;
+            }
+            match done {
+                // A deferred constraint, or a trigger that rolls back, does not name its row.
+                Err(RunError::TakenBack { message }) if tried <= 1 => refusal = Some(message),
+                Err(RunError::TakenBack { .. }) => suspects = tried as u64 / 2,
+                done => {
+                    let Some(done) = done? else { continue };
+                    *restored += runner.job.pace.after_batch(done, tried as u64, 0);
+                    runner.job.pace.passed(tried as u64);
+                    (undone, suspects) = (undone + tried, suspects.saturating_mul(2));
+                    if undone >= block.entries.len() {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Foreign keys would keep out the orphans that were there. They are needed where their actions undo a cascade.
+    fn enforces_foreign_keys(&self, ledger: &Ledger, record: &Record, block: &Block) -> bool {
+        record.foreign_keys
+            && (record.position == KEPT
+                || ledger.had_parents.contains(&record.position)
+                || block.used_shapes().any(|shape| self.restorer.changes_parent_key(shape)))
+    }
+
+    /// Undoes the entries of a block before the last `undone`, from the end, and saves the checkpoint. Counts them in
+    /// `tried`, and returns how many were restored.
+    pub(super) fn undo_entries(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        (record, block, undone): (&Record, &Block, usize),
+        limit: Limit,
+        tried: &mut usize,
+    ) -> Result<u64, DbError> {
+        let enforces = self.enforces_foreign_keys(ledger, record, block);
+        set_foreign_keys(conn, enforces)?;
+        if record.foreign_keys && !enforces {
+            let restoring =
+                block.used_shapes().filter(|shape| self.restorer.writes_reference(shape));
+            self.unchecked.extend(restoring.map(|shape| shape.table.clone()));
+        }
+        self.restorer.forget_table_ends();
+        let is_guarded = guard::install(conn, block)?;
+        let (began, mut waiting, mut kept) = (Instant::now(), Vec::new(), Vec::new());
+        let mut attempt = |at: usize, waiting: &mut Vec<_>| {
+            match self.restorer.restore(conn, ledger, block, &block.entries[at])? {
+                Restored::Yes => {}
+                Restored::NotYet(stay) => waiting.push((at, stay)),
+                Restored::No(stay) => {
+                    kept.push(at);
+                    self.leave(conn, ledger, block, &block.entries[at], stay)?;
+                }
+            }
+            Ok::<_, DbError>(())
+        };
+        for at in (0..block.entries.len().saturating_sub(undone)).rev() {
+            let is_enough =
+                *tried as u64 >= limit.rows || *tried > 0 && began.elapsed() > limit.time;
+            if is_enough && (waiting.is_empty() || !limit.may_wait) {
+                break;
+            }
+            *tried += 1;
+            attempt(at, &mut waiting)?;
+        }
+        for _ in 0..RETRIES {
+            let before = std::mem::take(&mut waiting);
+            before.iter().rev().try_for_each(|(at, _)| attempt(*at, &mut waiting))?;
+            if waiting.len() == before.len() {
+                break;
+            }
+        }
+        self.waiting = match self.waiting {
+            Waiting::Nothing if !waiting.is_empty() => Waiting::Kept,
+            Waiting::Kept if *tried > kept.len() + waiting.len() => Waiting::MayBeFree,
+            unchanged => unchanged,
+        };
+        for (at, stay) in waiting {
+            self.may_have_cycles |= block.shapes[block.entries[at].shape].verb == Verb::Update;
+            kept.push(at);
+            self.leave(conn, ledger, block, &block.entries[at], stay)?;
+        }
+        if is_guarded {
+            guard::uninstall(conn)?;
+        }
+        kept.sort_unstable();
+        if !kept.is_empty() {
+            let part = block.part(kept.iter().map(|at| &block.entries[*at]));
+            ledger.keep(conn, ("rows", enforces), &part.encode(true)?)?;
+        }
+        save(conn, ledger, record, undone + *tried, block.entries.len())?;
+        Ok((*tried - kept.len()) as u64)
+    }
+
+    fn leave(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        block: &Block,
+        entry: &Entry,
+        stay: Stay,
+    ) -> Result<(), DbError> {
+        let is_obstacle =
+            matches!(stay, Stay::Obstacle(_)) && !crate::compat::rollback::is_lenient();
+        let row = self.restorer.leave(conn, ledger, (block, entry), stay)?;
+        if is_obstacle && self.obstacle.is_none() {
+            self.obstacle =
+                Some(format!("table {}, row ({}): {}", ident(&row.table), row.key, row.reason));
+        }
+        Ok(())
+    }
+}

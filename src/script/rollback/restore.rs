@@ -1,0 +1,437 @@
+//! Undoes one entry of a block, unless the application has written its row since, and lists the entries that stay.
+
+mod cycles;
+mod holders;
+mod parents;
+mod row;
+
+use std::collections::HashSet;
+
+use rusqlite::Connection;
+
+pub(super) use self::cycles::Cycles;
+use self::holders::Holders;
+use self::parents::Parent;
+use self::row::Row;
+use super::copies::Copies;
+use super::guard::DEPENDED_ON;
+use crate::db::expr::row_error;
+use crate::db::foreign_keys::ForeignKey;
+use crate::db::quote::{ident, list};
+use crate::db::{DbError, Position, Sql};
+use crate::script::runner::conflicts::left::{LeftRow, shown};
+use crate::script::runner::log::block::{Block, Entry, Shape, Tables};
+use crate::script::runner::log::likeness::Recogniser;
+use crate::script::runner::log::schema_undo::Rename;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::key::{Key, values};
+use crate::script::statement::ledger::Ledger;
+
+/// The position under which the list of left rows has those of a rollback.
+pub(crate) const ROLLBACK: i64 = -1;
+/// Under these positions that list has the rollback's own notes: the parents that were not restored; the keys that may
+/// belong to another row now; and, as the reason, the new rowid of a restored row.
+const LOST_PARENTS: i64 = -2;
+const DOUBTFUL_KEYS: i64 = -3;
+const NEW_ROWIDS: i64 = -4;
+
+const WHAT: &str = "restore a row";
+const LOST_PARENT: &str = "the row that it refers to was not restored";
+
+/// Why an entry is not undone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Stay {
+    /// A write of the application wins.
+    Overtaken(String),
+    /// Its cell is still empty, but the row may be a new one ([`crate::script::runner::log::emptied`]).
+    Unsure,
+    /// It has the file's values, but its other cells suggest a new row ([`crate::script::runner::log::likeness`]).
+    Unlike,
+    /// A later entry about its key stays, and is listed.
+    Held,
+    /// Something prevents it that the user can remove.
+    Obstacle(String),
+}
+
+/// What became of an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Restored {
+    Yes,
+    No(Stay),
+    /// A constraint or a child is in its way, which undoing another entry may remove.
+    NotYet(Stay),
+}
+
+/// Undoes entries.
+#[derive(Debug)]
+pub(super) struct Restorer {
+    tables: Tables,
+    foreign_keys: Vec<ForeignKey>,
+    copies: Copies,
+    holders: Holders,
+    /// The parents that the pending records will not restore; `None` until those are read.
+    lost_parents: Option<HashSet<Parent>>,
+    /// Whether the list may have notes; `None` until that is looked up.
+    has_notes: Option<bool>,
+    /// `None` if the written cells alone identify a row.
+    recogniser: Option<Recogniser>,
+}
+
+impl Restorer {
+    pub fn new(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
+        let foreign_keys = ForeignKey::all(conn)?;
+        Ok(Self {
+            tables: Tables::default(),
+            foreign_keys,
+            copies: Copies::default(),
+            holders: Holders::default(),
+            lost_parents: None,
+            has_notes: None,
+            recogniser: crate::compat::rollback::compares_other_cells()
+                .then(|| Recogniser::new(conn, ledger))
+                .transpose()?,
+        })
+    }
+
+    pub fn read_schema_again(&mut self, conn: &Connection) -> Result<(), DbError> {
+        (self.tables, self.foreign_keys) = (Tables::default(), ForeignKey::all(conn)?);
+        (self.holders, self.lost_parents) = (Holders::default(), None);
+        Ok(())
+    }
+
+    /// Called before it undoes the entries of another block, or in another transaction.
+    pub fn forget_table_ends(&mut self) {
+        self.recogniser.iter_mut().for_each(Recogniser::forget_table_ends);
+    }
+
+    /// Removes up to `rows` entries that stay from the list, before they are tried again. Returns how many.
+    pub fn forget_stays(conn: &Connection, ledger: &Ledger, rows: u64) -> Result<u64, DbError> {
+        let sql = format!(
+            "DELETE FROM {0} WHERE (position, table_name, key) IN (SELECT position, table_name, key FROM {0} \
+             WHERE position BETWEEN {DOUBTFUL_KEYS} AND {ROLLBACK} LIMIT ?1)",
+            ledger.table("left")
+        );
+        conn.run(WHAT, &sql, [i64::try_from(rows).unwrap_or(i64::MAX)])
+    }
+
+    /// Has the notes about rows follow a table that the rollback has renamed.
+    pub fn follow_rename(
+        conn: &Connection,
+        ledger: &Ledger,
+        rename: &Rename,
+    ) -> Result<(), DbError> {
+        let sql = format!(
+            "UPDATE OR REPLACE {} SET table_name = lower(?2) WHERE position <= {DOUBTFUL_KEYS} AND table_name = lower(?1) AND ?3",
+            ledger.table("left")
+        );
+        conn.run(WHAT, &sql, (&rename.from, &rename.to, rename.table.is_none())).map(drop)
+    }
+
+    /// The table or the column that is missing for the old values of a shape.
+    pub fn missing_for(
+        &mut self,
+        conn: &Connection,
+        shape: &Shape,
+    ) -> Result<Option<String>, DbError> {
+        if shape.verb == Verb::Insert {
+            return Ok(None);
+        }
+        let name = ident(&shape.table);
+        let Some(table) = self.tables.get(conn, &shape.table)? else {
+            return Ok(Some(format!("table {name}")));
+        };
+        let is_missing = |column: &&String| {
+            table.column(column).is_none() && table.scan.terms[0].sql != **column
+        };
+        Ok(shape
+            .columns
+            .iter()
+            .find(is_missing)
+            .map(|column| format!("column {name}.{}", ident(column))))
+    }
+
+    /// Whether a shape updates a column that a foreign key refers to.
+    pub fn changes_parent_key(&self, shape: &Shape) -> bool {
+        let mut keys =
+            self.foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&shape.table));
+        shape.verb == Verb::Update
+            && keys.any(|key| key.columns.iter().any(|(_, parent)| shape.has_column(parent)))
+    }
+
+    /// Whether a shape has old values of a foreign key.
+    pub fn writes_reference(&self, shape: &Shape) -> bool {
+        let mut keys = self.foreign_keys.iter().filter(|key| key.child == shape.table);
+        keys.any(|key| key.columns.iter().any(|(child, _)| shape.has_column(child)))
+    }
+
+    /// Tells a unique key that the application has taken, or a parent that it has deleted, from an obstacle.
+    pub fn judge_error(&self, shape: &Shape, message: String) -> Stay {
+        let is_taken = message.strip_prefix("UNIQUE constraint failed: ").is_some_and(|key| {
+            key.starts_with("index '") || key.starts_with(&format!("{}.", shape.table))
+        });
+        if is_taken
+            || message.starts_with(DEPENDED_ON)
+            || message.starts_with("FOREIGN KEY") && !self.changes_parent_key(shape)
+        {
+            Stay::Overtaken(message)
+        } else {
+            Stay::Obstacle(message)
+        }
+    }
+
+    /// Undoes an entry, inside the caller's transaction.
+    pub fn restore(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        block: &Block,
+        entry: &Entry,
+    ) -> Result<Restored, DbError> {
+        let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
+        let mut key = entry.key.clone();
+        if self.has_notes(conn, ledger)? {
+            if shape.verb != Verb::Insert && self.has_lost_parent(conn, ledger, shape, old)? {
+                return Ok(Restored::No(Stay::Overtaken(LOST_PARENT.to_owned())));
+            }
+            let noted = |position| note(conn, ledger, position, &about_row(shape, &entry.key));
+            if shape.verb != Verb::Delete {
+                if noted(DOUBTFUL_KEYS)?.is_some() {
+                    return Ok(Restored::No(Stay::Held));
+                }
+                key = noted(NEW_ROWIDS)?
+                    .and_then(|rowid| rowid.parse().ok())
+                    .map_or(key, Key::Integer);
+            }
+        }
+        if self.may_be_new(conn, block, entry, &key)? {
+            return Ok(Restored::No(Stay::Unlike));
+        }
+        if self.awaits_parent(conn, (shape, old), &key)? {
+            return Ok(Restored::NotYet(Stay::Overtaken(LOST_PARENT.to_owned())));
+        }
+        match self.write(conn, ledger, (shape, old), entry, &key) {
+            Err(error) if error.is_row_error() && !conn.is_autocommit() => {
+                let message = row_error(error)?;
+                // The children of a deleted row whose unique key is taken must not be restored meanwhile.
+                let may_wait = shape.verb != Verb::Delete || message.starts_with("FOREIGN KEY");
+                let stay = self.judge_error(shape, message);
+                Ok(if may_wait { Restored::NotYet(stay) } else { Restored::No(stay) })
+            }
+            done => done,
+        }
+    }
+
+    /// Whether undoing an entry would change the row at `key`, although that may be a new one.
+    fn may_be_new(
+        &mut self,
+        conn: &Connection,
+        block: &Block,
+        entry: &Entry,
+        key: &Key,
+    ) -> Result<bool, DbError> {
+        let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
+        // A parent key is unique, so it identifies its row; and children may be restored before it.
+        if entry.description.is_none() || self.changes_parent_key(shape) {
+            return Ok(false);
+        }
+        let (Some(table), Some(recogniser)) =
+            (self.tables.fitting(conn, shape)?, &mut self.recogniser)
+        else {
+            return Ok(false);
+        };
+        let row = Row { conn, table: &table, shape, old, foreign_keys: &[] };
+        Ok(recogniser.may_be_new(conn, &table, block, entry, key)?
+            && row.is_unchanged(&Entry { key: key.clone(), ..entry.clone() })?
+            && row.would_change(key, &shape.columns)?)
+    }
+
+    fn write(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        (shape, old): (&Shape, &[u8]),
+        entry: &Entry,
+        key: &Key,
+    ) -> Result<Restored, DbError> {
+        let Some(table) = self.tables.fitting(conn, shape)? else {
+            let why = "its table, or a column of it, no longer exists";
+            return Ok(Restored::No(Stay::Overtaken(why.to_owned())));
+        };
+        let row = Row { conn, table: &table, shape, old, foreign_keys: &self.foreign_keys };
+        match shape.verb {
+            Verb::Update => {
+                row.undo_update(entry, key, self.tables.defaults(&table, &shape.columns))
+            }
+            Verb::Insert => {
+                let stored = table.stored_columns().map(|column| &column.name);
+                let is_added = |name: &&String| {
+                    !shape.guards.iter().any(|guard| guard.eq_ignore_ascii_case(name))
+                };
+                let added: Vec<String> = stored.filter(is_added).cloned().collect();
+                row.undo_insert(
+                    entry,
+                    key,
+                    (&added, self.tables.defaults(&table, &added)),
+                    &mut self.copies,
+                )
+            }
+            Verb::Delete => {
+                let (restored, has_moved) = row.insert_again(key)?;
+                if has_moved && restored == Restored::Yes {
+                    let rowid = conn.last_insert_rowid().to_string();
+                    self.add_note(conn, ledger, NEW_ROWIDS, about_row(shape, key), rowid)?;
+                }
+                Ok(restored)
+            }
+        }
+    }
+
+    /// Lists an entry that stays, and returns that item. The children of a deleted row that is not restored are not restored
+    /// either, nor its earlier values: they would go to whichever row has taken its key.
+    pub fn leave(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        (block, entry): (&Block, &Entry),
+        stay: Stay,
+    ) -> Result<LeftRow, DbError> {
+        let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
+        let table = self.tables.fitting(conn, shape)?;
+        let key_names: Vec<&String> =
+            table.iter().flat_map(|table| &table.key).map(|key| &key.name).collect();
+        let is_deleted = shape.verb == Verb::Delete;
+        let key = match table.as_deref() {
+            Some(table) => {
+                Row { conn, table, shape, old, foreign_keys: &[] }.missing_key(&entry.key)?
+            }
+            None => None,
+        };
+        let key = key.map_or_else(|| shown(conn, table.as_deref(), &entry.key), Ok)?;
+        if is_deleted || matches!(stay, Stay::Unsure | Stay::Unlike) {
+            let position = entry.key.position();
+            let key = table
+                .as_ref()
+                .filter(|_| !is_deleted)
+                .map(|table| position.key(conn, table))
+                .transpose()?;
+            let key_cells = key_names
+                .iter()
+                .copied()
+                .zip(key.iter().flat_map(|key| &key.0).map(|value| value.as_ref()));
+            self.copies.add(
+                &shape.table,
+                &key_names,
+                key_cells.chain(shape.columns.iter().zip(values(old))),
+            );
+            self.add_note(
+                conn,
+                ledger,
+                DOUBTFUL_KEYS,
+                about_row(shape, &entry.key),
+                String::new(),
+            )?;
+        }
+        let referring = self
+            .foreign_keys
+            .iter()
+            .filter(|key| is_deleted && key.parent.eq_ignore_ascii_case(&shape.table));
+        let lost = referring.filter_map(|key| {
+            Some(key.lost(&shape.old_values(old, key.columns.iter().map(|(_, parent)| parent))?))
+        });
+        let mut lost: Vec<Parent> = lost.collect();
+        // The rows of a table that refers to itself may wait for each other's keys, and are then restored together.
+        let is_own = |key: &ForeignKey| {
+            key.child == shape.table && key.parent.eq_ignore_ascii_case(&shape.table)
+        };
+        let moves_keys = self.changes_parent_key(shape) && !self.foreign_keys.iter().any(is_own);
+        if let Some(table) = table.as_deref().filter(|_| moves_keys) {
+            let row = Row { conn, table, shape, old, foreign_keys: &self.foreign_keys };
+            lost.extend(row.former_parents(&entry.key, false)?);
+        }
+        for parent in lost {
+            self.add_note(conn, ledger, LOST_PARENTS, parent, String::new())?;
+        }
+        let mut row = LeftRow {
+            line: 0,
+            table: shape.table.clone(),
+            key,
+            reason: String::new(),
+            matches: Some(true),
+        };
+        row.reason = match stay {
+            Stay::Held => return Ok(row),
+            Stay::Unsure => "another cell has changed since its value was removed, so it may be a new row with the same key".to_owned(),
+            Stay::Unlike => "its other cells have changed since, so it may be a new row with the same key".to_owned(),
+            Stay::Overtaken(why) | Stay::Obstacle(why) => why,
+        };
+        ledger.leave(conn, ROLLBACK, &row)?;
+        Ok(row)
+    }
+
+    fn has_notes(&mut self, conn: &Connection, ledger: &Ledger) -> Result<bool, DbError> {
+        if self.has_notes.is_none() {
+            let sql = format!("SELECT 1 FROM {} WHERE position < {ROLLBACK}", ledger.table("left"));
+            self.has_notes = Some(conn.has(WHAT, &sql, [])?);
+        }
+        Ok(self.has_notes == Some(true))
+    }
+
+    fn add_note(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        position: i64,
+        (table, key): (String, String),
+        reason: String,
+    ) -> Result<(), DbError> {
+        self.has_notes = Some(true);
+        ledger.leave(conn, position, &LeftRow { line: 0, table, key, reason, matches: None })
+    }
+
+    fn has_lost_parent(
+        &self,
+        conn: &Connection,
+        ledger: &Ledger,
+        shape: &Shape,
+        old: &[u8],
+    ) -> Result<bool, DbError> {
+        for key in self.foreign_keys.iter().filter(|key| key.child == shape.table) {
+            if let Some(values) = shape.old_values(old, key.columns.iter().map(|(child, _)| child))
+                && note(conn, ledger, LOST_PARENTS, &key.lost(&values))?.is_some()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// How a note names the row at `key`.
+fn about_row(shape: &Shape, key: &Key) -> (String, String) {
+    (shape.table.to_ascii_lowercase(), key.position().to_text())
+}
+
+fn note(
+    conn: &Connection,
+    ledger: &Ledger,
+    position: i64,
+    (table, key): &(String, String),
+) -> Result<Option<String>, DbError> {
+    let sql = format!(
+        "SELECT reason FROM {} WHERE position = ?1 AND table_name = ?2 AND key = ?3",
+        ledger.table("left")
+    );
+    conn.first(WHAT, &sql, (position, table, key), |row| row.get(0))
+}
+
+impl ForeignKey {
+    /// How the list names the parent that has these values.
+    fn lost(&self, values: &Position) -> (String, String) {
+        let columns = list(self.columns.iter().map(|(_, parent)| ident(parent)));
+        // A child may hold a number as a text.
+        (
+            format!("{}({columns})", ident(&self.parent)).to_ascii_lowercase(),
+            values.to_string().replace('\'', ""),
+        )
+    }
+}

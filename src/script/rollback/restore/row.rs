@@ -1,0 +1,232 @@
+//! The reads and writes that undo one entry.
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::{Restored, Stay, WHAT};
+use crate::db::foreign_keys::ForeignKey;
+use crate::db::keys::parameters;
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
+use crate::script::rollback::copies::Copies;
+use crate::script::runner::log::block::{Entry, Shape, fingerprint, is_vacant, read_rows};
+use crate::script::runner::log::emptied::Defaults;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::key::{Key, bind, values};
+
+const CHANGED: &str = "it has changed since";
+
+/// One entry, with its table.
+pub(super) struct Row<'r> {
+    pub conn: &'r Connection,
+    pub table: &'r Table,
+    pub shape: &'r Shape,
+    pub old: &'r [u8],
+    pub foreign_keys: &'r [ForeignKey],
+}
+
+fn overtaken(why: &str) -> Restored {
+    Restored::No(Stay::Overtaken(why.to_owned()))
+}
+
+impl Row<'_> {
+    /// The encoded guards and columns of the row at `key`.
+    fn read(&self, key: &Key) -> Result<Option<Vec<u8>>, DbError> {
+        let mut found = None;
+        read_rows(self.conn, self.table, self.shape, &[key], &mut |_, values| {
+            found = Some(values.to_vec());
+        })
+        .doing(WHAT)?;
+        Ok(found)
+    }
+
+    /// The declared key among the old values, if the row is missing and `key` does not name it for the user.
+    pub fn missing_key(&self, key: &Key) -> Result<Option<String>, DbError> {
+        let names = self.table.key.iter().map(|key| &key.name);
+        let Some(declared) = self.shape.old_values(self.old, names) else { return Ok(None) };
+        let is_missing = self.shape.verb == Verb::Delete
+            || self.table.key_kind == KeyKind::Rowid && self.read(key)?.is_none();
+        Ok(is_missing.then(|| declared.to_string()))
+    }
+
+    /// `key`, or for a vacant one the rowid of the row that has the old declared key.
+    fn locate(&self, key: &Key) -> Result<Key, DbError> {
+        let (table, names) = (self.table, self.table.key.iter().map(|key| &key.name));
+        let declared = is_vacant(table, key).then(|| self.shape.old_values(self.old, names));
+        let Some(declared) = declared.flatten() else { return Ok(key.clone()) };
+        let sql = format!(
+            "SELECT {} FROM main.{} WHERE {}",
+            table.scan.columns(),
+            table.sql(),
+            table.key_match_sql()
+        );
+        let rowid = self.conn.first(WHAT, &sql, params_from_iter(declared.0), |row| row.get(0))?;
+        Ok(rowid.map_or_else(|| key.clone(), Key::Integer))
+    }
+
+    fn execute(&self, sql: &str, key: Option<&Key>, values: &[u8]) -> Result<Restored, DbError> {
+        // A function that only the application has fails for the rows whose triggers call it.
+        let mut statement =
+            db::absent::naming_functions(self.conn, || self.conn.prepare_cached(sql))
+                .doing(WHAT)?;
+        let first = key.map_or(Ok(1), |key| key.bind(&mut statement));
+        let rows = first
+            .and_then(|first| bind(&mut statement, first, values))
+            .and_then(|_| statement.raw_execute())
+            .doing(WHAT)?;
+        Ok(if rows > 0 {
+            Restored::Yes
+        } else {
+            Restored::No(Stay::Obstacle("a trigger ignores the write".to_owned()))
+        })
+    }
+
+    /// Inserts a deleted row, under its old rowid if that is free. Also returns whether it has got another.
+    pub fn insert_again(&self, key: &Key) -> Result<(Restored, bool), DbError> {
+        let is_taken = is_vacant(self.table, key) || self.read(key)?.is_some();
+        if is_taken && self.table.key_kind != KeyKind::Rowid {
+            return Ok((overtaken("its key has been taken by another row"), false));
+        }
+        let key = Some(key).filter(|_| !is_taken && self.table.key_kind == KeyKind::Rowid);
+        let names = key
+            .map(|_| self.table.scan.terms[0].sql.clone())
+            .into_iter()
+            .chain(self.shape.columns.iter().map(|name| ident(name)));
+        let names: Vec<String> = names.collect();
+        let clause = if self.table.resolves_conflicts { "OR ABORT " } else { "" };
+        let sql = format!(
+            "INSERT {clause}INTO main.{} ({}) VALUES ({})",
+            self.table.sql(),
+            names.join(", "),
+            parameters(names.len())
+        );
+        Ok((self.execute(&sql, key, self.old)?, is_taken))
+    }
+
+    /// The values that some columns have in the row at `key`.
+    pub fn cells(&self, key: &Key, columns: &[String]) -> Result<Option<Vec<u8>>, DbError> {
+        let shape = Shape {
+            table: String::new(),
+            verb: Verb::Insert,
+            columns: Vec::new(),
+            guards: columns.to_vec(),
+        };
+        Row { shape: &shape, ..*self }.read(key)
+    }
+
+    /// Whether the row of an entry is as the file has left it.
+    pub fn is_unchanged(&self, entry: &Entry) -> Result<bool, DbError> {
+        Ok(self.read(&entry.key)?.as_deref().map(fingerprint) == Some(entry.fingerprint))
+    }
+
+    /// Whether the row of an update has its old values.
+    pub fn is_restored(&self, entry: &Entry) -> Result<bool, DbError> {
+        Ok(!self.would_change(&entry.key, &self.shape.columns)?)
+    }
+
+    /// Whether undoing the entry gives one of these columns another value in the row at `key`.
+    pub fn would_change(&self, key: &Key, columns: &[String]) -> Result<bool, DbError> {
+        let own: Vec<String> =
+            columns.iter().filter(|name| self.shape.has_column(name)).cloned().collect();
+        let Some(old) = self.shape.old_values(self.old, own.iter()).filter(|_| !own.is_empty())
+        else {
+            return Ok(false);
+        };
+        Ok(self.shape.verb == Verb::Delete || self.cells(key, &own)? != Some(db::encoded(&old.0)))
+    }
+
+    /// Gives the row at `key` its old values, whatever it holds.
+    pub fn write_old(&self, key: &Key) -> Result<Restored, DbError> {
+        let numbered = self.shape.columns.iter().zip(self.table.scan.terms.len() + 1..);
+        let sets = list(numbered.map(|(name, i)| format!("{} = ?{i}", ident(name))));
+        let sql = format!("{} SET {sets} WHERE {}", self.table.update(), self.table.scan.is_at());
+        self.execute(&sql, Some(key), self.old)
+    }
+
+    /// Gives an updated row, which is at `key`, its old values. `defaults` are those of the shape's columns.
+    pub fn undo_update(
+        &self,
+        entry: &Entry,
+        key: &Key,
+        defaults: &Defaults,
+    ) -> Result<Restored, DbError> {
+        let key = &self.locate(key)?;
+        let now = self.read(key)?;
+        if now.as_deref().map(fingerprint) == Some(entry.fingerprint) {
+            return self.write_old(key);
+        }
+        // A foreign key action of the rollback may have restored it.
+        let before = entry.former_key.as_ref().map_or(Ok(now.clone()), |key| self.read(key))?;
+        let guards = self.shape.guards.len();
+        Ok(match now {
+            _ if before.is_some_and(|row| values(&row).skip(guards).eq(values(self.old))) => {
+                Restored::Yes
+            }
+            Some(now) if defaults.is_emptied(self.old, values(&now).skip(guards)) => {
+                Restored::No(Stay::Unsure)
+            }
+            Some(_) => overtaken(CHANGED),
+            None => overtaken("it has been deleted since, or has another key"),
+        })
+    }
+
+    /// Deletes an inserted row, which is at `key`. `added` are the columns that its table has got since.
+    pub fn undo_insert(
+        &self,
+        entry: &Entry,
+        key: &Key,
+        (added, defaults): (&[String], &Defaults),
+        copies: &mut Copies,
+    ) -> Result<Restored, DbError> {
+        let Some(now) = self.read(key)? else { return Ok(Restored::Yes) };
+        if fingerprint(&now) != entry.fingerprint
+            || !added.is_empty()
+                && self.cells(key, added)?.is_some_and(|row| !defaults.are_in(&row))
+        {
+            return Ok(overtaken(CHANGED));
+        }
+        if let Some(source) = copies.source_of(self.shape, &now) {
+            return Ok(overtaken(&format!(
+                "it may be the only copy of a row of {} that was not restored",
+                ident(source)
+            )));
+        }
+        if let Some(child) = self.child(key)? {
+            return Ok(Restored::NotYet(Stay::Overtaken(format!(
+                "rows of {} refer to it",
+                ident(child)
+            ))));
+        }
+        let sql =
+            format!("DELETE FROM main.{} WHERE {}", self.table.sql(), self.table.scan.is_at());
+        self.execute(&sql, Some(key), &[])
+    }
+
+    /// A table that has another row which refers to the row at `key`.
+    fn child(&self, key: &Key) -> Result<Option<&str>, DbError> {
+        let terms = &self.table.scan.terms;
+        for foreign_key in
+            self.foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&self.table.name))
+        {
+            let refers = foreign_key.refers("c", "p");
+            let is_at = |row: &str| {
+                db::keys::given(
+                    terms.iter().map(|term| format!("{row}.{}{}", term.sql, term.collate)),
+                )
+            };
+            let other = if foreign_key.child == self.table.name {
+                format!(" AND NOT ({})", is_at("c"))
+            } else {
+                String::new()
+            };
+            let (parent, child) = (self.table.sql(), ident(&foreign_key.child));
+            let sql = format!(
+                "SELECT 1 FROM {parent} AS p CROSS JOIN {child} AS c WHERE {} AND {refers}{other}",
+                is_at("p")
+            );
+            if self.conn.has(WHAT, &sql, params_from_iter(key.position().0))? {
+                return Ok(Some(&foreign_key.child));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,123 @@
+//! The list of rows that a file, or its rollback, has left as they were.
+//!
+//! `_dotfill_left_<n>(position, line, table_name, key, reason, matches)` has one row for each statement and row. `key` is
+//! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1, and -5
+//! for rows that were inserted since a switch; under the positions between it keeps notes of its own ([`crate::script::rollback::restore`]).
+
+use std::path::Path;
+
+use rusqlite::Connection;
+use serde::Serialize;
+
+use crate::db::{self, Access, DbError, Sql, Table};
+use crate::job::error::Result;
+use crate::script::statement::key::Key;
+use crate::script::statement::ledger::Ledger;
+
+/// The reason of a row that the application has inserted after a switch. Nothing of it was to be restored.
+pub(crate) const INSERTED_SINCE: &str = "it was inserted since, and may have the new form";
+
+/// A row that a statement, or a rollback, has left as it was.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct LeftRow {
+    /// The line of the statement; 0 for a rollback.
+    pub line: usize,
+    /// The table.
+    pub table: String,
+    /// The key, as SQL literals.
+    pub key: String,
+    /// Why it was left, or the error of a row that was skipped.
+    pub reason: String,
+    /// Whether it matched the statement when the statement ended; `None` for a row that has failed.
+    pub matches: Option<bool>,
+}
+
+/// Shows each row that the SQL file `id` has left alone, until `see` returns false.
+///
+/// # Errors
+/// When the database cannot be read.
+pub fn rows_left(db: &Path, id: &str, see: &mut dyn FnMut(LeftRow) -> bool) -> Result<()> {
+    let conn = db::open(db, Access::Read)?;
+    match Ledger::read(&conn, id)? {
+        Some(ledger) => Ok(ledger.each_left(&conn, see)?),
+        None => Ok(()),
+    }
+}
+
+/// The key by which people know the row at `key`.
+pub(crate) fn shown(
+    conn: &Connection,
+    table: Option<&Table>,
+    key: &Key,
+) -> Result<String, DbError> {
+    let position = key.position();
+    Ok(table.map_or(Ok(position.clone()), |table| position.key(conn, table))?.to_string())
+}
+
+impl Ledger {
+    pub fn leave(
+        &self,
+        conn: &Connection,
+        position: impl rusqlite::ToSql,
+        row: &LeftRow,
+    ) -> Result<(), DbError> {
+        let sql = format!(
+            "INSERT OR REPLACE INTO {} VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
+            self.table("left")
+        );
+        let values = (position, row.line, &row.table, &row.key, &row.reason, row.matches);
+        conn.run("record a row that is left alone", &sql, values).map(drop)
+    }
+
+    /// Takes a row off the list, because the statement at `position` has been applied to it after all.
+    pub fn unlist(
+        &self,
+        conn: &Connection,
+        position: usize,
+        table: &str,
+        key: &str,
+    ) -> Result<(), DbError> {
+        let sql = format!(
+            "DELETE FROM {} WHERE position = ?1 AND table_name = ?2 AND key = ?3 AND matches IS NOT NULL",
+            self.table("left")
+        );
+        conn.run("update the list of rows that were left alone", &sql, (position, table, key))
+            .map(drop)
+    }
+
+    pub fn each_left(
+        &self,
+        conn: &Connection,
+        see: &mut dyn FnMut(LeftRow) -> bool,
+    ) -> Result<(), DbError> {
+        let mut sql = format!(
+            "SELECT line, table_name, key, reason, matches FROM {0} WHERE position >= -1 \
+             UNION ALL SELECT line, table_name, key, reason, matches FROM {0} WHERE position = -5",
+            self.table("left")
+        );
+        let differences = crate::script::statement::ledger::cutover::differences_table(self.n);
+        if db::has_table(conn, &differences)? {
+            sql = format!("{sql} UNION ALL SELECT *, NULL FROM {differences}");
+        }
+        db::each_row(conn, ("list the rows that were left alone", &sql), [], &mut |row| {
+            let (line, table, key, reason, matches) = row.try_into()?;
+            Ok(see(LeftRow { line, table, key, reason, matches }))
+        })
+    }
+
+    /// How many rows the statement at a position has left alone, and how many of them still matched it.
+    pub fn count_left(
+        &self,
+        conn: &Connection,
+        position: impl rusqlite::ToSql,
+    ) -> Result<(u64, u64), DbError> {
+        let sql = format!(
+            "SELECT count(matches), coalesce(sum(matches), 0) FROM {} WHERE position = ?1",
+            self.table("left")
+        );
+        Ok(conn
+            .first("count the rows that were left alone", &sql, [position], |row| row.try_into())?
+            .unwrap_or_default())
+    }
+}

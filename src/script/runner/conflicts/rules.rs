@@ -1,0 +1,350 @@
+//! The rules by which the application wins: what its writes since the start of a file mean for each row.
+//!
+//! The writer turns notes into marks at the beginning of each of its transactions, before the checkpoint moves. So
+//! every note is judged by the checkpoint that was in force when it was made. Rows without a mark are untouched.
+//!
+//! A statement leaves a row alone if the application
+//! - has inserted it, or has changed a cell that the statement sets;
+//! - has changed a cell after an earlier statement read that cell; for a `DELETE`, any cell of a row that was read;
+//! - has changed a cell that the statement reads, if the statement compares with `'now'`;
+//! - has made an earlier statement leave it alone.
+//!
+//! In the second and the last case, a statement that uses none of the cells concerned still visits
+//! the row: it then gives the same values as if the write had come after the file.
+
+mod drain;
+
+use std::collections::{BTreeSet, HashSet};
+
+use rusqlite::{Connection, params_from_iter};
+use serde::{Deserialize, Serialize};
+
+use super::write_log::{WriteLog, label};
+use crate::db::keys::parameters;
+use crate::db::{self, Datum, DbError, Position, Range, ScanKey, Sql, Table};
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::analyse::{Batched, Verb};
+use crate::script::statement::key::Key;
+use crate::script::statement::ledger::Ledger;
+
+/// The notes that one transaction reads, of each table.
+pub(crate) const NOTES_PER_BATCH: usize = 128;
+
+/// What the application has done to one row.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(crate) struct RowState {
+    pub is_inserted: bool,
+    /// No row has this key any more.
+    pub is_gone: bool,
+    /// The row that had this key has another one now.
+    pub has_moved: bool,
+    /// The columns that it has changed.
+    pub changed: BTreeSet<String>,
+    /// The columns whose present value a statement should have read, and has not.
+    pub unread: BTreeSet<String>,
+    /// It has written the row after a statement read it, or made one leave the row alone.
+    pub is_behind: bool,
+    /// Later statements leave the row alone.
+    pub is_held: bool,
+    /// If this is known, only the statements that use these cells do so. The key needs no version:
+    /// a mark without it, and a release that ignores it, keep all later statements from the row.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
+    /// The statement that is done with the row, wherever the row is now.
+    pub done_by: Option<usize>,
+    /// The statement that has yet to visit the row, although its checkpoint may have passed it.
+    pub todo_by: Option<usize>,
+    /// The last note that makes a proposal for the row obsolete.
+    pub note: i64,
+    /// The first statement that is to be applied again, if the file is followed.
+    pub follow_from: usize,
+}
+
+/// The cells of the updates that have left a row alone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    sets: BTreeSet<String>,
+    reads: BTreeSet<String>,
+}
+
+impl RowState {
+    /// Has later statements leave the row alone: all of them, or those that use the cells of `hold`.
+    pub fn add_hold(&mut self, hold: Option<Hold>) {
+        let earlier = if self.is_held { self.hold.take() } else { Some(Hold::default()) };
+        self.hold = earlier.zip(hold).map(|(earlier, hold)| Hold {
+            sets: &earlier.sets | &hold.sets,
+            reads: &earlier.reads | &hold.reads,
+        });
+        self.is_held = true;
+    }
+}
+
+/// How far a statement has read its driver.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Frontier {
+    /// Up to this row; none yet for `None`.
+    Through(Option<Position>),
+    /// All rows, in a snapshot whose last note was this.
+    Snapshot(i64),
+}
+
+/// The current statement, as the rules need it.
+#[derive(Clone, Debug)]
+pub(crate) struct Pass {
+    pub position: usize,
+    verb: Verb,
+    driver: String,
+    reads: BTreeSet<String>,
+    sets: BTreeSet<String>,
+    compares_now: bool,
+    /// Whether it only sets cells or inserts rows, and causes no other write.
+    is_plain: bool,
+    pub frontier: Frontier,
+}
+
+impl Pass {
+    /// `None` for a statement without a driver.
+    pub fn new(step: &Step, batched: &Batched, frontier: Frontier) -> Option<Self> {
+        let driver = batched.driver()?.name.clone();
+        let reads = batched
+            .reads()
+            .remove(&driver)
+            .unwrap_or_default()
+            .iter()
+            .map(|name| label(name))
+            .collect();
+        let sets = batched.query.sets.iter().map(|name| label(name)).collect();
+        let Step { position, compares_now, .. } = *step;
+        let verb = batched.verb;
+        let is_plain = verb != Verb::Delete
+            && batched.effects.triggers.is_empty()
+            && batched.writes().count() == 1
+            && !batched.may_replace();
+        Some(Self { position, verb, driver, reads, sets, compares_now, is_plain, frontier })
+    }
+
+    /// Why the statement leaves a row alone, if it does.
+    pub fn why_left(&self, mark: &RowState) -> Option<&'static str> {
+        if mark.is_gone {
+            None
+        } else if mark.is_inserted {
+            Some("inserted by the application")
+        } else if !mark.changed.is_disjoint(&self.sets) {
+            Some("the application changed a cell that the statement sets")
+        } else if self.compares_now && !mark.changed.is_disjoint(&self.reads) {
+            Some("the application changed it after the instant that 'now' is")
+        } else if self.is_kept_from(mark) || self.verb == Verb::Delete && mark.is_behind {
+            Some("changed after an earlier statement read it, or left alone by one")
+        } else {
+            None
+        }
+    }
+
+    /// Whether the row is held, and the statement may depend on the cause: it reads a value that
+    /// earlier statements have not seen or not written, or replaces one that they still need.
+    fn is_kept_from(&self, mark: &RowState) -> bool {
+        let is_unaffected = |hold: &Hold| {
+            self.reads.is_disjoint(&(&mark.unread & &mark.changed))
+                && self.reads.is_disjoint(&hold.sets)
+                && self.sets.is_disjoint(&hold.sets)
+                && self.sets.is_disjoint(&hold.reads)
+        };
+        mark.is_held && !(self.is_plain && mark.hold.as_ref().is_some_and(is_unaffected))
+    }
+
+    /// Whether the walk through the driver passes over a row.
+    pub fn skips(&self, mark: &RowState) -> bool {
+        self.why_left(mark).is_some() || [mark.done_by, mark.todo_by].contains(&Some(self.position))
+    }
+
+    /// Records that the statement has left a row alone.
+    pub fn leave(&self, mark: &mut RowState) {
+        let missed =
+            self.reads.iter().filter(|column| mark.is_held || mark.changed.contains(*column));
+        mark.unread.extend(missed.cloned().collect::<Vec<_>>());
+        let is_for_cells = self.is_plain
+            && self.verb == Verb::Update
+            && (!mark.changed.is_disjoint(&self.sets) || self.is_kept_from(mark));
+        let cells = Hold { sets: self.sets.clone(), reads: self.reads.clone() };
+        mark.add_hold(is_for_cells.then_some(cells));
+        mark.is_behind = true;
+        (mark.done_by, mark.todo_by) = (Some(self.position), None);
+    }
+}
+
+/// The marks of one table.
+#[derive(Clone, Debug)]
+pub(crate) struct RowStates {
+    pub write_log: WriteLog,
+    pub table: Table,
+    scan: ScanKey,
+}
+
+impl RowStates {
+    /// The marks of every table that a file tracks.
+    pub fn all(conn: &Connection, ledger: &Ledger) -> Result<Vec<Self>, DbError> {
+        let open = |write_log: &WriteLog| {
+            let table = Table::read_to_index(conn, &write_log.table)?;
+            Ok(Self { write_log: write_log.clone(), scan: table.scan.over('k'), table })
+        };
+        ledger.write_logs.iter().map(open).collect()
+    }
+
+    /// Those of one table among `all`.
+    pub fn of<'m>(all: &'m [Self], table: &str) -> Option<&'m Self> {
+        all.iter().find(|marks| marks.table.name.eq_ignore_ascii_case(table))
+    }
+
+    /// Those of the table whose rows a statement goes through.
+    pub fn of_driver<'m>(all: &'m [Self], batched: &Batched) -> Option<&'m Self> {
+        Self::of(all, &batched.driver()?.name)
+    }
+
+    /// The marks for which `condition` holds, in the table's order, at most `limit`.
+    pub fn select(
+        &self,
+        conn: &Connection,
+        condition: &str,
+        values: impl rusqlite::Params,
+        limit: usize,
+    ) -> Result<Vec<(Key, RowState)>, DbError> {
+        let (keys, marks, order) = (self.scan.columns(), self.write_log.marks(), self.scan.order());
+        let limit = i64::try_from(limit).unwrap_or(-1);
+        let sql = format!(
+            "SELECT mark, {keys} FROM {marks} WHERE {condition} ORDER BY {order} LIMIT {limit}"
+        );
+        conn.all("read the application's writes", &sql, values, |row| {
+            Ok((Key::in_row(row, 1..1 + self.scan.terms.len()), db::json_column(row, 0)?))
+        })
+    }
+
+    pub fn within(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        limit: usize,
+    ) -> Result<Vec<(Key, RowState)>, DbError> {
+        self.select(conn, &self.scan.within(range), params_from_iter(range.parameters()), limit)
+    }
+
+    pub fn get(&self, conn: &Connection, key: &Key) -> Result<Option<RowState>, DbError> {
+        Ok(self
+            .select(conn, &self.scan.is_at(), params_from_iter(key.position().0), 1)?
+            .pop()
+            .map(|(_, mark)| mark))
+    }
+
+    /// The key of the last mark.
+    pub fn last_key(&self, conn: &Connection) -> Result<Option<Key>, DbError> {
+        let (keys, backwards) = (self.scan.columns(), self.scan.sorted("", true));
+        let sql =
+            format!("SELECT {keys} FROM {} ORDER BY {backwards} LIMIT 1", self.write_log.marks());
+        conn.first("read the application's writes", &sql, [], |row| {
+            Ok(Key::in_row(row, 0..self.scan.terms.len()))
+        })
+    }
+
+    pub fn any(&self, conn: &Connection, condition: &str) -> Result<bool, DbError> {
+        let sql = format!("SELECT 1 FROM {} WHERE {condition}", self.write_log.marks());
+        conn.has("read the application's writes", &sql, [])
+    }
+
+    /// The keys in a range that `pass` does not evaluate.
+    pub fn skipped(
+        &self,
+        conn: &Connection,
+        pass: &Pass,
+        range: &Range,
+    ) -> Result<HashSet<Key>, DbError> {
+        let marks = self.within(conn, range, usize::MAX)?;
+        Ok(marks.into_iter().filter(|(_, mark)| pass.skips(mark)).map(|(key, _)| key).collect())
+    }
+
+    pub fn put(&self, conn: &Connection, key: &Key, mark: &RowState) -> Result<(), DbError> {
+        let number = |n: usize| Datum::Integer(i64::try_from(n).unwrap_or(i64::MAX));
+        let mut values = key.position().0;
+        values.extend([
+            Datum::Text(serde_json::to_vec(mark).unwrap_or_default()),
+            Datum::Integer(i64::from(mark.is_behind || mark.is_inserted)),
+            mark.todo_by.map_or(Datum::Null, number),
+            number(mark.follow_from),
+        ]);
+        let sql = format!(
+            "INSERT OR REPLACE INTO {} VALUES ({})",
+            self.write_log.marks(),
+            parameters(values.len())
+        );
+        conn.run("record the application's writes", &sql, params_from_iter(values)).map(drop)
+    }
+
+    pub fn remove(&self, conn: &Connection, key: &Key) -> Result<(), DbError> {
+        let sql = format!("DELETE FROM {} WHERE {}", self.write_log.marks(), self.scan.is_at());
+        conn.run("record the application's writes", &sql, params_from_iter(key.position().0))
+            .map(drop)
+    }
+
+    /// Whether the application may have written the row at `key`. A row that is missing may have been replaced by any
+    /// other, without a note of its own.
+    pub fn was_written(
+        &self,
+        conn: &Connection,
+        key: &Key,
+        is_missing: bool,
+    ) -> Result<bool, DbError> {
+        let (new, former) = (self.scan.is_at(), self.table.scan.over('o').is_at());
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE ({new}) OR ({former}) OR {}",
+            self.write_log.notes(),
+            u8::from(is_missing)
+        );
+        Ok(self.get(conn, key)?.is_some()
+            || conn.has(
+                "read the application's writes",
+                &sql,
+                params_from_iter(key.position().0),
+            )?)
+    }
+
+    /// Whether the row at `key` has a note that has not been read.
+    pub fn has_note(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE verb IS NOT NULL AND {}",
+            self.write_log.notes(),
+            self.scan.is_at()
+        );
+        conn.has("read the application's writes", &sql, params_from_iter(key.position().0))
+    }
+
+    /// Has the marks follow a column that the file renames.
+    pub fn rename_column(
+        conn: &Connection,
+        write_log: &mut WriteLog,
+        from: &str,
+        to: &str,
+    ) -> Result<(), DbError> {
+        let (from, to) = (label(from), label(to));
+        let sql = format!("UPDATE {} SET mark = replace(mark, ?1, ?2)", write_log.marks());
+        conn.run(
+            "record the application's writes",
+            &sql,
+            [format!("\"{from}\""), format!("\"{to}\"")],
+        )?;
+        if let Some(read) = &mut write_log.read
+            && read.remove(&from)
+        {
+            read.insert(to);
+        }
+        Ok(())
+    }
+}
+
+/// Drains the notes of all tables; returns whether none is left.
+pub(crate) fn drain_all(
+    conn: &Connection,
+    all: &[RowStates],
+    pass: Option<&Pass>,
+) -> Result<bool, DbError> {
+    all.iter().try_fold(true, |is_all, marks| Ok(marks.drain(conn, pass)? && is_all))
+}

@@ -1,0 +1,258 @@
+//! The triggers that record which rows the application writes while a file runs, and the tables that they record in.
+//!
+//! - `_dotfill_notes_<n>_<w>(id, verb, changed, k.., o..)`: one row for each write, with the row's key after and before
+//!   it. `changed` names the columns that hold another value, in hexadecimal, each followed by a comma. A note that has
+//!   been read is deleted; the last one stays without its verb, so that the numbers of notes only grow.
+//! - `_dotfill_marks_<n>_<w>`: what those notes mean for each row ([`super::rules`]).
+//!
+//! The table of notes has no primary key, so that `SQLite`'s session extension ignores it: a session fails once a table
+//! that it has recorded is dropped. `VACUUM` may therefore renumber the notes. Only the one without a verb has its number
+//! in `id`, and the others count on from there. Release 30d5802 made `id` the primary key, which gives the same numbers.
+//!
+//! The triggers compare values and evaluate nothing, so they cannot make a write fail.
+
+use rusqlite::Connection;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+
+use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::job::track::{self, Triggers};
+use crate::migration::script::Ddl;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::analyse::{Reads, Verb};
+use crate::script::statement::ledger::Ledger;
+pub(crate) use crate::script::statement::ledger::forms::WriteLog;
+
+const EVENTS: [&str; 3] = ["insert", "update", "delete"];
+
+/// How notes and marks name a column.
+pub(crate) fn label(column: &str) -> String {
+    db::hex(column.to_ascii_lowercase().as_bytes())
+}
+
+/// Keeps the triggers of this file from recording what `conn` itself writes. Those of other migrations still do.
+pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<(), DbError> {
+    let notes = format!("_dotfill_notes_{}_", ledger.n);
+    conn.authorizer(Some(move |context: AuthContext<'_>| match context.action {
+        AuthAction::Insert { table_name }
+            if context.accessor.is_some() && table_name.starts_with(&notes) =>
+        {
+            Authorization::Ignore
+        }
+        _ => Authorization::Allow,
+    }))
+    .doing("configure the connection")
+}
+
+/// The tables that must be tracked from the first of `steps` on, by the names that they have then, and whether the
+/// file writes them.
+pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
+    let (mut wanted, mut dropped): (Vec<(String, bool)>, Vec<String>) = (Vec::new(), Vec::new());
+    for step in steps.iter().rev() {
+        if let Some(part) = &step.rebuild {
+            // A rebuild notes the application's writes itself, and gives the table its name back.
+            let looked_up =
+                step.batched().into_iter().flat_map(|batched| batched.other_reads.keys());
+            let is_dropped =
+                |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
+            wanted.extend(looked_up.filter(is_dropped).map(|name| (name.clone(), true)));
+            dropped.push(part.table.clone());
+            continue;
+        }
+        match step.ddl() {
+            Some(Ddl::RenameTable { from, to }) => {
+                let names = wanted.iter_mut().map(|(name, _)| name).chain(&mut dropped);
+                names
+                    .filter(|name| name.eq_ignore_ascii_case(to))
+                    .for_each(|name| name.clone_from(from));
+            }
+            Some(Ddl::DropColumn { table, .. }) => dropped.push(table.clone()),
+            _ => dropped.extend(step.dropped_table().map(str::to_owned)),
+        }
+        let is_dropped =
+            |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
+        if let crate::script::statement::analyse::rehearse::How::Plain { reads, .. } = &step.how {
+            wanted.extend(reads.keys().filter(is_dropped).map(|name| (name.clone(), true)));
+        }
+        let Some(batched) = step.batched() else { continue };
+        wanted.extend(batched.effects.direct.keys().map(|name| (name.clone(), true)));
+        // A trigger can delete a row that the application has written, or remove its reference to a deleted one.
+        let by_triggers = batched.effects.triggers.values().flatten();
+        let may_lose = by_triggers.filter(|(_, writes)| {
+            writes.deletes || batched.verb == Verb::Delete && !writes.updates.is_empty()
+        });
+        wanted.extend(may_lose.map(|(name, _)| (name.clone(), false)));
+        wanted.extend(batched.reads().keys().filter(is_dropped).map(|name| (name.clone(), true)));
+        wanted.extend(batched.driver().map(|driver| (driver.name.clone(), false)));
+        let decides = batched.other_reads.keys().filter(|_| batched.verb == Verb::Delete);
+        wanted.extend(decides.map(|name| (name.clone(), false)));
+    }
+    wanted
+}
+
+impl Ledger {
+    /// Tracks the ordinary tables among `wanted`, and renews the triggers of all write logs for the columns that their
+    /// tables have now. The caller holds a write transaction.
+    pub fn track_writes(
+        &mut self,
+        conn: &Connection,
+        wanted: &[(String, bool)],
+    ) -> Result<(), DbError> {
+        for (name, is_written) in wanted {
+            if self.write_log(name).is_none() {
+                let Some([kind, table, _]) = db::relation(conn, name)? else { continue };
+                if kind != "table" || table.starts_with("sqlite_") {
+                    continue;
+                }
+                let suffixes = (1..).map(|w| format!("{}_{w}", self.n));
+                let mut free = suffixes.filter(|suffix| {
+                    self.write_logs.iter().all(|write_log| write_log.suffix != *suffix)
+                });
+                let write_log = WriteLog {
+                    suffix: free.next().unwrap_or_default(),
+                    table,
+                    is_written: false,
+                    read: None,
+                };
+                write_log.create_tables(conn)?;
+                self.write_logs.push(write_log);
+            }
+            let write_logs = self
+                .write_logs
+                .iter_mut()
+                .filter(|write_log| write_log.table.eq_ignore_ascii_case(name));
+            write_logs.for_each(|write_log| write_log.is_written |= is_written);
+        }
+        self.write_logs.iter().try_for_each(|write_log| write_log.create_triggers(conn))
+    }
+
+    /// Removes all write logs.
+    pub fn stop_tracking(&mut self, conn: &Connection) -> Result<(), DbError> {
+        self.write_logs.drain(..).try_for_each(|write_log| write_log.remove(conn))
+    }
+
+    /// Records that `reads` are read from now on.
+    pub fn note_reads(&mut self, reads: &Reads) {
+        for write_log in &mut self.write_logs {
+            if let Some(columns) = reads.get(&write_log.table) {
+                write_log
+                    .read
+                    .get_or_insert_default()
+                    .extend(columns.iter().map(|name| label(name)));
+            }
+        }
+    }
+}
+
+impl WriteLog {
+    pub fn notes(&self) -> String {
+        format!("_dotfill_notes_{}", self.suffix)
+    }
+
+    /// The SQL expression for the number of a note.
+    pub fn note_number(&self) -> String {
+        format!(
+            "rowid + coalesce((SELECT id - rowid FROM {} ORDER BY rowid LIMIT 1), 0)",
+            self.notes()
+        )
+    }
+
+    pub fn marks(&self) -> String {
+        format!("_dotfill_marks_{}", self.suffix)
+    }
+
+    fn trigger(&self, event: &str) -> String {
+        format!("_dotfill_watch_{}_{event}", self.suffix)
+    }
+
+    fn create_tables(&self, conn: &Connection) -> Result<(), DbError> {
+        let table = Table::read_to_index(conn, &self.table)?;
+        let declarations = |prefix| table.scan_declarations(prefix);
+        let (notes, marks, keys, former) =
+            (self.notes(), self.marks(), declarations('k'), declarations('o'));
+        let order = table.scan.over('k').order();
+        conn.execute_batch(&format!(
+            "CREATE TABLE {notes} (id INTEGER, verb TEXT, changed TEXT, {keys}, {former});
+             CREATE TABLE {marks} ({keys}, mark TEXT, is_behind INTEGER, todo INTEGER, follow INTEGER, \
+                                   PRIMARY KEY ({order})) WITHOUT ROWID;
+             CREATE INDEX {marks}_todo ON {marks} (todo) WHERE todo IS NOT NULL;"
+        ))
+        .doing("create dotfill's tables")
+    }
+
+    fn create_triggers(&self, conn: &Connection) -> Result<(), DbError> {
+        let table = Table::read_to_index(conn, &self.table)?;
+        let differs = |name: &str| {
+            format!(
+                "OLD.{name} IS NOT NEW.{name} COLLATE BINARY OR typeof(OLD.{name}) <> typeof(NEW.{name})"
+            )
+        };
+        let stored = table.stored_columns();
+        let labels: Vec<String> = stored
+            .map(|column| {
+                format!(
+                    "CASE WHEN {} THEN '{},' ELSE '' END",
+                    differs(&ident(&column.name)),
+                    label(&column.name)
+                )
+            })
+            .collect();
+        // In groups, because SQLite limits the depth of an expression.
+        let changed = labels
+            .chunks(32)
+            .map(|some| format!("({})", some.join(" || ")))
+            .collect::<Vec<_>>()
+            .join(" || ");
+        let key =
+            |row: &str| list(table.scan.terms.iter().map(|term| format!("{row}.{}", term.sql)));
+        let (new, old, first) = (key("NEW"), key("OLD"), &table.scan.terms[0].sql);
+        let rows = [
+            format!("VALUES (NULL, 'insert', '', {new}, {new})"),
+            format!(
+                "SELECT NULL, 'update', changed, {new}, {old} FROM (SELECT {changed} AS changed) \
+                 WHERE changed <> '' OR OLD.{first} <> NEW.{first}"
+            ),
+            format!("VALUES (NULL, 'delete', '', {old}, {old})"),
+        ];
+        let mut triggers = Triggers::new(self.trigger(""));
+        for (event, row) in EVENTS.into_iter().zip(rows) {
+            let body = format!("INSERT INTO {} {row};", self.notes());
+            triggers.add(event, &format!("AFTER {event}"), &table.sql(), &[], &body);
+        }
+        triggers.create(conn)
+    }
+
+    pub fn drop_triggers(&self, conn: &Connection) -> Result<(), DbError> {
+        track::drop_named(conn, EVENTS.map(|event| self.trigger(event)))
+    }
+
+    /// Drops its triggers and its tables.
+    pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
+        self.drop_triggers(conn)?;
+        let drops =
+            format!("DROP TABLE IF EXISTS {}; DROP TABLE IF EXISTS {}", self.notes(), self.marks());
+        conn.execute_batch(&drops).doing("drop dotfill's tables")
+    }
+
+    /// Whether its triggers and tables are all there, so that no write has gone unnoticed.
+    pub fn is_intact(&self, conn: &Connection) -> Result<bool, DbError> {
+        let triggers = Objects::triggers(conn).on_table(&self.table).names()?;
+        let exists = |name: &str| Objects::of(conn).named(name).exists();
+        Ok(EVENTS.map(|event| self.trigger(event)).iter().all(|name| triggers.contains(name))
+            && exists(&self.notes())?
+            && exists(&self.marks())?)
+    }
+
+    /// The last note, and the last one that has been read.
+    pub fn last_notes(&self, conn: &Connection) -> Result<(i64, i64), DbError> {
+        let (notes, number) = (self.notes(), self.note_number());
+        let sql = format!(
+            "SELECT coalesce((SELECT {number} FROM {notes} ORDER BY rowid DESC LIMIT 1), 0), \
+             coalesce((SELECT {number} - (verb IS NOT NULL) FROM {notes} ORDER BY rowid LIMIT 1), 0)"
+        );
+        Ok(conn
+            .first("read the application's writes", &sql, [], |row| row.try_into())?
+            .unwrap_or_default())
+    }
+}

@@ -1,0 +1,439 @@
+//! The record of what one transaction did to rows: the undo log, and what verification compares with.
+//!
+//! # Format (version 1)
+//! A block is the byte 1, the length of a zstd frame (u32 LE), that frame, and the fingerprints. The frame holds four
+//! values in the encoding of [`crate::db::encode`]:
+//! 1. text: the [`Shape`]s, as a JSON list;
+//! 2. blob: for each entry a u16 LE, twice the number of its shape, plus 1 if the row's key has changed;
+//! 3. blob: for each entry its key, then its former key if it has one (see [`Key::write`]);
+//! 4. blob: for each entry the old values of its shape's columns; NULL if the file keeps no undo log.
+//!
+//! A block with updates may have two more values. A reader that stops after four only lacks that protection of new rows.
+//!
+//! 5. text: its [`Likeness`]es, as a JSON list;
+//! 6. blob: for each entry whose shape has one, its [description](super::likeness).
+//!
+//! An update without columns is a witness: it restores nothing, and only tells verification what the row holds.
+//!
+//! Each entry but a deletion has a fingerprint: the low five bytes (LE) of the 64-bit XXH3 hash of the encoded values
+//! that its guards and then its columns hold after the transaction. It only tells a changed row from an unchanged one;
+//! BLAKE3 for each row would cost a twelfth of a cheap update. The log's own integrity is protected by BLAKE3.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use super::emptied::Defaults;
+use super::likeness::Likeness;
+use crate::db::quote::{ident, list};
+use crate::db::{self, Datum, DbError, Doing, Position, Table};
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::key::{Key, take, values};
+pub(crate) use crate::script::statement::ledger::forms::Shape;
+
+const VERSION: u8 = 1;
+
+/// A block ends after so many entries, or so many bytes of old values.
+const BLOCK_ENTRIES: usize = 4096;
+const BLOCK_BYTES: usize = 1 << 20;
+
+/// Tells whether a row still holds what was written.
+pub(crate) type Fingerprint = [u8; 5];
+
+thread_local! {
+    static COMPRESSOR: RefCell<zstd::zstd_safe::CCtx<'static>> = RefCell::default();
+}
+
+#[inline]
+pub(crate) fn fingerprint(encoded: &[u8]) -> Fingerprint {
+    let [low @ .., _, _, _] = xxhash_rust::xxh3::xxh3_64(encoded).to_le_bytes();
+    low
+}
+
+/// So many rowids, far below zero, stand for rows whose own hidden rowids other rows have taken.
+const VACANT_ROWIDS: i64 = 1 << 48;
+
+/// The key of an entry for such a row. Inserting the row gives it a new rowid.
+pub(crate) fn vacant_key(rowid: i64) -> Key {
+    Key::Integer(i64::MIN + VACANT_ROWIDS + rowid.rem_euclid(VACANT_ROWIDS))
+}
+
+pub(crate) fn is_vacant(table: &Table, key: &Key) -> bool {
+    table.key_kind == db::KeyKind::Rowid
+        && matches!(key, Key::Integer(rowid) if vacant_key(*rowid) == *key)
+}
+
+impl Shape {
+    /// Whether its entries only tell verification what a trigger or a cascade has left in a row. Nothing undoes them.
+    pub fn is_witness(&self) -> bool {
+        self.verb == Verb::Update && self.columns.is_empty()
+    }
+
+    pub fn has_column(&self, name: &str) -> bool {
+        self.columns.iter().any(|column| column.eq_ignore_ascii_case(name))
+    }
+
+    /// The values of some columns among the encoded `old` values, if the shape has them all.
+    pub fn old_values<'n>(
+        &self,
+        old: &[u8],
+        names: impl Iterator<Item = &'n String>,
+    ) -> Option<Position> {
+        let value = |name: &String| {
+            values(old)
+                .nth(self.columns.iter().position(|column| column.eq_ignore_ascii_case(name))?)
+        };
+        names.map(|name| value(name).map(Datum::from)).collect::<Option<_>>().map(Position)
+    }
+}
+
+/// What was done to one row.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub shape: usize,
+    pub key: Key,
+    pub former_key: Option<Key>,
+    /// Its old values in [`Block::old`].
+    pub old: Range<usize>,
+    pub fingerprint: Fingerprint,
+    /// Where its description begins in [`Block::descriptions`].
+    pub description: Option<u32>,
+}
+
+/// A block, taken apart.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Block {
+    pub shapes: Vec<Shape>,
+    pub entries: Vec<Entry>,
+    pub old: Vec<u8>,
+    pub likenesses: Vec<Likeness>,
+    pub descriptions: Vec<u8>,
+}
+
+impl Block {
+    pub fn is_full(&self) -> bool {
+        self.entries.len() >= BLOCK_ENTRIES || self.old.len() >= BLOCK_BYTES
+    }
+
+    pub fn push(
+        &mut self,
+        shape: usize,
+        (key, former_key): (Key, Option<Key>),
+        old: &[u8],
+        fingerprint: Fingerprint,
+    ) {
+        let start = self.old.len();
+        self.old.extend_from_slice(old);
+        self.entries.push(Entry {
+            shape,
+            key,
+            former_key,
+            old: start..self.old.len(),
+            fingerprint,
+            description: None,
+        });
+    }
+
+    /// The number of `shape`, which is added if it is new.
+    pub fn number_of(&mut self, shape: Shape) -> usize {
+        self.shapes.iter().position(|one| *one == shape).unwrap_or_else(|| {
+            self.shapes.push(shape);
+            self.shapes.len() - 1
+        })
+    }
+
+    /// The shapes that have entries.
+    pub fn used_shapes(&self) -> impl Iterator<Item = &Shape> {
+        let is_used = |number: usize| self.entries.iter().any(|entry| entry.shape == number);
+        self.shapes
+            .iter()
+            .enumerate()
+            .filter(move |(number, _)| is_used(*number))
+            .map(|(_, shape)| shape)
+    }
+
+    /// The bytes to store; without the old values unless `keeps_undo`.
+    pub fn encode(&self, keeps_undo: bool) -> Result<Vec<u8>, DbError> {
+        let (mut kinds, mut keys, mut fingerprints, mut previous) =
+            (Vec::new(), Vec::new(), Vec::new(), 0);
+        for entry in &self.entries {
+            let kind = 2 * entry.shape + usize::from(entry.former_key.is_some());
+            kinds.extend_from_slice(&kind.to_le_bytes()[..2]);
+            for key in std::iter::once(&entry.key).chain(&entry.former_key) {
+                key.write(&mut previous, &mut keys);
+            }
+            if self.shapes[entry.shape].verb != Verb::Delete {
+                fingerprints.extend_from_slice(&entry.fingerprint);
+            }
+        }
+        let shapes = serde_json::to_vec(&self.shapes).unwrap_or_default();
+        let old = if keeps_undo { ValueRef::Blob(&self.old) } else { ValueRef::Null };
+        let mut plain = Vec::with_capacity(self.old.len() + keys.len() + kinds.len() + 256);
+        for part in [ValueRef::Text(&shapes), ValueRef::Blob(&kinds), ValueRef::Blob(&keys), old] {
+            db::encode(part, &mut plain);
+        }
+        if !self.likenesses.is_empty() {
+            let likenesses = serde_json::to_vec(&self.likenesses).unwrap_or_default();
+            db::encode(ValueRef::Text(&likenesses), &mut plain);
+            db::encode(ValueRef::Blob(&self.encode_descriptions()), &mut plain);
+        }
+        let frame = compress(&plain)?;
+        let length = u32::try_from(frame.len()).unwrap_or(u32::MAX).to_le_bytes();
+        Ok([&[VERSION][..], &length, &frame, &fingerprints].concat())
+    }
+
+    /// Reads what [`Self::encode`] wrote; `None` if it is something else.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (length, rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk::<4>()?;
+        let (frame, mut fingerprints) =
+            rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        let plain = decompress(frame)?;
+        let mut parts = plain.as_slice();
+        let mut part = || take(&mut parts)?.as_bytes_or_null().ok();
+        let shapes: Vec<Shape> = serde_json::from_slice(part()??).ok()?;
+        let (kinds, mut keys, old) = (part()??, part()??, part()?);
+        let described = part().flatten().zip(part().flatten());
+        let (mut entries, mut previous) = (Vec::with_capacity(kinds.len() / 2), 0);
+        let (old, has_old) = (old.unwrap_or_default(), old.is_some());
+        let mut unread = old;
+        for kind in
+            kinds.as_chunks::<2>().0.iter().map(|kind| usize::from(u16::from_le_bytes(*kind)))
+        {
+            let shape = shapes.get(kind / 2)?;
+            let key = Key::read(&mut previous, &mut keys)?;
+            let former_key =
+                if kind % 2 == 1 { Some(Key::read(&mut previous, &mut keys)?) } else { None };
+            let start = old.len() - unread.len();
+            for _ in shape.columns.iter().filter(|_| has_old) {
+                take(&mut unread)?;
+            }
+            let mut fingerprint = Fingerprint::default();
+            if shape.verb != Verb::Delete {
+                let (first, rest) = fingerprints.split_first_chunk()?;
+                (fingerprint, fingerprints) = (*first, rest);
+            }
+            entries.push(Entry {
+                shape: kind / 2,
+                key,
+                former_key,
+                old: start..old.len() - unread.len(),
+                fingerprint,
+                description: None,
+            });
+        }
+        let mut block = Self { shapes, entries, old: old.to_vec(), ..Self::default() };
+        if let Some((likenesses, descriptions)) = described {
+            block.likenesses = serde_json::from_slice(likenesses).ok()?;
+            block.decode_descriptions(descriptions)?;
+        }
+        Some(block)
+    }
+
+    /// Reads the fingerprint that the row of each entry has now; `None` for a row that does not exist.
+    pub fn read_back(
+        &self,
+        conn: &Connection,
+        tables: &mut Tables,
+    ) -> Result<Vec<Option<Fingerprint>>, DbError> {
+        let mut found = vec![None; self.entries.len()];
+        for (number, shape) in self.shapes.iter().enumerate() {
+            let entries: Vec<usize> =
+                (0..found.len()).filter(|at| self.entries[*at].shape == number).collect();
+            if entries.is_empty() {
+                continue;
+            }
+            let Some(table) = tables.fitting(conn, shape)? else { continue };
+            let keys: Vec<&Key> = entries.iter().map(|at| &self.entries[*at].key).collect();
+            let see =
+                &mut |at: usize, values: &[u8]| found[entries[at]] = Some(fingerprint(values));
+            read_rows(conn, &table, shape, &keys, see).doing("read rows back")?;
+        }
+        Ok(found)
+    }
+}
+
+pub(crate) fn compress(plain: &[u8]) -> Result<Vec<u8>, DbError> {
+    let mut frame = Vec::with_capacity(zstd::zstd_safe::compress_bound(plain.len()));
+    COMPRESSOR.with_borrow_mut(|context| context.compress(&mut frame, plain, 1)).map_err(
+        |code| {
+            let source = io::Error::other(zstd::zstd_safe::get_error_name(code));
+            DbError::Io { path: "the undo log".into(), doing: "compress a block", source }
+        },
+    )?;
+    Ok(frame)
+}
+
+pub(crate) fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
+    let length = zstd::zstd_safe::get_frame_content_size(frame).ok()??;
+    zstd::bulk::decompress(frame, u32::try_from(length).ok()? as usize).ok()
+}
+
+/// The tables that blocks name, as they are now. Each is read once.
+#[derive(Debug, Default)]
+pub(crate) struct Tables {
+    tables: HashMap<String, Option<Arc<Table>>>,
+    defaults: Vec<(String, Vec<String>, Defaults)>,
+}
+
+impl Tables {
+    /// The table of that name, if there is an ordinary one.
+    pub fn get(&mut self, conn: &Connection, name: &str) -> Result<Option<&Table>, DbError> {
+        if !self.tables.contains_key(name) {
+            let table = match Table::read_to_index(conn, name) {
+                Err(DbError::Unusable { .. }) => None,
+                table => Some(Arc::new(table?)),
+            };
+            self.tables.insert(name.to_owned(), table);
+        }
+        Ok(self.tables.get(name).and_then(Option::as_deref))
+    }
+
+    /// The declared defaults of some columns.
+    pub fn defaults(&mut self, table: &Table, columns: &[String]) -> &Defaults {
+        let known = self.defaults.iter().position(|one| one.0 == table.name && one.1 == columns);
+        let at = known.unwrap_or_else(|| {
+            self.defaults.push((
+                table.name.clone(),
+                columns.to_vec(),
+                Defaults::of(table, columns),
+            ));
+            self.defaults.len() - 1
+        });
+        &self.defaults[at].2
+    }
+
+    /// The table of a shape, if it still has the shape's columns.
+    pub fn fitting(
+        &mut self,
+        conn: &Connection,
+        shape: &Shape,
+    ) -> Result<Option<Arc<Table>>, DbError> {
+        let has = |table: &Table, name: &String| {
+            table.column(name).is_some() || table.scan.terms[0].sql == *name
+        };
+        self.get(conn, &shape.table)?;
+        Ok(self
+            .tables
+            .get(&shape.table)
+            .cloned()
+            .flatten()
+            .filter(|table| shape.columns.iter().chain(&shape.guards).all(|name| has(table, name))))
+    }
+}
+
+/// Shows the encoded guards and columns of the row at each key that has one, with the key's number.
+pub(crate) fn read_rows(
+    conn: &Connection,
+    table: &Table,
+    shape: &Shape,
+    keys: &[&Key],
+    see: &mut dyn FnMut(usize, &[u8]),
+) -> rusqlite::Result<()> {
+    let names: Vec<&String> = shape.guards.iter().chain(&shape.columns).collect();
+    if names.len() < db::COLUMNS_MAX {
+        return read_columns(conn, table, &names, keys, see);
+    }
+    // One query cannot have the key and all columns of the widest table.
+    let mut rows = std::collections::BTreeMap::<usize, Vec<u8>>::new();
+    for some in names.chunks(db::COLUMNS_MAX / 2) {
+        read_columns(conn, table, some, keys, &mut |at, values| {
+            rows.entry(at).or_default().extend(values);
+        })?;
+    }
+    for (at, values) in &rows {
+        see(*at, values);
+    }
+    Ok(())
+}
+
+fn read_columns(
+    conn: &Connection,
+    table: &Table,
+    names: &[&String],
+    keys: &[&Key],
+    see: &mut dyn FnMut(usize, &[u8]),
+) -> rusqlite::Result<()> {
+    let first = &table.scan.terms[0].sql;
+    let select = format!(
+        "SELECT {first}, {} FROM main.{}",
+        list(names.iter().map(|name| ident(name))),
+        table.sql()
+    );
+    let mut values = Vec::new();
+    let mut show = |at: usize, row: &rusqlite::Row<'_>| {
+        values.clear();
+        for column in 1..=names.len() {
+            db::encode(row.get_ref(column)?, &mut values);
+        }
+        see(at, &values);
+        Ok::<_, rusqlite::Error>(())
+    };
+    if let Some(bounds) =
+        dense(keys.iter().copied(), 4).filter(|_| table.key_kind != db::KeyKind::WithoutRowid)
+    {
+        let mut scan = conn.prepare_cached(&format!(
+            "{select} WHERE {first} BETWEEN ?1 AND ?2 ORDER BY {first}"
+        ))?;
+        let (mut rows, mut at) = (scan.query(bounds)?, 0);
+        while let Some(row) = rows.next()? {
+            let rowid: i64 = row.get(0)?;
+            at += keys[at..]
+                .iter()
+                .take_while(|key| matches!(key, Key::Integer(key) if *key < rowid))
+                .count();
+            if keys.get(at) == Some(&&Key::Integer(rowid)) {
+                show(at, row)?;
+            }
+        }
+        return Ok(());
+    }
+    let mut look_up = conn.prepare_cached(&format!("{select} WHERE {}", table.scan.is_at()))?;
+    for (at, key) in keys.iter().enumerate() {
+        key.bind(&mut look_up)?;
+        if let Some(row) = look_up.raw_query().next()? {
+            show(at, row)?;
+        }
+    }
+    Ok(())
+}
+
+/// The first and the last of integer keys that ascend, and are on average at most `gap` apart.
+pub(crate) fn dense<'k>(keys: impl Iterator<Item = &'k Key>, gap: u64) -> Option<(i64, i64)> {
+    let (mut bounds, mut count) = (None, 0_u64);
+    for key in keys {
+        bounds = match (bounds, key) {
+            (None, Key::Integer(key)) => Some((*key, *key)),
+            (Some((first, last)), Key::Integer(key)) if *key > last => Some((first, *key)),
+            _ => return None,
+        };
+        count += 1;
+    }
+    bounds.filter(|(first, last)| last.abs_diff(*first) <= count.saturating_mul(gap))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_is_read_back_and_no_part_of_it_panics() {
+        let shape =
+            |verb| Shape { table: "t".into(), verb, columns: vec!["a".into()], guards: Vec::new() };
+        let mut block =
+            Block { shapes: vec![shape(Verb::Update), shape(Verb::Delete)], ..Block::default() };
+        let old = db::encoded(&[db::Datum::Text(b"old".to_vec())]);
+        block.push(0, (Key::Integer(i64::MIN), Some(Key::Integer(7))), &old, [1; 5]);
+        block.push(1, (Key::Encoded(old.clone().into()), None), &old, [0; 5]);
+        let bytes = block.encode(true).expect("bytes");
+        assert_eq!(format!("{:?}", Block::decode(&bytes).expect("a block")), format!("{block:?}"));
+        assert!((0..bytes.len()).all(|length| Block::decode(&bytes[..length]).is_none()));
+        assert!(
+            Block::decode(&block.encode(false).expect("bytes")).expect("a block").old.is_empty()
+        );
+    }
+}

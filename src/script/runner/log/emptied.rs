@@ -1,0 +1,144 @@
+//! Protects a new row that has got the key of a deleted one from that row's old values.
+//!
+//! A rollback recognises a row by its key and by the cells that the file has written. An empty cell proves nothing, because
+//! a new row has it too. The fingerprint of a row in which the file has emptied a cell therefore covers its other cells.
+
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use super::block::{Block, Shape, Tables, fingerprint, read_rows};
+use crate::db::effects::application_triggers;
+use crate::db::{self, Affinity, Datum, DbError, Doing, Table};
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::key::{Key, values};
+use crate::text::tokens::Tokens;
+
+/// The declared defaults of some columns.
+#[derive(Clone, Debug)]
+pub(crate) struct Defaults(Vec<Datum>);
+
+impl Defaults {
+    pub fn of(table: &Table, columns: &[String]) -> Self {
+        let default = |name: &String| {
+            let column = table.column(name)?;
+            let affinity = Affinity::of(&column.type_name, table.strict);
+            db::default_value(affinity, column.default.as_deref())
+        };
+        Self(columns.iter().map(|name| default(name).unwrap_or(Datum::Null)).collect())
+    }
+
+    pub fn values(&self) -> &[Datum] {
+        &self.0
+    }
+
+    /// Whether the encoded values `row` are the defaults.
+    pub fn are_in(&self, row: &[u8]) -> bool {
+        values(row).eq(self.0.iter().map(Datum::as_ref))
+    }
+
+    /// Whether a write that has replaced the encoded values `old` by `new` has emptied a cell.
+    #[inline]
+    pub fn is_emptied<'v>(&self, old: &[u8], new: impl Iterator<Item = ValueRef<'v>>) -> bool {
+        new.zip(&self.0).enumerate().any(|(at, (new, default))| {
+            let is_empty =
+                |value: ValueRef<'_>| value == ValueRef::Null || value == default.as_ref();
+            if is_empty(new) {
+                values(old).nth(at) != Some(new)
+            } else {
+                new == ValueRef::Text(b"")
+                    && values(old).nth(at).is_some_and(|old| old != new && !is_empty(old))
+            }
+        })
+    }
+}
+
+impl Block {
+    /// Gives each entry the fingerprint that its row has now. The caller has just written these rows.
+    pub fn seal(&mut self, conn: &Connection, tables: &mut Tables) -> Result<(), DbError> {
+        for number in 0..self.shapes.len() {
+            let shape = self.shapes[number].clone();
+            let entries: Vec<usize> =
+                (0..self.entries.len()).filter(|at| self.entries[*at].shape == number).collect();
+            if shape.verb == Verb::Delete || entries.is_empty() {
+                continue;
+            }
+            let Some(table) = tables.fitting(conn, &shape)? else { continue };
+            let defaults = tables.defaults(&table, &shape.columns);
+            let emptied = self.fingerprint_rows(conn, &table, number, &entries, defaults)?;
+            if !emptied.is_empty() && !crate::compat::rollback::is_lenient() {
+                let others = self.other_columns(conn, &table, &shape)?;
+                let guards = shape.guards.iter().cloned().chain(others).collect();
+                self.shapes.push(Shape { guards, ..shape });
+                self.fingerprint_rows(conn, &table, self.shapes.len() - 1, &emptied, defaults)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives some entries the shape `number` and their fingerprints. Returns those in which a cell was emptied.
+    fn fingerprint_rows(
+        &mut self,
+        conn: &Connection,
+        table: &Table,
+        number: usize,
+        entries: &[usize],
+        defaults: &Defaults,
+    ) -> Result<Vec<usize>, DbError> {
+        let (shape, mut found, mut emptied) = (&self.shapes[number], Vec::new(), Vec::new());
+        let keys: Vec<&Key> = entries.iter().map(|at| &self.entries[*at].key).collect();
+        read_rows(conn, table, shape, &keys, &mut |at, row| {
+            let old = &self.old[self.entries[entries[at]].old.clone()];
+            if !old.is_empty() && defaults.is_emptied(old, values(row).skip(shape.guards.len())) {
+                emptied.push(entries[at]);
+            }
+            found.push((entries[at], fingerprint(row)));
+        })
+        .doing("read rows back")?;
+        for (at, fingerprint) in found {
+            (self.entries[at].shape, self.entries[at].fingerprint) = (number, fingerprint);
+        }
+        Ok(emptied)
+    }
+
+    /// The columns outside `shape` that only the application changes. Triggers also fire for the file and its rollback.
+    pub fn other_columns(
+        &self,
+        conn: &Connection,
+        table: &Table,
+        shape: &Shape,
+    ) -> Result<Vec<String>, DbError> {
+        let updates = self
+            .shapes
+            .iter()
+            .filter(|other| other.table == shape.table && other.verb == Verb::Update);
+        let mut excluded: Vec<String> =
+            updates.flat_map(|other| &other.columns).chain(&shape.guards).cloned().collect();
+        for trigger in application_triggers(conn)? {
+            let own = assignments(&trigger.sql)
+                .into_iter()
+                .filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
+            excluded.extend(own.map(|(_, column)| column));
+        }
+        let names = table.stored_columns().map(|column| column.name.clone());
+        Ok(names
+            .filter(|name| !excluded.iter().any(|other| other.eq_ignore_ascii_case(name)))
+            .collect())
+    }
+}
+
+/// The columns that the `UPDATE`s and upserts in a trigger or a statement set, each after its table.
+pub(super) fn assignments(sql: &str) -> Vec<(String, String)> {
+    let Ok(tokens) = Tokens::new(sql) else { return Vec::new() };
+    let (mut target, mut columns) = (None, Vec::new());
+    for at in 2..tokens.all().end {
+        if tokens.is(at, "set") && tokens.is(at - 1, "update") {
+            // The target of an upsert is that of its `INSERT`.
+            target = (1..at).rev().find(|at| tokens.is(at - 1, "into"));
+        } else if tokens.is(at, "set") {
+            target = at.checked_sub(if tokens.is(at - 2, "as") { 3 } else { 1 });
+        } else if tokens.is(at + 1, "=") && tokens.is_any(at - 1, "set ,") {
+            columns.extend(target.map(|table| (tokens.name(table), tokens.name(at))));
+        }
+    }
+    columns
+}

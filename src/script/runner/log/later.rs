@@ -1,0 +1,64 @@
+//! The SQL files that have begun after a file, and are not rolled back.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::emptied::assignments;
+use crate::db::DbError;
+use crate::job::state::{MigrationRow, Phase};
+use crate::migration::Migration;
+use crate::migration::script::{Action, Statement};
+use crate::script::statement::analyse::rehearse::statements;
+use crate::script::statement::ledger::Ledger;
+
+pub(crate) struct LaterFile {
+    pub id: String,
+    pub is_closed: bool,
+    /// Those that have begun.
+    pub statements: Vec<Statement>,
+}
+
+/// The columns that later files have updated, each after its table. A change there is no sign of a new row.
+#[derive(Debug, Default)]
+pub(crate) struct LaterUpdates(Vec<(String, String)>);
+
+impl LaterUpdates {
+    pub fn has(&self, table: &str, column: &str) -> bool {
+        self.0
+            .iter()
+            .any(|one| one.0.eq_ignore_ascii_case(table) && one.1.eq_ignore_ascii_case(column))
+    }
+}
+
+impl Ledger {
+    /// The latest comes first.
+    pub fn later_files(&self, conn: &Connection) -> Result<Vec<LaterFile>, DbError> {
+        let (mut later, mut files) = (Self::all(conn)?, Vec::new());
+        // A group that is still recorded stands for its members.
+        let ids: Vec<String> = later.iter().map(|(id, _)| id.clone()).collect();
+        later.retain(|(_, other)| {
+            other.n > self.n && other.group.as_ref().is_none_or(|group| !ids.contains(group))
+        });
+        later.sort_by_key(|(_, other)| -other.n);
+        for (id, other) in later {
+            let row = MigrationRow::read(conn, &id)?.filter(|row| row.phase != Phase::RolledBack);
+            let Some(row) = row else { continue };
+            let Ok(file) = Migration::parse(&row.text, Path::new(&id)) else { continue };
+            let begun = other.done.len() + usize::from(other.current.is_some());
+            let statements = statements(&file).iter().take(begun).cloned().collect();
+            files.push(LaterFile { id, is_closed: row.phase == Phase::Closed, statements });
+        }
+        Ok(files)
+    }
+
+    pub fn later_updates(&self, conn: &Connection) -> Result<LaterUpdates, DbError> {
+        let all = self.later_files(conn)?.into_iter().flat_map(|file| file.statements);
+        let writes = all.filter(|statement| statement.action == Action::Rows);
+        let mut columns: Vec<_> =
+            writes.flat_map(|statement| assignments(&statement.text)).collect();
+        columns.sort_unstable();
+        columns.dedup();
+        Ok(LaterUpdates(columns))
+    }
+}

@@ -1,0 +1,168 @@
+//! SQL files on tables that cr-sqlite or Corrosion replicates.
+//!
+//! | statements | where they run |
+//! |---|---|
+//! | changes of the schema ([`alter`]) | on each replica |
+//! | fills from the own row, with `--derive` ([`mod@derive`]) | on each replica, without change records |
+//! | other writes ([`Route`]) | on one replica ([`once`]), as the application would make them |
+
+mod alter;
+mod check;
+mod derive;
+mod once;
+mod relay;
+mod share;
+mod sources;
+mod tables;
+mod trial;
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+pub(crate) use self::alter::{Stamping, Unit, begins_unit, follow_columns, undo_schema};
+pub(crate) use self::check::check;
+pub(crate) use self::derive::derive;
+pub(crate) use self::once::{claim, release, release_forgotten};
+use self::relay::Relay;
+pub(crate) use self::share::local_share;
+pub(crate) use self::sources::{check as check_sources, release_target};
+pub(crate) use self::tables::ReplicatedTables;
+use crate::db::cluster::agent_of;
+use crate::db::crdt::crsqlite::{CrTable, misfit};
+use crate::db::crdt::environment;
+use crate::db::{DbError, Sql};
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::job::report::planned::FleetCost;
+use crate::job::session::Committed;
+use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::analyse::{Batched, Refusal, Verb};
+use crate::script::statement::ledger::Ledger;
+
+/// The fields of a change record besides its table, key, column and value: versions, site, sequence and time.
+pub(crate) const RECORD_BYTES: u64 = 56;
+
+/// The tables that a statement writes, itself or through triggers.
+fn written_tables(step: &Step) -> impl Iterator<Item = &str> {
+    let all = step.effects().into_iter();
+    let writes = all.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()));
+    writes.map(|(table, _)| table.as_str())
+}
+
+/// The first replicated table that a statement writes.
+pub(crate) fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'s str>, DbError> {
+    for table in written_tables(step) {
+        if CrTable::exists(conn, table)? {
+            return Ok(Some(table));
+        }
+    }
+    Ok(None)
+}
+
+/// The relay through the Corrosion agent; `None` if cr-sqlite's extension records our writes.
+fn way(conn: &Connection, options: &RunOptions) -> Result<Option<Relay>, Refusal> {
+    let refused = |problem: &str| Refusal(problem.to_owned());
+    let environment = environment(conn)?;
+    if let Some(problem) = misfit(conn, &environment)? {
+        return Err(check::unknown_layout(&problem));
+    }
+    if environment.corrosion {
+        let agent = agent_of(Path::new(conn.path().unwrap_or_default()), options.agent.as_deref())?;
+        let missing = "its rows are written through the Corrosion agent, which was not found; start it, or name its configuration with --agent";
+        return Ok(Some(Relay::new(agent.ok_or_else(|| refused(missing))?)));
+    }
+    let missing = "its rows are written through cr-sqlite's extension; name that with --crsqlite PATH, and run the file on one replica only";
+    trial::has_extension(options)?.then_some(None).ok_or_else(|| refused(missing))
+}
+
+/// How rows are written.
+#[derive(Debug)]
+pub(crate) enum Route {
+    /// They are not replicated.
+    Local,
+    /// On our connection, where cr-sqlite's extension records them.
+    Extension,
+    /// By the Corrosion agent.
+    Agent(Relay),
+}
+
+impl Route {
+    /// Runs `body`, which writes rows and changes no schema, in one transaction. `None` if the application has overtaken it:
+    /// nothing is written then, and the caller tries again.
+    pub fn transact<T>(
+        &mut self,
+        job: &mut Job<'_>,
+        ledger: &Ledger,
+        body: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<Option<Committed<T>>> {
+        let id = job.id();
+        match self {
+            Self::Local | Self::Extension => job.session.transact(body).map(Some),
+            Self::Agent(relay) => relay.transact(&mut job.session, (id, ledger), body),
+        }
+    }
+
+    /// The most rows of one transaction, if each makes `records` change records.
+    pub fn rows_max(&self, job: &Job<'_>, records: u64) -> u64 {
+        if matches!(self, Self::Local) {
+            u64::MAX
+        } else {
+            (job.pace.tuning().records_per_transaction / records.max(1)).max(1)
+        }
+    }
+}
+
+/// Has the writes of a job replicated.
+pub(crate) fn prepare(job: &Job<'_>) -> Result<Route> {
+    let relay = way(job.conn(), job.options).map_err(|Refusal(problem)| {
+        RunError::refused(job.id(), "it writes a replicated table", problem)
+    })?;
+    if relay.is_none() {
+        record_own_writes(job.conn())?;
+    }
+    Ok(relay.map_or(Route::Extension, Route::Agent))
+}
+
+/// Turns on cr-sqlite's triggers on a connection that has the extension.
+pub(crate) fn record_own_writes(conn: &Connection) -> Result<(), DbError> {
+    let sql = "SELECT crsql_internal_sync_bit(0)";
+    conn.value::<i64>("have cr-sqlite record our writes", sql, []).map(drop)
+}
+
+/// The change records of one row that a statement writes, at most.
+pub(crate) fn records_per_row(batched: &Batched) -> u64 {
+    let cells = batched
+        .target
+        .as_ref()
+        .map_or(0, |table| table.columns.len().saturating_sub(table.key.len()));
+    match batched.verb {
+        Verb::Update
+            if batched.query.sets.iter().all(|name| {
+                batched.target.iter().flat_map(|table| &table.key).all(|key| key.name != *name)
+            }) =>
+        {
+            batched.query.sets.len() as u64
+        }
+        Verb::Update => cells as u64 + 2,
+        Verb::Insert => cells.max(1) as u64,
+        Verb::Delete => 1,
+    }
+}
+
+/// The cost of writing `rows` rows whose keys and new values have `row_bytes` each.
+pub(crate) fn cost(
+    batched: &Batched,
+    rows: u64,
+    (key_bytes, value_bytes): (u64, u64),
+) -> FleetCost {
+    let records = records_per_row(batched);
+    let names = batched.clauses.table.len() + batched.query.sets.first().map_or(8, String::len);
+    FleetCost {
+        change_records: rows * records,
+        wire_bytes_per_replica: rows
+            * (value_bytes + records * (RECORD_BYTES + key_bytes + names as u64)),
+        could_be_derived: derive::has_derivable_values(batched),
+    }
+}

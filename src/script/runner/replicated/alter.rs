@@ -1,0 +1,220 @@
+//! The statements that share one transaction on a connection with cr-sqlite's extension, and the
+//! rollback of schema changes to replicated tables.
+
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use super::check::unknown_layout;
+use super::{ReplicatedTables, sources};
+use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
+use crate::db::crdt::crsqlite::{CrTable, check_triggers, follow, misfit};
+use crate::db::crdt::environment;
+use crate::db::quote::ident;
+use crate::db::{DbError, Doing, Table};
+use crate::migration::script::Ddl;
+use crate::migration::script::crsql::{Control, ControlCall};
+use crate::script::runner::log::schema_undo::{Applied, Inverse, Rename};
+use crate::script::statement::analyse::rehearse::Step;
+
+/// A rough upper bound on what the extension needs for each cell of a table that it goes through.
+const MICROSECONDS_PER_CELL: u64 = 5;
+
+/// Whether `step` calls the extension, or changes the schema of a replicated table.
+pub(crate) fn begins_unit(conn: &Connection, step: &Step) -> Result<bool, DbError> {
+    match step.ddl().and_then(Ddl::changed_table) {
+        Some(table) => CrTable::exists(conn, table),
+        None => Ok(step.statement.needs_crsqlite()),
+    }
+}
+
+/// One statement for which [`begins_unit`] holds, or all from `crsql_begin_alter` to its commit.
+pub(crate) struct Unit<'s> {
+    pub steps: &'s [Step],
+    /// The tables that its calls and its schema changes name.
+    pub tables: Vec<String>,
+    /// Whether it only adds columns. New triggers are all that this takes, so no row is read.
+    only_adds_columns: bool,
+    /// Whether dotfill updates cr-sqlite's triggers and tables itself, so that no change record is
+    /// made. It does that for statements that neither write rows nor replace a table.
+    pub keeps_clock_rows: bool,
+}
+
+impl<'s> Unit<'s> {
+    /// The unit with which `steps` begin.
+    pub fn first(conn: &Connection, steps: &'s [Step]) -> Self {
+        let mut replicated = ReplicatedTables::default();
+        let last = steps.iter().position(|step| {
+            replicated.follow(&step.statement);
+            replicated.open_alter().is_none()
+        });
+        let steps = last.map_or(steps, |last| &steps[..=last]);
+
+        let calls = steps.iter().flat_map(|step| step.statement.control_calls());
+        let changed = steps.iter().filter_map(|step| step.ddl()?.changed_table());
+        let mut tables: Vec<String> =
+            calls.map(|call| call.table).chain(changed.map(str::to_owned)).collect();
+        tables.sort();
+        tables.dedup();
+
+        let has_known_triggers = |name: &String| {
+            Table::read(conn, name).is_ok_and(|table| check_triggers(conn, &table).is_ok())
+        };
+        let consists_of = |is_kind: fn(&Step) -> bool| {
+            steps.iter().any(is_kind) && steps.iter().all(|one| is_kind(one) || only_brackets(one))
+        };
+        let keeps_clock_rows = consists_of(keeps_rows) && tables.iter().all(has_known_triggers);
+        let only_adds_columns = keeps_clock_rows && consists_of(adds_column);
+        Self { steps, tables, only_adds_columns, keeps_clock_rows }
+    }
+
+    /// How long it holds the write lock, roughly.
+    pub fn estimate(&self, conn: &Connection) -> Result<Duration, DbError> {
+        if self.only_adds_columns {
+            return Ok(Duration::ZERO);
+        }
+
+        let mut names = self.tables.clone();
+        for step in self.steps {
+            names.extend(step.reads().into_keys().chain(step.indexed_table()));
+            names.extend(step.batched().map(|batched| batched.clauses.table.clone()));
+            if step.statement.uses_crsql_changes() {
+                names.extend(crate::db::crdt::crsqlite::damage::clocked_tables(conn)?);
+            }
+        }
+        names.sort();
+        names.dedup();
+
+        let mut cells = 0;
+        for table in names.iter().filter_map(|name| Table::read_to_index(conn, name).ok()) {
+            cells += table.count_rows(conn)? * table.columns.len() as u64;
+        }
+        Ok(Duration::from_micros(cells * MICROSECONDS_PER_CELL))
+    }
+}
+
+fn adds_column(step: &Step) -> bool {
+    matches!(step.ddl(), Some(Ddl::AddColumn { .. })) && !step.sql.checks_rows()
+}
+
+/// Whether `step` changes the schema, and leaves the rows and keys of all tables as they are.
+fn keeps_rows(step: &Step) -> bool {
+    match step.ddl() {
+        Some(Ddl::Create { kind, .. } | Ddl::Drop { kind, .. }) => kind != "table",
+        Some(Ddl::RenameTable { .. }) | None => false,
+        Some(_) => true,
+    }
+}
+
+/// Whether `step` does nothing but begin or commit alters.
+fn only_brackets(step: &Step) -> bool {
+    let calls = step.statement.control_calls();
+    !calls.is_empty()
+        && calls.iter().all(|one| matches!(one.control, Control::BeginAlter | Control::CommitAlter))
+}
+
+/// Goes through the statements of a file, and finds where the extension *stamps* a table: it makes
+/// a change record for each value that has no clock row.
+pub(crate) struct Stamping {
+    pub tables: ReplicatedTables,
+    /// That of the unit which has begun last.
+    keeps_clock_rows: bool,
+}
+
+impl Stamping {
+    pub fn new(conn: &Connection) -> Result<Self, DbError> {
+        Ok(Self { tables: ReplicatedTables::read(conn)?, keeps_clock_rows: false })
+    }
+
+    /// Moves past the first of `steps`, and returns the tables that it stamps.
+    pub fn pass(&mut self, conn: &Connection, steps: &[Step]) -> Vec<String> {
+        let step = &steps[0];
+        let calls = step.statement.control_calls();
+        let implied = self.tables.altered_without_call(step);
+        if self.tables.open_alter().is_none() && (implied.is_some() || !calls.is_empty()) {
+            self.keeps_clock_rows = Unit::first(conn, steps).keeps_clock_rows;
+        }
+
+        let stamps = |call: &ControlCall| match call.control {
+            Control::AsCrr => !self.tables.contains(&call.table),
+            control => control == Control::CommitAlter,
+        };
+        let named = calls.into_iter().filter(stamps).map(|call| call.table);
+        let all = named.chain(implied.map(str::to_owned));
+        let stamped = all.filter(|_| !self.keeps_clock_rows).collect();
+        self.tables.follow(&step.statement);
+        stamped
+    }
+}
+
+/// Has cr-sqlite's tables follow `step`, which has just run inside an alter.
+pub(crate) fn follow_columns(conn: &Connection, step: &Step) -> Result<(), DbError> {
+    match step.ddl() {
+        Some(Ddl::RenameColumn { table, from, to }) if CrTable::exists(conn, table)? => {
+            follow::renamed_column(conn, table, from, to)
+        }
+        Some(Ddl::DropColumn { table, column }) if CrTable::exists(conn, table)? => {
+            follow::dropped_column(conn, table, column)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// As [`Inverse::apply`], and has cr-sqlite's triggers and tables follow. Needs no extension.
+pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applied, DbError> {
+    let rename = inverse.rename();
+    let table = match (inverse, &rename) {
+        (Inverse::Drop { kind, name }, _) if kind == "table" => name,
+        (Inverse::DropColumn { table, .. }, _) => table,
+        (_, Some(Rename { table, from, .. })) => table.as_ref().unwrap_or(from),
+        _ => return inverse.apply(conn),
+    };
+    if !CrTable::exists(conn, table)? || crate::db::relation(conn, table)?.is_none() {
+        return inverse.apply(conn);
+    }
+    if environment(conn)?.corrosion || matches!(rename, Some(Rename { table: None, .. })) {
+        return Ok(Applied::Failed(format!("table {} is replicated now", ident(table))));
+    }
+    if let Some(problem) = misfit(conn, &environment(conn)?)? {
+        return Ok(Applied::Failed(unknown_layout(&problem).0));
+    }
+    if let Some(ddl) = removal(inverse) {
+        if let Some(why) = sources::why_needed(conn, &ddl)? {
+            return Ok(Applied::Failed(why));
+        }
+        sources::release_target(conn, &ddl)?;
+    }
+
+    let before = Table::read(conn, table)?;
+    drop_triggers(conn, &before.name)?;
+    let applied = inverse.apply(conn)?;
+    if matches!(applied, Applied::Done) {
+        follow_inverse(conn, &before.name, inverse)?;
+    }
+    if CrTable::exists(conn, table)? {
+        create_triggers(conn, table)?;
+    }
+    Ok(applied)
+}
+
+/// The change of a column that `inverse` makes, if it removes a name.
+fn removal(inverse: &Inverse) -> Option<Ddl> {
+    if let Inverse::DropColumn { table, column } = inverse {
+        return Some(Ddl::DropColumn { table: table.clone(), column: column.clone() });
+    }
+    let Rename { table, from, to } = inverse.rename()?;
+    Some(Ddl::RenameColumn { table: table?, from, to })
+}
+
+/// Does to cr-sqlite's tables what `inverse` has done to `table`.
+fn follow_inverse(conn: &Connection, table: &str, inverse: &Inverse) -> Result<(), DbError> {
+    match (inverse, inverse.rename()) {
+        (_, Some(Rename { from, to, .. })) => follow::renamed_column(conn, table, &from, &to),
+        (Inverse::DropColumn { column, .. }, None) => follow::dropped_column(conn, table, column),
+        _ => {
+            let CrTable { clock, pks, .. } = CrTable::named(table);
+            conn.execute_batch(&format!("DROP TABLE {clock}; DROP TABLE {pks}"))
+                .doing("drop cr-sqlite's tables")
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The gate before a statement removes the source or the target of a derived column.
+//!
+//! On a replicated table, a source, the target or the table may go once the migration is closed and
+//! published. Each replica judges by what it has received, so none drops a source before it has the
+//! published values.
+//!
+//! On a plain table they stay while rows wait to be derived, and the target cannot be dropped
+//! before the migration has ended.
+
+use rusqlite::Connection;
+
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::publication::Publication;
+use crate::db::crdt::environment;
+use crate::db::quote::ident;
+use crate::db::{DbError, Doing, Table, spelled_column};
+use crate::job::error::Result;
+use crate::job::options::RunOptions;
+use crate::job::state::{ChangeRow, Phase, Strategy, is_noted, needs_sources, rule_drop};
+use crate::migration::Migration;
+use crate::migration::script::Ddl;
+use crate::script::statement::analyse::Refusal;
+use crate::script::statement::analyse::rehearse::{Step, refused};
+
+/// A name that a file takes away.
+#[derive(Clone, Copy)]
+struct Removal<'r> {
+    table: &'r str,
+    /// `None` if the table itself is dropped, renamed or rebuilt.
+    column: Option<&'r str>,
+    /// Whether a column is dropped by `ALTER TABLE`, which fails while a trigger names it.
+    drops_column: bool,
+}
+
+impl<'r> Removal<'r> {
+    fn of(ddl: &'r Ddl) -> Option<Self> {
+        let column = match ddl {
+            Ddl::DropColumn { column, .. } | Ddl::RenameColumn { from: column, .. } => Some(column),
+            _ => None,
+        };
+        Some(Self {
+            table: ddl.removes_from()?,
+            column: column.map(String::as_str),
+            drops_column: matches!(ddl, Ddl::DropColumn { .. }),
+        })
+    }
+}
+
+/// Refuses a file that removes what a derived column still needs. `result` has the schema that
+/// `steps` leave.
+///
+/// The statements show a column that is replaced by another one of its name. The result shows every
+/// other loss, such as one by an edit of `sqlite_schema`.
+pub(crate) fn check(
+    conn: &Connection,
+    result: &Connection,
+    migration: &Migration,
+    steps: &[Step],
+    options: &RunOptions,
+) -> Result<()> {
+    let check_removal = |step: &Step, removal: Removal<'_>| {
+        let why = why_kept(conn, removal, options.sql.drop_anyway)?;
+        why.map_or(Ok(()), |why| Err(refused(migration, &step.statement, Refusal(why))))
+    };
+    for step in steps.iter().filter(|step| step.is_effective) {
+        if let Some(removal) = step.ddl().and_then(Removal::of) {
+            check_removal(step, removal)?;
+        }
+    }
+
+    let blamed = steps.iter().find(|step| step.is_locked_only()).or(steps.last());
+    let Some(blamed) = blamed else { return Ok(()) };
+    for change in ChangeRow::all_columns(conn)? {
+        let table = change.table.as_str();
+        for name in change.reads.iter().map(|source| &source.column).chain([&change.column]) {
+            if has_column(conn, table, name)? && !has_column(result, table, name)? {
+                check_removal(blamed, Removal { table, column: Some(name), drops_column: false })?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Why `ddl` cannot run yet, with the steps that remain.
+pub(super) fn why_needed(conn: &Connection, ddl: &Ddl) -> Result<Option<String>, DbError> {
+    Removal::of(ddl).map_or(Ok(None), |removal| why_kept(conn, removal, false))
+}
+
+/// As [`why_needed`]. `drop_anyway` gives up the publication, or the values of rows that wait.
+fn why_kept(
+    conn: &Connection,
+    removal: Removal<'_>,
+    drop_anyway: bool,
+) -> Result<Option<String>, DbError> {
+    let Removal { table, column, drops_column } = removal;
+    for change in ChangeRow::all_columns(conn)? {
+        let is_source =
+            column.is_some_and(|name| change.reads.iter().any(|one| one.is(table, name)));
+        let is_target = column.is_none_or(|name| name.eq_ignore_ascii_case(&change.column));
+        if !change.table.eq_ignore_ascii_case(table) || !is_source && !is_target {
+            continue;
+        }
+        // The application may have removed the target or the table.
+        if !has_column(conn, table, &change.column)? {
+            continue;
+        }
+
+        let steps = if CrTable::exists(conn, table)? {
+            steps_on_replicas(conn, &change, is_source || column.is_none(), drop_anyway)?
+        } else {
+            steps_on_plain_table(conn, &change, is_target && drops_column, drop_anyway)?
+        };
+        if let Some(steps) = steps {
+            let target = format!("column {}.{}", ident(&change.table), ident(&change.column));
+            let source = column.filter(|_| is_source).map(|name| format!(" from {}", ident(name)));
+            let source = source.unwrap_or_default();
+            return Ok(Some(format!(
+                "migration {} derives {target}{source}, and {steps}",
+                change.migration
+            )));
+        }
+    }
+    Ok(None)
+}
+
+fn has_column(conn: &Connection, table: &str, column: &str) -> Result<bool, DbError> {
+    Ok(spelled_column(conn, table, column)?.is_some())
+}
+
+/// The state of `change` and the steps that remain, before one of its names may go.
+fn steps_on_plain_table(
+    conn: &Connection,
+    change: &ChangeRow,
+    drops_target: bool,
+    drop_anyway: bool,
+) -> Result<Option<String>, DbError> {
+    let id = &change.migration;
+    if drops_target && is_noted(conn, change.n)? {
+        return Ok(Some(format!(
+            "is not closed; first `dotfill close {id} --db FILE`, or `dotfill rollback {id} --db FILE`"
+        )));
+    }
+    if drop_anyway || !needs_sources(conn, change)? {
+        return Ok(None);
+    }
+
+    // Without one of its sources, the migration has no more values to lose.
+    for source in &change.reads {
+        if !has_column(conn, &source.table, &source.column)? {
+            return Ok(None);
+        }
+    }
+    Ok(Some(format!(
+        "some rows are not derived yet; first `dotfill run {id} --db FILE --close`, or add \
+         --drop-anyway to lose their values"
+    )))
+}
+
+/// As [`steps_on_plain_table`]. `is_source` is false if only the target goes.
+fn steps_on_replicas(
+    conn: &Connection,
+    change: &ChangeRow,
+    is_source: bool,
+    drop_anyway: bool,
+) -> Result<Option<String>, DbError> {
+    let command = |verb: &str| format!("`dotfill {verb} {} --db FILE`", change.migration);
+    let is_derived = change.strategy == Strategy::Derive;
+    let can_publish = is_derived && environment(conn)?.site_versions;
+    let publish = format!("{} on one replica", command("publish"));
+
+    if change.phase != Phase::Closed {
+        let mut steps = vec![format!("{} on every replica", command("close"))];
+        steps.extend(can_publish.then_some(publish));
+        return Ok(Some(format!(
+            "is not closed, so rows that arrive would stay empty; first {}; or give up the values \
+             with {}",
+            steps.join(", then "),
+            command("rollback")
+        )));
+    }
+    if !is_derived || drop_anyway {
+        return Ok(None);
+    }
+
+    let table = Table::read(conn, &change.table)?;
+    let cr = CrTable::named(&table.name);
+    let rows = Publication { cr: &cr, table: &table, column: &change.column }.count(conn)?.count;
+    let first = if can_publish {
+        format!("first {publish}, and wait until its records have arrived here; or ")
+    } else {
+        String::new()
+    };
+    let (effect, condition) = if is_source {
+        ("could neither receive nor derive them", "get them from deltas or a copy")
+    } else {
+        ("could not receive them", "do not need them, or get them from a copy")
+    };
+    Ok((rows > 0).then(|| {
+        format!(
+            "{rows} of its values have no change record, so a new replica {effect}; {first}add \
+             --drop-anyway if new replicas {condition}"
+        )
+    }))
+}
+
+/// Drops the triggers that a closed migration keeps on the column which `ddl` is about to drop or
+/// rename. They know the column by its name.
+pub(crate) fn release_target(conn: &Connection, ddl: &Ddl) -> Result<(), DbError> {
+    let Some(Removal { table, column: Some(column), .. }) = Removal::of(ddl) else { return Ok(()) };
+    for change in ChangeRow::all_columns(conn)? {
+        if change.phase == Phase::Closed
+            && change.table.eq_ignore_ascii_case(table)
+            && change.column.eq_ignore_ascii_case(column)
+        {
+            conn.execute_batch(&rule_drop(change.n)).doing("drop dotfill's triggers")?;
+        }
+    }
+    Ok(())
+}

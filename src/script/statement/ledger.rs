@@ -1,0 +1,556 @@
+//! What a database keeps of a SQL file.
+//!
+//! # Tables (version 4)
+//! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
+//!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
+//! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
+//!   without gaps. `data` is a [`crate::script::runner::log::block`] if `kind` is `rows`, else a [`crate::script::runner::log::schema_undo::Inverse`] as JSON.
+//!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries, and keeps
+//!   what it does not restore under negative ids ([`crate::script::runner::log::kept`]).
+//! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`crate::script::in_place::pins`]).
+//! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole.
+//! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
+//!   the blocks of a [`crate::function::Journal`].
+//! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::script::runner::conflicts::left`]).
+//! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`crate::script::runner::conflicts::write_log`]).
+//! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]).
+//!
+//! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
+//!
+//! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, `added_columns`, and the
+//! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], and is written only with it.
+//! Earlier versions are read as they are.
+
+pub(crate) mod cutover;
+mod digests;
+pub(crate) mod forms;
+pub(crate) mod packed;
+pub(crate) mod phase;
+pub(crate) mod proof;
+pub(crate) mod way_back;
+
+use std::collections::BTreeMap;
+
+use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
+
+use self::digests::Digests;
+use self::forms::{Recorded, TableEnd, Verb, WriteLog};
+use super::connection::Equipment;
+use crate::db::witness;
+use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
+use crate::job::application::sqlite_version;
+use crate::job::monitor::Bottleneck;
+use crate::job::options::RunOptions;
+use crate::job::triggers;
+use crate::migration::script::Ddl;
+
+const VERSION: u32 = 4;
+/// The version while `virtual_rowids` is set. An earlier release would run that statement again from its start.
+const VERSION_MAX: u32 = 5;
+
+/// The tables that every file has, without their number.
+const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
+
+pub(crate) const UNDO_COLUMNS: &str = "id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, \
+    foreign_keys INTEGER, undone INTEGER DEFAULT 0, hash BLOB, data BLOB";
+
+/// Where a file stands.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(crate) struct Ledger {
+    #[serde(skip)]
+    pub n: i64,
+    version: u32,
+    /// The one instant that `'now'` is.
+    pub now: String,
+    pub keeps_undo: bool,
+    /// Whether its updates are applied again to rows that the application writes.
+    pub follows: bool,
+    /// The digests of the statements that are done and verified.
+    pub done: Digests,
+    /// The statement after these, if it has begun.
+    pub current: Option<Current>,
+    /// The line of the first statement that has dropped a column, or a table that the file has not created.
+    pub dropped_at: Option<usize>,
+    /// A parent whose rows a cut-over may have given each other's keys, if more statements have run since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_parent: Option<String>,
+    #[serde(rename = "watches")]
+    pub write_logs: Vec<WriteLog>,
+    /// Since version 4: see [`crate::script::runner::conflicts::virtual_tables`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub virtual_digests: BTreeMap<String, String>,
+    /// How it runs, and why.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub way: Option<Recorded>,
+    /// Its cut-over, once one has begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cutover: Option<cutover::State>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub table_ends: Vec<TableEnd>,
+    /// Whether its switch keeps a way back, and what that has kept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_reversible: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub way_back: Option<way_back::Kept>,
+    /// The group as part of which it has run. That group has its undo log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// A digest of the files of the command that began it. No later one of those depends on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deploy: Option<String>,
+    /// The last block whose rows were read back.
+    pub verified: i64,
+    /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign_keys: Option<bool>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub double_quoted_text: bool,
+    /// The tables that the file has created, by their latest names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub created: Vec<Created>,
+    /// Empty in a cut-over, whose switch treats new columns like any other, as its copies do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added_columns: Vec<AddedColumn>,
+    /// The positions of the statements that are known to have changed no orphans ([`crate::script::runner::log::orphans`]).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub had_parents: Vec<i64>,
+    /// Whether its last rollback has ended at an obstacle. It may then be forgotten.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_blocked: bool,
+    /// Whether its records are in the tables that all files share.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_packed: bool,
+    /// The version of `SQLite` whose results its statements give, if that is not our own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sqlite: Option<SqliteVersion>,
+    /// Whether the application's triggers are kept from firing, unless the options say otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    skips_triggers: bool,
+}
+
+/// A table that the file has created. Dropping it destroys nothing that a rollback would restore.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Created {
+    pub table: String,
+    /// The last record of the undo log before it got that name, and before it was dropped.
+    pub since: i64,
+    pub until: Option<i64>,
+}
+
+/// A column that the file has added, by its latest names.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct AddedColumn {
+    table: String,
+    column: String,
+}
+
+impl AddedColumn {
+    pub fn is(&self, table: &str, column: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
+    }
+
+    /// Has `all` follow a change of the schema.
+    pub fn follow(all: &mut Vec<Self>, ddl: &Ddl) {
+        if let Ddl::AddColumn { table, column } = ddl {
+            all.push(Self { table: table.clone(), column: column.clone() });
+        }
+        for one in all {
+            match ddl {
+                Ddl::RenameTable { from, to } if one.table.eq_ignore_ascii_case(from) => {
+                    one.table.clone_from(to);
+                }
+                Ddl::RenameColumn { table, from, to } if one.is(table, from) => {
+                    one.column.clone_from(to);
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// A statement that has begun to run in batches.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Current {
+    pub digest: String,
+    /// Its text, with its constants in place.
+    pub sql: String,
+    pub verb: Verb,
+    /// The table whose rows it goes through.
+    pub driver: Option<String>,
+    /// Whether it is evaluated whole before its first write.
+    pub is_whole: bool,
+    /// Once its proposals are stored: the last notes in their snapshot, of the driver and of the other tables.
+    pub staged: Option<(i64, i64)>,
+    /// The position of the row that has failed.
+    pub failed_row: Option<String>,
+    /// What last limited its pace, if it calls functions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bottleneck: Option<Bottleneck>,
+    /// The first and the last rowid that are left, if it goes through a virtual table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_rowids: Option<(i64, i64)>,
+}
+
+/// A row of the undo log.
+#[derive(Debug)]
+pub(crate) struct Record {
+    pub id: i64,
+    /// The position of its statement.
+    pub position: i64,
+    pub is_rows: bool,
+    pub foreign_keys: bool,
+    pub undone: usize,
+    /// `None` if it does not match its hash.
+    pub data: Option<Vec<u8>>,
+}
+
+impl Ledger {
+    /// The ledger of a file that has not begun, with the present time.
+    pub fn new(conn: &Connection) -> Result<Self, DbError> {
+        let now = conn.value("read the time", "SELECT strftime('%Y-%m-%d %H:%M:%f')", [])?;
+        Ok(Self { version: VERSION, now, keeps_undo: true, ..Self::default() })
+    }
+
+    /// Whether its way is a cut-over. One that is a single transaction has no [`Self::cutover`].
+    pub fn cuts_over(&self) -> bool {
+        self.way.as_ref().is_some_and(|recorded| recorded.way == "cut-over")
+    }
+
+    /// Whether an option of an earlier run has asked for a cut-over that has not switched. That outlasts its copies.
+    pub fn awaits_requested_cut_over(&self) -> bool {
+        self.done.is_empty()
+            && self.cuts_over()
+            && self.way.as_ref().is_some_and(|recorded| recorded.line.is_none())
+    }
+
+    /// Whether a statement has made an earlier run choose a cut-over that has not switched.
+    pub fn awaits_cut_over_for_statement(&self) -> bool {
+        self.done.is_empty() && self.cuts_over() && !self.awaits_requested_cut_over()
+    }
+
+    /// Ends the stored reason of a cut-over that only avoids mixed values. Do not reword it.
+    pub const MIXED_VALUES: &str = "which the file converts";
+
+    /// Release 2026-12.5 ran such a file in place, and its scripts rely on that rollback.
+    pub fn rolls_back_as_in_place(&self) -> bool {
+        self.way.as_ref().is_some_and(|way| way.reason.ends_with(Self::MIXED_VALUES))
+    }
+
+    /// The ledgers of all files, with their ids.
+    pub fn all(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
+        Self::select(conn, "?1 IS NULL", None)
+    }
+
+    /// As [`Self::all`], without those that are packed: these are finished, and track no writes.
+    pub fn unpacked(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
+        Self::select(conn, "NOT instr(state, ?1)", Some(r#""is_packed":true"#))
+    }
+
+    pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
+        Ok(Self::select(conn, "migration = ?1", Some(id))?.pop().map(|(_, ledger)| ledger))
+    }
+
+    fn select(
+        conn: &Connection,
+        condition: &str,
+        value: Option<&str>,
+    ) -> Result<Vec<(String, Self)>, DbError> {
+        if !db::has_table(conn, "_dotfill_scripts")? {
+            return Ok(Vec::new());
+        }
+        let what = "read the state of SQL files";
+        let sql = format!("SELECT n, migration, state FROM _dotfill_scripts WHERE {condition}");
+        let is_later = format!(
+            "state ->> 'version' > {VERSION_MAX} OR state ->> '$.cutover.version' > {} \
+             OR state ->> '$.way_back.version' > {}",
+            cutover::VERSION,
+            way_back::VERSION
+        );
+        if conn.has(what, &format!("{sql} AND ({is_later})"), [value])? {
+            let problem = "a later release of dotfill has run a SQL file on it";
+            return Err(DbError::unusable(
+                conn.path().unwrap_or_default(),
+                problem,
+                "upgrade dotfill",
+            ));
+        }
+        conn.all(what, &sql, [value], |row| {
+            Ok((row.get(1)?, Self { n: row.get(0)?, version: VERSION, ..db::json_column(row, 2)? }))
+        })
+    }
+
+    /// Creates its row and its tables. The caller holds a write transaction.
+    pub fn create(&mut self, conn: &Connection, id: &str) -> Result<(), DbError> {
+        self.create_row(conn, id)?;
+        self.create_tables(conn)?;
+        self.save(conn)
+    }
+
+    /// Creates its row, which [`Self::save`] fills.
+    pub fn create_row(&mut self, conn: &Connection, id: &str) -> Result<(), DbError> {
+        let what = "create dotfill's tables";
+        let scripts = "CREATE TABLE IF NOT EXISTS _dotfill_scripts \
+                       (n INTEGER PRIMARY KEY, migration TEXT NOT NULL, state TEXT NOT NULL)";
+        conn.execute_batch(scripts).doing(what)?;
+        let insert =
+            "INSERT INTO _dotfill_scripts (migration, state) VALUES (?1, '{}') RETURNING n";
+        self.n = conn.value(what, insert, [id])?;
+        Ok(())
+    }
+
+    pub fn create_tables(&self, conn: &Connection) -> Result<(), DbError> {
+        self.create_tables_in(conn, "main")
+    }
+
+    pub fn create_tables_in(&self, conn: &Connection, schema: &str) -> Result<(), DbError> {
+        let [undo, staged, answers, left, rowids, indexed] =
+            TABLES.map(|name| format!("{schema}.{}", self.table(name)));
+        conn.execute_batch(&format!(
+            "CREATE TABLE {undo} ({UNDO_COLUMNS});
+             CREATE TABLE {staged} (first INTEGER PRIMARY KEY, data BLOB);
+             CREATE TABLE {answers} (position INTEGER, data BLOB);
+             CREATE TABLE {left} (position INTEGER, line INTEGER, table_name TEXT, key TEXT, reason TEXT, \
+                                  matches INTEGER, PRIMARY KEY (position, table_name, key)) WITHOUT ROWID;"
+        ))
+        .doing("create dotfill's tables")?;
+        witness::create(conn, &rowids, false)?;
+        witness::create(conn, &indexed, true)
+    }
+
+    pub fn drop_pins(&self, conn: &Connection) -> Result<(), DbError> {
+        conn.execute_batch(&format!("DROP TABLE IF EXISTS {}", self.table("pins")))
+            .doing("drop dotfill's tables")
+    }
+
+    /// Drops its row and its tables, whatever is left of them.
+    pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
+        if self.is_packed { packed::remove(conn, self.n) } else { self.drop_tables(conn) }?;
+        let sql = "DELETE FROM _dotfill_scripts WHERE n = ?1";
+        conn.run("drop dotfill's tables", sql, [self.n]).map(drop)
+    }
+
+    pub fn drop_tables(&self, conn: &Connection) -> Result<(), DbError> {
+        self.drop_pins(conn)?;
+        let drops = TABLES.map(|name| format!("DROP TABLE IF EXISTS {};", self.table(name)));
+        conn.execute_batch(&drops.concat()).doing("drop dotfill's tables")
+    }
+
+    pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
+        let version = self.virtual_rowids().map_or(self.version, |_| VERSION_MAX);
+        let rest = Self { version, done: Digests::default(), ..self.clone() };
+        let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
+        let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
+        conn.run("write the checkpoint", sql, (self.n, state)).map(drop)
+    }
+
+    /// See [`Current::virtual_rowids`].
+    pub fn virtual_rowids(&self) -> Option<(i64, i64)> {
+        self.current.as_ref()?.virtual_rowids
+    }
+
+    /// Whether the whole file has copies that wait for its switch.
+    pub fn is_cutting_over(&self) -> bool {
+        self.cutover
+            .as_ref()
+            .is_some_and(|state| state.is_open() && state.scope == cutover::Scope::File)
+    }
+
+    /// Whether the file keeps an undo log, and has not passed its point of no return.
+    pub fn can_roll_back(&self) -> bool {
+        self.keeps_undo && self.dropped_at.is_none()
+    }
+
+    /// Whether its next switch must keep a way back.
+    pub fn needs_way_back(&self) -> bool {
+        self.is_reversible && self.done.is_empty()
+    }
+
+    /// The entry of an existing table that the file has created.
+    pub fn created_mut(&mut self, table: &str) -> Option<&mut Created> {
+        self.created
+            .iter_mut()
+            .find(|one| one.until.is_none() && one.table.eq_ignore_ascii_case(table))
+    }
+
+    /// Whether record `id` of the undo log is about a `table` that the file has created and dropped.
+    pub fn is_discarded(&self, table: &str, id: i64) -> bool {
+        self.created.iter().any(|one| {
+            one.table.eq_ignore_ascii_case(table)
+                && one.since < id
+                && one.until.is_some_and(|until| id <= until)
+        })
+    }
+
+    /// Keeps track of the tables that the file has created, and of its point of no return. `ddl`, in this `line`, is about to
+    /// change the schema; `record` is the last one of the undo log. Returns whether it drops a table that the file has created.
+    pub fn note_schema_change(&mut self, ddl: &Ddl, line: usize, record: i64) -> bool {
+        if !self.cuts_over() {
+            AddedColumn::follow(&mut self.added_columns, ddl);
+        }
+        match (ddl, ddl.removes_from().and_then(|table| self.created_mut(table))) {
+            (Ddl::Create { kind, name }, _) if kind == "table" => {
+                self.created.push(Created { table: name.clone(), since: record, until: None });
+            }
+            (Ddl::RenameTable { to, .. }, Some(created)) => {
+                (created.table, created.since) = (to.clone(), record);
+            }
+            (Ddl::Drop { .. }, Some(created)) => {
+                created.until = Some(record);
+                return true;
+            }
+            (Ddl::Drop { kind, .. }, None) if kind != "table" => {}
+            (Ddl::Drop { .. } | Ddl::DropColumn { .. }, _) => {
+                self.dropped_at = self.dropped_at.or(Some(line));
+            }
+            _ => {}
+        }
+        false
+    }
+
+    /// The name of one of its tables; of a packed file, a subquery that can be read in its place.
+    pub fn table(&self, what: &str) -> String {
+        if self.is_packed {
+            return packed::source(what, self.n);
+        }
+        format!("_dotfill_{what}_{}", self.n)
+    }
+
+    /// The first of its tables that somebody has dropped.
+    pub fn missing_table(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        let (shared, own) =
+            (packed::TABLES.map(str::to_owned), TABLES.map(|name| self.table(name)));
+        for table in if self.is_packed { shared.to_vec() } else { own.to_vec() } {
+            if !db::has_table(conn, &table)? {
+                return Ok(Some(table));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes over the choices that later commands must keep. The version of `SQLite` is fixed when the
+    /// ledger is created, so that all rows get the same results.
+    pub fn adopt(
+        &mut self,
+        conn: &Connection,
+        id: &str,
+        options: &RunOptions,
+    ) -> Result<(), DbError> {
+        if self.n == 0 {
+            let version = db::application::imitated(sqlite_version(conn, options)?);
+            self.sqlite = Some(version).filter(|version| *version != SqliteVersion::own());
+            self.skips_triggers = triggers::are_skipped(conn, id, options)?;
+            self.deploy = options.sql.deploy.clone().filter(|_| !options.sql.drop_anyway);
+            self.now = options.sql.now.clone().unwrap_or(std::mem::take(&mut self.now));
+        }
+        self.is_reversible |= options.sql.reversible && self.done.is_empty();
+        self.foreign_keys = options.sql.foreign_keys.or(self.foreign_keys);
+        self.double_quoted_text |= options.sql.double_quoted_text;
+        self.skips_triggers = self.equipment(options).skips_triggers;
+        Ok(())
+    }
+
+    pub fn equipment(&self, options: &RunOptions) -> Equipment {
+        Equipment {
+            now: self.now.clone(),
+            functions: options.functions.clone(),
+            sqlite: self.sqlite,
+            skips_triggers: options.user_triggers_skipped
+                || self.skips_triggers && !options.user_triggers_allowed,
+        }
+    }
+
+    /// The write log of a table.
+    pub fn write_log(&self, table: &str) -> Option<&WriteLog> {
+        self.write_logs.iter().find(|write_log| write_log.table.eq_ignore_ascii_case(table))
+    }
+
+    /// Whether the rowids of `table` may have changed since the file began.
+    pub fn was_renumbered(&self, conn: &Connection, table: &Table) -> Result<bool, DbError> {
+        if table.key_kind != KeyKind::Rowid {
+            return Ok(false);
+        }
+        self.were_rowids_renumbered(conn, table.column(&table.key[0].name).is_some())
+    }
+
+    /// The same of any table with a hidden rowid that has an index, or that has none.
+    pub fn were_rowids_renumbered(
+        &self,
+        conn: &Connection,
+        has_index: bool,
+    ) -> Result<bool, DbError> {
+        witness::was_renumbered(
+            conn,
+            &self.table(if has_index { "indexed_rowids" } else { "rowids" }),
+        )
+    }
+
+    /// Appends to the undo log; returns the number of the record.
+    pub fn append(
+        &self,
+        conn: &Connection,
+        (position, foreign_keys): (usize, bool),
+        kind: &str,
+        data: &[u8],
+    ) -> Result<i64, DbError> {
+        Self::append_to(conn, &self.table("undo"), position, foreign_keys, kind, data)
+    }
+
+    /// The same for any `table` that has the [`UNDO_COLUMNS`].
+    pub fn append_to(
+        conn: &Connection,
+        table: &str,
+        position: usize,
+        foreign_keys: bool,
+        kind: &str,
+        data: &[u8],
+    ) -> Result<i64, DbError> {
+        let sql = format!("INSERT INTO {table} VALUES (NULL, ?1, ?2, ?3, 0, ?4, ?5)");
+        let hash = blake3::hash(data);
+        conn.run(
+            "write the undo log",
+            &sql,
+            (position, kind, foreign_keys, hash.as_bytes(), data),
+        )?;
+        Ok(conn.last_insert_rowid())
+    }
+
+    /// The number of the last record; 0 if there is none.
+    pub fn last_record(&self, conn: &Connection) -> Result<i64, DbError> {
+        let sql = format!("SELECT coalesce(max(id), 0) FROM {}", self.table("undo"));
+        conn.value("read the undo log", &sql, [])
+    }
+
+    pub fn record(&self, conn: &Connection, id: i64) -> Result<Option<Record>, DbError> {
+        let sql = format!(
+            "SELECT kind = 'rows', foreign_keys, undone, hash, data, position FROM {} WHERE id = ?1",
+            self.table("undo")
+        );
+        conn.first("read the undo log", &sql, [id], |row| {
+            let (hash, data) = (row.get_ref(3)?.as_blob().ok(), row.get_ref(4)?.as_blob().ok());
+            let data =
+                data.filter(|data| hash == Some(blake3::hash(data).as_bytes())).map(<[u8]>::to_vec);
+            Ok(Record {
+                id,
+                position: row.get(5)?,
+                is_rows: row.get(0)?,
+                foreign_keys: row.get(1)?,
+                undone: row.get(2)?,
+                data,
+            })
+        })
+    }
+
+    /// A digest of the whole undo log, and its size in bytes.
+    pub fn summarise_log(&self, conn: &Connection) -> Result<(String, u64), DbError> {
+        let (mut hasher, mut bytes) = (blake3::Hasher::new(), 0);
+        let sql = format!("SELECT hash, length(data) FROM {} ORDER BY id", self.table("undo"));
+        db::each_row(conn, ("read the undo log", &sql), [], &mut |row| {
+            hasher.update(row.get_ref(0)?.as_bytes().unwrap_or_default());
+            bytes += row.get::<_, Option<u64>>(1)?.unwrap_or_default();
+            Ok(true)
+        })?;
+        Ok((hasher.finalize().to_hex().to_string(), bytes))
+    }
+}

@@ -1,0 +1,92 @@
+//! The warnings about a SQL file, and their names. Scripts depend on the names, so none is ever renamed.
+
+use crate::job::report::planned::Warning;
+use crate::migration::Migration;
+
+words! {
+    /// What a warning is about. The guide describes each.
+    pub enum Concern {
+        /// A table or a view is gone.
+        DroppedTable = "dropped-table",
+        /// A table has another name.
+        RenamedTable = "renamed-table",
+        /// A column is gone.
+        DroppedColumn = "dropped-column",
+        /// A column has another name.
+        RenamedColumn = "renamed-column",
+        /// An `INSERT` must now give a column a value.
+        NotNullWithoutDefault = "not-null-without-default",
+        /// Existing columns get a constraint.
+        NewConstraint = "new-constraint",
+        /// `SQLite` accepts the statement only on an empty table.
+        FailsWithRows = "fails-with-rows",
+        /// A rebuild does not create an index or a unique key again.
+        LostIndex = "lost-index",
+        /// A rebuild does not create a trigger again.
+        LostTrigger = "lost-trigger",
+        /// A rebuild does not declare a foreign key again.
+        LostForeignKey = "lost-foreign-key",
+        /// Rows of other tables may lose their parent.
+        LostChildren = "lost-children",
+        /// A plain `DROP TABLE` would cascade.
+        DropWouldCascade = "drop-would-cascade",
+        /// A view or a trigger no longer compiles.
+        BrokenDependent = "broken-dependent",
+        /// In place, the application sees a state between the file's statements.
+        IntermediateState = "intermediate-state",
+        /// A statement has no online way.
+        BlocksWriters = "blocks-writers",
+        /// In place, a statement writes many times the size of its table.
+        WriteAmplification = "write-amplification",
+        /// In place, a statement rewrites values from themselves, so old and new ones get mixed.
+        MixedValues = "mixed-values",
+        /// A pragma has no effect.
+        IgnoredPragma = "ignored-pragma",
+        /// `rollback` does not undo a write.
+        NotUndone = "not-undone",
+        /// A write of the application can stop the run, or escape it.
+        ConcurrentWrite = "concurrent-write",
+        /// The application's `SQLite` may not be able to use the result.
+        ApplicationSqlite = "application-sqlite",
+        /// A block comment lasts to the end of the file.
+        UnclosedComment = "unclosed-comment",
+        /// A write to a replicated table can overwrite or miss those of other replicas.
+        ReplicatedWrite = "replicated-write",
+        /// A unique index can stop the merges of a replicated table.
+        ReplicatedUnique = "replicated-unique",
+    }
+}
+
+impl Concern {
+    /// A warning about the statement in `line`.
+    pub fn warning(self, line: usize, message: String, remedy: impl Into<String>) -> Warning {
+        Warning { name: self.as_str().to_owned(), line, message, remedy: remedy.into() }
+    }
+}
+
+/// The warning about a block comment that only the end of the file closes.
+pub(crate) fn unclosed_comment(migration: &Migration) -> Option<Warning> {
+    let line = migration.script()?.unclosed_comment?;
+    let message = "this comment is never closed, so nothing after it runs".to_owned();
+    Some(Concern::UnclosedComment.warning(
+        line,
+        message,
+        "close it with */, and check that the file is complete",
+    ))
+}
+
+/// The names in the file's comments of the form `-- dotfill: allow NAME, NAME`.
+pub(crate) fn allowed(migration: &Migration) -> Vec<&str> {
+    let comments = crate::migration::script::directive::all(&migration.text);
+    let lists = comments.filter_map(|(_, words)| words.strip_prefix("allow "));
+    lists.flat_map(|names| names.split([',', ' ', '\t'])).collect()
+}
+
+/// A test for the warnings that no comment allows. In a group, a comment applies to its own file.
+pub(crate) fn is_not_allowed(migration: &Migration) -> impl FnMut(&Warning) -> bool {
+    let mut by_file = std::collections::HashMap::new();
+    move |warning| {
+        let (file, _) = migration.locate(warning.line);
+        !by_file.entry(&file.id).or_insert_with(|| allowed(file)).contains(&warning.name.as_str())
+    }
+}

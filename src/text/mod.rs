@@ -1,0 +1,9 @@
+//! Reads the user's files, and cuts SQL into tokens and clauses. Knows neither databases nor migrations.
+
+pub(crate) mod clauses;
+pub mod input;
+pub(crate) mod lexer;
+pub(crate) mod parsed;
+pub(crate) mod term;
+pub(crate) mod tokens;
+pub(crate) mod type_name;
