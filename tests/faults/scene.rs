@@ -85,10 +85,11 @@ const COUNTERS: [&str; 14] = [
     "_dotfill_migrations.proof",
 ];
 
-/// The same, of published change records: their number in each transaction is what rows were left.
-const PLACES: [&str; 4] = [
+/// The same, of published change records: the size and the number of transactions depend on the machine's load.
+const PLACES: [&str; 5] = [
     "crsql_site_id.site_id",
     "crsql_db_versions.site_id",
+    "crsql_db_versions.db_version",
     "t__crsql_clock.db_version",
     "t__crsql_clock.seq",
 ];
