@@ -11,6 +11,7 @@ mod check;
 mod derive;
 mod once;
 mod relay;
+mod second_run;
 mod share;
 mod sources;
 mod tables;

@@ -216,12 +216,30 @@ fn a_chained_migration_closes_after_its_source() {
 }
 
 #[test]
-fn a_claim_ends_with_forget() {
-    let scene = Scene::new(2, 3, "UPDATE t SET n = n * 10");
+fn a_forgotten_conversion_is_not_repeated_by_the_next_replica() {
+    for (sql, values) in [
+        ("UPDATE t SET n = n * 10", "10,20,30"),
+        ("UPDATE t SET n = 3 WHERE n = 2; UPDATE t SET n = 2 WHERE n = 1", "2,3,3"),
+        ("DELETE FROM t WHERE n = 1; UPDATE t SET n = 1 WHERE n = 2", "1,3"),
+    ] {
+        let scene = Scene::new(2, 3, sql);
+        (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
+        for on in 0..2 {
+            scene.with_extension("run", on, &["--close"]).expect_complete();
+            scene.command("forget", on, &[]).expect_code(0);
+            scene.replicate();
+        }
+        scene.assert_everywhere("SELECT group_concat(n) FROM t", values);
+    }
+}
+
+#[test]
+fn the_claim_on_a_recurring_job_ends_with_forget() {
+    let scene = Scene::new(2, 6, "UPDATE t SET n = 0 WHERE n = (SELECT max(n) FROM t)");
     (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
     for (round, on) in [0, 1, 0, 1].into_iter().enumerate() {
         let run = scene.with_extension("run", on, &["--close"]).expect_complete();
-        assert_eq!(run.counter("rows_written"), 3, "round {round}");
+        assert_eq!(run.counter("rows_written"), 1, "round {round}");
         scene.replicate();
         if round == 1 {
             scene.with_extension("forget", on, &[]).expect_code(0);
@@ -230,5 +248,5 @@ fn a_claim_ends_with_forget() {
         }
         scene.replicate();
     }
-    scene.assert_everywhere("SELECT group_concat(n) FROM t", "10000,20000,30000");
+    scene.assert_everywhere("SELECT group_concat(n) FROM t", "1,0,0,0,0");
 }

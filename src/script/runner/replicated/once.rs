@@ -3,7 +3,8 @@
 //! # Format 1
 //! Where the fleet's tables exist, a replica claims a file before its first replicated write, with
 //! a row of `dotfill_replicas`: `migration` is `sql 1 ID`, `node` its site id in hexadecimal, and
-//! `digest` that of the file. Its rollback and `forget` empty the digest. A claim is no lock: two
+//! `digest` that of the file. Its rollback empties the digest, and so does `forget` if the file is
+//! safe to repeat. A claim is no lock: two
 //! replicas that begin before they hear of each other both write. Each member of a group has its
 //! own claim, because replicas that deploy at different times form different groups.
 
@@ -12,6 +13,7 @@ use std::path::Path;
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
+use super::second_run::is_safe_to_repeat;
 use super::{ReplicatedTables, written_tables};
 use crate::db::cluster::{Cluster, TABLES};
 use crate::db::crdt::crsqlite::{CrTable, Publisher, misfit};
@@ -113,8 +115,8 @@ pub(crate) fn release(job: &Job<'_>) -> Result<(), DbError> {
     Ok(())
 }
 
-/// Withdraws this replica's claims on a file that is about to be forgotten. `conn` fires no
-/// triggers.
+/// Withdraws this replica's claims on a file that is about to be forgotten, unless another replica
+/// could then convert its rows a second time. `conn` fires no triggers.
 pub(crate) fn release_forgotten(
     conn: &Connection,
     db: &Path,
@@ -123,6 +125,9 @@ pub(crate) fn release_forgotten(
 ) -> Result<(), DbError> {
     for (file, _) in files(migration) {
         let Some(claim) = Claim::read(conn, file)?.filter(|claim| claim.is_own) else { continue };
+        if !is_safe_to_repeat(conn, file) {
+            continue;
+        }
         let environment = environment(conn)?;
         if environment.corrosion || !environment.site_versions || options.crsqlite.is_some() {
             write(conn, db, options, file, String::new())?;
