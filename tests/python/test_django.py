@@ -151,6 +151,13 @@ class Django(Deploys, Promise, Scene):
             self.rows(f"UPDATE item SET price = {price} WHERE id = 1", db)
         self.both(*self.UP)
 
+    def test_a_stage_holds_after_a_migration_under_the_lock(self):
+        self.migration(2, 'RunSQL("UPDATE item SET price = 7")', "online = False")
+        self.migration(3, self.DOUBLE)
+        self.python(*self.UP, code=4, **options(stage=50, batch_rows_max=50))
+        self.assertEqual(self.rows("SELECT DISTINCT price FROM item"), [(7,)])
+        self.both(*self.UP)
+
     def test_a_connection_that_keeps_its_lock_runs_the_migration(self):
         self.change(self.CHANGE)
         for db in ("online.db", "alone.db"):

@@ -159,7 +159,9 @@ impl Session<'_> {
         rows_per_ms: u64,
     ) -> bool {
         let limit = self.lock_limit(name, cause);
+        let stage = self.context.options().ok().and_then(|options| options.tuning.stage_percent);
         !self.context.flags().ways.prepare
+            && stage.is_none_or(|percent| percent >= 100.0)
             && self.check_fallback(name, cause, footprint).is_ok()
             && limit.is_none_or(|limit| self.fits(footprint, limit.ms.saturating_mul(rows_per_ms)))
     }
