@@ -33,6 +33,12 @@ fn rebuild(columns: &str, select: &str, more: &str) -> String {
 #[test]
 fn each_warning_has_its_name() {
     let faithful = rebuild(COLUMNS, "* FROM p", AGAIN);
+    let there_and_back = |there: &str, back: &str| {
+        format!(
+            "PRAGMA foreign_keys = OFF; CREATE TEMP TABLE held (id, code, n, o); INSERT INTO held SELECT * FROM p {there};
+             DROP TABLE p; CREATE TABLE p ({COLUMNS}); INSERT INTO p SELECT * FROM held {back}; DROP TABLE held; {AGAIN}"
+        )
+    };
     for (sql, expected) in [
         (
             "ALTER TABLE p ADD z NOT NULL DEFAULT 0; ALTER TABLE p ADD y; CREATE UNIQUE INDEX i ON p (y); UPDATE p SET z = 1",
@@ -58,6 +64,9 @@ fn each_warning_has_its_name() {
         ("REINDEX; PRAGMA foreign_key = off", "blocks-writers ignored-pragma"),
         ("UPDATE p SET n = 1; /* to do", "unclosed-comment"),
         (&faithful, ""),
+        (&there_and_back("", ""), ""),
+        (&there_and_back("WHERE n > 5", ""), "lost-children"),
+        (&there_and_back("", "WHERE n > 5"), "lost-children"),
         (&faithful.replace("OFF", "ON"), "drop-would-cascade"),
         (&rebuild(COLUMNS, "* FROM p", ""), "lost-index lost-trigger"),
         (&format!("DROP INDEX p_n; DROP TRIGGER g; {}", rebuild(COLUMNS, "* FROM p", "")), ""),

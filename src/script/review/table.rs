@@ -3,10 +3,12 @@
 use super::shape::{Index, Shape};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
-use crate::migration::script::Ddl;
-use crate::script::statement::analyse::Verb;
+use crate::migration::script::{Action, Ddl};
+use crate::script::statement::analyse::query::Query;
 use crate::script::statement::analyse::rehearse::Step;
 use crate::script::statement::warning::Concern;
+use crate::text::clauses::{Body, RowByRow};
+use crate::text::tokens::Tokens;
 
 /// A warning, with the statement that it is about.
 pub(super) type Finding<'s> = (&'s Step, Concern, String, String);
@@ -293,7 +295,7 @@ impl<'s> Change<'s> {
         }
         for key in children(&self.before.name).iter().filter(|key| was_child(key)) {
             let old = before.iter().find(|old| same(&old.child, &key.child)).unwrap_or(key);
-            if !self.all.iter().any(|step| self.copies_every_key(step, old)) {
+            if !self.copies_every_key(old) {
                 found.push((
                     step,
                     Concern::LostChildren,
@@ -305,22 +307,34 @@ impl<'s> Change<'s> {
         found
     }
 
-    /// Whether `step` inserts a row for each row of the original, and reads the columns to which `key` refers.
-    fn copies_every_key(&self, step: &Step, key: &ForeignKey) -> bool {
-        let Some(batched) = step.batched().filter(|batched| batched.query.takes_every_row()) else {
-            return false;
-        };
-        batched.verb == Verb::Insert
-            && batched
-                .clauses
-                .conflict
-                .as_deref()
-                .is_none_or(|word| word != "IGNORE" && word != "REPLACE")
-            && batched
-                .driver()
-                .is_some_and(|driver| self.names.iter().any(|name| same(name, &driver.name)))
-            && key.columns.iter().all(|(_, parent)| batched.query.selects(parent))
+    /// Whether the columns to which `key` refers reach the new table for each row of the original, directly or through other tables.
+    fn copies_every_key(&self, key: &ForeignKey) -> bool {
+        let mut complete = self.names.clone();
+        for (source, target) in self.all.iter().filter_map(|step| find_whole_copy(step, key)) {
+            if complete.iter().any(|name| same(name, &source)) {
+                if self.names.iter().any(|name| same(name, target)) {
+                    return true;
+                }
+                complete.push(target.to_owned());
+            }
+        }
+        false
     }
+}
+
+/// The source and the target of `step`, if it inserts a row for each row of one table, and reads the columns to which `key` refers.
+fn find_whole_copy<'s>(step: &'s Step, key: &ForeignKey) -> Option<(String, &'s str)> {
+    let clauses = (step.statement.action == Action::Rows).then(|| step.statement.text.clauses())?;
+    let Body::Insert { select, .. } = &clauses.body else { return None };
+    // Only the rehearsal of a batched statement has found that none of its functions is an aggregate.
+    let may_aggregate = step.batched().is_none_or(|batched| batched.driver().is_none());
+    let cut =
+        RowByRow::cut(&Tokens::new(select).ok()?, &clauses.with_names, &|_, _| may_aggregate)?;
+    let (table, copy) = (cut.table.clone(), Query::without_driver(cut));
+    let is_whole = copy.takes_every_row()
+        && !matches!(clauses.conflict.as_deref(), Some("IGNORE" | "REPLACE"))
+        && key.columns.iter().all(|(_, parent)| copy.selects(parent));
+    is_whole.then_some((table, &clauses.table))
 }
 
 fn names(columns: &[String]) -> String {

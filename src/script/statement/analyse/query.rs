@@ -172,6 +172,11 @@ impl Query {
         }
     }
 
+    /// A query that can be examined, but not run.
+    pub fn without_driver(cut: RowByRow) -> Self {
+        Self { columns: cut.columns, joins: cut.joins, filter: cut.filter, ..Self::default() }
+    }
+
     /// Whether the author has said in which order, or how many, rows are taken.
     pub fn is_ordered(&self) -> bool {
         !self.filter.order.is_empty()
