@@ -14,7 +14,9 @@ pub(super) fn plain(markdown: &str) -> String {
     for block in blocks(markdown) {
         match block {
             Block::Code(lines) => push_code(&mut text, &lines),
-            Block::Text(lines) | Block::Table(lines) => text = text + &lines.join("\n") + "\n",
+            Block::Text(lines) | Block::Table(lines) => {
+                text = text + &spell_links(&lines.join("\n")) + "\n";
+            }
             Block::Blank => push_blank(&mut text),
         }
     }
@@ -54,7 +56,8 @@ fn blocks(markdown: &str) -> Vec<Block<'_>> {
                 all.push(Block::Code(lines.by_ref().take_while(|line| !is_fence(line)).collect()));
             }
             _ if line.trim().is_empty() => all.push(Block::Blank),
-            _ if is_link_definition(line) => {}
+            // Each picture is followed by its text form.
+            _ if is_link_definition(line) || line.starts_with("![") || is_fold(line) => {}
             Some(Block::Table(rows)) if is_row => rows.push(line),
             _ if is_row => all.push(Block::Table(vec![line])),
             Some(Block::Text(own)) if !own[0].starts_with('#') && !begins_block(line) => {
@@ -74,6 +77,26 @@ fn is_link_definition(line: &str) -> bool {
             && !target.contains(' ')
             && (target.contains(".md") || target.contains('/'))
     })
+}
+
+/// Whether `line` begins or ends a part that a browser folds away.
+fn is_fold(line: &str) -> bool {
+    line.starts_with("<details>") || line == "</details>"
+}
+
+/// Turns each `[words][page]` into `words [page]`, which reads like the other references to pages.
+fn spell_links(text: &str) -> String {
+    let mut text = text.to_owned();
+    for page in crate::guide::PAGES {
+        let target = format!("][{}]", page.name);
+        while let Some(end) = text.find(&target)
+            && let Some(start) = text[..end].rfind('[')
+        {
+            text.replace_range(end..=end, " ");
+            text.remove(start);
+        }
+    }
+    text
 }
 
 fn begins_block(line: &str) -> bool {
@@ -104,14 +127,14 @@ fn paragraph(lines: &[&str], width: usize) -> String {
     let indent = &lines[0][..lines[0].len() - lines[0].trim_start().len()];
     let first = marker(lines[0]).unwrap_or(indent);
     let words = lines.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
-    fill(&words[first.len() - indent.len()..], first, &" ".repeat(first.len()), width)
+    fill(&spell_links(&words)[first.len() - indent.len()..], first, &" ".repeat(first.len()), width)
 }
 
 /// Aligned columns if they fit; otherwise a short paragraph for each row.
 fn table(lines: &[&str], width: usize) -> String {
     let is_rule = |line: &&&str| line.chars().all(|letter| "|-: ".contains(letter));
     let mut rows: Vec<Vec<String>> =
-        lines.iter().filter(|line| !is_rule(line)).map(|line| cells(line)).collect();
+        lines.iter().filter(|line| !is_rule(line)).map(|line| cells(&spell_links(line))).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     for row in &mut rows {
         row.resize(columns, String::new());

@@ -13,13 +13,24 @@ fn words(text: &str) -> BTreeMap<&str, usize> {
 }
 
 #[test]
+fn links_and_pictures_are_shown_as_text() {
+    let folder = Folder::with_rows(1);
+    folder.shell("COLUMNS=400 dotfill guide safety").expect(0).prints("Exclude [internal-tables]");
+    let page = folder.shell("dotfill guide first-migration").expect(0).stdout;
+    assert!(page.contains("[ catch up ]") && !page.contains(".svg"), "{page}");
+}
+
+#[test]
 fn every_page_is_wrapped_and_whole() {
     let folder = Folder::with_rows(1);
     for page in dotfill::guide::PAGES.iter().filter(|page| page.name != "commands") {
         let shown =
             folder.shell(&format!("COLUMNS=60 dotfill guide {}", page.name)).expect(0).stdout;
         let is_mark = |line: &&str| {
-            line.trim().starts_with("```") || line.starts_with('[') && line.split(' ').count() == 2
+            ["```", "![", "<details>", "</details>"]
+                .iter()
+                .any(|mark| line.trim().starts_with(mark))
+                || line.starts_with('[') && line.split(' ').count() == 2
         };
         let source: Vec<&str> = page.text.lines().filter(|line| !is_mark(line)).collect();
 
