@@ -143,7 +143,10 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         Outcome::Done => {}
         _ if script.prepared => {
             let switch = context.advice().command("run").switching().to_string();
-            lines.extend(output::next(switch, "catches up and switches"));
+            lines.extend(output::next(
+                switch,
+                "catches up and switches; stop the old version first",
+            ));
         }
         _ if script.switched_at.is_some() && script.statements.iter().all(|one| one.is_done) => {
             let what = "continues to clean up; the file has already taken effect";
@@ -285,6 +288,9 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
     let was_reversible = conn.as_ref().is_ok_and(|conn| {
         crate::script::reversible::was_reversible(conn, &report.migration).unwrap_or(false)
     });
+    let is_unchanged = conn.as_ref().is_ok_and(|conn| {
+        crate::script::reversible::is_in_effect(conn, &report.migration).unwrap_or(false)
+    });
     // The rollback of a reversible file also lists the writes that it has lost.
     let label = if was_reversible { "note" } else { "kept" };
     lines.extend(report.kept.iter().map(|kept| (label, kept.clone())));
@@ -312,13 +318,23 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
     let again = context.advice().command("rollback");
     if reason.starts_with("prepared") {
         let switch = again.switching().to_string();
-        let next = output::aligned(&output::next(switch, "catches up and switches back"));
+        let next = output::aligned(&output::next(
+            switch,
+            "catches up and switches back; stop the new version first",
+        ));
         return format!(
             "{}: the rollback is prepared; the application's tables are unchanged\n{next}",
             report.migration
         );
     }
-    lines.extend(output::next(again.to_string(), "continues"));
+    let next = output::next(again.to_string(), "continues");
+    if is_unchanged {
+        let (id, next) = (&report.migration, output::aligned(&next));
+        return format!(
+            "{id}: not rolled back yet: {reason}; the application's tables are unchanged\n{next}"
+        );
+    }
+    lines.extend(next);
     format!("{}: rolled back in part: {reason}\n{}", report.migration, output::aligned(&lines))
 }
 

@@ -12,7 +12,6 @@ use crate::api::inspect::doctor::{self, Finding, Severity};
 use crate::api::inspect::status::{Chosen, MigrationStatus, StatusReader, WayStatus};
 use crate::job::state::{Mode, Phase};
 use crate::job::throttle::describe_pause;
-use crate::script::reversible;
 
 /// Time between two looks while somebody watches.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -90,12 +89,6 @@ impl Status<'_> {
     /// The id of its group, or else its own.
     fn running_id(&self) -> &str {
         self.way.as_ref().and_then(|way| way.group.as_deref()).unwrap_or(&self.stored.id)
-    }
-
-    /// Whether the migration `id` is the way back from this one.
-    fn goes_back_by(&self, id: &str) -> bool {
-        reversible::is_named_after(id, self.running_id())
-            && self.way.as_ref().is_some_and(|way| way.way_back.is_some())
     }
 }
 
@@ -242,11 +235,11 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
     if let Some(names) = &status.applies {
         let _ = writeln!(text, "  {id}: applies {}", crate::db::quote::shown(&names.join(", ")));
     }
-    text + &next_step(status, all, context)
+    text + &next_step(status, context)
 }
 
 /// The lines that say how to continue a migration, if it is unfinished and not running.
-fn next_step(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
+fn next_step(status: &Status<'_>, context: &Context) -> String {
     let one = status.stored;
     let id = status.running_id();
     let advice = context.advice();
@@ -264,17 +257,16 @@ fn next_step(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> Stri
     };
 
     let is_prepared = status.way.as_ref().is_some_and(|way| way.prepared);
-    let mut what = if is_prepared { "switches" } else { "continues" };
-    let mut command = advice.continuing(verb, id, id);
-    if let Some(file) = all.iter().find(|file| file.goes_back_by(id)) {
-        command = advice.continuing("rollback", file.running_id(), id);
-        what = if is_prepared { "switches back" } else { what };
-    } else if let Some(state) = super::adapter::why_only_framework(&context.db, id, verb) {
+    if let Some(state) = super::adapter::why_only_framework(&context.db, id, verb) {
         return format!("  {}\n", crate::db::quote::shown(&state));
     }
-    if is_prepared {
-        command = command.switching();
-    } else if one.phase == Phase::Failed {
+    let mut command = advice.continuing(verb, id, id);
+    let what = match (is_prepared, command.verb()) {
+        (true, "run") => "switches; stop the old version first",
+        (true, _) => "switches back; stop the new version first",
+        (false, _) => "continues",
+    };
+    if one.phase == Phase::Failed {
         command = command.with("retry", None);
     }
     output::aligned(&output::next(command.to_string(), what))
@@ -308,7 +300,8 @@ fn running(one: &MigrationStatus) -> String {
 
 /// Runs `doctor`: [`Outcome::Done`] when nothing is wrong or to do, else [`Outcome::Failed`].
 pub fn doctor(context: &Context) -> Result<Outcome, Failure> {
-    let findings = doctor::examine(&context.db)?;
+    let by_framework = |id: &str| super::adapter::why_only_framework(&context.db, id, "run");
+    let findings = doctor::examine_with(&context.db, &by_framework)?;
     let mut bad = findings.iter().filter(|finding| finding.severity != Severity::Ok);
     let worst = bad.next().map(|first| {
         let more = match bad.count() {

@@ -9,6 +9,15 @@ use crate::script::WayStatus;
 
 /// One sentence for each fact.
 pub(super) fn lines(status: &WayStatus) -> Vec<String> {
+    describe(status, stage_percent(status))
+}
+
+/// As [`lines`], for a page that shows the percentage elsewhere.
+pub(super) fn lines_without_percent(status: &WayStatus) -> Vec<String> {
+    describe(status, None)
+}
+
+fn describe(status: &WayStatus, percent: Option<f64>) -> Vec<String> {
     let mut lines = vec![format!("{}, because {}", status.way, status.way_reason)];
     let lock = status.switch_seconds.map(units::seconds);
     match (status.stage, &status.switched_at, lock) {
@@ -25,12 +34,13 @@ pub(super) fn lines(status: &WayStatus) -> Vec<String> {
             let lock = lock
                 .filter(|_| status.prepared)
                 .map(|lock| format!("the switch takes about {lock}"));
-            let stage = match (stage_percent(status), status.stage_seconds_left) {
+            let stage = match (percent, status.stage_seconds_left) {
                 (Some(percent), Some(left)) => {
                     format!("{stage}, {percent:.1} %, {} left", units::seconds(left))
                 }
                 (Some(percent), None) => format!("{stage}, {percent:.1} %"),
-                (None, _) => stage.to_owned(),
+                (None, Some(left)) => format!("{stage}, {} left", units::seconds(left)),
+                (None, None) => stage.to_owned(),
             };
             lines.push(
                 [stage, behind].into_iter().chain(disk).chain(lock).collect::<Vec<_>>().join("; "),

@@ -11,6 +11,7 @@ use rusqlite::Connection;
 use super::doctor::shell::{operand, place, word};
 use crate::db::DbError;
 use crate::job::request::{Flag, Request};
+use crate::script::reversible;
 use crate::script::statement::history::members::StoredGroup;
 
 /// The flags without which no job may be able to work on the database.
@@ -100,13 +101,18 @@ impl Suggestion {
     }
 
     /// Repeats the request that has started the job of migration `id` with this verb. If the
-    /// migration is prepared, the command switches.
-    pub fn continuing(self, conn: &Connection, id: &str) -> Result<Self, DbError> {
+    /// migration is prepared, the command switches. Only `rollback` continues the way back from a reversible file.
+    pub fn continuing(mut self, conn: &Connection, id: &str) -> Result<Self, DbError> {
         let id = StoredGroup::of_member(conn, id)?.map_or_else(|| id.to_owned(), |group| group.id);
+        let undone = reversible::file_undone_by(conn, &id)?;
+        if let Some(file) = undone {
+            (self.verb, self.operands) = ("rollback".to_owned(), vec![file.to_owned()]);
+        }
         let Some(request) = Request::read(conn, &id, &self.verb)? else {
             return self.with_stored_access(conn, &id);
         };
-        let switches = self.verb == "run" && crate::script::is_prepared(conn, &id)?;
+        let switches =
+            (self.verb == "run" || undone.is_some()) && crate::script::is_prepared(conn, &id)?;
         let repeated = self.repeating(&request).for_one_database();
         Ok(if switches { repeated.switching() } else { repeated })
     }
@@ -163,6 +169,10 @@ impl Suggestion {
     pub fn names_several(&self) -> bool {
         let directory = self.directory.clone().unwrap_or_default();
         self.operands.len() > 1 || self.operands.iter().any(|name| directory.join(name).is_dir())
+    }
+
+    pub fn verb(&self) -> &str {
+        &self.verb
     }
 
     pub fn has_flags(&self) -> bool {

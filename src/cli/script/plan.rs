@@ -153,23 +153,20 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         "writers",
         "need a busy timeout, and BEGIN IMMEDIATE if they read before they write".to_owned(),
     ));
-    let is_final = plan.point_of_no_return.is_some() && !context.flags().ways.reversible;
-    let effect =
-        if is_final { "runs it; what it drops is then gone permanently" } else { "runs it" };
     match plan.statements.iter().find(|one| one.failure.is_some()) {
         Some(failing) if !failing.stops_run => {
             lines.push((
                 "warning",
                 format!("line {} fails on the sample; the run may get past it", failing.line),
             ));
-            lines.extend(output::next(context.command("run"), effect));
+            lines.extend(suggest_run(plan, context));
         }
         Some(failing) => lines.push((
             "FAILS",
             format!("at line {}: correct the statement or the data before the run", failing.line),
         )),
         None if let Some(why) = denied(context, plan) => lines.push(("DENIED", why)),
-        None => lines.extend(output::next(context.command("run"), effect)),
+        None => lines.extend(suggest_run(plan, context)),
     }
     let statements: String = plan
         .statements
@@ -177,6 +174,29 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         .map(|one| planned_statement(one, plan.switch_seconds.is_none(), context.args.replicas()))
         .collect();
     format!("{head}{statements}{}\nin all\n{}", review(plan), output::aligned(&lines))
+}
+
+/// The command that runs the file. If the file drops something, it has `--reversible` wherever that is accepted.
+fn suggest_run(plan: &ScriptPlan, context: &Context) -> [(&'static str, String); 2] {
+    if plan.point_of_no_return.is_none() || context.flags().ways.reversible {
+        return output::next(context.command("run"), "runs it");
+    }
+    let can_be_reversible = context.part.name.is_none()
+        && context.migration().ok().zip(context.options().ok()).is_some_and(
+            |(file, mut options)| {
+                options.sql.reversible = true;
+                options.check().is_ok()
+                    && engine::check_runnable(&context.db, &file, &options).is_ok()
+            },
+        );
+    if !can_be_reversible {
+        return output::next(
+            context.command("run"),
+            "runs it; what it drops is then gone permanently",
+        );
+    }
+    let command = context.advice().command("run").with("reversible", None).to_string();
+    output::next(command, "runs it; without --reversible, what it drops is gone permanently")
 }
 
 /// The way in which the file runs, and what that means for the application and the disk.

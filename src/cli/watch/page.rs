@@ -189,7 +189,7 @@ impl Story {
                 progress.(look) max="100" value=(percent) { (percent) " %" }
             }
             @if let Some(why) = self.why() { p.why { (why) } }
-            @for line in self.way.iter().flat_map(crate::cli::way::lines) { p { (line) } }
+            @for line in self.way.iter().flat_map(crate::cli::way::lines_without_percent) { p { (line) } }
             @if let Some(rollout) = &self.rollout { (rollout::draw(rollout)) }
             h2 { "Migration" }
             pre { (self.text.trim_start_matches(script::MARKER).trim_start_matches('\u{feff}').trim()) }

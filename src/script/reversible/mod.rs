@@ -66,7 +66,7 @@ pub(in crate::script) use self::end::{finish, forget, release};
 pub(in crate::script) use self::keep::{Former, Keeper, Touched};
 pub(in crate::script) use self::prepare::runner;
 pub(crate) use self::prepare::{prepare, prepared};
-pub(crate) use self::script::{is_named_after, is_way_back, migration, path};
+pub(crate) use self::script::{file_undone_by, is_way_back, migration, path};
 pub(in crate::script) use self::statistics::keeping_statistics;
 pub(crate) use self::switch::NEEDS_DOWN_FILE;
 pub(in crate::script) use self::switch::SwitchBack;
@@ -99,6 +99,13 @@ impl Names {
 
 /// How the names of a rollback's tables begin.
 const WORK: &str = "__dotfill_back_";
+
+/// Whether the file `id` keeps its way back, and no rollback has switched back yet.
+#[cfg(feature = "cli")]
+pub(crate) fn is_in_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    let kept = Ledger::read(conn, id)?.and_then(|ledger| ledger.way_back);
+    Ok(kept.is_some_and(|kept| kept.rollback.is_none_or(|rollback| !rollback.has_switched)))
+}
 
 /// Whether the file `id` has switched reversibly, and is neither closed nor completely rolled back.
 pub(crate) fn is_kept(conn: &Connection, id: &str) -> Result<bool, DbError> {

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use rusqlite::Connection;
+
 use super::down::{Down, Pairing};
 use super::is_same;
 use super::loss::{Loss, MADE, Match, ORPHANED};
@@ -29,9 +31,13 @@ pub(crate) fn is_way_back(text: &str) -> bool {
 
 const SUFFIX: &str = "-way-back";
 
-/// Whether `name` is the id that the way back from the file `id` has.
-pub(crate) fn is_named_after(name: &str, id: &str) -> bool {
-    name.strip_suffix(SUFFIX) == Some(id)
+/// The id of the reversible file whose way back is the migration `id`, if there is one.
+pub(crate) fn file_undone_by<'i>(
+    conn: &Connection,
+    id: &'i str,
+) -> Result<Option<&'i str>, DbError> {
+    let Some(file) = id.strip_suffix(SUFFIX) else { return Ok(None) };
+    Ok(super::is_kept(conn, file)?.then_some(file))
 }
 
 /// The name under which the way back from the file `id` runs.

@@ -72,6 +72,32 @@ fn the_plan_names_the_run_that_it_has_previewed() {
 }
 
 #[test]
+fn the_plan_of_a_drop_suggests_a_reversible_run_where_that_is_accepted() {
+    for (flags, is_reversible) in [("", true), ("--in-place", false)] {
+        let folder = folder();
+        let plan = folder.shell(&format!("dotfill plan m.sql --db t.db {flags}")).expect(0);
+        let command = printed(&plan, "next");
+        assert_eq!(command.contains("--reversible"), is_reversible, "{command}");
+        folder.shell(&command).expect(0);
+    }
+}
+
+#[test]
+fn status_and_doctor_continue_an_unfinished_reversible_rollback() {
+    for witness in ["status", "doctor"] {
+        let folder = folder();
+        folder.write("back.sql", DOWN);
+        folder.shell("dotfill run m.sql --db t.db --reversible").expect(0);
+        folder.conn().execute("UPDATE t SET cents = 700 WHERE id = 1", []).unwrap();
+        folder.shell("dotfill rollback m.sql --db t.db --down back.sql --prepare").expect(4);
+
+        let seen = folder.shell(&format!("dotfill {witness} --db t.db"));
+        folder.shell(&printed(&seen, "next")).expect(0);
+        assert_eq!(folder.number("SELECT a + 0 FROM t WHERE id = 1"), 7);
+    }
+}
+
+#[test]
 fn stop_and_wait_continue_the_request_of_the_other_process() {
     let folder = folder();
     folder.shell(&format!("dotfill run m.sql --db t.db --prepare {HALF}")).expect(4);

@@ -72,13 +72,24 @@ pub fn is_healthy(findings: &[Finding]) -> bool {
 
 /// Looks at everything, worst first.
 pub fn examine(db: &Path) -> Result<Vec<Finding>, DbError> {
+    examine_with(db, &|_| None)
+}
+
+/// Says how to continue the migration with this id, if only its framework can do that.
+type ByFramework<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// As [`examine`], for a caller that knows the records of frameworks.
+pub(crate) fn examine_with(
+    db: &Path,
+    by_framework: ByFramework<'_>,
+) -> Result<Vec<Finding>, DbError> {
     match file::exclusive_lock(db) {
         Some(finding) => Ok(vec![finding]),
-        None => db::unlocked::repeat_if_changed(db, || examine_once(db)),
+        None => db::unlocked::repeat_if_changed(db, || examine_once(db, by_framework)),
     }
 }
 
-fn examine_once(db: &Path) -> Result<Vec<Finding>, DbError> {
+fn examine_once(db: &Path, by_framework: ByFramework<'_>) -> Result<Vec<Finding>, DbError> {
     let conn = db::open(db, Access::Read)?;
     crsqlite::register(&conn)?;
     let locks = LockWatch::new(db);
@@ -87,7 +98,15 @@ fn examine_once(db: &Path) -> Result<Vec<Finding>, DbError> {
     let broken = standing::broken(&conn)?;
     let misfit = crsqlite::misfit(&conn, &environment)?;
     let knows_crsqlite = misfit.is_none();
-    let mut doctor = Doctor { db, conn, environment, knows_crsqlite, broken, findings: Vec::new() };
+    let mut doctor = Doctor {
+        db,
+        by_framework,
+        conn,
+        environment,
+        knows_crsqlite,
+        broken,
+        findings: Vec::new(),
+    };
     let rows = MigrationRow::all(&doctor.conn)?;
     let changes = rows.iter().map(|row| ChangeRow::of(&doctor.conn, &row.id));
     let changes: Vec<Vec<ChangeRow>> = changes.collect::<Result<_, _>>()?;
@@ -111,6 +130,7 @@ fn examine_once(db: &Path) -> Result<Vec<Finding>, DbError> {
 /// What is being looked at, and what was found.
 struct Doctor<'a> {
     db: &'a Path,
+    by_framework: ByFramework<'a>,
     /// For reading, inside one snapshot.
     conn: Connection,
     environment: Environment,

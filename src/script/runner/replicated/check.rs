@@ -107,6 +107,24 @@ impl Checker<'_> {
             let name = ident(name);
             return Err(Refusal(format!("{name} belongs to cr-sqlite; use crsql_as_table")));
         }
+        if let Some(table) = altered.filter(|_| self.environment.corrosion)
+            && matches!(
+                step.ddl(),
+                Some(
+                    Ddl::DropColumn { .. }
+                        | Ddl::RenameColumn { .. }
+                        | Ddl::RenameTable { .. }
+                        | Ddl::Drop { .. }
+                )
+            )
+        {
+            return Err(Refusal(format!(
+                "table {} is replicated, and the Corrosion agent owns the schema, from which it \
+                 cannot drop or rename a table or a column; remove this statement, and leave the \
+                 former one unused",
+                ident(table)
+            )));
+        }
         if altered.is_some() || step.statement.needs_crsqlite() {
             self.check_has_extension(altered)?;
             self.check_calls(step)?;
