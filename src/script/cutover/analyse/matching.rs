@@ -44,7 +44,15 @@ pub(super) fn matching(
         );
     }
     if is_searched_by_expressions(source, keys, direction) {
-        return through_expressions(table, source, keys, direction, rows);
+        return through_expressions((table, table), source, keys, direction, rows);
+    }
+    // An index finds the rows by the other keys. Searching those again for each value would take quadratic time.
+    let indexable: Vec<Key> = keys.iter().filter(|key| key.is_safe).cloned().collect();
+    let has_expression =
+        keys.iter().any(|key| !key.is_safe && direction.sides(key).0.contains('('));
+    if has_expression && !indexable.is_empty() && !source.has_expression_index {
+        let candidates = matching(table, source, &indexable, direction, rows);
+        return through_expressions((table, &candidates), source, keys, direction, rows);
     }
     let (values, on) = compared(keys, direction);
     format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
@@ -70,9 +78,9 @@ fn is_searched_by_expressions(source: &Source, keys: &[Key], direction: Directio
     (!source.is_large() || !may_have_index) && !keys.is_empty() && !keys.iter().any(is_column)
 }
 
-/// As [`matching`], with the expressions of each row computed once, as the columns of a subquery.
+/// As [`matching`], with the expressions of each of the `candidates` computed once, as the columns of a subquery.
 fn through_expressions(
-    table: &str,
+    (table, candidates): (&str, &str),
     source: &Source,
     keys: &[Key],
     direction: Direction,
@@ -91,7 +99,7 @@ fn through_expressions(
     let (values, on) = compared(&by_columns, Direction::Forward);
     // The limit keeps SQLite from flattening the subquery.
     format!(
-        "(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN (SELECT {} FROM {table} LIMIT -1) CROSS JOIN {table} WHERE {on} AND {}",
+        "(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN (SELECT {} FROM {candidates} LIMIT -1) CROSS JOIN {table} WHERE {on} AND {}",
         columns.join(", "),
         same_row.join(" AND ")
     )

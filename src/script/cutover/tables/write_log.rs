@@ -109,6 +109,14 @@ impl<'p> SourceLog<'p> {
         triggers.create(conn)
     }
 
+    /// The condition that an image meets the filter of `node`, as far as it has the columns.
+    fn passes_filter(&self, node: &Node) -> String {
+        let missing = (0..self.source.columns.len()).filter(|at| !self.columns.contains(at));
+        let missing: Vec<String> = missing.map(|at| self.source.column_sql(at)).collect();
+        let known = node.filter.iter().filter(|sql| !missing.iter().any(|name| sql.contains(name)));
+        all(known.map(|sql| format!("({sql})")).chain(["1".to_owned()]))
+    }
+
     /// How many images it has, nearly without reading them.
     pub fn backlog(&self, conn: &Connection) -> Result<u64, DbError> {
         let (name, id) = (&self.name, self.id);
@@ -210,6 +218,8 @@ pub(crate) fn dirty(
     if flow.is_vetoed(conn, sources)? {
         return Ok(Dirty::All);
     }
+    // Without an index on a key, as on the day of a roll-up, a partition is costly. A row that is never read affects none.
+    let lacks_index = flow.nodes.iter().flat_map(|node| &node.keys).any(|key| !key.is_safe);
     for (at, node, Images { log, last }) in concerned {
         if flow.is_whole() || node.reach == Reach::Any && log.may_have_been_empty(conn, node)? {
             return Ok(Dirty::All);
@@ -217,6 +227,7 @@ pub(crate) fn dirty(
         let matters = match node.reach {
             Reach::Existence => "NOT _dotfill_same".to_owned(),
             Reach::One if node.anchor != Anchor::Root => log.lacks_witness(node),
+            Reach::Rows | Reach::One if lacks_index => log.passes_filter(node),
             _ => "1".to_owned(),
         };
         let images = format!("main.{} WHERE {} <= ?1 AND {matters}", log.name, log.id);
