@@ -164,6 +164,12 @@ REUSED_DATABASES = {
     "reused-switched": [MEMBERS, "run demote.sql --atomic", REUSE],
 }
 
+# Up to 2026-12.6, these stop in the copy and in the DELETE. Later releases store the keys that both share.
+PURGE_DATABASES = {
+    f"purge-{name}-half": [f"run retire.sql --stage {percent} --batch-rows-max 1", ROW_WRITES]
+    for name, percent in (("first", 10), ("second", 70))
+}
+
 TOGETHER = "run mark.sql require.sql --together"
 GROUP_DATABASES = {"group-prepared": [f"{TOGETHER} {PREPARE}", ROW_WRITES], "group-done": [ROW_WRITES, TOGETHER]}
 
@@ -223,7 +229,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     if b"--reversible" in usage:
         databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES | JOIN_DATABASES | REUSED_DATABASES
     if b"--together" in usage:
-        databases |= GROUP_DATABASES
+        databases |= GROUP_DATABASES | PURGE_DATABASES
     if b"--keep-guards" in subprocess.check_output([program, "rollback", "--help"]):
         databases |= OBJECT_DATABASES
     for name, steps in databases.items():

@@ -533,6 +533,11 @@ impl<'a> Pace<'a> {
         value
     }
 
+    /// Counts further rows that the last batch has written for the limit on rows per second.
+    pub(crate) fn charge(&mut self, rows: u64) {
+        self.work.rows += rows;
+    }
+
     /// Exempts rows of the last batch from the limit on rows per second, because they were read but not written.
     pub(crate) fn refund(&mut self, rows: u64) {
         self.work.rows -= rows.min(self.work.rows);

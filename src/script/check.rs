@@ -354,14 +354,15 @@ fn check_edits(
     if phase == Some(Phase::Closed) && statements.len() > position {
         edited = edited.or(Some(position));
     }
-    if let Some(current) =
-        ledger.current.as_ref().filter(|current| is_edited(position, &current.digest))
-    {
+    let running = position..position + ledger.running().len();
+    let first_edited =
+        running.clone().zip(ledger.running()).find(|(at, digest)| is_edited(*at, digest));
+    if let Some((current, (position, _))) = ledger.current.as_ref().zip(first_edited) {
         let changes = ChangeRow::of(conn, id)?;
         let has_written = current.virtual_rowids.is_some()
-            || changes
-                .iter()
-                .any(|change| change.position == position && change.counters.rows_written > 0);
+            || changes.iter().any(|change| {
+                running.contains(&change.position) && change.counters.rows_written > 0
+            });
         let is_corrected = phase == Some(Phase::Failed) && !current.is_whole;
         if has_written && !is_corrected || position >= statements.len() {
             edited = edited.or(Some(position));

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use super::check::{Checked, continued};
 use super::in_place::{batches, follow, overtaken, rebuild};
-use super::in_place::{plain, virtual_rows};
+use super::in_place::{plain, purge, virtual_rows};
 use super::plan::warning_if_wasteful;
 use super::runner::Runner;
 use super::way::{self, Decision, Fallback, Occasion, Pending};
@@ -114,6 +114,7 @@ impl Runner<'_, '_> {
                     super::in_place::crsql::run(self, rest)
                 }
                 _ if let Some(part) = &step.rebuild => rebuild::run(self, rest, part),
+                _ if let Some(count) = purge::run(self, rest, warning_if_wasteful)? => Ok(count),
                 How::Batched { batched, create } => {
                     batches::run(self, rest, batched, create.as_deref(), warning_if_wasteful)
                         .map(|()| 1)
@@ -156,7 +157,7 @@ impl Runner<'_, '_> {
     /// Tracks the tables that `steps` need, and gives each statement that runs in batches its row of counters.
     fn track_and_count(&mut self, steps: &[Step]) -> Result<()> {
         let (id, conn) = (self.job.id(), self.job.conn());
-        let begun = self.ledger.done.len() + usize::from(self.ledger.current.is_some());
+        let begun = self.ledger.done.len() + self.ledger.running().len();
         // A rebuild that has begun keeps its counters.
         let copying = self
             .ledger

@@ -163,7 +163,11 @@ impl Pending<'_> {
     /// Refuses a file that must run in place for `reason`, and cannot.
     fn check_in_place(&self, reason: &Reason) -> Result<()> {
         if self.options.sql.is_atomic() || self.ledger.needs_way_back() {
-            let remedy = if reason.line.is_some() { "" } else { "roll it back first, or " };
+            let remedy = match reason.line {
+                Some(_) => "",
+                None if self.ledger.can_roll_back() => "roll it back first, or ",
+                None => "end it with `dotfill forget` first, which keeps the rows as they are, or ",
+            };
             let problem = format!(
                 "the file cannot take effect at one moment, because {}; {remedy}leave out --atomic, --prepare and --reversible",
                 reason.text

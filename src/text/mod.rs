@@ -4,6 +4,7 @@ pub(crate) mod clauses;
 pub mod input;
 pub(crate) mod lexer;
 pub(crate) mod parsed;
+pub(crate) mod select;
 pub(crate) mod term;
 pub(crate) mod tokens;
 pub(crate) mod type_name;

@@ -39,6 +39,7 @@ impl Scene {
             "rebuild.sql",
             "require.sql",
             "prune.sql",
+            "retire.sql",
             "demote.sql",
             "index.sql",
             "shout.sql",

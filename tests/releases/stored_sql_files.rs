@@ -15,6 +15,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
+        "purge-first-half" | "purge-second-half" => &all[6..7],
         "virtual-half" | "virtual-rows-half" | "back-typeless" => &all[5..],
         _ if ["back-", "shortcut-", "reused-", "join-"]
             .iter()
@@ -83,6 +84,18 @@ fn the_members_of_a_group_are_applied_once() {
             scene.done("forget mark.sql require.sql");
             assert_eq!(scene.rows(OURS), "", "{release}/{name}");
         }
+    }
+}
+
+#[test]
+fn a_half_done_purge_continues() {
+    for name in ["purge-first-half", "purge-second-half"] {
+        each(name, "retire", |scene| {
+            scene.done("run retire.sql --close");
+            assert_eq!(scene.rows(PEOPLE), "1:Al 2:Bob 7:Gus", "{name}");
+            // The application has deleted row 5, before or after it was copied.
+            assert_eq!(scene.rows("SELECT * FROM former WHERE id <> 5"), "3:Cy 4:Di 6:Flo");
+        });
     }
 }
 

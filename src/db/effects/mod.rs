@@ -26,6 +26,14 @@ pub(crate) struct TableWrites {
     pub updates: BTreeSet<String>,
 }
 
+impl TableWrites {
+    pub fn add(&mut self, other: &Self) {
+        self.inserts |= other.inserts;
+        self.deletes |= other.deletes;
+        self.updates.extend(other.updates.iter().cloned());
+    }
+}
+
 /// Writes by the name of their table.
 pub(crate) type Writes = BTreeMap<String, TableWrites>;
 

@@ -90,12 +90,48 @@ pub(crate) fn run(
     stragglers::list_left(runner, &writer, &reading)?;
     let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };
     runner.transact_drained(writer.pass.as_ref(), |conn, ledger| {
-        ledger.note_reads(&rehearsed.reads());
-        ledger.had_parents.extend(i64::try_from(step.position).ok().filter(|_| had_parents));
-        ledger.done.push(step.statement.digest.clone());
-        (ledger.current, ledger.verified) = (None, ledger.last_record(conn)?);
-        Ok(change.save(conn)?)
+        Ok(record_done(conn, ledger, step, &change, had_parents)?)
     })
+}
+
+/// Records that `step` is done and verified.
+pub(super) fn record_done(
+    conn: &Connection,
+    ledger: &mut Ledger,
+    step: &Step,
+    change: &ChangeRow,
+    had_parents: bool,
+) -> Result<(), DbError> {
+    ledger.note_reads(&step.reads());
+    ledger.had_parents.extend(i64::try_from(step.position).ok().filter(|_| had_parents));
+    ledger.done.push(step.statement.digest.clone());
+    (ledger.current, ledger.verified) = (None, ledger.last_record(conn)?);
+    change.save(conn)
+}
+
+/// Does what the first of `steps` does to its table even if it writes no row.
+pub(super) fn prepare_target(
+    conn: &Connection,
+    ledger: &mut Ledger,
+    steps: &[Step],
+    batched: &Batched,
+    create: Option<&str>,
+) -> Result<(), DbError> {
+    let step = &steps[0];
+    if let Some(create) = create {
+        crate::script::locked::statement::change_schema(
+            conn,
+            ledger,
+            step,
+            Some(&batched.clauses.table),
+            &|conn| run_to_end(conn, create),
+        )?;
+        ledger.track_writes(conn, &write_log::wanted(steps))?;
+    }
+    if batched.verb == Verb::Insert {
+        crate::script::locked::statement::start_counter(conn, &batched.clauses.table)?;
+    }
+    crate::script::locked::statement::note_unrecorded(conn, ledger, step, &batched.clauses.table)
 }
 
 /// Fixes the text of a statement and decides how it is evaluated, unless an earlier run has.
@@ -149,29 +185,12 @@ fn begin(
         staged: None,
         failed_row: None,
         bottleneck: None,
+        picks: None,
         virtual_rowids: None,
     };
     let pass = known.and_then(|_| Writer::pass(step, &batched, &change, None));
     runner.transact_drained(pass.as_ref(), |conn, ledger| {
-        if let Some(create) = create {
-            crate::script::locked::statement::change_schema(
-                conn,
-                ledger,
-                step,
-                Some(&batched.clauses.table),
-                &|conn| run_to_end(conn, create),
-            )?;
-            ledger.track_writes(conn, &write_log::wanted(steps))?;
-        }
-        if batched.verb == Verb::Insert {
-            crate::script::locked::statement::start_counter(conn, &batched.clauses.table)?;
-        }
-        crate::script::locked::statement::note_unrecorded(
-            conn,
-            ledger,
-            step,
-            &batched.clauses.table,
-        )?;
+        prepare_target(conn, ledger, steps, &batched, create)?;
         ledger.note_reads(&others);
         ledger.current = Some(current.clone());
         Ok(change.save(conn)?)
@@ -180,7 +199,7 @@ fn begin(
 }
 
 /// The rows of a table; `counted` unless that is 0, as it is for a table that the file has filled.
-fn count(conn: &Connection, table: &Table, counted: u64) -> Result<u64, DbError> {
+pub(super) fn count(conn: &Connection, table: &Table, counted: u64) -> Result<u64, DbError> {
     if counted > 0 { Ok(counted) } else { table.count_rows(conn) }
 }
 
@@ -225,7 +244,7 @@ pub(super) fn with_constants(
 }
 
 /// The analysis of `sql`, which is the statement of `step` with its constants.
-fn reanalyse(
+pub(super) fn reanalyse(
     runner: &Runner<'_, '_>,
     step: &Step,
     rehearsed: &Batched,

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use rusqlite::Connection;
 
-use self::delete::Delete;
+pub(crate) use self::delete::Delete;
 use self::insert::Insert;
 pub(crate) use self::update::Update;
 use super::proposal::Piece;

@@ -14,6 +14,7 @@ pub(crate) mod pins;
 pub(crate) mod plain;
 pub(crate) mod proposal;
 pub(crate) mod propose;
+pub(crate) mod purge;
 pub(crate) mod rebuild;
 pub(crate) mod recheck;
 pub(crate) mod rewrites;

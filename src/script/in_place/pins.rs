@@ -1,4 +1,5 @@
-//! Keeps a `DELETE` to the rows that an earlier `INSERT .. SELECT` has copied, when its condition reads other rows.
+//! Keeps a `DELETE` to the rows that an earlier `INSERT .. SELECT` has copied, when its condition reads other rows,
+//! and the two statements do not form a [purge](super::purge).
 //!
 //! A write to one of those other rows can make a row match that did not match when it was to be copied, and leaves no mark
 //! on that row. So the copy is evaluated in one snapshot, and the condition of the `DELETE` in the same one. A row that did
@@ -25,7 +26,7 @@ use crate::script::statement::analyse::{Batched, Verb};
 use crate::script::statement::key::Key;
 use crate::script::statement::ledger::Ledger;
 
-const NOT_COPIED: &str = "it did not match when an earlier statement copied rows";
+pub(super) const NOT_COPIED: &str = "it did not match when an earlier statement copied rows";
 const WHAT: &str = "record the rows that were copied";
 
 /// The keys of one frame, and the frames of one transaction.
@@ -44,7 +45,7 @@ pub(crate) struct Pins {
 /// The frames of one snapshot, each with the digest of its `DELETE`.
 pub(crate) type Frames = Vec<(String, Vec<u8>)>;
 
-fn number(key: &Key) -> u64 {
+pub(super) fn number(key: &Key) -> u64 {
     match key {
         Key::Integer(key) => key.cast_unsigned(),
         Key::Encoded(bytes) => xxhash_rust::xxh3::xxh3_64(bytes),
@@ -189,6 +190,18 @@ impl Pins {
         Ok(())
     }
 
+    /// Whether there are any, and the application has written since the file began.
+    pub fn are_in_force(&self, conn: &Connection, marks: &[RowStates]) -> Result<bool, DbError> {
+        let has_written = |any: bool, marks: &RowStates| {
+            Ok::<_, DbError>(any || marks.write_log.last_notes(conn)?.0 > 0)
+        };
+        Ok(!self.matched.is_empty() && marks.iter().try_fold(false, has_written)?)
+    }
+
+    pub fn was_copied(&self, key: &Key) -> bool {
+        self.matched.iter().all(|numbers| numbers.binary_search(&number(key)).is_ok())
+    }
+
     /// Leaves the rows before `end` alone that did not match during a copy, if the application has written since.
     pub fn leave_uncopied(
         &self,
@@ -197,15 +210,11 @@ impl Pins {
         piece: &mut Piece,
         end: usize,
     ) -> Result<(), DbError> {
-        let has_written = |any: bool, marks: &RowStates| {
-            Ok::<_, DbError>(any || marks.write_log.last_notes(conn)?.0 > 0)
-        };
-        if self.matched.is_empty() || !marks.iter().try_fold(false, has_written)? {
+        if !self.are_in_force(conn, marks)? {
             return Ok(());
         }
         for row in &piece.proposals.rows[piece.next..end] {
-            if self.matched.iter().any(|numbers| numbers.binary_search(&number(&row.key)).is_err())
-            {
+            if !self.was_copied(&row.key) {
                 piece.verdicts.entry(row.key.clone()).or_insert(Verdict::Left(NOT_COPIED));
             }
         }

@@ -1,5 +1,6 @@
 //! A row is deleted only if it matches at that moment. A `DELETE` whose condition reads other rows therefore evaluates it
-//! again if the application has written those since.
+//! again if the application has written those since. This serves the statements that cannot run as a [purge](super::purge):
+//! those that call the user's functions or write a replicated table, and those that an earlier release has begun.
 //!
 //! The condition must also hold without the rows that earlier statements have left alone: the children of a row that was
 //! not copied have not been copied either.
@@ -18,7 +19,8 @@ use crate::script::statement::analyse::query::{Query, Rows};
 use crate::script::statement::analyse::{Batched, Verb};
 use crate::script::statement::key::Key;
 
-const NO_LONGER: &str = "the application has written rows that decide whether it is deleted";
+pub(super) const NO_LONGER: &str =
+    "the application has written rows that decide whether it is deleted";
 
 /// The tracked tables on whose other rows the condition of a `DELETE` depends.
 fn deciding<'m>(
@@ -57,6 +59,20 @@ fn queries(
     let mut queries = Vec::from_iter(
         (others_seen(conn, batched, marks)? > seen).then(|| batched.query.keys_only()),
     );
+    let without =
+        stand_ins(conn, batched, marks)?.map(|tables| batched.query.keys_only().defining(&tables));
+    // A statement that names the rowid of such a table does not compile over its stand-in.
+    queries
+        .extend(without.filter(|query| conn.prepare_cached(&query.sql(Rows::All, false)).is_ok()));
+    Ok(queries)
+}
+
+/// Common table expressions that hide the rows which earlier statements have left alone, if there are any.
+pub(super) fn stand_ins(
+    conn: &Connection,
+    batched: &Batched,
+    marks: &[RowStates],
+) -> Result<Option<String>, DbError> {
     let mut hidden = Vec::new();
     for marks @ RowStates { write_log, table, .. } in deciding(batched, marks) {
         let is_driver = batched.driver().is_some_and(|driver| driver.name == table.name);
@@ -74,12 +90,7 @@ fn queries(
             ));
         }
     }
-    let without =
-        (!hidden.is_empty()).then(|| batched.query.keys_only().defining(&hidden.join(", ")));
-    // A statement that names the rowid of such a table does not compile over its stand-in.
-    queries
-        .extend(without.filter(|query| conn.prepare_cached(&query.sql(Rows::All, false)).is_ok()));
-    Ok(queries)
+    Ok((!hidden.is_empty()).then(|| hidden.join(", ")))
 }
 
 /// The keys among `rows` that a query finds; none if it fails for a row.

@@ -35,12 +35,12 @@ use crate::script::statement::analyse::rehearse::place;
 use crate::script::statement::key::{Key, take};
 
 /// The proposals of one stored row, unless they are large.
-const FRAME_ROWS: usize = 2000;
+pub(super) const FRAME_ROWS: usize = 2000;
 /// The most rows that may fail in a statement that is evaluated whole: each takes evaluations of its own to find.
 const FAILURES_MAX: usize = 1000;
 
 /// The proposals of one snapshot, in a file without a name.
-struct Spill {
+pub(super) struct Spill {
     file: SpillWriter,
     folder: PathBuf,
     /// For each frame, its proposals and its bytes.
@@ -48,13 +48,13 @@ struct Spill {
 }
 
 impl Spill {
-    fn beside(db: &Path) -> Result<Self, DbError> {
+    pub(super) fn beside(db: &Path) -> Result<Self, DbError> {
         let folder = db::scratch::folder_for_rows(db);
         let file = SpillWriter::create(&folder).map_err(|error| failed(&folder, error))?;
         Ok(Self { file, folder, frames: Vec::new() })
     }
 
-    fn push(&mut self, proposals: &mut Proposals) -> Result<(), DbError> {
+    pub(super) fn push(&mut self, proposals: &mut Proposals) -> Result<(), DbError> {
         let (mut plain, mut previous) = (Vec::with_capacity(2 * proposals.size()), 0);
         let flags = i64::from(proposals.is_inexact) | i64::from(proposals.had_parents) << 1;
         db::encode(ValueRef::Integer(flags), &mut plain);
@@ -116,25 +116,12 @@ pub(crate) fn run(
         (runner.ledger.table("staged"), runner.marks.clone(), writer.batched);
     let (mut next, total, id) =
         (writer.change.counters.rows_passed, writer.change.rows_total, runner.job.id());
-    let sql =
-        format!("SELECT first, data FROM {table} WHERE first <= ?1 ORDER BY first DESC LIMIT 1");
     writer.write_all(runner, &mut |_| {
         if next >= total {
             return Ok(None);
         }
         let (piece, _) = reading.resolve(&batched.query.calls, |conn| {
-            let found = conn.first("read stored proposals", &sql, [next], |row| {
-                Ok((row.get::<_, u64>(0)?, row.get_ref(1)?.as_blob().ok().and_then(decode)))
-            })?;
-            let found = found.and_then(|(first, proposals)| {
-                Some((usize::try_from(next - first).ok()?, proposals?))
-            });
-            let Some((skipped, proposals)) =
-                found.filter(|(skipped, proposals)| *skipped < proposals.rows.len())
-            else {
-                let remedy = format!("`dotfill rollback {id} --db FILE`, then run the file again");
-                return Err(RunError::refused(id, format!("table {table} is damaged"), remedy));
-            };
+            let (skipped, proposals) = read_frame(conn, id, &table, next)?;
             let mut piece = Piece { proposals, next: skipped, others_seen, ..Piece::default() };
             recheck::before_lock(conn, batched, &marks, &mut piece)?;
             Ok(piece)
@@ -142,6 +129,29 @@ pub(crate) fn run(
         next += piece.waiting() as u64;
         Ok(Some(piece))
     })
+}
+
+/// The stored frame that has proposal number `next`, after the number of its proposals before that one.
+pub(super) fn read_frame(
+    conn: &Connection,
+    id: &str,
+    table: &str,
+    next: u64,
+) -> Result<(usize, Proposals)> {
+    let sql =
+        format!("SELECT first, data FROM {table} WHERE first <= ?1 ORDER BY first DESC LIMIT 1");
+    let found = conn.first("read stored proposals", &sql, [next], |row| {
+        Ok((row.get::<_, u64>(0)?, row.get_ref(1)?.as_blob().ok().and_then(decode)))
+    })?;
+    let found = found
+        .and_then(|(first, proposals)| Some((usize::try_from(next - first).ok()?, proposals?)));
+    let Some((skipped, proposals)) =
+        found.filter(|(skipped, proposals)| *skipped < proposals.rows.len())
+    else {
+        let remedy = format!("`dotfill rollback {id} --db FILE`, then run the file again");
+        return Err(RunError::refused(id, format!("table {table} is damaged"), remedy));
+    };
+    Ok((skipped, proposals))
 }
 
 /// What evaluating a whole statement gives.
@@ -203,7 +213,7 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
 }
 
 /// Copies the frames into `table`; returns how many proposals they have.
-fn copy_in(runner: &mut Runner<'_, '_>, spill: Spill, table: &str) -> Result<u64> {
+pub(super) fn copy_in(runner: &mut Runner<'_, '_>, spill: Spill, table: &str) -> Result<u64> {
     let failed = |error: io::Error| failed(&spill.folder, error);
     let file = spill.file.finish().map_err(failed)?;
     let (mut frames, mut first, mut offset) =

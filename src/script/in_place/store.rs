@@ -26,10 +26,10 @@ use crate::script::statement::analyse::{Batched, Verb};
 use crate::script::statement::key::{Key, bind};
 use crate::script::statement::ledger::Ledger;
 
-const CHANGED_SINCE: &str = "changed after the statement read it";
+pub(super) const CHANGED_SINCE: &str = "changed after the statement read it";
 const PARENT_GONE: &str = "the application has deleted the row that it would refer to";
 const KEEPS_CHANGING: &str = "the application keeps changing it";
-const OVERWRITES: &str =
+pub(super) const OVERWRITES: &str =
     "storing it would overwrite or delete a row that the application has written";
 
 /// What a transaction has done, or had done when it was rolled back.
@@ -318,35 +318,9 @@ impl Batch<'_> {
         events: &[Event],
     ) -> Result<bool, DbError> {
         for event in events.iter().filter(|_| self.source != Source::Followed) {
-            let (Some(marks), Some(capture)) = (self.marks_for(marked, event), &self.capture)
-            else {
-                continue;
-            };
-            let shape = &capture.shapes[event.shape];
-            let is_target = shape.table.eq_ignore_ascii_case(&self.batched.clauses.table);
-            let is_own = is_target && self.batched.verb != Verb::Insert && event.former_key == *key;
-            let mark = if is_own || shape.verb == Verb::Insert {
-                None
-            } else {
-                marks.get(conn, &event.former_key)?
-            };
-            let Some(mark) = mark.filter(|mark| !mark.is_gone) else { continue };
-            let overwrites =
-                || shape.columns.iter().any(|column| mark.changed.contains(&label(column)));
-            let is_uncopied =
-                marks.write_log.read.is_some() && (mark.is_inserted || mark.is_behind);
-            let is_protected = match (is_target, self.batched.verb, shape.verb) {
-                _ if shape.is_witness() => {
-                    is_uncopied && capture.side_effect(event) == Some(SideEffect::Removed)
-                }
-                (true, Verb::Insert, _) | (true, Verb::Update, Verb::Delete) => {
-                    mark.is_inserted || overwrites()
-                }
-                (_, _, Verb::Delete) => is_uncopied || mark.is_inserted || !mark.changed.is_empty(),
-                (true, Verb::Update, _) => false,
-                _ => mark.is_inserted || mark.is_held || overwrites(),
-            };
-            if is_protected {
+            if let Some(capture) = &self.capture
+                && touches_marked(conn, (self.batched, capture), marked, Some(key), event)?
+            {
                 return Ok(true);
             }
         }
@@ -398,4 +372,39 @@ fn defer_changed(
         }
     }
     Ok(())
+}
+
+/// Whether `event` has changed a row that belongs to the application, other than the row at `key` that was stored.
+pub(super) fn touches_marked(
+    conn: &Connection,
+    (batched, capture): (&Batched, &Capture),
+    marked: &[&RowStates],
+    key: Option<&Key>,
+    event: &Event,
+) -> Result<bool, DbError> {
+    let shape = &capture.shapes[event.shape];
+    let Some(marks) = marked.iter().find(|marks| marks.table.name == shape.table) else {
+        return Ok(false);
+    };
+    let is_target = shape.table.eq_ignore_ascii_case(&batched.clauses.table);
+    let is_own = is_target && batched.verb != Verb::Insert && Some(&event.former_key) == key;
+    let mark = if is_own || shape.verb == Verb::Insert {
+        None
+    } else {
+        marks.get(conn, &event.former_key)?
+    };
+    let Some(mark) = mark.filter(|mark| !mark.is_gone) else { return Ok(false) };
+    let overwrites = || shape.columns.iter().any(|column| mark.changed.contains(&label(column)));
+    let is_uncopied = marks.write_log.read.is_some() && (mark.is_inserted || mark.is_behind);
+    Ok(match (is_target, batched.verb, shape.verb) {
+        _ if shape.is_witness() => {
+            is_uncopied && capture.side_effect(event) == Some(SideEffect::Removed)
+        }
+        (true, Verb::Insert, _) | (true, Verb::Update, Verb::Delete) => {
+            mark.is_inserted || overwrites()
+        }
+        (_, _, Verb::Delete) => is_uncopied || mark.is_inserted || !mark.changed.is_empty(),
+        (true, Verb::Update, _) => false,
+        _ => mark.is_inserted || mark.is_held || overwrites(),
+    })
 }

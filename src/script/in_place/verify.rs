@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crossbeam::channel::Sender;
 use rayon::prelude::*;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
@@ -96,7 +97,7 @@ fn folded(key: &Key) -> Key {
 /// What verifiers know of the statement.
 struct Verifier<'v> {
     id: &'v str,
-    batched: &'v Batched,
+    statements: &'v [&'v Batched],
     ledger: Ledger,
     marks: Vec<RowStates>,
     /// The foreign keys of the tables that it writes, if the undo log needs them.
@@ -143,10 +144,9 @@ impl Verifier<'_> {
             let Some(marks) = RowStates::of(&self.marks, &shape.table) else { continue };
             // `REPLACE` in a trigger removes a row without firing anything.
             let mut by_triggers = self
-                .batched
-                .effects
-                .triggers
-                .values()
+                .statements
+                .iter()
+                .flat_map(|one| one.effects.triggers.values())
                 .filter_map(|writes| writes.get(&shape.table));
             let may_be_replaced = is_missing && by_triggers.any(|writes| writes.inserts);
             if !may_be_replaced && !marks.was_written(conn, &entry.key, is_missing)? {
@@ -208,14 +208,37 @@ pub(crate) fn verifying<T>(
     writer: &mut Writer<'_>,
     work: impl FnOnce(&mut Runner<'_, '_>, &mut Writer<'_>) -> Result<T>,
 ) -> Result<(T, bool)> {
+    verifying_all(runner, &[writer.batched], |runner, to_verify| {
+        writer.to_verify = Some(to_verify);
+        // The verifiers end only once the sender is gone.
+        let done = caught("writing rows", || work(runner, writer));
+        writer.to_verify = None;
+        done
+    })
+}
+
+/// As [`verifying`], for `statements` that share their transactions. `work` sends the number of each block.
+pub(super) fn verifying_all<T>(
+    runner: &mut Runner<'_, '_>,
+    statements: &[&Batched],
+    work: impl FnOnce(&mut Runner<'_, '_>, Sender<i64>) -> Result<T>,
+) -> Result<(T, bool)> {
     let (ledger, reading) = (runner.ledger.clone(), Reading::new(runner));
     let unverified = ledger.verified + 1..=ledger.last_record(runner.job.conn())?;
-    let (id, batched, marks) = (runner.job.id(), writer.batched, runner.marks.clone());
+    let (id, marks) = (runner.job.id(), runner.marks.clone());
     let mut foreign_keys = ForeignKey::all(runner.job.conn())?;
-    foreign_keys
-        .retain(|key| ledger.keeps_undo && batched.writes().any(|(table, _)| *table == key.child));
-    let verifier =
-        Verifier { id, batched, ledger, marks, foreign_keys, has_orphan: AtomicBool::new(false) };
+    foreign_keys.retain(|key| {
+        ledger.keeps_undo
+            && statements.iter().flat_map(|one| one.writes()).any(|(table, _)| *table == key.child)
+    });
+    let verifier = Verifier {
+        id,
+        statements,
+        ledger,
+        marks,
+        foreign_keys,
+        has_orphan: AtomicBool::new(false),
+    };
     let verify = |record, (tables, suspects): &mut (Tables, Suspects)| {
         reading.snapshot(|conn| verifier.compare(conn, record, tables, suspects))?;
         if suspects.len() >= SUSPECTS_MAX {
@@ -227,10 +250,7 @@ pub(crate) fn verifying<T>(
     let verifiers = Verifiers { threads, queue: None, leave: &reading.leave };
     let (value, states) = verifiers.run(&verify, |to_verify| {
         unverified.for_each(|record| _ = to_verify.send(record));
-        writer.to_verify = Some(to_verify);
-        // The verifiers end only once the sender is gone.
-        let done = caught("writing rows", || work(runner, writer));
-        writer.to_verify = None;
+        let done = caught("writing rows", || work(runner, to_verify));
         runner.job.pace.wal.copy_now();
         done
     })?;
@@ -300,12 +320,14 @@ pub(crate) fn verify_record(
             }),
             Err(_) => (1..=last).map(|record| compare(&mut Tables::default(), record)).collect(),
         };
-    let records = records?;
+    let mut records = records?;
     checked.rows = records.iter().map(|one| one.entries).sum();
     checked.damage = records
         .iter()
         .find(|one| one.position.is_none())
         .map(|one| format!("block {} of its undo log is missing or damaged", one.record));
+    // The statements of a purge take turns.
+    records.sort_by_key(|one| one.position);
     for statement in records.chunk_by(|a, b| a.position == b.position) {
         let differing = statement.iter().map(|one| one.differing).sum();
         if !statement.iter().any(|one| one.may_repeat_keys) {

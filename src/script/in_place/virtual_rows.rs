@@ -340,6 +340,7 @@ impl<'s> Walk<'s> {
             staged: None,
             failed_row: None,
             bottleneck: None,
+            picks: None,
             virtual_rowids: Some(rest),
         });
         if rest.is_none() {

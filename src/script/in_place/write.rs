@@ -251,16 +251,12 @@ impl<'w> Writer<'w> {
         } else if !feeds && self.capture.is_none() {
             let colliding = self.finds_collisions.then_some(self.batched.clauses.table.as_str());
             let recorded = self.batched.recorded_writes(conn)?;
-            let mut capture = Capture::install(conn, &recorded, colliding)?;
+            let mut capture = Capture::install(conn, &recorded, colliding.as_slice())?;
             capture.added_columns.clone_from(&runner.ledger.added_columns);
             self.capture =
                 Some(capture.with_side_effects(conn, &self.batched.effects, &recorded)?);
         }
-        // The tracking triggers do nothing for our own writes, but they make an update of a range take two passes.
-        let own = format!("_dotfill_watch_{}_", runner.ledger.n);
-        let triggers = Objects::triggers(conn).on_table(&self.batched.clauses.table);
-        let fires = !feeds || triggers.not_prefixed(&own).exists()?;
-        Ok(db::fire_triggers(conn, fires)?)
+        fire_needed_triggers(runner, &self.batched.clauses.table, !feeds)
     }
 
     /// Whether its transactions follow each other directly, and cost about the same for each row.
@@ -450,32 +446,57 @@ impl<'w> Writer<'w> {
         key: &Key,
         message: &str,
     ) -> Result<RunError> {
-        let driver = self.batched.driver();
-        let key_shown = db::quote::shown(&shown(runner.job.conn(), driver, key)?);
-        let row = match driver {
-            Some(driver) => format!("table {}, row ({key_shown})", ident(&driver.name)),
-            None => format!("row {key_shown} of the SELECT"),
-        };
-        runner.transact(|_, ledger| {
-            ledger
-                .current
-                .iter_mut()
-                .for_each(|current| current.failed_row = Some(key.position().to_text()));
-            Ok(())
-        })?;
         let is_editable = self.source != Source::Staged || self.change.counters.rows_written == 0;
-        let may_be_repaired = self.batched.defers_foreign_keys || !self.step.doubts.is_empty();
-        let later = if !may_be_repaired || !message.starts_with("FOREIGN KEY") {
-            ""
-        } else if runner.ledger.can_roll_back() {
-            "; if a later row repairs the reference, run `dotfill rollback`, then the file with --atomic"
-        } else {
-            "; if a later row repairs the reference, end this run with `dotfill forget`, and do what is \
-             left of the file with --atomic"
-        };
-        Ok(RunError::Statement {
-            at: place(runner.job.migration, &self.step.statement),
-            problem: format!("{row}: {}{later}", with_remedy(message, is_editable)),
-        })
+        row_failure(runner, self.step, (self.batched.driver(), key), message, is_editable)
     }
+}
+
+/// Lets triggers fire if the writes `are_captured`, or `table` has others than those of this file.
+pub(super) fn fire_needed_triggers(
+    runner: &Runner<'_, '_>,
+    table: &str,
+    are_captured: bool,
+) -> Result<()> {
+    let conn = runner.job.conn();
+    // The tracking triggers do nothing for our own writes, but they make an update of a range take two passes.
+    let own = format!("_dotfill_watch_{}_", runner.ledger.n);
+    let triggers = Objects::triggers(conn).on_table(table);
+    let fires = are_captured || triggers.not_prefixed(&own).exists()?;
+    Ok(db::fire_triggers(conn, fires)?)
+}
+
+/// Remembers the row of `driver` for which `step` has failed, and returns the error that names it.
+pub(super) fn row_failure(
+    runner: &mut Runner<'_, '_>,
+    step: &Step,
+    (driver, key): (Option<&db::Table>, &Key),
+    message: &str,
+    is_editable: bool,
+) -> Result<RunError> {
+    let key_shown = db::quote::shown(&shown(runner.job.conn(), driver, key)?);
+    let row = match driver {
+        Some(driver) => format!("table {}, row ({key_shown})", ident(&driver.name)),
+        None => format!("row {key_shown} of the SELECT"),
+    };
+    runner.transact(|_, ledger| {
+        ledger
+            .current
+            .iter_mut()
+            .for_each(|current| current.failed_row = Some(key.position().to_text()));
+        Ok(())
+    })?;
+    let may_be_repaired =
+        step.batched().is_some_and(|one| one.defers_foreign_keys) || !step.doubts.is_empty();
+    let later = if !may_be_repaired || !message.starts_with("FOREIGN KEY") {
+        ""
+    } else if runner.ledger.can_roll_back() {
+        "; if a later row repairs the reference, run `dotfill rollback`, then the file with --atomic"
+    } else {
+        "; if a later row repairs the reference, end this run with `dotfill forget`, and do what is \
+             left of the file with --atomic"
+    };
+    Ok(RunError::Statement {
+        at: place(runner.job.migration, &step.statement),
+        problem: format!("{row}: {}{later}", with_remedy(message, is_editable)),
+    })
 }

@@ -154,7 +154,8 @@ fn write_rows(
         Some(batched) => (effects.direct.clone(), batched.may_replace()),
         None => (effects.direct.clone(), true),
     };
-    let capture = Capture::install(conn, &writes, may_replace.then_some(table.as_str()))?;
+    let capture =
+        Capture::install(conn, &writes, may_replace.then_some(table.as_str()).as_slice())?;
     let mut capture = capture.with_side_effects(conn, effects, &writes)?;
     capture.added_columns.clone_from(&ledger.added_columns);
     let (written, events) = (run()?, capture.settle(conn)?);

@@ -314,7 +314,7 @@ fn try_storing(
     let colliding = batched.may_replace().then_some(batched.clauses.table.as_str());
     let mut capture = feed
         .is_none()
-        .then(|| Capture::install(conn, &batched.effects.direct, colliding))
+        .then(|| Capture::install(conn, &batched.effects.direct, colliding.as_slice()))
         .transpose()?;
     if let Some(capture) = &mut capture {
         capture.added_columns.clone_from(added);

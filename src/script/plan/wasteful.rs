@@ -39,6 +39,7 @@ pub(crate) fn warning_if_wasteful(
     let (equipment, has_neighbour) =
         (runner.ledger.equipment(options), runner.job.pace.has_neighbour());
     let at = place(runner.job.migration, &step.statement);
+    let end = if runner.ledger.can_roll_back() { "rollback" } else { "forget" };
     let estimate = || -> Result<()> {
         let (began, cancel) = (Instant::now(), Arc::clone(&options.cancel));
         let source = db::open(&db, Access::Read)?;
@@ -53,7 +54,9 @@ pub(crate) fn warning_if_wasteful(
             &mut StatementPlan::default(),
         )?;
         if let Some(advice) = written.advice(step.statement.line, has_neighbour) {
-            monitor.warn(&format!("{at}: {advice}. To change over, interrupt this run and use `dotfill rollback` first"));
+            monitor.warn(&format!(
+                "{at}: {advice}. To change over, interrupt this run and use `dotfill {end}` first"
+            ));
         }
         Ok(())
     };

@@ -8,7 +8,7 @@
 //!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries, and keeps
 //!   what it does not restore under negative ids ([`crate::script::runner::log::kept`]).
 //! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`crate::script::in_place::pins`]).
-//! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole.
+//! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole; or the keys of a purge.
 //! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
 //!   the blocks of a [`crate::function::Journal`].
 //! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::script::runner::conflicts::left`]).
@@ -19,7 +19,7 @@
 //!
 //! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, `added_columns`, and the
 //! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], and is written only with it.
-//! Earlier versions are read as they are.
+//! Version 6 does the same for [`Current::picks`]. Earlier versions are read as they are.
 
 pub(crate) mod cutover;
 mod digests;
@@ -47,7 +47,9 @@ use crate::migration::script::Ddl;
 
 const VERSION: u32 = 4;
 /// The version while `virtual_rowids` is set. An earlier release would run that statement again from its start.
-const VERSION_MAX: u32 = 5;
+const VERSION_WITH_ROWIDS: u32 = 5;
+/// The version while `picks` is set. An earlier release would take those keys for the proposals of one statement.
+const VERSION_MAX: u32 = 6;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -191,6 +193,9 @@ pub(crate) struct Current {
     /// The first and the last rowid that are left, if it goes through a virtual table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_rowids: Option<(i64, i64)>,
+    /// Set if it is the first statement of a purge. `sql` and `is_whole` are then those of the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub picks: Option<forms::Picks>,
 }
 
 /// A row of the undo log.
@@ -338,11 +343,26 @@ impl Ledger {
     }
 
     pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
-        let version = self.virtual_rowids().map_or(self.version, |_| VERSION_MAX);
+        let version = self.virtual_rowids().map_or(self.version, |_| VERSION_WITH_ROWIDS);
+        let version = self.picks().map_or(version, |_| VERSION_MAX);
         let rest = Self { version, done: Digests::default(), ..self.clone() };
         let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
         let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
         conn.run("write the checkpoint", sql, (self.n, state)).map(drop)
+    }
+
+    /// See [`Current::picks`].
+    pub fn picks(&self) -> Option<&forms::Picks> {
+        self.current.as_ref()?.picks.as_ref()
+    }
+
+    /// The digests of the statements that have begun, and are not done.
+    pub fn running(&self) -> &[String] {
+        match &self.current {
+            Some(Current { picks: Some(picks), .. }) => &picks.digests,
+            Some(current) => std::slice::from_ref(&current.digest),
+            None => &[],
+        }
     }
 
     /// See [`Current::virtual_rowids`].

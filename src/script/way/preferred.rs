@@ -1,4 +1,4 @@
-//! A cut-over for a file that could run in place, chosen because it divides a large cascade, or
+//! A cut-over for a file that could run in place, chosen because it divides a large cascade or purge, or
 //! converts rows that the statements in place would have to leave alone.
 
 use super::{Decision, Fallback, Pending, Reason};
@@ -9,6 +9,7 @@ use crate::job::error::Result;
 use crate::job::journal::is_small_and_idle;
 use crate::migration::script::Ddl;
 use crate::script::in_place::cascade::Cascade;
+use crate::script::in_place::purge;
 use crate::script::statement::analyse::Verb;
 use crate::script::statement::ledger::Ledger;
 
@@ -52,6 +53,21 @@ impl Pending<'_> {
         None
     }
 
+    /// The first `DELETE` that short batches cannot give the effect of the plain file beside an application.
+    fn first_unsplittable_purge(&self) -> Option<Reason> {
+        let deletes =
+            self.steps.iter().filter_map(|step| step.batched()).any(|one| one.verb == Verb::Delete);
+        if !deletes
+            || Release::Seventh.is_selected()
+            || self.options.sql.skip_errors
+            || is_small_and_idle(self.conn)
+        {
+            return None;
+        }
+        let (step, predicate) = purge::first_unsplittable(self.conn, self.steps)?;
+        Some(Reason::of_step(step, &predicate))
+    }
+
     /// Whether the file adds this column, or its table.
     fn creates(&self, table: &str, column: &str) -> bool {
         self.steps.iter().filter(|step| step.is_effective).any(|step| match step.ddl() {
@@ -63,17 +79,21 @@ impl Pending<'_> {
         })
     }
 
-    /// The cut-over for either reason. `None` unless its copies can catch up, and clearly fit on the
+    /// The cut-over for one of these reasons. `None` unless its copies can catch up, and clearly fit on the
     /// disk.
     pub(super) fn preferred_cut_over(&self, cascades: &[Cascade]) -> Result<Option<Decision>> {
-        let reason = self.long_cascade(cascades).or_else(|| self.first_reading_mixed_values());
-        let Some(reason) = reason else { return Ok(None) };
         if !self.ledger.done.is_empty()
             || self.options.tuning.stage_percent.is_some()
             || self.why_forced_in_place()?.is_some()
         {
             return Ok(None);
         }
+
+        let reason = self
+            .long_cascade(cascades)
+            .or_else(|| self.first_reading_mixed_values())
+            .or_else(|| self.first_unsplittable_purge());
+        let Some(reason) = reason else { return Ok(None) };
 
         // Whatever prevents a cut-over, the file can still run in place.
         let Ok(decision) = self.cut_over_if_possible(reason, Fallback::InPlace, None) else {

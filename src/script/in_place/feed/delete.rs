@@ -78,6 +78,25 @@ impl Delete {
         Ok(Some(Written { stopped_at: wanted.get(done).copied(), ..written }))
     }
 
+    /// Deletes the rows at `keys` that still exist, and adds them to `blocks`. Returns how many they are.
+    pub fn delete_keys(
+        &self,
+        conn: &Connection,
+        mut keys: &[&Key],
+        blocks: &mut Vec<Block>,
+    ) -> Result<u64, DbError> {
+        let mut deleted = 0;
+        while !keys.is_empty() {
+            let new_block = || Block { shapes: vec![self.shape.clone()], ..Block::default() };
+            let mut block = blocks.pop_if(|last| !last.is_full()).unwrap_or_else(new_block);
+            let before = block.entries.len();
+            keys = &keys[self.read(conn, &keys[..keys.len().min(STEP_ROWS_MAX)], &mut block)?..];
+            deleted += self.delete(conn, &block.entries[before..])?;
+            blocks.extend((!block.entries.is_empty()).then_some(block));
+        }
+        Ok(deleted)
+    }
+
     /// Adds the rows at `keys` to `block` until that is full. Returns how many of the keys are dealt with.
     fn read(&self, conn: &Connection, keys: &[&Key], block: &mut Block) -> Result<usize, DbError> {
         let mut taken = keys.len();

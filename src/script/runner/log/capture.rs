@@ -113,7 +113,7 @@ impl Capture {
     pub fn install(
         conn: &Connection,
         writes: &Writes,
-        colliding: Option<&str>,
+        colliding: &[&str],
     ) -> Result<Self, DbError> {
         uninstall(conn)?;
         register_once(conn, "SELECT _dotfill_capture()", register)?;
@@ -153,7 +153,7 @@ impl Capture {
                 let guards = guards(&table, &set);
                 add(event, capture.call(&table, Verb::Update, (set, guards), ["NEW.", "OLD."]));
             }
-            if colliding.is_some_and(|colliding| colliding.eq_ignore_ascii_case(name)) {
+            if colliding.iter().any(|colliding| colliding.eq_ignore_ascii_case(name)) {
                 let call = capture.call(&table, Verb::Delete, (stored, Vec::new()), ["", ""]);
                 let found = Collisions::all(conn, &table)?.triggers(&table, "", &call);
                 triggers.extend(

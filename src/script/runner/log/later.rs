@@ -45,7 +45,7 @@ impl Ledger {
             let row = MigrationRow::read(conn, &id)?.filter(|row| row.phase != Phase::RolledBack);
             let Some(row) = row else { continue };
             let Ok(file) = Migration::parse(&row.text, Path::new(&id)) else { continue };
-            let begun = other.done.len() + usize::from(other.current.is_some());
+            let begun = other.done.len() + other.running().len();
             let statements = statements(&file).iter().take(begun).cloned().collect();
             files.push(LaterFile { id, is_closed: row.phase == Phase::Closed, statements });
         }

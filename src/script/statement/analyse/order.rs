@@ -91,7 +91,7 @@ pub(crate) fn differs_from_plan(batched: &Batched, scratch: &Connection) -> Resu
 }
 
 /// Whether an `INSERT` of `select` into `columns` leaves the `INTEGER PRIMARY KEY` of `target` to `SQLite`.
-fn assigns_ids(target: &Table, columns: &str, select: &str) -> bool {
+pub(crate) fn assigns_ids(target: &Table, columns: &str, select: &str) -> bool {
     let (KeyKind::Integer, Ok(listed), Ok(select)) =
         (target.key_kind, Tokens::new(columns), Tokens::new(select))
     else {

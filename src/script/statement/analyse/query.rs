@@ -146,12 +146,7 @@ impl Query {
 
     /// The query of an `INSERT` whose `select` has `width` columns.
     pub fn inserting(scratch: &Connection, clauses: &Clauses, select: &str, width: usize) -> Self {
-        let is_aggregate = |name: &str, arguments: usize| {
-            let sql = "SELECT 1 FROM pragma_function_list WHERE name = ?1 AND type <> 's' \
-                       AND (narg IN (?2, -1) OR ?2 < 2)";
-            let found = scratch.prepare_cached(sql).and_then(|mut s| s.exists((name, arguments)));
-            found.unwrap_or(true)
-        };
+        let is_aggregate = |name: &str, arguments| is_aggregate(scratch, name, arguments);
         let tokens = Tokens::new(select).ok();
         let cut =
             tokens.and_then(|tokens| RowByRow::cut(&tokens, &clauses.with_names, &is_aggregate));
@@ -245,9 +240,7 @@ impl Query {
 
     /// The same query with these definitions at the beginning of its `WITH` clause.
     pub fn defining(&self, definitions: &str) -> Self {
-        let own = Tokens::new(&self.with).ok().filter(|own| !own.all().is_empty());
-        let own = own.map(|own| format!(", {}", own.text(own.skip(1, "recursive")..own.all().end)));
-        Self { with: format!("WITH {definitions}{}", own.unwrap_or_default()), ..self.clone() }
+        Self { with: with_definitions(&self.with, definitions), ..self.clone() }
     }
 
     fn sql_from(&self, driver: &Driver, table: &str, rows: Rows<'_>, skips: bool) -> String {
@@ -324,4 +317,19 @@ fn joined(from: &str) -> String {
     let reaches_left =
         tokens.and_then(|tokens| tokens.find(tokens.all(), "right full natural using"));
     if reaches_left.is_some() { format!(", ({from})") } else { format!(", {from}") }
+}
+
+/// Whether `name` is an aggregate or a window function with so many arguments.
+pub(crate) fn is_aggregate(conn: &Connection, name: &str, arguments: usize) -> bool {
+    let sql = "SELECT 1 FROM pragma_function_list WHERE name = ?1 AND type <> 's' \
+                       AND (narg IN (?2, -1) OR ?2 < 2)";
+    let found = conn.prepare_cached(sql).and_then(|mut s| s.exists((name, arguments)));
+    found.unwrap_or(true)
+}
+
+/// The clause `with`, which may be empty, with these definitions at its beginning.
+pub(crate) fn with_definitions(with: &str, definitions: &str) -> String {
+    let own = Tokens::new(with).ok().filter(|own| !own.all().is_empty());
+    let own = own.map(|own| format!(", {}", own.text(own.skip(1, "recursive")..own.all().end)));
+    format!("WITH {definitions}{}", own.unwrap_or_default())
 }

@@ -77,3 +77,20 @@ pub(crate) struct TableEnd {
     /// The low halves of the 64-bit XXH3 hashes of their encoded keys.
     pub known: Vec<u32>,
 }
+
+/// The number of the last note of each tracked table.
+pub(crate) type LastNotes = std::collections::BTreeMap<String, i64>;
+
+/// The keys that a purge has picked.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Picks {
+    /// The digests of its statements.
+    pub digests: Vec<String>,
+    /// For each of them, whether it would be evaluated whole. Its counters then have its own rows, not those of its table.
+    pub are_whole: Vec<bool>,
+    /// The number of the sweep that the keys belong to, and how many they are.
+    pub sweep: usize,
+    pub keys: u64,
+    /// The notes that their snapshot has seen.
+    pub seen: LastNotes,
+}

@@ -42,10 +42,7 @@ impl Capture {
     ) -> Result<Self, DbError> {
         let mut all = effects.direct.clone();
         for (name, writes) in effects.triggers.values().flatten() {
-            let sum = all.entry(name.clone()).or_default();
-            (sum.inserts, sum.deletes) =
-                (sum.inserts || writes.inserts, sum.deletes || writes.deletes);
-            sum.updates.extend(writes.updates.iter().cloned());
+            all.entry(name.clone()).or_default().add(writes);
         }
         for (name, writes) in all
             .iter()

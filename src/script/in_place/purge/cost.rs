@@ -1,0 +1,101 @@
+//! Keeps the cost of a purge in proportion to its rows where no index finds them, and names the index that would.
+
+use rusqlite::Connection;
+
+use super::plan::{Purge, Sweep};
+use super::selection::create_batch;
+use crate::db::quote::ident;
+use crate::db::{DbError, Table};
+use crate::script::runner::Runner;
+use crate::script::statement::analyse::rehearse::copy_schema;
+
+/// The instructions of `SQLite` that the statements may take for any number of keys, and for each key.
+const STEPS_FREE: u64 = 10_000;
+const STEPS_PER_KEY: u64 = 400;
+/// Deleting a row takes about as long as this many instructions.
+pub(super) const STEPS_PER_DELETE: u64 = 100;
+/// A table with fewer rows needs no index.
+const SCANNED_ROWS_MAX: u64 = 2000;
+
+/// Whether `steps` instructions are more than indexes would need for so many keys.
+pub(super) fn is_costly(steps: u64, keys: usize) -> bool {
+    steps > STEPS_FREE + STEPS_PER_KEY * keys as u64
+}
+
+/// The fewest keys for which the statements run. If they scan a table whatever their keys are, these are so many that
+/// deleting them takes as long as that scan.
+#[derive(Default)]
+pub(super) struct Floor {
+    pub keys: usize,
+    /// The instructions of the scan.
+    fixed_steps: u64,
+}
+
+impl Floor {
+    /// Learns from statements that have taken `steps` instructions for so many `keys`.
+    pub fn learn(&mut self, keys: usize, steps: u64) {
+        if self.keys == 0 && !is_costly(steps, keys) || steps < STEPS_FREE {
+            self.keys = 0;
+            return;
+        }
+        let is_first = self.keys == 0;
+        self.fixed_steps = if is_first { steps } else { self.fixed_steps.min(steps) };
+        let next = match steps * 4 / self.fixed_steps {
+            _ if is_first => keys * 2,
+            ..=4 => keys * 16,
+            5..=6 => keys,
+            _ => keys / 4,
+        };
+        self.keys =
+            next.min(usize::try_from(self.fixed_steps / STEPS_PER_DELETE).unwrap_or(usize::MAX));
+    }
+}
+
+/// A `CREATE INDEX` that saves the `queries` of each batch a scan of a large table.
+pub(super) fn missing_index(
+    runner: &Runner<'_, '_>,
+    (purge, sweep): (&Purge<'_>, &Sweep),
+    queries: &[String],
+) -> Result<Option<String>, DbError> {
+    let conn = runner.job.conn();
+    if count_scans(conn, queries) == 0 {
+        return Ok(None);
+    }
+    let scratch = copy_schema(conn, &runner.ledger.equipment(runner.job.options))?;
+    create_batch(&scratch, &sweep.selection.table)?;
+    let (mut fewest, mut best) = (count_scans(&scratch, queries), None);
+    for (name, columns) in purge.statements.iter().flat_map(|one| one.reads()) {
+        let Ok(table) = Table::read_to_index(conn, &name) else { continue };
+        let is_filled = sweep.copied.is_some() && purge.steps[0].changes(&name);
+        let measured = if is_filled { &sweep.selection.table } else { &table };
+        if measured.count_rows_up_to(conn, SCANNED_ROWS_MAX)? < SCANNED_ROWS_MAX {
+            continue;
+        }
+        for column in columns {
+            let on = format!("ON {} ({})", table.sql(), ident(&column));
+            let tried =
+                format!("DROP INDEX IF EXISTS _dotfill_tried; CREATE INDEX _dotfill_tried {on}");
+            let scans =
+                scratch.execute_batch(&tried).map_or(fewest, |()| count_scans(&scratch, queries));
+            if scans < fewest {
+                let index = ident(&format!("{name}_{column}"));
+                (fewest, best) = (scans, Some(format!("CREATE INDEX IF NOT EXISTS {index} {on}")));
+            }
+        }
+    }
+    Ok(best)
+}
+
+/// The loops of `queries` that go through a whole table.
+fn count_scans(conn: &Connection, queries: &[String]) -> usize {
+    let is_scan = |step: &String| {
+        step.starts_with("SCAN") && !step.contains("_dotfill_")
+            || step.starts_with("SEARCH") && !step.contains("USING")
+            || step.contains("AUTOMATIC")
+    };
+    let count = |sql: &String| -> rusqlite::Result<usize> {
+        let mut plan = conn.prepare(&format!("EXPLAIN QUERY PLAN {sql}"))?;
+        Ok(plan.query_map([], |row| row.get(3))?.flatten().filter(is_scan).count())
+    };
+    queries.iter().flat_map(count).sum()
+}

@@ -1,0 +1,266 @@
+//! Runs a purge: a `DELETE`, with the statements before it that archive, count or delete what belongs to its rows.
+//!
+//! A snapshot only picks the keys. Each batch then makes sure under the write lock that its rows still match, and runs all
+//! the statements for them. So for each row, the purge has the effect of the plain statements at one moment.
+
+mod batch;
+mod catalog;
+mod cost;
+mod groups;
+mod narrow;
+mod newest;
+mod picks;
+mod plan;
+mod progress;
+mod selection;
+mod sweep;
+mod ties;
+mod verdicts;
+
+use self::plan::Purge;
+pub(crate) use self::plan::first_unsplittable;
+use self::progress::Progress;
+use self::sweep::Sweeper;
+use super::batches::{self, Advise};
+use super::verify::verifying_all;
+use super::write::{Source, Writer};
+use super::{staged, stragglers};
+use crate::db::DbError;
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
+use crate::job::state::{ChangeRow, Phase};
+use crate::migration::script::ParsedSql;
+use crate::script::locked::statement::failure;
+use crate::script::runner::Runner;
+use crate::script::runner::log::capture;
+use crate::script::runner::reading::Reading;
+use crate::script::statement::analyse::rehearse::{How, Step};
+use crate::script::statement::analyse::{Verb, settings};
+use crate::script::statement::ledger::Current;
+use crate::script::statement::ledger::forms::Picks;
+
+/// Runs the purge with which `steps` begin, and returns the number of its statements. `None` if the first step is to
+/// run by itself, as one does that has begun that way.
+pub(crate) fn run(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    advise: Advise,
+) -> Result<Option<usize>> {
+    let Some(purge) = find(runner, steps)? else { return Ok(None) };
+    settings::set_up(runner.job.conn(), &steps[0].statement)?;
+    let mut progress = Progress::read(runner, &purge)?;
+    if runner.ledger.current.is_none() {
+        if purge.is_better_in_ranges(runner.job.conn(), progress.rows_total()) {
+            return Ok(None);
+        }
+        match begin(runner, (&purge, steps), &mut progress) {
+            // The statement by itself names the row for which its condition fails, and can skip it.
+            Err(RunError::Db(error)) if error.is_row_error() => return Ok(None),
+            begun => begun?,
+        }
+    }
+    let (last, mut had_parents) = (purge.last(), false);
+    let change = progress.changes[last].clone();
+    advise(runner, (&steps[last], purge.statements[last], &change), &mut |runner| {
+        ((), had_parents) = runner.job.pace.wal.checkpointer().beside(|| {
+            verifying_all(runner, &purge.statements, |runner, to_verify| {
+                sweep_all(runner, &purge, &mut progress, &|record| _ = to_verify.send(record))
+            })
+        })?;
+        Ok(())
+    })?;
+    finish(runner, &purge, progress, had_parents).map(|()| Some(purge.steps.len()))
+}
+
+/// The purge that begins or continues.
+fn find<'s>(runner: &mut Runner<'_, '_>, steps: &'s [Step]) -> Result<Option<Purge<'s>>> {
+    let Some(picks) = runner.ledger.picks().cloned() else {
+        let is_free = runner.ledger.current.is_none();
+        return Ok(is_free.then(|| Purge::find(runner.job.conn(), steps)).flatten());
+    };
+    let begun = &steps[..picks.digests.len().min(steps.len())];
+    if !begun.iter().map(|step| &step.statement.digest).eq(&picks.digests) {
+        discard_picks(runner, begun)?;
+        return Ok(Purge::find(runner.job.conn(), steps));
+    }
+    let is_same =
+        |purge: &Purge<'_>| purge.steps.len() == begun.len() && picks.sweep < purge.sweeps.len();
+    let id = runner.job.id();
+    Purge::find(runner.job.conn(), begun).filter(is_same).map(Some).ok_or_else(|| {
+        RunError::refused(
+            id,
+            "the schema has changed, so that the statements of its purge can no longer share their batches",
+            format!("end it with `dotfill forget {id} --db FILE`, then run the file again for the remaining rows"),
+        )
+    })
+}
+
+/// Lets corrected statements start again, on the rows that are left.
+fn discard_picks(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
+    let id = runner.job.id();
+    runner.transact(|conn, ledger| {
+        ledger.current = None;
+        for step in steps {
+            let Some(mut change) = ChangeRow::at(conn, id, step.position)? else { continue };
+            (change.checkpoint, change.counters.rows_passed) = (None, 0);
+            change.save(conn)?;
+        }
+        Ok(())
+    })?;
+    runner.forget_counters();
+    runner.empty_in_batches(&runner.ledger.table("staged"))
+}
+
+/// Picks the keys of the first sweep. `steps` are all statements that are left.
+fn begin(
+    runner: &mut Runner<'_, '_>,
+    (purge, steps): (&Purge<'_>, &[Step]),
+    progress: &mut Progress,
+) -> Result<()> {
+    let read = purge.sweeps.iter().flat_map(|sweep| sweep.reads.keys());
+    let untracked: Vec<_> = read
+        .filter(|table| runner.ledger.write_log(table).is_none())
+        .map(|table| (table.clone(), false))
+        .collect();
+    if !untracked.is_empty() {
+        runner.transact(|conn, ledger| Ok(ledger.track_writes(conn, &untracked)?))?;
+    }
+    let (conn, mut picks) = (runner.job.conn(), Picks::default());
+    for ((step, one), change) in
+        purge.steps.iter().zip(&purge.statements).zip(&mut progress.changes)
+    {
+        picks.digests.push(step.statement.digest.clone());
+        // The statement may read a table that the first one has yet to create.
+        picks.are_whole.push(one.why_whole(conn).map_or(true, |why| why.is_some()));
+        change.rows_total =
+            one.driver().map_or(Ok(0), |table| batches::count(conn, table, change.rows_total))?;
+    }
+    let (step, delete) = (&purge.steps[purge.last()], purge.statements[purge.last()]);
+    let sql = batches::with_constants(runner, step, &delete.clauses.with)?;
+    if sql != step.sql {
+        let constant = batches::reanalyse(runner, step, delete, &sql, None)?;
+        picks.are_whole[purge.last()] = constant.why_whole(runner.job.conn())?.is_some();
+    }
+    let current = Current {
+        digest: steps[0].statement.digest.clone(),
+        sql: sql.to_string(),
+        verb: Verb::Delete,
+        driver: None,
+        is_whole: picks.are_whole[purge.last()],
+        staged: None,
+        failed_row: None,
+        bottleneck: None,
+        virtual_rowids: None,
+        picks: None,
+    };
+    pick(runner, (purge, steps), (current, picks), progress)
+}
+
+/// Picks and stores the keys of the sweep that `picks` names, and makes it the current one.
+fn pick(
+    runner: &mut Runner<'_, '_>,
+    (purge, steps): (&Purge<'_>, &[Step]),
+    (mut current, mut picks): (Current, Picks),
+    progress: &mut Progress,
+) -> Result<()> {
+    let (sweep, table) = (&purge.sweeps[picks.sweep], runner.ledger.table("staged"));
+    runner.empty_in_batches(&table)?;
+    runner.job.pace.stage(Stage::Scanning, 0, 0);
+    progress.data_version = Some(runner.job.session.data_version()?);
+    let (db, marks) = (runner.job.db.clone(), runner.marks.clone());
+    let with = &purge.statements[sweep.selecting].clauses.with;
+    let (seen, spill) = Reading::new(runner).long_snapshot(runner, |conn| {
+        Ok((verdicts::last_notes(conn, &marks)?, picks::pick(conn, sweep, with, &db)?))
+    })?;
+    (picks.seen, picks.keys) = (seen, staged::copy_in(runner, spill, &table)?);
+    let mut next = progress.clone();
+    for (change, is_whole) in next.changes.iter_mut().zip(&picks.are_whole) {
+        if *is_whole && picks.sweep == progress.main_sweep {
+            change.rows_total = picks.keys;
+        }
+    }
+    (current.driver, current.picks) = (Some(sweep.selection.table.name.clone()), Some(picks));
+    let done = runner.transact(|conn, ledger| {
+        if ledger.current.replace(current).is_none() {
+            for (at, step) in purge.steps.iter().enumerate() {
+                let How::Batched { batched, create } = &step.how else { continue };
+                batches::prepare_target(conn, ledger, &steps[at..], batched, create.as_deref())?;
+            }
+        }
+        Ok(next.save(conn, ledger, 0)?)
+    })?;
+    runner.job.pace.after_transaction(done, 0);
+    progress.advance_to(runner, next);
+    Ok(())
+}
+
+fn sweep_all(
+    runner: &mut Runner<'_, '_>,
+    purge: &Purge<'_>,
+    progress: &mut Progress,
+    verify: &dyn Fn(i64),
+) -> Result<()> {
+    while let Some((current, mut picks)) =
+        runner.ledger.current.clone().zip(runner.ledger.picks().cloned())
+    {
+        runner.job.pace.stage(Stage::Filling, progress.rows_passed(), progress.rows_total());
+        if progress.keys_done() < picks.keys {
+            Sweeper::new(runner, purge, &picks, progress)?.run(runner, progress, verify)?;
+        }
+        runner.job.turn()?;
+        picks.sweep += 1;
+        let Some(sweep) = purge.sweeps.get(picks.sweep) else { break };
+        pick(runner, (purge, purge.steps), (current, picks), progress)
+            .map_err(|error| failure(runner.job.migration, &purge.steps[sweep.selecting], error))?;
+    }
+    Ok(())
+}
+
+/// Lists the rows that the application has inserted, and records that the statements are done.
+fn finish(
+    runner: &mut Runner<'_, '_>,
+    purge: &Purge<'_>,
+    mut progress: Progress,
+    had_parents: bool,
+) -> Result<()> {
+    capture::uninstall(runner.job.conn())?;
+    selection::drop_batch(runner.job.conn())?;
+    runner.transact_drained(None, |_, _| Ok(()))?;
+    let Some(Current { sql, picks: Some(picks), .. }) = runner.ledger.current.clone() else {
+        return Err(RunError::SchemaChanged);
+    };
+    for (at, (step, one)) in purge.steps.iter().zip(&purge.statements).enumerate() {
+        if one.verb == Verb::Delete {
+            let sql = if at == purge.last() { ParsedSql::new(&sql) } else { step.sql.clone() };
+            let batched = batches::reanalyse(runner, step, one, &sql, None)?;
+            let source = if picks.are_whole[at] { Source::Staged } else { Source::Ranges };
+            let writer = Writer::new(runner, step, &batched, source)?;
+            stragglers::list_left(runner, &writer, &Reading::new(runner))?;
+        }
+        let change = &mut progress.changes[at];
+        if picks.are_whole[at] {
+            let picked = if at == purge.last() { change.rows_total } else { 0 };
+            change.rows_total =
+                picked.max(change.counters.rows_written + change.counters.rows_skipped);
+        }
+        change.counters.rows_passed = change.rows_total;
+        (change.filled, change.phase, change.checkpoint) = (true, Phase::Following, None);
+    }
+    runner.transact_drained(None, |conn, ledger| {
+        for (step, change) in purge.steps.iter().zip(&progress.changes) {
+            batches::record_done(conn, ledger, step, change, had_parents)?;
+        }
+        Ok(())
+    })?;
+    if purge.steps.len() > 1 {
+        runner.forget_counters();
+    }
+    Ok(())
+}
+
+/// Whether the file has copied or updated rows before `purge`.
+fn follows_other_writes(runner: &Runner<'_, '_>, purge: &Purge<'_>) -> Result<bool, DbError> {
+    let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
+    let mut earlier = changes.iter().filter(|change| change.position < purge.steps[0].position);
+    Ok(earlier.any(|change| change.verb() != Some(Verb::Delete.as_str())))
+}

@@ -1,0 +1,293 @@
+//! Decides which statements form a purge, and in which sweeps it goes through their rows.
+
+use rusqlite::Connection;
+
+use super::catalog::Catalog;
+use super::groups::Groups;
+use super::selection::Selection;
+use super::ties::{Link, Tie, Tied};
+use crate::db::Sql;
+use crate::db::foreign_keys::{Action, ForeignKey};
+use crate::db::quote::ident;
+use crate::script::runner::replicated;
+use crate::script::statement::analyse::query::Rows;
+use crate::script::statement::analyse::rehearse::{How, Step};
+use crate::script::statement::analyse::{Batched, Reads, Verb};
+use crate::text::clauses::Body;
+use crate::text::select::{ColumnName, Membership, Select, join_terms, normalize};
+
+/// The most statements of one purge.
+const STATEMENTS_MAX: usize = 32;
+/// A group with more rows, which cannot be divided, is a reason for a cut-over.
+const GROUP_ROWS_MAX: u64 = 10_000;
+/// A simple `DELETE` picks its keys by an index if its table has this many rows, and it takes at most one in [`SPARSE`].
+const LARGE_ROWS: u64 = 20_000;
+const SPARSE: u64 = 16;
+
+/// A `DELETE`, with the statements directly before it that are tied to its rows.
+pub(super) struct Purge<'p> {
+    pub steps: &'p [Step],
+    pub statements: Vec<&'p Batched>,
+    pub sweeps: Vec<Sweep>,
+}
+
+/// One list of keys, and what each batch does for them.
+pub(super) struct Sweep {
+    /// The numbers of the statement that deletes these rows, and of the one whose condition selects them.
+    pub deleting: usize,
+    pub selecting: usize,
+    pub selection: Selection,
+    /// What the condition reads of other rows.
+    pub reads: Reads,
+    pub tied: Vec<Tied>,
+    /// The condition of the `DELETE`, if that looks for the copies that the first statement has just made.
+    pub copied: Option<Selection>,
+    pub groups: Option<Groups>,
+    /// Whether its own deletes can keep other rows from matching, whatever the batches are.
+    pub is_entangled: bool,
+    /// A query whose last columns are the keys, if they must come in its order.
+    pub ordered_sql: Option<String>,
+}
+
+impl<'p> Purge<'p> {
+    /// The longest purge with which `steps` begin.
+    pub fn find(conn: &Connection, steps: &'p [Step]) -> Option<Self> {
+        let fits = |step: &'p Step| {
+            let first = &steps[0];
+            let is_alike = step.statement.foreign_keys == first.statement.foreign_keys
+                && step.statement.settings.pragmas == first.statement.settings.pragmas;
+            let creates = matches!(step.how, How::Batched { create: Some(_), .. });
+            step.batched().filter(|batched| {
+                batched.verb != Verb::Update
+                    && batched.is_repeatable
+                    && batched.query.calls.is_empty()
+                    && step.rebuild.is_none()
+                    && (step.position == first.position || is_alike && !creates)
+                    && replicated::written(conn, step).is_ok_and(|table| table.is_none())
+            })
+        };
+        let statements: Vec<&Batched> = steps.iter().take(STATEMENTS_MAX).map_while(fits).collect();
+        (1..=statements.len()).rev().find_map(|count| {
+            let statements = statements[..count].to_vec();
+            let purge = Self { steps: &steps[..count], statements, sweeps: Vec::new() };
+            Some(Self { sweeps: purge.plan_sweeps(conn)?, ..purge })
+        })
+    }
+
+    pub fn last(&self) -> usize {
+        self.steps.len() - 1
+    }
+
+    pub fn catalog<'c>(&'c self, conn: &'c Connection, at: usize) -> Catalog<'c> {
+        Catalog { conn, clauses: &self.statements[at].clauses }
+    }
+
+    /// Whether it is one `DELETE` that judges each row by itself, for which ranges of its table, of `rows` rows, are faster.
+    pub fn is_better_in_ranges(&self, conn: &Connection, rows: u64) -> bool {
+        let [delete] = self.statements[..] else { return false };
+        let keys = self.sweeps[0].selection.keys_sql();
+        let is_sparse = || {
+            let beyond = format!("{keys} LIMIT 1 OFFSET {}", rows / SPARSE);
+            self.catalog(conn, 0).is_search(&keys)
+                && conn.has("count rows", &beyond, []).is_ok_and(|has_more| !has_more)
+        };
+        delete.other_reads.is_empty()
+            && !delete.query.is_ordered()
+            && (rows < LARGE_ROWS || !is_sparse())
+    }
+
+    fn plan_sweeps(&self, conn: &Connection) -> Option<Vec<Sweep>> {
+        let last = self.last();
+        let root = Selection::of_delete(self.statements[last])?;
+        let copied = self.copied_rows(conn, &root);
+        let first = usize::from(copied.is_some());
+        let tie = |at: usize, root: &Selection| {
+            let with = |at: usize| normalize(&self.statements[at].clauses.with, "");
+            let (catalog, batched) = (self.catalog(conn, at), self.statements[at]);
+            let tied = Tie { catalog, steps: self.steps, batched, root }.restrict()?;
+            (at < first || with(at) == with(last)).then_some(Tied { at, ..tied })
+        };
+        let tied: Vec<Tied> = (first..last).map(|at| tie(at, &root)).collect::<Option<_>>()?;
+        let mut sweeps = Vec::new();
+        if let Some(copied) = copied {
+            let all = [vec![tie(0, &copied)?], tied.clone()].concat();
+            let sweep = self.plan_sweep(conn, (0, last), copied, all)?;
+            sweeps.push(Sweep { copied: Some(root.clone()), ..sweep });
+        }
+        for (at, orphans) in tied.iter().filter_map(|one| Some((one.at, one.orphans.clone()?))) {
+            let mut sweep = self.plan_sweep(conn, (at, at), orphans, Vec::new())?;
+            let parents = sweep.reads.entry(root.table.name.clone()).or_default();
+            parents.extend(self.statements[last].own_reads.iter().cloned());
+            sweeps.push(sweep);
+        }
+        sweeps.push(self.plan_sweep(conn, (last, last), root, tied)?);
+        Some(sweeps)
+    }
+
+    /// The rows that the first statement copies, if `root` is `WHERE id IN (SELECT id FROM the copies)`.
+    fn copied_rows(&self, conn: &Connection, root: &Selection) -> Option<Selection> {
+        let (clauses, catalog) = (&self.statements[0].clauses, self.catalog(conn, 0));
+        let Body::Insert { select, .. } = &clauses.body else { return None };
+        let ([term], "") = (&root.conditions[..], root.limit.as_str()) else { return None };
+        let copies = Select::parse(&Membership::parse(term).filter(Membership::is_plain)?.query)?;
+        copies.only_source(&clauses.table).and(ColumnName::parse(&copies.columns))?;
+        let is_all =
+            copies.conditions.is_empty() && copies.group.is_empty() && copies.limit.is_empty();
+        Selection::of_select(catalog, &Select::parse(select)?, &root.table).filter(|_| is_all)
+    }
+
+    fn plan_sweep(
+        &self,
+        conn: &Connection,
+        (selecting, deleting): (usize, usize),
+        selection: Selection,
+        tied: Vec<Tied>,
+    ) -> Option<Sweep> {
+        let (catalog, statement) = (self.catalog(conn, selecting), self.statements[selecting]);
+        let checked = selection.without_limit(catalog);
+        let mut compared = Groups::of_condition(catalog, &checked);
+        let is_entangled = compared.take_if(|groups| groups.terms.is_empty()).is_some();
+        let has_own_order = tied.iter().any(|one| one.groups.is_some() || one.needs_order);
+        let compared = compared.filter(|groups| groups.divisible_at.is_none() || !has_own_order);
+        let groups =
+            tied.iter().filter_map(|one| one.groups.clone()).chain(compared).reduce(Groups::merge);
+        let has_offset = !selection.limit.is_empty() && checked.conditions != selection.conditions;
+        let reads = if has_offset { statement.reads() } else { statement.other_reads.clone() };
+        let mut sweep = Sweep {
+            deleting,
+            selecting,
+            selection,
+            reads,
+            tied,
+            groups,
+            is_entangled,
+            copied: None,
+            ordered_sql: None,
+        };
+        let ordered: Vec<usize> =
+            sweep.tied.iter().filter(|one| one.needs_order).map(|one| one.at).collect();
+        match (&ordered[..], &sweep.groups) {
+            ([at], None) => {
+                sweep.ordered_sql = Some(self.ordered_keys(conn, *at, &sweep.selection)?)
+            }
+            ([], groups) if groups.as_ref().is_none_or(|groups| !groups.terms.is_empty()) => {}
+            _ => return None,
+        }
+        (sweep.tied.is_empty() || self.keeps_batches_apart(conn, &sweep)).then_some(sweep)
+    }
+
+    /// The query of copy number `at`, if it has exactly one row for each of `root`.
+    fn ordered_keys(&self, conn: &Connection, at: usize, root: &Selection) -> Option<String> {
+        let (copy, catalog) = (self.statements[at], self.catalog(conn, at));
+        let Body::Insert { select, .. } = &copy.clauses.body else { return None };
+        let own = Selection::of_select(catalog, &Select::parse(select)?, copy.driver()?)?;
+        let [own, root] = [&own, root].map(|one| {
+            let one = one.inner(catalog).unwrap_or_else(|| one.clone());
+            (normalize(&join_terms(&one.conditions), &one.alias), one.table.name)
+        });
+        (own == root).then(|| copy.query.sql(Rows::All, false))
+    }
+
+    /// Whether no batch writes what the statements read for another batch.
+    fn keeps_batches_apart(&self, conn: &Connection, sweep: &Sweep) -> bool {
+        let Ok(mut keys) = ForeignKey::all(conn) else { return false };
+        let removes = |table: &str| {
+            let mut writes = self.statements.iter().flat_map(|one| one.writes());
+            writes.any(|(name, writes)| writes.deletes && name.eq_ignore_ascii_case(table))
+        };
+        keys.retain(|key| self.steps[0].statement.foreign_keys && removes(&key.parent));
+        let links: Vec<&Link> = sweep.tied.iter().flat_map(|one| &one.links).collect();
+        // A checked reference must go in the batch of its parent.
+        let may_dangle = |key: &ForeignKey| {
+            key.on_delete == Action::Check
+                && removes(&key.child)
+                && !links.contains(&&Link::of_key(key))
+        };
+        let acting: Vec<Link> =
+            keys.iter().filter(|key| key.on_delete != Action::Check).map(Link::of_key).collect();
+        // A row that is read must belong to only one key, and a row of the root only to its own.
+        let has_one_key = |table: &str| {
+            let mut own: Vec<&Link> = links.iter().copied().chain(&acting).collect();
+            own.retain(|link| link.child[0].eq_ignore_ascii_case(table));
+            own.dedup();
+            own.len() <= usize::from(!table.eq_ignore_ascii_case(&sweep.selection.table.name))
+        };
+        let condition = self.statements[sweep.selecting].reads();
+        let is_apart = |tied: &Tied| {
+            let (one, step) = (self.statements[tied.at], &self.steps[tied.at]);
+            let (is_insert, reads) = (one.verb == Verb::Insert, one.reads());
+            let mut read = tied.links.iter().flat_map(|link| [&link.child[0], &link.parent[0]]);
+            let writers = self.steps.iter().filter(|step| step.changes(&one.clauses.table)).count();
+            let triggered = self.statements.iter().flat_map(|one| one.effects.triggers.values());
+            let is_disturbed = triggered.flatten().any(|(table, writes)| {
+                reads.get(table).is_some_and(|columns| {
+                    writes.inserts || writes.deletes || !writes.updates.is_disjoint(columns)
+                })
+            });
+            let is_read = |other: &Tied| one.reached(&self.statements[other.at].reads()).is_some();
+            step.doubts.is_empty()
+                && !is_disturbed
+                && one.reached(&condition).is_none()
+                && read.all(|table| {
+                    table.eq_ignore_ascii_case(&one.clauses.table) || has_one_key(table)
+                })
+                && (!is_insert
+                    || writers == 1
+                        && (tied.at == sweep.selecting || !sweep.tied.iter().any(is_read)))
+        };
+        !keys.iter().any(may_dangle)
+            && has_one_key(&sweep.selection.table.name)
+            && sweep.tied.iter().all(is_apart)
+    }
+
+    /// Whether more than [`GROUP_ROWS_MAX`] rows of `sweep` must share a transaction.
+    fn has_large_group(&self, conn: &Connection, sweep: &Sweep) -> bool {
+        let Some(Groups { terms, divisible_at: None }) = &sweep.groups else { return false };
+        let Sweep { selection, selecting, .. } = sweep;
+        let sql = format!(
+            "{} SELECT 1 FROM {} WHERE ({}) IN ({}) GROUP BY {} HAVING count(*) > {GROUP_ROWS_MAX}",
+            self.statements[*selecting].clauses.with,
+            selection.source(),
+            selection.key(),
+            selection.keys_sql(),
+            terms.join(", ")
+        );
+        // The run reports a condition that fails.
+        conn.has("count rows", &sql, []).unwrap_or(false)
+    }
+}
+
+/// The first `DELETE` of a file without updates that cannot be split into short batches, and a predicate that says why.
+pub(crate) fn first_unsplittable<'s>(
+    conn: &Connection,
+    steps: &'s [Step],
+) -> Option<(&'s Step, String)> {
+    if steps.iter().filter_map(Step::batched).any(|one| one.verb == Verb::Update) {
+        return None;
+    }
+    let (mut at, mut copied) = (0, Reads::new());
+    while let Some(step) = steps.get(at) {
+        let Some(purge) = Purge::find(conn, &steps[at..]) else {
+            copied.extend(step.batched().map(Batched::reads).unwrap_or_default());
+            at += 1;
+            continue;
+        };
+        for sweep in &purge.sweeps {
+            let table = &sweep.selection.table.name;
+            let why = match () {
+                () if copied.contains_key(table) => {
+                    "that an earlier statement selects in another way"
+                }
+                () if sweep.is_entangled => "by a condition that its own deletes change",
+                () if purge.has_large_group(conn, sweep) => "in groups too large for one batch",
+                () => continue,
+            };
+            return Some((
+                &purge.steps[sweep.deleting],
+                format!("deletes rows of {} {why}", ident(table)),
+            ));
+        }
+        at += purge.steps.len();
+    }
+    None
+}

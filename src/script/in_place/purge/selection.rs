@@ -1,0 +1,137 @@
+//! The rows that a statement selects from one table, and the temporary table that holds the keys of a batch.
+
+use rusqlite::Connection;
+
+use super::catalog::{Catalog, DEPTH_MAX};
+use crate::db::keys::parameters;
+use crate::db::quote::{ident, list};
+use crate::db::{DbError, Doing, Sql, Table};
+use crate::migration::script::ParsedSql;
+use crate::script::statement::analyse::Batched;
+use crate::script::statement::key::Key;
+use crate::text::clauses::Body;
+use crate::text::select::{ColumnName, Membership, Select, join_terms, split_terms};
+
+const BATCH: &str = "_dotfill_batch";
+const WHAT: &str = "list the keys of a batch";
+
+#[derive(Clone)]
+pub(super) struct Selection {
+    pub table: Table,
+    pub alias: String,
+    /// The terms of the condition that `AND` joins.
+    pub conditions: Vec<String>,
+    /// `ORDER BY` and `LIMIT`, or nothing.
+    pub limit: String,
+}
+
+impl Selection {
+    pub fn of_delete(batched: &Batched) -> Option<Self> {
+        let Body::Delete(filter) = &batched.clauses.body else { return None };
+        let table = batched.target.clone()?;
+        Some(Self {
+            alias: batched.clauses.alias.clone().unwrap_or_else(|| table.name.clone()),
+            conditions: split_terms(filter.condition.as_deref().unwrap_or_default(), "and"),
+            limit: filter.order.clone(),
+            table,
+        })
+    }
+
+    /// The rows that `select` reads, if they all come from `table` and are not combined.
+    pub fn of_select(catalog: Catalog<'_>, select: &Select, table: &Table) -> Option<Self> {
+        let source = select.only_source(&table.name).filter(|_| !catalog.combines_rows(select))?;
+        let selection = Self {
+            table: catalog.table(source)?,
+            alias: source.alias.clone(),
+            conditions: select.conditions.clone(),
+            limit: select.limiting_clauses(),
+        };
+        // A number or an alias in ORDER BY means a result column.
+        let order = ParsedSql::new(&select.order);
+        let has_ordinal = order.tokens().all().any(|at| order.tokens().is_literal(at))
+            && !select.limit.is_empty();
+        let has_alias =
+            ParsedSql::new(&select.columns).has_clause("as") && !select.limit.is_empty();
+        (!has_ordinal && !has_alias && catalog.is_uncorrelated(&selection.keys_sql()))
+            .then_some(selection)
+    }
+
+    /// The inner selection of `WHERE id IN (SELECT id FROM the same table ..)`.
+    pub fn inner(&self, catalog: Catalog<'_>) -> Option<Self> {
+        let ([term], "") = (&self.conditions[..], self.limit.as_str()) else { return None };
+        let Membership { column, mut query, .. } = Membership::parse(term)
+            .filter(|one| one.is_plain() && catalog.is_unique(&self.table, &one.column.name))?;
+        for _ in 0..DEPTH_MAX {
+            let select = Select::parse(&query).filter(|select| select.sources.len() == 1)?;
+            ColumnName::parse(&select.columns).filter(|output| output.name == column.name)?;
+            let is_bare =
+                select.conditions.is_empty() && select.group.is_empty() && select.limit.is_empty();
+            match catalog.query(&select.sources[0]) {
+                Some(inner) if is_bare => query = inner,
+                _ => return Self::of_select(catalog, &select, &self.table),
+            }
+        }
+        None
+    }
+
+    /// What a row must meet when it is deleted. The snapshot has applied a `LIMIT`, but an `OFFSET` protects rows.
+    pub fn without_limit(&self, catalog: Catalog<'_>) -> Self {
+        let mut own = self.inner(catalog).unwrap_or_else(|| self.clone());
+        let sql = ParsedSql::new(&own.limit);
+        let tokens = sql.tokens();
+        let limit = tokens.find(tokens.all(), "limit");
+        if limit.is_some_and(|at| tokens.find(at..tokens.all().end, "offset ,").is_some()) {
+            let key = own.key();
+            let left = if own.table.scan.terms.len() == 1 { key } else { format!("({key})") };
+            own.conditions = vec![format!("{left} IN ({})", own.keys_sql())];
+        }
+        Self { limit: String::new(), ..own }
+    }
+
+    pub fn key(&self) -> String {
+        self.table.scan.qualified(&ident(&self.alias)).columns()
+    }
+
+    /// The table with its alias.
+    pub fn source(&self) -> String {
+        format!("main.{} AS {}", self.table.sql(), ident(&self.alias))
+    }
+
+    /// The query for the keys of all its rows, without a `WITH` clause.
+    pub fn keys_sql(&self) -> String {
+        let (key, condition) = (self.key(), join_terms(&self.conditions));
+        format!("SELECT {key} FROM {} WHERE {condition} {}", self.source(), self.limit)
+    }
+}
+
+/// The condition that the row of `table` that is called `alias` belongs to the batch.
+pub(super) fn in_batch(table: &Table, alias: &str) -> String {
+    let terms = table.scan.qualified(&ident(alias)).terms;
+    let key = list(terms.iter().map(|term| format!("{}{}", term.sql, term.collate)));
+    format!("({key}) IN (SELECT {} FROM temp.{BATCH})", table.scan.over('k').columns())
+}
+
+pub(super) fn create_batch(conn: &Connection, table: &Table) -> Result<(), DbError> {
+    let (columns, key) = (table.scan_declarations('k'), table.scan.over('k').order());
+    drop_batch(conn)?;
+    conn.execute_batch(&format!(
+        "CREATE TEMP TABLE {BATCH} ({columns}, PRIMARY KEY ({key})) WITHOUT ROWID"
+    ))
+    .doing(WHAT)
+}
+
+pub(super) fn drop_batch(conn: &Connection) -> Result<(), DbError> {
+    conn.execute_batch(&format!("DROP TABLE IF EXISTS temp.{BATCH}")).doing(WHAT)
+}
+
+/// Makes `keys` the batch.
+pub(super) fn fill_batch(conn: &Connection, table: &Table, keys: &[&Key]) -> Result<(), DbError> {
+    conn.run(WHAT, &format!("DELETE FROM temp.{BATCH}"), [])?;
+    let values = parameters(table.scan.terms.len());
+    let sql = format!("INSERT OR IGNORE INTO temp.{BATCH} VALUES ({values})");
+    let mut insert = conn.prepare_cached(&sql).doing(WHAT)?;
+    for key in keys {
+        key.bind(&mut insert).and_then(|_| insert.raw_execute()).doing(WHAT)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,386 @@
+//! Goes through the keys of one sweep at the job's pace, and learns from each transaction that is rolled back.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::batch::{Attempt, Batch, Work};
+use super::cost::{self, Floor};
+use super::narrow;
+use super::picks::{Queue, end_of_group};
+use super::plan::{Purge, Sweep};
+use super::progress::Progress;
+use super::selection::create_batch;
+use super::verdicts::Verdicts;
+use crate::db::effects::Effects;
+use crate::db::expr::row_error;
+use crate::db::{self, Doing};
+use crate::job::error::{Result, RunError, Stop};
+use crate::migration::script::ParsedSql;
+use crate::script::in_place::fan_out;
+use crate::script::in_place::feed::Feed;
+use crate::script::in_place::pins::Pins;
+use crate::script::in_place::proposal::Verdict;
+use crate::script::in_place::store::OVERWRITES;
+use crate::script::in_place::write::{fire_needed_triggers, row_failure};
+use crate::script::locked::deadline::{Timer, until_cancelled};
+use crate::script::locked::{self, Limit};
+use crate::script::runner::Runner;
+use crate::script::runner::conflicts::rules::{Frontier, Pass, drain_all};
+use crate::script::runner::conflicts::write_log::label;
+use crate::script::runner::log::capture::Capture;
+use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::rehearse::place;
+use crate::script::statement::ledger::forms::Picks;
+
+/// How often one group must exceed `--max-lock`, since the machine may only have been busy.
+const OVERRUNS_MAX: u32 = 3;
+
+pub(super) struct Sweeper<'s> {
+    work: Work<'s>,
+    queue: Queue,
+    /// Whether the condition is costly to evaluate for a few keys; `None` until that has been needed.
+    is_costly: Option<bool>,
+    finds_collisions: bool,
+    /// The most keys of a transaction: while a row that fails is looked for, and since one was too long.
+    suspects: usize,
+    ceiling: usize,
+    overruns: u32,
+    has_warned: bool,
+    missing_index: Option<String>,
+    fan_out: fan_out::Watch,
+}
+
+impl<'s> Sweeper<'s> {
+    pub fn new(
+        runner: &Runner<'_, '_>,
+        purge: &'s Purge<'s>,
+        picks: &Picks,
+        progress: &Progress,
+    ) -> Result<Self> {
+        let (conn, sweep) = (runner.job.conn(), &purge.sweeps[picks.sweep]);
+        let (step, delete) = (&purge.steps[sweep.deleting], purge.statements[sweep.deleting]);
+        let (table, read) = (&sweep.selection.table, &purge.statements[sweep.selecting].own_reads);
+        create_batch(conn, table)?;
+        let is_whole = picks.are_whole[sweep.selecting] || sweep.reads.contains_key(&table.name);
+        let mut placed_by = grouping_labels(sweep);
+        placed_by.extend(read.iter().filter(|_| is_whole).map(|name| label(name)));
+        // The blocks of children must have the shape of their parents, or these would pass for missing.
+        let has_children =
+            sweep.tied.iter().any(|one| purge.statements[one.at].verb == Verb::Delete);
+        let mut work = Work {
+            purge,
+            sweep,
+            verdicts: Verdicts::new(runner, (purge, sweep), picks.seen.clone())?,
+            pass: Pass::new(step, delete, Frontier::Through(None))
+                .ok_or(RunError::SchemaChanged)?,
+            pins: Pins::of(conn, &runner.ledger, &purge.steps[sweep.deleting..], delete)?,
+            read: read.iter().map(|name| label(name)).collect(),
+            placed_by: (placed_by, picks.seen.get(&table.name).copied().unwrap_or_default()),
+            lists_rejected: is_whole,
+            copied_sql: sweep.copied.as_ref().map(|copied| {
+                let check = narrow::check_sql(purge.catalog(conn, sweep.deleting), copied);
+                format!("{} {check}", delete.clauses.with)
+            }),
+            capture: Capture::default(),
+            feed: match Feed::of(delete) {
+                Some(Feed::Delete(feed)) if !has_children => Some(feed),
+                _ => None,
+            },
+            floor: Floor::default(),
+            refused: HashMap::new(),
+        };
+        work.verdicts.data_version = progress.data_version;
+        let tied = sweep.tied.iter().map(|one| one.sql.clone());
+        let queries: Vec<String> =
+            tied.chain(work.copied_sql.clone()).chain([work.verdicts.check_sql()]).collect();
+        Ok(Self {
+            missing_index: cost::missing_index(runner, (purge, sweep), &queries)?,
+            queue: Queue { rows: Vec::new(), done: progress.keys_done(), total: picks.keys },
+            work,
+            is_costly: None,
+            finds_collisions: false,
+            suspects: usize::MAX,
+            ceiling: usize::MAX,
+            overruns: 0,
+            has_warned: false,
+            fan_out: fan_out::Watch::default(),
+        })
+    }
+
+    /// Deals with all keys after the checkpoint, and passes each new record of the undo log to `verify`.
+    pub fn run(
+        mut self,
+        runner: &mut Runner<'_, '_>,
+        progress: &mut Progress,
+        verify: &dyn Fn(i64),
+    ) -> Result<()> {
+        if self.missing_index.is_some() {
+            self.warn(
+                runner,
+                "a batch of this purge may have to read a whole table under the write lock",
+            );
+        }
+        self.install_capture(runner)?;
+        while self.queue.done < self.queue.total {
+            self.prepare_verdicts(runner)?;
+            let paced = runner.job.turn()?.max(self.work.floor.keys as u64);
+            let pace = &runner.job.pace;
+            let of_stage = pace.tuning().stage_percent.map_or(u64::MAX, |_| self.queue.total / 100);
+            let wanted =
+                usize::try_from(paced.min(pace.budget().rows).min(of_stage)).unwrap_or(usize::MAX);
+            let count = self.queue.fill(runner, wanted.min(self.suspects).min(self.ceiling))?;
+            self.transact(runner, progress, count)?.into_iter().for_each(verify);
+        }
+        Ok(())
+    }
+
+    /// Creates the temporary triggers that record the writes of all statements.
+    fn install_capture(&mut self, runner: &Runner<'_, '_>) -> Result<()> {
+        let (conn, Work { purge, sweep, feed, .. }) = (runner.job.conn(), &self.work);
+        let captured =
+            sweep.tied.iter().map(|one| one.at).chain(feed.is_none().then_some(sweep.deleting));
+        let (mut effects, mut colliding) = (Effects::default(), Vec::new());
+        for one in captured.map(|at| purge.statements[at]) {
+            for (table, writes) in &one.effects.direct {
+                effects.direct.entry(table.clone()).or_default().add(writes);
+            }
+            effects.triggers.extend(one.effects.triggers.clone());
+            let collides = one.may_replace() || self.finds_collisions && one.verb == Verb::Insert;
+            colliding.extend(collides.then_some(one.clauses.table.as_str()));
+        }
+        fire_needed_triggers(runner, &sweep.selection.table.name, !effects.direct.is_empty())?;
+        let mut capture = Capture::install(conn, &effects.direct, &colliding)?;
+        capture.added_columns.clone_from(&runner.ledger.added_columns);
+        self.work.capture = capture.with_side_effects(conn, &effects, &effects.direct)?;
+        Ok(())
+    }
+
+    /// Whether there is something to do for an outdated snapshot before the lock is taken again.
+    fn must_prepare(&self) -> bool {
+        let verdicts = &self.work.verdicts;
+        verdicts.is_outdated()
+            && self.is_costly.is_none_or(|is_costly| is_costly && verdicts.debt.is_zero())
+    }
+
+    /// Measures the condition for one group, and takes a new snapshot if it is costly.
+    fn prepare_verdicts(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        if self.must_prepare() && self.is_costly.is_none() {
+            let (count, conn, mut steps) = (self.queue.fill(runner, 1)?, runner.job.conn(), 0);
+            let keys: Vec<_> = self.queue.rows[..count].iter().map(|row| &row.key).collect();
+            until_cancelled(conn, &runner.job.options.cancel, "evaluating a condition", || {
+                // The batch reports a row that fails.
+                let failure = self.work.verdicts.rejected(conn, (&keys, &[]), &mut steps).err();
+                Ok(failure.map(row_error).transpose()?)
+            })?;
+            self.is_costly = Some(cost::is_costly(steps, count));
+        }
+        if self.must_prepare() {
+            self.work.verdicts.refresh(runner)?;
+            self.work.floor = Floor::default();
+        }
+        Ok(())
+    }
+
+    /// Whether a batch may do more than to delete single rows.
+    fn has_statements_to_run(&self) -> bool {
+        let Work { sweep, verdicts, .. } = &self.work;
+        verdicts.is_outdated() || !sweep.tied.is_empty() || sweep.groups.is_some()
+    }
+
+    /// Deals with at most `count` keys in one transaction. Returns its records of the undo log.
+    fn transact(
+        &mut self,
+        runner: &mut Runner<'_, '_>,
+        progress: &mut Progress,
+        count: usize,
+    ) -> Result<Vec<i64>> {
+        let (options, step) =
+            (runner.job.options, &self.work.purge.steps[self.work.sweep.deleting]);
+        let limit = if options.sql.binds_every_lock() && self.has_statements_to_run() {
+            Limit::Total(options.sql.statement_lock())
+        } else {
+            fan_out::Watch::limit(step, options)
+        };
+        let timer = Timer::new(limit, &runner.job.db);
+        let share =
+            if limit == Limit::None { Duration::MAX } else { options.sql.statement_lock() / 4 };
+        let time = runner.job.pace.budget().time.min(share);
+        let (mut next, mut attempt) = (progress.clone(), Attempt::default());
+        let (ledger, marks, changes_before) =
+            (&runner.ledger, &runner.marks, runner.job.conn().total_changes());
+        let done = runner.job.session.transact_interruptible(|conn: &Connection| {
+            let (deadline, was_outdated) =
+                (Instant::now() + time, self.work.verdicts.is_outdated());
+            self.work.verdicts.read_notes(conn)?;
+            if !drain_all(conn, marks, None)? || self.work.verdicts.is_outdated() != was_outdated {
+                return Ok((0, Vec::new()));
+            }
+            self.work.verdicts.read_marks(conn)?;
+            if self.work.purge.statements.iter().any(|one| one.defers_foreign_keys) {
+                conn.pragma_update(None, "defer_foreign_keys", true).doing("defer foreign keys")?;
+            }
+            let batch = Batch {
+                conn,
+                events: vec![Vec::new(); next.changes.len()],
+                work: &mut self.work,
+                ledger,
+                marks,
+                marked: marks.iter().filter(|marks| marks.any(conn, "1").unwrap_or(true)).collect(),
+                changes: &mut next.changes,
+                attempt: &mut attempt,
+                blocks: Vec::new(),
+                steps: 0,
+            };
+            let rows = &self.queue.rows[..count];
+            let (keys, records) = timer.run(conn, &options.cancel, || batch.run(rows, deadline))?;
+            next.save(conn, ledger, self.queue.done + keys as u64)?;
+            Ok((keys, records))
+        });
+        let done = match done {
+            Ok(done) => done,
+            Err(_) if timer.has_run_out() => {
+                return self.note_overrun(runner, attempt.rows.end).map(|()| Vec::new());
+            }
+            Err(error) => return self.note_failure(runner, error, attempt).map(|()| Vec::new()),
+        };
+        let (keys, hold) = (done.value.0, done.hold);
+        if keys == 0 {
+            return Ok(runner.job.pace.after_transaction(done, 0).1);
+        }
+        let written = next.rows_written() - progress.rows_written();
+        if !self.has_statements_to_run() {
+            let dependent =
+                (runner.job.conn().total_changes() - changes_before).saturating_sub(written);
+            self.fan_out.committed(runner, step, dependent, hold);
+        }
+        self.note_commit(runner, keys, hold);
+        let (_, records) = runner.job.pace.after_batch(done, keys as u64, 0);
+        runner.job.pace.charge(written.saturating_sub(keys as u64));
+        progress.advance_to(runner, next);
+        Ok(records)
+    }
+
+    fn note_commit(&mut self, runner: &Runner<'_, '_>, keys: usize, hold: Duration) {
+        let is_one_group = end_of_group(&self.queue.rows, 1) == keys;
+        let has_floor = self.work.floor.keys > 0;
+        let is_long = hold > runner.job.options.sql.statement_lock();
+        if is_long && self.has_statements_to_run() && (is_one_group || has_floor) {
+            self.warn(
+                runner,
+                &format!("a batch of this purge blocked writers for {} ms", hold.as_millis()),
+            );
+        }
+        if has_floor && self.work.verdicts.is_outdated() && self.work.sweep.tied.is_empty() {
+            self.is_costly = Some(true);
+        }
+        for row in self.queue.rows.drain(..keys) {
+            self.work.refused.remove(&row.key);
+        }
+        self.queue.done += keys as u64;
+        self.work.verdicts.debt = self.work.verdicts.debt.saturating_sub(hold);
+        self.suspects = self.suspects.saturating_mul(2);
+        self.ceiling = self.ceiling.saturating_add(self.ceiling / 16 + 1);
+        self.overruns = 0;
+    }
+
+    /// After a transaction of so many `keys` has exceeded an explicit `--max-lock`.
+    fn note_overrun(&mut self, runner: &mut Runner<'_, '_>, keys: usize) -> Result<()> {
+        let step = &self.work.purge.steps[self.work.sweep.deleting];
+        if !self.has_statements_to_run() {
+            self.suspects = 1;
+            return self.fan_out.overran(runner, step);
+        }
+        self.overruns += u32::from(keys <= end_of_group(&self.queue.rows, 1));
+        (self.ceiling, self.work.verdicts.debt) = (keys.min(self.ceiling) / 4, Duration::ZERO);
+        if self.overruns <= OVERRUNS_MAX {
+            return runner.job.idle(db::busy_handler::SLEEP_MAX);
+        }
+        let problem = format!(
+            "the smallest batch of this purge blocks writers for longer than --max-lock allows; the rows before it are \
+             done: allow the pause with --max-lock {}, or {}",
+            locked::sufficient(runner.job.options.sql.statement_lock() * 4),
+            self.remedy()
+        );
+        Err(RunError::Blocked { at: place(runner.job.migration, &step.statement), problem })
+    }
+
+    /// Narrows a failure down to a row or a group, which is then left alone or ends the run.
+    fn note_failure(
+        &mut self,
+        runner: &mut Runner<'_, '_>,
+        error: RunError,
+        attempt: Attempt,
+    ) -> Result<()> {
+        let message = match error {
+            RunError::Interrupted { .. } => return Err(RunError::Stopped(Stop::Interrupted)),
+            RunError::TakenBack { message } if !attempt.rows.is_empty() => message,
+            RunError::Db(error) if !attempt.rows.is_empty() => row_error(error)?,
+            other => return Err(other),
+        };
+        // The row may collide with one of the application's, which then wins.
+        if message.starts_with("UNIQUE") && !std::mem::replace(&mut self.finds_collisions, true) {
+            return self.install_capture(runner);
+        }
+        let rows = &self.queue.rows[attempt.rows.clone()];
+        let continues = attempt.is_overwriting || runner.job.options.sql.skip_errors;
+        let is_first_group = attempt.rows.end == end_of_group(&self.queue.rows, 1);
+        if !(is_first_group || continues && attempt.key.is_some()) {
+            self.suspects = attempt.rows.start.max(rows.len() / 2).min(self.suspects / 2).max(1);
+            return Ok(());
+        }
+        let keys = attempt
+            .key
+            .map_or_else(|| rows.iter().map(|row| row.key.clone()).collect(), |key| vec![key]);
+        if !continues || keys.iter().all(|key| self.work.refused.contains_key(key)) {
+            let Work { purge, sweep, .. } = &self.work;
+            let is_editable =
+                runner.ledger.current.as_ref().is_none_or(|current| !current.is_whole);
+            let row = (Some(&sweep.selection.table), &keys[0]);
+            let step = &purge.steps[attempt.statement];
+            return Err(row_failure(
+                runner,
+                step,
+                row,
+                &message,
+                is_editable || self.queue.done == 0,
+            )?);
+        }
+        let verdict = if attempt.is_overwriting {
+            Verdict::Left(OVERWRITES)
+        } else {
+            Verdict::Failed(message)
+        };
+        self.work
+            .refused
+            .extend(keys.into_iter().map(|key| (key, (attempt.statement, verdict.clone()))));
+        Ok(())
+    }
+
+    fn remedy(&self) -> String {
+        match &self.missing_index {
+            Some(index) => format!("add the missing index: {index}"),
+            None => "use a condition that compares fewer rows, or --atomic".to_owned(),
+        }
+    }
+
+    fn warn(&mut self, runner: &Runner<'_, '_>, problem: &str) {
+        if !std::mem::replace(&mut self.has_warned, true) {
+            let step = &self.work.purge.steps[self.work.sweep.deleting];
+            let at = place(runner.job.migration, &step.statement);
+            runner.job.monitor.warn(&format!("{at}: {problem}; {}", self.remedy()));
+        }
+    }
+}
+
+/// The labels of the columns that decide the group of a row.
+fn grouping_labels(sweep: &Sweep) -> BTreeSet<String> {
+    let table = &sweep.selection.table;
+    let terms = ParsedSql::new(
+        sweep.groups.as_ref().map(|groups| groups.terms.join(", ")).unwrap_or_default(),
+    );
+    let names = table.columns.iter().map(|column| column.name.clone());
+    let named: Vec<String> = names.filter(|name| terms.mentions(&[name])).collect();
+    table.with_bases(&named).iter().map(|name| label(name)).collect()
+}

@@ -1,0 +1,231 @@
+//! Knows whether a picked row still meets the condition.
+//!
+//! What a snapshot has found holds until the application writes something that the condition reads. From then on, each
+//! batch evaluates the condition for its keys under the lock. If that is costly, a new snapshot may take its place.
+
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+use rusqlite::{Connection, StatementStatus};
+
+use super::plan::{Purge, Sweep};
+use super::selection::fill_batch;
+use super::{narrow, newest};
+use crate::db::quote::chain;
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::job::error::Result;
+use crate::script::in_place::pins::number;
+use crate::script::in_place::recheck;
+use crate::script::runner::Runner;
+use crate::script::runner::conflicts::rules::RowStates;
+use crate::script::runner::conflicts::write_log::label;
+use crate::script::runner::reading::Reading;
+use crate::script::statement::analyse::Batched;
+use crate::script::statement::analyse::query::with_definitions;
+use crate::script::statement::key::Key;
+use crate::script::statement::ledger::forms::LastNotes;
+
+const WHAT: &str = "evaluate the condition";
+
+/// How the application's writes have affected the last snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Snapshot {
+    /// It holds, and no batch has used it yet.
+    New,
+    Used,
+    Outdated,
+}
+
+pub(super) struct Verdicts<'v> {
+    statement: &'v Batched,
+    /// The queries for the matching keys of a batch, and for all, without the statement's `WITH` clause.
+    check: String,
+    all: String,
+    table: &'v Table,
+    /// Each table that the condition reads, with the condition for the notes that matter.
+    watched: Vec<(RowStates, String)>,
+    seen: LastNotes,
+    /// A virtual table has no notes, so any commit may have written it.
+    reads_virtual_table: bool,
+    pub data_version: Option<i64>,
+    snapshot: Snapshot,
+    /// The sorted [`number`]s of the matching keys; `None` in the snapshot that has picked them.
+    matching: Option<Vec<u64>>,
+    /// See [`recheck::stand_ins`]. Only the tables that earlier statements have read can have any.
+    read_earlier: Vec<RowStates>,
+    without_uncopied: Option<String>,
+    /// For how long batches must work before the next snapshot, and how many in a row were outdated at once.
+    pub debt: Duration,
+    wasted: u32,
+}
+
+pub(super) fn last_notes(conn: &Connection, marks: &[RowStates]) -> Result<LastNotes, DbError> {
+    marks
+        .iter()
+        .map(|one| Ok((one.table.name.clone(), one.write_log.last_notes(conn)?.0)))
+        .collect()
+}
+
+/// Fails if this thread has compared values by a collation that only the application has.
+pub(super) fn check_collations() -> Result<(), DbError> {
+    if db::absent::has_compared() {
+        return Err(rusqlite::Error::InvalidQuery).doing(db::absent::NEEDS_COLLATION);
+    }
+    Ok(())
+}
+
+/// The instructions that `statement` has run since the last call.
+pub(super) fn take_steps(statement: &rusqlite::Statement<'_>) -> u64 {
+    statement.reset_status(StatementStatus::VmStep).cast_unsigned().into()
+}
+
+/// The keys that `sql` selects. Adds its instructions to `steps`.
+pub(super) fn select_keys(
+    conn: &Connection,
+    sql: &str,
+    steps: &mut u64,
+) -> Result<HashSet<Key>, DbError> {
+    let mut query = conn.prepare_cached(sql).doing(WHAT)?;
+    let width = query.column_count();
+    let keys =
+        query.query_map([], |row| Ok(Key::in_row(row, 0..width))).and_then(Iterator::collect);
+    *steps += take_steps(&query);
+    keys.doing(WHAT)
+}
+
+impl<'v> Verdicts<'v> {
+    /// `seen` are the last notes in the snapshot that has picked the keys.
+    pub fn new(
+        runner: &Runner<'_, '_>,
+        (purge, sweep): (&'v Purge<'v>, &'v Sweep),
+        seen: LastNotes,
+    ) -> Result<Self, DbError> {
+        let (conn, statement) = (runner.job.conn(), purge.statements[sweep.selecting]);
+        let catalog = purge.catalog(conn, sweep.selecting);
+        let checked = sweep.selection.without_limit(catalog);
+        let ignores_inserts = newest::ignores_inserts(catalog, &checked);
+        let (mut watched, mut reads_virtual_table) = (Vec::new(), false);
+        for (table, columns) in &sweep.reads {
+            reads_virtual_table |= Objects::virtual_tables(conn).named(table).exists()?;
+            // Inserts, deletes and changes of a hidden rowid name no column.
+            let rows = if ignores_inserts && *table == checked.table.name {
+                "changed = '' AND verb <> 'insert'"
+            } else {
+                "changed = ''"
+            };
+            let cells =
+                columns.iter().map(|name| format!("instr(',' || changed, ',{},')", label(name)));
+            let matters = chain(cells.chain([rows.to_owned()]), " OR ");
+            watched
+                .extend(RowStates::of(&runner.marks, table).map(|marks| (marks.clone(), matters)));
+        }
+        let follows_copy = super::follows_other_writes(runner, purge)?;
+        Ok(Self {
+            statement,
+            check: narrow::check_sql(catalog, &checked),
+            all: checked.keys_sql(),
+            table: &sweep.selection.table,
+            watched,
+            seen,
+            reads_virtual_table,
+            data_version: None,
+            snapshot: Snapshot::Used,
+            matching: None,
+            read_earlier: if follows_copy { runner.marks.clone() } else { Vec::new() },
+            without_uncopied: None,
+            debt: Duration::ZERO,
+            wasted: 0,
+        })
+    }
+
+    pub fn check_sql(&self) -> String {
+        format!("{} {}", self.statement.clauses.with, self.check)
+    }
+
+    pub fn is_outdated(&self) -> bool {
+        self.snapshot == Snapshot::Outdated
+    }
+
+    /// Looks at the application's latest writes. Call it under the lock, before the notes become marks.
+    pub fn read_notes(&mut self, conn: &Connection) -> Result<(), DbError> {
+        if self.is_outdated() {
+            return Ok(());
+        }
+        let mut is_outdated =
+            self.reads_virtual_table && Some(conn.setting("data_version")?) != self.data_version;
+        for (marks, matters) in &self.watched {
+            let (last, drained) = marks.write_log.last_notes(conn)?;
+            let seen = self.seen.insert(marks.table.name.clone(), last).unwrap_or_default();
+            let notes = marks.write_log.notes();
+            let sql = format!(
+                "SELECT 1 FROM (SELECT * FROM {notes} ORDER BY rowid DESC LIMIT ?1) WHERE {matters}"
+            );
+            is_outdated |= drained > seen || last > seen && conn.has(WHAT, &sql, [last - seen])?;
+        }
+        if self.snapshot == Snapshot::New {
+            self.wasted = if is_outdated { self.wasted + 1 } else { 0 };
+            self.debt = self.debt.saturating_mul(2_u32.saturating_pow(self.wasted));
+        }
+        self.snapshot = if is_outdated { Snapshot::Outdated } else { Snapshot::Used };
+        Ok(())
+    }
+
+    /// Looks for rows that earlier statements have left alone. Call it after the notes have become marks.
+    pub fn read_marks(&mut self, conn: &Connection) -> Result<(), DbError> {
+        let stand_ins = recheck::stand_ins(conn, self.statement, &self.read_earlier)?;
+        let with = stand_ins.map(|tables| with_definitions(&self.statement.clauses.with, &tables));
+        let sql = with.map(|with| format!("{with} {}", self.check));
+        // A statement that names the rowid of such a table does not compile over its stand-in.
+        self.without_uncopied = sql.filter(|sql| conn.prepare_cached(sql).is_ok());
+        Ok(())
+    }
+
+    /// Takes a new snapshot.
+    pub fn refresh(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        let (began, marks) = (Instant::now(), runner.marks.clone());
+        let sql = format!("{} {}", self.statement.clauses.with, self.all);
+        let width = self.table.scan.terms.len();
+        self.data_version = Some(runner.job.session.data_version()?);
+        let found = Reading::new(runner).long_snapshot(runner, |conn| {
+            let mut keys =
+                conn.all(WHAT, &sql, [], |row| Ok(number(&Key::in_row(row, 0..width))))?;
+            check_collations()?;
+            keys.sort_unstable();
+            Ok((Some(keys), last_notes(conn, &marks)?))
+        });
+        self.debt = began.elapsed();
+        match found {
+            // The batches find out whether the row that fails is one of theirs.
+            Err(crate::job::error::RunError::Db(error)) if error.is_row_error() => {
+                self.debt = Duration::MAX
+            }
+            found => ((self.matching, self.seen), self.snapshot) = (found?, Snapshot::New),
+        }
+        Ok(())
+    }
+
+    /// Those of `keys` that no longer match. The application has `changed` cells that the condition reads in some of them.
+    pub fn rejected<'k>(
+        &self,
+        conn: &Connection,
+        (keys, changed): (&[&'k Key], &[&'k Key]),
+        steps: &mut u64,
+    ) -> Result<HashSet<&'k Key>, DbError> {
+        let mut rejected = HashSet::new();
+        if let Some(matching) = self.matching.as_ref().filter(|_| !self.is_outdated()) {
+            rejected
+                .extend(keys.iter().filter(|key| matching.binary_search(&number(key)).is_err()));
+        }
+        let doubted = if self.is_outdated() { keys } else { changed };
+        let own = (!doubted.is_empty()).then(|| (self.check_sql(), doubted));
+        for (sql, keys) in
+            own.into_iter().chain(self.without_uncopied.clone().map(|sql| (sql, keys)))
+        {
+            fill_batch(conn, self.table, keys)?;
+            let found = select_keys(conn, &sql, steps)?;
+            rejected.extend(keys.iter().filter(|key| !found.contains(**key)));
+        }
+        Ok(rejected)
+    }
+}

@@ -1,0 +1,282 @@
+//! For each row, a purge has the effect of the plain file at one moment. The oracle is `SQLite`, on a twin that gets the
+//! application's writes and is never purged.
+
+use std::collections::BTreeSet;
+
+use dotfill::engine::{self, Outcome, RunError};
+use dotfill::monitor::{Monitor, Progress};
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use crate::random_files_end_as_in_one_go::Dice;
+use crate::scene::{AfterCommit, Scene, assert_same, connect, contents, seed_count};
+
+const CONDITIONS: [&str; 16] = [
+    "sent BETWEEN 0 AND 500 AND size > 1",
+    "NOT EXISTS (SELECT 1 FROM stars WHERE mail = mails.id)",
+    "id NOT IN (SELECT mail FROM starred) OR sent < 50",
+    "id IN (SELECT m.id FROM mails m LEFT JOIN stars s ON s.mail = m.id WHERE s.mail IS NULL)",
+    "id IN (SELECT id FROM mails EXCEPT SELECT mail FROM stars)",
+    "box IN (SELECT id FROM boxes WHERE is_trash)",
+    "box NOT IN (SELECT nullif(id, 99) FROM boxes WHERE NOT is_trash)",
+    "box IN (SELECT box FROM mails GROUP BY 1 HAVING count(*) > 5)",
+    "(SELECT count(*) FROM mails AS m WHERE m.box = mails.box) > 5",
+    "id IN (SELECT id FROM (SELECT *, rank() OVER (PARTITION BY box ORDER BY sent DESC) r FROM mails) WHERE r > 2)",
+    "id NOT IN (SELECT max(id) FROM mails GROUP BY box, id % 2)",
+    "(box, sent) NOT IN (SELECT box, max(sent) FROM mails GROUP BY box)",
+    "EXISTS (SELECT 1 FROM mails m WHERE m.box = mails.box AND m.sent > mails.sent)",
+    "id NOT IN (SELECT id FROM mails ORDER BY sent DESC LIMIT 30)",
+    "sent < (SELECT sent FROM mails ORDER BY sent DESC LIMIT 1 OFFSET 30)",
+    "sent < (SELECT max(sent) FROM mails) - 400",
+];
+
+const ARCHIVE: &str = "INSERT INTO archive SELECT * FROM mails WHERE @;";
+const FILES: &str = "DELETE FROM files WHERE mail IN (SELECT id FROM mails WHERE @);";
+const COUNT: &str =
+    "INSERT INTO usage SELECT box, count(*), sum(size) FROM mails WHERE @ GROUP BY box
+    ON CONFLICT (box) DO UPDATE SET n = n + excluded.n, size = size + excluded.size;";
+const DELETE: &str = "DELETE FROM mails WHERE @;";
+const FORMS: [&[&str]; 7] = [
+    &[DELETE],
+    &[ARCHIVE, DELETE],
+    &[FILES, DELETE],
+    &[COUNT, DELETE],
+    &[ARCHIVE, "DELETE FROM mails WHERE id IN (SELECT id FROM archive);"],
+    &[
+        "WITH old AS (SELECT id FROM mails WHERE @) DELETE FROM mails WHERE id IN (SELECT id FROM old);",
+    ],
+    &[COUNT, ARCHIVE, FILES, DELETE],
+];
+
+fn schema(rows: u64, options: &str) -> String {
+    format!(
+        "CREATE TABLE mails (id INTEGER PRIMARY KEY, box INTEGER, sent INTEGER, size INTEGER) {options};
+         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {rows})
+         INSERT INTO mails SELECT x, nullif(x % 16, 3), x * 389 % 1009, x % 9 FROM c;
+         CREATE TABLE boxes AS SELECT DISTINCT box AS id, box % 2 AS is_trash FROM mails WHERE box NOT NULL;
+         CREATE TABLE stars AS SELECT id AS mail FROM mails WHERE id % 3 = 0;
+         CREATE TABLE files AS SELECT id AS mail FROM mails; CREATE TABLE archive AS SELECT * FROM mails LIMIT 0;
+         CREATE TABLE usage (box UNIQUE, n, size); CREATE VIEW starred AS SELECT DISTINCT mail FROM stars;"
+    )
+}
+
+fn numbers(conn: &Connection, sql: &str) -> BTreeSet<u64> {
+    let mut query = conn.prepare(sql).expect(sql);
+    query.query_map([], |row| row.get(0)).and_then(Iterator::collect).expect(sql)
+}
+
+struct History {
+    live: Connection,
+    twin: Connection,
+    form: &'static [&'static str],
+    /// The query for the rows that the plain file deletes.
+    doomed: String,
+    alive: BTreeSet<u64>,
+    /// The rows that it would have deleted after the last write, and after every write.
+    may_go: BTreeSet<u64>,
+    must_go: BTreeSet<u64>,
+}
+
+impl History {
+    fn judge(&mut self, about: &str) {
+        let alive = numbers(&self.live, "SELECT id FROM mails");
+        let wrong = &(&self.alive - &alive) - &self.may_go;
+        assert!(wrong.is_empty(), "{wrong:?} did not match: {about}");
+        for (statement, found, wanted) in [
+            (
+                ARCHIVE,
+                "SELECT sum(id * size + sent) FROM (SELECT * FROM mails UNION ALL SELECT * FROM archive)",
+                "SELECT sum(id * size + sent) FROM mails",
+            ),
+            (
+                COUNT,
+                "SELECT sum(n * 10000 + size) FROM (SELECT n, size FROM usage UNION ALL SELECT 1, size FROM mails)",
+                "SELECT sum(10000 + size) FROM mails",
+            ),
+        ] {
+            if self.form.contains(&statement) {
+                assert_eq!(numbers(&self.live, found), numbers(&self.twin, wanted), "{about}");
+            }
+        }
+        if self.form.contains(&FILES) {
+            assert_eq!(numbers(&self.live, "SELECT mail FROM files"), alive, "{about}");
+        }
+        self.alive = alive;
+    }
+
+    /// Mostly writes a row that is about to go.
+    fn write(&mut self, dice: &mut Dice, new: u64) {
+        let kind = dice.below(7);
+        let rows = if kind < 4 { &self.alive & &self.may_go } else { &self.alive - &self.may_go };
+        let Some(&id) = rows.iter().nth(usize::try_from(dice.below(12)).unwrap()) else { return };
+        let its_box = format!("(SELECT box FROM mails WHERE id = {id})");
+        let sql = match kind {
+            0 => format!("INSERT INTO stars VALUES ({id})"),
+            1 => format!("UPDATE mails SET sent = {new}, size = size + 1 WHERE id = {id}"),
+            2 => format!("UPDATE boxes SET is_trash = 0 WHERE id = {its_box}"),
+            3 => format!(
+                "INSERT INTO mails VALUES ({new}, {its_box}, {new}, 2); INSERT INTO files VALUES ({new})"
+            ),
+            4 => format!("DELETE FROM stars WHERE mail = {id}"),
+            _ => format!("DELETE FROM mails WHERE id = {id}; DELETE FROM files WHERE mail = {id}"),
+        };
+        self.live.execute_batch(&sql).and_then(|()| self.twin.execute_batch(&sql)).expect(&sql);
+        let doomed = numbers(&self.twin, &self.doomed);
+        self.must_go.retain(|other| doomed.contains(other) && *other != id);
+        self.may_go = &doomed | &numbers(&self.live, &self.doomed);
+        self.alive = numbers(&self.live, "SELECT id FROM mails");
+    }
+}
+
+#[test]
+fn random_purges_beside_a_writer_delete_what_matches_and_nothing_else() {
+    for seed in 0..seed_count(32) {
+        let (mut dice, at) = (Dice(seed), usize::try_from(seed).unwrap());
+        let (condition, form) = (CONDITIONS[at % CONDITIONS.len()], FORMS[at % FORMS.len()]);
+        let schema = schema(90, if seed % 3 == 0 { "WITHOUT ROWID" } else { "" });
+        let sql = form.concat().replace('@', condition);
+        let (scene, about) = (Scene::new(&schema, &sql), format!("seed {seed}: {sql}"));
+        let (live, twin) = (connect(&scene.db), Connection::open_in_memory().unwrap());
+        twin.execute_batch(&schema).unwrap();
+        let doomed = format!("SELECT id FROM mails WHERE {condition}");
+        let (alive, may_go) = (numbers(&twin, "SELECT id FROM mails"), numbers(&twin, &doomed));
+        let mut history =
+            History { must_go: may_go.clone(), live, twin, form, doomed, alive, may_go };
+        let mut new = 1010..1030;
+        let monitor = AfterCommit(Mutex::new(|| {
+            history.judge(&about);
+            if let Some(new) = new.next() {
+                history.write(&mut dice, new);
+            }
+        }));
+        let report =
+            engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).expect(&about);
+        assert_eq!(report.outcome, Outcome::Complete);
+        assert_eq!(report.script.unwrap().way.as_deref(), Some("in place"), "{about}");
+        assert_eq!(
+            &history.must_go & &history.alive,
+            BTreeSet::new(),
+            "these matched all the time: {about}"
+        );
+    }
+}
+
+#[test]
+fn a_resumed_purge_gives_the_plain_result_and_is_rolled_back() {
+    let replies = "CREATE TABLE replies (a REFERENCES mails ON DELETE CASCADE, b REFERENCES mails ON DELETE CASCADE);
+        INSERT INTO replies SELECT id, 201 - id FROM mails; CREATE TABLE kept (a, b)";
+    for (more, first) in [
+        ("UPDATE mails SET box = nullif(id % 2, 0), size = iif(id < 30, size, NULL)", COUNT),
+        ("UPDATE mails SET box = 1", COUNT),
+        (
+            "",
+            "INSERT INTO usage SELECT box % 2 AS half, count(DISTINCT size), avg(size) FROM mails WHERE @ GROUP BY half;",
+        ),
+        ("", "INSERT INTO usage SELECT 0, count(*), 0 FROM mails WHERE @;"),
+        ("", "INSERT OR IGNORE INTO usage SELECT box, id, size FROM mails WHERE @ ORDER BY sent;"),
+        ("", "CREATE TABLE copy AS SELECT * FROM mails WHERE @;"),
+        ("", "DELETE FROM files WHERE EXISTS (SELECT 1 FROM mails WHERE id = files.mail AND @);"),
+        (
+            "INSERT INTO files VALUES (999)",
+            "DELETE FROM files WHERE mail NOT IN (SELECT s.mail FROM stars s);",
+        ),
+        ("", "DELETE FROM stars WHERE mail - 1 IN (SELECT id FROM mails WHERE @);"),
+        (
+            replies,
+            "INSERT INTO kept SELECT * FROM replies WHERE a IN (SELECT id FROM mails WHERE @);",
+        ),
+    ] {
+        let sql =
+            format!("{first} {DELETE}").replace('@', "id NOT IN (SELECT s.mail FROM stars s)");
+        let scene = Scene::new(&format!("{} {more}", schema(200, "")), &sql);
+        let (before, wanted) = (contents(&scene.db), scene.in_one_go().expect(&sql));
+        scene.run_part(20.0);
+        scene.run();
+        assert_same(&contents(&scene.db), &wanted, &sql);
+        scene.rollback();
+        assert_same(&contents(&scene.db), &before, &sql);
+    }
+}
+
+#[test]
+fn a_null_in_the_list_of_not_in_saves_all_remaining_rows() {
+    let scene =
+        Scene::new(&schema(90, ""), "DELETE FROM mails WHERE id NOT IN (SELECT mail FROM starred)");
+    scene.run_part(50.0);
+    scene.write("INSERT INTO stars VALUES (NULL)");
+    scene.run();
+    assert_eq!(scene.read("SELECT count(*) FROM mails"), "60");
+}
+
+#[test]
+fn a_row_whose_copy_fails_is_named_and_stays_with_its_children() {
+    let schema = schema(90, "")
+        + "CREATE UNIQUE INDEX once ON archive (id); INSERT INTO archive (id) VALUES (40)";
+    let mut scene =
+        Scene::new(&schema, &[FILES, ARCHIVE, DELETE].concat().replace('@', "sent >= 0"));
+    scene.fails(&["row (40)", "UNIQUE"]);
+    scene.options.sql.skip_errors = true;
+    assert_eq!(scene.run().rows_skipped, 1);
+    assert_eq!(scene.read("SELECT id FROM mails UNION ALL SELECT mail FROM files"), "40,40");
+}
+
+#[test]
+fn no_statement_of_a_half_done_purge_may_be_edited() {
+    let scene = Scene::new(&schema(90, ""), &[ARCHIVE, DELETE].concat().replace('@', "size > 2"));
+    scene.run_part(20.0);
+    scene.edit(&(ARCHIVE.replace('@', "size > 2") + "DELETE FROM mails"));
+    scene.fails(&["is not the one that has run here"]);
+}
+
+#[derive(Default)]
+struct Warnings(Mutex<String>);
+
+impl Monitor for Warnings {
+    fn progress(&self, _: &Progress) {}
+
+    fn note(&self, _: &str) {}
+
+    fn warn(&self, warning: &str) {
+        self.0.lock().push_str(warning);
+    }
+}
+
+#[test]
+fn a_missing_index_is_named_and_the_scans_stay_few() {
+    let mut scene =
+        Scene::new(&schema(9000, ""), &[FILES, DELETE].concat().replace('@', "size < 3"));
+    scene.options.tuning.batch_rows_max = 20_000;
+    let (wanted, warnings) = (scene.in_one_go().unwrap(), Warnings::default());
+    let report = engine::run(&scene.db, &scene.migration(), &scene.options, &warnings).unwrap();
+    let warnings = warnings.0.into_inner();
+    assert!(warnings.contains("ON \"files\" (\"mail\")"), "{warnings}");
+    assert!(report.batches < 40, "{}", report.batches);
+    assert_same(&contents(&scene.db), &wanted, &"without an index");
+}
+
+#[test]
+fn an_explicit_limit_stops_a_batch_that_cannot_keep_it() {
+    let endless =
+        "(WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x FROM c) SELECT count(*) FROM c)";
+    let sql = format!(
+        "INSERT INTO archive (id, size) SELECT id, {endless} FROM mails; DELETE FROM mails"
+    );
+    let mut scene = Scene::new(&schema(90, ""), &sql);
+    scene.options.sql.max_lock = Some(std::time::Duration::from_millis(20));
+    assert!(matches!(scene.fails(&["smallest batch", "--max-lock"]), RunError::Blocked { .. }));
+    assert_eq!(scene.read("SELECT count(*) FROM mails"), "90");
+}
+
+#[test]
+fn a_roll_up_by_day_catches_up_with_rows_that_enter_and_leave_its_condition() {
+    let schema =
+        schema(5000, "") + "CREATE TABLE days (day TEXT, box INTEGER, n, PRIMARY KEY (day, box))";
+    let sql = "INSERT INTO days SELECT date(2460000 + sent / 9), box, count(*) FROM mails WHERE sent < 500 GROUP BY 1, 2
+        ON CONFLICT DO UPDATE SET n = n + excluded.n; DELETE FROM mails WHERE sent < 500";
+    let mut scene = Scene::new(&schema, sql);
+    scene.options.tuning.batch_rows_max = 20_000;
+    scene.switches_after(
+        "UPDATE mails SET sent = 1008 - sent WHERE id < 5; DELETE FROM mails WHERE id = 6;
+         INSERT INTO mails VALUES (NULL, 8, 2000, 1), (NULL, 9, 7, 1)",
+    );
+}
