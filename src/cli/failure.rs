@@ -51,6 +51,15 @@ impl Failure {
         Self { id: Some(id.into()), ..self }
     }
 
+    /// Turns a refusal into a failure, because its exit code would promise that nothing was written.
+    pub(super) fn after_writes(self) -> Self {
+        if self.outcome == Outcome::Refused {
+            Self { outcome: Outcome::Failed, ..self }
+        } else {
+            self
+        }
+    }
+
     /// The JSON object and a line break.
     pub fn json(&self) -> Result<String, Self> {
         json::result(&self.ending(), &self.details).map_err(Self::failed)

@@ -4,6 +4,7 @@ mod adapter;
 mod admit;
 mod advice;
 pub mod args;
+mod cleanup;
 mod compare;
 mod context;
 mod deltas;
@@ -139,7 +140,7 @@ pub fn run(cli: &Cli) -> u8 {
             output::about(&database);
             context.check_names(&database)?;
         }
-        shrink::after(&context, sequence::run)
+        cleanup::run_with(&context, sequence::run)
     });
     match result {
         Ok(outcome) => outcome.code(),

@@ -12,7 +12,7 @@ use crate::job::error::RunError;
 use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
 use crate::job::throttle::{Limits, Tuning};
-use crate::migration::HistoryRow;
+use crate::migration::{HistoryRow, Migration};
 use crate::replica::epoch::Readiness;
 
 impl Context {
@@ -42,6 +42,11 @@ impl Context {
             cancel: Arc::clone(&self.cancel),
             ..RunOptions::default()
         })
+    }
+
+    /// Whether each run of `file` does the work afresh.
+    pub(super) fn repeats(&self, file: &Migration) -> bool {
+        SqlOptions { repeat: self.flags().waivers.repeat, ..SqlOptions::default() }.repeats(file)
     }
 
     /// The options of a command that looks at rows.
@@ -81,6 +86,7 @@ impl Context {
             no_undo: flags.waivers.no_undo,
             skip_errors: flags.waivers.skip_errors,
             run_again: flags.waivers.run_again,
+            repeat: flags.waivers.repeat,
             drop_anyway: flags.waivers.drop_anyway,
             online_indexes: flags.online_indexes,
             history: None,

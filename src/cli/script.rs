@@ -19,6 +19,8 @@ use crate::db::DbError;
 use crate::db::output::{NewFile, check_output};
 use crate::db::quote::shown;
 use crate::migration::Migration;
+use crate::migration::script::Script;
+use crate::migration::script::directive::REPEAT;
 use crate::migration::script::group::{Joining, Member};
 use crate::migration::tools::folder;
 
@@ -121,9 +123,12 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
             .iter()
             .map(|what| ("warning", format!("after a rollback, {}", shown(what)))),
     );
+    if script.ran_earlier {
+        lines.extend(how_to_repeat(script, context));
+    }
     let is_closed = report.phase == "closed";
     match outcome {
-        Outcome::Done if is_closed || script.only_maintains => {}
+        Outcome::Done if is_closed || script.repeats || script.only_maintains => {}
         Outcome::Done if script.is_followed => lines.extend(output::next(
             context.command("close"),
             "when no client writes the old form any more",
@@ -155,6 +160,21 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         _ => lines.extend(output::next(context.command("run"), "continues")),
     }
     format!("{}: {}\n{}", report.migration, headline(report, script), output::aligned(&lines))
+}
+
+/// For a finished purge that was run again, the command that would have deleted more rows.
+fn how_to_repeat(script: &ScriptReport, context: &Context) -> Vec<(&'static str, String)> {
+    let is_purge =
+        context.migration().is_ok_and(|file| file.script().is_some_and(Script::is_purge));
+    let runs_once = context.part.in_folder.is_some()
+        || context.part.group.is_some()
+        || context.flags().record.is_some()
+        || script.is_reversible;
+    if runs_once || !(is_purge || script.repeats) {
+        return Vec::new();
+    }
+    let command = context.advice().command("run").with("repeat", None).to_string();
+    vec![("repeat", command), ("", format!("runs it afresh; or begin the file with `{REPEAT}`"))]
 }
 
 /// The command that rolls the file back, or why none does.

@@ -6,21 +6,19 @@ pub(super) mod steer;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use serde_json::{Value, json};
-
-use self::report::render;
+pub(super) use self::report::render;
 use self::steer::{Steered, pages};
-use super::args::Verb;
 use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, units};
 use crate::api::inspect::doctor::shell;
+use crate::db::written::WriteMeter;
 use crate::db::{self, Access};
 use crate::job::error::{RunError, Stop};
 use crate::job::monitor::{Monitor, Progress};
 use crate::job::options::RunOptions;
 use crate::shrink::survey::{Gain, SUGGESTED_BYTES_MIN};
-use crate::shrink::{self, ShrinkReport};
+use crate::shrink::{self, ShrinkReport, Tasks};
 
 /// Runs the command.
 pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
@@ -29,55 +27,12 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
         let report = shrink::preview(&context.db)?;
         return context.tell(&ending, &report, || report::render_preview(&report, &context.db));
     }
-    let report = shrink(context)?;
+    let report = shrink(context, false)?;
     context.tell(&ending, &report, || render(&report, &context.db))
 }
 
-/// Runs any `command` on one database. If that succeeds, shrinks the database or suggests that.
-pub(super) fn after(
-    context: &Context,
-    command: fn(&Context) -> Result<Outcome, Failure>,
-) -> Result<Outcome, Failure> {
-    if !matches!(context.args.verb, Verb::Run | Verb::Close) {
-        return command(context);
-    }
-    if !context.flags().shrink {
-        let outcome = command(context)?;
-        return if outcome == Outcome::Done {
-            suggest(context).map(|()| outcome)
-        } else {
-            Ok(outcome)
-        };
-    }
-
-    shrink::check_available(&context.db)?;
-    let answer = context.capture(command).expect("these commands report a result");
-    let Value::Object(mut about) = answer.value() else { unreachable!("a result is an object") };
-    answer.failure.map_or(Ok(()), Err)?;
-    let [id, reason, _] =
-        ["id", "reason", "outcome"].map(|key| about.remove(key).unwrap_or_default());
-
-    let mut text = String::new();
-    if answer.outcome == Outcome::Done {
-        let report = shrink(context).map_err(|failure| Failure {
-            message: format!("the migration is done, but shrinking is not: {}", failure.message),
-            // A refusal would mean that nothing was written.
-            outcome: if failure.outcome == Outcome::Refused {
-                Outcome::Failed
-            } else {
-                failure.outcome
-            },
-            details: about.clone(),
-            ..failure
-        })?;
-        text = render(&report, &context.db);
-        about.insert("shrink".to_owned(), json!(report));
-    }
-    let ending = Ending { id: id.as_str(), outcome: answer.outcome, reason: reason.as_str() };
-    context.tell(&ending, &about, || text)
-}
-
-fn suggest(context: &Context) -> Result<(), Failure> {
+/// Suggests a shrink after another command, if that would return much.
+pub(super) fn suggest(context: &Context) -> Result<(), Failure> {
     let is_large = context.db.metadata().is_ok_and(|meta| meta.len() > SUGGESTED_BYTES_MIN);
     if !is_large
         || context.args.output.json
@@ -98,9 +53,12 @@ fn suggest(context: &Context) -> Result<(), Failure> {
     output::print(&format!("  {space}; `{command}` releases them\n"))
 }
 
-fn shrink(context: &Context) -> Result<ShrinkReport, Failure> {
-    let steered = Steered::default();
+/// Shrinks the database, as the flags ask. For `is_routine`, see [`Tasks`].
+pub(super) fn shrink(context: &Context, is_routine: bool) -> Result<ShrinkReport, Failure> {
+    let (steered, flags) = (Steered::default(), context.flags());
     let options = RunOptions { cancel: Arc::clone(&steered.cancel), ..context.options()? };
+    let tasks = Tasks { packs: flags.pack, optimizes_fts: flags.optimize_fts, is_routine };
+    let meter = WriteMeter::start();
     let explain = |error: RunError| match error {
         RunError::Stopped(Stop::Budget(_)) => Failure::new(Outcome::OverBudget, error.to_string()),
         RunError::Stopped(Stop::Interrupted)
@@ -108,18 +66,13 @@ fn shrink(context: &Context) -> Result<ShrinkReport, Failure> {
         {
             RunError::Stopped(Stop::Requested).into()
         }
+        other if meter.bytes() > 0 => Failure::from(other).after_writes(),
         other => other.into(),
     };
     steered.during(context, || {
         context.with_progress(|show| {
-            shrink::run(
-                &context.db,
-                context.flags().pack,
-                &options,
-                &steered.limits,
-                &InPages(show, &steered),
-            )
-            .map_err(explain)
+            shrink::run(&context.db, tasks, &options, &steered.limits, &InPages(show, &steered))
+                .map_err(explain)
         })
     })
 }
@@ -136,6 +89,7 @@ impl Monitor for InPages<'_> {
         let verb = match progress.phase {
             shrink::CHECKING => "checking",
             shrink::PACKING => "packing",
+            shrink::MERGING => "merging",
             _ => "moving",
         };
         let outlook = match (&progress.paused, progress.eta()) {

@@ -194,10 +194,13 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
     if !members.is_empty() && !matches!(one.phase, Phase::Closed | Phase::RolledBack) {
         lines.push(format!("the group of {}", members.join(", ")));
     }
-    // The way of a file that is over matters only if it has switched something.
+    // The way of a file that is over matters only if it has switched something, or repeats.
     let is_unfinished = matches!(one.phase, Phase::Filling | Phase::Failed);
-    let is_told =
-        |way: &&WayStatus| is_unfinished || one.phase == Phase::Following && way.stage.is_some();
+    let is_told = |way: &&WayStatus| {
+        is_unfinished
+            || way.last_run_at.is_some()
+            || one.phase == Phase::Following && way.stage.is_some()
+    };
     lines.extend(way.filter(is_told).into_iter().flat_map(super::way::lines));
     let mut text: String = lines.iter().map(|line| format!("  {id}: {line}\n")).collect();
     if !one.settings.asked.0.is_empty() {

@@ -19,11 +19,13 @@ pub(super) fn lines_without_percent(status: &WayStatus) -> Vec<String> {
 
 fn describe(status: &WayStatus, percent: Option<f64>) -> Vec<String> {
     let mut lines = vec![format!("{}, because {}", status.way, status.way_reason)];
+    let began = status.last_run_at.as_deref().map(to_seconds);
+    lines.extend(began.map(|at| format!("repeats; its last run began at {at} UTC")));
     let lock = status.switch_seconds.map(units::seconds);
     match (status.stage, &status.switched_at, lock) {
         (None, ..) => {}
         (_, Some(at), Some(lock)) => {
-            let at = at.get(..19).unwrap_or(at).replace('T', " ");
+            let at = to_seconds(at);
             lines.push(format!("switched at {at} UTC, with a lock of {lock}"));
         }
         (Some(stage), _, lock) => {
@@ -55,6 +57,11 @@ fn describe(status: &WayStatus, percent: Option<f64>) -> Vec<String> {
         lines.push("the application writes faster than the copy catches up".to_owned());
     }
     lines
+}
+
+/// A time of RFC 3339 without its fraction and its zone.
+fn to_seconds(at: &str) -> String {
+    at.get(..19).unwrap_or(at).replace('T', " ")
 }
 
 /// How far the present stage of a cut-over is, if that is known.

@@ -310,7 +310,7 @@ fn outrun_writers(conn: &Connection) -> Result<bool, DbError> {
 }
 
 /// Whether the whole WAL is in the database now.
-pub(super) fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
+pub(crate) fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
     Ok(matches!(try_checkpoint(conn, mode)?, Some((_, true))))
 }
 

@@ -15,7 +15,7 @@ use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing};
 use crate::job::monitor::Monitor;
 
-const STAYS_IN_WAL_MODE: &str = "the database was switched to WAL mode and stays so; `PRAGMA \
+pub(crate) const STAYS_IN_WAL_MODE: &str = "the database was switched to WAL mode and stays so; `PRAGMA \
     journal_mode = DELETE` switches it back while no other program has it open";
 
 /// The size up to which a database that no other program has open keeps its journal mode.

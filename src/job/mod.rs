@@ -31,6 +31,7 @@ pub(crate) mod readers;
 pub(crate) mod report;
 pub(crate) mod request;
 pub(crate) mod restart;
+pub(crate) mod search_merge;
 pub(crate) mod session;
 pub(crate) mod settings;
 pub(crate) mod standing;
@@ -131,6 +132,18 @@ impl<'a> Job<'a> {
     /// See [`Pace::store_progress`].
     pub fn store_progress(&mut self) -> Result<()> {
         self.pace.store_progress(&mut self.session)
+    }
+
+    /// Replaces the job's connections by new ones. It keeps its lease, its pace and its budget.
+    pub fn reconnect(&mut self) -> Result<()> {
+        let mut conn = session::equip(session::open(&self.db)?, self.options.crsqlite.as_deref())?;
+        session::give_up_soon(&mut conn)?;
+        if self.options.crsqlite.is_some() {
+            crsqlite::finalize(self.conn())?;
+        }
+        self.session.replace_connection(conn)?;
+        self.pace.readers.close_idle();
+        Ok(self.session.set_fire_triggers(false, self.skips_triggers)?)
     }
 
     /// Ends the job, whatever came of it.

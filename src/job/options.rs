@@ -70,6 +70,9 @@ pub struct SqlOptions {
     pub skip_errors: bool,
     /// Runs a file although the same statements have run under another id.
     pub run_again: bool,
+    /// Runs the file afresh although it has finished before, and discards the undo log of that run.
+    /// A run that was interrupted is finished first.
+    pub repeat: bool,
     /// Drops a table or a column although it holds writes that the file has not carried over.
     pub drop_anyway: bool,
     /// Builds each index in batches, even if its lock would be within `max_lock`. Also for TOML files.
@@ -148,6 +151,11 @@ impl SqlOptions {
     /// taken effect, the next command can join it with the failed one again.
     pub(crate) fn precede_failed_file(&mut self) {
         (self.deploy, self.atomic) = (None, !self.in_place);
+    }
+
+    /// Whether each run of `file` does the work afresh, by these options or by the file's comment.
+    pub(crate) fn repeats(&self, file: &crate::migration::Migration) -> bool {
+        file.script().is_some_and(|script| script.repeats || self.repeat)
     }
 
     /// Whether the file is one of many that a database will run.

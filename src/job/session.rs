@@ -210,6 +210,13 @@ impl<'a> Session<'a> {
         Ok(session)
     }
 
+    /// Continues on `conn`, with the same lease.
+    pub(super) fn replace_connection(&mut self, conn: Connection) -> Result<(), DbError> {
+        let new = Self::without_lease(conn, self.monitor, &self.cancel)?;
+        *self = Self { lease: self.lease.take(), agent_start: self.agent_start.clone(), ..new };
+        Ok(())
+    }
+
     /// Holds back this session's transactions while the database's agent starts.
     pub(crate) fn yield_to(&mut self, agent_start: AgentStart) {
         self.agent_start = agent_start;

@@ -5,11 +5,12 @@ use std::sync::LazyLock;
 
 use rusqlite::Connection;
 
+use super::checkpointer::{NEIGHBOUR_PAGES, count_pages};
 use super::error::Result;
 use super::journal::Journal;
 use super::monitor::Monitor;
 use super::options::RunOptions;
-use super::pace::Pace;
+use super::pace::{Next, Pace};
 use super::session::{self, Session};
 use super::{application, state};
 use crate::db::cluster::AgentStart;
@@ -58,6 +59,18 @@ impl<'a> Upkeep<'a> {
         let result = upkeep.pace.wal.checkpointer().beside(|| work(&mut upkeep));
         let ended = upkeep.end(db, journal, monitor);
         result.and_then(|value| ended.map(|()| value))
+    }
+
+    /// Waits until the next short snapshot may begin. Snapshots that follow each other without a
+    /// checkpoint would keep the WAL from restarting, as a long one does.
+    pub fn before_snapshot(&mut self) -> Result<()> {
+        self.pace.wait_while_paused(&mut self.session, Next::Reading)?;
+        let conn = self.session.conn();
+        let (pages, copied) = count_pages(conn);
+        if pages >= NEIGHBOUR_PAGES.0 && copied < pages && self.pace.has_company() {
+            self.pace.wal.checkpointer().prepare_restart(conn, &self.pace.locks)?;
+        }
+        Ok(())
     }
 
     /// Copies the WAL into the database unless a reader prevents that. Only such a complete

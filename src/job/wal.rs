@@ -317,7 +317,7 @@ impl Wal {
 
 /// The size that the disk allows. Most of the room is left for the database itself. Work below the
 /// reserve gets a small part of that.
-fn affordable_bytes(space: Option<FreeSpace>) -> u64 {
+pub(crate) fn affordable_bytes(space: Option<FreeSpace>) -> u64 {
     space.map_or(u64::MAX, |space| {
         let share = if space.room() > 0 { space.room() / 8 } else { space.free / 16 };
         share.max(NEGLIGIBLE_BYTES)

@@ -25,11 +25,19 @@ pub(crate) struct Fill {
     /// What merging would free, and how many of those pages are leaves.
     pub freed: f64,
     freed_leaves: f64,
+    /// The leaves that merging would replace.
+    pub merged_leaves: f64,
 }
 
 impl Fill {
     /// Samples the b-tree at `root`. All trees of the file together get about `sample_leaves`.
-    pub fn of(pages: &Pages<'_>, root: u32, sample_leaves: usize) -> Result<Self, DbError> {
+    /// Once `must_end` returns true, nothing more is read, and the result is meaningless.
+    pub fn of(
+        pages: &Pages<'_>,
+        root: u32,
+        sample_leaves: usize,
+        must_end: &dyn Fn() -> bool,
+    ) -> Result<Self, DbError> {
         let mut size = 1_usize;
         let mut leaf_depth = 0;
         let mut page = Opened::read(pages, root)?;
@@ -44,7 +52,7 @@ impl Fill {
         let share = size.saturating_mul(sample_leaves) / used;
         // A small tree gets more than its share, since it is reported by itself.
         let leaves = share.clamp(sample_leaves / 128, sample_leaves);
-        Sampler { pages, leaf_depth, room: leaf_room(pages) }.visit(root, 0, leaves)
+        Sampler { pages, must_end, leaf_depth, room: leaf_room(pages) }.visit(root, 0, leaves)
     }
 
     fn add(&mut self, other: &Self, weight: f64) {
@@ -53,6 +61,7 @@ impl Fill {
         self.unused += other.unused * weight;
         self.freed += other.freed * weight;
         self.freed_leaves += other.freed_leaves * weight;
+        self.merged_leaves += other.merged_leaves * weight;
     }
 }
 
@@ -68,6 +77,7 @@ fn cell_sizes(page: &Opened) -> impl Iterator<Item = usize> {
 
 struct Sampler<'p> {
     pages: &'p Pages<'p>,
+    must_end: &'p dyn Fn() -> bool,
     leaf_depth: usize,
     /// The bytes that are left in the packed leaf.
     room: usize,
@@ -108,6 +118,9 @@ impl Sampler<'_> {
         depth: usize,
         leaves: usize,
     ) -> Result<Fill, DbError> {
+        if (self.must_end)() {
+            return Ok(Fill::default());
+        }
         let children = page.children();
         let count = children.len();
         let has_leaves = depth + 1 == self.leaf_depth;
@@ -142,6 +155,8 @@ impl Sampler<'_> {
         }
         if has_leaves && fill.freed * LEAVES_PER_FREED < fill.leaves {
             fill = Fill { freed: 0.0, freed_leaves: 0.0, ..fill };
+        } else if has_leaves {
+            fill.merged_leaves = fill.leaves;
         }
         Ok(fill)
     }

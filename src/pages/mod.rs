@@ -30,6 +30,7 @@ mod prune;
 mod reader;
 #[cfg(test)]
 mod tests;
+pub(crate) mod vacuum_order;
 mod walk;
 
 use rusqlite::{Connection, ffi};

@@ -54,7 +54,8 @@ pub(crate) fn run(
         let before = std::mem::replace(&mut counted, meter.bytes());
         report.script.iter_mut().for_each(|script| script.bytes_written += counted - before);
     };
-    for group in files.take_while(|group| group.iter().all(|(_, options)| fits(db, options))) {
+    let file_fits = |(file, options): &File<'_>| !options.sql.repeats(file) && fits(db, options);
+    for group in files.take_while(|group| group.iter().all(file_fits)) {
         if shared.is_none() {
             shared = Shared::open(db).ok();
         }

@@ -31,6 +31,7 @@ use crate::script::statement::analyse::rehearse::{
 use crate::script::statement::connection::Equipment;
 use crate::script::statement::history::members::StoredGroup;
 use crate::script::statement::ledger::Ledger;
+use crate::script::statement::ledger::phase::has_no_effect;
 use crate::script::statement::warning::Concern;
 
 /// What the check before a run has found out.
@@ -138,6 +139,7 @@ pub(super) fn judge(
     options: &RunOptions,
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
     crate::db::marker::check_triggers(conn)?;
+    check_may_repeat(migration, options)?;
     let migration = &*crate::script::runner::replicated::local_share(conn, migration, options)?;
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
@@ -270,7 +272,43 @@ fn check_assumed_keys(
     Ok(())
 }
 
-/// The ledger from which the file continues; `None` if it begins, also after a rollback.
+/// Refuses a file that repeats, if the command also needs it to run only once.
+pub(super) fn check_may_repeat(migration: &Migration, options: &RunOptions) -> Result<()> {
+    let sql = &options.sql;
+    let (problem, remedy) = match () {
+        () if !sql.repeats(migration) => return Ok(()),
+        () if sql.history.is_some() => (
+            "a migration tool's history records it as applied once",
+            "run it by its own path, outside of the tool's folder and without --record",
+        ),
+        () if sql.together || migration.roster().is_some() => (
+            "it is part of a group",
+            "leave out --together; if the group has run, close and forget that first",
+        ),
+        () if options.follows_rows() || sql.prepare || sql.reversible => {
+            ("--follow, --prepare and --reversible keep a single run open", "leave that flag out")
+        }
+        () => return Ok(()),
+    };
+    let problem = format!("it cannot repeat, because {problem}");
+    Err(RunError::refused(migration.id.as_str(), problem, remedy))
+}
+
+/// Whether the file repeats, and has no interrupted run to finish first.
+pub(super) fn starts_afresh(
+    conn: &Connection,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<bool> {
+    let id = migration.id.as_str();
+    Ok(options.sql.repeats(migration)
+        && match Phase::of(conn, id)? {
+            Some(Phase::Filling | Phase::Failed) => has_no_effect(conn, id)?,
+            phase => phase != Some(Phase::RollingBack),
+        })
+}
+
+/// The ledger from which the file continues; `None` if it begins, also after a rollback or because it repeats.
 pub(super) fn continued(
     conn: &Connection,
     migration: &Migration,
@@ -284,6 +322,9 @@ pub(super) fn continued(
     let phase = known.map(|row| row.phase);
     if phase == Some(Phase::RollingBack) {
         return Err(rolled_back(id));
+    }
+    if starts_afresh(conn, migration, options)? {
+        return Ok(None);
     }
     let Some(mut ledger) = Ledger::read(conn, id)?.filter(|_| phase != Some(Phase::RolledBack))
     else {

@@ -52,8 +52,36 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
     Ok(Proof::read(job.conn(), id)?.rows)
 }
 
+/// Before a finished file runs afresh: closes its last run, whatever text that had.
+pub(super) fn close_last_run(job: &mut Job<'_>) -> Result<()> {
+    let ledger = Ledger::read(job.conn(), job.id())?;
+    let Some(mut ledger) = ledger.filter(|ledger| !ledger.is_packed) else {
+        return Ok(());
+    };
+    if ledger.missing_table(job.conn())?.is_some() {
+        return Ok(());
+    }
+    ledger.follows = false;
+    Runner::new(job, ledger)?.retry_on_schema_change(close_and_empty_log)
+}
+
+/// Removes what is left of the last run of a file that repeats, so that its records do not add up.
+/// The caller holds the write transaction that begins the next run.
+pub(super) fn remove_last_run(conn: &Connection, id: &str) -> Result<(), DbError> {
+    // The undo log of a rollback may have values that it could not restore.
+    if Phase::of(conn, id)? != Some(Phase::RolledBack) {
+        forget(conn, id)?;
+    }
+    state::clear_history(conn, id)
+}
+
 /// Closes a file that is verified. One that is followed first catches up with the last write.
 pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
+    close_and_empty_log(runner)?;
+    pack(runner)
+}
+
+fn close_and_empty_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     let id = runner.job.id();
     for _ in 0..TRIES {
         follow::catch_up(runner, false)?;
@@ -76,8 +104,7 @@ pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
         })?;
         if is_closed {
             stale::warn(runner)?;
-            purge_log(runner)?;
-            return pack(runner);
+            return purge_log(runner);
         }
     }
     let remedy = "repeat the command when the database is less busy";

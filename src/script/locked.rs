@@ -4,6 +4,7 @@ pub(crate) mod afterwards;
 pub(crate) mod deadline;
 pub(crate) mod estimate;
 pub(crate) mod long;
+mod search_merge;
 pub(crate) mod statement;
 
 use std::time::{Duration, Instant};

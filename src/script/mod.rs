@@ -46,7 +46,7 @@ pub(crate) use runner::replicated::{derive, local_share, release_forgotten};
 pub(crate) use statement::analyse::references::children_with_actions;
 #[cfg(feature = "cli")]
 pub(crate) use statement::ledger::phase::has_begun_in_place;
-pub(crate) use statement::ledger::phase::{is_prepared, not_finished, shown_phase};
+pub(crate) use statement::ledger::phase::{has_no_effect, is_prepared, not_finished, shown_phase};
 pub(crate) use statement::warning::Concern;
 pub use status::WayStatus;
 pub(crate) use status::stage_in_words;

@@ -14,7 +14,7 @@ use crate::db::{self, DbError, Doing, Table};
 use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Upkeep};
-use crate::script::locked::afterwards::blocking_name;
+use crate::script::locked::afterwards::{blocking_name, vacuum_alternative};
 use crate::script::statement::analyse::creation::Creation;
 use crate::script::statement::analyse::rehearse::{How, Step, run_to_end, statements};
 use crate::script::statement::analyse::schema_edits::SchemaEdits;
@@ -191,7 +191,9 @@ fn fails_with_rows<'s>(
 fn blocks_writers(step: &Step) -> Option<Finding<'_>> {
     let what = blocking_name(step)?;
     let remedy = match step.upkeep()? {
-        Upkeep::Vacuum => "pass a --max-lock that allows it, or remove it and pass --shrink --pack",
+        Upkeep::Vacuum => {
+            &format!("pass a --max-lock that allows it, {}", vacuum_alternative(step))
+        }
         Upkeep::Reindex => "drop the index and create it again, which is done online",
         _ => "use PRAGMA optimize, or set PRAGMA analysis_limit first",
     };

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::check::{Checked, continued};
+use super::check::{Checked, check, continued, starts_afresh};
 use super::in_place::{batches, follow, overtaken, rebuild};
 use super::in_place::{plain, purge, virtual_rows};
 use super::plan::warning_if_wasteful;
@@ -248,6 +248,28 @@ pub(crate) fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u6
     if statements(job.migration).is_empty() {
         job.monitor.warn(&format!("{} has no statement to run", job.migration.path.display()));
     }
+    if job.options.sql.repeats(job.migration) {
+        if !starts_afresh(job.conn(), job.migration, job.options)? {
+            run_once(job, checked, rows_written)?;
+            job.monitor.warn(&format!(
+                "the interrupted run is finished, after {rows_written} more rows; the file now \
+                 runs afresh, and only that run can be rolled back"
+            ));
+            checked = check(&job.db, job.migration, job.options)?;
+        }
+        if matches!(job.phase()?, Some(Phase::Following | Phase::Closed)) {
+            // Outside of its window, or while it is paused, a run leaves the last one as it is.
+            job.wait_while_paused()?;
+            end::close_last_run(job)?;
+            // A connection keeps the `'now'` and the settings of the first run that has used it.
+            job.reconnect()?;
+        }
+    }
+    run_once(job, checked, rows_written)
+}
+
+/// Begins or continues one run of the file, and adds its rows to `rows_written`.
+fn run_once(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> Result<()> {
     let Some(ledger) = start(job)? else { return Ok(()) };
     let mut runner = Runner::new(job, ledger)?;
     let done = runner.retry_on_schema_change(|runner| {
@@ -259,7 +281,7 @@ pub(crate) fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u6
             _ => Ok(()),
         }
     });
-    *rows_written = runner.rows_written;
+    *rows_written += runner.rows_written;
     if let Err(
         error @ (RunError::Statement { .. }
         | RunError::Blocked { .. }
@@ -314,6 +336,7 @@ fn summarise(
         is_reversible: ledger.way_back.is_some(),
         dropped_at_line: ledger.dropped_at,
         is_followed: ledger.follows,
+        repeats: ledger.repeats,
         only_maintains: statements(migration)
             .iter()
             .any(|one| matches!(one.action, Action::Afterwards(_)))
@@ -394,7 +417,8 @@ pub(crate) fn report(
 /// Records that the file begins or continues, with its present text. `None` if it is closed.
 fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
     let (migration, options, id) = (job.migration, job.options, job.id());
-    if job.phase()? == Some(Phase::Closed) {
+    let repeats = options.sql.repeats(migration);
+    if job.phase()? == Some(Phase::Closed) && !repeats {
         return Ok(None);
     }
     let started = job.session.transact_again(|conn| {
@@ -402,10 +426,14 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
             ledger
         } else {
             members::check_runs_once(conn, migration)?;
+            if repeats {
+                end::remove_last_run(conn, id)?;
+            }
             let rolled_back = Ledger::read(conn, id)?;
             ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
             let mut ledger = Ledger::new(conn)?;
             ledger.adopt(conn, id, options)?;
+            ledger.repeats = repeats;
             ledger.create(conn, id)?;
             if let Some(rolled_back) = rolled_back {
                 ledger.inherit_kept(conn, &rolled_back)?;

@@ -46,6 +46,9 @@ pub struct WayStatus {
     pub switch_seconds: Option<f64>,
     /// When it has switched, in UTC.
     pub switched_at: Option<String>,
+    /// For a file that repeats, when its last run began, in UTC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_run_at: Option<String>,
     /// What a reversible file keeps since then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub way_back: Option<WayBackStatus>,
@@ -58,8 +61,14 @@ impl WayStatus {
         let proof = copy_proof(conn, &ledger)?;
         let way_back = WayBackStatus::read(conn, &ledger)?;
         let Some(recorded) = ledger.way else { return Ok(None) };
-        let status =
-            Self { way: recorded.way, way_reason: recorded.reason, proof, ..Self::default() };
+        let last_run_at = ledger.repeats.then(|| format!("{}Z", ledger.now.replace(' ', "T")));
+        let status = Self {
+            way: recorded.way,
+            way_reason: recorded.reason,
+            proof,
+            last_run_at,
+            ..Self::default()
+        };
         let Some(state) = ledger.cutover else { return Ok(Some(status)) };
         let stored = cutover::Activity::of(ledger.n).progress(conn)?;
         let progress = Progress {

@@ -2,16 +2,65 @@
 //!
 //! Unlike `PRAGMA quick_check`, this needs none of the application's functions, collations and
 //! virtual tables. It also shows that [`crate::pages::format`] finds every pointer of this file.
+//!
+//! If the application writes too much for so long a snapshot, [`check_in_steps`] takes over.
 
-use crate::job::error::Result;
+use super::wal::WalGuard;
+use super::walk::Cursor;
+use super::{CHECKING, in_snapshot};
+use crate::job::error::{Result, RunError};
+use crate::job::upkeep::Upkeep;
 use crate::pages::access::{DEPTH_MAX, Header, Pages};
 use crate::pages::freelist::Freelist;
 
-/// The pages between two reports of progress.
-const REPORT_PAGES: u32 = 1024;
+/// The pages between two reports of progress, and those of one short snapshot.
+const STEP_PAGES: u32 = 128;
 
-/// Refuses a damaged file. `on_progress` gets the number of pages that are checked.
-pub(super) fn check(pages: &Pages<'_>, on_progress: &dyn Fn(u32) -> Result<()>) -> Result<()> {
+/// Refuses a damaged file. `on_progress` gets the number of pages that are checked. Returns false
+/// if `guard` has ended the check early.
+pub(super) fn check(
+    pages: &Pages<'_>,
+    guard: &WalGuard,
+    on_progress: &dyn Fn(u32) -> Result<()>,
+) -> Result<bool> {
+    let on_progress =
+        |checked| if guard.is_exceeded() { Err(RunError::TooMuch) } else { on_progress(checked) };
+    match check_all_pages(pages, &on_progress) {
+        Err(RunError::TooMuch) => Ok(false),
+        checked => checked.map(|()| true),
+    }
+}
+
+/// Checks in many short snapshots that the pages in use are well-formed and not free. Pages change
+/// their owners between snapshots, so this cannot find one that has two owners, or none.
+pub(super) fn check_in_steps(job: &mut Upkeep<'_>) -> Result<()> {
+    let (mut cursor, mut freelist) = (Cursor::default(), Freelist::default());
+    let used = in_snapshot(job.session.conn(), |pages| Ok(pages.header.used_count()))?;
+    job.pace.stage(CHECKING, 0, used.into());
+    // The application may append pages faster than a slow disk reads them.
+    let mut steps_left = 2 * used.div_ceil(STEP_PAGES);
+    while !cursor.is_at_end && steps_left > 0 {
+        job.before_snapshot()?;
+        in_snapshot(job.session.conn(), |pages| {
+            freelist.refresh(pages)?;
+            let visited = cursor.list_pages(pages, &freelist, STEP_PAGES.into())?;
+            let find_free = |list: &Freelist| visited.iter().find(|page| list.contains(**page));
+            if find_free(&freelist).is_none() {
+                return Ok(());
+            }
+            // With `auto_vacuum`, or beside another shrink, the copy may be out of date.
+            freelist = Freelist::default();
+            freelist.refresh(pages)?;
+            let damaged = |page: &u32| pages.damaged(*page, "is both in use and free").into();
+            find_free(&freelist).map(damaged).map_or(Ok(()), Err)
+        })?;
+        job.pace.passed(STEP_PAGES.into());
+        steps_left -= 1;
+    }
+    Ok(())
+}
+
+fn check_all_pages(pages: &Pages<'_>, on_progress: &dyn Fn(u32) -> Result<()>) -> Result<()> {
     let header = &pages.header;
     let seen = vec![0; header.page_count as usize / 64 + 1];
     let mut census = Census { pages, seen, count: 0, on_progress };
@@ -28,7 +77,12 @@ pub(super) fn check(pages: &Pages<'_>, on_progress: &dyn Fn(u32) -> Result<()>) 
     }
 
     match (1..=header.page_count).find(|page| pages.exists(*page) && !census.has_seen(*page)) {
-        Some(page) => Err(pages.damaged(page, "is neither in use nor free").into()),
+        Some(page) => {
+            let problem = format!("page {page} is neither in use nor free");
+            let remedy = "if `PRAGMA integrity_check` reports only pages that are never used, \
+                          VACUUM repairs the file; otherwise restore it from a backup";
+            Err(pages.refusal(&problem, remedy).into())
+        }
         None => Ok(()),
     }
 }
@@ -63,11 +117,7 @@ impl Census<'_> {
 
         self.seen[page as usize / 64] |= 1 << (page % 64);
         self.count += 1;
-        if self.count.is_multiple_of(REPORT_PAGES) {
-            (self.on_progress)(self.count)
-        } else {
-            Ok(())
-        }
+        if self.count.is_multiple_of(STEP_PAGES) { (self.on_progress)(self.count) } else { Ok(()) }
     }
 
     /// Returns the depth of the leaves. `has_rowids` is the kind of the page's parent.

@@ -8,13 +8,15 @@ use super::walk::Cursor;
 use super::{MOVING, in_snapshot, next_batch_pages};
 use crate::db::DbError;
 use crate::job::error::{Result, RunError};
-use crate::job::pace::Next;
 use crate::job::upkeep::Upkeep;
 use crate::pages::access::{Header, Pages, Purpose};
 use crate::pages::freelist::Freelist;
 
 /// How often the file is truncated, if the application keeps freeing or taking pages at its end.
 const ROUNDS_MAX: u32 = 4;
+/// A round moves one page for so many pages of the budget. Each is written to the WAL and to the
+/// file, perhaps with its parent, and each transaction also writes the freelist.
+const BUDGET_PER_MOVE: u64 = 8;
 /// The passes over all b-trees in one round.
 const PASSES_MAX: u32 = 8;
 /// The work of one snapshot that looks for pages to move, in bytes that could be written instead.
@@ -40,6 +42,8 @@ struct Layout {
     freelist: Freelist,
     /// The last page that is to stay. It rises if the application needs the room.
     target: u32,
+    /// Pages up to this one move only in a later round.
+    postponed_up_to: u32,
 }
 
 impl Layout {
@@ -61,21 +65,27 @@ impl Layout {
         self.header.pages_after(page).saturating_sub(self.freelist.count_after(page))
     }
 
-    fn pages_to_move(&self) -> u32 {
-        self.used_after(self.target)
+    /// The last page that this round leaves where it is.
+    fn last_unmoved(&self) -> u32 {
+        self.target.max(self.postponed_up_to)
     }
 
-    /// Raises the target to the last page that is in use.
-    fn keep_unmoved_pages(&mut self) {
-        let mut end = self.header.page_count;
-        while self.target < end {
-            let middle = self.target.midpoint(end);
-            if self.used_after(middle) == 0 {
+    fn pages_to_move(&self) -> u32 {
+        self.used_after(self.last_unmoved())
+    }
+
+    /// The first page from the target on after which at most `count` pages are in use.
+    fn page_before_last(&self, count: u64) -> u32 {
+        let (mut start, mut end) = (self.target, self.header.page_count);
+        while start < end {
+            let middle = start.midpoint(end);
+            if u64::from(self.used_after(middle)) <= count {
                 end = middle;
             } else {
-                self.target = middle + 1;
+                start = middle + 1;
             }
         }
+        start
     }
 }
 
@@ -85,10 +95,14 @@ struct Compactor<'c, 'a> {
     layout: Layout,
 }
 
-pub(super) fn run(db: &Path, job: &mut Upkeep<'_>, header: Header) -> Result<()> {
-    let layout = Layout { header, freelist: Freelist::default(), target: 0 };
-    let mut compactor = Compactor { db, job, layout };
-    for round in 0..ROUNDS_MAX {
+/// Returns the free pages. With a budget, it truncates the file after each part of that, because
+/// moved pages alone return nothing.
+pub(super) fn run(db: &Path, job: &mut Upkeep<'_>, budget_bytes: Option<u64>) -> Result<()> {
+    let round_pages =
+        budget_bytes.map_or(u64::MAX, |bytes| bytes / job.pace.wal.bytes(BUDGET_PER_MOVE));
+    let mut compactor = Compactor::new(db, job)?;
+    let mut round = 0;
+    while round < ROUNDS_MAX {
         compactor.layout.target = 0;
         compactor.refresh()?;
         let Layout { header, target, .. } = compactor.layout;
@@ -97,6 +111,7 @@ pub(super) fn run(db: &Path, job: &mut Upkeep<'_>, header: Header) -> Result<()>
             break;
         }
 
+        compactor.layout.postponed_up_to = compactor.layout.page_before_last(round_pages.max(1));
         compactor.job.pace.stage(MOVING, 0, compactor.layout.pages_to_move().into());
         compactor.sink_high_pages()?;
         for _ in 0..PASSES_MAX {
@@ -104,11 +119,28 @@ pub(super) fn run(db: &Path, job: &mut Upkeep<'_>, header: Header) -> Result<()>
             compactor.move_other_pages()?;
         }
         compactor.truncate()?;
+
+        // The budget limits the rounds that have left pages for later.
+        let Layout { header: after, postponed_up_to, .. } = compactor.layout;
+        round += u32::from(postponed_up_to == target || after.page_count >= header.page_count);
     }
-    compactor.clear_free_pages()
+    Ok(())
 }
 
-impl Compactor<'_, '_> {
+/// Overwrites the free pages that stay in the file. They may have copies of moved pages, also
+/// from an earlier call, which the application's `secure_delete` would never reach.
+pub(super) fn clear_free_pages(db: &Path, job: &mut Upkeep<'_>) -> Result<()> {
+    Compactor::new(db, job)?.clear_free_pages()
+}
+
+impl<'c, 'a> Compactor<'c, 'a> {
+    fn new(db: &'c Path, job: &'c mut Upkeep<'a>) -> Result<Self> {
+        let header = in_snapshot(job.session.conn(), |pages| Ok(pages.header))?;
+        let layout =
+            Layout { header, freelist: Freelist::default(), target: 0, postponed_up_to: 0 };
+        Ok(Self { db, job, layout })
+    }
+
     /// Rearranges the freelist, so that the application fills the start of the file.
     fn sink_high_pages(&mut self) -> Result<()> {
         for _ in 0..self.layout.freelist.trunks.len() {
@@ -143,8 +175,6 @@ impl Compactor<'_, '_> {
         Ok(())
     }
 
-    /// Overwrites the free pages that stay in the file. They may have copies of moved pages, also
-    /// from an earlier call, which the application's `secure_delete` would never reach.
     fn clear_free_pages(&mut self) -> Result<()> {
         self.refresh()?;
         let free: Vec<u32> = self.layout.freelist.pages().collect();
@@ -175,10 +205,11 @@ impl Compactor<'_, '_> {
         let limit = u64::from(SEEK_BYTES / self.layout.header.page_bytes);
         self.refresh()?;
         while !cursor.is_at_end && self.layout.pages_to_move() > 0 {
-            if self
-                .read(|pages, layout| cursor.seek(pages, &layout.freelist, layout.target, limit))?
-            {
-                self.write(&mut |edit, limit| cursor.move_pages(edit, limit))?;
+            if self.read(|pages, layout| {
+                cursor.seek(pages, &layout.freelist, layout.last_unmoved(), limit)
+            })? {
+                let last_unmoved = self.layout.last_unmoved();
+                self.write(&mut |edit, limit| cursor.move_pages(edit, last_unmoved, limit))?;
             }
         }
         Ok(())
@@ -188,7 +219,7 @@ impl Compactor<'_, '_> {
     /// it until one transaction can remove the last part.
     fn truncate(&mut self) -> Result<()> {
         self.refresh()?;
-        self.layout.keep_unmoved_pages();
+        self.layout.target = self.layout.page_before_last(0);
 
         let mut ends = vec![self.layout.target];
         while let Some(end) = ends.last().map(|end| self.layout.target.max(*end))
@@ -218,8 +249,8 @@ impl Compactor<'_, '_> {
         &mut self,
         work: impl FnOnce(&Pages<'_>, &Layout) -> Result<T, DbError>,
     ) -> Result<T> {
-        let Upkeep { pace, session } = &mut *self.job;
-        pace.wait_while_paused(session, Next::Reading)?;
+        self.job.before_snapshot()?;
+        let Upkeep { pace, session } = &*self.job;
         in_snapshot(session.conn(), |pages| {
             self.layout.refresh(pages, pace.has_neighbour() || session.has_seen_writer())?;
             Ok(work(pages, &self.layout)?)

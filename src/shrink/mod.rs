@@ -1,7 +1,8 @@
 //! Returns the free pages of a live database to the file system, without a second copy.
 //!
 //! ```text
-//! census --> pack, if asked: survey --> merge --> audit --> commit, many times
+//! census --> search, if asked: merge the segments of FTS5 indexes
+//!        --> pack, if asked: survey --> merge --> audit --> commit, many times
 //!        --> compact: walk --> edit --> audit --> commit, many times --> truncate
 //! ```
 //!
@@ -13,7 +14,9 @@ mod census;
 mod compact;
 mod edit;
 mod pack;
+mod search;
 pub(crate) mod survey;
+mod wal;
 mod walk;
 
 use std::fs::{File, TryLockError};
@@ -27,6 +30,7 @@ use rusqlite::Connection;
 use serde::Serialize;
 
 pub use self::survey::TableSpace;
+use crate::db::free_space::NEGLIGIBLE_BYTES;
 use crate::db::raw_pages::RawPages;
 use crate::db::{self, DbError, Sql};
 use crate::job::application::litestream_warning;
@@ -35,16 +39,35 @@ use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::job::options::RunOptions;
 use crate::job::throttle::Limits;
 use crate::job::upkeep::Upkeep;
-use crate::pages::access::{Header, Pages, Purpose};
+use crate::pages::access::{Pages, Purpose};
+use crate::pages::vacuum_order::sort_next_places;
 
 /// The stages that a [`Monitor`] hears of. Their rows are pages.
 pub(crate) const CHECKING: Stage = Stage::Scanning;
 pub(crate) const PACKING: Stage = Stage::Building;
+pub(crate) const MERGING: Stage = Stage::Deriving;
 const MOVING: Stage = Stage::Filling;
 
 /// How long the last checkpoint waits for the application's readers.
 const READER_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A step of `incremental_vacuum` ends with its sorted places, unless they are fewer than this.
+const STEP_PAGES_MIN: usize = 32;
 const POLL: Duration = Duration::from_millis(20);
+
+const CHECKS_IN_STEPS: &str = "the WAL has no room for one long read beside the application, so the \
+    file is checked in short reads, which cannot find a page that is used twice";
+
+/// What a shrink does before it returns the free pages.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tasks {
+    /// Merges partly empty pages.
+    pub packs: bool,
+    /// Merges the segments of FTS5 indexes.
+    pub optimizes_fts: bool,
+    /// It follows a repeated run that has changed no row, and so reads the whole file only for a
+    /// gain that is not negligible.
+    pub is_routine: bool,
+}
 
 /// What [`shrink`](crate::shrink()) has done.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -63,6 +86,12 @@ pub struct ShrinkReport {
     /// Whether the file keeps its length until the next complete checkpoint, because a reader
     /// still needs the former pages.
     pub awaits_checkpoint: bool,
+    /// The FTS5 tables whose segments were merged.
+    pub fts_optimized: Vec<String>,
+    /// What the truncation of a large WAL has returned.
+    pub wal_bytes_released: u64,
+    /// The size of a large WAL that could not be truncated, because others were using it.
+    pub wal_bytes_held: u64,
     /// What was written to the database and its WAL.
     pub bytes_written: u64,
     /// The number of write transactions.
@@ -115,11 +144,11 @@ fn survey_tables(db: &Path, conn: &Connection) -> Result<Vec<TableSpace>> {
     survey::tables(conn, if may_take_long { survey::THOROUGH_LEAVES } else { survey::QUICK_LEAVES })
 }
 
-/// Shrinks `db`, within the limits that are `asked` for meanwhile. If it `packs`, it first merges
-/// partly empty pages. A requested stop is [`RunError::Stopped`].
+/// Shrinks `db`, within the limits that are `asked` for meanwhile. A requested stop is
+/// [`RunError::Stopped`].
 pub(crate) fn run(
     db: &Path,
-    packs: bool,
+    tasks: Tasks,
     options: &RunOptions,
     asked: &Arc<Mutex<Limits>>,
     monitor: &dyn Monitor,
@@ -128,43 +157,106 @@ pub(crate) fn run(
     options.tuning.validate()?;
     check_available(db)?;
     let conn = db::open(db, db::Access::Write)?;
-    let (bytes_before, bytes_free) = measure(&conn)?;
-    let mut report = ShrinkReport { bytes_before, bytes_after: bytes_before, ..Default::default() };
+    let wal_bytes = wal::excess_bytes(db);
+    let (mut report, has_work) = find_work(db, &conn, tasks)?;
 
-    if packs {
-        report.tables = survey_tables(db, &conn)?;
-    }
-
-    // An earlier call may have ended before its last checkpoint.
-    let is_long = std::fs::metadata(db).is_ok_and(|meta| meta.len() > bytes_before);
-    if bytes_free == 0 && !is_long && survey::packable_bytes(&report.tables) == 0 {
-        report.bytes_packable = if packs { Some(0) } else { survey::estimate(&conn) };
-    } else {
+    let mut result = Ok(());
+    if has_work {
         // Without a WAL, a long read would block writers. Otherwise a refusal should write nothing.
         let checks_first =
-            db::is_in_wal_mode(db) || bytes_before <= crate::job::journal::SMALL_BYTES_MAX;
-        let checked = checks_first.then(|| check(&conn, options, monitor)).transpose()?;
+            db::is_in_wal_mode(db) || report.bytes_before <= crate::job::journal::SMALL_BYTES_MAX;
+        let checked = checks_first.then(|| check(db, &conn, options, monitor)).transpose()?;
         litestream_warning(&conn)?.inspect(|warning| monitor.warn(warning));
 
-        Upkeep::run((db, conn), options, monitor, |job| {
+        result = Upkeep::run((db, conn), options, monitor, |job| {
             job.pace.relayed = Some(Arc::clone(asked));
-            let header = checked.map_or_else(|| check(job.session.conn(), options, monitor), Ok)?;
+            if !checked.map_or_else(|| check(db, job.session.conn(), options, monitor), Ok)? {
+                monitor.warn(CHECKS_IN_STEPS);
+                census::check_in_steps(job)?;
+            }
             let _turn = wait_for_other_shrinks(db, job, monitor)?;
-            pack::run(job, &report.tables)?;
-            if header.has_auto_vacuum {
-                vacuum_in_steps(job)
-            } else {
-                compact::run(db, job, header)
-            }?;
-
-            report.awaits_checkpoint = !wait_until_shortened(db, job)?;
-            (report.bytes_after, report.bytes_free) = measure(job.session.conn())?;
-            report.bytes_packable = survey::estimate(job.session.conn());
-            (report.bytes_written, report.batches) = (job.pace.bytes_written(), job.pace.batches());
-            Ok(())
-        })?;
+            run_stages(db, job, tasks, options.sql.bytes_written_max, &mut report)
+        });
     }
-    Ok(ShrinkReport { seconds: started.elapsed().as_secs_f64(), ..report })
+    if matches!(result, Ok(()) | Err(RunError::Stopped(Stop::Budget(_)))) {
+        wal::truncate(db, wal_bytes, &mut report)?;
+    }
+    result.map(|()| ShrinkReport { seconds: started.elapsed().as_secs_f64(), ..report })
+}
+
+/// Returns the report of the database as it is, and whether there is anything to do.
+fn find_work(db: &Path, conn: &Connection, tasks: Tasks) -> Result<(ShrinkReport, bool)> {
+    let (bytes, bytes_free) = measure(conn)?;
+    let mut report =
+        ShrinkReport { bytes_before: bytes, bytes_after: bytes, bytes_free, ..Default::default() };
+    if tasks.optimizes_fts {
+        report.fts_optimized = search::find_indexes(conn)?;
+    }
+    if tasks.packs {
+        report.tables = if tasks.is_routine {
+            survey::tables(conn, survey::QUICK_LEAVES)?
+        } else {
+            survey_tables(db, conn)?
+        };
+    }
+
+    let packable = survey::packable_bytes(&report.tables);
+    let negligible = if tasks.is_routine { negligible_bytes(bytes) } else { 0 };
+    // An earlier call may have ended before its last checkpoint.
+    let is_long = std::fs::metadata(db).is_ok_and(|meta| meta.len() > bytes);
+    let has_work =
+        bytes_free + packable > negligible || is_long || !report.fts_optimized.is_empty();
+    if !has_work {
+        report.bytes_packable = if tasks.packs { Some(packable) } else { survey::estimate(conn) };
+        report.tables.retain(|table| table.skipped.is_some());
+    }
+    Ok((report, has_work))
+}
+
+/// A gain that is not worth another pass over a database of `bytes`. It is about twice what stays
+/// free for an application.
+fn negligible_bytes(bytes: u64) -> u64 {
+    bytes / 50 + NEGLIGIBLE_BYTES
+}
+
+/// Does the work on a database that is checked, and completes the `report`.
+fn run_stages(
+    db: &Path,
+    job: &mut Upkeep<'_>,
+    tasks: Tasks,
+    budget_bytes: Option<u64>,
+    report: &mut ShrinkReport,
+) -> Result<()> {
+    let has_auto_vacuum = job.session.conn().setting::<u8>("auto_vacuum")? != 0;
+    let release = |job: &mut Upkeep<'_>| {
+        if has_auto_vacuum { vacuum_in_steps(job) } else { compact::run(db, job, budget_bytes) }
+    };
+    // A job that may be stopped takes the cheapest gain first, although some pages then move twice.
+    let may_stop = budget_bytes.is_some() || job.pace.tuning().window.is_some();
+    if may_stop && report.bytes_free > negligible_bytes(report.bytes_before) {
+        release(job)?;
+    }
+
+    report.fts_optimized.iter().try_for_each(|table| search::optimize(job, table))?;
+    if tasks.packs && !report.fts_optimized.is_empty() {
+        report.tables = survey_tables(db, job.session.conn())?;
+    }
+    // Half of what is left of a budget is kept for returning the pages that packing frees.
+    let halfway = budget_bytes.map_or(u64::MAX, |bytes| bytes.midpoint(job.pace.bytes_written()));
+    if !pack::run(job, &report.tables, halfway)? {
+        release(job)?;
+        pack::run(job, &report.tables, u64::MAX)?;
+    }
+    release(job)?;
+    if !has_auto_vacuum {
+        compact::clear_free_pages(db, job)?;
+    }
+
+    report.awaits_checkpoint = !wait_until_shortened(db, job)?;
+    (report.bytes_after, report.bytes_free) = measure(job.session.conn())?;
+    report.bytes_packable = survey::estimate(job.session.conn());
+    (report.bytes_written, report.batches) = (job.pace.bytes_written(), job.pace.batches());
+    Ok(())
 }
 
 fn in_snapshot<T>(conn: &Connection, work: impl FnOnce(&Pages<'_>) -> Result<T>) -> Result<T> {
@@ -172,10 +264,17 @@ fn in_snapshot<T>(conn: &Connection, work: impl FnOnce(&Pages<'_>) -> Result<T>)
     work(&Pages::open(conn, Purpose::Shrinking)?)
 }
 
-/// Refuses a file that is damaged, or that this module does not understand.
-fn check(conn: &Connection, options: &RunOptions, monitor: &dyn Monitor) -> Result<Header> {
+/// Refuses a file that is damaged, or that this module does not understand. Returns false if the
+/// check has ended early, because the WAL grew too much.
+fn check(
+    db: &Path,
+    conn: &Connection,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<bool> {
+    let guard = wal::WalGuard::new(db, options.tuning.wal_bytes_max);
     in_snapshot(conn, |pages| {
-        census::check(pages, &|checked| {
+        census::check(pages, &guard, &|checked| {
             if options.cancel.load(Ordering::Relaxed) {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
@@ -187,8 +286,7 @@ fn check(conn: &Connection, options: &RunOptions, monitor: &dyn Monitor) -> Resu
                 ..Progress::default()
             });
             Ok(())
-        })?;
-        Ok(pages.header)
+        })
     })
 }
 
@@ -223,8 +321,10 @@ fn vacuum_in_steps(job: &mut Upkeep<'_>) -> Result<()> {
     while left > 0 {
         let (pages, budget) = (next_batch_pages(job)?.min(left), job.pace.budget());
         let done = job.session.transact_again(|conn| {
-            // Each row is one page. Its time varies, because SQLite searches the freelist for it.
             let (began, mut removed) = (Instant::now(), 0);
+            let places = sort_next_places(&Pages::open(conn, Purpose::Shrinking)?)?;
+            let pages = places.map_or(pages, |places| pages.min(places.max(STEP_PAGES_MIN) as u64));
+            // Each row is one page. Its time varies, because SQLite searches the freelist for it.
             db::each_row(conn, ("free pages", "PRAGMA incremental_vacuum"), [], &mut |_| {
                 removed += 1;
                 Ok(removed < pages && began.elapsed() < budget.time)

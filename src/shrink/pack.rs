@@ -8,7 +8,6 @@ use super::{PACKING, in_snapshot, next_batch_pages};
 use crate::db::schema::Object;
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
-use crate::job::pace::Next;
 use crate::job::upkeep::Upkeep;
 use crate::pages::access::{Pages, Purpose};
 use crate::pages::{LeafPath, Merge};
@@ -22,30 +21,33 @@ const SEEK_BYTES: u32 = 512 << 10;
 /// The most leaves of one transaction, which fit the connection's cache with their successors.
 const RUN_BYTES_MAX: u64 = 4 << 20;
 
-/// Packs the `tables` that are not skipped.
-pub(super) fn run(job: &mut Upkeep<'_>, tables: &[TableSpace]) -> Result<()> {
+/// Packs the `tables` that are not skipped. Returns false if it ends early, because the job has
+/// written `bytes_max`.
+pub(super) fn run(job: &mut Upkeep<'_>, tables: &[TableSpace], bytes_max: u64) -> Result<bool> {
     let expected = packable_bytes(tables);
     if expected == 0 {
-        return Ok(());
+        return Ok(true);
     }
-    pass(job, tables)?;
+    pass(job, tables, bytes_max)?;
     for _ in 1..PASSES_MAX {
-        if !job.pace.has_company() {
+        if !job.pace.has_company() || job.pace.bytes_written() >= bytes_max {
             break;
         }
         let left = survey::tables(job.session.conn(), survey::THOROUGH_LEAVES)?;
         if packable_bytes(&left) <= expected / MISSED_DIVISOR {
             break;
         }
-        pass(job, &left)?;
+        pass(job, &left, bytes_max)?;
     }
-    Ok(())
+    Ok(job.pace.bytes_written() < bytes_max)
 }
 
-fn pass(job: &mut Upkeep<'_>, tables: &[TableSpace]) -> Result<()> {
+fn pass(job: &mut Upkeep<'_>, tables: &[TableSpace], bytes_max: u64) -> Result<()> {
     let mut trees = tables.iter().flat_map(|table| &table.trees);
     job.pace.stage(PACKING, 0, trees.clone().map(|(_, leaves)| leaves).sum());
-    trees.try_for_each(|(name, _)| Tree { name, known: None, path: LeafPath::new() }.pack(job))
+    trees.try_for_each(|(name, _)| {
+        Tree { name, known: None, path: LeafPath::new() }.pack(job, bytes_max)
+    })
 }
 
 /// One pass over a b-tree.
@@ -58,11 +60,11 @@ struct Tree<'t> {
 
 impl Tree<'_> {
     /// Takes the write lock only where a snapshot, or the previous run, has shown a gain.
-    fn pack(&mut self, job: &mut Upkeep<'_>) -> Result<()> {
+    fn pack(&mut self, job: &mut Upkeep<'_>, bytes_max: u64) -> Result<()> {
         let mut expects_gain = false;
         // The application may append leaves faster than a paced pass reads them.
         let mut leaves_left = 2 * job.session.conn().setting::<u64>("page_count")?;
-        while leaves_left > 0 {
+        while leaves_left > 0 && job.pace.bytes_written() < bytes_max {
             let merge = if expects_gain { self.write(job)? } else { self.seek(job)? };
             let Some(merge) = merge else { return Ok(()) };
             let has_only_found = merge.frees_pages() && !expects_gain;
@@ -81,7 +83,7 @@ impl Tree<'_> {
     }
 
     fn seek(&mut self, job: &mut Upkeep<'_>) -> Result<Option<Merge>> {
-        job.pace.wait_while_paused(&mut job.session, Next::Reading)?;
+        job.before_snapshot()?;
         in_snapshot(job.session.conn(), |pages| {
             Ok(self.plan(pages, (SEEK_BYTES / pages.header.page_bytes).into())?)
         })

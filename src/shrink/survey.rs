@@ -1,23 +1,36 @@
 //! Estimates what packing would return for each table, and decides which ones are packed.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use rusqlite::Connection;
 use serde::Serialize;
 
+use super::wal::WalGuard;
 use super::{in_snapshot, measure};
 use crate::db::DbError;
 use crate::db::schema::{Object, Objects};
 use crate::job::error::Result;
+use crate::job::throttle::Tuning;
 use crate::pages::Fill;
 
 /// The leaves that are read for a suggestion, and for a list of tables.
 pub(super) const QUICK_LEAVES: usize = 2048;
 pub(super) const THOROUGH_LEAVES: usize = 32_768;
+/// The same, if the WAL has no room for a longer read.
+const HURRIED_LEAVES: usize = 256;
+/// A table is packed if one in so many of its merged leaves becomes free. Each is written twice.
+const TABLE_MERGED_PER_FREED: f64 = 12.0;
+/// The same for an index. One on random keys would gain about a tenth, and soon lose that again.
+const INDEX_MERGED_PER_FREED: f64 = 8.0;
+/// Merging so little is cheap, whatever it returns.
+const CHEAP_BYTES: u64 = 1 << 20;
 /// Less than this is not worth a suggestion after another command.
 pub(crate) const SUGGESTED_BYTES_MIN: u64 = 4 << 20;
 
 const GAINS_LITTLE: &str = "little to gain";
+const WRITES_MUCH: &str = "would write far more than it returns";
 /// A job may be writing the raw pages of its own b-trees, and relies on being the only one.
 const IS_OURS: &str = "kept by dotfill for a migration";
 
@@ -49,9 +62,16 @@ impl TableSpace {
         if fill.freed < 1.0 {
             return;
         }
+        let merged_per_freed =
+            if tree.kind == "index" { INDEX_MERGED_PER_FREED } else { TABLE_MERGED_PER_FREED };
         if is_ours(&tree.name) || is_ours(&tree.table) {
             self.skipped = Some(IS_OURS).filter(|_| is_ours(&tree.table));
+        } else if fill.freed * merged_per_freed < fill.merged_leaves
+            && bytes(fill.merged_leaves) > CHEAP_BYTES
+        {
+            self.skipped = self.trees.is_empty().then_some(WRITES_MUCH);
         } else {
+            self.skipped = None;
             self.bytes_packable += bytes(fill.freed.floor());
             self.trees.push((tree.name, fill.leaves as u64));
         }
@@ -62,24 +82,40 @@ fn is_ours(name: &str) -> bool {
     name.starts_with("_dotfill")
 }
 
+/// Reads about `sample_leaves` in one snapshot. Fewer are read if the WAL grows too much meanwhile.
+fn sample_tables(conn: &Connection, sample_leaves: usize) -> Result<Vec<TableSpace>> {
+    let db = Path::new(conn.path().unwrap_or_default());
+    let guard = WalGuard::new(db, Tuning::default().wal_bytes_max);
+    let has_ended = Cell::new(false);
+    let must_end = || {
+        has_ended.set(has_ended.get() || sample_leaves >= QUICK_LEAVES && guard.is_exceeded());
+        has_ended.get()
+    };
+    let mut by_name = BTreeMap::<String, TableSpace>::new();
+    in_snapshot(conn, |pages| {
+        for tree in Objects::of(conn).stored().all()?.into_iter().take_while(|_| !has_ended.get()) {
+            let fill = Fill::of(pages, tree.root(), sample_leaves, &must_end)?;
+            let table = by_name.entry(tree.table.to_ascii_lowercase()).or_insert_with(|| {
+                TableSpace { name: tree.table.clone(), ..TableSpace::default() }
+            });
+            table.add(tree, &fill, pages.header.page_bytes);
+        }
+        Ok(())
+    })?;
+    if has_ended.get() {
+        sample_tables(conn, HURRIED_LEAVES)
+    } else {
+        Ok(by_name.into_values().collect())
+    }
+}
+
 /// All tables, those that gain most for their size first. Reads about `sample_leaves`.
 pub(super) fn tables(conn: &Connection, sample_leaves: usize) -> Result<Vec<TableSpace>> {
-    let mut by_name = BTreeMap::<String, TableSpace>::new();
     // An empty file has no header.
-    if Objects::of(conn).stored().exists()? {
-        in_snapshot(conn, |pages| {
-            for tree in Objects::of(conn).stored().all()? {
-                let fill = Fill::of(pages, tree.root(), sample_leaves)?;
-                let table = by_name.entry(tree.table.to_ascii_lowercase()).or_insert_with(|| {
-                    TableSpace { name: tree.table.clone(), ..TableSpace::default() }
-                });
-                table.add(tree, &fill, pages.header.page_bytes);
-            }
-            Ok(())
-        })?;
+    if !Objects::of(conn).stored().exists()? {
+        return Ok(Vec::new());
     }
-
-    let mut tables: Vec<TableSpace> = by_name.into_values().collect();
+    let mut tables = sample_tables(conn, sample_leaves)?;
     tables.retain(|table| !is_ours(&table.name) || table.skipped.is_some());
     for table in tables.iter_mut().filter(|table| table.trees.is_empty()) {
         table.skipped.get_or_insert(GAINS_LITTLE);
@@ -97,8 +133,7 @@ pub(super) fn estimate(conn: &Connection) -> Option<u64> {
     tables(conn, QUICK_LEAVES).ok().map(|tables| packable_bytes(&tables))
 }
 
-/// Whether `packable` bytes are much for a database whose pages in use have `used` bytes. An index
-/// on random keys would gain about a tenth, and soon lose that again.
+/// Whether `packable` bytes are much for a database whose pages in use have `used` bytes.
 pub(crate) fn is_much(packable: u64, used: u64) -> bool {
     packable > 0 && packable >= used / 5
 }

@@ -46,9 +46,26 @@ impl Cursor {
         Ok(Walk::new(self, pages, None, target, limit).run()?.has_found)
     }
 
-    /// Moves pages until about `limit` are written. Returns the work, counted in written pages.
-    pub fn move_pages(&mut self, edit: &mut Edit<'_>, limit: u64) -> Result<u64, DbError> {
-        let (pages, target) = (edit.pages, edit.target);
+    /// Advances by about `count` pages, and returns those that it has read.
+    pub fn list_pages(
+        &mut self,
+        pages: &Pages<'_>,
+        freelist: &Freelist,
+        count: u64,
+    ) -> Result<Vec<u32>, DbError> {
+        self.check_mark(pages, freelist)?;
+        Ok(Walk::new(self, pages, None, u32::MAX, count / READS_PER_WRITE).run()?.read)
+    }
+
+    /// Moves pages that lie after `target`, until about `limit` are written. Returns the work,
+    /// counted in written pages.
+    pub fn move_pages(
+        &mut self,
+        edit: &mut Edit<'_>,
+        target: u32,
+        limit: u64,
+    ) -> Result<u64, DbError> {
+        let (pages, target) = (edit.pages, edit.target.max(target));
         self.check_mark(pages, edit.freelist())?;
         edit.sink_high_pages()?;
         Ok(Walk::new(self, pages, Some(edit), target, limit).run()?.work())
@@ -76,7 +93,7 @@ struct Walk<'w, 'e> {
     edit: Option<&'w mut Edit<'e>>,
     target: u32,
     limit: u64,
-    reads: u64,
+    read: Vec<u32>,
     writes: u64,
     /// Whether the cursor has moved. The limit applies only then, so every walk makes progress.
     has_advanced: bool,
@@ -97,7 +114,7 @@ impl<'w, 'e> Walk<'w, 'e> {
             edit,
             target,
             limit,
-            reads: 0,
+            read: Vec::new(),
             writes: 0,
             has_advanced: false,
             has_found: false,
@@ -105,7 +122,7 @@ impl<'w, 'e> Walk<'w, 'e> {
     }
 
     fn work(&self) -> u64 {
-        self.writes + self.reads / READS_PER_WRITE
+        self.writes + self.read.len() as u64 / READS_PER_WRITE
     }
 
     fn is_spent(&self) -> bool {
@@ -157,7 +174,7 @@ impl<'w, 'e> Walk<'w, 'e> {
             return Err(self.pages.damaged(from, "does not fit its b-tree"));
         }
         let (node, mut bytes) = self.pages.read_node(from)?;
-        self.reads += 1;
+        self.read.push(from);
         if self.cursor.path.len() == depth {
             self.cursor.path.push(0);
         }
@@ -198,7 +215,7 @@ impl<'w, 'e> Walk<'w, 'e> {
 
         loop {
             let (next, mut bytes) = self.pages.read_overflow(from, pages_after)?;
-            self.reads += 1;
+            self.read.push(from);
             let place = if next == 0 { None } else { self.place(next)? };
             if let Some(place) = place {
                 write_u32(&mut bytes, 0, place);

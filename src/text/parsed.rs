@@ -141,6 +141,17 @@ impl ParsedSql {
             && ["rebuild", "optimize", "integrity-check"].contains(&command.as_str())
     }
 
+    /// The table `f`, if it is exactly `INSERT INTO f (f) VALUES ('optimize')`.
+    pub fn optimized_table(&self) -> Option<String> {
+        let tokens = self.tokens();
+        let name = tokens.skip(tokens.skip(0, "insert into"), "main .");
+        let is_command = name > 0
+            && tokens.is(name + 1, "(")
+            && tokens.name(name + 2).eq_ignore_ascii_case(&tokens.name(name))
+            && tokens.skip(name + 3, ") values ( 'optimize' )") == tokens.all().end;
+        is_command.then(|| tokens.name(name))
+    }
+
     /// Whether it inserts the word `command` into the column that has its table's name, which is
     /// how a full-text index takes commands.
     pub fn is_command(&self, command: &str) -> bool {

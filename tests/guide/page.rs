@@ -48,7 +48,7 @@ pub fn play(file: &str, lines_max: usize) {
                     differing.push((block, printed));
                 }
             }
-            ("rust", _) => {}
+            ("rust" | "ini", _) => {}
             (other, _) => panic!("{file}:{at}: the test does not know what ```{other} means"),
         }
     }

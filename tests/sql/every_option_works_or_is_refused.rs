@@ -69,11 +69,23 @@ const TABLE: &[Row] = &[
     ("--window", ALL, stops_outside_the_window),
     ("--no-wait", ALL, is_steered_from_another_process),
     ("--threads 1 --hold-ms 5 --wal-bytes-max 4MiB --records-per-transaction 9", ALL, finishes),
-    ("--shrink --pack --disk-reserve 1MiB", ALL, |it| {
+    ("--shrink --pack --optimize-fts --disk-reserve 1MiB", ALL, |it| {
         assert_eq!(it.finish().json()["shrink"]["bytes_free"], 0);
     }),
     ("--retry", ALL, names_a_failing_row_and_continues),
     ("--close", ALL, cannot_be_rolled_back),
+    ("--forget", ALL, |it| {
+        it.finish();
+        assert_eq!(
+            it.program.ask("SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%'"),
+            ""
+        );
+    }),
+    ("--repeat", SQL, |it| {
+        it.finish();
+        it.program.ask("UPDATE t SET out = NULL");
+        it.finish();
+    }),
     ("--user-triggers skip", ALL, fires_no_trigger),
     ("--sqlite-version 3.30 --ignore-sqlite-version", ALL, finishes),
     ("--online-indexes --max-lock 1s --in-place", ALL, finishes),

@@ -110,7 +110,11 @@ impl Waiting<'_> {
             // Opened anew each time, so that a transaction that others left half done is undone.
             file.check()?;
             let conn = db::open(self.db, Access::Read)?;
-            let look = self.look(&conn)?;
+            let look = match self.look(&conn) {
+                // With `--forget`, the other process has left no result.
+                Err(RunError::Refused { .. }) if self.repeats() => return Ok(Ended::Free(None)),
+                look => look?,
+            };
             let Some(holder) = &look.holder else { return Ok(Ended::Free(None)) };
             let first = *first.get_or_insert(holder.token);
             if let Some(ended) = self.judge(&conn, &look, holder, first)? {
@@ -134,6 +138,10 @@ impl Waiting<'_> {
         }
     }
 
+    fn repeats(&self) -> bool {
+        self.options.sql.repeats(self.migration)
+    }
+
     /// Whether the runner was silent, and is asked to beat now.
     fn asked(&self, holder: &Holder) -> Result<bool, DbError> {
         if holder.lease != Some(SILENT) {
@@ -155,8 +163,8 @@ impl Waiting<'_> {
         let Some(row) = row else {
             return Err(RunError::refused(
                 id,
-                "another process removed it with `dotfill forget`",
-                "repeat the command to start it again",
+                "another process removed it with `dotfill forget` or --forget, or after a refusal",
+                "unless that process has succeeded, repeat the command to start it again",
             ));
         };
         let changes = ChangeRow::of(&snapshot, id)?;
@@ -185,6 +193,8 @@ impl Waiting<'_> {
                 }
                 false
             }
+            // The runner may have finished only an interrupted run so far.
+            Phase::Following | Phase::Closed if self.repeats() && holder.owner().is_some() => false,
             Phase::Following => !self.options.close && !self.options.follow,
             Phase::Closed => true,
             Phase::Filling | Phase::Applying | Phase::Applied => false,
@@ -192,7 +202,13 @@ impl Waiting<'_> {
         if wanted && recorded(&look.row).is_some_and(|proof| proof.token >= first) {
             let options = looking(self.options);
             return match attest(self.db, self.migration, &options, self.monitor) {
-                Ok(proof) => Ok(Some(Ended::Told(Box::new(told(proof))))),
+                Ok(proof) => {
+                    let mut report = told(proof);
+                    if self.repeats() {
+                        crate::script::report(conn, self.migration, &mut report)?;
+                    }
+                    Ok(Some(Ended::Told(Box::new(report))))
+                }
                 Err(RunError::Interrupted { .. }) => self.stopped(&Stop::Interrupted).map(Some),
                 // The triggers went with a table that was rebuilt: whoever is free puts them back.
                 Err(RunError::Refused { .. }) if free => Ok(Some(Ended::Free(None))),

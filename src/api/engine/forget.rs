@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use rusqlite::{Connection, TransactionBehavior};
 use serde::Serialize;
 
-use super::choice::engine_of;
+use super::choice::{Call, engine_of};
 use crate::db::cluster::wake_agent;
 use crate::db::{self, Doing};
 use crate::derived::kind::set::epoch::standing;
@@ -100,6 +100,41 @@ pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetRe
         db::make_durable(db)?;
         done
     })
+}
+
+/// Forgets a SQL file whose first run was refused under its lease, unless that run has had an effect.
+pub(super) fn forget_refused(&Call { db, migration, options, monitor }: &Call<'_>) {
+    let id = migration.id.as_str();
+    let is_unused = |conn: &Connection| -> Result<bool> {
+        Ok(matches!(Phase::of(conn, id)?, Some(Phase::Filling | Phase::Failed))
+            && held_by(conn, id)?.is_none()
+            && crate::script::has_no_effect(conn, id)?)
+    };
+    let forget = || -> Result<()> {
+        let sqlite_version = || db::application::version(&db::open(db, db::Access::Read)?);
+        let (known, mut is_discarded) = (sqlite_version()?, false);
+        super::history::write(db, options, |conn| {
+            is_discarded = is_unused(conn)?;
+            if is_discarded {
+                super::history::discard(conn, id)?;
+                MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
+            }
+            Ok(())
+        })?;
+        if is_discarded {
+            forget_with(db, id, options)?;
+        }
+        if let (Some(version), None) = (known, sqlite_version()?.or(options.sql.sqlite_version)) {
+            monitor.warn(&format!(
+                "the database's header no longer names the application's SQLite; pass \
+                 --sqlite-version {version} to the next run"
+            ));
+        }
+        Ok(())
+    };
+    if let Err(error) = forget() {
+        monitor.warn(&format!("dotfill's tables stay until `rollback` and `forget`: {error}"));
+    }
 }
 
 fn check_forgettable(conn: &Connection, db: &Path, id: &str, unfit: Option<&str>) -> Result<()> {

@@ -105,7 +105,7 @@ pub(crate) fn record_as_applied(
 }
 
 /// Removes what is kept of a file's run.
-fn discard(conn: &Connection, id: &str) -> Result<(), DbError> {
+pub(super) fn discard(conn: &Connection, id: &str) -> Result<(), DbError> {
     script::forget(conn, id)?;
     ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))
 }

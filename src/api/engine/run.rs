@@ -72,6 +72,7 @@ fn run_or_wait(
     let began = Instant::now();
     let engine = engine_of(migration);
     engine.check_options(migration, options)?;
+    let claiming = first_claim(db, migration, options)?;
     engine.reconcile(Call { db, migration, options, monitor })?;
     let options = &begin_again_after_rollback(db, migration, options)?;
     let migration = &*engine.local_share(Call { db, migration, options, monitor })?;
@@ -92,7 +93,34 @@ fn run_or_wait(
     {
         return Ok(report.timed(began));
     }
-    claim_or_wait(Call { db, migration, options, monitor }, conn, findings, began)
+    let is_new_file = migration.script().is_some()
+        && options.sql.rollback.is_none()
+        && conn
+            .as_ref()
+            .is_some_and(|conn| matches!(Phase::of(conn, migration.id.as_str()), Ok(None)));
+    let call = || Call { db, migration, options, monitor };
+    let result = claim_or_wait(call(), conn, findings, claiming, began);
+    if is_new_file && result.as_ref().is_err_and(is_refusal) {
+        super::forget::forget_refused(&call());
+    }
+    result
+}
+
+fn is_refusal(error: &RunError) -> bool {
+    matches!(error, RunError::Blocked { .. } | RunError::Refused { .. } | RunError::Migration(_))
+}
+
+/// A file that repeats takes its lease only if nobody has held that since this call began.
+/// Otherwise it gets the other process's result, so that two at once do the work once.
+fn first_claim(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Claiming> {
+    /// No lease has this token.
+    const NO_HOLDER: (i64, i64) = (0, 0);
+    if !options.sql.repeats(migration) {
+        return Ok(Claiming::Now(None));
+    }
+    let holder = Holder::read(&db::open(db, Access::Read)?, migration.id.as_str())?;
+    let free = holder.filter(Holder::is_free).map(|holder| (holder.token, holder.heartbeat));
+    Ok(Claiming::Now(Some(free.unwrap_or(NO_HOLDER))))
 }
 
 /// Runs the migration under its lease. Waits while another process holds that, and begins again
@@ -101,11 +129,11 @@ fn claim_or_wait(
     Call { db, migration, options, monitor }: Call<'_>,
     mut conn: Option<Connection>,
     mut findings: Findings,
+    mut claiming: Claiming,
     began: Instant,
 ) -> Result<RunReport> {
     let (engine, clock) = (engine_of(migration), SystemClock::new());
     let mut options = options.clone();
-    let mut claiming = Claiming::Now(None);
     let (mut first, mut altered, mut missed) = (None, 0, 0);
     loop {
         let opened = conn.take().map_or_else(|| session::open(db), Ok).map_err(RunError::from);
@@ -199,7 +227,7 @@ fn settled(
         Phase::Failed if !options.retry => {
             engine_of(migration).check_may_resume(conn, &row, migration).map(|()| None)
         }
-        Phase::Closed if options.close => {
+        Phase::Closed if options.close && !options.sql.repeats(migration) => {
             if !conn.is_readonly("main").unwrap_or(true) {
                 rule::restore(conn, db, options)?;
             }

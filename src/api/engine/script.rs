@@ -80,14 +80,15 @@ impl Engine for ScriptEngine {
                     && row.digest == job.migration.digest
             })
         });
-        let ready = if job.options.close { way_back::give_up(&mut job) } else { Ok(()) };
+        let repeats = job.options.sql.repeats(job.migration);
+        let ready = if job.options.close || repeats { way_back::give_up(&mut job) } else { Ok(()) };
         let result = split_stop(
             ready.and_then(|()| script::run(&mut job, findings.0, &mut report.rows_written)),
         )
         .and_then(|done| {
             script::report(job.conn(), job.migration, &mut report)?;
             if let Some(script) = &mut report.script {
-                script.ran_earlier = was_finished && report.rows_written == 0;
+                script.ran_earlier = was_finished && !repeats && report.rows_written == 0;
             }
             Ok((report, done.err()))
         });

@@ -39,7 +39,7 @@ pub fn run_all(
 fn run_pending(db: &Path, mut files: Vec<&Migration>, options: &Options) -> Result<Vec<RunReport>> {
     let mut reports = Vec::new();
     loop {
-        files = pending(db, files)?;
+        files = pending(db, files, options)?;
         if files.is_empty() {
             return Ok(reports);
         }
@@ -63,13 +63,19 @@ fn run_pending(db: &Path, mut files: Vec<&Migration>, options: &Options) -> Resu
     }
 }
 
-/// Leaves out the files that are finished. One that was edited since stays: its run judges the edit.
-fn pending<'m>(db: &Path, files: Vec<&'m Migration>) -> Result<Vec<&'m Migration>> {
+/// Leaves out the files that are finished and do not repeat. One that was edited since stays: its run judges the edit.
+fn pending<'m>(
+    db: &Path,
+    files: Vec<&'m Migration>,
+    options: &Options,
+) -> Result<Vec<&'m Migration>> {
     let ids: Vec<String> = files.iter().map(|file| file.id.to_string()).collect();
     let unfinished = files.into_iter().zip(standing::read(db, &ids)?).filter(|(file, standing)| {
-        standing.as_ref().is_none_or(|known| {
-            !matches!(known.phase, Phase::Following | Phase::Closed) || known.digest != file.digest
-        })
+        options.run.sql.repeats(file)
+            || standing.as_ref().is_none_or(|known| {
+                !matches!(known.phase, Phase::Following | Phase::Closed)
+                    || known.digest != file.digest
+            })
     });
     Ok(unfinished.map(|(file, _)| file).collect())
 }

@@ -167,7 +167,7 @@ pub fn shrink(db: impl AsRef<Path>, options: &Options) -> Result<ShrinkReport> {
     caught("shrinking the file", || {
         crate::shrink::run(
             db.as_ref(),
-            options.pack,
+            options.shrink,
             &options.run,
             &std::sync::Arc::default(),
             options.monitor.as_ref(),

@@ -27,14 +27,20 @@ pub struct Options {
     pub(super) plan: PlanOptions,
     pub(super) monitor: Arc<dyn Monitor>,
     integrity: bool,
-    pub(super) pack: bool,
+    pub(super) shrink: crate::shrink::Tasks,
 }
 
 impl Options {
     /// The defaults: all cores, no rate limit, no progress reports.
     pub fn new() -> Self {
         let (run, plan) = (RunOptions::default(), PlanOptions::default());
-        Self { run, plan, monitor: Arc::new(Quiet), integrity: false, pack: false }
+        Self {
+            run,
+            plan,
+            monitor: Arc::new(Quiet),
+            integrity: false,
+            shrink: crate::shrink::Tasks::default(),
+        }
     }
 
     /// Sends progress and log messages to `monitor`.
@@ -89,6 +95,12 @@ impl Options {
     /// Skips and counts the rows for which a statement of a SQL file fails.
     pub fn skip_errors(mut self, skip_errors: bool) -> Self {
         self.run.sql.skip_errors = skip_errors;
+        self
+    }
+
+    /// Runs a SQL file afresh on each call, as for a nightly purge. Only the last run can be rolled back.
+    pub fn repeat(mut self, repeat: bool) -> Self {
+        self.run.sql.repeat = repeat;
         self
     }
 
@@ -299,7 +311,13 @@ impl Options {
 
     /// Makes [`shrink`](crate::shrink()) merge partly empty pages first, like an online `VACUUM`.
     pub fn pack(mut self, pack: bool) -> Self {
-        self.pack = pack;
+        self.shrink.packs = pack;
+        self
+    }
+
+    /// Makes [`shrink`](crate::shrink()) remove deleted entries from FTS5 indexes first.
+    pub fn optimize_fts(mut self, optimize_fts: bool) -> Self {
+        self.shrink.optimizes_fts = optimize_fts;
         self
     }
 

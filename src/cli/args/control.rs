@@ -98,6 +98,9 @@ pub struct Run {
     /// Close the migration once it is verified
     #[arg(long)]
     pub close: bool,
+    /// Then also forget it, which removes dotfill's tables unless another migration needs them
+    #[arg(long, conflicts_with_all = ["follow", "prepare", "reversible", "baseline"])]
+    pub forget: bool,
     /// Also export the values to a folder for `apply`; - for standard output
     #[arg(long, value_name = "DIR|-")]
     pub deltas: Option<String>,
@@ -109,6 +112,8 @@ pub struct Run {
     pub shrink: bool,
     #[arg(long, requires = "shrink", help = text::PACK)]
     pub pack: bool,
+    #[arg(long, id = "optimize-fts", requires = "shrink", help = text::OPTIMIZE_FTS)]
+    pub optimize_fts: bool,
     /// Retry a migration that has failed permanently
     #[arg(long)]
     pub retry: bool,
@@ -205,6 +210,8 @@ pub struct Close {
     pub shrink: bool,
     #[arg(long, requires = "shrink", help = text::PACK)]
     pub pack: bool,
+    #[arg(long, id = "optimize-fts", requires = "shrink", help = text::OPTIMIZE_FTS)]
+    pub optimize_fts: bool,
     /// Close derived columns although a replica is known to be behind
     #[arg(long)]
     pub anyway: bool,

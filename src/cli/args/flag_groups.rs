@@ -11,7 +11,10 @@ const FIRST_FLAGS: &str = "migration db close atomic together prepare prove reve
 
 /// Each task with its flags, the common tasks first.
 const TASKS: [(&str, &str); 13] = [
-    ("SQL files", "atomic prepare in-place max-lock foreign-keys double-quoted-text user-triggers"),
+    (
+        "SQL files",
+        "repeat atomic prepare in-place max-lock foreign-keys double-quoted-text user-triggers",
+    ),
     ("The proof", "prove no-proof"),
     ("Keeping or discarding old values", "reversible no-undo drop-anyway"),
     ("After a failure", "skip-errors left retry run-again"),
@@ -25,7 +28,10 @@ const TASKS: [(&str, &str); 13] = [
         "Speed and pauses",
         "threads hold-ms batch-rows-max rows-per-second bytes-per-second pause-when window stage no-pages",
     ),
-    ("Disk", "shrink pack disk-reserve temp-dir wal-bytes-max bytes-written-max linked"),
+    (
+        "Disk",
+        "shrink pack optimize-fts disk-reserve temp-dir wal-bytes-max bytes-written-max linked",
+    ),
     ("Monitoring", "listen on-event"),
     ("Several processes", "no-wait lease-seconds"),
     ("Several databases", "first max-failures recheck"),

@@ -21,6 +21,9 @@ pub struct Shrink {
     /// First merge partly empty pages, which returns about as much as VACUUM
     #[arg(long)]
     pub pack: bool,
+    /// First remove deleted entries from FTS5 indexes, by merging their segments in short steps
+    #[arg(long, id = "optimize-fts")]
+    pub optimize_fts: bool,
     /// List the free and the packable bytes of each table; writes nothing
     #[arg(long, id = "dry-run")]
     pub dry_run: bool,

@@ -76,15 +76,21 @@ fn partial_job(command: &Command) -> Job {
 
 fn without_job(command: &Command) -> Run {
     match command {
-        Command::Run(args) | Command::Adapter(args) => args.clone(),
+        Command::Run(args) | Command::Adapter(args) => {
+            Run { close: args.close || args.forget, ..args.clone() }
+        }
         Command::Plan(args) => of_plan(args),
         Command::Rollback(args) => of_rollback(args),
-        Command::Shrink(args) => {
-            Run { pack: args.pack, dry_run: args.dry_run, ..of_names(&[], &args.db) }
-        }
+        Command::Shrink(args) => Run {
+            pack: args.pack,
+            optimize_fts: args.optimize_fts,
+            dry_run: args.dry_run,
+            ..of_names(&[], &args.db)
+        },
         Command::Close(args) => Run {
             shrink: args.shrink,
             pack: args.pack,
+            optimize_fts: args.optimize_fts,
             code: args.code.clone(),
             ..of_folder(&args.target)
         },

@@ -63,6 +63,9 @@ pub struct Waivers {
     /// Run statements that have already run under another file name
     #[arg(long, id = "run-again")]
     pub run_again: bool,
+    /// Run the file afresh each time, as for a nightly purge; only the last run can be rolled back
+    #[arg(long)]
+    pub repeat: bool,
     /// Drop a table or column although the application has written it since it was read
     #[arg(long, id = "drop-anyway")]
     pub drop_anyway: bool,

@@ -27,6 +27,7 @@ pub const DERIVE: &str = "Fill a SQL file's columns on each replica, without cha
 pub const LEFT: &str = "List the rows that a SQL file has left alone, or that fail its \
     proof, in this file as JSON lines";
 pub const SHRINK: &str = "Afterwards, return the file's free space to the file system";
+pub const OPTIMIZE_FTS: &str = "With --shrink, first remove deleted entries from FTS5 indexes";
 pub const PACK: &str = "With --shrink, first merge partly empty pages, as VACUUM would";
 pub const FLEET: &str =
     "The fleet's folder: fleet.toml lists the replicas, and `ack` writes its files there";

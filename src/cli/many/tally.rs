@@ -51,6 +51,8 @@ pub(super) struct Tally {
     /// What `shrink` has left in all databases, or has found there with `--dry-run`.
     free_bytes: u64,
     packable_bytes: u64,
+    /// The sizes of the shrunk databases, before and after.
+    shrunk_bytes: [u64; 2],
 }
 
 /// A reason that several databases share.
@@ -105,6 +107,10 @@ impl Tally {
         self.planned.extend(steps.chain([about]).flat_map(planned));
         self.free_bytes += about["bytes_free"].as_u64().unwrap_or(0);
         self.packable_bytes += about["bytes_packable"].as_u64().unwrap_or(0);
+        let shrink = about.get("shrink").unwrap_or(about);
+        for (sum, key) in self.shrunk_bytes.iter_mut().zip(["bytes_before", "bytes_after"]) {
+            *sum += shrink[key].as_u64().unwrap_or(0);
+        }
         if let Some(reason) = &answer.reason {
             self.reasons.insert(path.to_owned(), (answer.outcome, reason.clone()));
         }
@@ -241,7 +247,7 @@ impl Tally {
     }
 
     pub fn json(&self, seconds: f64) -> Value {
-        json!({
+        let mut about = json!({
             "files": self.files(),
             "files_done": self.done() + self.count(State::Idle),
             "files_unchanged": self.count(State::Unchanged),
@@ -254,7 +260,12 @@ impl Tally {
             "rows": self.rows,
             "seconds": seconds,
             "causes": self.causes(),
-        })
+        });
+        if let [before @ (1..), after] = self.shrunk_bytes {
+            about["bytes_before"] = before.into();
+            about["bytes_after"] = after.into();
+        }
+        about
     }
 
     pub fn lines(&self, verb: Verb, journal: Option<String>, seconds: f64) -> Lines {
@@ -275,6 +286,10 @@ impl Tally {
                     format!("{} {what}; --json has each database's count", units::count(rows)),
                 ));
             }
+        }
+        if self.shrunk_bytes[0] > 0 {
+            let [before, after] = self.shrunk_bytes.map(units::bytes);
+            lines.push(("size", format!("{before} before, and {after} now")));
         }
         if verb == Verb::Shrink && self.free_bytes + self.packable_bytes > 0 {
             let [free, packable] = [self.free_bytes, self.packable_bytes].map(units::bytes);

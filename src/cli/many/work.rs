@@ -80,11 +80,14 @@ impl<'w> Work<'w> {
         };
         let is_by_file = is_run && !context.is_named_by_id() && context.flags().deltas.is_none();
         let migrations = if is_by_file { context.migrations()? } else { Vec::new() };
+        check_may_forget(&migrations, context)?;
         // The journal is about these migrations, and a tool's folder may have others that dotfill cannot run.
         let has_journal = is_by_file
             && migrations.len() == ids.len()
             && !context.flags().recheck
             && !context.flags().shrink
+            && !context.flags().forget
+            && !migrations.iter().any(|file| context.repeats(file))
             && !context.follows();
         let journal = has_journal.then(|| open_journal(&migrations, context)).transpose()?;
         Ok(Self {
@@ -168,6 +171,7 @@ impl<'w> Work<'w> {
         };
         self.context.args.verb == Verb::Run
             && !self.context.follows()
+            && !self.context.flags().forget
             && is_done_or_renamed()
             && self.standings(&file.path).is_some_and(|all| all.iter().any(is_unfinished))
     }
@@ -301,7 +305,7 @@ impl<'w> Work<'w> {
             context.check_names(&file.path)?;
             match self.single_step(file, turn) {
                 Some(migration) => run_at_once(migration, context),
-                None => crate::cli::shrink::after(context, sequence::run).map(drop),
+                None => crate::cli::cleanup::run_with(context, sequence::run).map(drop),
             }
         })
     }
@@ -404,6 +408,20 @@ impl<'w> Work<'w> {
 
 pub(super) fn has_rate(tuning: &Tuning) -> bool {
     tuning.rows_per_second.or(tuning.bytes_per_second).is_some()
+}
+
+/// Refuses `--forget` if nothing else would tell the next command which databases are finished.
+fn check_may_forget(migrations: &[Migration], context: &Context) -> Result<(), Failure> {
+    let has_history = context.part.sequence.as_ref().is_some_and(|folder| folder.tool.is_some());
+    let all_repeat = !migrations.is_empty() && migrations.iter().all(|file| context.repeats(file));
+    if !context.flags().forget || has_history || all_repeat {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        "with --forget, a command that is repeated after a failure would migrate the finished \
+         databases again; pass --close and run `dotfill forget` afterwards, or add --repeat if the \
+         file may run twice",
+    ))
 }
 
 /// Opens the journal of these migrations in the working directory.

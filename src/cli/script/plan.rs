@@ -299,6 +299,9 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
                 rows(plan.rows_total)
             ),
         ),
+        None if plan.merges_search_index => {
+            ("merge", "rewrites the search index in short steps".to_owned())
+        }
         None => {
             ("lock", format!("one transaction of about {}", units::estimate(plan.lock_seconds)))
         }

@@ -153,6 +153,7 @@ impl<'s> Step<'s> {
             self.survey.states[self.at].as_ref().filter(|_| self.survey.is_verified(self.at));
         let is_same = self.is_same();
         match (verb, standing.phase, state) {
+            (Verb::Run | Verb::Plan, ..) if self.repeats() => None,
             (Verb::Run, _, Some(State::Pending | State::Passed)) => None,
             (Verb::Plan, _, Some(State::Pending)) if standing.has_written_history => {
                 Some("ran earlier, but its history row is gone or outdated: `run` runs it again")
@@ -190,8 +191,14 @@ impl<'s> Step<'s> {
         both.is_some_and(|(standing, migration)| standing.digest == migration.digest)
     }
 
+    fn repeats(&self) -> bool {
+        let file = self.sequence.items[self.at].migration.as_ref();
+        file.is_ok_and(|file| self.context.repeats(file))
+    }
+
     fn is_superseded(&self) -> bool {
         self.survey.is_verified(self.at)
+            && !self.repeats()
             && self.is_same()
             && self.survey.states[self.at] != Some(State::Pending)
             && (self.at + 1..self.sequence.items.len())

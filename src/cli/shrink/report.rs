@@ -10,8 +10,18 @@ use crate::shrink::{ShrinkReport, TableSpace};
 /// The most tables that one line names.
 const NAMES_SHOWN: usize = 20;
 
-pub(super) fn render(report: &ShrinkReport, db: &Path) -> String {
+pub(in crate::cli) fn render(report: &ShrinkReport, db: &Path) -> String {
     let mut lines = table_lines(&report.tables);
+    if !report.fts_optimized.is_empty() {
+        lines.push(("merged", output::visible(&report.fts_optimized.join(", "))));
+    }
+    if report.wal_bytes_released > 0 {
+        lines.push(("WAL", format!("{} released", units::bytes(report.wal_bytes_released))));
+    }
+    if report.wal_bytes_held > 0 {
+        let size = units::bytes(report.wal_bytes_held);
+        lines.push(("WAL", format!("keeps its {size}, because another connection is using it")));
+    }
     if report.bytes_free > 0 {
         lines.push(("free", format!("{} stay in the file", units::bytes(report.bytes_free))));
     }
@@ -31,6 +41,8 @@ pub(super) fn render(report: &ShrinkReport, db: &Path) -> String {
     let after = units::bytes(report.bytes_after);
     let headline = if report.bytes_after < report.bytes_before {
         format!("shrunk from {} to {after}", units::bytes(report.bytes_before))
+    } else if report.wal_bytes_released > 0 {
+        format!("its WAL is truncated; it has {after}")
     } else {
         format!("nothing released; it has {after}")
     };

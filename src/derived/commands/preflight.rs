@@ -25,6 +25,7 @@ pub(crate) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
         (sql.skip_errors, "--skip-errors", ", and write on_error = \"skip\" in the change"),
         (sql.no_undo, "--no-undo", ": derived values need no undo log"),
         (sql.run_again, "--run-again", ": running a TOML file again changes nothing"),
+        (sql.repeat, "--repeat", ": each run already derives the rows that have changed"),
         (sql.drop_anyway, "--drop-anyway", ": a TOML file drops nothing"),
         (sql.history.is_some() && !migration.is_translated(), "--record", ""),
         (sql.atomic, "--atomic", ""),

@@ -101,6 +101,9 @@ pub struct StatementPlan {
     pub verb: Option<String>,
     /// Whether it is a check or maintenance, which runs after the switch if there is one.
     pub is_upkeep: bool,
+    /// Whether it is an `'optimize'` that runs in steps.
+    #[serde(skip)]
+    pub(crate) merges_search_index: bool,
     /// Why it is evaluated whole before its first write, if it is.
     pub evaluated_whole: Option<String>,
     /// The rows that it goes through.

@@ -53,6 +53,9 @@ pub struct ScriptReport {
     pub switched_at: Option<String>,
     /// Whether the file was finished before this run began, so that this run has changed no row.
     pub ran_earlier: bool,
+    /// Whether the file repeats. All counts but `bytes_written` are then those of its last run.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub repeats: bool,
     /// The longest time for which this run alone has blocked other writers with something that has no online way.
     pub lock_seconds: Option<f64>,
     /// Whether the file has nothing but maintenance such as `VACUUM`, so that a rollback would change nothing.

@@ -151,6 +151,19 @@ pub fn event(conn: &Connection, migration: &str, kind: &str, detail: &str) -> Re
     conn.run(what, &old, [migration, kind]).map(drop)
 }
 
+/// Deletes the samples and the events of a migration's earlier runs. Of the events that later
+/// commands read, such as the request, the newest stays.
+pub(crate) fn clear_history(conn: &Connection, migration: &str) -> Result<(), DbError> {
+    let what = "delete the records of earlier runs";
+    let events = "DELETE FROM _dotfill_events WHERE migration = ?1 AND (\
+                  kind IN ('started', 'verified', 'closed', 'failed', 'warning', ?2) OR id NOT IN \
+                  (SELECT max(id) FROM _dotfill_events WHERE migration = ?1 GROUP BY kind))";
+    conn.run(what, events, [migration, lease::ROWS_EVENT])?;
+    conn.run(what, "DELETE FROM _dotfill_samples WHERE migration = ?1", [migration])?;
+    let rows = "UPDATE _dotfill_runner SET rows_before = 0 WHERE migration = ?1";
+    conn.run(what, rows, [migration]).map(drop)
+}
+
 /// The detail of the newest event of one kind, with its number: a later event has a larger one.
 pub fn last_event(
     conn: &Connection,

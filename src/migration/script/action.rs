@@ -32,6 +32,8 @@ pub(crate) enum Upkeep {
     /// `PRAGMA integrity_check` or `quick_check`.
     CheckIntegrity,
     Optimize,
+    /// The `'optimize'` of this FTS5 table. The rehearsal recognises it, because that needs the schema.
+    MergeSearchIndex(String),
     Analyze,
     Reindex,
     /// `PRAGMA incremental_vacuum`, of so many pages or of all.

@@ -4,6 +4,8 @@ use super::Statement;
 
 /// The comment that has the effect of `--derive`.
 pub(crate) const DERIVE: &str = "-- dotfill: derive";
+/// The comment that has the effect of `--repeat`.
+pub(crate) const REPEAT: &str = "-- dotfill: repeat";
 
 /// The words after `dotfill:` of each such comment, with its line.
 pub(crate) fn all(text: &str) -> impl Iterator<Item = (usize, &str)> {
@@ -19,30 +21,36 @@ fn marked_by<'t>(text: &'t str, opener: &'static str) -> impl Iterator<Item = (u
     })
 }
 
-/// Whether the file begins with [`DERIVE`]. One that is misplaced or misspelled is an error with
-/// its line: if it were ignored, every row would be sent to every replica.
-pub(super) fn is_derived(text: &str, statements: &[Statement]) -> Result<bool, (usize, String)> {
+/// Whether the file begins with `directive`, which is [`DERIVE`] or [`REPEAT`]. One that is misplaced
+/// or misspelled is an error with its line: if it were ignored, every row would be sent to every
+/// replica, or a nightly purge would run only once.
+pub(super) fn begins_with(
+    text: &str,
+    statements: &[Statement],
+    directive: &str,
+) -> Result<bool, (usize, String)> {
+    let keyword = directive.rsplit(' ').next().unwrap_or_default();
     let error =
-        |line| (line, format!("write `{DERIVE}` exactly so, and before the first statement"));
-    if let Some((line, _)) = marked_by(text, "/*").find(|(_, words)| means_derive(words)) {
+        |line| (line, format!("write `{directive}` exactly so, and before the first statement"));
+    if let Some((line, _)) = marked_by(text, "/*").find(|(_, words)| resembles(words, keyword)) {
         return Err(error(line));
     }
 
-    let mut is_derived = false;
-    for (line, words) in all(text).filter(|(_, words)| means_derive(words)) {
+    let mut is_found = false;
+    for (line, words) in all(text).filter(|(_, words)| resembles(words, keyword)) {
         let is_late = statements.first().is_some_and(|first| first.line < line);
-        if is_late || !first_word(words).eq_ignore_ascii_case("derive") {
+        if is_late || !first_word(words).eq_ignore_ascii_case(keyword) {
             return Err(error(line));
         }
-        is_derived = true;
+        is_found = true;
     }
-    Ok(is_derived)
+    Ok(is_found)
 }
 
-/// Whether `words` begin with "derive", or with a mistake for it.
-fn means_derive(words: &str) -> bool {
+/// Whether `words` begin with `keyword`, or with a mistake for it.
+fn resembles(words: &str, keyword: &str) -> bool {
     let word = first_word(words).trim_start_matches('-').to_ascii_lowercase();
-    word.starts_with("deriv") || strsim::osa_distance(&word, "derive") <= 1
+    word.starts_with(keyword.trim_end_matches('e')) || strsim::osa_distance(&word, keyword) <= 1
 }
 
 fn first_word(words: &str) -> &str {

@@ -241,6 +241,7 @@ impl Script {
             statements: Vec::new(),
             unclosed_comment: None,
             is_derived: false,
+            repeats: false,
             roster: None,
             members: Vec::new(),
         }

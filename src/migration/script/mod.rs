@@ -43,9 +43,25 @@ pub struct Script {
     pub(crate) unclosed_comment: Option<usize>,
     /// Whether it says that it must run as with `--derive`.
     pub(crate) is_derived: bool,
+    /// Whether it says that it must run as with `--repeat`.
+    pub(crate) repeats: bool,
     /// Of a group of files.
     roster: Option<group::Roster>,
     members: Vec<group::Member>,
+}
+
+#[cfg(feature = "cli")]
+impl Script {
+    /// Whether it deletes rows, and leaves a schema on which it could run again.
+    pub(crate) fn is_purge(&self) -> bool {
+        let deletes = |one: &Statement| one.action == Action::Rows && one.text.has_clause("delete");
+        let runs_once = |one: &Statement| {
+            matches!(one.action, Action::Schema(_))
+                && one.temporary == Temporary::No
+                && !one.text.has_phrase("if not exists")
+        };
+        self.statements.iter().any(deletes) && !self.statements.iter().any(runs_once)
+    }
 }
 
 /// One statement, with the pragmas that are in force for it.
@@ -130,10 +146,11 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
         let problem = format!("a file has at most {STATEMENTS_MAX} statements; split it up");
         return Err(refused(None, problem));
     }
-    let is_derived = match directive::is_derived(up, &statements) {
-        Err((line, problem)) if !is_stored => return Err(refused(Some(line), problem)),
-        said => said.unwrap_or(false),
+    let begins_with = |comment| match directive::begins_with(up, &statements, comment) {
+        Err((line, problem)) if !is_stored => Err(refused(Some(line), problem)),
+        said => Ok(said.unwrap_or(false)),
     };
+    let (is_derived, repeats) = (begins_with(directive::DERIVE)?, begins_with(directive::REPEAT)?);
     let digests: String = statements.iter().map(|statement| statement.digest.as_str()).collect();
     Ok(Migration {
         id,
@@ -145,7 +162,13 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
         text: format!("{MARKER}{text}"),
         digest: blake3::derive_key("dotfill 2026-12 sql file digest v1", digests.as_bytes()),
         said: Vec::new(),
-        script: Some(Script { statements, unclosed_comment, is_derived, ..Script::empty() }),
+        script: Some(Script {
+            statements,
+            unclosed_comment,
+            is_derived,
+            repeats,
+            ..Script::empty()
+        }),
     })
 }
 

@@ -80,6 +80,9 @@ fn run_one(runner: &mut Runner<'_, '_>, step: &Step, upkeep: &Upkeep) -> Result<
         Upkeep::Optimize | Upkeep::Analyze | Upkeep::Reindex => {
             run_locked(runner, step).map(|()| None)
         }
+        Upkeep::MergeSearchIndex(table) => {
+            super::search_merge::run(runner, step, table).map(|()| None)
+        }
         Upkeep::FreePages(pages) => {
             free_pages(runner, *pages).and_then(|()| why_file_stays_large(runner))
         }
@@ -228,14 +231,24 @@ pub(crate) fn check(
     if needed <= options.sql.effective_max_lock() || options.sql.max_lock.is_none() && is_alone() {
         return Ok(());
     }
-    Err(refused(migration, &steps[at].statement, Refusal(vacuum_needs(needed))))
+    Err(refused(migration, &steps[at].statement, Refusal(vacuum_needs(&steps[at], needed))))
 }
 
-fn vacuum_needs(time: Duration) -> String {
+/// What can replace the `VACUUM` of `step`: a clause that follows the advice to allow its lock.
+pub(crate) fn vacuum_alternative(step: &Step) -> &'static str {
+    if step.statement.settings.auto_vacuum.is_some() {
+        "since only VACUUM can turn auto_vacuum on or off"
+    } else {
+        "or remove the statement and pass --shrink --pack, which returns the space online"
+    }
+}
+
+fn vacuum_needs(step: &Step, time: Duration) -> String {
     format!(
         "VACUUM has no online way, and blocks writers for longer than is allowed; pass --max-lock={} if they can wait \
-         that long, or remove the statement and pass --shrink --pack, which returns the space online",
-        locked::sufficient(time)
+         that long, {}",
+        locked::sufficient(time),
+        vacuum_alternative(step)
     )
 }
 
@@ -274,7 +287,7 @@ fn vacuum(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
         let needed = locked::estimate::vacuum(conn)?.max(limit * 2);
         return Err(RunError::Blocked {
             at: place(runner.job.migration, &step.statement),
-            problem: format!("{}; the statements before it are done", vacuum_needs(needed)),
+            problem: format!("{}; the statements before it are done", vacuum_needs(step, needed)),
         });
     }
     done?;

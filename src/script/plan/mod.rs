@@ -330,6 +330,7 @@ fn describe(step: &Step) -> StatementPlan {
         sql: step.statement.summary(),
         is_exact: true,
         is_upkeep: step.upkeep().is_some(),
+        merges_search_index: step.merged_search_index().is_some(),
         ..StatementPlan::default()
     };
     let Some(effects) = step.effects() else { return planned };

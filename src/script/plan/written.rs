@@ -264,6 +264,10 @@ pub(super) fn beyond_the_sample(conn: &Connection, step: &Step) -> Result<u64, D
     Ok(match step.dropped_table() {
         // A temporary database, the WAL and the database itself.
         _ if step.upkeep() == Some(&Upkeep::Vacuum) => 3 * crate::db::used_bytes(conn)?,
+        _ if let Some(table) = step.merged_search_index() => {
+            let trees = crate::db::size::trees_of(conn, &format!("{table}_data"))?;
+            2 * crate::db::size::estimated(conn, &trees)?.iter().sum::<u64>()
+        }
         Some(table) if step.statement.settings.secure_delete => {
             let trees = crate::db::size::trees_of(conn, table)?;
             2 * crate::db::size::estimated(conn, &trees)?.iter().sum::<u64>()

@@ -118,6 +118,12 @@ pub(crate) struct Ledger {
     /// The positions of the statements that are known to have changed no orphans ([`crate::script::runner::log::orphans`]).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub had_parents: Vec<i64>,
+    /// Whether this run of the file is one of many. Only `status` reads that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeats: bool,
+    /// The position of the last `'optimize'` that has begun to merge its search index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merging: Option<usize>,
     /// Whether its last rollback has ended at an obstacle. It may then be forgotten.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_blocked: bool,

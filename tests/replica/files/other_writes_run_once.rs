@@ -59,3 +59,20 @@ fn also_if_it_runs_the_file_in_a_group() {
     }
     scene.assert_everywhere("SELECT group_concat(n) FROM t", "11,21,31");
 }
+
+#[test]
+fn a_file_repeats_only_on_the_replica_that_has_claimed_it() {
+    let scene = Scene::new(
+        2,
+        3,
+        "-- dotfill: repeat\nUPDATE t SET n = n * 10; DELETE FROM t WHERE n > 250",
+    );
+    (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
+    for expected in ["10,20,30", "100,200"] {
+        for on in [0, 1] {
+            scene.with_extension("run", on, &[]).expect_complete();
+            scene.replicate();
+        }
+        scene.assert_everywhere("SELECT group_concat(n) FROM t", expected);
+    }
+}

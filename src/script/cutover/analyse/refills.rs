@@ -81,7 +81,9 @@ impl Plan {
                 step.sql.is_search_command() || own().any(fires)
             } else {
                 // The switch would send a command to the former index, beside an empty table.
-                step.ddl().is_some() || !step.sql.mentions(&[name])
+                step.ddl().is_some()
+                    || step.merged_search_index().is_some()
+                    || !step.sql.mentions(&[name])
             }
         };
         let other =

@@ -157,7 +157,8 @@ pub(crate) fn rehearse(
     let (mut has_temporary, mut attached) = (false, Attached::default());
     let mut doubts = Doubts::default();
     for position in first..all.len() {
-        let statement = prepared(scratch, (all, position), ledger, options)?;
+        let mut statement = prepared(scratch, (all, position), ledger, options)?;
+        mark_search_merge(scratch, &mut statement, &all[position + 1..])?;
         if !statement.settings.writable_schema {
             edits.finish(scratch).map_err(|error| unreadable(&steps, error))?;
         }
@@ -237,6 +238,24 @@ pub(crate) fn prepared(
         statement.text = nested_json::with_json_calls(&statement.text).unwrap_or(statement.text);
     }
     Ok(statement)
+}
+
+/// Turns the `'optimize'` of an FTS5 table into maintenance, unless a `later` statement would notice.
+fn mark_search_merge(
+    scratch: &Connection,
+    statement: &mut Statement,
+    later: &[Statement],
+) -> Result<(), DbError> {
+    let is_plain = statement.action == Action::Rows && statement.temporary == Temporary::No;
+    let Some(table) = statement.text.optimized_table().filter(|_| is_plain) else { return Ok(()) };
+    let notices = |other: &Statement| match &other.action {
+        Action::Schema(ddl) => ddl.removes_from().is_some_and(|it| it.eq_ignore_ascii_case(&table)),
+        _ => counts::first_call(&other.text).is_some(),
+    };
+    if !later.iter().any(notices) && !db::full_text::fts5_tables(scratch, &table)?.is_empty() {
+        statement.action = Action::Afterwards(Upkeep::MergeSearchIndex(table));
+    }
+    Ok(())
 }
 
 fn rehearse_one(

@@ -148,6 +148,11 @@ impl Step {
         if let Action::Afterwards(upkeep) = &self.statement.action { Some(upkeep) } else { None }
     }
 
+    /// The FTS5 table that it optimizes in steps.
+    pub fn merged_search_index(&self) -> Option<&str> {
+        if let Upkeep::MergeSearchIndex(table) = self.upkeep()? { Some(table) } else { None }
+    }
+
     pub fn begins_with(&self, keyword: &str) -> bool {
         self.sql.get(..keyword.len()).is_some_and(|word| word.eq_ignore_ascii_case(keyword))
     }

@@ -6,7 +6,7 @@ use super::Ledger;
 use super::cutover::Stage;
 use crate::db::DbError;
 use crate::job::error::RunError;
-use crate::job::state::Phase;
+use crate::job::state::{ChangeRow, Phase};
 
 /// Whether only the switch of the file is left.
 pub(crate) fn is_prepared(conn: &Connection, id: &str) -> Result<bool, DbError> {
@@ -48,4 +48,18 @@ pub(crate) fn not_finished(conn: &Connection, id: &str, phase: Phase) -> Result<
         "`dotfill run {id} --db FILE` {run_does}, and `dotfill rollback {id} --db FILE` gives it up"
     );
     Ok(RunError::refused(id, problem, remedy))
+}
+
+/// Whether an unfinished file has changed nothing of the application's, and has no copies to keep.
+pub(crate) fn has_no_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    let Some(ledger) = Ledger::read(conn, id)? else {
+        return Ok(ChangeRow::of(conn, id)?.is_empty());
+    };
+    Ok(ledger.done.is_empty()
+        && ledger.current.is_none()
+        && ledger.cutover.is_none()
+        && ledger.merging.is_none()
+        && ledger.missing_table(conn)?.is_none()
+        && ledger.last_record(conn)? == 0
+        && ChangeRow::rows_written(conn, id)? == 0)
 }
