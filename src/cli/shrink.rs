@@ -38,6 +38,8 @@ pub(super) fn suggest(context: &Context) -> Result<(), Failure> {
         || context.args.output.json
         || context.part.is_one_of_many
         || context.args.streams()
+        // The application reuses what a nightly purge frees, and the estimate reads many pages.
+        || context.migrations().is_ok_and(|all| all.iter().any(|file| context.repeats(file)))
     {
         return Ok(());
     }

@@ -171,3 +171,27 @@ fn what_would_run_only_once_is_refused() {
         program.refuses("plan", "m.sql", &["before the first statement"]);
     }
 }
+
+#[test]
+fn a_night_without_a_match_skips_no_statement_that_has_one() {
+    let program = program(
+        "CREATE TABLE IF NOT EXISTS old (n); INSERT INTO old SELECT n FROM t WHERE n < 0;
+         DELETE FROM t WHERE n <= 0",
+    );
+    for (n, expected) in [(1, "101|0"), (1, "102|0"), (0, "102|0"), (-1, "102|1"), (1, "103|1")] {
+        program.ask(&format!("INSERT INTO t (n) VALUES ({n})"));
+        program.ends(0, "run m.sql --repeat");
+        assert_eq!(program.ask("SELECT count(*), (SELECT count(*) FROM old) FROM t"), expected);
+    }
+    program.ends(0, "verify m.sql");
+    program.ends(0, "rollback m.sql");
+    assert_eq!(program.ask(COUNT), "103");
+}
+
+#[test]
+fn a_night_without_a_match_reads_only_the_index() {
+    // `abs()` fails for every row that is read.
+    let program = program("DELETE FROM t WHERE abs(n) > 0 AND note < 'a'");
+    program.ask("UPDATE t SET n = -9223372036854775808; CREATE INDEX by_note ON t (note)");
+    assert_eq!(program.ends(0, "run m.sql --repeat --json").json()["rows_total"], 0);
+}

@@ -92,6 +92,7 @@ impl std::fmt::Display for Warning {
 /// What one statement will do.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct StatementPlan {
     /// The line on which it begins.
     pub line: usize,

@@ -8,6 +8,7 @@ pub(crate) mod fan_out;
 pub(crate) mod feed;
 pub(crate) mod follow;
 pub(crate) mod index;
+pub(super) mod no_match;
 pub(super) mod overtaken;
 mod parents;
 pub(crate) mod pins;

@@ -118,7 +118,7 @@ pub(crate) struct Ledger {
     /// The positions of the statements that are known to have changed no orphans ([`crate::script::runner::log::orphans`]).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub had_parents: Vec<i64>,
-    /// Whether this run of the file is one of many. Only `status` reads that.
+    /// Whether this run of the file is one of many.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeats: bool,
     /// The position of the last `'optimize'` that has begun to merge its search index.

@@ -21,8 +21,10 @@ use crate::db::crdt::environment;
 use crate::db::{self, Datum, DbError, Doing, Sql};
 use crate::job::Job;
 use crate::job::options::RunOptions;
+use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::script::statement::analyse::rehearse::Step;
+use crate::script::statement::ledger::Ledger;
 
 const WHAT: &str = "read which replica has run the file";
 const OWN_SITE: &str = "SELECT lower(hex(site_id)) FROM crsql_site_id WHERE ordinal = 0";
@@ -125,7 +127,10 @@ pub(crate) fn release_forgotten(
 ) -> Result<(), DbError> {
     for (file, _) in files(migration) {
         let Some(claim) = Claim::read(conn, file)?.filter(|claim| claim.is_own) else { continue };
-        if !is_safe_to_repeat(conn, file) {
+        let id = file.id.as_str();
+        let is_harmless = Phase::of(conn, id)? == Some(Phase::RolledBack)
+            || Ledger::read(conn, id)?.is_some_and(|ledger| ledger.repeats);
+        if !is_harmless && !is_safe_to_repeat(conn, file) {
             continue;
         }
         let environment = environment(conn)?;
