@@ -1,5 +1,5 @@
-//! The triggers with which an engine tracks the application's writes: their text, and creating, checking and dropping
-//! them. What a trigger records is the engine's business.
+//! The triggers with which an engine tracks the application's writes, and the logs that they fill: their text, and
+//! creating, checking and dropping the triggers. What a trigger records is the engine's business.
 //!
 //! An application that rebuilds a table drops our triggers with it, and `SQLite` rewrites them when a table or a column
 //! is renamed. So a trigger counts as intact only if its stored text is the generated one. **That makes the text a stored
@@ -10,14 +10,27 @@ use rusqlite::Connection;
 use crate::db::marker::{self, COMMENT};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
+use crate::db::sql_tokens::tokens;
 use crate::db::{self, DbError, Doing};
 
-/// The first column of a table that triggers write, with the version of that table's form. It is unused: notes are ordered
-/// by their rowid.
+/// The first column of a log of notes, with the version of that table's form. It is unused: notes are ordered by their rowid.
+pub(super) const NOTE_ID: &str = "/* notes 2 */ id INTEGER,";
+
+/// Returns the statement that creates a log, which is any table that our triggers write on the application's connection.
 ///
-/// Such a table has no primary key, so that `SQLite`'s session extension ignores it. A session of the application would
-/// otherwise record our notes, and fail once the table is dropped.
-pub(crate) const NOTE_ID: &str = "/* notes 2 */ id INTEGER,";
+/// A log has no primary key, so that `SQLite`'s session extension ignores it. A session of the application would
+/// otherwise record it, and fail once the table is dropped.
+pub(crate) fn declare_log(name: &str, columns: &str) -> String {
+    let has_key =
+        tokens(columns).windows(2).any(|pair| pair[0].0 == "primary" && pair[1].0 == "key");
+    assert!(!has_key, "the log {name} has a primary key");
+    format!("CREATE TABLE {name} ({columns})")
+}
+
+/// As [`declare_log`], with [`NOTE_ID`] before the `columns`. Earlier releases had a primary key in its place.
+pub(crate) fn declare_notes(name: &str, columns: &str) -> String {
+    declare_log(name, &format!("{NOTE_ID} {columns}"))
+}
 
 /// A group of triggers whose names begin alike.
 #[derive(Clone, Debug)]

@@ -33,8 +33,10 @@ pub(super) enum Stop {
 
 /// The statements that create the table `name` of stops.
 pub(super) fn create_stops(name: &str) -> String {
+    let log =
+        crate::job::track::declare_log(name, "table_name TEXT, key TEXT, kind INT, reason TEXT");
     format!(
-        "CREATE TABLE {name} (table_name TEXT, key TEXT, kind INT, reason TEXT);
+        "{log};
          CREATE INDEX {name}_key ON {name} (table_name, key); CREATE INDEX {name}_kind ON {name} (kind)"
     )
 }

@@ -28,7 +28,7 @@ use super::schema::is_keyless;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{Affinity, DbError, Doing, KeyKind, ROWID, Table};
-use crate::job::track::Triggers;
+use crate::job::track::{self, Triggers};
 
 pub(super) const INSERT: u8 = 1;
 pub(super) const UPDATE: u8 = 2;
@@ -155,8 +155,11 @@ impl Log {
     /// Creates its tables and triggers, inside the caller's transaction.
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
         let (name, old, new) = (&self.name, self.side(Side::Old), self.side(Side::New));
-        let tables =
-            format!("CREATE TABLE {name} (op, {old}, {new}); CREATE TABLE {name}_maybe ({old});");
+        let tables = format!(
+            "{}; {};",
+            track::declare_log(name, &format!("op, {old}, {new}")),
+            track::declare_log(&format!("{name}_maybe"), &old)
+        );
         // Logs of 0.1.5 and earlier lack this trigger, and are usable all the same. Where
         // `replace_update` fires too, it fires later and finds the same row again.
         let mut triggers = Triggers::new(self.trigger_prefix.clone());

@@ -22,7 +22,7 @@ use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
-use crate::job::track::Triggers;
+use crate::job::track::{self, Triggers};
 use crate::script::runner::Runner;
 use crate::script::statement::ledger::Ledger;
 use crate::script::statement::ledger::way_back::RULES;
@@ -240,13 +240,10 @@ fn create_tables(key: usize, loss: &Loss) -> Vec<String> {
             [declared.clone()].into_iter().chain(loss.dependents.keys().map(|at| format!("b{at}"))),
         );
         let key = list((0..key).map(|n| format!("k{n}")));
-        statements.push(format!(
-            "CREATE TABLE {name} ({columns}); CREATE UNIQUE INDEX {name}_key ON {name} ({key})"
-        ));
+        statements.push(track::declare_log(name, &columns));
+        statements.push(format!("CREATE UNIQUE INDEX {name}_key ON {name} ({key})"));
     }
-    statements.extend(
-        loss.rows.iter().map(|(name, declared)| format!("CREATE TABLE {name} ({declared})")),
-    );
+    statements.extend(loss.rows.iter().map(|(name, declared)| track::declare_log(name, declared)));
     statements
 }
 

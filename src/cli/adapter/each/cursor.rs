@@ -27,7 +27,7 @@ use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::Job;
 use crate::job::error::RunError;
 use crate::job::state::{self, ChangeRow};
-use crate::job::track::Triggers;
+use crate::job::track::{self, Triggers};
 
 const FRONTIER: &str = "frontier";
 const BATCH: &str = "reship";
@@ -161,7 +161,10 @@ impl Cursor {
     }
 
     fn create_marks(&self, conn: &Connection) -> Result<(), DbError> {
-        let sql = format!("CREATE TABLE IF NOT EXISTS {} (name TEXT)", self.side(MARKS));
+        if db::has_table(conn, &self.side(MARKS))? {
+            return Ok(());
+        }
+        let sql = track::declare_log(&self.side(MARKS), "name TEXT");
         conn.execute_batch(&sql).doing("create a loop's tables")
     }
 
@@ -276,7 +279,7 @@ impl Cursor {
     }
 
     pub fn create_sql(&self, name: &str) -> String {
-        format!("CREATE TABLE {name} ({});", side_declarations(&self.table, 'k'))
+        track::declare_log(name, &side_declarations(&self.table, 'k')) + ";"
     }
 
     pub fn batch_table(&self) -> String {

@@ -21,8 +21,7 @@ use crate::db::keys::{
 use crate::db::quote::{ident, list};
 use crate::db::{KeyKind, Table};
 use crate::derived::kind::trigger::not_ours;
-use crate::job::track::NOTE_ID;
-use crate::job::track::Triggers;
+use crate::job::track::{self, Triggers};
 
 /// Why a key was noted. The numbers are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +78,8 @@ impl NoteKind {
 pub fn note_schema(target: &Target) -> String {
     let (dirty, table) = (target.dirty_table(), &target.table);
     let keys = ['k', 'o'].map(|prefix| side_declarations(table, prefix)).join(", ");
-    let sql = format!("CREATE TABLE {dirty} ({NOTE_ID} kind INTEGER, {keys});\n")
+    let sql = track::declare_notes(&dirty, &format!("kind INTEGER, {keys}"))
+        + ";\n"
         + &key_table(table, &target.user_table());
     let mut triggers = Triggers::new(format!("_dotfill_{}_", target.n));
     let (column, new) = (target.column_sql(), list(table.keys_of("NEW")));

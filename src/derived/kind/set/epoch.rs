@@ -56,7 +56,6 @@ use crate::job::earlier::triggers::are_earlier;
 use crate::job::error::Result;
 use crate::job::standing::{lost, put_back};
 use crate::job::state::{self, ClosedObjects, Mode, ModeRow, side_table};
-use crate::job::track::NOTE_ID;
 use crate::job::track::{self, Triggers};
 use crate::migration::{OldWrites, SetFormat};
 
@@ -143,25 +142,23 @@ impl EpochSet {
         if target.closed != ClosedObjects::None {
             tables.push(format!(
                 "CREATE TABLE {MERGING_TABLE} (token INTEGER);\n\
-                 CREATE TABLE {STOOD_TABLE} (same INTEGER);\n"
+                 {};\n",
+                track::declare_log(STOOD_TABLE, "same INTEGER")
             ));
             self.refuse_writes(&mut triggers, &self.by(Local, self.old_replicated), true);
             self.refuse_keys(&mut triggers);
         }
         if target.closed == ClosedObjects::All {
-            tables.push(format!(
-                "CREATE TABLE {} ({NOTE_ID} written INTEGER, {declared}, source, \
-                 counts INTEGER);\n",
-                self.side("oldwrite")
-            ));
+            let columns = format!("written INTEGER, {declared}, source, counts INTEGER");
+            tables.push(track::declare_notes(&self.side("oldwrite"), &columns) + ";\n");
             self.note_merges(&mut triggers);
             self.note_objects(&mut triggers);
         }
         if is_compared {
             tables.push(format!(
-                "CREATE TABLE {} ({NOTE_ID} {declared}, dot);\n\
+                "{};\n\
                  CREATE TABLE {} ({declared}, detail TEXT, {key};\n",
-                self.side("touched"),
+                track::declare_notes(&self.side("touched"), &format!("{declared}, dot")),
                 self.side("disagree")
             ));
             triggers.append(self.note_touched());

@@ -12,8 +12,7 @@ use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{DbError, Table};
 use crate::derived::kind::trigger::of;
-use crate::job::track::NOTE_ID;
-use crate::job::track::Triggers;
+use crate::job::track::{self, Triggers};
 
 /// A table from which REPLACE can remove rows that no other trigger notes: the prefix of its triggers'
 /// names, the table, its unique constraints, and its columns that hold an object's key.
@@ -44,8 +43,9 @@ pub fn set_note_schema(target: &SetTarget) -> String {
 pub fn set_note_tables(target: &SetTarget) -> String {
     let (dirty, frontier) = (target.dirty_table(), target.frontier_table());
     let declared = target.side_declarations();
+    let notes = track::declare_notes(&dirty, &declared);
     format!(
-        "CREATE TABLE {dirty} ({NOTE_ID} {declared});\n\
+        "{notes};\n\
          CREATE INDEX {dirty}_key ON {dirty} ({});\n\
          CREATE TABLE {frontier} (one INTEGER PRIMARY KEY CHECK (one = 1), {declared});\n",
         list(target.side_keys())

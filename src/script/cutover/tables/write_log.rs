@@ -12,7 +12,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
-use crate::job::track::Triggers;
+use crate::job::track::{self, Triggers};
 use crate::script::cutover::analyse::flow::{Dependents, Flow};
 use crate::script::cutover::analyse::matching::{Direction, compared, filter};
 use crate::script::cutover::special::utf16;
@@ -66,11 +66,8 @@ impl<'p> SourceLog<'p> {
             let collation = if is_known { column.collation.as_str() } else { "BINARY" };
             format!("{} {} COLLATE {collation}", ident(&column.name), column.affinity.declaration())
         };
-        format!(
-            "CREATE TABLE {} ({}, _dotfill_same)",
-            self.name,
-            list(self.columns.iter().map(declared))
-        )
+        let columns = list(self.columns.iter().map(declared));
+        track::declare_log(&self.name, &format!("{columns}, _dotfill_same"))
     }
 
     /// `_dotfill_same` is true for an `UPDATE` that leaves the image as it was.

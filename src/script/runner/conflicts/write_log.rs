@@ -172,8 +172,10 @@ impl WriteLog {
         let (notes, marks, keys, former) =
             (self.notes(), self.marks(), declarations('k'), declarations('o'));
         let order = table.scan.over('k').order();
+        let columns = format!("id INTEGER, verb TEXT, changed TEXT, {keys}, {former}");
+        let log = track::declare_log(&notes, &columns);
         conn.execute_batch(&format!(
-            "CREATE TABLE {notes} (id INTEGER, verb TEXT, changed TEXT, {keys}, {former});
+            "{log};
              CREATE TABLE {marks} ({keys}, mark TEXT, is_behind INTEGER, todo INTEGER, follow INTEGER, \
                                    PRIMARY KEY ({order})) WITHOUT ROWID;
              CREATE INDEX {marks}_todo ON {marks} (todo) WHERE todo IS NOT NULL;"
