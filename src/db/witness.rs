@@ -18,3 +18,9 @@ pub(crate) fn create(conn: &Connection, name: &str, has_index: bool) -> Result<(
 pub(crate) fn was_renumbered(conn: &Connection, name: &str) -> Result<bool, DbError> {
     Ok(!conn.has("look for a VACUUM", &format!("SELECT 1 FROM {name} WHERE rowid = 2"), [])?)
 }
+
+/// Makes the witness forget that rows were renumbered. The caller holds a write transaction.
+pub(crate) fn renew(conn: &Connection, name: &str) -> Result<(), DbError> {
+    conn.run("forget a VACUUM", &format!("UPDATE {name} SET rowid = 2 WHERE rowid = 1"), [])
+        .map(drop)
+}

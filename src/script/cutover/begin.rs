@@ -168,6 +168,7 @@ fn begin_new<'c>(
     runner.job.turn()?;
     let done = runner.transact(|conn, ledger| {
         crate::script::runner::conflicts::checks::check_is_free(conn, file.migration, file.steps)?;
+        ledger.renew_witnesses(conn)?;
         tables.create(conn)?;
         tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?;
         counters.create(conn, ledger)?;

@@ -512,6 +512,15 @@ impl Ledger {
         )
     }
 
+    /// Forgets that rowids were renumbered, unless the file has recorded something that may name the former ones.
+    pub fn renew_witnesses(&self, conn: &Connection) -> Result<(), DbError> {
+        if self.write_logs.is_empty() && self.last_record(conn)? == 0 {
+            witness::renew(conn, &self.table("rowids"))?;
+            witness::renew(conn, &self.table("indexed_rowids"))?;
+        }
+        Ok(())
+    }
+
     /// Appends to the undo log; returns the number of the record.
     pub fn append(
         &self,
