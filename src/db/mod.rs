@@ -9,6 +9,7 @@ pub(crate) mod bulk_create;
 pub(crate) mod busy_handler;
 pub(crate) mod clock;
 pub(crate) mod cluster;
+pub(crate) mod collations;
 pub(crate) mod crdt;
 mod datum;
 mod default;
@@ -21,6 +22,7 @@ mod file;
 pub(crate) mod foreign_keys;
 pub(crate) mod free_space;
 pub(crate) mod full_text;
+pub(crate) mod imposter;
 pub(crate) mod index;
 mod inserts;
 pub(crate) mod keys;
@@ -86,4 +88,6 @@ pub(crate) use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
     definition, has_table, relation, rows_of, spelled_column,
 };
-pub(crate) use vfs::{Overlay, Piece, ReadShared, ShiftedClock, Snapshot, keep_checkpoint_lock};
+pub(crate) use vfs::{
+    Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, keep_checkpoint_lock,
+};

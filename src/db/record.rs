@@ -37,12 +37,7 @@ impl RecordReader {
     /// Returns `None` unless the table stores each of `columns`.
     pub fn new(conn: &Connection, table: &str, columns: &[&str]) -> Result<Option<Self>, DbError> {
         let table = Table::read_to_index(conn, table)?;
-        let sql = if table.key_kind == KeyKind::WithoutRowid {
-            "SELECT name FROM pragma_index_xinfo(?1, 'main') ORDER BY seqno"
-        } else {
-            "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden <> 2 ORDER BY cid"
-        };
-        let stored: Vec<String> = conn.all(WHAT, sql, [&table.name], |row| row.get(0))?;
+        let stored = stored_columns(conn, &table)?;
         let place = |name: &&str| {
             let is_named = |own: &str| own.eq_ignore_ascii_case(name);
             let Some(column) = table.columns.iter().find(|column| is_named(&column.name)) else {
@@ -97,6 +92,25 @@ impl RecordReader {
         }
         Some(())
     }
+}
+
+/// The columns of `table` in the order of the fields of its records.
+pub(super) fn stored_columns(conn: &Connection, table: &Table) -> Result<Vec<String>, DbError> {
+    let sql = if table.key_kind == KeyKind::WithoutRowid {
+        "SELECT name FROM pragma_index_xinfo(?1, 'main') ORDER BY seqno"
+    } else {
+        "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden <> 2 ORDER BY cid"
+    };
+    conn.all(WHAT, sql, [&table.name], |row| row.get(0))
+}
+
+/// The serial type of each value of a record. They end early if it is damaged.
+#[inline]
+pub(crate) fn serial_types(record: &[u8]) -> impl Iterator<Item = u64> {
+    let mut at = 0;
+    let header =
+        read_varint(record, &mut at).and_then(|bytes| record.get(..bytes.try_into().ok()?));
+    std::iter::from_fn(move || read_varint(header?, &mut at))
 }
 
 /// The bytes of a value with that serial type.

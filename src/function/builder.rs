@@ -102,11 +102,20 @@ impl Builder {
         for library in self.extensions {
             // The system's loader would not look for a bare name in the working directory.
             let found = library.canonicalize().or_else(|_| std::path::absolute(&library))?;
-            db::load_extension(&scratch, &found, None).map_err(|error| FunctionError::Start {
+            let refuse = |problem| FunctionError::Start {
                 origin: format!("--load-extension {}", library.display()),
-                problem: format!("it cannot be loaded: {}", db::expr::plain(&error)),
+                problem,
+            };
+            let load = || db::load_extension(&scratch, &found, None);
+            let replaced = db::collations::find_replaced(&scratch, load).map_err(|error| {
+                refuse(format!("it cannot be loaded: {}", db::expr::plain(&error)))
             })?;
-            registry.extensions.push(found);
+            if replaced.contains(&"BINARY") {
+                let problem = "it replaces the collation BINARY, which SQLite then uses for some indexes only; \
+                               run this migration with your usual tool";
+                return Err(refuse(problem.to_owned()));
+            }
+            registry.extensions.push((found, replaced));
         }
         for source in self.sources {
             let stop = || self.cancel.load(Ordering::Relaxed);

@@ -51,7 +51,7 @@ pub(crate) use journal::Journal;
 pub(crate) use remembered::Remembered;
 pub(crate) use sites::restore_names;
 
-use crate::db::{DbError, Doing};
+use crate::db::{DbError, Doing, collations};
 
 /// Why functions cannot be used. The failure of a single call is its row's error instead.
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +91,8 @@ struct Registry {
     functions: Vec<Function>,
     /// Indexes into `functions`, by name in lower case.
     by_name: HashMap<String, usize>,
-    extensions: Vec<PathBuf>,
+    /// Each library, with the built-in collations that it replaces.
+    extensions: Vec<(PathBuf, Vec<&'static str>)>,
 }
 
 struct Function {
@@ -133,10 +134,29 @@ impl Functions {
 
     /// Loads the extensions into `conn`.
     pub(crate) fn load_extensions(&self, conn: &Connection) -> Result<(), DbError> {
-        self.0.extensions.iter().try_for_each(|library| {
-            crate::db::load_extension(conn, library, None)
-                .doing(format!("load the extension {}", library.display()))
-        })
+        self.load_libraries(conn, true)
+    }
+
+    /// Loads the extensions that replace a built-in collation. Without them, `conn` would silently search indexes in the wrong order.
+    pub(crate) fn load_collations(&self, conn: &Connection) -> Result<(), DbError> {
+        self.load_libraries(conn, false)
+    }
+
+    pub(crate) fn replaces_collations(&self) -> bool {
+        self.0.extensions.iter().any(|(_, replaced)| !replaced.is_empty())
+    }
+
+    fn load_libraries(&self, conn: &Connection, loads_all: bool) -> Result<(), DbError> {
+        let has_collations = collations::is_any_replaced(conn);
+        for (library, replaced) in &self.0.extensions {
+            let is_due = if replaced.is_empty() { loads_all } else { !has_collations };
+            if is_due {
+                crate::db::load_extension(conn, library, None)
+                    .doing(format!("load the extension {}", library.display()))?;
+                replaced.iter().try_for_each(|name| collations::note_replaced(conn, name))?;
+            }
+        }
+        Ok(())
     }
 
     /// The function that a token of SQL names.
@@ -157,6 +177,9 @@ impl std::panic::RefUnwindSafe for Functions {}
 
 impl fmt::Debug for Functions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.names()).entries(&self.0.extensions).finish()
+        f.debug_list()
+            .entries(self.names())
+            .entries(self.0.extensions.iter().map(|(library, _)| library))
+            .finish()
     }
 }

@@ -126,7 +126,7 @@ impl<'a> Pace<'a> {
         if let Some(sql) = &tuning.pause_when {
             crate::job::ask::check(conn, sql)?;
         }
-        let readers = Arc::new(Readers::new(db));
+        let readers = Arc::new(Readers::with_collations_of(db, options.functions.clone()));
         let wal = Wal::new((db, conn), &readers, tuning.wal_bytes_max)?;
         let hold = Duration::from_millis(tuning.hold_ms);
         let mut throttles = Throttles::new(&tuning);

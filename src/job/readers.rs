@@ -10,6 +10,7 @@ use rusqlite::Connection;
 
 use crate::db::crdt::reader;
 use crate::db::{Position, Range, Splitter};
+use crate::function::Functions;
 use crate::job::error::Result;
 use crate::job::ordered::HandOut;
 
@@ -18,13 +19,24 @@ const STOP_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) struct Readers {
     db: PathBuf,
+    functions: Functions,
     idle: Mutex<Vec<Connection>>,
     snapshots: Snapshots,
 }
 
 impl Readers {
     pub fn new(db: &Path) -> Self {
-        Self { db: db.to_owned(), idle: Mutex::default(), snapshots: Snapshots::default() }
+        Self::with_collations_of(db, Functions::default())
+    }
+
+    /// Its connections have the collations that the extensions among `functions` replace.
+    pub fn with_collations_of(db: &Path, functions: Functions) -> Self {
+        Self {
+            db: db.to_owned(),
+            functions,
+            idle: Mutex::default(),
+            snapshots: Snapshots::default(),
+        }
     }
 
     /// Does a short piece of work, which the writer may wait for.
@@ -47,7 +59,10 @@ impl Readers {
     /// Does work of any length. If that fails, its connection is not used again.
     pub fn read_long<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
         let idle = self.idle.lock().pop();
-        let mut conn = idle.map_or_else(|| reader(&self.db), Ok)?;
+        let open = || {
+            reader(&self.db).and_then(|conn| self.functions.load_collations(&conn).map(|()| conn))
+        };
+        let mut conn = idle.map_or_else(open, Ok)?;
         let done = work(&mut conn)?;
         self.idle.lock().push(conn);
         Ok(done)

@@ -69,6 +69,7 @@ impl<'a> Unclaimed<'a> {
         let started = Instant::now();
         options.check()?;
         let conn = session::equip(conn, options.crsqlite.as_deref())?;
+        options.functions.load_collations(&conn)?;
         track::drop_broken(&conn)?;
         Ok(Self { conn, db, migration, options, started })
     }

@@ -2,6 +2,7 @@
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::Format;
 use super::format::{self, Node};
@@ -141,6 +142,16 @@ impl<'c> Pages<'c> {
         });
         seen.doing("read a page")?
             .ok_or_else(|| self.unsupported("an extension uses the reserved bytes of its pages"))
+    }
+
+    /// Whether each of these pages exists, and has the hash that an earlier transaction has seen.
+    pub(super) fn have_hashes(&self, hashes: &[(u32, u128)]) -> Result<bool, DbError> {
+        for (page, hash) in hashes {
+            if !self.exists(*page) || self.inspect(*page, xxh3_128)? != *hash {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     pub fn read_node(&self, page: u32) -> Result<(Node, Vec<u8>), DbError> {

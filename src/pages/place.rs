@@ -6,6 +6,7 @@
 //! moment, and restored at once, so that placing needs no table and no change of the schema.
 
 use rusqlite::Connection;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::access::{Pages, Purpose};
 use super::builder::Builder;
@@ -31,7 +32,8 @@ pub fn place(conn: &Connection, trees: &[(&str, &[&Leaves])]) -> Result<(), DbEr
     Placing::prepare(conn, trees)?.apply(conn)
 }
 
-/// The two halves of [`place`]. The first needs no write lock, since only its caller changes the trees.
+/// The two halves of [`place`]. The first needs no write lock. The second repeats it if a page that
+/// it has read has changed, as by the application's `REINDEX`.
 pub(crate) struct Placing<'p> {
     trees: &'p [(&'p str, &'p [&'p Leaves])],
     /// The version of the schema that has these roots; `None` if there is nothing to place.
@@ -39,6 +41,8 @@ pub(crate) struct Placing<'p> {
     roots: Vec<u32>,
     lender: u32,
     new_pages: usize,
+    /// The hash of each page from which that number follows.
+    edges: Vec<(u32, u128)>,
 }
 
 impl<'p> Placing<'p> {
@@ -47,8 +51,14 @@ impl<'p> Placing<'p> {
         conn: &Connection,
         trees: &'p [(&'p str, &'p [&'p Leaves])],
     ) -> Result<Self, DbError> {
-        let mut placing =
-            Self { trees, schema_version: None, roots: Vec::new(), lender: 0, new_pages: 0 };
+        let mut placing = Self {
+            trees,
+            schema_version: None,
+            roots: Vec::new(),
+            lender: 0,
+            new_pages: 0,
+            edges: Vec::new(),
+        };
         let mut all_leaves = trees.iter().flat_map(|(_, leaves)| leaves.iter());
         if all_leaves.clone().all(|leaves| leaves.is_empty()) {
             return Ok(placing);
@@ -62,16 +72,16 @@ impl<'p> Placing<'p> {
             trees.iter().map(|(name, _)| pages.own_root(name)).collect::<Result<_, _>>()?;
         placing.lender = pages.own_root(LENDER)?;
         placing.schema_version = Some(pages.header.schema_version);
-        let mut counter = Counter { pages: &pages, allocated: 0 };
+        let mut counter = Counter { pages: &pages, allocated: 0, edges: Vec::new() };
         placing.append_all(&mut counter)?;
-        Ok(Self { new_pages: counter.allocated, ..placing })
+        Ok(Self { new_pages: counter.allocated, edges: counter.edges, ..placing })
     }
 
     /// Places the leaves, within the caller's write transaction.
     pub fn apply(&self, conn: &Connection) -> Result<(), DbError> {
         let Some(schema_version) = self.schema_version else { return Ok(()) };
         let before = Pages::open(conn, Purpose::Migrating)?;
-        if before.header.schema_version != schema_version {
+        if before.header.schema_version != schema_version || !before.have_hashes(&self.edges)? {
             return place(conn, self.trees);
         }
         let placement = Placement::begin(&before, &self.roots)?;
@@ -156,11 +166,14 @@ fn read(pages: &Pages<'_>, page: u32, to: &mut [u8]) -> Result<(), DbError> {
 struct Counter<'p> {
     pages: &'p Pages<'p>,
     allocated: usize,
+    edges: Vec<(u32, u128)>,
 }
 
 impl PageSource for Counter<'_> {
     fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
-        read(self.pages, page, to)
+        read(self.pages, page, to)?;
+        self.edges.push((page, xxh3_128(&to[..self.pages.header.usable_bytes as usize])));
+        Ok(())
     }
 }
 

@@ -5,8 +5,8 @@
 //! interior page, and is left to `DROP TABLE`.
 //!
 //! Only a leaf tells where its overflow pages are, so a step is planned in a snapshot, outside the
-//! write lock. Nobody may write the tree meanwhile. The caller also keeps `shrink` from moving
-//! pages, and plans again after a change of the schema.
+//! write lock. The application's `REINDEX` rewrites a tree without changing the schema, and may leave its
+//! interior pages as they were. So a plan holds only if the WAL shows that none of its pages was written since.
 
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_128;
@@ -27,7 +27,7 @@ pub(crate) struct Pruning {
     freed: Vec<u32>,
     /// The interior pages that lose children, and stay.
     rewritten: Vec<(u32, Builder)>,
-    /// The hash of each interior page that was read.
+    /// The hash of each interior page that was read, in ascending order of the pages.
     witnesses: Vec<(u32, u128)>,
     /// The overflow pages below those.
     chained: Vec<u32>,
@@ -59,8 +59,9 @@ impl Pruning {
         };
         let Remains { rewritten, is_thin: is_last, .. } = planner.thin(root, 1)?;
 
-        let Planner { mut freed, witnesses, chained, .. } = planner;
+        let Planner { mut freed, mut witnesses, chained, .. } = planner;
         freed.sort_unstable();
+        witnesses.sort_unstable();
         if let Some(pair) = freed.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(pages.damaged(pair[0], "is referred to twice"));
         }
@@ -86,17 +87,24 @@ impl Pruning {
         self.witnesses.len()
     }
 
-    /// Frees the pages within a write transaction. Returns false, and writes nothing, if the tree
-    /// has changed since the plan. After an error, the caller must roll back.
-    pub fn apply(&self, conn: &Connection) -> Result<bool, DbError> {
+    /// Whether one of the `written` pages is among those that it frees, or above them.
+    pub fn is_outdated_by(&self, written: &[u32]) -> bool {
+        written.iter().any(|page| {
+            self.freed.binary_search(page).is_ok()
+                || self.witnesses.binary_search_by_key(page, |(number, _)| *number).is_ok()
+        })
+    }
+
+    /// Frees the pages within a write transaction. `written` has every page that a commit has written
+    /// since the plan's snapshot. Returns false, and writes nothing, if the tree has changed since
+    /// the plan. After an error, the caller must roll back.
+    pub fn apply(&self, conn: &Connection, written: &[u32]) -> Result<bool, DbError> {
         let pages = Pages::open(conn, Purpose::Migrating)?;
-        if pages.own_root(&self.tree)? != self.root {
+        if self.is_outdated_by(written)
+            || pages.own_root(&self.tree)? != self.root
+            || !pages.have_hashes(&self.witnesses)?
+        {
             return Ok(false);
-        }
-        for (page, hash) in &self.witnesses {
-            if !pages.exists(*page) || pages.inspect(*page, xxh3_128)? != *hash {
-                return Ok(false);
-            }
         }
 
         let parents = self.witnesses.iter().map(|(page, _)| *page);

@@ -197,14 +197,16 @@ fn free(scene: &Scene, dice: &mut Dice) -> usize {
     let page_count: usize = scene.conn.setting("page_count").expect("a count");
     let mut steps = 0;
     loop {
+        let mark = db::WalMark::take(&scene.conn);
         scene.sql("BEGIN");
         let pruning = Pruning::plan(&scene.conn, TREE, 1 + dice.below(page_count / 3));
         scene.sql("COMMIT; INSERT INTO other VALUES (zeroblob(3000))");
         let Some(pruning) = pruning.expect("a plan") else { break };
 
         scene.sql("BEGIN IMMEDIATE");
-        assert!(pruning.apply(&scene.conn).expect("freed"));
-        assert!(!pruning.apply(&scene.conn).expect("an answer"), "the plan is outdated");
+        let written = mark.pages_written(&scene.conn).expect("the WAL has that insert");
+        assert!(pruning.apply(&scene.conn, &written).expect("freed"));
+        assert!(!pruning.apply(&scene.conn, &written).expect("an answer"), "the plan is outdated");
         scene.sql("INSERT INTO other VALUES (zeroblob(3000)); COMMIT");
         scene.check_file();
         steps += 1;

@@ -214,6 +214,7 @@ fn ids_of_folder<'o>(conn: &Connection, options: &'o RunOptions) -> Result<Cow<'
 /// fails to compile, as it would in the run.
 fn copy_schema_exactly(conn: &Connection, equipment: &Equipment) -> Result<Connection> {
     let copy = copy_schema(conn, equipment)?;
+    equipment.functions.load_collations(conn)?;
     // `conn` is read-only, and an extension may write as it loads. Only virtual tables need one there.
     if Objects::virtual_tables(conn).exists()? {
         equipment.equip(conn)?;

@@ -100,6 +100,18 @@ fn a_half_done_purge_continues() {
 }
 
 #[test]
+fn an_index_continues_with_a_log_that_has_a_primary_key() {
+    let scene = Scene::stored("2026-12.6", "index-keyed-log");
+    scene.write("by_n.sql", "CREATE INDEX by_n ON notes (n);");
+    let holder = scene.rows("SELECT rootpage FROM sqlite_schema WHERE name = '_dotfill_btree_1'");
+    scene.sql("REPLACE INTO notes VALUES (43, 600)");
+    scene.done("run by_n.sql");
+    assert_eq!(scene.rows("SELECT rootpage FROM sqlite_schema WHERE name = 'by_n'"), holder);
+    assert_eq!(scene.rows("SELECT id FROM notes INDEXED BY by_n WHERE n >= 500"), "100 43");
+    assert_eq!(scene.rows("PRAGMA integrity_check"), "ok");
+}
+
+#[test]
 fn an_undo_log_is_rolled_back() {
     for (name, id) in [("sql-half", "mark"), ("sql-done", "mark"), ("sql-archived", "archive")] {
         each(name, id, |scene| {

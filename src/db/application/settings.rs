@@ -8,13 +8,16 @@ use rusqlite::{Connection, ffi};
 
 use crate::db::{DbError, Doing};
 
-/// A choice that lasts for the life of a connection. [`crate::db::fire_triggers`] respects it.
+/// A choice that lasts for the life of a connection. [`crate::db::fire_triggers`] respects the first two.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Choice {
     /// The triggers of the main schema never fire.
     SkipTriggers,
     /// A double-quoted word that is no column is text, also while triggers are off.
     ReadQuotedText,
+    /// An extension has replaced that collation: see [`crate::db::collations`].
+    ReplaceNoCase,
+    ReplaceRTrim,
 }
 
 impl Choice {
@@ -22,6 +25,8 @@ impl Choice {
         match self {
             Self::SkipTriggers => c"dotfill.skip_triggers",
             Self::ReadQuotedText => c"dotfill.read_quoted_text",
+            Self::ReplaceNoCase => c"dotfill.replace_nocase",
+            Self::ReplaceRTrim => c"dotfill.replace_rtrim",
         }
     }
 

@@ -26,6 +26,7 @@ mod nameless;
 mod new_pages;
 mod overlay;
 mod own_pages;
+mod wal;
 mod wal_growth;
 mod write_lock;
 
@@ -46,6 +47,7 @@ use self::gather::Gather;
 use self::new_pages::NewPages;
 pub(crate) use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
 use self::own_pages::OwnPages;
+pub(crate) use self::wal::WalMark;
 use self::wal_growth::WalGrowth;
 use self::write_lock::WriteLock;
 pub(super) use self::write_lock::holds_write_lock;

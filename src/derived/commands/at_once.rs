@@ -50,6 +50,7 @@ pub(crate) fn run(
     }
     let began = Instant::now();
     let mut conn = connect(db)?;
+    options.functions.load_collations(&conn)?;
     let found = Found::read(&conn, migration)?;
     let fit = Fit::of((&mut conn, db), &found, migration, options)?;
     if fit.subjects.iter().any(|subject| subject.is_replicated()) {

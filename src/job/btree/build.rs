@@ -7,13 +7,14 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, bounded};
 use rusqlite::Connection;
 
-use super::compare::{Expected, compare, compare_at_once, compare_existing};
+use super::compare::{Expected, Flaw, compare, compare_at_once, compare_existing};
 use super::definition::Definition;
+use super::entry::Checksum;
 use super::feed::Feed;
 use super::holder::{Holder, Stage, is_building};
 use super::layout::{Layout, close_imposters};
 use super::load::{Inserter, last_key, load, load_at_once};
-use super::merge::MERGERS_MAX;
+use super::merge::{Chunk, MERGERS_MAX};
 use super::schema::{self, Object};
 use super::sort::{Sorted, Sorter, Task, Turn};
 use super::write_log::{self, Stride, WriteLog};
@@ -44,6 +45,18 @@ pub(super) const THREADS_MAX: usize = 32;
 /// How often an index is built that turns out to differ from its table. The last time it is
 /// built from rows, which `SQLite` orders itself.
 const TRIES: u32 = 3;
+/// How often it is built in addition because the application's `REINDEX` has emptied its holder.
+const REINDEXES_MAX: u32 = 10;
+/// The forms of a log: with a primary key up to release 2026-12.6, and without one. Today's queries read both. An earlier
+/// release would overlook the records of the second; it finds another digest, and begins the index again.
+const KEYED_LOG: u8 = 1;
+const KEYLESS_LOG: u8 = 2;
+/// Why an index gets its statement, as clauses that follow "because".
+const NEEDS_APPLICATION: &str =
+    "it reads the rowid or needs a function or a collation that SQLite does not have";
+const HAS_ROUNDED: &str = "a REAL column of it stores an integer that a query rounds";
+const MISSES_ROWS: &str =
+    "SQLite does not find every row in the order that dotfill has sorted (please report this)";
 /// Transactions in a row after which the log has grown, before the user hears of it.
 const LOSSES_BEFORE_WARNING: u32 = 20;
 
@@ -88,13 +101,22 @@ pub(crate) fn build_recorded(
 pub(crate) fn are_sound(job: &mut Job<'_>, indexes: &[(&str, NewIndex)]) -> Result<bool> {
     let mut definitions = Vec::new();
     for (name, twin) in indexes {
-        let layout = Layout::read(job.conn(), name)?;
-        match define(job, twin)?.filter(|one| layout.as_ref() == Some(&one.layout)) {
+        match define_existing(job, name, twin)? {
             Some(definition) => definitions.push((*name, definition)),
             None => return Ok(false),
         }
     }
     compare_existing(job, &definitions)
+}
+
+/// The definition of the index `name` by its `twin`, if both have the same layout.
+pub(super) fn define_existing(
+    job: &Job<'_>,
+    name: &str,
+    twin: &NewIndex,
+) -> Result<Option<Definition>> {
+    let layout = Layout::read(job.conn(), name)?;
+    Ok(define(job, twin)?.filter(|one| layout.as_ref() == Some(&one.layout)))
 }
 
 fn build_until_equal(
@@ -103,7 +125,8 @@ fn build_until_equal(
     writers: Writers,
     record: Record<'_>,
 ) -> Result<()> {
-    for attempt in 1.. {
+    let (mut attempt, mut reindexes) = (1, 0);
+    loop {
         let mut pending = Vec::new();
         for index in indexes {
             pending.extend(begin(job, index, writers, record)?);
@@ -123,14 +146,34 @@ fn build_until_equal(
         job.index_method = Some(method);
         let format = (method == Method::Pages).then(|| Format::of(job.conn())).transpose()?;
         let built = build_all(job, (&definitions, &mut holders), format, writers, record)?;
-        let Some(differing) = built else { break };
-        let index = &definitions[differing];
-        if attempt == TRIES {
-            return Err(index.problem(
-                "the table is written without triggers, for example through BLOB handles; nothing was built: pause \
-                 those writes, then repeat the command"
-                    .to_owned(),
-            ));
+        let Some((flawed, flaw)) = built else { break };
+        let index = &definitions[flawed];
+        match flaw {
+            Flaw::Rounded | Flaw::MissesRows => {
+                let asked = indexes.iter().find(|one| one.name.eq_ignore_ascii_case(&index.name));
+                let asked = asked.expect("each definition comes from one of the indexes");
+                remove::discard(job, &|holder| holder.name == index.name)?;
+                announce_lock(
+                    job,
+                    asked,
+                    if flaw == Flaw::Rounded { HAS_ROUNDED } else { MISSES_ROWS },
+                )?;
+                run_statement(job, asked, record)?;
+                continue;
+            }
+            Flaw::Emptied if reindexes < REINDEXES_MAX => reindexes += 1,
+            _ if attempt < TRIES => attempt += 1,
+            _ => {
+                let reindex = if flaw == Flaw::Emptied {
+                    "the application keeps running REINDEX, or "
+                } else {
+                    ""
+                };
+                return Err(index.problem(format!(
+                    "{reindex}the table is written without triggers, for example through BLOB handles; nothing was built: \
+                     pause those writes, then repeat the command"
+                )));
+            }
         }
         job.monitor.note(&format!(
             "index {} differs from its table: it is built again",
@@ -166,14 +209,17 @@ fn begin(
     }
     let Some(definition) = define(job, index)? else {
         if !is_small {
-            announce_lock(job, index)?;
+            announce_lock(job, index, NEEDS_APPLICATION)?;
         }
         remove::discard(job, &is_its)?;
         return run_statement(job, index, record).map(|()| None);
     };
-    let digest = digest(job.conn(), &definition, writers)?;
+    let former = digest(job.conn(), &definition, writers, KEYED_LOG)?;
+    let digest = digest(job.conn(), &definition, writers, KEYLESS_LOG)?;
     for holder in Holder::all(job.conn(), job.id())? {
-        if holder.digest == digest && is_intact(job.conn(), (&definition, &holder), writers)? {
+        if [&digest, &former].contains(&&holder.digest)
+            && is_intact(job.conn(), (&definition, &holder), writers)?
+        {
             return Ok(Some((definition, holder)));
         }
     }
@@ -215,9 +261,9 @@ fn is_short_with_nulls(job: &Job<'_>, index: &NewIndex) -> Result<bool> {
 }
 
 /// Warns that `index` will be built by its statement, or refuses that if it cannot keep to the user's `--max-lock`.
-fn announce_lock(job: &Job<'_>, index: &NewIndex) -> Result<()> {
+fn announce_lock(job: &Job<'_>, index: &NewIndex, cause: &str) -> Result<()> {
     let (at, options) = (format!("index {}", ident(&index.name)), &job.options.sql);
-    let why = "cannot be built online, because it reads the rowid or needs a function or a collation that SQLite does not have";
+    let why = format!("cannot be built online, because {cause}");
     if options.binds_every_lock() {
         let count = format!("SELECT count(*) FROM main.{}", ident(&index.table));
         let rows: u64 = job.conn().value(WHAT, &count, [])?;
@@ -258,7 +304,7 @@ pub(crate) fn takes_online_way(
     }
     let can_be_built = define(job, index)?.is_some();
     if !can_be_built {
-        announce_lock(job, index)?;
+        announce_lock(job, index, NEEDS_APPLICATION)?;
     }
     Ok(can_be_built)
 }
@@ -280,10 +326,15 @@ fn define(job: &Job<'_>, index: &NewIndex) -> Result<Option<Definition>> {
     Ok(fits.then_some(definition))
 }
 
-fn digest(conn: &Connection, index: &Definition, writers: Writers) -> Result<String, DbError> {
+fn digest(
+    conn: &Connection,
+    index: &Definition,
+    writers: Writers,
+    log: u8,
+) -> Result<String, DbError> {
     let table = db::definition(conn, "table", &index.table.name)?.unwrap_or_default();
-    let is_logged = u8::from(writers == Writers::Application);
-    Ok(blake3::hash(format!("{table}\0{}\0{is_logged}", index.sql).as_bytes()).to_hex().to_string())
+    let log = if writers == Writers::Application { log } else { 0 };
+    Ok(blake3::hash(format!("{table}\0{}\0{log}", index.sql).as_bytes()).to_hex().to_string())
 }
 
 /// Whether the objects of `holder` exist, and its triggers record every write.
@@ -301,10 +352,12 @@ fn is_intact(
     };
     Ok(holder.stage != Stage::Dropping
         && Object::named(conn, &holder.index())?.is_some()
+        // VACUUM gives a legacy file the schema format in which DESC counts.
+        && Layout::read(conn, &holder.table())?.as_ref() == Some(&index.layout)
         && (writers == Writers::Nobody || is_logged()?))
 }
 
-/// Builds the indexes in turn, while the next ones are sorted. Stops at one that differs from its table, and returns it.
+/// Builds the indexes in turn, while the next ones are sorted. Stops at one that has a flaw, and returns its place.
 ///
 /// With a `format`, the entries are placed as finished pages.
 fn build_all(
@@ -313,7 +366,7 @@ fn build_all(
     format: Option<Format>,
     writers: Writers,
     record: Record<'_>,
-) -> Result<Option<usize>> {
+) -> Result<Option<(usize, Flaw)>> {
     let (readers, db, leave) =
         (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
     let folder = &crate::db::scratch::folder_for_rows(&db);
@@ -352,8 +405,9 @@ fn build_all(
             }
             for (at, (holder, sorted)) in holders.iter_mut().zip(receivers).enumerate() {
                 let sort = Sort { sorted, data_version };
-                if !build_one(job, (&indexes[at], holder), &sort, writers, record)? {
-                    return Ok(Some(at));
+                if let Some(flaw) = build_one(job, (&indexes[at], holder), &sort, writers, record)?
+                {
+                    return Ok(Some((at, flaw)));
                 }
             }
             Ok(None)
@@ -371,23 +425,23 @@ struct Sort {
     data_version: i64,
 }
 
-/// Returns false, and has published nothing, if the entries differ from the table.
+/// Publishes the index, unless it returns a flaw.
 fn build_one(
     job: &mut Job<'_>,
     (index, holder): (&Definition, &mut Holder),
     sort: &Sort,
     writers: Writers,
     record: Record<'_>,
-) -> Result<bool> {
+) -> Result<Option<Flaw>> {
     let log = (writers == Writers::Application).then(|| WriteLog::new(index, holder));
     let mut scanned = None;
     if holder.stage == Stage::Loading {
         job.pace.stage(monitor::Stage::Building, 0, 0);
         let mut feed = Feed::new(&sort.sorted);
         if log.is_none()
-            && let Some(is_equal) = build_at_once(job, index, holder, &mut feed, record)?
+            && let Some(chunks) = take_small_with_nulls(job, &mut feed)?
         {
-            return Ok(is_equal);
+            return build_at_once(job, (index, holder), &chunks, feed.checksum, record);
         }
         scanned = Some(load(job, index, holder, feed, log.is_some())?);
     }
@@ -403,10 +457,13 @@ fn build_one(
     }
     let is_unwritten = log.is_none() || job.session.data_version()? == sort.data_version;
     let expected = match scanned {
-        Some(scanned) if is_unwritten => Expected::Scanned(scanned),
+        Some(scanned) if is_unwritten => Expected::Scanned(scanned, log.as_ref()),
         _ => Expected::Table(log.as_ref()),
     };
-    let Some(entries) = compare(job, index, holder, expected)? else { return Ok(false) };
+    let (entries, flaw) = compare(job, index, holder, expected)?;
+    if flaw.is_some() {
+        return Ok(flaw);
+    }
     let mut had_entries = entries > 0;
     loop {
         let published = batch::transact(job, |conn, budget| {
@@ -426,36 +483,37 @@ fn build_one(
             Ok(Some(true))
         })?;
         if let Some(published) = published {
-            return Ok(published);
+            return Ok((!published).then_some(Flaw::Emptied));
         }
         warn_if_outpaced(job, index, &stride);
     }
 }
 
-/// Loads, compares and publishes a small index with NULLs in one transaction, so that no commit
-/// shows a holder that an older `SQLite` reports: see [`super::holder`]. Nobody may write the table.
-///
-/// Returns whether it equals the table; `None` for any other index, of which it has loaded nothing.
-fn build_at_once(
-    job: &mut Job<'_>,
-    index: &Definition,
-    holder: &mut Holder,
-    feed: &mut Feed<'_>,
-    record: Record<'_>,
-) -> Result<Option<bool>> {
+/// Takes all chunks of an index that is to be [built at once](build_at_once), and none of any other.
+fn take_small_with_nulls(job: &mut Job<'_>, feed: &mut Feed<'_>) -> Result<Option<Vec<Chunk>>> {
     if job.options.sql.statement_lock() < NULL_INDEX_LOCK {
         return Ok(None);
     }
     let bytes_max = NULL_INDEX_BYTES.min(job.pace.wal.batch_bytes());
-    let chunks = feed.take_small_with_nulls(job, thresholds().null_copy_entries, bytes_max)?;
-    let Some(chunks) = chunks else { return Ok(None) };
+    feed.take_small_with_nulls(job, thresholds().null_copy_entries, bytes_max)
+}
+
+/// Loads, compares and publishes a small index with NULLs in one transaction, so that no commit
+/// shows a holder that an older `SQLite` reports: see [`super::holder`]. Nobody may write the table.
+fn build_at_once(
+    job: &mut Job<'_>,
+    (index, holder): (&Definition, &mut Holder),
+    chunks: &[Chunk],
+    scanned: Checksum,
+    record: Record<'_>,
+) -> Result<Option<Flaw>> {
     batch::transact(job, |conn, _| {
-        load_at_once(conn, index, holder, &chunks)?;
-        let is_equal = compare_at_once(conn, index, holder, feed.checksum)?;
-        if is_equal {
+        load_at_once(conn, index, holder, chunks)?;
+        let flaw = compare_at_once(conn, index, holder, scanned)?;
+        if flaw.is_none() {
             record(conn, &mut || publish(conn, index, holder))?;
         }
-        Ok(Some(is_equal))
+        Ok(flaw)
     })
 }
 

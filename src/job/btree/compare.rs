@@ -2,8 +2,8 @@
 //! the reading.
 //!
 //! `SQLite` itself reads a holder, whose pages dotfill may have placed. In an index, the dividers
-//! are entries too, so ascending entries show that every search finds its way. What `SQLite` has
-//! written is read from its pages where that is possible, which is several times faster.
+//! are entries too, so ascending entries show that every search finds its way; a [`Sample`] confirms
+//! that this order is `SQLite`'s. What `SQLite` has written is read from its pages where that is possible, which is several times faster.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,9 +18,11 @@ use super::definition::Definition;
 use super::entry::{Checksum, Form};
 use super::holder::Holder;
 use super::order::RowOrder;
+use super::sample::Sample;
 use super::schema::Object;
 use super::write_log::WriteLog;
 use crate::db::crdt::reader;
+use crate::db::imposter::has_rounded_integer;
 use crate::db::raw_pages::RawPages;
 use crate::db::{self, DbError, Doing, Range};
 use crate::job::Job;
@@ -55,8 +57,8 @@ enum Held<'h> {
 /// What the entries of a holder are compared with.
 #[derive(Clone, Copy)]
 pub(super) enum Expected<'e> {
-    /// Nobody has written the table since it had this checksum.
-    Scanned(Checksum),
+    /// Nobody has written the table since it had this checksum. The log has the writes from now on.
+    Scanned(Checksum, Option<&'e WriteLog<'e>>),
     /// The table is read again. Entries of the log's records count on neither side.
     Table(Option<&'e WriteLog<'e>>),
 }
@@ -78,37 +80,85 @@ struct Sums {
     held: Checksum,
     expected: Checksum,
     is_misordered: bool,
+    has_missed: bool,
+    has_large_reals: bool,
 }
 
 impl Sums {
     fn agree(self) -> bool {
         self.held == self.expected && !self.is_misordered
     }
+
+    fn add_sample(&mut self, sample: Sample<'_>) -> Result<(), DbError> {
+        let findings = sample.finish()?;
+        self.has_missed |= findings.has_missed;
+        self.has_large_reals |= findings.has_large_reals;
+        Ok(())
+    }
+
+    fn find_flaw(self, holder: &Holder) -> Option<Flaw> {
+        if self.agree() {
+            self.has_missed.then_some(Flaw::MissesRows)
+        } else if holder.has_nulls && self.held.entries < self.expected.entries {
+            Some(Flaw::Emptied)
+        } else {
+            Some(Flaw::Differs)
+        }
+    }
 }
 
-/// Returns the number of entries if they are those of the table in ascending order, and else `None`.
+/// Why a holder must not become the index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flaw {
+    /// Its entries are not those of the table, or do not ascend.
+    Differs,
+    /// It lacks entries, and has NULLs. `REINDEX` empties such a holder.
+    Emptied,
+    /// It has passed our own comparison, but `SQLite` does not find a row through it.
+    MissesRows,
+    /// The table has a value that only `CREATE INDEX` reads exactly: see [`has_rounded_integer`].
+    Rounded,
+}
+
+/// Returns the number of entries of `holder`, and its flaw.
 pub(super) fn compare(
     job: &mut Job<'_>,
     index: &Definition,
     holder: &Holder,
     expected: Expected<'_>,
-) -> Result<Option<u64>> {
+) -> Result<(u64, Option<Flaw>)> {
     let sums = sum(job, &[(index, Held::By(holder))], expected)?[0];
-    Ok(sums.agree().then_some(sums.held.entries))
+    let mut flaw = sums.find_flaw(holder);
+    if sums.has_large_reals {
+        let leave = Arc::default();
+        let conn = open_reader(job, &leave)?;
+        let is_rounded = run_cancellable(job, &leave, &mut |_| Ok(()), move |_| {
+            Ok(has_rounded_integer(&conn, &index.table, &index.reads)?)
+        })?;
+        flaw = is_rounded.then_some(Flaw::Rounded).or(flaw);
+    }
+    Ok((sums.held.entries, flaw))
 }
 
-/// Whether `holder` has the `scanned` entries in ascending order, within the transaction of `conn`.
+/// Compares `holder` with the `scanned` entries, within the transaction of `conn`.
 pub(super) fn compare_at_once(
     conn: &Connection,
     index: &Definition,
     holder: &Holder,
     scanned: Checksum,
-) -> Result<bool, DbError> {
+) -> Result<Option<Flaw>, DbError> {
     let imposter = holder.open(conn, &index.layout)?;
-    let mut held = Checksum::default();
-    let mut add = |entry: &[u8]| held.add(Checksum::of(entry));
-    let is_ordered = select_entries(conn, index, &imposter, 0, None, &mut add)?;
-    Ok(is_ordered && held == scanned)
+    let mut sums = Sums { expected: scanned, ..Sums::default() };
+    let mut sample = Sample::new(conn, index, &imposter);
+    sums.is_misordered = !select_entries(conn, index, &imposter, 0, None, &mut |entry| {
+        sums.held.add(Checksum::of(entry));
+        sample.offer(entry);
+    })?;
+    sums.add_sample(sample)?;
+    if sums.has_large_reals && has_rounded_integer(conn, &index.table, &index.reads)? {
+        return Ok(Some(Flaw::Rounded));
+    }
+    Ok(sums.find_flaw(holder))
 }
 
 /// Whether each of the named indexes has the entries of its definition. Neighbours share a scan of their table.
@@ -140,9 +190,9 @@ fn sum(
     let mut sums = vec![Sums::default(); indexes.len()];
     let mut threads = job.threads_beside_writers().min(THREADS_MAX);
     let (mut parts, log): (Vec<Part>, _) = match expected {
-        Expected::Scanned(scanned) => {
+        Expected::Scanned(scanned, log) => {
             sums[0].expected = scanned;
-            (entry_parts(0, scanned.entries, threads).collect(), None)
+            (entry_parts(0, scanned.entries, threads).collect(), log)
         }
         Expected::Table(log) => {
             threads = job.threads_in_snapshot().min(THREADS_MAX);
@@ -152,16 +202,28 @@ fn sum(
         }
     };
     let unlisted = if matches!(expected, Expected::Table(_)) { indexes.len() } else { 0 };
-    let readers = (0..threads.min(parts.len() + unlisted)).map(|_| open(job, first, &leave));
+    let readers = (0..threads.min(parts.len() + unlisted)).map(|_| open_reader(job, &leave));
     let readers = readers.collect::<Result<Vec<_>>>()?;
+    readers.iter().try_for_each(|conn| first.equip(conn))?;
     // Under the write lock, all get the same snapshot.
     batch::transact(job, |_, _| Ok(readers.iter().try_for_each(db::begin_snapshot)?))?;
     job.pace.stage(Stage::Verifying, 0, 0);
     let reads_pages = !job.options.sql.no_pages && RawPages::are_available();
     let format = reads_pages.then(|| Format::of(&readers[0])).transpose()?;
+    // A cut-over has an integrity check for its copies.
+    let searches_all = job.options.sql.prove && log.is_some();
+    let counts_pending = matches!(expected, Expected::Scanned(..));
     run_cancellable(job, &leave, &mut |_| Ok(()), move |progress| {
         let pending = log.map(|log| read_log(&readers[0], log)).transpose()?.unwrap_or_default();
-        let reading = Reading { indexes, format, pending, progress, sums: Mutex::new(sums) };
+        let reading = Reading {
+            indexes,
+            format,
+            pending,
+            counts_pending,
+            searches_all,
+            progress,
+            sums: Mutex::new(sums),
+        };
         if let Some(threads) = (readers.len() / 2).checked_div(unlisted) {
             // The table takes about half of the threads.
             let is_walked = reads_pages && matches!(indexes[0].1, Held::In(_));
@@ -191,9 +253,10 @@ fn entry_parts(at: usize, entries: u64, threads: usize) -> impl Iterator<Item = 
     })
 }
 
-fn open(job: &Job<'_>, index: &Definition, leave: &Arc<AtomicBool>) -> Result<Connection> {
+/// Opens a connection with the user's extensions, whose statements end when `leave` is set.
+pub(super) fn open_reader(job: &Job<'_>, leave: &Arc<AtomicBool>) -> Result<Connection> {
     let mut conn = reader(&job.db)?;
-    index.equip(&conn)?;
+    job.options.functions.load_extensions(&conn)?;
     conn.execute_batch("PRAGMA cell_size_check = ON").doing(WHAT)?;
     listen(&mut conn, Some(leave))?;
     Ok(conn)
@@ -215,16 +278,22 @@ struct Reading<'r> {
     /// That of the database, if its pages may be read.
     format: Option<Format>,
     pending: HashSet<u128>,
+    /// Whether the expected checksum is older than the pending writes.
+    counts_pending: bool,
+    searches_all: bool,
     progress: &'r ReadProgress<'r>,
     sums: Mutex<Vec<Sums>>,
 }
 
 impl Reading<'_> {
-    fn add(&self, checksum: &mut Checksum, entry: &[u8]) {
+    /// Returns false if a pending write concerns the entry.
+    fn add(&self, checksum: &mut Checksum, entry: &[u8]) -> bool {
         let one = Checksum::of(entry);
-        if self.pending.is_empty() || !self.pending.contains(&one.hash()) {
+        let is_settled = self.pending.is_empty() || !self.pending.contains(&one.hash());
+        if is_settled || self.counts_pending {
             checksum.add(one);
         }
+        is_settled
     }
 
     fn read_rows(&self, conn: &Connection, range: &Range) -> Result<()> {
@@ -238,7 +307,7 @@ impl Reading<'_> {
 
     fn select_rows(&self, conn: &Connection, range: &Range) -> Result<Vec<Checksum>> {
         let mut found = vec![Checksum::default(); self.indexes.len()];
-        let mut add = |at: usize, entry: &[u8]| self.add(&mut found[at], entry);
+        let mut add = |at: usize, entry: &[u8]| _ = self.add(&mut found[at], entry);
         match self.indexes {
             [(index, Held::By(_))] => {
                 index.scan_as(Form::Values, conn, range, &mut |entry| add(0, entry))?;
@@ -283,8 +352,21 @@ impl Reading<'_> {
         let (index, held) = self.indexes[at];
         let mut checksum = Checksum::default();
         let mut read = 0;
+        let mut sample = match held {
+            Held::By(holder) => Some(Sample::new(conn, index, &holder.open(conn, &index.layout)?)),
+            Held::In(_) => None,
+        };
+        if self.searches_all
+            && let Some(sample) = &mut sample
+        {
+            sample.take_all();
+        }
         let mut add = |entry: &[u8]| {
-            self.add(&mut checksum, entry);
+            if self.add(&mut checksum, entry)
+                && let Some(sample) = &mut sample
+            {
+                sample.offer(entry);
+            }
             read += 1;
             if read % REPORT_EVERY == 0 {
                 self.progress.passed(REPORT_EVERY);
@@ -320,7 +402,7 @@ impl Reading<'_> {
         let sums = &mut self.sums.lock()[at];
         sums.held.add(checksum);
         sums.is_misordered |= !is_ordered;
-        Ok(())
+        Ok(sample.map_or(Ok(()), |sample| sums.add_sample(sample))?)
     }
 }
 

@@ -12,7 +12,9 @@ use crate::db::record::{self, RecordReader};
 use crate::db::replace::{over_stand_ins, stand_in};
 use crate::db::schema::Objects;
 use crate::db::sql_tokens::{Token, items, tokens};
-use crate::db::{self, Affinity, DbError, Doing, Position, Range, Sql, Table, clock};
+use crate::db::{
+    self, Affinity, DbError, Doing, Position, Range, Sql, Table, clock, collations, imposter,
+};
 use crate::job::error::{Result, RunError};
 use crate::pages;
 
@@ -34,7 +36,7 @@ pub(super) struct Definition {
     /// The SQL of each field.
     values: Vec<String>,
     /// For each field, whether it is a REAL column. `SQLite` stores a whole value of such a column as an integer.
-    reals: Vec<bool>,
+    pub reals: Vec<bool>,
     filter: String,
     /// Reads the entries from the table's records, if each row has one that consists of columns.
     pub stored: Option<RecordReader>,
@@ -63,9 +65,18 @@ impl Definition {
         let words = tokens(&sql);
         let (terms, rest) = items(&words);
         let layout = Layout::read(&scratch, &index.name)?;
-        let Some(layout) = layout.filter(|_| depends_on_columns_only(&table, &terms, rest)) else {
+        let Some(mut layout) = layout.filter(|_| depends_on_columns_only(&table, &terms, rest))
+        else {
             return Ok(None);
         };
+        if layout.key.iter().any(|field| collations::is_replaced(conn, field.collation.as_str())) {
+            return Ok(None);
+        }
+        if layout.key.iter().any(|field| field.descending)
+            && imposter::ignores_descending(conn, &table)?
+        {
+            layout.key.iter_mut().for_each(|field| field.descending = false);
+        }
         let fields = "SELECT cid, name FROM pragma_index_xinfo(?1) ORDER BY seqno";
         let fields: Vec<(i64, Option<String>)> =
             scratch.all(WHAT, fields, [&index.name], |row| row.try_into())?;
@@ -311,19 +322,33 @@ impl Definition {
         })
     }
 
-    /// Whether `entry` is the one that its row has now.
-    pub fn is_current(&self, conn: &Connection, entry: &[u8]) -> Result<bool> {
+    /// The condition that the first `fields` of an entry in an imposter equal the parameters.
+    pub fn has_fields(&self, fields: usize) -> String {
+        all((0..fields).map(|at| format!("c{at} IS {}", self.encoding.parameter(at + 1))))
+    }
+
+    /// Reads the entry that the row of `entry` has now.
+    pub fn read_current(
+        &self,
+        conn: &Connection,
+        entry: &[u8],
+    ) -> Result<Option<Vec<u8>>, DbError> {
         let terms = self.table.scan.terms.iter().zip(1..);
         let is_at = all(terms.map(|(term, at)| {
             format!("{}{} = {}", term.sql, term.collate, self.encoding.parameter(at))
         }));
         let key = params_from_iter(self.key_values(entry).map(ToSqlOutput::Borrowed));
-        let found = self.first(conn, &self.select(&self.table.sql(), &is_at), key);
+        self.first(conn, &self.select(&self.table.sql(), &is_at), key)
+    }
+
+    /// Whether `entry` is the one that its row has now.
+    pub fn is_current(&self, conn: &Connection, entry: &[u8]) -> Result<bool> {
+        let found = self.read_current(conn, entry);
         let found = found.map_err(|error| self.blame_row(conn, &self.row_of(entry), error))?;
         Ok(found.is_some_and(|current| current == entry))
     }
 
-    fn key_values<'e>(&self, entry: &'e [u8]) -> impl Iterator<Item = ValueRef<'e>> {
+    pub fn key_values<'e>(&self, entry: &'e [u8]) -> impl Iterator<Item = ValueRef<'e>> {
         self.row_key.iter().filter_map(|at| entry::values(entry).nth(*at))
     }
 
@@ -396,8 +421,10 @@ fn calls_replaced_function<'t>(
     let sql = "SELECT name FROM pragma_function_list WHERE name NOT GLOB 'current_*' GROUP BY name \
                HAVING min(builtin) < max(builtin) UNION SELECT 'log'";
     let replaced: Vec<String> = conn.all(WHAT, sql, [], |row| row.get(0))?;
-    let is_call =
-        |pair: &[Token]| replaced.contains(&pair[0].0) && (pair[1].0 == "(" || pair[0].0 == "like");
+    let is_call = |pair: &[Token]| {
+        replaced.contains(&pair[0].0)
+            && (pair[1].0 == "(" || matches!(&*pair[0].0, "like" | "glob"))
+    };
     Ok(parts.any(|part| part.windows(2).any(is_call)))
 }
 

@@ -9,7 +9,7 @@ use rusqlite::Connection;
 use super::schema::Object;
 use super::{Method, batch};
 use crate::db::crdt::reader;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::{self, DbError, Doing, Sql, WalMark};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
@@ -20,8 +20,10 @@ use crate::pages::Pruning;
 /// that a `DROP` may: of a table, and of all its indexes, which then need no [holder](super::holder).
 const TABLE_FACTOR: u64 = 8;
 const INDEX_FACTOR: u64 = 64;
+/// A step that is planned again under the lock reads all of its pages there, so it is this many times smaller.
+const LOCKED_DIVISOR: usize = 8;
 
-/// Keeps `dotfill shrink` from moving pages, which would outdate a plan unnoticed. Returns `None`
+/// Keeps `dotfill shrink` from moving pages, which would outdate the plans. Returns `None`
 /// if rows must be deleted instead.
 fn pin_pages(job: &Job<'_>) -> Result<Option<File>, DbError> {
     if job.conn().setting::<i64>("secure_delete")? != 0
@@ -38,13 +40,23 @@ fn pin_pages(job: &Job<'_>) -> Result<Option<File>, DbError> {
 pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) -> Result<()> {
     let Some(_pinned) = pin_pages(job)? else { return Ok(()) };
     loop {
+        let mark = WalMark::take(job.conn());
         let snapshot = job.conn().unchecked_transaction().doing("begin a snapshot")?;
         if job.session.schema_changed()? {
             return Err(RunError::SchemaChanged);
         }
         let Some(pruning) = Pruning::plan(&snapshot, owner, pages_max)? else { return Ok(()) };
         drop(snapshot);
-        if !batch::transact(job, |conn, _| Ok(pruning.apply(conn)?))? {
+        let has_freed = batch::transact(job, |conn, _| {
+            if let Some(written) = mark.pages_written(conn)
+                && pruning.apply(conn, &written)?
+            {
+                return Ok(true);
+            }
+            let current = Pruning::plan(conn, owner, pages_max.div_ceil(LOCKED_DIVISOR))?;
+            Ok(current.map_or(Ok(false), |current| current.apply(conn, &[]))?)
+        })?;
+        if !has_freed {
             return Ok(());
         }
     }
@@ -54,6 +66,8 @@ pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) ->
 #[derive(Default)]
 pub(super) struct WholeTrees {
     plans: Vec<(String, Pruning)>,
+    /// Precedes the snapshots of the plans; `None` if there are none.
+    mark: Option<WalMark>,
     _pinned: Option<File>,
 }
 
@@ -77,6 +91,7 @@ impl WholeTrees {
 
         let threads = job.threads_in_snapshot().min(objects.len());
         let mut readers = (0..threads).map(|_| reader(&job.db)).collect::<Result<Vec<_>, _>>()?;
+        let mark = WalMark::take(job.conn());
         run_cancellable(job, &Arc::default(), &mut |_| Ok(()), |progress| {
             readers.iter_mut().try_for_each(|conn| progress.guard(conn))?;
             share(readers, objects, &plan)
@@ -90,20 +105,26 @@ impl WholeTrees {
             pages_read += plan.pages_read() as u64;
             pages_read <= drop_pages
         });
-        Ok(Self { plans, _pinned: Some(pinned) })
+        Ok(Self { mark: (!plans.is_empty()).then_some(mark), plans, _pinned: Some(pinned) })
     }
 
     pub fn has(&self, object: &Object) -> bool {
         self.plans.iter().any(|(name, _)| *name == object.name)
     }
 
-    /// The caller must drop the table in the same transaction, since its indexes no longer fit it.
-    pub fn free(&self, conn: &Connection) -> Result<()> {
+    /// Returns false, and frees nothing, if a tree may have been written since its plan. Otherwise the
+    /// caller must drop the table in the same transaction, since its indexes no longer fit it.
+    pub fn free(&self, conn: &Connection) -> Result<bool> {
+        let Some(mark) = self.mark else { return Ok(true) };
+        let Some(written) = mark.pages_written(conn) else { return Ok(false) };
+        if self.plans.iter().any(|(_, plan)| plan.is_outdated_by(&written)) {
+            return Ok(false);
+        }
         for (_, plan) in &self.plans {
-            if !plan.apply(conn)? {
+            if !plan.apply(conn, &written)? {
                 return Err(RunError::SchemaChanged);
             }
         }
-        Ok(())
+        Ok(true)
     }
 }

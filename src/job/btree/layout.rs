@@ -4,12 +4,13 @@
 //! such a table that exists only in one connection's copy of the schema; unlike a real one, it accepts NULL in its key.
 //! `SQLite`'s RBU extension writes indexes in the same way.
 
-use rusqlite::{Connection, ffi};
+use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(super) use crate::db::imposter::close_imposters;
+use crate::db::imposter::create_imposter;
 use crate::db::quote::list;
-use crate::db::schema::Objects;
-use crate::db::{DbError, Doing, Sql};
+use crate::db::{DbError, Doing, Sql, collations};
 
 const WHAT: &str = "open the b-tree of an index";
 
@@ -50,7 +51,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// That of a table or an index; `None` if its order needs a collation that only the application has.
+    /// That of a table or an index; `None` if its order needs a collation of the application or of an extension.
     pub fn read(conn: &Connection, name: &str) -> Result<Option<Self>, DbError> {
         let sql = "SELECT count(*) FROM pragma_table_xinfo(?1) WHERE hidden <> 2";
         let columns: usize = conn.value(WHAT, sql, [name])?;
@@ -58,7 +59,9 @@ impl Layout {
             "SELECT coll, \"desc\" FROM pragma_index_xinfo(?1) WHERE key OR ?2 = 0 ORDER BY seqno";
         let key = conn.all(WHAT, sql, (name, columns), |row| {
             let (name, descending): (String, bool) = row.try_into()?;
-            Ok(Collation::known(&name).map(|collation| Field { collation, descending }))
+            let built_in =
+                Collation::known(&name).filter(|_| !collations::is_replaced(conn, &name));
+            Ok(built_in.map(|collation| Field { collation, descending }))
         })?;
         // A key may have a column twice, with two collations.
         let sql = "SELECT count(*) FROM pragma_index_xinfo(?1)";
@@ -106,39 +109,4 @@ impl Layout {
         create_imposter(conn, &name, &self.table(&name), root_page)?;
         Ok(name)
     }
-}
-
-/// Lets `conn` read the b-tree at `root_page` as the table `name`, which `sql` creates.
-#[expect(unsafe_code, reason = "SQLite makes an imposter through its C interface only")]
-pub(crate) fn create_imposter(
-    conn: &Connection,
-    name: &str,
-    sql: &str,
-    root_page: i64,
-) -> Result<(), DbError> {
-    let root_page = u32::try_from(root_page).map_err(|_| rusqlite::Error::InvalidQuery);
-    let root_page = root_page.doing(WHAT)?.cast_signed();
-    let control = |is_on: i32, root_page: i32| {
-        // SAFETY: this operation takes an open connection, the name of a schema and two ints.
-        unsafe {
-            let operation = ffi::SQLITE_TESTCTRL_IMPOSTER;
-            ffi::sqlite3_test_control(operation, conn.handle(), c"main".as_ptr(), is_on, root_page);
-        }
-    };
-    control(1, root_page);
-    let created = conn.execute_batch(sql);
-    control(0, 0);
-    created.doing(WHAT)?;
-    // A build of SQLite without that operation has created a real table.
-    if Objects::of(conn).named(name).exists()? {
-        let problem = "this build of SQLite cannot write an index in batches";
-        let remedy = "build dotfill without SQLITE_UNTESTABLE";
-        return Err(DbError::unusable(conn.path().unwrap_or_default(), problem, remedy));
-    }
-    Ok(())
-}
-
-/// Removes the imposters of a connection. That is due before a root page can be freed or moved.
-pub(super) fn close_imposters(conn: &Connection) -> Result<(), DbError> {
-    conn.execute_batch("PRAGMA writable_schema = RESET").doing(WHAT)
 }

@@ -4,14 +4,14 @@
 //! table --scan, sort--> runs
 //!       runs --merge buckets, pack--> holder     other threads; the writer appends in small transactions
 //!       --triggers--> old values ---> holder     only if the application writes the table
-//!       <----------compare----------> holder     in one snapshot
+//!       <----------compare----------> holder     in one snapshot; SQLite searches for a sample of the rows
 //!                                     holder ---> index, by an edit of `sqlite_schema`
 //! ```
 //! A drop goes the other way: the b-tree becomes a [`holder`], whose pages are freed.
 //!
 //! # State (version 1)
 //! `_dotfill_btrees(n, migration, name, digest, stage, loaded, has_nulls)` has one row for each holder, and exists only
-//! while there is one. `name` is the index that is built, and `digest` covers its definition, its table's and the triggers.
+//! while there is one. `name` is the index that is built, and `digest` covers its definition, its table's and the form of its log.
 //! `stage` is `loading`, `loaded` or `dropping`. Only earlier releases use the column `loaded`: a
 //! load continues after the last entry of the b-tree. `n` names the table `_dotfill_btree_<n>`, its
 //! index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
@@ -21,6 +21,7 @@ mod build;
 mod compare;
 mod definition;
 mod entry;
+mod existing;
 mod feed;
 mod free;
 mod holder;
@@ -30,6 +31,7 @@ mod merge;
 pub(crate) mod order;
 mod remove;
 mod runs;
+mod sample;
 pub(crate) mod schema;
 mod sort;
 #[cfg(test)]
@@ -39,8 +41,8 @@ mod write_log;
 
 pub(crate) use batch::transact;
 pub(crate) use build::{are_sound, build, build_recorded, prefers_online, takes_online_way};
+pub(crate) use existing::{Judgement, judge_existing};
 pub(crate) use holder::{forget, is_building, is_recording_writes};
-pub(crate) use layout::create_imposter;
 pub(crate) use remove::{LargeIndexes, abandon, drop_index, drop_table, finish_drops};
 
 use rusqlite::Connection;

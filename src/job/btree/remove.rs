@@ -37,30 +37,46 @@ const WRITING_DROP_BYTES: u64 = 256 << 10;
 /// some time, to see whether an application connects.
 const LARGE_DATABASE_BYTES: u64 = 256 << 20;
 const WATCH: Duration = Duration::from_secs(1);
+/// After so many outdated plans to free whole b-trees, holders take them.
+const WHOLE_PLANS_MAX: u32 = 3;
 
 /// Drops a table that only we use, if it exists. It may have indexes, but neither triggers nor foreign keys.
 pub(crate) fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
     job.retry_after_schema_change(|job| {
-        let mut objects = Object::of_table(job.conn(), name)?;
-        if objects.is_empty() {
-            return Ok(());
+        let mut outdated = 0;
+        while !try_drop_table(job, name, outdated < WHOLE_PLANS_MAX)? {
+            outdated += 1;
         }
-        job.turn()?;
-        let mut whole = WholeTrees::default();
-        let mut large = Vec::new();
-        if let Some(pages) = fit_one_drop(job, objects.iter().map(|object| object.name.as_str()))? {
-            whole = WholeTrees::plan(job, &objects, pages)?;
-            objects.retain(|object| !whole.has(object));
-            large = Large::find(job, &objects)?;
-        }
-        let id = job.id();
-        batch::transact(job, |conn, _| {
-            whole.free(conn)?;
-            take_records(conn, id, &large)?;
-            Ok(conn.execute_batch(&format!("DROP TABLE {}", ident(name))).doing(WHAT)?)
-        })
+        Ok(())
     })?;
     job.retry_after_schema_change(finish_drops)
+}
+
+/// Returns false, and changes nothing, if it has planned to free whole b-trees and that plan is outdated.
+fn try_drop_table(job: &mut Job<'_>, name: &str, plans_whole_trees: bool) -> Result<bool> {
+    let mut objects = Object::of_table(job.conn(), name)?;
+    if objects.is_empty() {
+        return Ok(true);
+    }
+    job.turn()?;
+    let mut whole = WholeTrees::default();
+    let mut large = Vec::new();
+    if let Some(pages) = fit_one_drop(job, objects.iter().map(|object| object.name.as_str()))? {
+        if plans_whole_trees {
+            whole = WholeTrees::plan(job, &objects, pages)?;
+        }
+        objects.retain(|object| !whole.has(object));
+        large = Large::find(job, &objects)?;
+    }
+    let id = job.id();
+    batch::transact(job, |conn, _| {
+        if !whole.free(conn)? {
+            return Ok(false);
+        }
+        take_records(conn, id, &large)?;
+        conn.execute_batch(&format!("DROP TABLE {}", ident(name))).doing(WHAT)?;
+        Ok(true)
+    })
 }
 
 /// Drops an index, if it exists.

@@ -68,6 +68,12 @@ impl Index {
         self.condition.is_some() || self.terms.iter().any(|(sql, _)| sql.starts_with('('))
     }
 
+    /// Whether it uses no function and no collation that an application could have replaced.
+    pub fn is_same_everywhere(&self, conn: &Connection) -> Result<bool, DbError> {
+        let collated = "SELECT 1 FROM pragma_index_xinfo(?1) WHERE upper(coll) <> 'BINARY'";
+        Ok(!self.has_expression() && !conn.has(WHAT, collated, [&self.name])?)
+    }
+
     /// An index with the same entries, which is not unique.
     pub fn twin(&self, name: &str, table: &str) -> NewIndex {
         let term = |(sql, descends): &(String, bool)| {

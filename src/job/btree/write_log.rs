@@ -20,7 +20,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{self, Affinity, DbError, Doing, KeyKind, Position, Sql};
 use crate::job::error::Result;
-use crate::job::track::Triggers;
+use crate::job::track::{self, Triggers};
 
 const WHAT: &str = "apply the application's writes to an index";
 
@@ -41,7 +41,7 @@ pub(super) fn table(conn: &Connection, index: &Definition, log: &str) -> Result<
         columns
             .push(format!("v{at} {affinity} COLLATE {}", collation.unwrap_or(Collation::Binary)));
     }
-    Ok(format!("CREATE TABLE {log} (id INTEGER PRIMARY KEY, is_old, {})", list(columns)))
+    Ok(track::declare_notes(log, &format!("is_old, {}", list(columns))))
 }
 
 /// The triggers that fill `log`.
@@ -133,10 +133,10 @@ impl<'l> WriteLog<'l> {
     pub fn new(index: &'l Definition, holder: &Holder) -> Self {
         let (name, table) = (holder.write_log(), &index.table);
         let key = (1..).map(|at| format!("k{at}"));
-        let record = format!("{name} WHERE id = ?1 AND is_old");
+        let record = format!("{name} WHERE {name}.rowid = ?1 AND is_old");
         let old = index.select_over(&record, key.clone(), |at, _| format!("v{at}"));
         let is_at = all(table.scan.terms.iter().zip(key).map(|(term, key)| {
-            format!("{}{} = (SELECT {key} FROM {name} WHERE id = ?1)", term.sql, term.collate)
+            format!("{}{} = (SELECT {key} FROM {name} WHERE rowid = ?1)", term.sql, term.collate)
         }));
         Self { index, old, current: index.select(&table.sql(), &is_at), name }
     }
@@ -144,7 +144,7 @@ impl<'l> WriteLog<'l> {
     /// The first record after number `after`.
     pub fn next(&self, conn: &Connection, after: i64) -> Result<Option<(i64, Entries)>> {
         let sql = format!(
-            "SELECT id, {} FROM {} WHERE id > ?1 ORDER BY id LIMIT 1",
+            "SELECT rowid, {} FROM {} WHERE rowid > ?1 ORDER BY rowid LIMIT 1",
             self.index.table.scan.over('k').columns(),
             self.name
         );
@@ -180,7 +180,7 @@ impl<'l> WriteLog<'l> {
                 let sql = format!(
                     "DELETE FROM {} WHERE {}",
                     inserter.table,
-                    self.equal(self.index.layout.fields)
+                    self.index.has_fields(self.index.layout.fields)
                 );
                 conn.run(
                     WHAT,
@@ -194,16 +194,11 @@ impl<'l> WriteLog<'l> {
             }
             (last, fits) = (id, budget.spend(0, RECORD_BYTES));
         }
-        conn.run(WHAT, &format!("DELETE FROM {} WHERE id <= ?1", self.name), [last])?;
-        let sql = format!("SELECT coalesce(max(id) - ?1, 0) FROM {}", self.name);
+        conn.run(WHAT, &format!("DELETE FROM {} WHERE rowid <= ?1", self.name), [last])?;
+        let sql = format!("SELECT coalesce(max(rowid) - ?1, 0) FROM {}", self.name);
         let left = conn.value(WHAT, &sql, [last])?;
         stride.learn(left, budget.time);
         Ok(left == 0)
-    }
-
-    /// The condition that the first `fields` of an entry equal the parameters.
-    fn equal(&self, fields: usize) -> String {
-        all((0..fields).map(|at| format!("c{at} IS {}", self.index.encoding.parameter(at + 1))))
     }
 
     /// An equal entry that is not current has a record still to come, which checks its row again.
@@ -212,7 +207,8 @@ impl<'l> WriteLog<'l> {
         if !index.must_be_unique(current) {
             return Ok(());
         }
-        let sql = format!("{} WHERE {}", index.select_held(imposter), self.equal(index.unique));
+        let sql =
+            format!("{} WHERE {}", index.select_held(imposter), index.has_fields(index.unique));
         let terms = entry::values(current).take(index.unique).map(ToSqlOutput::Borrowed);
         let equal = conn.all(WHAT, &sql, params_from_iter(terms), |row| {
             let mut other = Vec::new();

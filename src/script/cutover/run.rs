@@ -19,7 +19,7 @@ use super::tables::CutoverTables;
 use super::tables::activity::ProgressOf;
 use super::tables::writer::CopyWriter;
 use super::verify::answers::Answers;
-use super::verify::{self, confirm, drift, prove};
+use super::verify::{self, confirm, drift, integrity, prove};
 use super::{clean_up, copy};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
@@ -206,7 +206,7 @@ fn run_stages<'c>(
     writer.counters.add_narrowed(runner.job.conn())?;
 
     let mut catch_up = CatchUp::new(state::of(runner), slices, writer.with_indexes(), checker);
-    tables.inherited.verify(runner)?;
+    tables.inherited.verify(runner, slices)?;
     if slices.plan.keeps_records() {
         let proof = Record::new(proof::Outcome::NotNeeded, "no row is copied, and all are checked");
         state::update(runner, |state| {
@@ -245,6 +245,9 @@ fn finish(
         verify::verify_rows(runner, &mut catch_up)?;
     }
     drop(memory);
+    if has_caught_up && runner.job.options.sql.prove {
+        integrity::check_all(runner.job, catch_up.slices, catch_up.tables)?;
+    }
     if state::of(runner).stage == Stage::Verifying {
         state::enter(runner, Stage::CatchingUp)?;
     }

@@ -2,6 +2,7 @@
 
 use rusqlite::Connection;
 
+use crate::db::KeyKind;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
@@ -39,6 +40,11 @@ pub(crate) fn why_rows(
         || tuning.batch_rows_max < BATCH_ROWS_MIN;
     if is_limited {
         return Ok(Some("a rate, --stage or --batch-rows-max needs small batches"));
+    }
+    let has_sorted_keys =
+        file.plan.copies.iter().any(|copy| copy.shape.table.key_kind == KeyKind::WithoutRowid);
+    if has_sorted_keys && options.functions.replaces_collations() {
+        return Ok(Some("an extension replaces a collation, and a copy has no rowids"));
     }
     Ok(pages::obstacle(conn)?)
 }

@@ -12,6 +12,7 @@ pub(super) mod answers;
 mod compare;
 pub(super) mod confirm;
 pub(super) mod drift;
+pub(super) mod integrity;
 pub(super) mod prove;
 mod repair;
 mod sample;

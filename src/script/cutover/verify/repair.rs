@@ -71,7 +71,7 @@ pub(super) fn repair(
     }
     // A row that only the plain result has may have another hidden rowid in its source.
     state::update(runner, |state| state.verification = Verification::MayLackWrites)?;
-    catch_up.tables.inherited.verify(runner)?;
+    catch_up.tables.inherited.verify(runner, catch_up.slices)?;
     super::verify_rows(runner, catch_up)
 }
 

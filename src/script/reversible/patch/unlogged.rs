@@ -44,6 +44,7 @@ pub(in crate::script::reversible) fn is_current(
     kept: &Kept,
 ) -> Result<bool> {
     let (id, mut snapshot, leave) = (job.id(), reader(&job.db)?, Arc::default());
+    job.options.functions.load_collations(&snapshot)?;
     snapshot.execute_batch("BEGIN").doing(WHAT)?;
     if has_mismatch(&snapshot, names, kept)? {
         return Ok(false);

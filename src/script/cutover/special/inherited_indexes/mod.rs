@@ -5,7 +5,8 @@
 //!
 //! A wrong entry would corrupt the database, so [`matching`] only proposes. The proof compares the indexed columns with the
 //! source. Where no other comparison covers them, each slice does. An index that the file creates anew is also compared
-//! with its table. If any of this fails, the stages run again and build all indexes.
+//! with its table, and `SQLite` must find a sample of the rows through every one. If any of this fails, the
+//! stages run again and build all indexes.
 
 mod matching;
 
@@ -13,19 +14,22 @@ use rusqlite::Connection;
 
 pub(crate) use self::matching::Inheritance;
 use self::matching::Inherited;
+use crate::db::quote::ident;
 use crate::db::{self, DbError, size};
 use crate::job::btree::schema::Object;
-use crate::job::btree::{self, NewIndex};
+use crate::job::btree::{self, Judgement, NewIndex};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::script::cutover::analyse::survey::{with_wal, without_wal};
 use crate::script::cutover::setback::Setback;
+use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::state::{self, Stage, UnchangedIndexes, Verification};
 use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
 use crate::script::cutover::tables::rows;
 use crate::script::cutover::tables::storage::Heir;
+use crate::script::cutover::verify::integrity;
 use crate::script::lineage::index_types::StepId;
 use crate::script::proof::KeptColumns;
 use crate::script::runner::Runner;
@@ -108,8 +112,13 @@ impl<'p> InheritedIndexes<'p> {
         copy.inheritance.kept.clone().filter(|_| self.choice == UnchangedIndexes::Inherited)
     }
 
+    /// The table and the name that each index has before the switch.
+    pub fn sources(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.transfers.iter().map(|one| (one.table, one.index.from.name.as_str()))
+    }
+
     /// Compares an index with its table if the file would build it anew, or if writes may have bypassed the triggers.
-    pub fn verify(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
+    pub fn verify(&self, runner: &mut Runner<'_, '_>, slices: &SliceRunner<'_>) -> Result<()> {
         // An earlier run may have decided otherwise and built the index, as when a backup has a newer file format.
         for Transfer { becomes, .. } in &self.transfers {
             if db::definition(runner.job.conn(), "index", &becomes.name)?.is_some() {
@@ -130,11 +139,46 @@ impl<'p> InheritedIndexes<'p> {
         if !due.is_empty() {
             state::enter(runner, Stage::Verifying)?;
         }
-        if btree::are_sound(runner.job, &due)? {
+        if btree::are_sound(runner.job, &due)? && self.pass_searches(runner, slices)? {
             Ok(())
         } else {
             Err(Setback::NeedsIndexes.unwind())
         }
+    }
+
+    /// Lets `SQLite` search each index. Returns false if the copies must build their own.
+    fn pass_searches(&self, runner: &mut Runner<'_, '_>, slices: &SliceRunner<'_>) -> Result<bool> {
+        if self.transfers.is_empty() || state::of(runner).verification == Verification::Done {
+            return Ok(true);
+        }
+        let twins = self.transfers.iter().map(|Transfer { index, table, .. }| {
+            (index.from.name.as_str(), index.from.twin("_dotfill_same", table))
+        });
+        let judgements = btree::judge_existing(runner.job, &twins.collect::<Vec<_>>())?;
+        for (transfer, judgement) in self.transfers.iter().zip(judgements) {
+            let index = &transfer.index.from;
+            let misses_rows = match judgement {
+                Judgement::Sound => false,
+                Judgement::MissesRows => true,
+                Judgement::HasRoundedInteger => return Ok(false),
+                Judgement::Unsampled => {
+                    integrity::check_index(runner.job, slices, &index.name)?.is_some()
+                }
+            };
+            if !misses_rows {
+                continue;
+            }
+            if index.is_same_everywhere(runner.job.conn())? {
+                return Ok(false);
+            }
+            // The index may be right for the application, and building it here would then damage it.
+            runner.job.monitor.warn(&format!(
+                "dotfill's SQLite does not find every row through index {}, which stays as the application has written it; {}",
+                ident(&index.name),
+                integrity::REMEDY
+            ));
+        }
+        Ok(true)
     }
 
     /// The indexes that the switch hands over. It asks before it runs the file's statements.

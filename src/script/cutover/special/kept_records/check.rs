@@ -7,7 +7,7 @@ use rusqlite::{Connection, ToSql, params_from_iter};
 use super::KeptRecords;
 use crate::db::crdt::reader;
 use crate::db::{Doing, Position, Range, Splitter, Sql, Table};
-use crate::job::btree::{self, schema::Object};
+use crate::job::btree::schema::Object;
 use crate::job::error::Result;
 use crate::job::monitor;
 use crate::job::ordered::{HandOut, Ordered, ordered};
@@ -195,9 +195,10 @@ fn confirm(
         };
         // An imposter must not outlive the snapshot in which its root page was read.
         let (own, name) = (reader(&slices.db)?, "_dotfill_records");
+        slices.equipment.functions.load_collations(&own)?;
         own.execute_batch("BEGIN").doing(WHAT)?;
         let root_page = Object::existing(&own, &table.name)?.root_page;
-        btree::create_imposter(&own, name, &storage.definition(name), root_page)?;
+        crate::db::imposter::create_imposter(&own, name, &storage.definition(name), root_page)?;
         if has_row(&own, table, name, picks, differs)? {
             return Err(
                 Setback::NeedsCopies("a row is older than a column whose default changes").unwind()

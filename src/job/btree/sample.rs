@@ -1,0 +1,137 @@
+//! Lets `SQLite` find a sample of rows through an index, with its own b-tree search and its own comparison.
+//!
+//! The sort and the check of its order share [`super::entry`], and so would share a mistake. For each field and each class
+//! of value, the sample has the first entries, and then others at growing distances up to the end of the index.
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, params_from_iter};
+
+use super::definition::Definition;
+use super::entry;
+use crate::db::{DbError, record};
+
+/// The greatest distance between two sampled entries of one class.
+const DISTANCE_MAX: u64 = 4096;
+/// Up to there, the distance is this share of the entries so far.
+const DISTANCE_DIVISOR: u64 = 8;
+const CLASSES: usize = 16;
+/// The class of numbers that a REAL may round. It is also the serial type of an integer of eight bytes.
+const LARGE: usize = 6;
+
+/// The entries of one class in one field.
+#[derive(Clone, Copy, Default)]
+struct Stratum {
+    seen: u64,
+    /// The number of the next one that is sampled.
+    due: u64,
+}
+
+/// What a sample has shown.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Findings {
+    /// Whether a search has not found its row.
+    pub has_missed: bool,
+    /// Whether a REAL column has numbers so large that a query may have rounded them.
+    pub has_large_reals: bool,
+}
+
+/// Sees the entries of one index in their order, within one snapshot.
+pub(super) struct Sample<'s> {
+    conn: &'s Connection,
+    index: &'s Definition,
+    search: String,
+    distance_max: u64,
+    strata: Vec<[Stratum; CLASSES]>,
+    /// Searching ends with the first miss or error.
+    has_found_all: Result<bool, DbError>,
+}
+
+impl<'s> Sample<'s> {
+    pub fn new(conn: &'s Connection, index: &'s Definition, imposter: &str) -> Self {
+        let fields = index.layout.fields;
+        let search = format!("{} WHERE {}", index.select_held(imposter), index.has_fields(fields));
+        let strata = vec![[Stratum::default(); CLASSES]; fields];
+        Self { conn, index, search, distance_max: DISTANCE_MAX, strata, has_found_all: Ok(true) }
+    }
+
+    /// Makes it search for every row.
+    pub fn take_all(&mut self) {
+        self.distance_max = 1;
+    }
+
+    #[inline]
+    pub fn offer(&mut self, entry: &[u8]) {
+        if self.count_classes(entry::values(entry).map(classify)) {
+            self.search_row(entry);
+        }
+    }
+
+    /// As [`Self::offer`], for a record that `SQLite` has sorted. Its classes are the serial types, without lengths.
+    #[inline]
+    pub fn offer_record(&mut self, stored: &[u8]) {
+        let class = |kind: u64| usize::try_from(kind.min(12 + kind % 2)).unwrap_or(0);
+        if self.count_classes(record::serial_types(stored).map(class)) {
+            self.search_row(self.index.read_held(stored, &mut Vec::new()));
+        }
+    }
+
+    pub fn finish(self) -> Result<Findings, DbError> {
+        let mut fields = self.strata.iter().zip(&self.index.reals);
+        let has_large_reals = fields.any(|(strata, is_real)| *is_real && strata[LARGE].seen > 0);
+        Ok(Findings { has_missed: !self.has_found_all?, has_large_reals })
+    }
+
+    /// Counts an entry whose fields have these classes. Returns whether it belongs to the sample.
+    #[inline]
+    fn count_classes(&mut self, classes: impl Iterator<Item = usize>) -> bool {
+        let mut is_due = false;
+        for (strata, class) in self.strata.iter_mut().zip(classes) {
+            let Stratum { seen, due } = &mut strata[class];
+            if seen == due {
+                *due += (*seen / DISTANCE_DIVISOR).clamp(1, self.distance_max);
+                is_due = true;
+            }
+            *seen += 1;
+        }
+        is_due
+    }
+
+    #[cold]
+    fn search_row(&mut self, entry: &[u8]) {
+        if matches!(self.has_found_all, Ok(true)) {
+            self.has_found_all = self.finds_row(entry);
+        }
+    }
+
+    /// Reads the row that `entry` names from the table, and searches the index for that row's values.
+    fn finds_row(&self, entry: &[u8]) -> Result<bool, DbError> {
+        let Self { conn, index, search, .. } = self;
+        let current = match index.read_current(conn, entry) {
+            Err(error) if error.is_row_error() => None,
+            current => current?,
+        };
+        let Some(current) = current else { return Ok(false) };
+        let values = params_from_iter(entry::values(&current).map(ToSqlOutput::Borrowed));
+        let found = index.first(conn, search, values)?;
+        Ok(found.is_some_and(|found| index.key_values(&found).eq(index.key_values(entry))))
+    }
+}
+
+/// Separates the values for which a comparison takes different code.
+#[inline]
+fn classify(value: ValueRef<'_>) -> usize {
+    const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
+    match value {
+        ValueRef::Null => 0,
+        ValueRef::Integer(integer) if integer.unsigned_abs() >= 1 << 53 => 1,
+        ValueRef::Integer(integer) => 2 + usize::from(integer < 0),
+        ValueRef::Real(real) if real.abs() > EXACT_MAX => LARGE,
+        ValueRef::Real(real) => 4 + usize::from(real.is_sign_negative()),
+        ValueRef::Text([] | [.., 0..=b' ']) => 7,
+        ValueRef::Text(text) if !text.is_ascii() => 8,
+        ValueRef::Text([b'A'..=b'Z', ..]) => 9,
+        ValueRef::Text(_) => 10,
+        ValueRef::Blob([] | [.., 0]) => 11,
+        ValueRef::Blob(_) => 12,
+    }
+}
