@@ -5,8 +5,9 @@ use rusqlite::Connection;
 
 use super::options::RunOptions;
 use crate::compat::Release;
-use crate::db::application::entries::{Written, differing};
+use crate::db::application::entries::{Cause, Written, differing};
 use crate::db::application::syntax::unreadable;
+use crate::db::application::values::Values;
 use crate::db::application::{self, Definition};
 use crate::db::{DbError, SqliteVersion, has_table};
 
@@ -43,16 +44,15 @@ pub(crate) struct Mismatch {
 pub(crate) struct Application<'c> {
     conn: &'c Connection,
     version: Option<SqliteVersion>,
-    refuses: bool,
+    /// Whether the options turn refusals into warnings.
+    proceeds: bool,
 }
 
 impl<'c> Application<'c> {
-    /// `None` if the application is known to have our own `SQLite`.
-    pub(crate) fn of(conn: &'c Connection, options: &RunOptions) -> Result<Option<Self>, DbError> {
+    pub(crate) fn of(conn: &'c Connection, options: &RunOptions) -> Result<Self, DbError> {
         let version = sqlite_version(conn, options)?;
         let proceeds = options.sql.ignore_sqlite_version || Release::Third.is_selected();
-        let refuses = version.is_some() && !proceeds;
-        Ok((version != Some(SqliteVersion::own())).then_some(Self { conn, version, refuses }))
+        Ok(Self { conn, version, proceeds })
     }
 
     /// The new and changed definitions that the application cannot read.
@@ -61,6 +61,9 @@ impl<'c> Application<'c> {
         before: &[Definition],
         after: &'d [Definition],
     ) -> Result<Vec<(&'d Definition, Mismatch)>, DbError> {
+        if self.version == Some(SqliteVersion::own()) {
+            return Ok(Vec::new());
+        }
         let found = unreadable(self.conn, (before, after), self.assumed_version())?;
         let described = found.into_iter().map(|(definition, need)| {
             let harm = if need.feature.contains("()") || need.feature.starts_with("FTS5") {
@@ -79,20 +82,24 @@ impl<'c> Application<'c> {
     /// The indexes whose entries the application may not find after `written`.
     pub(crate) fn unsound_indexes(
         &self,
+        values: &Values<'_>,
         schema: &[Definition],
         written: &Written,
     ) -> Result<Vec<Mismatch>, DbError> {
-        let found = differing(self.conn, schema, written, self.assumed_version())?;
-        let own = SqliteVersion::own();
+        let found = differing(values, schema, written)?;
+        let harm = "it could miss rows, and fail with \"database disk image is malformed\" \
+                    until it runs REINDEX";
         let described = found.into_iter().map(|(index, cause)| {
-            let problem = format!(
-                "{index} depends on {cause}, which dotfill's SQLite {own} computes differently \
-                 from other versions"
-            );
-            let harm = "it could miss rows, and fail with \"database disk image is malformed\" \
-                        until it runs REINDEX";
-            let remedy = "have the application create the index after the migration";
-            self.mismatch(&problem, harm, remedy)
+            let (problem, remedy) = describe(&index, &cause);
+            if !matches!(cause, Cause::MatchedBlob(_)) {
+                return self.mismatch(&problem, harm, remedy);
+            }
+            let flag = if self.proceeds { "" } else { "; --ignore-sqlite-version proceeds anyway" };
+            Mismatch {
+                problem: format!("{problem}. If the application has such a build, {harm}"),
+                remedy: format!("{remedy}{flag}"),
+                is_refused: !self.proceeds,
+            }
         });
         Ok(described.collect())
     }
@@ -108,14 +115,49 @@ impl<'c> Application<'c> {
             None => format!("{problem}. If the application has an older SQLite, {harm}"),
         };
         let mut remedy = format!("{remedy}; --sqlite-version states the application's version");
-        if self.refuses {
+        let is_refused = self.version.is_some() && !self.proceeds;
+        if is_refused {
             remedy += ", and --ignore-sqlite-version proceeds anyway";
         }
-        Mismatch { problem, remedy, is_refused: self.refuses }
+        Mismatch { problem, remedy, is_refused }
+    }
+}
+
+/// Returns the problem of a `subject` that depends on `cause`, and its remedy.
+fn describe(subject: &str, cause: &Cause) -> (String, &'static str) {
+    let own = SqliteVersion::own();
+    match cause {
+        Cause::Computation(what) => (
+            format!(
+                "{subject} depends on {what}, which dotfill's SQLite {own} computes differently from other versions"
+            ),
+            "have the application create the index after the migration",
+        ),
+        Cause::Default(what) => (
+            format!(
+                "{subject} depends on {what}, which dotfill's SQLite {own} may read differently from other versions"
+            ),
+            "give a new column a plain default of its own type, such as '0' for text; for an existing one, have the \
+             application store the value first, by setting the column to itself in every row",
+        ),
+        Cause::MatchedBlob(what) => (
+            format!(
+                "{subject} uses {what}. dotfill's SQLite reads a BLOB there as text, but it never matches in builds with \
+                 LIKE_DOESNT_MATCH_BLOBS, such as those of Debian and better-sqlite3"
+            ),
+            "write CAST(.. AS TEXT) around the operand, which means the same in every build, or have the application \
+             store those values as text first",
+        ),
     }
 }
 
 impl Mismatch {
+    /// The warning for a statement whose result depends on `cause`, through `subject`.
+    pub(crate) fn warn_of(subject: &str, cause: &Cause) -> Self {
+        let (problem, remedy) = describe(subject, cause);
+        Self { problem, remedy: remedy.to_owned(), is_refused: false }
+    }
+
     pub(crate) fn message(&self) -> String {
         format!("{}; {}", self.problem, self.remedy)
     }

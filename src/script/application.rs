@@ -1,11 +1,14 @@
 //! Judges a SQL file against the application's `SQLite`, by its statements and by the schema before
 //! and after it. The way in which the file runs only adds the tables that it copies.
 
+mod results;
+
 use rusqlite::Connection;
 
 use super::way::{Decision, Way};
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
+use crate::db::application::values::Values;
 use crate::db::effects::TableWrites;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
@@ -44,7 +47,15 @@ pub(super) fn check(
             return Err(refused(migration, &step.statement, refusal));
         }
     }
-    let Some(application) = Application::of(live, options)? else { return Ok(()) };
+    let application = Application::of(live, options)?;
+    let schema: Vec<&Definition> =
+        before.iter().chain(after.iter().filter(|one| !before.contains(one))).collect();
+    let values = Values::new(
+        live,
+        application.assumed_version(),
+        steps.iter().map(|step| step.statement.text.as_str()).collect(),
+        schema.clone(),
+    );
     let mut found: Vec<(usize, Mismatch)> = Vec::new();
     for (definition, mismatch) in application.unreadable(before, &after)? {
         found.push((author(steps, definition), mismatch));
@@ -57,13 +68,14 @@ pub(super) fn check(
     }
     writes.extend(copied.iter().map(|table| (decisive, copy_of(table))));
     for (at, written) in writes {
-        for mismatch in application.unsound_indexes(&after, &written)? {
+        for mismatch in application.unsound_indexes(&values, &after, &written)? {
             if found.iter().all(|(_, known)| *known != mismatch) {
                 found.push((at, mismatch));
             }
         }
     }
     found.extend(quoted_json(&application, before.iter().chain(&after), steps));
+    found.extend(results::find_differing(&values, &schema, steps)?);
     for (at, mismatch) in found {
         let Some(step) = steps.get_mut(at) else { continue };
         if mismatch.is_refused {

@@ -71,6 +71,18 @@ impl<'t> Column<'t> {
         self.0.iter().any(|(token, _)| token == word)
     }
 
+    /// The tokens of its default.
+    pub fn default(&self) -> Option<&'t [Token]> {
+        // `SET DEFAULT` is the action of a foreign key.
+        let at = self.0.windows(2).position(|pair| pair[0].0 != "set" && pair[1].0 == "default")?;
+        let rest = &self.0[at + 2..];
+        match word(rest, 0) {
+            "(" => items(rest).0.first().copied(),
+            "+" | "-" => rest.get(..2),
+            _ => rest.get(..1),
+        }
+    }
+
     /// The expression of a generated column, and whether its value is stored.
     pub fn generated(&self) -> Option<(&'t [Token], bool)> {
         self.name()?;

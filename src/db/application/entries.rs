@@ -1,14 +1,13 @@
-//! Index entries that two versions of `SQLite` compute differently.
+//! Index entries that two versions or builds of `SQLite` compute differently.
 //!
 //! `SQLite` finds the entry of a row by evaluating the index's expressions again. If we have stored
 //! another value than the application computes, it misses rows, and its next write of that row fails
 //! with "database disk image is malformed". An expression passes if it only uses what is known to give
 //! the same result in every version. For some operations that depends on the values, and the table's
-//! first [`PROBED_ROWS`] rows decide.
-
-use rusqlite::Connection;
+//! first [`PROBED_ROWS`] rows decide. What [`super::values`] finds depends on all rows.
 
 use super::definition::{Column, built_in_functions, is_in, word};
+use super::values::Values;
 use super::{Definition, SqliteVersion};
 use crate::db::effects::TableWrites;
 use crate::db::quote::ident;
@@ -36,20 +35,26 @@ pub(crate) struct Written {
     pub index: Option<String>,
 }
 
-/// The indexes of `schema` for which `written` stores entries that `application` may compute
-/// differently, each with the cause. `live` has the rows.
+/// What a result depends on that is not the same in every `SQLite`, with its description.
+pub(crate) enum Cause {
+    Computation(String),
+    Default(String),
+    MatchedBlob(String),
+}
+
+/// The indexes of `schema` for which `written` stores entries that the application may compute
+/// differently, each with the cause.
 pub(crate) fn differing(
-    live: &Connection,
+    values: &Values<'_>,
     schema: &[Definition],
     written: &Written,
-    application: SqliteVersion,
-) -> Result<Vec<(String, String)>, DbError> {
+) -> Result<Vec<(String, Cause)>, DbError> {
     let table = schema.iter().find(|one| one.is("table", &written.table));
-    let Some(table) = table.filter(|_| !application.computes_like_own()) else {
+    let Some(table) = table else {
         return Ok(Vec::new());
     };
-    let create = tokens(&table.sql);
-    let table = Table { live, name: &table.name, columns: Column::all(&create), application };
+    let (create, application) = (tokens(&table.sql), values.application);
+    let table = Table { values, name: &table.name, columns: Column::all(&create), application };
     let indexes = schema
         .iter()
         .filter(|one| one.kind == "index" && one.table.eq_ignore_ascii_case(table.name));
@@ -60,24 +65,23 @@ pub(crate) fn differing(
         terms.extend(filter.split(|(word, _)| is_in("where and or", word)));
         let is_built =
             written.index.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(&index.name));
-        if is_built || table.is_affected(&terms, &written.rows) {
-            found.extend(table.cause(&terms)?.map(|cause| (index.title(), cause)));
-        }
+        let cause = table.find_cause(&terms, filter, &written.rows, is_built)?;
+        found.extend(cause.map(|cause| (index.title(), cause)));
     }
     for unique in table.columns.iter().filter(|column| column.has("unique")) {
         let at = unique.0.iter().position(|(word, _)| word == "unique").unwrap_or_default();
         let terms =
             unique.name().map_or_else(|| items(&unique.0[at..]).0, |_| vec![&unique.0[..1]]);
-        if table.is_affected(&terms, &written.rows) {
-            let title = format!("a UNIQUE constraint of table {}", ident(table.name));
-            found.extend(table.cause(&terms)?.map(|cause| (title, cause)));
-        }
+        let title = format!("a UNIQUE constraint of table {}", ident(table.name));
+        found.extend(
+            table.find_cause(&terms, &[], &written.rows, false)?.map(|cause| (title, cause)),
+        );
     }
     Ok(found)
 }
 
 struct Table<'t> {
-    live: &'t Connection,
+    values: &'t Values<'t>,
     name: &'t str,
     columns: Vec<Column<'t>>,
     application: SqliteVersion,
@@ -114,8 +118,45 @@ impl<'t> Table<'t> {
             || terms.iter().any(|term| self.reads(term, true).iter().any(is_updated))
     }
 
-    /// Why the entries for these terms may differ.
-    fn cause(&self, terms: &[&[Token]]) -> Result<Option<String>, DbError> {
+    /// Why an index may not fit its rows after these writes. Its `terms` include the parts of its `filter`.
+    fn find_cause(
+        &self,
+        terms: &[&[Token]],
+        filter: &[Token],
+        rows: &TableWrites,
+        is_built: bool,
+    ) -> Result<Option<Cause>, DbError> {
+        let is_affected = is_built || self.is_affected(terms, rows);
+        let has_other_version = !self.application.computes_like_own();
+        let columns = self.reads(&terms.concat(), false);
+        // Any update stores the defaults that its row has only shown so far.
+        if (is_affected || !rows.updates.is_empty())
+            && let Some(default) =
+                self.values.find_default_among(self.name, columns.iter().copied())?
+        {
+            return Ok(Some(Cause::Default(default)));
+        }
+        if !is_affected {
+            return Ok(None);
+        }
+        let computed = columns
+            .iter()
+            .filter_map(|column| column.generated().filter(|(_, is_stored)| !is_stored));
+        for expression in terms.iter().copied().chain([filter]).chain(computed.map(|(sql, _)| sql))
+        {
+            if let Some(blob) = self.values.find_matched_blob(expression, self.name)? {
+                return Ok(Some(Cause::MatchedBlob(blob)));
+            }
+        }
+        Ok(if has_other_version {
+            self.find_computation(terms)?.map(Cause::Computation)
+        } else {
+            None
+        })
+    }
+
+    /// What versions may compute differently in these terms.
+    fn find_computation(&self, terms: &[&[Token]]) -> Result<Option<String>, DbError> {
         let mut expressions = Vec::new();
         for term in terms {
             expressions.push((crate::db::index::bare(term), false));
@@ -129,7 +170,7 @@ impl<'t> Table<'t> {
         if expressions.is_empty() {
             return Ok(None);
         }
-        let built_in = built_in_functions(self.live)?;
+        let built_in = built_in_functions(self.values.live)?;
         Ok(expressions.into_iter().find_map(|(expression, is_text)| {
             self.unstable_call(expression, built_in)
                 .or_else(|| self.text_as_real(expression))
@@ -217,7 +258,7 @@ impl<'t> Table<'t> {
     fn has_row(&self, condition: &str) -> bool {
         let rows = format!("SELECT * FROM {} LIMIT {PROBED_ROWS}", ident(self.name));
         let sql = format!("SELECT 1 FROM ({rows}) WHERE {condition}");
-        self.live.prepare(&sql).and_then(|mut query| query.exists([])).unwrap_or(false)
+        self.values.live.prepare(&sql).and_then(|mut query| query.exists([])).unwrap_or(false)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! This module finds its version, makes our connections behave like it where `SQLite` allows, and
 //! lists what a migration would store that it cannot read ([`syntax`]) or computes differently
-//! ([`entries`]). [`crate::job::application`] decides what is refused.
+//! ([`entries`], [`values`]). [`crate::job::application`] decides what is refused.
 //!
 //! # The version
 //! `SQLite` writes its version into bytes 96 to 99 of the header whenever it writes the first page, so
@@ -17,9 +17,11 @@
 
 mod definition;
 pub(crate) mod entries;
+mod origins;
 pub(crate) mod quoted_text;
 pub(crate) mod settings;
 pub(crate) mod syntax;
+pub(crate) mod values;
 mod version;
 
 use std::path::Path;

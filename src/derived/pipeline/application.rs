@@ -3,14 +3,16 @@
 use rusqlite::Connection;
 
 use crate::db::application::Definition;
-use crate::db::application::entries::Written;
+use crate::db::application::entries::{Cause, Written};
+use crate::db::application::values::Values;
 use crate::db::effects::TableWrites;
+use crate::db::sql_tokens::tokens;
 use crate::db::with_column;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::schema::definition;
 use crate::derived::kind::index::resolve::Found;
 use crate::derived::kind::resolve::{At, ResolvedChange};
-use crate::job::application::{Application, litestream_warning};
+use crate::job::application::{Application, Mismatch, litestream_warning};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -23,8 +25,11 @@ pub(crate) fn check(
     options: &RunOptions,
 ) -> Result<Vec<String>> {
     let mut warnings = Vec::from_iter(litestream_warning(conn)?);
-    let application = if resolved.is_empty() { None } else { Application::of(conn, options)? };
-    let Some(application) = application else { return Ok(warnings) };
+    if resolved.is_empty() {
+        return Ok(warnings);
+    }
+    let application = Application::of(conn, options)?;
+    let mut statements = Vec::new();
     let mut schema = Definition::all(conn)?;
     // Columns first: an index may be listed before the column that it reads.
     let mut changes: Vec<_> = resolved.iter().enumerate().collect();
@@ -34,8 +39,22 @@ pub(crate) fn check(
         let written = apply(&mut schema, change);
         let unreadable = application.unreadable(&before, &schema)?;
         let mut found: Vec<_> = unreadable.into_iter().map(|(_, mismatch)| mismatch).collect();
+        let target = change.values().and_then(|subject| subject.as_column());
+        statements.extend(target.into_iter().flat_map(as_statements));
+        let values = Values::new(
+            conn,
+            application.assumed_version(),
+            statements.iter().map(String::as_str).collect(),
+            schema.iter().collect(),
+        );
         for written in &written {
-            found.extend(application.unsound_indexes(&schema, written)?);
+            found.extend(application.unsound_indexes(&values, &schema, written)?);
+        }
+        if let Some(target) = target {
+            let blob = values
+                .find_matched_blob(&tokens(&as_statements(target).join(";")), &target.table.name)?;
+            let subject = format!("the value of column {}", target.column_sql());
+            found.extend(blob.map(|blob| Mismatch::warn_of(&subject, &Cause::MatchedBlob(blob))));
         }
         for mismatch in found {
             if mismatch.is_refused {
@@ -47,6 +66,19 @@ pub(crate) fn check(
         }
     }
     Ok(warnings)
+}
+
+/// The SQL that would add and fill the column of `target`.
+fn as_statements(target: &Target) -> [String; 2] {
+    let (table, column) = (target.table.sql(), target.column_sql());
+    [
+        format!("ALTER TABLE {table} ADD {}", definition(target)),
+        format!(
+            "UPDATE {table} SET {column} = {}\nWHERE {}",
+            target.value,
+            target.filter.as_deref().unwrap_or("1")
+        ),
+    ]
 }
 
 /// Adds to `schema` what `change` creates, and returns what it writes.

@@ -1,0 +1,289 @@
+//! Stored values that builds or versions of `SQLite` treat differently, whatever else an expression does.
+//!
+//! - With `SQLITE_LIKE_DOESNT_MATCH_BLOBS`, `LIKE` and `GLOB` are false for a BLOB. Ours reads it as text.
+//! - A row that is older than a column shows its default, and versions convert some defaults differently.
+//!
+//! A database does not tell how the application's `SQLite` was built, so this module searches all rows for such values.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::HashMap;
+
+use rusqlite::Connection;
+
+use super::definition::{Column, is_in, word};
+use super::origins::{Origins, as_token, take_after, take_before};
+use super::{Definition, SqliteVersion};
+use crate::db::imposter::has_short_record;
+use crate::db::quote::ident;
+use crate::db::schema::Objects;
+use crate::db::sql_tokens::{Token, items, spelling};
+use crate::db::{Affinity, DbError, Sql, Table};
+
+const WHAT: &str = "look for values that the application's SQLite treats differently";
+
+/// Tokens that end an operand of `LIKE`.
+const OPERAND_ENDS: &str = ", ; = != and or not is in between like glob escape when then else as select distinct \
+    from where on having by set returning order group limit union except intersect join asc desc begin";
+/// Functions that never return a BLOB.
+const NEVER_BLOB: &str = "char concat concat_ws count date datetime format group_concat hex instr json json_extract \
+    json_quote json_type length lower ltrim printf quote rtrim strftime time trim typeof upper";
+
+/// The rows that a migration finds.
+pub(crate) struct Values<'v> {
+    pub(super) live: &'v Connection,
+    pub(super) application: SqliteVersion,
+    statements: Vec<&'v str>,
+    schema: Vec<&'v Definition>,
+    origins: OnceCell<Origins>,
+    /// What each search has found, so that it reads its table once.
+    searched: RefCell<HashMap<String, bool>>,
+}
+
+impl<'v> Values<'v> {
+    /// `schema` has the definitions before and after the `statements`.
+    pub fn new(
+        live: &'v Connection,
+        application: SqliteVersion,
+        statements: Vec<&'v str>,
+        schema: Vec<&'v Definition>,
+    ) -> Self {
+        Self {
+            live,
+            application,
+            statements,
+            schema,
+            origins: OnceCell::new(),
+            searched: RefCell::default(),
+        }
+    }
+
+    fn origins(&self) -> &Origins {
+        self.origins.get_or_init(|| Origins::new(self.statements.iter().copied(), &self.schema))
+    }
+
+    /// Describes a `LIKE` or `GLOB` in `sql` that may get a BLOB from `table`, or from a table that `sql` names.
+    pub fn find_matched_blob(&self, sql: &[Token], table: &str) -> Result<Option<String>, DbError> {
+        for at in (0..sql.len()).filter(|at| is_in("like glob", word(sql, *at))) {
+            let table = as_token(table);
+            let names = sql.iter().map(|(token, _)| token.as_str()).chain([table.as_str()]);
+            let related = self.origins().find_related(names.collect());
+            let start = at - usize::from(word(sql, at.wrapping_sub(1)) == "not");
+            // In a call of the function, the pattern has both arguments.
+            let (text, pattern) =
+                (take_before(sql, start, OPERAND_ENDS), take_after(sql, at, OPERAND_ENDS));
+            let operator = word(sql, at).to_ascii_uppercase();
+            // All builds agree about a BLOB that does not match.
+            let test = match (text, pattern) {
+                ([_], [(literal, _)])
+                    if literal.starts_with('\'') && word(sql, at + 2) != "escape" =>
+                {
+                    format!("{operator} {literal}")
+                }
+                _ => "NOT NULL".to_owned(),
+            };
+            if let Some(blob) = self.find_blob([text, pattern], &test, &related)? {
+                return Ok(Some(format!("{operator} with {blob}")));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Describes a BLOB that one of the `operands` may be. A column that they name themselves must also pass `test`.
+    fn find_blob(
+        &self,
+        operands: [&[Token]; 2],
+        test: &str,
+        related: &[&str],
+    ) -> Result<Option<String>, DbError> {
+        let tables = self.find_tables(related)?;
+        let mut pending = operands.map(|operand| (operand, test)).to_vec();
+        let mut seen = Vec::new();
+        while let Some((expression, test)) = pending.pop() {
+            let Some(names) = find_passed_names(expression) else {
+                return Ok(Some("a BLOB that an expression computes".to_owned()));
+            };
+            for name in names {
+                if seen.contains(&(name, test)) {
+                    continue;
+                }
+                seen.push((name, test));
+                let assigned = self.origins().find_assigned(name, related).into_iter();
+                pending.extend(
+                    assigned.map(|value| (value, if value.len() == 1 { test } else { "NOT NULL" })),
+                );
+                for table in &tables {
+                    let Some(column) = self.find_column(table, name)? else { continue };
+                    let (table, column) = (ident(table), ident(&column));
+                    // BLOBs sort last, so an index on the column can answer.
+                    let sql = format!(
+                        "SELECT 1 FROM main.{table} WHERE {column} COLLATE BINARY >= x'' AND CAST({column} AS TEXT) {test}"
+                    );
+                    if self.search_once(&sql, || self.live.has(WHAT, &sql, []))? {
+                        return Ok(Some(format!("a BLOB in column {column} of table {table}")));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Describes a default of `table` that some rows show, and that versions convert differently. `create` has its tokens.
+    pub fn find_unstable_default(
+        &self,
+        table: &str,
+        create: &[Token],
+    ) -> Result<Option<String>, DbError> {
+        self.find_default_among(table, Column::all(create).iter())
+    }
+
+    /// The same among some of its `columns`.
+    pub(super) fn find_default_among<'c>(
+        &self,
+        table: &str,
+        columns: impl Iterator<Item = &'c Column<'c>>,
+    ) -> Result<Option<String>, DbError> {
+        for column in columns {
+            let (Some(name), Some(default)) = (column.name(), column.default()) else { continue };
+            if self.reads_alike(default, column.affinity()) {
+                continue;
+            }
+            let token = as_token(table);
+            for source in self.find_tables(&self.origins().find_related(vec![&token]))? {
+                if self
+                    .search_once(&format!("{source}\0{name}"), || self.lacks_value(&source, name))?
+                {
+                    let default = spelling(default);
+                    return Ok(Some(format!(
+                        "DEFAULT {default} in rows that are older than column {name}"
+                    )));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn reads_alike(&self, default: &[Token], affinity: Affinity) -> bool {
+        // Our version rounds such an integer for an index, and 3.40 does not.
+        let is_rounded = |(token, _): &Token| {
+            let whole = token.trim_matches(['\'', ' ', '-', '+']).parse::<u64>();
+            whole.is_ok_and(|whole| {
+                whole.leading_zeros() + whole.trailing_zeros() < u64::BITS - f64::MANTISSA_DIGITS
+            })
+        };
+        if affinity == Affinity::Real && default.iter().any(is_rounded) {
+            return self.application == SqliteVersion::own();
+        }
+        self.application.computes_like_own() || is_stable_default(default, affinity)
+    }
+
+    /// Whether a row of `table` has no stored value for the column `name`, or will have none once the migration adds it.
+    fn lacks_value(&self, table: &str, name: &str) -> Result<bool, DbError> {
+        let has_rows =
+            || self.live.has(WHAT, &format!("SELECT 1 FROM main.{} NOT INDEXED", ident(table)), []);
+        match (self.find_column(table, name)?, Table::read_to_index(self.live, table)) {
+            (Some(column), Ok(table)) => has_short_record(self.live, &table, &column),
+            (Some(_), Err(_)) => has_rows(),
+            (None, _) => Ok(self.origins().alters_column(name) && has_rows()?),
+        }
+    }
+
+    /// The stored tables among these tokens.
+    fn find_tables(&self, names: &[&str]) -> Result<Vec<String>, DbError> {
+        let mut tables = Objects::tables(self.live).stored().names()?;
+        tables.retain(|table| names.contains(&as_token(table).as_str()));
+        Ok(tables)
+    }
+
+    /// The stored column of `table` that `token` names.
+    fn find_column(&self, table: &str, token: &str) -> Result<Option<String>, DbError> {
+        let sql = "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden <> 2";
+        let columns: Vec<String> = self.live.all(WHAT, sql, [table], |row| row.get(0))?;
+        Ok(columns.into_iter().find(|column| as_token(column) == token))
+    }
+
+    fn search_once(
+        &self,
+        key: &str,
+        search: impl FnOnce() -> Result<bool, DbError>,
+    ) -> Result<bool, DbError> {
+        let known = self.searched.borrow().get(key).copied();
+        let found = match known.map_or_else(search, Ok) {
+            // A table that only the application can read may have any value.
+            Err(error) if error.is_row_error() => true,
+            found => found?,
+        };
+        self.searched.borrow_mut().insert(key.to_owned(), found);
+        Ok(found)
+    }
+}
+
+/// The names whose BLOB may be the value of `expression`; `None` if it may make a BLOB itself.
+fn find_passed_names(expression: &[Token]) -> Option<Vec<&str>> {
+    let mut names = Vec::new();
+    let mut at = 0;
+    while let Some((token, _)) = expression.get(at) {
+        let is_call = word(expression, at + 1) == "(";
+        let inside = if is_call { take_after(expression, at + 1, "") } else { &[] };
+        let end = if is_call { at + inside.len() + 3 } else { at + 1 };
+        let is_operand = [at.wrapping_sub(1), end]
+            .iter()
+            .any(|at| is_in("|| -> ->> + - * / %", word(expression, *at)));
+        let makes_blob = match token.as_str() {
+            "cast" => word(inside, inside.len().wrapping_sub(1)) == "blob",
+            _ if is_call => is_in("unhex zeroblob randomblob", token) || token.starts_with("jsonb"),
+            _ => token.starts_with("x'"),
+        };
+        if makes_blob && !is_operand {
+            return None;
+        }
+        if is_operand || is_call && (token == "cast" || is_in(NEVER_BLOB, token)) {
+            at = end;
+        } else if is_in("when where", token) {
+            at += 1 + take_after(expression, at, "then union").len();
+        } else {
+            let is_name = token.starts_with(|c: char| c.is_alphabetic() || c == '_' || c == '"');
+            names.extend((is_name && !is_call).then_some(token.as_str()));
+            at += 1;
+        }
+    }
+    Some(names)
+}
+
+/// Whether older versions are known to read this default alike for a row that is older than its column.
+fn is_stable_default(default: &[Token], affinity: Affinity) -> bool {
+    let (is_signed, literal) = match default {
+        [(literal, _)] => (false, literal.as_str()),
+        [(sign, _), (literal, _)] if is_in("+ -", sign) => (true, literal.as_str()),
+        _ if word(default, 0) == "(" && items(default).1.is_empty() => {
+            return is_stable_default(take_after(default, 0, ""), affinity);
+        }
+        // ADD COLUMN refuses any other expression for a table with rows.
+        _ => return !is_in("cast + -", word(default, 0)),
+    };
+    // A number with more digits is now and then read as the neighbouring REAL.
+    let is_short = |real: f64| {
+        real.is_infinite()
+            || real.abs() < 1e15
+                && real.to_string().split_once('.').is_none_or(|(_, rest)| rest.len() <= 4)
+    };
+    if !literal.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
+        let text = literal.trim_matches(['\'', ' ']);
+        return !is_signed
+            && match affinity {
+                Affinity::Text => !is_in("true false", literal),
+                Affinity::Blob => true,
+                _ => text.parse::<i64>().is_ok() || text.parse().ok().is_none_or(is_short),
+            };
+    }
+    // Older versions convert an integer beyond 32 bits from its spelling.
+    match (literal.strip_prefix("0x"), literal.parse::<u64>()) {
+        (Some(digits), _) => i32::from_str_radix(digits, 16).is_ok(),
+        (None, Ok(whole)) => whole < 1 << 31 || whole <= 1 << 63 && !literal.starts_with('0'),
+        _ => literal.parse::<f64>().is_ok_and(|real| match affinity {
+            Affinity::Text => true,
+            // Older versions turn a whole number into an integer.
+            Affinity::Blob => is_short(real) && real.fract() != 0.0,
+            _ => is_short(real),
+        }),
+    }
+}

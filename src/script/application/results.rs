@@ -1,0 +1,93 @@
+//! Warns of statements whose result depends on how the application's `SQLite` was built, or on how it reads a default.
+
+use crate::db::DbError;
+use crate::db::application::Definition;
+use crate::db::application::entries::Cause;
+use crate::db::application::values::Values;
+use crate::db::sql_tokens::{Token, tokens};
+use crate::job::application::Mismatch;
+use crate::migration::script::{Action, Ddl, ParsedSql};
+use crate::script::statement::analyse::rehearse::Step;
+
+/// Returns each warning with the position of the first step that causes it. `schema` has the definitions before and after them.
+pub(super) fn find_differing(
+    values: &Values<'_>,
+    schema: &[&Definition],
+    steps: &[Step],
+) -> Result<Vec<(usize, Mismatch)>, DbError> {
+    let mut found: Vec<(usize, Mismatch)> = Vec::new();
+    for (at, step) in steps.iter().enumerate().filter(|(_, step)| reads_rows(step)) {
+        let used = find_used(step, schema);
+        let own = ("this statement".to_owned(), "", tokens(&step.statement.text));
+        let texts = used.iter().map(|one| (one.title(), one.table.as_str(), tokens(&one.sql)));
+        let texts: Vec<_> = std::iter::once(own).chain(texts).collect();
+        let mut warnings = Vec::new();
+        for (title, table, sql) in &texts {
+            let blob = values.find_matched_blob(sql, table)?;
+            warnings.extend(blob.map(|blob| Mismatch::warn_of(title, &Cause::MatchedBlob(blob))));
+            if sql.get(1).is_some_and(|(kind, _)| kind == "table") {
+                let default = values.find_unstable_default(table, sql)?;
+                warnings
+                    .extend(default.map(|what| Mismatch::warn_of(title, &Cause::Default(what))));
+            }
+        }
+        if texts.iter().any(|(.., sql)| is_fts4(sql))
+            && texts.iter().any(|(.., sql)| has_query_operator(sql))
+        {
+            warnings.push(Mismatch {
+                problem: "this statement may search an FTS3 or FTS4 table with operators, which mean something else in builds \
+                          without ENABLE_FTS3_PARENTHESIS"
+                    .to_owned(),
+                remedy: "check that the application's `PRAGMA compile_options` lists it, or search for plain words".to_owned(),
+                is_refused: false,
+            });
+        }
+        for warning in warnings {
+            if found.iter().all(|(_, known)| *known != warning) {
+                found.push((at, warning));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn reads_rows(step: &Step) -> bool {
+    match step.ddl() {
+        Some(Ddl::Create { kind, .. }) => kind == "table" && step.sql.has_phrase("select"),
+        Some(Ddl::DropColumn { .. }) => true,
+        _ => step.statement.action == Action::Rows || step.sql.has_phrase("select"),
+    }
+}
+
+/// The triggers that `step` fires, and the tables and views that it names, also through those triggers and views.
+fn find_used<'d>(step: &Step, schema: &[&'d Definition]) -> Vec<&'d Definition> {
+    let fired = || step.effects().into_iter().flat_map(|effects| effects.triggers.keys());
+    let (mut used, mut unused) = (Vec::new(), schema.to_vec());
+    let mut unread = vec![step.sql.clone()];
+    while let Some(sql) = unread.pop() {
+        let is_used = |one: &mut &Definition| match one.kind.as_str() {
+            "index" => false,
+            "trigger" => fired().any(|name| one.is("trigger", name)),
+            _ => sql.mentions(&[&one.name]),
+        };
+        for one in unused.extract_if(.., is_used) {
+            unread.extend((one.kind != "table").then(|| ParsedSql::new(&one.sql)));
+            used.push(one);
+        }
+    }
+    used
+}
+
+fn is_fts4(sql: &[Token]) -> bool {
+    sql.windows(2).any(|pair| pair[0].0 == "using" && matches!(&*pair[1].0, "fts3" | "fts4"))
+}
+
+/// Whether a `MATCH` has anything but a literal of plain words, phrases and prefixes.
+fn has_query_operator(sql: &[Token]) -> bool {
+    let is_plain = |query: &str| {
+        query.starts_with('\'')
+            && query.chars().all(|c| c.is_alphanumeric() || " '\"*:".contains(c))
+            && !query.split([' ', '\'']).any(|word| matches!(word, "AND" | "OR" | "NOT"))
+    };
+    sql.windows(2).any(|pair| pair[0].0 == "match" && !is_plain(&pair[1].0))
+}
