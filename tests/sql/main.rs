@@ -83,8 +83,11 @@ mod scene;
 #[allow(dead_code, reason = "shared with the fault tests")]
 mod shim;
 mod sqlite_confirms_each_cut_over;
+mod sqlite_judges_every_index;
 mod statements_end_as_in_one_go;
 mod the_application_wins;
 mod the_applications_sqlite_is_respected;
 mod the_way_back_is_checked;
 mod unusual_tables_run_in_every_way;
+mod upkeep_harms_no_file;
+mod values_that_builds_treat_differently_are_noticed;

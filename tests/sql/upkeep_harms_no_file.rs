@@ -1,0 +1,157 @@
+//! The application runs `REINDEX`, `VACUUM` or `ANALYZE` at each commit in turn. Its own, older `SQLite` then finds the file
+//! sound, with the rows of the plain statements, and can delete every row.
+
+use std::time::Duration;
+
+use dotfill::Functions;
+use dotfill::engine::{self, Outcome};
+use parking_lot::Mutex;
+
+use crate::common::is_long_run;
+use crate::older::Older;
+use crate::random_files_end_as_in_one_go::Dice;
+use crate::scene::{AfterCommit, Scene, seed_count};
+use crate::sqlite_judges_every_index::compile_collation;
+
+/// It answers before its commit, which then usually falls between dotfill's next look and its transaction.
+const REINDEX: &str = "BEGIN IMMEDIATE; REINDEX; SELECT 1;\n.shell sleep 0.05\nCOMMIT";
+const UPKEEP: [&str; 3] = [REINDEX, "VACUUM; SELECT 1", "ANALYZE; SELECT 1"];
+const ROWS: &str = "SELECT hex(sha3_query('SELECT * FROM t ORDER BY n'))";
+const EXTREMES: &str = "(NULL), (-9e999), (9e999), (-9223372036854775808), (9223372036854775807), (9007199254740993),
+    (9007199254740992.0), (-0.0), (5e-324), (0), (1), (''), ('a'), ('A'), ('a '), ('_'), ('a' || char(0) || 'b'),
+    (char(233)), (char(128512)), (x''), (x'00'), (x'ff'), (hex(zeroblob(700)))";
+const KEYS: [&str; 3] = ["PRIMARY KEY (k)) WITHOUT ROWID", "PRIMARY KEY (n))", "PRIMARY KEY (k))"];
+const FILES: [&str; 4] = [
+    "UPDATE t SET a = b WHERE n % 3; CREATE INDEX j ON t @",
+    "ALTER TABLE t DROP COLUMN old; CREATE INDEX j ON t @",
+    "CREATE INDEX j ON t @",
+    "DELETE FROM t WHERE n % 4 = 0",
+];
+
+fn random_terms(dice: &mut Dice) -> String {
+    let [first, second] = [["a", "b", "k"], ["b", "late", "typeof(a)"]].map(|terms| {
+        let order = dice.pick(&["", "DESC", "COLLATE NOCASE", "COLLATE RTRIM DESC"]);
+        format!("{} {order}", dice.pick(&terms))
+    });
+    format!("({first}, {second}) {}", dice.pick(&["", "", "WHERE a NOT NULL"]))
+}
+
+fn random_schema(dice: &mut Dice, key: &str) -> String {
+    let [a, b] = [(); 2].map(|()| dice.pick(&["", "REAL", "NUMERIC", "COLLATE NOCASE"]));
+    let late = dice.pick(&["REAL DEFAULT 9007199254740992", "TEXT DEFAULT 'x'", "DEFAULT -1"]);
+    format!(
+        "CREATE TEMP TABLE v (v); INSERT INTO v VALUES {EXTREMES};
+         CREATE TABLE t (k TEXT NOT NULL COLLATE NOCASE, n INTEGER, a {a}, b {b}, old, {key};
+         INSERT INTO t SELECT 'key ' || value, value, (SELECT v FROM v WHERE rowid = 1 + value % 23),
+             ifnull((SELECT v FROM v WHERE rowid = value % 101), value), zeroblob(100) FROM generate_series(1, 4200);
+         ALTER TABLE t ADD late {late}; CREATE INDEX i ON t {}",
+        random_terms(dice)
+    )
+}
+
+/// Runs the file, and rolls it back if possible, with `upkeep` after commit number `at`. Returns whether there was such a commit.
+fn migrate_with_upkeep(
+    scene: &Scene,
+    application: &mut Older,
+    (at, upkeep): (usize, &str),
+    rows: &[String; 2],
+) -> bool {
+    let (application, mut commits) = (Mutex::new(application), 0);
+    let monitor = AfterCommit(Mutex::new(|| {
+        if commits == at {
+            application.lock().ask(upkeep);
+        }
+        commits += 1;
+    }));
+    let check = |rows: &str| {
+        let mut application = application.lock();
+        assert_eq!(application.ask(ROWS), rows);
+        application.assert_sound();
+        assert_eq!(
+            application.ask("BEGIN; DELETE FROM t WHERE n; SELECT count(*) FROM t;\nROLLBACK"),
+            "0"
+        );
+    };
+    let migration = scene.migration();
+    let report = engine::run(&scene.db, &migration, &scene.options, &monitor).unwrap();
+    assert_eq!(report.outcome, Outcome::Complete);
+    check(&rows[1]);
+    if !migration.text.contains("DROP") {
+        engine::rollback(&scene.db, &migration, &scene.options, &monitor).unwrap();
+        check(&rows[0]);
+    }
+    commits > at
+}
+
+#[test]
+fn random_files_meet_upkeep_at_every_commit() {
+    for (seed, number) in (0..seed_count(4)).zip(0_usize..) {
+        let mut dice = Dice(seed);
+        let schema = random_schema(&mut dice, KEYS[number % KEYS.len()]);
+        let sql = FILES[number % FILES.len()].replace('@', &random_terms(&mut dice));
+        let mut scene = Scene::new("", &sql);
+        scene.options = engine::RunOptions::default();
+        scene.options.sql.max_lock = Some(Duration::ZERO);
+        scene.options.sql.online_indexes = sql.starts_with("CREATE");
+        scene.options.sql.atomic = !scene.options.sql.online_indexes;
+        scene.options.sql.prove = dice.below(3) == 0;
+
+        let mut application = Older::open(&scene.db);
+        if let Some(name) = [Some("NOCASE"), None, Some("RTRIM"), None, None][number % 5] {
+            let library = scene.folder.path().join("other.so");
+            compile_collation(&library, name, false);
+            application.ask(&format!(".load {}\nSELECT 1", library.display()));
+            scene.options.functions = Functions::builder().extension(library).start().unwrap();
+        }
+        let backup = scene.folder.path().join("before.db").display().to_string();
+        let before = application.ask(&format!("{schema};\n.backup {backup}\n{ROWS}"));
+        let rows = [before, application.ask(&format!("{sql}; {ROWS}"))];
+
+        // Only the first seeds of a long run try each statement at each commit.
+        let stride = if is_long_run() && number < FILES.len() { 1 } else { 13 };
+        for turn in (number * 5 % stride..).step_by(stride) {
+            let upkeep = (turn / UPKEEP.len(), UPKEEP[turn % UPKEEP.len()]);
+            println!("seed {seed}: {sql}; {upkeep:?}");
+            application.ask(&format!(".restore {backup}\nSELECT 1"));
+            if !migrate_with_upkeep(&scene, &mut application, upkeep, &rows) {
+                break;
+            }
+        }
+    }
+}
+
+/// `REINDEX` gives this index the same interior pages, and another overflow page.
+#[test]
+fn a_former_table_is_freed_between_any_number_of_reindexes() {
+    for end in [")", ") WITHOUT ROWID"] {
+        let mut scene = Scene::new("", "DROP TABLE t");
+        scene.options.sql.max_lock = Some(Duration::ZERO);
+        let mut application = Older::open(&scene.db);
+        application.ask(&format!(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, a, b{end}; CREATE INDEX i ON t (a);
+             INSERT INTO t SELECT value, (10000 + value) || hex(zeroblob(iif(value = 2500, 900, 9))), zeroblob(300)
+             FROM generate_series(1, 2600);
+             CREATE TABLE spare AS SELECT zeroblob(900000); DELETE FROM spare; REINDEX; SELECT 1"
+        ));
+        let monitor = AfterCommit(Mutex::new(|| _ = application.ask(REINDEX)));
+        engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+        application.assert_sound();
+        assert_eq!(application.ask("SELECT count(*) < 100 FROM dbstat"), "1");
+    }
+}
+
+#[test]
+fn a_vacuum_before_the_switch_leaves_the_rollback_of_a_table_without_a_key() {
+    let mut scene = Scene::new("", "UPDATE t SET n = n * 100");
+    scene.options = engine::RunOptions::default();
+    let mut application = Older::open(&scene.db);
+    let before = application.ask(&format!(
+        "CREATE TABLE t AS SELECT value AS n FROM generate_series(1, 500); DELETE FROM t WHERE n % 7 = 0; {ROWS}"
+    ));
+    crate::a_file_cuts_over::prepare(&mut scene);
+    application.ask("VACUUM; SELECT 1");
+    scene.run();
+    assert_ne!(application.ask(ROWS), before);
+    scene.rollback();
+    assert_eq!(application.ask(ROWS), before);
+}
