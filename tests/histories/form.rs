@@ -1,161 +1,54 @@
-//! The forms in which the old client keeps a set: their tables, texts and statements; and the names of
-//! objects and elements.
+//! The four ways in which an old client stores a list, and the migration file for each.
 
-use dotfill::digest::dot::DotDeriver;
-use rusqlite::types::ValueRef;
+use std::collections::BTreeSet;
 
-/// A set of elements: a bit each.
-pub type Set = u8;
+/// The primary key of an object.
+pub type Key = u32;
+pub type Elements = BTreeSet<String>;
 
-/// The objects that histories speak of, as numbers.
-pub const KEYS: usize = 5;
-
-/// The elements.
-pub const ELEMENTS: [&str; 4] = ["a", "b", "c", "d"];
-
-/// The key of an object.
-pub fn key(object: usize) -> String {
-    format!("P{object}")
-}
-
-/// The object with a key.
-pub fn object(key: &str) -> usize {
-    key[1..].parse().unwrap()
-}
-
-/// The number of an element.
-pub fn element(name: &str) -> usize {
-    ELEMENTS.iter().position(|element| *element == name).unwrap()
-}
-
-/// The elements of a set, by number.
-pub fn members(set: Set) -> impl Iterator<Item = usize> {
-    (0..ELEMENTS.len()).filter(move |element| set >> element & 1 == 1)
-}
-
-/// The words of a refusal in a closed epoch.
-pub const REFUSAL: &str =
-    "old tags write rejected: projects is in epoch tags-v2; upgrade to 4.8.0 and resync";
-
-/// The set whose text has a number.
-fn set_of(number: usize) -> Set {
-    (number % 16).to_le_bytes()[0]
-}
-
-/// True where an insert of a text says nothing.
-pub fn is_empty(text: Option<usize>) -> bool {
-    text.is_none_or(|number| number == 0)
-}
-
-/// The dots of the migration.
-pub fn dots() -> DotDeriver {
-    DotDeriver::new("tags-or-set", "projects", "tags")
-}
-
-/// How the old form is kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     Json,
     Csv,
     Lines,
-    Rows,
+    ChildTable,
 }
 
 impl Form {
-    pub const ALL: [Self; 4] = [Self::Json, Self::Csv, Self::Lines, Self::Rows];
-}
+    pub const ALL: [Self; 4] = [Self::Json, Self::ChildTable, Self::Csv, Self::Lines];
 
-/// Texts: the first sixteen are the sets, the others are written carelessly.
-pub const TEXTS: usize = 20;
-
-const FLAWED: [(&str, Set); 4] =
-    [("[\"a\",null,[\"b\"]]", 0b0001), ("no list", 0), ("[\"b\",\"b\"]", 0b0010), ("{\"c\":1}", 0)];
-
-impl Form {
-    /// The text with that number.
-    pub fn text(self, number: usize) -> String {
-        let names: Vec<&str> = members(set_of(number)).map(|e| ELEMENTS[e]).collect();
-        match (self, number) {
-            (Self::Json, 0..16) => serde_json::to_string(&names).unwrap(),
-            (Self::Json, _) => FLAWED[number - 16].0.to_owned(),
-            (Self::Csv | Self::Rows, 0..16) => names.join(","),
-            (Self::Lines, 0..16) => names.join("\n"),
-            (Self::Csv | Self::Rows, _) => {
-                [" a , b,", ",,", "b ,b, c", ","][number - 16].to_owned()
-            }
-            (Self::Lines, _) => ["a \r\nb\n", "\n\n", " b\nb\nc", " "][number - 16].to_owned(),
-        }
-    }
-
-    /// The elements of that text.
-    pub fn elements(self, number: usize) -> Set {
-        match (self, number) {
-            (_, 0..16) => set_of(number),
-            (Self::Json, _) => FLAWED[number - 16].1,
-            _ => [0b0011, 0, 0b0110, 0][number - 16],
-        }
-    }
-
-    /// True where that text holds something that is no element.
-    pub fn has_flaws(self, number: usize) -> bool {
-        // What is repeated in a list of words is malformed in every form.
+    /// Returns the text of the list's column. Child tables leave that column NULL.
+    pub fn encode(self, list: &Elements) -> Option<String> {
+        let list: Vec<&str> = list.iter().map(String::as_str).collect();
         match self {
-            Self::Json => number >= 16,
-            Self::Csv | Self::Lines => number == 18,
-            Self::Rows => false,
+            _ if list.is_empty() => None,
+            Self::Json => Some(serde_json::to_string(&list).unwrap()),
+            Self::Csv => Some(list.join(", ")),
+            Self::Lines => Some(list.join("\r\n")),
+            Self::ChildTable => None,
         }
     }
 
-    /// The number of a text that stands in a row.
-    pub fn number(self, text: &str) -> usize {
-        (0..TEXTS)
-            .find(|number| self.text(*number) == text)
-            .unwrap_or_else(|| panic!("{text:?} is no text of this form"))
-    }
-
-    /// The tables of an application that knows the old form only.
-    pub fn old_tables(self) -> &'static str {
-        match self {
-            Self::Json | Self::Csv | Self::Lines => {
-                "CREATE TABLE projects(id TEXT NOT NULL PRIMARY KEY, name TEXT, tags TEXT);"
-            }
-            Self::Rows => {
-                "CREATE TABLE projects(id TEXT NOT NULL PRIMARY KEY, name TEXT);
-                 CREATE TABLE tags(project TEXT NOT NULL, tag TEXT NOT NULL, \
-                   PRIMARY KEY (project, tag));"
-            }
-        }
-    }
-
-    /// The names of those tables.
-    pub fn tables(self) -> &'static [&'static str] {
-        match self {
-            Self::Json | Self::Csv | Self::Lines => &["projects"],
-            Self::Rows => &["projects", "tags"],
-        }
-    }
-
-    /// The migration file.
-    pub fn migration(self, old_writes: &str) -> String {
+    pub fn format_migration(self, policy: &str) -> String {
         let source = match self {
-            Self::Json => "source = \"tags\"\nformat = \"json\"",
-            Self::Csv => "source = \"tags\"\nformat = \"csv\"",
-            Self::Lines => "source = \"tags\"\nformat = \"lines\"",
-            Self::Rows => "source_table = \"tags\"\nelement = \"tag\"\nsource_key = [\"project\"]",
+            Self::Json => "source = 'tags'\nformat = 'json'",
+            Self::Csv => "source = 'tags'\nformat = 'csv'",
+            Self::Lines => "source = 'tags'\nformat = 'lines'",
+            Self::ChildTable => "source_table = 'tags'\nelement = 'tag'\nsource_key = ['project']",
         };
         format!(
-            "id = \"tags-or-set\"\nepoch = \"tags-v2\"\nminimum_client = \"4.8.0\"\n\n[[change]]\n\
-             kind = \"or_set\"\ntable = \"projects\"\n{source}\nadds = \"project_tag_adds\"\n\
-             removes = \"project_tag_removes\"\nview = \"project_tags_visible\"\n\
-             old_writes = \"{old_writes}\"\nmalformed = \"skip\"\n"
+            "id = 'tags'\nminimum_client = '2.0'\n[[change]]\nkind = 'or_set'\ntable = 'projects'\n\
+             {source}\nadds = 'adds'\nremoves = 'removes'\nview = 'shown'\nold_writes = '{policy}'\n"
         )
     }
 }
 
-/// A key or an element as dots have it.
-pub fn text(value: &str) -> ValueRef<'_> {
-    ValueRef::Text(value.as_bytes())
+/// Reads a list in any form. The clients' elements consist of letters and digits.
+pub fn decode(text: &str) -> Elements {
+    let words = text.split(|letter: char| !letter.is_alphanumeric());
+    words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-/// The objects that every history begins with.
-pub const BEGIN: [(usize, Set); 3] = [(0, 0b0011), (1, 0b0110), (2, 0)];
+pub fn quote(text: Option<&str>) -> String {
+    text.map_or_else(|| "NULL".to_owned(), |text| format!("'{text}'"))
+}

@@ -1,87 +1,85 @@
-//! Histories that failed once, as short as they could be made, each with what was wrong.
+//! Short histories that once failed. Each runs with a list in a column, and with a child table.
 
-use std::path::Path;
+use crate::form::Form;
+use crate::history::Client::{Careless, New, Old};
+use crate::history::Edit::{Add, Clear, Delete, Remove, Rename};
+use crate::history::Save::{Replace, Update};
+use crate::history::Step::{
+    Admit, Advance, Back, Canary, Close, Forget, JoinByDeltas, Percent, Run, Send, Settle, Write,
+};
+use crate::history::{LAPTOP, Setup, Steering, Step, Storage};
+use crate::world::play;
 
-use dotfill::engine;
-use dotfill::migration::Migration;
-use dotfill::monitor::Quiet;
+const WRITE_BOTH: &[Step] = &[Advance(0); 4];
+const WRITE_NEW: &[Step] = &[Advance(0); 6];
+const COMPACT: &[Step] = &[Advance(0); 8];
 
-use super::form::Form;
-use super::over_plain_databases;
-use super::plain::begin;
-use super::step::{History, REPLICAS, Stage, Step, Way};
-use super::story::options;
-use super::teller::tell_again;
-use super::world::{Slot, memory};
-
-fn plain(form: Form, policy: &'static str, stages: [Stage; REPLICAS], steps: &[Step]) {
-    let history = History { form, policy, stages, steps: steps.to_vec(), compact: true, whim: 7 };
-    tell_again::<over_plain_databases::Tellers>(&history);
-}
-
-const UNKNOWN: Stage = Stage::Unknown;
-
-/// An insert of the empty set passed, a REPLACE of a row that has another one, too: an old client was
-/// not told that its write counts for nothing.
-#[test]
-fn a_replaced_row_with_an_empty_set_is_refused() {
-    let stages = [Stage::Open, Stage::Both, Stage::Closed, UNKNOWN];
-    for form in [Form::Json, Form::Csv, Form::Lines] {
-        let write = Step::Write { at: 2, object: 1, text: Some(0), way: Way::Replace };
-        plain(form, "reject", stages, &[write]);
+#[track_caller]
+fn check(storage: Storage, start: &[Step], steps: &[Step]) {
+    for form in [Form::Json, Form::ChildTable] {
+        let setup = Setup { storage, steering: Steering::Commands, form, policy: "translate" };
+        if let Err(failure) = play(setup, &[start, &[Settle], steps].concat()) {
+            panic!("{form:?}: {}: {}", failure.kind, failure.details);
+        }
     }
 }
 
-/// The way back compared objects that old clients had written and nobody had derived, and found that
-/// the old form cannot express them.
 #[test]
-fn the_way_back_derives_what_is_noted_first() {
-    let stages = [Stage::Share, Stage::Share, Stage::Share, UNKNOWN];
-    let write = Step::Write { at: 2, object: 3, text: Some(1), way: Way::Replace };
-    plain(Form::Rows, "reject", stages, &[write, Step::Back { at: 2, modes: 3 }]);
+fn a_replace_cannot_clear_the_list_of_a_canary() {
+    check(Storage::Plain, WRITE_BOTH, &[Canary(1), Write(0, 1, Clear(Replace))]);
 }
 
-/// It said that others write too fast where nobody did: objects that wait to be derived are not
-/// compared, and nothing derived them.
 #[test]
-fn the_way_back_ends_where_an_object_is_noted() {
-    let stages = [Stage::Both, Stage::Open, Stage::Both, UNKNOWN];
-    let remove = Step::Remove { at: 0, object: 1, element: 1, careless: false };
-    plain(Form::Csv, "reject", stages, &[remove, Step::Back { at: 0, modes: 2 }]);
+fn a_partial_rollout_goes_back_after_old_and_new_writes() {
+    let steps = [Percent(60), Write(0, 6, Add(Old(Replace))), Write(0, 1, Remove(New, 1)), Back];
+    check(Storage::Plain, WRITE_BOTH, &steps);
 }
 
-/// The validator had listed an object whose forms differed; then it was deleted, and listed for ever.
 #[test]
-fn an_object_that_is_gone_disagrees_with_nobody() {
-    let stages = [Stage::Both, Stage::Open, Stage::Open, UNKNOWN];
+fn a_deleted_object_whose_forms_differed_blocks_no_gate() {
+    let steps = [Write(0, 1, Add(Careless)), Run(0), Write(0, 1, Delete), Advance(0), Advance(1)];
+    check(Storage::Plain, WRITE_BOTH, &steps);
+}
+
+#[test]
+fn a_recreated_object_has_only_its_own_adds_after_forget() {
+    let [add, concurrent] = [0, 1].map(|at| Write(at, 1, Add(New)));
+    let steps = [Close, Forget, Write(0, 1, Delete), add, concurrent, Write(0, 1, Rename(Replace))];
+    check(Storage::CrSqlite, COMPACT, &steps);
+}
+
+#[test]
+fn a_replica_that_was_fed_accepts_an_unchanged_list() {
+    check(Storage::CrSqlite, WRITE_NEW, &[JoinByDeltas, Write(LAPTOP, 1, Rename(Replace))]);
+}
+
+#[test]
+fn admit_adds_a_new_element_and_no_removed_one() {
     let steps = [
-        Step::Add { at: 0, object: 1, element: 3, careless: true },
-        Step::Run { at: 0, commits: None },
-        Step::Delete { at: 0, object: 1 },
-        Step::Advance { at: 0, percent: None, after_sync: false },
+        Write(0, 1, Add(New)),
+        Send(0, LAPTOP),
+        Write(0, 1, Remove(New, 0)),
+        Advance(0),
+        Advance(1),
+        Settle,
+        Write(LAPTOP, 1, Add(Old(Update))),
+        Admit(0, 1),
     ];
-    plain(Form::Json, "reject", stages, &steps);
+    check(Storage::CrSqlite, WRITE_BOTH, &steps);
 }
 
-/// Every job kept a descriptor of its own of the file of locks, for as long as the process lived: one
-/// that runs many jobs ran out of them.
 #[test]
-fn many_jobs_keep_one_descriptor_of_each_file() {
-    let folder = memory();
-    let slot = Slot::new(folder.path().join("many.db"));
-    slot.conn().execute_batch(Form::Json.old_tables()).unwrap();
-    begin(Form::Json, slot.conn());
-    let text = Form::Json.migration("reject");
-    let migration = Migration::parse(&text, Path::new("migration.toml")).unwrap();
-    let run = || drop(engine::run(slot.path(), &migration, &options(), &Quiet).unwrap());
-    let descriptors = || {
-        let all = std::fs::read_dir("/proc/self/fd").unwrap();
-        let links = all.filter_map(|entry| std::fs::read_link(entry.unwrap().path()).ok());
-        links.filter(|link| link.starts_with(folder.path())).count()
+fn a_replay_adds_nothing_to_a_later_object_with_the_same_key() {
+    let setup = Setup {
+        storage: Storage::Plain,
+        steering: Steering::Commands,
+        form: Form::Json,
+        policy: "quarantine",
     };
-    run();
-    let once = descriptors();
-    assert!(once > 0, "premise: the file is open");
-    (0..20).for_each(|_| run());
-    assert_eq!(descriptors(), once);
+    let held =
+        [Settle, Write(LAPTOP, 1, Add(Old(Update))), Send(LAPTOP, 0), Settle, Write(0, 1, Delete)];
+    let create = Write(0, 1, Add(New));
+    for end in [[Step::Decide(0), create], [create, Step::Decide(0)]] {
+        play(setup, &[WRITE_NEW, &held, &end].concat()).unwrap();
+    }
 }

@@ -1,119 +1,145 @@
-//! What a history happens to: replicas of one kind, each a database with the application's connection.
+//! The state of one history, and the loop that plays its steps.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::fmt::Write as _;
 
-use rusqlite::Connection;
-use rusqlite::backup::Backup;
 use tempfile::TempDir;
 
-use super::form::{Form, element, object};
-use super::model::Old;
+use crate::form::Key;
+use crate::history::{LAPTOP, OBJECTS, Setup, Step};
+use crate::late_writes::Epoch;
+use crate::model::Model;
+use crate::node::{Node, Role, Stage};
+use crate::program::Process;
 
-/// Replicas, and how they replicate.
-pub trait World {
-    /// What one sends to another.
-    type Message: Clone;
-
-    /// True where cr-sqlite replicates.
-    const CLOCKS: bool;
-
-    /// The replica's application.
-    fn app(&self, at: usize) -> &Connection;
-
-    fn path(&self, at: usize) -> &Path;
-
-    /// The folder in which the fleet meets; none where every replica says that it is alone.
-    fn fleet(&self) -> Option<&Path>;
-
-    /// The folder of the fleet that decides whether the old form may go, which lists all but the old
-    /// client's replica.
-    fn compaction_fleet(&self) -> Option<PathBuf>;
-
-    /// The fleet lists the old client's replica, too.
-    fn join(&self);
-
-    /// How a replica calls itself there, where it has no id of its own.
-    fn name(&self, at: usize) -> Option<String>;
-
-    /// Which life of its key each object has: another one once it was deleted and made again.
-    fn lives(&self, at: usize) -> BTreeMap<usize, u64>;
-
-    /// The application has written the old form; `before` is what it was.
-    fn wrote(&mut self, at: usize, before: &Old, after: &Old);
-
-    /// Everything that a replica has to say.
-    fn message(&mut self, at: usize) -> Self::Message;
-
-    /// Something arrives that was sent at some time, in one transaction.
-    fn deliver(&mut self, message: &Self::Message, to: usize) -> rusqlite::Result<()>;
+#[derive(Debug)]
+pub struct Failure {
+    pub kind: &'static str,
+    /// The object that is wrong, or 0.
+    pub key: Key,
+    pub details: String,
 }
 
-/// The old form as it stands in a database.
-pub fn read_old(form: Form, conn: &Connection) -> Old {
-    let mut old = Old::default();
-    let sql = match form {
-        Form::Rows => "SELECT id, NULL FROM projects",
-        Form::Json | Form::Csv | Form::Lines => "SELECT id, tags FROM projects",
-    };
-    let mut statement = conn.prepare_cached(sql).unwrap();
-    let mut rows = statement.query([]).unwrap();
-    while let Some(row) = rows.next().unwrap() {
-        let (key, text) = (row.get_ref(0).unwrap().as_str().unwrap(), row.get_ref(1).unwrap());
-        let text = text.as_str_or_null().unwrap().map(|text| form.number(text));
-        old.texts.insert(object(key), text);
+pub type Checked<T = ()> = Result<T, Failure>;
+
+pub fn fail<T>(kind: &'static str, key: Key, details: String) -> Checked<T> {
+    Err(Failure { kind, key, details })
+}
+
+/// How often each kind of verdict or event has occurred.
+pub type Tally = BTreeMap<&'static str, usize>;
+
+pub struct World {
+    /// The follower or service of each server. They end before their databases are deleted.
+    pub processes: BTreeMap<usize, Process>,
+    pub setup: Setup,
+    pub nodes: [Node; 3],
+    pub model: Model,
+    pub epoch: Epoch,
+    /// The step with which the operator has guarded only some objects.
+    pub partial: Option<Step>,
+    /// The mode that the services were ordered to enter, until the operator has seen them in it.
+    pub ordered: Option<Stage>,
+    /// Counts the clients' transactions, and so makes elements and dots unique.
+    pub time: u32,
+    pub tally: Tally,
+    story: Vec<(Key, String)>,
+    pub folder: TempDir,
+}
+
+/// Plays a history, and judges its end. A failure's details include the story of its object.
+pub fn play(setup: Setup, steps: &[Step]) -> Checked<Tally> {
+    let mut world = World::create(setup);
+    let played = steps.iter().try_for_each(|step| world.take(*step));
+    let Err(mut failure) = played.and_then(|()| world.settle()) else { return Ok(world.tally) };
+    world.story.retain(|(key, _)| failure.key == 0 || [0, failure.key].contains(key));
+    world.story.dedup();
+    for (_, line) in &world.story {
+        write!(failure.details, "\n    {line}").unwrap();
     }
-    if form == Form::Rows {
-        let mut statement = conn.prepare_cached("SELECT project, tag FROM tags").unwrap();
-        let mut rows = statement.query([]).unwrap();
-        while let Some(row) = rows.next().unwrap() {
-            let word = |i| row.get_ref(i).unwrap().as_str().unwrap().to_owned();
-            old.rows.insert((object(&word(0)), element(&word(1))));
+    Err(failure)
+}
+
+impl World {
+    fn create(setup: Setup) -> Self {
+        let folder = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap();
+        let migration = setup.form.format_migration(setup.policy);
+        std::fs::write(folder.path().join("tags.toml"), migration).unwrap();
+        let nodes = [("a", Role::Server), ("b", Role::Server), ("laptop", Role::Laptop)];
+        let mut world = Self {
+            processes: BTreeMap::new(),
+            setup,
+            nodes: nodes.map(|(name, role)| Node::create(folder.path(), name, role, setup.storage)),
+            model: Model::default(),
+            epoch: Epoch::Open,
+            partial: None,
+            ordered: None,
+            time: 0,
+            tally: Tally::new(),
+            story: Vec::new(),
+            folder,
+        };
+        (1..=OBJECTS).try_for_each(|key| world.insert_object(key)).unwrap();
+        world.send(0, 1).unwrap();
+        world.send(0, LAPTOP).unwrap();
+        world.story.clear();
+        world
+    }
+
+    fn take(&mut self, step: Step) -> Checked {
+        match step {
+            Step::Write(at, key, edit) => self.write(at, key, edit),
+            Step::Send(from, to) => {
+                if self.send(from, to)? {
+                    self.tell(0, format!("{} -> {}", self.nodes[from].name, self.nodes[to].name));
+                }
+                Ok(())
+            }
+            Step::SendLatest(from) => self.send_latest(from),
+            Step::Admit(at, key) => self.admit(at, key),
+            Step::Run(at) => {
+                self.tell(0, format!("{} runs", self.nodes[at].name));
+                self.run(at)
+            }
+            Step::Advance(at) => self.advance(at),
+            Step::Canary(key) => self.guard_some(step, &format!("--object {key}")),
+            Step::Percent(percent) => self.guard_some(step, &format!("--percent {percent}")),
+            Step::KeepGuards => self.keep_guards(),
+            Step::Back => self.go_back(),
+            Step::RollBack => self.roll_back(),
+            Step::Decide(at) => self.decide(at),
+            Step::JoinByRun => self.join(Role::Server),
+            Step::JoinByDeltas => self.join(Role::Fed),
+            Step::Close => self.close(),
+            Step::Forget => self.forget(),
+            Step::Settle => self.settle(),
         }
     }
-    old
-}
 
-/// A folder for databases in memory: `SQLite`'s own in-memory databases have no WAL, which dotfill
-/// needs, so the files are on a file system in memory, where there is one.
-pub fn memory() -> TempDir {
-    let shared = Path::new("/dev/shm");
-    if shared.is_dir()
-        && let Ok(folder) = TempDir::new_in(shared)
-    {
-        return folder;
-    }
-    TempDir::new().unwrap()
-}
-
-/// A database file that is used again and again. A connection of its own keeps it open, so that the
-/// files beside it stay the same ones.
-pub struct Slot {
-    keeper: Connection,
-    path: PathBuf,
-}
-
-impl Slot {
-    pub fn new(path: PathBuf) -> Self {
-        let keeper = Connection::open(&path).unwrap();
-        keeper.pragma_update(None, "journal_mode", "WAL").unwrap();
-        keeper.pragma_update(None, "synchronous", "OFF").unwrap();
-        keeper.busy_timeout(std::time::Duration::from_secs(30)).unwrap();
-        Self { keeper, path }
+    /// Adds a line to the story of one object, or with key 0 to that of all.
+    pub fn tell(&mut self, key: Key, line: String) {
+        self.story.push((key, line));
     }
 
-    pub fn conn(&self) -> &Connection {
-        &self.keeper
+    pub fn count(&mut self, what: &'static str) {
+        *self.tally.entry(what).or_default() += 1;
     }
 
-    pub fn path(&self) -> &Path {
-        &self.path
+    /// Returns the replicas that show sets.
+    pub fn members(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|at| self.nodes[*at].role != Role::Laptop).collect()
     }
 
-    /// Makes it a copy of a database.
-    pub fn restore(&mut self, from: &Connection) {
-        self.keeper.flush_prepared_statement_cache();
-        let backup = Backup::new(from, &mut self.keeper).unwrap();
-        backup.run_to_completion(1 << 20, std::time::Duration::ZERO, None).unwrap();
+    pub fn servers(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|at| self.nodes[*at].role == Role::Server).collect()
+    }
+
+    /// Returns the stage that every server has reached.
+    pub fn stage(&self) -> Stage {
+        self.servers().into_iter().map(|at| self.nodes[at].stage).min().unwrap()
+    }
+
+    pub fn are_all_in(&self, stage: Stage) -> bool {
+        self.ordered.is_none() && self.servers().iter().all(|at| self.nodes[*at].stage == stage)
     }
 }
