@@ -11,8 +11,10 @@ mod joiner;
 mod proof;
 mod publication;
 mod random;
+mod rollout;
 mod scene;
 mod services;
+mod set_clients;
 mod statement;
 mod steered;
 mod users;
@@ -44,6 +46,7 @@ const TRIALS: &[Trial] = &[
     ("digests tell equal, in flight and diverged apart", proof::against),
     ("a column is steered from one node, whatever is killed meanwhile", steered::column),
     ("a set is steered from one node, and waits for one that is cut off", steered::set),
+    ("a whole rollout of a set ends with the sets that its clients wrote", rollout::whole),
     ("a fleet ends equal under steady writes and random faults", random::column_and_set),
     ("a SQL file on one node reaches all, once, and is rolled back", statement::file),
     ("a SQL file is derived on every node, without change records", derived_file::file),

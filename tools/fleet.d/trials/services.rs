@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 use crate::failed::Outcome;
 use crate::fleet::Fleet;
 use crate::options::Options;
-use crate::program;
+use crate::{program, schema};
 
 /// Regions as a set; every machine has one.
 pub const SET: &str = "\
@@ -64,8 +64,14 @@ pub fn scene(options: &Options, rows: u64, migration: &str) -> Outcome<(Fleet, S
     std::fs::write(&fleet.migration, migration)?;
     let printed = program::run(&fleet, &fleet.nodes[0], "schema", &[])?.expect(0)?.stdout;
     let beats = "CREATE TABLE beats (id INTEGER NOT NULL PRIMARY KEY);\n";
+    // The objects' table is printed only if the migration changes it, but a new node needs it in any case.
+    let others = if printed.contains("TABLE machines") {
+        beats.to_owned()
+    } else {
+        schema::schema(false, &[])
+    };
     for node in &fleet.nodes {
-        node.write_schema(&format!("{printed}{beats}"))?;
+        node.write_schema(&format!("{printed}{others}"))?;
         node.tell(&["reload"])?;
     }
     fleet.wait_until_joined()?;
