@@ -24,6 +24,7 @@ mod record;
 mod report;
 mod results;
 mod rounds;
+mod sets;
 mod sqlite;
 mod table;
 mod targets;
@@ -112,6 +113,10 @@ fn measure(options: &Options) -> Outcome<Results> {
         files: options.wants(Part::Files).then(|| files::files(options)).transpose()?,
         functions: (options.wants(Part::Functions).then(|| functions::functions(options)))
             .transpose()?,
+        sets: (options.wants(Part::Sets)
+            && (options.crsqlite.is_some() || !options.only.is_empty()))
+        .then(|| sets::measure(options))
+        .transpose()?,
         deltas: options.wants(Part::Deltas).then(|| deltas::deltas(options)).transpose()?,
     })
 }

@@ -118,6 +118,8 @@ pub enum Part {
     Files,
     /// Python functions called from SQL
     Functions,
+    /// What the view and the triggers of a set cost an application
+    Sets,
     /// What deltas weigh, and how fast they are made and applied
     Deltas,
 }

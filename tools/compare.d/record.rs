@@ -24,6 +24,7 @@ pub fn record(results: &Results, targets: &[Target]) -> Value {
         "packing": results.packing,
         "files": results.files.as_ref().map(crate::files::Files::record),
         "functions": results.functions.as_ref().map(crate::functions::Functions::record),
+        "sets": results.sets,
         "deltas": results.deltas.as_ref().map(crate::deltas::Deltas::record),
         "targets": targets,
     })

@@ -43,6 +43,9 @@ pub fn print(results: &Results, targets: &[Target]) {
         heading(&title, functions.others);
         print!("{}", functions.table().render());
     }
+    if let Some(costs) = &results.sets {
+        print!("\nSets: processor time of one statement\n\n{}", crate::sets::render(costs));
+    }
     if let Some(deltas) = &results.deltas {
         heading("Deltas: values like u12345678-42", deltas.others);
         print!("{}\n{}", deltas.size_table().render(), deltas.race_table().render());

@@ -35,6 +35,8 @@ pub struct Results {
     pub files: Option<Files>,
     /// The part about the user's own functions.
     pub functions: Option<Functions>,
+    /// The part about sets.
+    pub sets: Option<Vec<crate::sets::Cost>>,
     /// The part about deltas.
     pub deltas: Option<Deltas>,
 }
