@@ -10,6 +10,9 @@ pub const VERSION: u32 = 7;
 /// The marker in the text of `_dotfill_migrations` and of every trigger.
 pub const COMMENT: &str = "/* version 7 */";
 
+/// The marker of a set's triggers, which have changed within version 7. Releases up to 2026-12.6 refuse it as a later one.
+pub const SET_COMMENT: &str = "/* version 8: sets */";
+
 /// How the marker of a trigger begins. Names and literals of the user cannot imitate it, because it
 /// follows the trigger's own name.
 const TRIGGER: &str = "\" /* version ";
@@ -23,6 +26,9 @@ pub fn of_table(sql: &str) -> Option<u32> {
 pub fn of_trigger(sql: &str) -> Option<u32> {
     let rest = sql.strip_prefix("CREATE TRIGGER \"")?;
     let rest = &rest[rest.find('"')?..];
+    if rest.strip_prefix("\" ").is_some_and(|rest| rest.starts_with(SET_COMMENT)) {
+        return Some(VERSION);
+    }
     rest.starts_with(TRIGGER).then(|| number_after(rest, TRIGGER)).flatten()
 }
 

@@ -51,7 +51,7 @@ const SHARED: &str = "application applied btrees changes events fleet history in
     stood upgrading";
 
 /// The tables that are named `_dotfill_KIND_N` or `_dotfill_KIND_N_M`.
-const NUMBERED: &str = "answers changed cohort dirty disagree frontier ignored indexed_rowids left mapped \
+const NUMBERED: &str = "answers changed cohort dirty disagree ended frontier ignored indexed_rowids left mapped \
     marks notes oldwrite parents pending pins refused reship retired rowids shadow staged touched undo \
     user witness";
 

@@ -36,6 +36,7 @@ pub(crate) fn declare_notes(name: &str, columns: &str) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct Triggers {
     prefix: String,
+    marker: &'static str,
     /// The name and the `CREATE TRIGGER` statement of each.
     list: Vec<(String, String)>,
 }
@@ -43,7 +44,12 @@ pub(crate) struct Triggers {
 impl Triggers {
     /// An empty group, whose triggers carry the version marker.
     pub fn new(prefix: String) -> Self {
-        Self { prefix, list: Vec::new() }
+        Self { prefix, marker: COMMENT, list: Vec::new() }
+    }
+
+    /// An empty group for an open migration of a set.
+    pub fn of_set(prefix: String) -> Self {
+        Self { marker: marker::SET_COMMENT, ..Self::new(prefix) }
     }
 
     /// Adds a trigger that runs `body` if every condition of `when` holds. Empty conditions are ignored. `table` is
@@ -57,8 +63,9 @@ impl Triggers {
         };
         let name = format!("{}{suffix}", self.prefix);
         let sql = format!(
-            "CREATE TRIGGER {} {COMMENT} {event} ON {table} {when}BEGIN\n{body}END",
-            ident(&name)
+            "CREATE TRIGGER {} {} {event} ON {table} {when}BEGIN\n{body}END",
+            ident(&name),
+            self.marker
         );
         self.list.push((name, sql));
     }

@@ -6,6 +6,7 @@ use rusqlite::Connection;
 use crate::db::quote::ident;
 use crate::derived::kind::Subject;
 use crate::derived::kind::resolve::At;
+use crate::derived::kind::set::view::ViewStage;
 use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::Result;
@@ -35,6 +36,15 @@ pub fn prepare(job: &mut DerivedJob<'_>, position: usize, derives: bool) -> Resu
     let schema = subject.refresh(job.conn(), id)?;
     if !standing::lost(job.conn(), &schema)?.is_empty() {
         job.session.transact_again(|conn| Ok(standing::put_back(conn, &schema)?))?;
+    }
+    if let Some(set) = subject.as_set()
+        && state::is_followed(job.conn(), &change)?
+    {
+        let stage = ViewStage::of(set, &change);
+        if set.is_view_outdated(job.conn(), stage)? {
+            job.session.transact_again(|conn| set.update_view(conn, stage))?;
+            subject.refresh(job.conn(), id)?;
+        }
     }
     Ok(Prepared { subject, change })
 }

@@ -174,7 +174,8 @@ fn look(conn: &Connection, target: &SetTarget, rows: u64, most: u64) -> Result<F
             if target.tables.adds {
                 let there = store.adds(conn, key)?;
 
-                missing.retain(|(_, dot)| !there.iter().any(|(_, known)| dot.is(known)));
+                let known = || there.iter().filter_map(|(_, dot)| Dot::stored(dot.as_ref()));
+                missing.retain(|(_, dot)| known().all(|known| dot.life_of(known).is_none()));
             }
             for (element, _) in &missing {
                 found.missing += Records { count: 1, bytes: record_bytes(target, key, element) };

@@ -10,6 +10,8 @@
 //! A fact that is stated anew after its migration dot was given up has a fresh dot: the same with one
 //! more value behind the element, which names the cause (the TEXT `op_id` of a replayed operation).
 //!
+//! That is the dot in an object's first life. In a later one, its last six bytes are `D0 7F` and the life, as u32 BE.
+//!
 //! # Invariants
 //! Deriving a dot twice, on any machine, gives the same dot. Two facts that differ in migration,
 //! table, column, key, element or cause have different inputs: every field carries its length or type.
@@ -24,7 +26,35 @@ use crate::db::{Datum, encode};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Dot(pub [u8; 16]);
 
+/// The causal length of an object in cr-sqlite: 1, and 2 more whenever it is deleted and created again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Life(pub u32);
+
+impl Life {
+    pub const FIRST: Self = Self(1);
+}
+
 impl Dot {
+    /// Returns the dot that the fact of this first-life dot has in `life`.
+    pub(crate) fn in_life(mut self, life: Life) -> Self {
+        if life != Life::FIRST {
+            self.0[10..12].copy_from_slice(&[0xD0, 0x7F]);
+            self.0[12..].copy_from_slice(&life.0.to_be_bytes());
+        }
+        self
+    }
+
+    /// Returns the life in which the fact of this first-life dot has the dot `stored`, if there is one.
+    pub(crate) fn life_of(self, stored: Self) -> Option<Life> {
+        let named = Life(u32::from_be_bytes(*stored.0.last_chunk()?));
+        [Life::FIRST, named].into_iter().find(|life| self.in_life(*life) == stored)
+    }
+
+    /// Returns the SQL condition that a dot ends as those of a later life do.
+    pub(crate) fn names_life_sql(dot: &str, life: &str) -> String {
+        format!("substr(hex({dot}), 21) = printf('D07F%08X', {life})")
+    }
+
     /// Reads what `Display` writes, in either case; `None` where it is something else.
     pub fn from_hex(digits: &str) -> Option<Self> {
         let mut dot = [0; 16];

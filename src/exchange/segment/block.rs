@@ -20,7 +20,9 @@
 //!   what identifiers such as ULIDs have in common stands together;
 //! - 2: the same as 0 of what is left of each text if a zero byte takes the place of each decimal number in
 //!   it, at most 8 of them; then `numbers` of the first number of each text that has one, then of the second
-//!   ones, and so on. A number is written without zeros before it.
+//!   ones, and so on. A number is written without zeros before it;
+//! - 3: `texts(v)` in one of the forms above. Elements of later lives must have this form, so that releases up to
+//!   2026-12.6 refuse them.
 //!
 //! `stream(b)`: `varint` length of `b`, `varint` length of a zstd frame with it, the frame.
 //!
@@ -40,7 +42,7 @@ use zstd::zstd_safe::CParameter;
 
 use super::cursor::{Cursor, encode_length, put_bytes, put_varint};
 use super::file::seal;
-use super::set::each_element;
+use super::set::{LATER_LIFE, each_element};
 use super::{CELL_BYTES, Column, DeltaError, Fault, ROWS_BYTES_MAX, ROWS_MAX, Rows, Shape};
 use crate::db::encode;
 
@@ -56,6 +58,7 @@ const PLAIN: u8 = 0;
 const DIFFERENCES: u8 = 1;
 const BY_BYTE: u8 = 1;
 const NUMBERS_APART: u8 = 2;
+const WITH_LIVES: u8 = 3;
 
 /// Numbers of one text that are stored as such, at most, and digits of one.
 const NUMBERS_MAX: usize = 8;
@@ -319,6 +322,9 @@ impl Texts {
 }
 
 fn put_texts(texts: &[&[u8]], out: &mut Vec<u8>) -> Result<(), DeltaError> {
+    if texts[0].starts_with(LATER_LIFE) {
+        out.push(WITH_LIVES);
+    }
     put_shortest(NUMBERS_APART, texts, out, |form, texts, out| {
         let mut numbers = [const { Vec::new() }; NUMBERS_MAX];
         let size = texts[0].len();
@@ -379,7 +385,10 @@ fn get_texts(cursor: &mut Cursor<'_>, n: usize) -> Result<Texts, DeltaError> {
         return Ok(Texts::default());
     }
     let start = cursor.clone();
-    let [form] = cursor.array()?;
+    let [form] = match cursor.array()? {
+        [WITH_LIVES] => cursor.array()?,
+        form => form,
+    };
     if form > NUMBERS_APART {
         return Err(start.fault(Fault::NEWER, format!("it has the form {form} of texts")));
     }

@@ -9,6 +9,9 @@
 //! Elements ascend strictly: INTEGER and REAL by what they are (an INTEGER before an equal REAL, -0.0
 //! before 0.0), then TEXT, then BLOB, both by their bytes. NULL and NaN are no elements.
 //!
+//! An element of a recreated object is a BLOB: [`LATER_LIFE`], the life that its dot names (u32 BE), and the encoded
+//! element.
+//!
 //! # Invariants
 //! Equal sets have equal set values, whoever made them. Dots are no part of it.
 
@@ -17,6 +20,28 @@ use std::cmp::Ordering;
 use rusqlite::types::ValueRef;
 
 use crate::db::{Datum, decode, encoded, order};
+use crate::exchange::digest::dot::Life;
+
+/// How an element of a later life begins.
+pub(super) const LATER_LIFE: &[u8] = b"\0dotfill life";
+
+/// Returns an element of `life` as a set value holds it.
+pub(crate) fn join_life(element: Datum, life: Life) -> Datum {
+    if life == Life::FIRST {
+        return element;
+    }
+    Datum::Blob([LATER_LIFE, &life.0.to_be_bytes(), &encoded(&[element])].concat())
+}
+
+/// Reverses [`join_life`].
+pub(crate) fn split_life(shipped: Datum) -> (Datum, Life) {
+    let split = || {
+        let bytes = shipped.as_ref().as_blob().ok()?.strip_prefix(LATER_LIFE)?;
+        let (life, element) = bytes.split_first_chunk()?;
+        Some((decode(element)?.0.into(), Life(u32::from_be_bytes(*life))))
+    };
+    split().unwrap_or((shipped, Life::FIRST))
+}
 
 /// The set value of these elements, in any order, each once.
 pub fn set_value(mut elements: Vec<Datum>) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Triggers and side tables that an earlier release created.
 //!
 //! Today's triggers carry a version marker and must match their expected text exactly. A change that
-//! has a trigger without a marker was begun by an earlier release. Its triggers count as intact if
+//! has a trigger without its marker was begun by an earlier release. Its triggers count as intact if
 //! all that every release created still exist, on the same tables, and name no table or column that
 //! today's triggers do not name. That detects a rebuilt table and a renamed table or column without
 //! keeping each release's text. The next job replaces them in one transaction; no write goes
@@ -86,6 +86,12 @@ pub fn replace(conn: &Connection, schema: &str, n: i64) -> Result<(), DbError> {
     super::self_view::drop_if_unused(conn)
 }
 
+/// Whether a stored trigger lacks the marker that those of `schema` have.
+fn is_earlier(stored: &str, schema: &str) -> bool {
+    marker::of_trigger(stored).is_none()
+        || schema.contains(marker::SET_COMMENT) && !stored.contains(marker::SET_COMMENT)
+}
+
 fn has_triggers(schema: &str) -> bool {
     statements(schema).any(|one| one.kind == "TRIGGER")
 }
@@ -109,7 +115,7 @@ impl<'s> Earlier<'s> {
         for (name, sql) in &triggers {
             marker::check(conn, &format!("trigger {name}"), marker::of_trigger(sql))?;
         }
-        triggers.retain(|(_, sql)| marker::of_trigger(sql).is_none());
+        triggers.retain(|(_, sql)| is_earlier(sql, schema));
         Ok((!triggers.is_empty()).then_some(Self { schema, prefix, triggers }))
     }
 
@@ -122,10 +128,10 @@ impl<'s> Earlier<'s> {
         Ok(match (wanted.kind, found) {
             ("TABLE", None) => !ALWAYS_TABLES.contains(&role(wanted.name)),
             ("TABLE", Some(_)) => true,
+            ("INDEX", None) => role(wanted.name) == "ended",
             ("TRIGGER", None) => !is_needed,
             ("TRIGGER", Some(found)) => {
-                marker::of_trigger(&found).is_none()
-                    && (!is_needed || self.is_intact(wanted, &found))
+                is_earlier(&found, self.schema) && (!is_needed || self.is_intact(wanted, &found))
             }
             _ => false,
         })

@@ -25,7 +25,7 @@
 //!
 //! - `_dotfill_sets`: per change of kind `or_set`, its tables and view, and which of the tables we
 //!   made. `_dotfill_dirty_<n>` holds the keys of noted objects there, `_dotfill_frontier_<n>` the last
-//!   key that the fill has passed, for the view.
+//!   key that the fill has passed, for the view, and `_dotfill_ended_<n>` the dots of deleted objects in a plain table.
 //! - `_dotfill_indexes(n, name, made)`: per change of kind `index`, the index, and whether we built it:
 //!   written in the transaction that builds it, so that `rollback` never drops somebody else's. In
 //!   `_dotfill_changes` such a change has the index's name as its column.
@@ -73,7 +73,7 @@
 //! rows are written. In a plain table they stay, as the only memory of what users write. `apply`
 //! continues from both phases, `run` makes the replica derive for itself from then on, `rollback` sets
 //! our cells back to NULL, `close` ends it where nothing is pending, `forget` ends it in any case.
-//! A replica that derives (`open`) stays `open`: deltas only fill what it lacks. A set has no triggers
+//! A replica that derives (`open`) stays `open`: deltas only fill what it lacks. A set notes nothing
 //! while it is fed, and its view shows the new form alone: whose an add is can be told from the add.
 //! `_dotfill_pending_<n>` holds set values there; the proof that is kept with `applied` says in which
 //! epoch the sets of the chain were.

@@ -66,7 +66,7 @@ pub fn orphans(conn: &Connection, n: i64) -> Result<u64, DbError> {
 /// exist. The [`RULE_TRIGGERS`] stay.
 pub fn note_schema_drop(n: i64) -> String {
     trigger_names(n).map(|name| format!("DROP TRIGGER IF EXISTS {name};\n")).concat()
-        + &["dirty", "user", "frontier"].map(|what| side_drop(what, n)).concat()
+        + &["dirty", "user", "frontier", "ended"].map(|what| side_drop(what, n)).concat()
 }
 
 /// The statements that drop everything that dotfill has beside the table of change `n`, whether or not it exists.
@@ -86,7 +86,7 @@ pub fn side_drop(what: &str, n: i64) -> String {
 }
 
 /// The names of the triggers that change `n` may have: those of a column, and those of a set.
-fn trigger_names(n: i64) -> [String; 13] {
+fn trigger_names(n: i64) -> [String; 15] {
     [
         "insert",
         "source",
@@ -101,6 +101,8 @@ fn trigger_names(n: i64) -> [String; 13] {
         "replace_update",
         "rows_replace_insert",
         "rows_replace_update",
+        "recreated",
+        "rekeyed",
     ]
     .map(|what| format!("_dotfill_{n}_{what}"))
 }

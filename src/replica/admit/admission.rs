@@ -16,7 +16,7 @@ use rusqlite::{Connection, params_from_iter};
 use serde_json::{Value, json};
 
 use super::decide::{Circumstances, decide};
-use super::object_epoch::is_ahead;
+use super::object_epoch::{is_ahead, move_to_present_life};
 use super::{Decision, Missing, Object, Operation, Reason, Registry, Rejection};
 use crate::db::quote::ident;
 use crate::db::{self, Access, DbError, Doing, Sql, Table, json_column};
@@ -523,7 +523,10 @@ impl<'m> Admission<'m> {
     fn decide(&self, operation: &Operation, replayed: bool) -> Result<Decision> {
         let is_ahead = is_ahead(&self.conn, &self.registry, operation, self.counts_share)?;
         let known = Circumstances { is_replayed: replayed, is_ahead };
-        let decision = decide(&self.registry, operation, known);
+        let mut decision = decide(&self.registry, operation, known);
+        if let Decision::Translate { operations, .. } = &mut decision {
+            move_to_present_life(&self.conn, &self.registry, operations)?;
+        }
         if !decision.admits() {
             return Ok(decision);
         }

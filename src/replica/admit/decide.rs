@@ -342,7 +342,12 @@ fn translate(
     let adds = elements.iter().map(|element| (element, dot(element)));
     // An element that is named twice is in the set once.
     let adds = adds.filter(|(_, dot)| seen.insert(*dot));
-    let add = |(element, dot): (&Datum, Dot)| Operation {
+    adds.map(|(element, dot)| add_operation(set, key, element, dot)).collect()
+}
+
+/// The operation that adds an element with this dot.
+pub(super) fn add_operation(set: &SetEntry, key: &[Datum], element: &Datum, dot: Dot) -> Operation {
+    Operation {
         op_id: format!("dot-{dot}"),
         object: Object { table: set.table.clone(), key: key.to_vec() },
         kind: format!("{}.add", set.source),
@@ -353,6 +358,5 @@ fn translate(
             ("dot".to_owned(), json!(dot.to_string())),
         ]),
         ..Operation::default()
-    };
-    adds.map(add).collect()
+    }
 }

@@ -2,16 +2,19 @@
 //!
 //! # Definitions
 //! The manifest's fact `epoch`, of a migration with sets: the word of a [`ChainEpoch`]. It is kept with
-//! the phase of a replica that was fed.
+//! the phase of a replica that was fed. The fact `lives` says that the elements of recreated objects carry their life.
 
 use rusqlite::Connection;
 
+use crate::db::crdt::crsqlite::CrTable;
+use crate::derived::kind::set::earlier::is_earlier_view;
 use crate::job::error::Result;
 use crate::job::state::{ClosedObjects, MigrationRow, Mode, ModeRow};
 use crate::migration::Migration;
 
-/// The name of the fact.
+/// The names of the facts.
 pub(crate) const FACT: &str = "epoch";
+pub(crate) const LIVES: &str = "lives";
 
 words! {
     /// Where the sets of a chain stood.
@@ -49,13 +52,13 @@ impl ChainEpoch {
     }
 }
 
-/// The fact about a migration with sets, as its manifest has it.
-pub(crate) fn fact(
+/// The facts about a migration with sets, as its manifest has them.
+pub(crate) fn set_facts(
     conn: &Connection,
     migration: &Migration,
-) -> Result<Option<(&'static str, String)>> {
+) -> Result<Vec<(&'static str, String)>> {
     if !migration.has_sets() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let row = ModeRow::read(conn, migration.id.as_str())?;
     // A replica that was fed passes on what it was told.
@@ -66,5 +69,12 @@ pub(crate) fn fact(
         ClosedObjects::All => ChainEpoch::Closed,
         ClosedObjects::Cohort | ClosedObjects::None => told.unwrap_or(ChainEpoch::Open),
     };
-    Ok(Some((FACT, epoch.as_str().to_owned())))
+    let mut facts = vec![(FACT, epoch.as_str().to_owned())];
+    for (_, set) in migration.sets() {
+        if CrTable::exists(conn, &set.table)? && !is_earlier_view(conn, &set.view)? {
+            facts.push((LIVES, "counted".to_owned()));
+            break;
+        }
+    }
+    Ok(facts)
 }

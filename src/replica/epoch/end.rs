@@ -11,13 +11,14 @@
 use rusqlite::Connection;
 
 use super::gate::quarantined;
-use super::old_writes::old_values_of;
-use super::settle::settle;
+use super::old_writes::{Take, old_values_of};
+use super::settle::{settle, take};
 use super::wording::{counted, not_decided};
 use super::{is_left, old_writes_of, sets_in};
 use crate::db::quote::ident;
 use crate::derived::kind::Kind;
 use crate::derived::kind::resolve::ResolvedChange;
+use crate::derived::kind::set::view::ViewStage;
 use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
@@ -108,12 +109,19 @@ pub(crate) fn end_epochs(job: &mut DerivedJob<'_>) -> Result<()> {
     })
 }
 
-/// Puts back the triggers that refuse old writes after a closed epoch has ended, if they were lost.
+/// Restores the triggers that stay after `close`, and upgrades the sets that an earlier release closed.
 pub(crate) fn refuse_again(job: &mut Job<'_>) -> Result<()> {
     let sets = sets_in(job.conn(), job.migration)?;
     for set in sets.iter().filter(|set| !set.target.is_followed()) {
         let schema = set.kept_schema();
         job.session.transact_again(|conn| Ok(put_back(conn, &schema)?))?;
+    }
+    for set in sets.iter().filter(|set| set.target.tables.adds && set.target.tables.removes) {
+        let target = set.target.as_guarded(job.conn(), job.id())?;
+        if target.is_view_outdated(job.conn(), ViewStage::Alone)? {
+            job.session.transact_again(|conn| target.update_view(conn, ViewStage::Alone))?;
+        }
+        take(job, std::slice::from_ref(set), Take::Marks)?;
     }
     Ok(())
 }

@@ -8,7 +8,8 @@
 //! # Definitions
 //! The digest of a form is the sum modulo 2^128 of the dots of its elements ([`crate::exchange::digest::dot`]). So it
 //! does not depend on the order of rows, nor on objects without elements. Malformed elements of the old
-//! form are left out.
+//! form are left out. A recreated object with a list also adds its life. An object of the cohort is not compared,
+//! and enters both digests with its old form: closing the epoch freezes its list too.
 //!
 //! While a job follows the set, a dirty object is *in flight*: its new form is about to be derived, so it counts as
 //! if it showed its old form. Under steady writes some object is always dirty.
@@ -24,9 +25,10 @@ use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Doing, Pick, Splitter, Sql, cells, rows_of};
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::elements::{Element, Elements};
+use crate::derived::kind::set::lives::OtherAdds;
 use crate::derived::kind::set::mode::{EpochSet, visible_adds};
 use crate::derived::kind::set::sql::SetStore;
-use crate::exchange::digest::dot::DotDeriver;
+use crate::exchange::digest::dot::{DotDeriver, Life};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::state::{ClosedObjects, CohortRule, side_table};
 
@@ -51,6 +53,10 @@ pub(super) struct Agreement {
     /// In a closed epoch, elements of the old form that were never added and never removed here. Writes of the new
     /// form cannot change this number, so it can be judged at any moment.
     pub unaccounted: u64,
+    /// Objects that were deleted and created again.
+    pub recreated: u64,
+    /// Objects of the cohort that were not compared.
+    pub left_out: u64,
     /// How the first objects differ.
     pub examples: Vec<String>,
     old: u128,
@@ -63,6 +69,11 @@ impl Agreement {
         [self.old, self.new].map(|sum| format!("{sum:032x}"))
     }
 
+    fn add_to_digests(&mut self, mut dots: DotDeriver, key: &[Datum], elements: &[Datum]) {
+        let sum = sum_dots(&mut dots, key, elements);
+        (self.old, self.new) = (self.old.wrapping_add(sum), self.new.wrapping_add(sum));
+    }
+
     /// Adds an object of `table`: the elements of its two forms, in order.
     pub fn add(
         &mut self,
@@ -72,14 +83,8 @@ impl Agreement {
         old: &[Datum],
         new: &[Datum],
     ) {
-        dots.object(key.iter().map(Datum::as_ref));
-        let mut sum = |elements: &[Datum]| {
-            elements.iter().fold(0, |sum: u128, element| {
-                sum.wrapping_add(u128::from_le_bytes(dots.element(element.as_ref()).0))
-            })
-        };
-        let of_old = sum(old);
-        let of_new = if old == new { of_old } else { sum(new) };
+        let of_old = sum_dots(&mut dots, key, old);
+        let of_new = if old == new { of_old } else { sum_dots(&mut dots, key, new) };
         self.objects += 1;
         self.old = self.old.wrapping_add(of_old);
         self.new = self.new.wrapping_add(of_new);
@@ -102,6 +107,12 @@ impl Agreement {
             self.examples.push(format!("{table} ({key}): {}", list(sides)));
         }
     }
+}
+
+fn sum_dots(dots: &mut DotDeriver, key: &[Datum], elements: &[Datum]) -> u128 {
+    dots.object(key.iter().map(Datum::as_ref));
+    let dots = elements.iter().map(|element| u128::from_le_bytes(dots.element(element.as_ref()).0));
+    dots.fold(0, u128::wrapping_add)
 }
 
 /// Compares the forms of one set.
@@ -158,12 +169,25 @@ impl<'s> Forms<'s> {
         found: &mut Agreement,
     ) -> Result<()> {
         let key_is = || params_from_iter(key);
+        let target = &self.set.target;
+        let old: Vec<Datum> = elements.sound.iter().map(Element::to_datum).collect();
+        let life = target.lives().read_one(conn, key)?;
+        found.recreated += u64::from(life != Life::FIRST);
+        if life != Life::FIRST && !old.is_empty() {
+            // No element is a blob.
+            found.add_to_digests(
+                target.dots.clone(),
+                key,
+                &[Datum::Blob(life.0.to_be_bytes().to_vec())],
+            );
+        }
         if let Some(left_out) = &self.left_out
             && left_out.contains(conn, key)?
         {
+            found.left_out += 1;
+            found.add_to_digests(target.dots.clone(), key, &old);
             return Ok(());
         }
-        let old: Vec<Datum> = elements.sound.iter().map(Element::to_datum).collect();
         let mut new = self.new_form(conn, key)?;
         if old != new {
             if !self.set.target.is_followed() {
@@ -175,7 +199,6 @@ impl<'s> Forms<'s> {
             }
         }
         found.flaws += elements.flaws.len() as u64;
-        let target = &self.set.target;
         found.add(&target.table.name, target.dots.clone(), key, &old, &new);
         Ok(())
     }
@@ -190,12 +213,12 @@ impl<'s> Forms<'s> {
     ) -> Result<u64> {
         let target = &self.set.target;
         let is_removed = format!("SELECT 1 FROM {} WHERE dot = ?1", ident(&target.removes));
-        let (mut dots, mut count) = (target.dots.clone(), 0);
-        dots.object(key.iter().map(Datum::as_ref));
-        for element in old.iter().filter(|element| !new.contains(element)) {
-            let dot = dots.element(element.as_ref());
+        let hidden = old.iter().filter(|element| !new.contains(element)).cloned().collect();
+        let mut count = 0;
+        for (element, dot) in self.store.with_dots(conn, key, hidden)? {
             let is_gone = conn.has("look for a remove", &is_removed, [Datum::from(dot)])?
-                || self.store.is_clocked(conn, key, (element.as_ref(), dot))?;
+                || self.store.is_clocked(conn, key, (element.as_ref(), dot))?
+                || target.lives().find_others(conn, key, &element, dot)? != OtherAdds::None;
             count += u64::from(!is_gone);
         }
         Ok(count)
@@ -238,6 +261,7 @@ impl<'s> Forms<'s> {
                 dirty += conn.run(what, &note, key_is())?;
                 continue;
             }
+            self.store.remove_superseded(conn, key)?;
             if let Some(cohort) = self.left_out.as_ref().filter(|_| keeps_guards) {
                 self.update_guard(conn, cohort, key)?;
             }

@@ -394,6 +394,31 @@ fn same_data(gate: &mut Gate, closes: bool, facts: &Facts, acks: &Reports, joins
     });
 }
 
+/// Refuses a step beside a release up to 2026-12.6 where its rules differ: it gives recreated objects other dots, and
+/// leaves a cohort out of the digest by which the epoch is closed.
+fn same_rules(gate: &mut Gate, to: Mode, found: &Agreement, acks: &Reports) {
+    let objects = if found.recreated > 0 {
+        "objects that were deleted and created again"
+    } else if found.left_out > 0 && to == Mode::ReadNewWriteNew {
+        "objects that entered the epoch first"
+    } else {
+        return;
+    };
+    let texts = [
+        "run release 2026-12.7 or later",
+        "upgrade dotfill there to 2026-12.7 or later, then repeat `dotfill run` and `dotfill ack` there",
+    ];
+    gate.each(acks, "same-rules", texts, &|ack| {
+        let theirs = &ack?.dotfill_version;
+        let is_earlier = version(theirs).is_ok_and(|theirs| theirs[..] < [0, 1, 7][..]);
+        is_earlier.then(|| {
+            format!(
+                "runs dotfill {theirs} (2026-12.6 or earlier), which has other rules for {objects}"
+            )
+        })
+    });
+}
+
 /// The conditions that the replicas of a fleet have to meet, by their acknowledgements.
 fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) {
     let Ack { migration: id, mode, migration_digest, .. } = &facts.own;
@@ -413,6 +438,7 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
         let is_other = ack?.migration_digest != *migration_digest;
         is_other.then(|| "follows another migration file under that id".to_owned())
     });
+    same_rules(gate, to, &facts.agreement, acks);
     same_data(gate, to == Mode::ReadNewWriteNew, facts, acks, joins);
     let well = "are verified, agree, and have nothing undecided";
     let remedy =

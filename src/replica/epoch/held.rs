@@ -6,6 +6,7 @@
 //!   every replica agrees. So replaying it publishes adds with fresh dots: [`DotDeriver::fresh_dot`] with the
 //!   text `quarantine SOURCE` as its cause, where `SOURCE` is what was written, as JSON. Replaying it twice, here
 //!   or on several replicas, adds nothing.
+//! - A write to a former life of its object adds nothing, and neither does an element that has had an add since.
 //! - Dropping it changes nothing, and neither does deciding a write that brought nothing new.
 //!
 //! [`DotDeriver::fresh_dot`]: crate::exchange::digest::dot::DotDeriver::fresh_dot
@@ -16,9 +17,10 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, TransactionBehavior};
 use serde_json::Value;
 
-use super::old_writes::Decider;
+use super::records::Records;
 use super::sets_in;
 use crate::db::{self, Datum, Doing, from_json};
+use crate::derived::kind::set::lives::OtherAdds;
 use crate::job::error::{Result, RunError};
 use crate::job::panics::caught;
 use crate::job::session::connect;
@@ -107,8 +109,8 @@ fn publish(conn: &Connection, db: &Path, row: &QuarantineRow) -> Result<u64> {
     })?;
     let sets = sets_in(conn, &migration)?;
     let set = sets.iter().find(|set| Some(set.target.n) == row.change_n).ok_or_else(unknown)?;
-    let mut decider = Decider::new(conn, set)?;
-    if !decider.can_write {
+    let mut records = Records::new(conn, set)?;
+    if !records.can_write {
         return Err(RunError::refused(
             id,
             "what dotfill publishes beside a Corrosion agent reaches no other node",
@@ -117,12 +119,20 @@ fn publish(conn: &Connection, db: &Path, row: &QuarantineRow) -> Result<u64> {
         ));
     }
     let key = datums(&row.object["key"]);
+    let lives = set.target.lives();
+    let life = lives.read_one(conn, &key)?;
+    if row.detail["life"].as_u64().is_some_and(|then| then != u64::from(life.0)) {
+        return Ok(0);
+    }
     let refs: Vec<ValueRef<'_>> = key.iter().map(Datum::as_ref).collect();
     let cause = format!("quarantine {}", row.detail["source"]);
     let (mut dots, mut rows) = (set.target.dots.clone(), 0);
     for element in &elements {
-        let dot = dots.fresh_dot(&refs, element.as_ref(), ValueRef::Text(cause.as_bytes()));
-        rows += u64::from(decider.add(&key, element, dot)?);
+        let given_up = lives.dot_in(conn, life, dots.dot(&refs, element.as_ref()))?;
+        if lives.find_others(conn, &key, element, given_up)? == OtherAdds::None {
+            let dot = dots.fresh_dot(&refs, element.as_ref(), ValueRef::Text(cause.as_bytes()));
+            rows += u64::from(records.add(&key, element, dot.in_life(life))?);
+        }
     }
     Ok(rows)
 }

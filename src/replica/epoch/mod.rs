@@ -15,6 +15,7 @@ mod gate;
 mod held;
 mod objects;
 mod old_writes;
+mod records;
 mod settle;
 mod steps;
 #[cfg(test)]

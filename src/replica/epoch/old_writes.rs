@@ -1,55 +1,47 @@
 //! What becomes of writes of the old form that arrived by replication in a closed epoch.
 //!
 //! # Definitions
-//! An element of such a write is *known* if the object has an add with its migration dot, *removed* if that
-//! dot is in the table of removes or the add was deleted, else *new*.
+//! An element of such a write is *known* if the object shows it, *removed* if it had an add in this life of the object
+//! or its migration dot was given up, else *new*. A write to a former life brings nothing.
 //!
 //! # Operations
 //! While other replicas may still accept old writes, nothing is decided. A plain replica that accepts them
 //! ships what it derives: that is taken back, until the text that it was derived from is decided. Then, for
 //! each note, in order:
-//! 1. What every replica had when the epoch was closed counts: the object has the migrated adds of that text.
-//! 2. If the object is gone, its clockless migrated adds go too, as in an open epoch. If it was deleted, what
-//!    stands of its set is removed. What a trigger has removed during a merge is published.
-//! 3. The policy decides what is new. `translate` adds the migrated add, clockless. `reject` and `quarantine`
-//!    publish the dot into the removes, so that replicas that derived it agree; an operator may add the
-//!    element again, with another dot. A replica that joined late may lack what others have, so it publishes
-//!    no removes. `reject` lists every write in quarantine, `quarantine` those with something that waits, and
-//!    every policy lists what is malformed.
-//! 4. Clockless migrated adds that the source *as it is now* does not hold are published, because a replica
-//!    that sees only this source can no longer derive them.
-//!
-//! # Publishing
-//! A table of the new form has nothing but its key, so a row is published by its sentinel (`'-1'`) alone, at
-//! version 1: a sentinel at 0 does not merge, and a user who adds the same row writes the same version. It
-//! belongs to the publisher site, which has one version per transaction, with `seq` from 0. A row with a clock
-//! row is left as it is: it was published already, is a user's, or was deleted. In plain tables a row is only
-//! inserted: whatever replicates them sees it like any other.
+//! 1. What every replica had when the epoch was closed counts: that is the *frozen list*, the only source of adds
+//!    without a record. Those adds go when the object's life ends.
+//! 2. The policy decides what is new. `translate` publishes its add. `reject` lists every write in quarantine,
+//!    `quarantine` those with something that waits, and every policy lists what is malformed.
+//! 3. Each difference between the cell and the frozen list gets a record: a remove for a migration dot that only the
+//!    cell gives, an add for one that only the frozen list gives. A late replica has only the cell, and so derives the
+//!    same set. It may lack what others have, so it publishes no removes.
 //!
 //! # Invariants
 //! Notes, the rows that they lead to, quarantine and counters change in one transaction of the caller.
 //! Deciding the same write twice, here or on several replicas, gives the same rows: dots are derived, and a
-//! quarantine row is known by object and source.
+//! quarantine row is known by object, life and source.
 
-use rusqlite::{Connection, params_from_iter};
+use std::collections::HashMap;
+
+use rusqlite::Connection;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::parameters;
-use crate::db::crdt::crsqlite::{CrTable, Publisher};
+use super::records::Records;
 use crate::db::crdt::environment;
-use crate::db::keys::same;
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Doing, Sql, encode, has_table, rows_of, to_json};
+use crate::db::{
+    Datum, DbError, Doing, Position, Sql, encode, encoded, has_table, rows_of, to_json,
+};
 use crate::derived::kind::Kind;
 use crate::derived::kind::reship::Reship;
 use crate::derived::kind::set::OldForm;
 use crate::derived::kind::set::elements::{Element, Elements};
 use crate::derived::kind::set::epoch::{GONE, SHIPPED, WRITTEN};
-use crate::derived::kind::set::mode::{EpochSet, add_columns};
+use crate::derived::kind::set::lives::{IS_MARK, OtherAdds, clock_rows};
+use crate::derived::kind::set::mode::EpochSet;
 use crate::derived::kind::set::sql::SetStore;
-use crate::derived::kind::set::write::Difference;
-use crate::exchange::digest::dot::{Dot, DotDeriver};
+use crate::exchange::digest::dot::{Dot, Life};
 use crate::job::error::{Result, RunError};
 use crate::job::state::{self, ChangeRow, QuarantineSource, Refusal, side_table};
 use crate::migration::{OldWrites, SetFormat};
@@ -117,26 +109,6 @@ pub(super) fn has_elements(set: &EpochSet, value: &str) -> String {
     }
 }
 
-/// The statements that publish a row of a table of the new form, whose columns are the parameters: one that
-/// inserts it, one that gives it a key number, and one that finds its clock row or makes that. The last one has
-/// further parameters: version, site and `seq`.
-pub(super) fn record_sql(table: &str, columns: &[String]) -> [String; 4] {
-    let CrTable { clock, pks, .. } = CrTable::named(table);
-    let (names, n) = (list(columns.iter().cloned()), columns.len());
-    let (row, is_row) = (list(parameters(n)), same(columns, &parameters(n)));
-    let key = format!("(SELECT __crsql_key FROM {pks} WHERE {is_row})");
-    let [version, site, seq] = [n + 1, n + 2, n + 3];
-    [
-        format!("INSERT INTO {} ({names}) VALUES ({row}) ON CONFLICT DO NOTHING", ident(table)),
-        format!("INSERT OR IGNORE INTO {pks} ({names}) VALUES ({row})"),
-        format!("SELECT 1 FROM {clock} WHERE key = {key}"),
-        format!(
-            "INSERT INTO {clock} (key, col_name, col_version, db_version, site_id, seq, ts) \
-             VALUES ({key}, '-1', 1, ?{version}, ?{site}, ?{seq}, '0')"
-        ),
-    ]
-}
-
 /// Which notes are taken, and what becomes of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Take {
@@ -146,6 +118,8 @@ pub(super) enum Take {
     Counted,
     /// The rest, by `old_writes`.
     Rest,
+    /// No notes, but the marks that the upgrade of an earlier release's set wrote: they are published.
+    Marks,
 }
 
 impl Take {
@@ -155,13 +129,25 @@ impl Take {
             Self::Shipped => "written = 2",
             Self::Counted => "counts",
             Self::Rest => "true",
+            Self::Marks => {
+                let removes = &set.target.removes;
+                let clocks = clock_rows(removes, &["dot".to_owned()], &["r.dot".to_owned()]);
+                return format!(
+                    "{} AS r WHERE {IS_MARK} AND NOT EXISTS (SELECT 1 {clocks})",
+                    ident(removes)
+                );
+            }
         };
         format!("{} WHERE {condition}", set.side("oldwrite"))
     }
 
     /// How many notes there are to take.
     pub fn left(self, conn: &Connection, set: &EpochSet) -> Result<u64, DbError> {
-        if !has_table(conn, &set.side("oldwrite"))? {
+        let may_exist = match self {
+            Self::Marks => set.target.is_replicated() && environment(conn)?.site_versions,
+            Self::Shipped | Self::Counted | Self::Rest => has_table(conn, &set.side("oldwrite"))?,
+        };
+        if !may_exist {
             return Ok(0);
         }
         let sql = format!("SELECT count(*) FROM {}", self.notes(set));
@@ -171,39 +157,52 @@ impl Take {
     /// Decides at most `limit` notes. The caller holds a write transaction, in which triggers do
     /// not fire. Ends before a note that would have to publish something that is only owed.
     pub fn decide(self, conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settled> {
+        if self == Self::Marks {
+            return publish_marks(conn, set, limit);
+        }
         let (what, target) = ("decide an old write", &set.target);
         let notes = format!(
-            "SELECT rowid, written, source, {} FROM {} ORDER BY rowid LIMIT ?1",
+            "SELECT rowid, written, source, life, {} FROM {} ORDER BY rowid LIMIT ?1",
             list(target.side_keys()),
             self.notes(set)
         );
         let notes = conn.all(what, &notes, [limit], |row| {
-            let key = (3..3 + target.table.key.len()).map(|i| row.get(i)).collect::<Result<_, _>>();
-            Ok(Note { id: row.get(0)?, why: row.get(1)?, source: row.get(2)?, key: key? })
+            let key = (4..4 + target.table.key.len()).map(|i| row.get(i)).collect::<Result<_, _>>();
+            let life = row.get::<_, Option<u32>>(3)?.map(Life);
+            Ok(Note { id: row.get(0)?, why: row.get(1)?, source: row.get(2)?, life, key: key? })
         })?;
         let forget = format!("DELETE FROM {} WHERE rowid = ?1", set.side("oldwrite"));
         let reship = Reship::kept(conn, target.n, &target.table)?;
-        let mut decider = Decider::new(conn, set)?;
+        let (mut decider, mut done) = (Decider::new(conn, set)?, Settled::default());
         for note in notes {
             conn.execute_batch("SAVEPOINT dotfill_decide").doing(what)?;
             if !note.key.contains(&Datum::Null) {
                 let elements = decider.one(self, &note)?;
-                if !decider.done.owed.is_empty() {
+                if !decider.records.owed.is_empty() {
                     let back = "ROLLBACK TO dotfill_decide; RELEASE dotfill_decide";
                     conn.execute_batch(back).doing(what)?;
                     break;
                 }
-                decider.done.elements += elements;
+                done.elements += elements;
                 if let Some(reship) = &reship {
                     reship.add(conn, &note.key)?;
                 }
             }
             conn.run(what, &forget, [note.id])?;
             conn.execute_batch("RELEASE dotfill_decide").doing(what)?;
-            decider.done.notes += 1;
+            done.notes += 1;
         }
-        Ok(decider.done)
+        Ok(Settled { records: decider.records.count, owed: decider.records.owed, ..done })
     }
+}
+
+fn publish_marks(conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settled> {
+    let sql = format!("SELECT dot FROM {} LIMIT ?1", Take::Marks.notes(set));
+    let mut records = Records::new(conn, set)?;
+    for mark in conn.all("read the marks to publish", &sql, [limit], |row| row.get(0))? {
+        records.remove(mark)?;
+    }
+    Ok(Settled { notes: records.count, elements: 0, records: records.count, owed: records.owed })
 }
 
 /// One note.
@@ -212,106 +211,120 @@ struct Note {
     /// Why it was noted.
     why: u8,
     source: Datum,
+    /// The life of the object at that time; unknown in a plain table, and for the notes of earlier releases.
+    life: Option<Life>,
     key: Vec<Datum>,
 }
 
-/// Decides notes of one set, and publishes rows, in one write transaction.
-pub(super) struct Decider<'s> {
+/// What an element of an old write is to its set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Novelty {
+    New,
+    Known,
+    Removed,
+}
+
+/// Decides notes of one set, in one write transaction.
+struct Decider<'s> {
     conn: &'s Connection,
     set: &'s EpochSet,
     store: SetStore<'s>,
-    /// False beside an agent of Corrosion, which would not send on what another site has published:
-    /// there it is owed.
-    pub can_write: bool,
-    publisher: Option<Publisher>,
-    done: Settled,
+    records: Records<'s>,
+    /// In a plain table, the last note of each object's deletion, by encoded key.
+    deletions: HashMap<Vec<u8>, i64>,
 }
 
 impl<'s> Decider<'s> {
-    pub fn new(conn: &'s Connection, set: &'s EpochSet) -> Result<Self, DbError> {
-        let (can_write, done) = (!environment(conn)?.corrosion, Settled::default());
-        Ok(Self { conn, set, store: SetStore::new(&set.target), can_write, publisher: None, done })
-    }
-
-    /// Publishes an add. False if it was published before.
-    pub fn add(&mut self, key: &[Datum], element: &Datum, dot: Dot) -> Result<bool, DbError> {
-        let target = &self.set.target;
-        let row = [key, &[element.clone(), dot.into()]].concat();
-        self.publish(&target.adds, &add_columns(target), &row)
-    }
-
-    /// Publishes a remove.
-    fn remove(&mut self, dot: Datum) -> Result<(), DbError> {
-        self.publish(&self.set.target.removes, &["dot".to_owned()], &[dot]).map(drop)
-    }
-
-    fn publish(&mut self, table: &str, columns: &[String], row: &[Datum]) -> Result<bool, DbError> {
-        let (what, conn) = ("publish a row of the new form", self.conn);
-        let [insert, create_key, find, sentinel] = record_sql(table, columns);
-        if !self.set.target.is_replicated() {
-            return Ok(conn.run(what, &insert, params_from_iter(row))? > 0);
+    fn new(conn: &'s Connection, set: &'s EpochSet) -> Result<Self, DbError> {
+        let (target, mut deletions) = (&set.target, HashMap::new());
+        if !target.is_replicated() {
+            let (sides, notes, keys) =
+                (list(target.side_keys()), set.side("oldwrite"), target.table.key.len());
+            let sql =
+                format!("SELECT {sides}, rowid FROM {notes} WHERE written = {GONE} ORDER BY rowid");
+            deletions.extend(conn.all("look for deleted objects", &sql, [], |row| {
+                Ok((encoded(&Position::from_row(row, keys)?.0), row.get::<_, i64>(keys)?))
+            })?);
         }
-        if conn.has(what, &find, params_from_iter(row))? {
-            return Ok(false);
-        }
-        if !self.can_write {
-            // A row that stands here without a record gets one only if it is made again.
-            let (table, columns) = (ident(table), list(columns.iter().cloned()));
-            let values = list(row.iter().map(ToString::to_string));
-            self.done.owed.push(format!("DELETE FROM {table} WHERE ({columns}) = ({values})"));
-            self.done.owed.push(format!("INSERT INTO {table} ({columns}) VALUES ({values})"));
-            return Ok(true);
-        }
-        conn.run(what, &insert, params_from_iter(row))?;
-        conn.run(what, &create_key, params_from_iter(row))?;
-        let Publisher { db_version, ordinal } = match self.publisher {
-            Some(publisher) => publisher,
-            None => *self.publisher.insert(Publisher::advance(conn, &self.set.migration)?),
-        };
-        let rest = [db_version, ordinal, self.done.records.cast_signed()].map(Datum::Integer);
-        conn.run(what, &sentinel, params_from_iter(row.iter().chain(&rest)))?;
-        self.done.records += 1;
-        Ok(true)
+        Ok(Self {
+            conn,
+            set,
+            store: SetStore::new(target),
+            records: Records::new(conn, set)?,
+            deletions,
+        })
     }
 
     /// Decides one note; returns how many new elements it brought.
     fn one(&mut self, take: Take, note: &Note) -> Result<u64> {
-        let (conn, key) = (self.conn, &note.key);
-        let mut dots = self.set.target.dots.clone();
+        let (conn, key, target) = (self.conn, &note.key, &self.set.target);
         if note.why == SHIPPED {
-            for (element, dot) in self.store.ours_of(conn, &mut dots, key)? {
-                if note.source == dot.into() {
+            for (element, dot) in self.store.ours_of(conn, &mut target.dots.clone(), key)? {
+                if dot.is(&note.source) {
                     self.store.delete(conn, key, &element, dot)?;
                 }
             }
             return Ok(0);
         }
-        let now = self.store.one_object(conn, key, |elements| {
-            Ok::<_, RunError>(elements.sound.iter().map(Element::to_datum).collect::<Vec<_>>())
-        })?;
-        let adds = self.store.adds(conn, key)?.into_iter();
-        let adds: Vec<Datum> = adds.map(|(_, dot)| dot).collect();
-        if let (Some(now), Take::Counted) = (&now, take) {
-            self.count(note, now, &adds)?;
+        let now = self.store.one_object(conn, key, |old| Ok::<_, RunError>(sound(old)))?;
+        self.store.end_hidden_adds(conn, key)?;
+        if note.life.is_none() && take == Take::Rest {
+            self.finish_removes(note, now.is_none())?;
+        }
+        let frozen = self.delete_ended_adds(key, now.is_some())?;
+        let life = target.lives().read_one(conn, key)?;
+        let has_ended = note.life.is_some_and(|then| then != life)
+            || self.deletions.get(&encoded(key)).is_some_and(|deletion| *deletion > note.id);
+        let Some(now) = now.filter(|_| !has_ended) else { return Ok(0) };
+
+        if take == Take::Counted {
+            let is_list = note.why == WRITTEN && matches!(target.old, OldForm::Column { .. });
+            self.store.derive_from(
+                conn,
+                key,
+                if is_list { sound(&self.elements(note)) } else { now },
+            )?;
             return Ok(0);
         }
-        for dot in &adds {
-            if (now.is_none() && note.why == GONE) || self.is_removed(dot)? {
-                self.remove(dot.clone())?;
-            }
-        }
-        let new = match &now {
-            Some(_) if note.why == WRITTEN => self.written(note, &adds, &mut dots)?,
-            _ => 0,
-        };
-        for (element, dot) in self.store.ours_of(conn, &mut dots, key)? {
-            match &now {
-                None => self.store.delete(conn, key, &element, dot)?,
-                Some(now) if !now.contains(&element) => drop(self.add(key, &element, dot)?),
-                Some(_) => {}
+        let new = if note.why == WRITTEN { self.written(note, life)? } else { 0 };
+        for (element, dot) in frozen.into_iter().filter(|(element, _)| !now.contains(element)) {
+            // With a record, a superseded add would be visible again.
+            if target.lives().find_others(conn, key, &element, dot)? == OtherAdds::None {
+                self.records.add(key, &element, dot)?;
+            } else {
+                self.records.remove(dot.into())?;
             }
         }
         Ok(new)
+    }
+
+    /// Completes the work of a trigger that ends a set by removes. In a plain table, adds may have arrived since the
+    /// deletion. The removes that an earlier release's trigger wrote during a merge have no record.
+    fn finish_removes(&mut self, note: &Note, is_deleted: bool) -> Result<(), DbError> {
+        for (_, dot) in self.store.adds(self.conn, &note.key)? {
+            if (is_deleted && note.why == GONE) || self.is_removed(&dot)? {
+                self.records.remove(dot)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the derived adds of an object's former lives, and returns the others.
+    fn delete_ended_adds(&self, key: &[Datum], exists: bool) -> Result<Vec<(Datum, Dot)>, DbError> {
+        let (conn, mut current) = (self.conn, Vec::new());
+        let derived = self.store.ours_of(conn, &mut self.set.target.dots.clone(), key)?;
+        let life = self.set.target.lives().read_one(conn, key)?;
+        let (elements, stored): (Vec<_>, Vec<_>) = derived.into_iter().unzip();
+        for ((element, wanted), dot) in
+            self.store.with_dots(conn, key, elements)?.into_iter().zip(stored)
+        {
+            if exists && (dot == wanted || dot == wanted.in_life(life)) {
+                current.push((element, dot));
+            } else {
+                self.store.delete(conn, key, &element, dot)?;
+            }
+        }
+        Ok(current)
     }
 
     fn is_removed(&self, dot: &Datum) -> Result<bool, DbError> {
@@ -329,58 +342,44 @@ impl<'s> Decider<'s> {
         }
     }
 
-    /// Gives the object the migrated adds of what was written, as in an open epoch.
-    fn count(&self, note: &Note, now: &[Datum], adds: &[Datum]) -> Result<(), DbError> {
-        let (conn, target) = (self.conn, &self.set.target);
-        let want = match &target.old {
-            OldForm::Column { .. } if note.why == WRITTEN => {
-                self.elements(note).sound.iter().map(Element::to_datum).collect()
-            }
-            _ => now.to_vec(),
+    /// Decides one element of a write. `has_add` says whether the object has the add with its migration dot.
+    fn decide_element(
+        &mut self,
+        key: &[Datum],
+        element: &Datum,
+        dot: Dot,
+        has_add: bool,
+    ) -> Result<Novelty> {
+        let (conn, set) = (self.conn, self.set);
+        let is_given_up = self.is_removed(&dot.into())?
+            || !has_add && self.store.is_clocked(conn, key, (element.as_ref(), dot))?;
+        let novelty = match set.target.lives().find_others(conn, key, element, dot)? {
+            OtherAdds::Visible => Novelty::Known,
+            OtherAdds::Removed => Novelty::Removed,
+            OtherAdds::None if is_given_up => Novelty::Removed,
+            OtherAdds::None if has_add => Novelty::Known,
+            OtherAdds::None => Novelty::New,
         };
-        if target.is_replicated() {
-            // A trigger removed these because the object was made again, before this replica knew that others
-            // accept old writes.
-            let [_, _, published, _] = record_sql(&target.removes, &["dot".to_owned()]);
-            let delete = format!("DELETE FROM {} WHERE dot = ?1", ident(&target.removes));
-            for dot in adds {
-                if !conn.has("look for a remove", &published, [dot])? {
-                    conn.run("take a remove back", &delete, [dot])?;
-                }
-            }
+        if novelty == Novelty::New && set.old_writes == OldWrites::Translate {
+            self.records.add(key, element, dot)?;
+        } else if !(has_add || is_given_up || set.mode.is_late) {
+            self.records.remove(dot.into())?;
         }
-        self.store.set(conn, &note.key, &self.store.difference(conn, &note.key, want)?).map(drop)
+        Ok(novelty)
     }
 
     /// Decides the elements of a write, counts it, and lists it in quarantine if somebody has to
     /// know of it.
-    fn written(&mut self, note: &Note, adds: &[Datum], dots: &mut DotDeriver) -> Result<u64> {
-        let (conn, set) = (self.conn, self.set);
-        let elements = self.elements(note);
-        dots.object(note.key.iter().map(Datum::as_ref));
+    fn written(&mut self, note: &Note, life: Life) -> Result<u64> {
+        let (conn, set, key) = (self.conn, self.set, &note.key);
+        let (elements, adds) = (self.elements(note), self.store.adds(conn, key)?);
         let (mut new, mut known, mut gone) = (Vec::new(), Vec::new(), Vec::new());
-        for element in &elements.sound {
-            let (dot, element) = (dots.element(element.as_ref()), element.to_datum());
-            let shown = to_json(&element);
-            let is_removed = self.is_removed(&dot.into())?;
-            if !is_removed && adds.contains(&dot.into()) {
-                known.push(shown);
-            } else if is_removed
-                || self.store.is_clocked(conn, &note.key, (element.as_ref(), dot))?
-            {
-                gone.push(shown);
-            } else {
-                new.push(shown);
-                if set.old_writes == OldWrites::Translate {
-                    let missing = vec![(element, dot)];
-                    self.store.set(
-                        conn,
-                        &note.key,
-                        &Difference { surplus: Vec::new(), missing },
-                    )?;
-                } else if !set.mode.is_late {
-                    self.remove(dot.into())?;
-                }
+        for (element, dot) in self.store.with_dots(conn, key, sound(&elements))? {
+            let has_add = adds.iter().any(|(_, stored)| dot.is(stored));
+            match self.decide_element(key, &element, dot, has_add)? {
+                Novelty::New => new.push(to_json(&element)),
+                Novelty::Known => known.push(to_json(&element)),
+                Novelty::Removed => gone.push(to_json(&element)),
             }
         }
         let is_malformed = !elements.flaws.is_empty();
@@ -417,14 +416,21 @@ impl<'s> Decider<'s> {
                 if new.is_empty() { "" } else { first },
                 set.migration
             );
-            let detail = json!({
+            let mut detail = json!({
                 "source": to_json(&note.source), "policy": set.old_writes.as_str(), "new": new,
                 "removed": gone, "known": known, "flaws": flaws, "action": action,
             });
+            if set.target.is_replicated() {
+                detail["life"] = json!(life.0);
+            }
             list_write(conn, set, note, reason, &detail)?;
         }
         Ok(new.len() as u64)
     }
+}
+
+fn sound(elements: &Elements<'_>) -> Vec<Datum> {
+    elements.sound.iter().map(Element::to_datum).collect()
 }
 
 /// Lists a write in quarantine, once.
@@ -437,6 +443,9 @@ fn list_write(
 ) -> Result<(), DbError> {
     let mut identity = set.target.n.to_le_bytes().to_vec();
     note.key.iter().chain([&note.source]).for_each(|one| encode(one.as_ref(), &mut identity));
+    if let Some(life) = note.life.filter(|life| *life != Life::FIRST) {
+        identity.extend(life.0.to_le_bytes());
+    }
     let identity = blake3::hash(&identity).to_hex();
     let key: Vec<Value> = note.key.iter().map(to_json).collect();
     let refusal = Refusal {

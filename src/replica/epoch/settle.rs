@@ -23,7 +23,7 @@
 use std::slice::from_ref;
 use std::time::{Duration, Instant};
 
-use rusqlite::{Connection, Row, params_from_iter};
+use rusqlite::{Connection, Row};
 
 use super::cluster::AcceptedWrites;
 use super::cohort::{grow, join_named, touch_cohort};
@@ -32,12 +32,9 @@ use super::forms::{Forms, touch_listed};
 use super::gate::Facts;
 use super::old_writes::{Settled, Take};
 use super::wording::object_count;
-use super::{Ack, TRIES, disagreements, old_writes_of, parameters, sets_in};
+use super::{Ack, TRIES, disagreements, old_writes_of, sets_in};
 use crate::db::cluster::{Cluster, agent_of};
-use crate::db::quote::list;
-use crate::db::{DbError, Sql, cells, has_table, rows_of};
-use crate::derived::kind::Kind;
-use crate::derived::kind::set::epoch::{GONE, deleted_with_set};
+use crate::db::{DbError, Sql, has_table, rows_of};
 use crate::derived::kind::set::mode::EpochSet;
 use crate::job::Job;
 use crate::job::error::Result;
@@ -105,16 +102,16 @@ pub(super) fn settle(
     is_back: bool,
 ) -> Result<Settled> {
     let mut all = take(job, sets, Take::Shipped)?;
-    agree(job, sets, false)?;
+    if again {
+        all += take(job, sets, Take::Marks)?;
+    }
+    agree(job, sets, if again { Look::First } else { Look::Further })?;
     if is_back && sets.iter().any(|set| set.mode.is_closing) {
         job.session.transact_again(|conn| Ok(mark(conn, sets)?))?;
         all += take(job, sets, Take::Counted)?;
     }
     for set in sets.iter() {
         if !set.mode.is_closing {
-            if again && !set.target.is_followed() {
-                note_deleted(job, set)?;
-            }
             let decided = take(job, from_ref(set), Take::Rest)?;
             let Settled { elements, records, .. } = decided;
             if elements > 0 {
@@ -159,7 +156,7 @@ pub(super) fn settle(
 }
 
 /// Takes the old writes that are noted now.
-fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<Settled> {
+pub(super) fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<Settled> {
     // Each may publish a few records.
     let limit = (job.pace.tuning().records_per_transaction / 4).max(1);
     let mut all = Settled::default();
@@ -205,33 +202,23 @@ fn in_batches(
     Ok(all)
 }
 
-/// Notes the objects whose set has to end because they were deleted before.
-fn note_deleted(job: &mut Job<'_>, set: &EpochSet) -> Result<()> {
-    let (what, target) = ("look for deleted objects", &set.target);
-    let keys = job.conn().all(what, &deleted_with_set(set), [], cells)?;
-    let insert = format!(
-        "INSERT INTO {} (written, {}) VALUES ({GONE}, {})",
-        set.side("oldwrite"),
-        list(target.side_keys()),
-        list(parameters(target.table.key.len()))
-    );
-    for some in keys.chunks(OBJECTS_MAX) {
-        job.session.transact_again(|conn| {
-            let note = |key| conn.run(what, &insert, params_from_iter(key)).map(drop);
-            Ok(some.iter().try_for_each(note)?)
-        })?;
-    }
-    Ok(())
+/// Why the other replicas' reports are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Look {
+    /// A command begins. It reports anew, because the last one may have been killed between marking and reporting.
+    First,
+    Further,
+    Poll,
 }
 
 /// Checks whether the epoch that this replica is closing is closed everywhere, or was reopened. A replica that has
-/// closed it checks only when an old write arrives, or if it `polls` its cluster.
-fn agree(job: &mut Job<'_>, sets: &mut [EpochSet], polls: bool) -> Result<()> {
+/// closed it checks only when an old write arrives, or if it polls its cluster.
+fn agree(job: &mut Job<'_>, sets: &mut [EpochSet], look: Look) -> Result<()> {
     let (conn, id) = (job.conn(), job.id());
     let mut row = ModeRow::read(conn, id)?;
     let fleet = FleetRow::read(conn, id)?.filter(|_| row.mode == Mode::ReadNewWriteNew);
     let Some(fleet) = fleet else { return Ok(()) };
-    let polls = polls && Cluster::is_place(&fleet.place);
+    let polls = look == Look::Poll && Cluster::is_place(&fleet.place);
     if !row.is_closing && !polls && old_writes_of(conn, id)? == 0 {
         return Ok(());
     }
@@ -267,7 +254,7 @@ fn agree(job: &mut Job<'_>, sets: &mut [EpochSet], polls: bool) -> Result<()> {
     } else if accepted == AcceptedWrites::Received {
         job.session.transact_again(|conn| Ok(mark(conn, sets)?))?;
     } else if !has_closed {
-        let Some(old_form) = report(job, sets, &fleet, row)? else { return Ok(()) };
+        let Some(old_form) = report(job, sets, &fleet, row, look)? else { return Ok(()) };
         let agrees =
             |ack: &Ack| ack.is_closing && ack.round == row.round && ack.sources_digest == old_form;
         if !others.iter().all(|(_, ack)| ack.as_ref().is_some_and(agrees)) {
@@ -302,13 +289,14 @@ fn report(
     sets: &[EpochSet],
     fleet: &FleetRow,
     row: ModeRow,
+    look: Look,
 ) -> Result<Option<String>> {
     let before = Meeting::at(&job.db, &fleet.place)?.read(job.id(), &fleet.replica)?;
     let is_marked = noted(job.conn(), sets)?.iter().all(|(_, unmarked)| *unmarked == 0);
     let is_known = |ack: &Ack| {
         is_marked && ack.is_closing && ack.round == row.round && !ack.sources_digest.is_empty()
     };
-    if let Some(ack) = before.filter(is_known) {
+    if let Some(ack) = before.filter(is_known).filter(|_| look != Look::First) {
         return Ok(Some(ack.sources_digest));
     }
     for _ in 0..TRIES {
@@ -408,7 +396,7 @@ impl Follower {
             // A replica that went back and forward again waits until this one has joined its round.
             let version = Some(job.session.data_version()?);
             if version != self.polled_version {
-                agree(job, &mut self.sets, true)?;
+                agree(job, &mut self.sets, Look::Poll)?;
                 self.asks = Self::asking_interval(job)?;
             }
             (self.polled, self.polled_version) = (Instant::now(), version);

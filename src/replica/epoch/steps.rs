@@ -301,9 +301,10 @@ struct Walk<'r, 'a> {
 
 impl<'r, 'a> Walk<'r, 'a> {
     fn new(job: &'r mut DerivedJob<'a>) -> Result<Self> {
-        let sets = sets_in(job.conn(), job.migration)?;
-        // Puts back the triggers of a table that was rebuilt.
+        // The first call refuses sets that have no mode. Preparing restores lost triggers, and may upgrade the sets.
+        sets_in(job.conn(), job.migration)?;
         prepare(job)?;
+        let sets = sets_in(job.conn(), job.migration)?;
         let (conn, gate) = (job.conn(), Gate::default());
         let row = ModeRow::read(conn, job.id())?;
         let is_over = MigrationRow::read(conn, job.id())?.is_some_and(|m| m.phase == Phase::Closed);
@@ -404,7 +405,9 @@ impl<'r, 'a> Walk<'r, 'a> {
         let taken = self.step(after, false, fleet.as_ref(), |job, facts| {
             let others = others(job, asked)?;
             let mut facts = Facts { view_is_moving: others.is_view_moving(facts), ..facts.clone() };
-            if let Some(fleet) = fleet.as_ref().filter(|_| after.is_late) {
+            if let Some(fleet) =
+                fleet.as_ref().filter(|_| after.is_closing && known.acks().any(Ack::has_closed))
+            {
                 let meeting = Meeting::at(&job.db, &fleet.place)?;
                 facts.has_accepted_writes = meeting.has_writes_of_closed(&id, &others)?;
             }
@@ -450,6 +453,7 @@ impl<'r, 'a> Walk<'r, 'a> {
         if asked.to != Mode::ReadNewWriteNew {
             return Ok(ModeRow { mode: asked.to, is_closing: false, ..self.row });
         }
+        let round = known.acks().map(|ack| ack.round).fold(self.row.round, u32::max);
         match asked.percent {
             Some(percent) if !(cohort_percent.max(1)..=100).contains(&percent) => self.refused(
                 format!(
@@ -465,9 +469,9 @@ impl<'r, 'a> Walk<'r, 'a> {
             _ => Ok(ModeRow {
                 mode: asked.to,
                 cohort_percent: 100,
-                round: known.acks().map(|ack| ack.round).fold(self.row.round, u32::max),
+                round,
                 is_closing: asked.fleet.is_some(),
-                is_late: known.acks().any(Ack::has_closed),
+                is_late: known.acks().any(|ack| ack.has_closed() && ack.round == round),
             }),
         }
     }

@@ -42,7 +42,7 @@ use crate::job::report::Outcome;
 use crate::job::state::{
     self, AppliedRow, MigrationRow, Phase, any_dirty, is_noted, note_schema_drop, orphans,
 };
-use crate::replica::epoch::chain::ChainEpoch;
+use crate::replica::epoch::chain::{ChainEpoch, LIVES};
 
 pub use report::ApplyReport;
 
@@ -546,11 +546,15 @@ impl<'r, 'a> Apply<'r, 'a> {
         let becomes_fed = self.replica == Replica::Fed && applied.is_some();
         let (changes, replica, migration) = (&self.changes, self.replica, self.job.migration);
         let epoch = ChainEpoch::of_facts(&self.end.facts);
+        let has_lives = self.end.facts.iter().any(|(name, _)| name == LIVES);
         let is_closed = matches!(epoch, Some(ChainEpoch::Closed | ChainEpoch::Compacted));
         self.job.session.transact_again(|conn| {
             for Change { ready, .. } in changes {
-                if let Some(set) = ready.subject.as_set().filter(|_| becomes_fed && is_closed) {
-                    set.refuse_old_writes(conn, migration, ready.change.position)?;
+                if let Some(set) = ready.subject.as_set().filter(|_| becomes_fed) {
+                    set.guard_fed(conn, At(migration, ready.change.position), is_closed)?;
+                    if !has_lives {
+                        set.mark_earlier_adds(conn)?;
+                    }
                 }
                 let mut change = ready.change.clone();
                 if becomes_fed {

@@ -26,7 +26,7 @@ use crate::job::progress::ReadProgress;
 use crate::job::report::Outcome;
 use crate::job::state::Phase;
 use crate::migration::Migration;
-use crate::replica::epoch::chain::fact;
+use crate::replica::epoch::chain::set_facts;
 
 pub(crate) use chain::{AGAIN, Chain, EXPORTED, SHIPPED};
 pub(crate) use source::{ExportedChange, check_keys, nothing_to_ship, sources};
@@ -144,7 +144,7 @@ pub fn export(
         let is_complete = done?;
         if is_complete {
             let mut facts = vec![("rows_dirty", chain.left_out.noted.to_string())];
-            facts.extend(fact(&conn, migration)?);
+            facts.extend(set_facts(&conn, migration)?);
             chain.finish(&facts)?;
         }
         let digest = is_complete.then(|| hex(&chain.writer.stats().digest));

@@ -275,7 +275,7 @@ impl Ship<'_> {
     fn write_manifest(&mut self, job: &mut DerivedJob<'_>) -> Result<()> {
         let conn = job.conn();
         let mut facts = vec![("rows_dirty", rows_waiting(conn, job.id())?.to_string())];
-        facts.extend(chain::fact(conn, job.migration)?);
+        facts.extend(chain::set_facts(conn, job.migration)?);
         self.beside(job, &mut [], |chain, _, _| chain.finish(&facts))?;
         self.is_whole = true;
         Ok(())

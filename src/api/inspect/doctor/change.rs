@@ -333,14 +333,34 @@ impl Case<'_, '_> {
         Ok(())
     }
 
+    /// Checks that the set will end with its object.
+    fn lives(&mut self, target: &SetTarget, stage: ViewStage) -> Result<(), DbError> {
+        let (what, conn) = (self.what("recreated objects of"), &self.doctor.conn);
+        let next = match self.change.phase {
+            Phase::Closed => self.command("close"),
+            Phase::Applying | Phase::Applied => "repeat `dotfill apply`".to_owned(),
+            _ => self.command("run"),
+        };
+        if target.is_earlier {
+            let detail = format!(
+                "may inherit the elements of deleted ones, because an earlier release created the \
+                 view. To upgrade it: {next}"
+            );
+            self.ok(what, detail);
+            return Ok(());
+        }
+        let triggers = target.as_guarded(conn, &self.change.migration)?.lasting_triggers(stage);
+        let lost = triggers.lost(conn)?.join(", ");
+        if !lost.is_empty() {
+            self.wrong(what, format!("{lost} lost: their sets may be wrong"), next);
+        }
+        Ok(())
+    }
+
     /// The view is gone, or is not the one that belongs to where the change stands.
     fn view(&mut self, target: &SetTarget) -> Result<(), DbError> {
-        let stage = match (self.change.phase, self.change.filled) {
-            (Phase::Closed | Phase::Applying | Phase::Applied, _) => ViewStage::Alone,
-            (Phase::Following, _) if !target.is_followed() => ViewStage::Alone,
-            (Phase::RollingBack, _) | (_, false) => ViewStage::Filling,
-            (_, true) => ViewStage::Following,
-        };
+        let stage = ViewStage::of(target, self.change);
+        self.lives(target, stage)?;
         let want = view_schema(target, stage);
         let detail = match definition(&self.doctor.conn, "view", &target.view)? {
             Some(found) if found.trim() == want.trim().trim_end_matches(';') => return Ok(()),

@@ -9,6 +9,7 @@ use crate::db::schema::Objects;
 use crate::db::{DbError, has_table};
 use crate::derived::kind::column::rule::stored_triggers;
 use crate::derived::kind::set::epoch::MERGING_TABLE;
+use crate::derived::kind::set::lasting::LASTING;
 use crate::job::state::{ChangeRow, Phase};
 
 impl Doctor<'_> {
@@ -76,7 +77,7 @@ impl Doctor<'_> {
 
     /// The triggers that refuse writes of an old form that has gone, whosever they are.
     pub(super) fn kept_triggers(&mut self) -> Result<(), DbError> {
-        let kept = Objects::triggers(&self.conn).prefixed("_dotfill_kept_");
+        let kept = Objects::triggers(&self.conn).prefixed("_dotfill_kept_").not_prefixed(LASTING);
         let names = kept.names()?.join(", ");
         if names.is_empty() {
             return Ok(());

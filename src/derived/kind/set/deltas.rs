@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! What is shipped of an object are the elements of its adds whose dot is their migration dot and which have
-//! no clock row: every other add travels by itself. It is read from the new form alone, in every mode.
+//! no clock row: every other add travels by itself. It is read from the new form alone, in every mode. Each
+//! element carries the life of its dot, so that stale deltas give a recreated object nothing.
 //!
 //! Our adds of an object become those that were shipped, and go if the object is not here. If its epoch is
 //! closed *here* nothing is written: what a chain brings may be older than what was decided. A replica that
@@ -12,7 +13,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::SetTarget;
-use super::epoch::forget;
+use super::epoch::{MERGING_SCHEMA, forget};
 use super::mode::EpochSet;
 use super::notes::set_note_schema;
 use super::sql::SetStore;
@@ -25,14 +26,16 @@ use crate::derived::kind::deltas::{
     Applied, AppliedCount, Exported, ForRow, Overwrite, Ownership, Receiving, Verdict, key,
     refused_value, size,
 };
+use crate::derived::kind::resolve::At;
 use crate::derived::kind::set::mode::add_columns;
 use crate::derived::kind::set::write::Difference;
 use crate::derived::kind::{Kind, Ship, Subject};
+use crate::exchange::digest::dot::{Dot, Life};
+use crate::exchange::segment::set::{join_life, split_life};
 use crate::exchange::segment::{CELL_BYTES, ROWS_BYTES_MAX, set_elements, set_value};
 use crate::job::error::Result;
 use crate::job::standing::put_back;
-use crate::job::state::{ChangeRow, Phase, any_dirty, is_noted};
-use crate::migration::Migration;
+use crate::job::state::{ChangeRow, ClosedObjects, Phase, any_dirty, is_noted};
 
 /// Objects in order, each once for each of its adds without a clock row, or once: the key, whether it is
 /// noted, element and dot, or NULL and NULL. `noted` if any object is, `clocks` if any add has a clock row.
@@ -101,14 +104,16 @@ impl Ship for SetTarget {
                 object = Some(ObjectAdds { key, verdict, set: Vec::new(), bytes: CELL_BYTES });
             }
             let (element, dot) = (row.get_ref(keys + 1)?, row.get_ref(keys + 2)?);
-            if let (Some(object), ValueRef::Blob(dot)) = (&mut object, dot)
+            if let (Some(object), Some(dot)) = (&mut object, Dot::stored(dot))
                 && object.verdict == Verdict::Ours
-                && dots.element(element).0[..] == *dot
+                && let Some(life) = dots.element(element).life_of(dot)
             {
-                object.bytes = object.bytes.saturating_add(ELEMENT_BYTES + 2 * size(element));
+                let element = join_life(element.into(), life);
+                object.bytes =
+                    object.bytes.saturating_add(ELEMENT_BYTES + 2 * size(element.as_ref()));
                 // What no delta can hold is not gathered.
                 if object.bytes <= ROWS_BYTES_MAX {
-                    object.set.push(element.into());
+                    object.set.push(element);
                 }
             }
         }
@@ -124,18 +129,16 @@ impl Ship for SetTarget {
         let store = SetStore::new(self);
         Ok(Box::new(move |rows, i| {
             let key = key(rows, i);
-            let Some(mut set) = rows.value(i).as_blob().ok().and_then(set_elements) else {
+            let Some(set) = rows.value(i).as_blob().ok().and_then(set_elements) else {
                 return Err(refused_value(&self.table, rows, i, "it is no set".to_owned()));
             };
             let mut count = AppliedCount::default();
-            let is_here = to.has_row(&key)?;
+            let adds = self.shipped_adds(to, &key, set)?;
+            let is_here = adds.is_some();
             if is_here && !self.is_followed() {
                 return Ok(Some(count));
             }
-            if !is_here {
-                set.clear();
-            }
-            let difference = store.difference(conn, &key, set)?;
+            let difference = store.difference(conn, &key, adds.unwrap_or_default())?;
             if overwrite == Overwrite::Differing {
                 count.values = store.set(conn, &key, &difference)?;
                 count.written = u64::from(count.values > 0 || !difference.surplus.is_empty());
@@ -154,9 +157,8 @@ impl Ship for SetTarget {
         let store = SetStore::new(self);
         Ok(Box::new(move |rows, i| {
             let key = key(rows, i);
-            if !to.has_row(&key)? {
-                return Ok(Applied::Absent);
-            }
+            let set = rows.value(i).as_blob().ok().and_then(set_elements).unwrap_or_default();
+            let Some(adds) = self.shipped_adds(to, &key, set)? else { return Ok(Applied::Absent) };
             if overwrite == Overwrite::Missing {
                 // Its adds are those of its own old form, or it is noted.
                 return Ok(Applied::Right);
@@ -164,8 +166,7 @@ impl Ship for SetTarget {
             if !self.is_followed() {
                 return Ok(Applied::User);
             }
-            let set = rows.value(i).as_blob().ok().and_then(set_elements).unwrap_or_default();
-            let difference = store.difference(conn, &key, set)?;
+            let difference = store.difference(conn, &key, adds)?;
             let mut right = difference.surplus.is_empty();
             for (element, dot) in &difference.missing {
                 // What others have written or deleted stays theirs.
@@ -185,23 +186,54 @@ impl Ship for SetTarget {
 }
 
 impl SetTarget {
+    /// Returns the adds of a shipped set, or `None` if its object, or that life of it, is not here.
+    fn shipped_adds(
+        &self,
+        to: Receiving<'_>,
+        key: &[Datum],
+        set: Vec<Datum>,
+    ) -> Result<Option<Vec<(Datum, Dot)>>, DbError> {
+        let (mut dots, mut adds, mut newest) = (self.dots.clone(), Vec::new(), Life::FIRST);
+        dots.object(key.iter().map(Datum::as_ref));
+        for (element, life) in set.into_iter().map(split_life) {
+            let dot = dots.element(element.as_ref()).in_life(life);
+            adds.push((element, dot));
+            newest = newest.max(life);
+        }
+        let lives = self.lives();
+        let is_ahead =
+            newest > Life::FIRST && lives.are_counted && newest > lives.read_one(to.conn, key)?;
+        Ok((!is_ahead && to.has_row(key)?).then_some(adds))
+    }
+
     /// Makes a replica that derives take its adds from deltas from now on.
     pub fn stop_deriving(&self, conn: &Connection) -> Result<()> {
         forget(conn, self.n)?;
         self.update_view(conn, ViewStage::Alone)
     }
 
-    /// Makes a replica refuse old writes, because its adds came from one where the epoch is closed.
-    pub fn refuse_old_writes(
+    /// Gives a replica that was fed the view and the triggers of its deltas' epoch. Once that `is_closed`, the replica
+    /// refuses old writes.
+    pub fn guard_fed(
         &self,
         conn: &Connection,
-        migration: &Migration,
-        position: usize,
-    ) -> Result<(), DbError> {
-        match EpochSet::new(conn, migration, position, self.clone())? {
-            Some(set) if self.has_old_form(conn)? => put_back(conn, &set.kept_schema()),
-            _ => Ok(()),
+        At(migration, position): At<'_>,
+        is_closed: bool,
+    ) -> Result<()> {
+        let mut target = self.as_guarded(conn, migration.id.as_str())?;
+        if is_closed || !target.is_followed() {
+            target.closed = ClosedObjects::All;
+            put_back(conn, MERGING_SCHEMA)?;
+            if self.has_old_form(conn)?
+                && let Some(set) = EpochSet::new(conn, migration, position, target.clone())?
+            {
+                put_back(conn, &set.fed_schema())?;
+            }
         }
+        if target.is_view_outdated(conn, ViewStage::Alone)? {
+            target.update_view(conn, ViewStage::Alone)?;
+        }
+        Ok(())
     }
 }
 

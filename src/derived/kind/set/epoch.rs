@@ -8,7 +8,7 @@
 //! - `_dotfill_oldwrite_<n>(id, written, key columns, source, counts)`: what arrived, in order. `written` is
 //!   1 with the text or element that was written; 0 for an object that came or lost an element; 2 with the
 //!   dot of an add that a plain replica shipped; 3 for an object that was deleted. `counts` is 1 for what
-//!   this replica has reported to hold while the epoch was being closed.
+//!   this replica has reported to hold while the epoch was being closed. On cr-sqlite, `life` is the object's at that time.
 //! - `_dotfill_cohort_<n>(key columns)`: the objects whose old writes are refused before the others'.
 //! - `_dotfill_stood(same)`: whether the row that an insert is about to replace holds the same. Written
 //!   before each such insert, read after it.
@@ -18,15 +18,12 @@
 //!
 //! # Operations
 //! A local write of the old form aborts with a literal reason, unless it changes nothing: an UPDATE that
-//! leaves the source as it is; an INSERT that inserts nothing, or that gives no source, the column's default,
-//! what the replaced row held, or the empty set if no row stood there. A REPLACE by NULL or the default
-//! passes, since the statement may not name the column: the old form is lost then, and the new one is not.
+//! leaves the source as it is; an INSERT that inserts nothing, that gives what the replaced row held, or that gives
+//! an empty list or the column's default where no list with elements existed.
 //! A row of a child table may go after its object (`ON DELETE CASCADE`). An object that has a set, in either
 //! form, keeps its key: dots and adds belong to it. A merge is never refused, only noted.
 //!
-//! Once the epoch is closed on every replica, the set of an object ends with it: whoever deletes the object,
-//! or hears that it was deleted, removes what it has of the set. So an object that is made again begins
-//! empty everywhere, in whatever order replicas hear of it.
+//! A set ends with its object: see [`super::lives`] and [`super::plain`].
 //!
 //! After the end of a closed epoch the refusals stay (`_dotfill_kept_<id>_<position>_*`), and in a plain
 //! table `_dotfill_merging`, which they read; they refuse whatever is not empty. Nothing is noted, since
@@ -41,11 +38,10 @@
 
 use rusqlite::Connection;
 
-use super::mode::{EpochSet, add_columns, is_visible, visible_adds};
-use super::notes::set_note_schema;
+use super::mode::{EpochSet, add_columns, visible_adds};
+use super::notes::{note_recreated, set_note_schema};
 use super::view::{ViewStage, row_value, without_add};
 use super::{OldForm, SetTarget};
-use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
 use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Doing, Sql};
@@ -61,12 +57,23 @@ use crate::migration::{OldWrites, SetFormat};
 
 /// The table of plain databases that tells merges from local writes.
 pub(crate) const MERGING_TABLE: &str = "_dotfill_merging";
+pub(super) const MERGING_SCHEMA: &str = "CREATE TABLE _dotfill_merging (token INTEGER);\n";
+pub(super) const IS_NOT_MERGING: &str = "NOT EXISTS (SELECT 1 FROM _dotfill_merging)";
+
+/// The conditions that the application, or replication, writes a table of cr-sqlite.
+pub(super) const IS_LOCAL: &str = "crsql_internal_sync_bit() = 0";
+pub(super) const IS_MERGE: &str = "crsql_internal_sync_bit() = 1";
 
 /// The table that tells what an insert replaces.
 const STOOD_TABLE: &str = "_dotfill_stood";
 
+fn stood_schema() -> String {
+    track::declare_log(STOOD_TABLE, "same INTEGER") + ";\n"
+}
+
 /// The side tables that one mode or another needs.
-const SIDE_TABLES: [&str; 6] = ["dirty", "frontier", "oldwrite", "cohort", "touched", "disagree"];
+const SIDE_TABLES: [&str; 7] =
+    ["dirty", "ended", "frontier", "oldwrite", "cohort", "touched", "disagree"];
 
 /// Why an object is noted, as `written` has it.
 pub(crate) const TOUCHED: u8 = 0;
@@ -89,10 +96,10 @@ impl EpochSet {
     fn by(&self, writer: Writer, is_replicated: bool) -> String {
         let not_ours = not_ours(self.target.n);
         match (writer, is_replicated) {
-            (Local, true) => "crsql_internal_sync_bit() = 0".to_owned(),
-            (Merge, true) => "crsql_internal_sync_bit() = 1".to_owned(),
+            (Local, true) => IS_LOCAL.to_owned(),
+            (Merge, true) => IS_MERGE.to_owned(),
             (Others, true) => "crsql_internal_sync_bit() <> 2".to_owned(),
-            (Local, false) => format!("{not_ours} AND NOT EXISTS (SELECT 1 FROM {MERGING_TABLE})"),
+            (Local, false) => format!("{not_ours} AND {IS_NOT_MERGING}"),
             (Merge, false) => format!("{not_ours} AND EXISTS (SELECT 1 FROM {MERGING_TABLE})"),
             (Others, false) => not_ours,
         }
@@ -118,9 +125,31 @@ fn refuse(reason: &str) -> String {
 }
 
 /// The condition that one of the columns has changed.
-fn moved(columns: &[String]) -> String {
+pub(super) fn moved(columns: &[String]) -> String {
     let moved = columns.iter().map(|column| format!("NEW.{column} IS NOT OLD.{column}"));
     format!("({})", moved.collect::<Vec<_>>().join(" OR "))
+}
+
+impl SetTarget {
+    /// Refuses another key for an object that meets `when` and shows an element. `or` continues that last condition.
+    pub(super) fn refuse_new_key(&self, triggers: &mut Triggers, when: &[&str], or: &str) {
+        let (table, is_moved) = (self.table.sql(), moved(&self.keys()));
+        let has_set =
+            format!("(EXISTS (SELECT 1 {}){or})", visible_adds(self, &self.keys_of("OLD")));
+        let event = format!("BEFORE {}", self.table.update_of_key());
+        let reason = format!(
+            "new key rejected: {table} keeps its {} by key; insert a new row, write its set, delete \
+             the old row",
+            self.name()
+        );
+        triggers.add(
+            "key",
+            &event,
+            &table,
+            &[when, &[&is_moved, &has_set]].concat(),
+            &refuse(&reason),
+        );
+    }
 }
 
 impl EpochSet {
@@ -131,25 +160,24 @@ impl EpochSet {
         let declared = target.side_declarations();
         let key = format!("PRIMARY KEY ({})) WITHOUT ROWID", list(target.side_keys()));
         let mut tables = Vec::new();
-        let mut triggers = Triggers::new(format!("_dotfill_{}_epoch_", target.n));
-        if target.is_followed() {
-            tables.push(set_note_schema(target));
-        }
+        let mut triggers = Triggers::of_set(format!("_dotfill_{}_epoch_", target.n));
+        tables.push(if target.is_followed() {
+            set_note_schema(target)
+        } else {
+            target.ended_schema()
+        });
         if target.closed == ClosedObjects::Cohort {
             let cohort = target.cohort_table();
             tables.push(format!("CREATE TABLE {cohort} ({declared}, {key};\n"));
         }
         if target.closed != ClosedObjects::None {
-            tables.push(format!(
-                "CREATE TABLE {MERGING_TABLE} (token INTEGER);\n\
-                 {};\n",
-                track::declare_log(STOOD_TABLE, "same INTEGER")
-            ));
+            tables.push(MERGING_SCHEMA.to_owned() + &stood_schema());
             self.refuse_writes(&mut triggers, &self.by(Local, self.old_replicated), true);
             self.refuse_keys(&mut triggers);
         }
         if target.closed == ClosedObjects::All {
-            let columns = format!("written INTEGER, {declared}, source, counts INTEGER");
+            let columns =
+                format!("written INTEGER, {declared}, source, counts INTEGER, life INTEGER");
             tables.push(track::declare_notes(&self.side("oldwrite"), &columns) + ";\n");
             self.note_merges(&mut triggers);
             self.note_objects(&mut triggers);
@@ -173,7 +201,7 @@ impl EpochSet {
         (after.mode, after.target.closed) = (to, to.closed_in(conn, &self.migration)?);
         replace(conn, self.target.n, &after.schema(is_compared))?;
         match (self.target.is_followed(), after.target.is_followed()) {
-            (true, false) => after.target.update_view(conn, ViewStage::Alone),
+            (true, false) => after.target.update_view(conn, ViewStage::Closed),
             (false, true) => after.target.update_view(conn, ViewStage::Following),
             _ => Ok(()),
         }
@@ -198,10 +226,11 @@ impl EpochSet {
         if may_add { put_back(conn, &after) } else { Ok(()) }
     }
 
-    /// Leaves the triggers that refuse old writes, and nothing else. The caller holds a write
+    /// Leaves the triggers that refuse old writes, and those of the view. The caller holds a write
     /// transaction.
-    pub fn leave(&self, conn: &Connection) -> Result<(), DbError> {
-        replace(conn, self.target.n, &self.kept_schema())
+    pub fn leave(&self, conn: &Connection) -> Result<()> {
+        replace(conn, self.target.n, &self.kept_schema())?;
+        self.target.update_view(conn, ViewStage::Alone)
     }
 
     fn source(&self) -> OldTable {
@@ -255,20 +284,30 @@ impl EpochSet {
         let default = default.unwrap_or_default();
         let is_empty = format!("NEW.{value} COLLATE BINARY IN ({})", self.empties());
         let says = format!("NEW.{value} IS NOT NULL");
-        let mut differs = format!("NOT {is_empty}");
         if compares {
+            let is_blank =
+                |row| format!("coalesce({row}.{value}, '') COLLATE BINARY IN ({})", self.empties());
+            let is_default =
+                if default.is_empty() { String::new() } else { format!(" OR NOT ({default})") };
+            let is_silent = format!("(NEW.{value} IS NULL OR {is_empty}{is_default})");
+            let loses_nothing = match &self.target.old {
+                OldForm::Column { .. } => format!("{is_silent} AND {}", is_blank("t")),
+                OldForm::Rows { .. } => is_silent.clone(),
+            };
             // An object has one text, and many rows of a child table: one of them may be the same.
             let look = format!(
                 "  DELETE FROM {STOOD_TABLE};\n  INSERT INTO {STOOD_TABLE} (same) \
-                 SELECT max(t.{value} COLLATE BINARY IS NEW.{value}) FROM {table} AS t WHERE {};\n",
+                 SELECT max(t.{value} COLLATE BINARY IS NEW.{value} OR {loses_nothing}) \
+                 FROM {table} AS t WHERE {};\n",
                 same(&of("t", keys), &of("NEW", keys))
             );
-            let when = [local, &says, &default, &new];
-            triggers.add("stood", "BEFORE INSERT", table, &when, &look);
-            differs = format!("NOT coalesce((SELECT same FROM {STOOD_TABLE}), {is_empty})");
+            triggers.add("stood", "BEFORE INSERT", table, &[local], &look);
+            let differs = format!("NOT coalesce((SELECT same FROM {STOOD_TABLE}), {is_silent})");
+            triggers.add("insert", "AFTER INSERT", table, &[local, &new, &differs], &refuse);
+        } else {
+            let when = [local, &says, &default, &new, &format!("NOT {is_empty}")];
+            triggers.add("insert", "AFTER INSERT", table, &when, &refuse);
         }
-        let when = [local, &says, &default, &new, &differs];
-        triggers.add("insert", "AFTER INSERT", table, &when, &refuse);
         let either = if old.is_empty() { String::new() } else { format!("({old} OR {new})") };
         let when = [local, changed, &either];
         triggers.add("update", &format!("BEFORE {update}"), table, &when, &refuse);
@@ -285,32 +324,36 @@ impl EpochSet {
     /// Refuses another key for an object that has a set.
     fn refuse_keys(&self, triggers: &mut Triggers) {
         let target = &self.target;
-        let (keys, table) = (target.keys(), target.table.sql());
-        let mut has_set = format!("EXISTS (SELECT 1 {})", visible_adds(target, &of("OLD", &keys)));
+        let mut or_has_list = String::new();
         if let OldForm::Column { column, .. } = &target.old {
             // Under the new key others would take it for a new write.
             let silent = [self.empties().to_owned()].into_iter().chain(self.default());
-            let text = format!("OLD.{} COLLATE BINARY", ident(column));
-            has_set = format!("({has_set} OR {text} NOT IN ({}))", list(silent));
+            or_has_list =
+                format!(" OR OLD.{} COLLATE BINARY NOT IN ({})", ident(column), list(silent));
         }
         let local = &*self.by(Local, target.is_replicated());
-        let when = [local, &moved(&keys), &self.closed("OLD", &keys), &has_set];
-        let event = format!("BEFORE {}", target.table.update_of_key());
-        let reason = format!(
-            "new key rejected: {table} keeps its {} by key; insert a new row, write its set, delete \
-             the old row",
-            target.name()
+        target.refuse_new_key(
+            triggers,
+            &[local, &self.closed("OLD", &target.keys())],
+            &or_has_list,
         );
-        triggers.add("key", &event, &table, &when, &refuse(&reason));
     }
 
     /// Notes an object, why, and what was written to its old form, if anything.
     fn note(&self, row: &str, keys: &[String], why: u8, source: &str) -> String {
+        self.note_from(&of(row, keys), why, source, "")
+    }
+
+    /// As [`Self::note`], once for each row of the clause `from`.
+    fn note_from(&self, key: &[String], why: u8, source: &str, from: &str) -> String {
+        let target = &self.target;
+        let life =
+            if target.is_replicated() { target.lives().life_sql(key) } else { "NULL".to_owned() };
         format!(
-            "  INSERT INTO {} (written, {}, source) VALUES ({why}, {}, {source});\n",
+            "  INSERT INTO {} (written, {}, source, life) SELECT {why}, {}, {source}, {life}{from};\n",
             self.side("oldwrite"),
-            list(self.target.side_keys()),
-            list(of(row, keys))
+            list(target.side_keys()),
+            list(key.iter().cloned())
         )
     }
 
@@ -344,8 +387,7 @@ impl EpochSet {
         }
     }
 
-    /// Notes the objects that come and go in a closed epoch. Once it is closed everywhere, their sets
-    /// end with them.
+    /// Notes the objects that come and go in a closed epoch. In a plain table, this also ends their sets.
     fn note_objects(&self, triggers: &mut Triggers) {
         let target = &self.target;
         let (objects, keys) = (target.table.sql(), target.keys());
@@ -359,52 +401,67 @@ impl EpochSet {
             ),
             OldForm::Rows { .. } => (others, made.clone()),
         };
-        let end = |row: &str| {
-            let (removes, adds) = (ident(&target.removes), visible_adds(target, &of(row, &keys)));
-            let end = format!("  INSERT INTO {removes} (dot) SELECT DISTINCT a.dot {adds};\n");
-            if self.mode.is_closing { String::new() } else { end }
+        let end = match (target.is_replicated(), self.mode.is_closing) {
+            (true, _) => String::new(),
+            (false, true) => target.hide_adds_sql(),
+            (false, false) => target.remove_adds_sql(),
         };
-        let gone = end("OLD") + &self.note("OLD", &keys, GONE, "NULL");
+        let gone = end + &self.note("OLD", &keys, GONE, "NULL");
         let update = format!("AFTER {}", target.table.update_of_key());
         triggers.add("made", "AFTER INSERT", &objects, &[came], &made);
         let body = gone.clone() + &rekeyed;
         triggers.add("rekeyed", &update, &objects, &[others, &moved(&keys)], &body);
         triggers.add("gone", "AFTER DELETE", &objects, &[others], &gone);
-
-        // A replica may hear at once that an object was deleted and made again: no row is deleted then.
-        // cr-sqlite has begun its columns anew, at version 0, when the first of them arrives.
-        let column = match &target.old {
-            OldForm::Column { column, .. } => Some(column),
-            OldForm::Rows { .. } => {
-                let is_key = |name: &String| target.table.key.iter().any(|key| key.name == *name);
-                let columns = target.table.stored_columns();
-                columns.map(|column| &column.name).find(|name| !is_key(name))
-            }
-        };
-        if let Some(column) = column.filter(|_| target.is_replicated() && !self.mode.is_closing) {
-            let has = |column: &str, version: &str| {
-                format!("EXISTS ({} AND col_version {version})", clock_row(target, "NEW", column))
-            };
-            let when = [&*self.by(Merge, true), &has(column, "= 0"), &has("-1", "> 2")];
-            let event = format!("AFTER UPDATE OF {}", ident(column));
-            triggers.add("made_again", &event, &objects, &when, &end("NEW"));
+        if target.is_replicated() {
+            note_recreated(target, triggers, &made);
         }
+        if let OldForm::Rows { .. } = &target.old {
+            self.note_early_rows(triggers);
+        }
+    }
+
+    /// Notes the rows of a child table that have arrived before their object. Those of a recreated object may be left
+    /// from its former life, and are not noted.
+    fn note_early_rows(&self, triggers: &mut Triggers) {
+        let (target, OldTable { table, keys, value, .. }) = (&self.target, self.source());
+        let (key, merge) = (target.keys_of("NEW"), self.by(Merge, target.is_replicated()));
+        let is_first = if target.is_replicated() {
+            format!("{} = 1", target.lives().life_sql(&key))
+        } else {
+            let (adds, is_key) = (ident(&target.adds), same(&target.keys_of("a"), &key));
+            format!("NOT EXISTS (SELECT 1 FROM {adds} AS a WHERE {is_key})")
+        };
+        let from =
+            format!(" FROM {table} AS o WHERE {}", same(&of("o", &keys), &target.keys_of("+NEW")));
+        let note = self.note_from(&key, WRITTEN, &format!("o.{value}"), &from);
+        triggers.add(
+            "early_rows",
+            "AFTER INSERT",
+            &target.table.sql(),
+            &[&merge, &is_first],
+            &note,
+        );
     }
 
     /// The triggers that stay once a closed epoch has ended, and the table that they look at.
     pub fn kept_schema(&self) -> String {
-        format!("CREATE TABLE {MERGING_TABLE} (token INTEGER);\n{}", self.kept_triggers())
+        MERGING_SCHEMA.to_owned() + &self.kept_triggers()
     }
 
     /// Those triggers alone.
     pub fn kept_triggers(&self) -> String {
-        let local = if self.old_replicated {
-            &*self.by(Local, true)
-        } else {
-            "NOT EXISTS (SELECT 1 FROM _dotfill_merging)"
-        };
+        self.refusals(false)
+    }
+
+    /// The same for a replica that was fed by deltas. It still has its lists, so the triggers compare them.
+    pub(super) fn fed_schema(&self) -> String {
+        stood_schema() + &self.refusals(true)
+    }
+
+    fn refusals(&self, compares: bool) -> String {
+        let local = if self.old_replicated { IS_LOCAL } else { IS_NOT_MERGING };
         let mut triggers = Triggers::new(format!("{}{}_", kept(&self.migration), self.position));
-        self.refuse_writes(&mut triggers, local, false);
+        self.refuse_writes(&mut triggers, local, compares);
         triggers.sql()
     }
 
@@ -420,7 +477,7 @@ impl EpochSet {
             let (into, values) = (list(into.iter().cloned()), list(of(row, columns)));
             format!("  INSERT INTO {touched} ({into}) VALUES ({values});\n")
         };
-        let mut triggers = Triggers::new(format!("_dotfill_{}_touched_", target.n));
+        let mut triggers = Triggers::of_set(format!("_dotfill_{}_touched_", target.n));
         triggers.add("object", "AFTER INSERT", &noted, &["1"], &note("NEW", &sides, &sides));
         for (what, table, into, columns) in
             [("add", &adds, &sides, &keys), ("remove", &removes, &dot, &dot)]
@@ -437,18 +494,6 @@ impl EpochSet {
         }
         triggers
     }
-}
-
-/// A query of the clock row that cr-sqlite has for a column of the object with the key of `row`.
-fn clock_row(target: &SetTarget, row: &str, column: &str) -> String {
-    let CrTable { clock, pks, .. } = CrTable::named(&target.table.name);
-    // Its columns have no types: an affinity on the other side would keep SQLite from its index.
-    let is_key = same(&target.keys(), &target.keys_of(&format!("+{row}")));
-    format!(
-        "SELECT 1 FROM {clock} WHERE key = (SELECT __crsql_key FROM {pks} WHERE {is_key}) \
-         AND col_name = {}",
-        text(column)
-    )
 }
 
 /// The statement that notes what the old form of closed objects holds and the new one has never
@@ -469,28 +514,6 @@ pub(crate) fn note_unknown(target: &SetTarget) -> String {
     format!(
         "INSERT INTO {} (written, {sides}, source) SELECT {WRITTEN}, * FROM ({from});\n",
         side_table("oldwrite", target.n)
-    )
-}
-
-/// The statement that finds the keys of objects that were deleted before the epoch was closed everywhere, and
-/// have a set still. An object that has never been here may be on its way.
-pub(crate) fn deleted_with_set(set: &EpochSet) -> String {
-    let target = &set.target;
-    let of_add = target.keys_of("a");
-    let was_deleted = if target.is_replicated() {
-        // An even version of the sentinel says that the row was deleted.
-        format!("EXISTS ({} AND col_version % 2 = 0)", clock_row(target, "a", "-1"))
-    } else {
-        (!set.is_in_fleet).to_string()
-    };
-    format!(
-        "SELECT DISTINCT {} FROM {} AS a WHERE {was_deleted} \
-         AND NOT EXISTS (SELECT 1 FROM {} AS t WHERE {}) AND {}",
-        list(of_add.iter().cloned()),
-        ident(&target.adds),
-        target.table.sql(),
-        same(&target.keys_of("t"), &of_add),
-        is_visible(target)
     )
 }
 

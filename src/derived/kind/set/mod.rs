@@ -4,9 +4,9 @@
 //! # Definitions
 //! `adds(key.., element, dot)` holds a fact per row, and nothing else; `removes(dot)` holds the dots
 //! of facts that were removed. An element is visible in an object that exists while it has an add
-//! whose dot is not in `removes`.
+//! of the object's present life whose dot is not in `removes` ([`lives`]).
 //!
-//! An add is *migrated* when its dot is the migration dot of its key and element
+//! An add is *migrated* when its dot is the migration dot of its key and element in some life
 //! ([`crate::exchange::digest::dot`]): that can be computed from the row alone. It is *clockless* when
 //! cr-sqlite has no clock row for it (in a plain table every row is). Clockless migrated adds are
 //! ours; every other row is a user's and is never touched.
@@ -17,10 +17,14 @@
 //! that are noted. That is a function of what the replicas share.
 
 pub(crate) mod deltas;
+pub(crate) mod earlier;
 pub(crate) mod elements;
 pub(crate) mod epoch;
+pub(crate) mod lasting;
+pub(crate) mod lives;
 pub(crate) mod mode;
 pub(crate) mod notes;
+mod plain;
 #[cfg(test)]
 pub(crate) mod plans;
 pub(crate) mod read;
@@ -103,6 +107,8 @@ pub struct SetTarget {
     pub compares: bool,
     /// Which of its tables were there when it was resolved.
     pub tables: SetTables,
+    /// Whether its view is still that of an [`earlier`] release.
+    pub(crate) is_earlier: bool,
 }
 
 impl SetTarget {

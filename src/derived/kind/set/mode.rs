@@ -92,17 +92,12 @@ pub(crate) fn add_columns(target: &SetTarget) -> Vec<String> {
     target.keys().into_iter().chain(["element".to_owned(), "dot".to_owned()]).collect()
 }
 
-/// The adds `a` of the object with these key columns that were not removed: what follows SELECT.
+/// The adds `a` of the object with these key columns that are visible: what follows SELECT.
 pub(crate) fn visible_adds(target: &SetTarget, keys: &[String]) -> String {
     format!(
         "FROM {} AS a WHERE {} AND {}",
         ident(&target.adds),
         same(&target.keys_of("a"), keys),
-        is_visible(target)
+        target.lives().is_visible()
     )
-}
-
-/// The condition that the add `a` was not removed.
-pub(crate) fn is_visible(target: &SetTarget) -> String {
-    format!("NOT EXISTS (SELECT 1 FROM {} AS r WHERE r.dot = a.dot)", ident(&target.removes))
 }

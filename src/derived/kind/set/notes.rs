@@ -1,16 +1,19 @@
 //! The triggers that note objects whose old form or existence changed, and the side tables.
 //!
 //! # Invariants
-//! As in [`crate::derived::kind::column::notes::note_schema`]: a trigger of ours inserts key values into an ordinary table
+//! As in [`crate::derived::kind::column::notes::note_schema`]: a trigger of ours inserts keys or dots into an ordinary table
 //! without constraints, and does nothing else; it cannot fail and evaluates nothing of the migration
 //! file.
 
 use rusqlite::Connection;
 
+use super::epoch::{IS_MERGE, moved};
+use super::lives::clock_rows;
 use super::{OldForm, SetTarget};
 use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{DbError, Table};
+use crate::derived::kind::Kind;
 use crate::derived::kind::trigger::of;
 use crate::job::track::{self, Triggers};
 
@@ -49,12 +52,12 @@ pub fn set_note_tables(target: &SetTarget) -> String {
          CREATE INDEX {dirty}_key ON {dirty} ({});\n\
          CREATE TABLE {frontier} (one INTEGER PRIMARY KEY CHECK (one = 1), {declared});\n",
         list(target.side_keys())
-    )
+    ) + &target.ended_schema()
 }
 
 fn set_note_triggers(target: &SetTarget) -> String {
     let (dirty, sides) = (target.dirty_table(), list(target.side_keys()));
-    let mut triggers = Triggers::new(format!("_dotfill_{}_", target.n));
+    let mut triggers = Triggers::of_set(format!("_dotfill_{}_", target.n));
     let mut add = |what, event: &str, (table, keys): &(String, Vec<String>), rows: &[&str]| {
         let note = |row: &&str| {
             format!("  INSERT INTO {dirty} ({sides}) VALUES ({});\n", list(of(row, keys)))
@@ -64,7 +67,6 @@ fn set_note_triggers(target: &SetTarget) -> String {
     };
     let objects = (target.table.sql(), target.keys());
     add("insert", "INSERT", &objects, &["NEW"]);
-    add("delete", "DELETE", &objects, &["OLD"]);
     add("key", &target.table.update_of_key(), &objects, &["OLD", "NEW"]);
     match &target.old {
         OldForm::Column { .. } => add("source", &target.old_update, &objects, &["NEW"]),
@@ -75,6 +77,23 @@ fn set_note_triggers(target: &SetTarget) -> String {
             add("rows_delete", "DELETE", &rows, &["OLD"]);
         }
     }
+    let note =
+        |row| format!("  INSERT INTO {dirty} ({sides}) VALUES ({});\n", list(target.keys_of(row)));
+    let mut deleted = note("OLD");
+    if target.is_replicated() {
+        note_recreated(target, &mut triggers, &note("NEW"));
+    } else {
+        let (hide, update) = (target.hide_adds_sql(), target.table.update_of_key());
+        triggers.add(
+            "rekeyed",
+            &format!("AFTER {update}"),
+            &objects.0,
+            &[&moved(&objects.1)],
+            &hide,
+        );
+        deleted += &hide;
+    }
+    triggers.add("delete", "AFTER DELETE", &objects.0, &["1"], &deleted);
     for (prefix, table, collisions, keys) in &target.replaceable {
         let insert = format!("INSERT INTO {dirty} ({sides})");
         for trigger in collisions.triggers(table, &insert, keys) {
@@ -83,4 +102,18 @@ fn set_note_triggers(target: &SetTarget) -> String {
         }
     }
     triggers.sql()
+}
+
+/// Runs `note` when one merge deletes an object and creates it again. cr-sqlite then keeps the row, and sets the versions
+/// of its columns to 0 until they arrive.
+pub(super) fn note_recreated(target: &SetTarget, triggers: &mut Triggers, note: &str) {
+    let (table, key) = (&target.table, target.keys_of("NEW"));
+    if table.stored_columns().count() == table.key.len() {
+        // The merge of such a row is an insert that is ignored.
+        return triggers.add("recreated", "BEFORE INSERT", &table.sql(), &[IS_MERGE], note);
+    }
+    let is_later = format!("{} > 1", target.lives().life_sql(&key));
+    let clocks = clock_rows(&table.name, &target.keys(), &key);
+    let is_new = format!("EXISTS (SELECT 1 {clocks} AND c.col_version = 0)");
+    triggers.add("recreated", "AFTER UPDATE", &table.sql(), &[IS_MERGE, &is_later, &is_new], note);
 }

@@ -169,6 +169,7 @@ fn place(kind: &Kind, replicated: bool, format: Option<SetFormat>) -> Place {
         layout,
         dots: DotDeriver::new("m", "t", "old"),
         compares: true,
+        is_earlier: false,
         tables: SetTables::default(),
     };
     conn.execute_batch(&set_note_schema(&target)).expect("side tables");
@@ -184,6 +185,7 @@ fn statements_seek() {
             &sql.inserts[3].1,
             &sql.insert_unless_clocked,
             &sql.delete,
+            &sql.any_removed,
             &sql.note,
             &sql.forget,
             &sql.is_noted,
@@ -220,6 +222,9 @@ fn statements_seek() {
         for pick in ranges.into_iter().chain([Pick::One(&position.0)]) {
             place.assert_seeks(&place.target.sources_sql(pick));
             place.assert_seeks(&place.target.adds_sql(pick));
+            if place.target.lives().are_counted {
+                place.assert_seeks(&place.target.lives().recreated_sql(&table.is_picked(pick)));
+            }
         }
         for range in [&all, &first, &rest] {
             place.assert_seeks(&place.target.count_sql(range));

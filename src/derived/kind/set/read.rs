@@ -12,7 +12,7 @@ use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, decode, each_
 use crate::derived::kind::contents::{self, Held};
 use crate::derived::kind::rows::{Derived, Flaws, ScanOptions};
 use crate::derived::kind::{Kind, Read, Subject};
-use crate::exchange::digest::dot::{Dot, DotDeriver};
+use crate::exchange::digest::dot::{Dot, DotDeriver, Life};
 use crate::exchange::digest::tree::shape;
 use crate::job::error::{Result, RunError};
 use crate::job::state::Phase;
@@ -37,6 +37,7 @@ impl SetTarget {
     pub fn derive_adds(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Derived> {
         let mut derived = Derived::default();
         let mut dots = self.dots.clone();
+        let recreated = self.lives().read(conn, Pick::Range(range))?;
         SetStore::new(self).each_object(conn, Pick::Range(range), &mut |key, old| {
             let elements = old.elements();
             derived.flaws.note(key, &elements.flaws);
@@ -47,7 +48,7 @@ impl SetTarget {
             let checked = derived.check.row();
             old.encode(checked);
             let start = checked.len();
-            encode_adds(&mut dots, &elements, checked);
+            self.encode_adds(conn, &mut dots, recreated.life_of(key), &elements, checked)?;
             if checked.len() > start {
                 let (adds, writes) = (ValueRef::Blob(&checked[start..]), elements.sound.len());
                 derived.rows.push(&crate::db::encoded(key), adds, writes as u64);
@@ -58,6 +59,23 @@ impl SetTarget {
             Ok::<_, RunError>(())
         })?;
         Ok(derived)
+    }
+
+    /// Appends the adds that the object of `dots` derives in `life`: each element, encoded, and its dot.
+    pub(super) fn encode_adds(
+        &self,
+        conn: &Connection,
+        dots: &mut DotDeriver,
+        life: Life,
+        elements: &Elements<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DbError> {
+        let lives = self.lives();
+        for element in &elements.sound {
+            let dot = lives.dot_in(conn, life, dots.element(element.as_ref()))?;
+            encode_add((element.as_ref(), dot), out);
+        }
+        Ok(())
     }
 }
 
@@ -180,7 +198,9 @@ impl SetStore<'_> {
             dots.object(key.iter().map(Datum::as_ref));
             let mut ours = Vec::new();
             for (element, dot) in encoded_adds(adds) {
-                if dots.element(element) == dot && !self.is_clocked(conn, &key, (element, dot))? {
+                if dots.element(element).life_of(dot).is_some()
+                    && !self.is_clocked(conn, &key, (element, dot))?
+                {
                     ours.push((element.into(), dot));
                 }
             }
@@ -253,19 +273,12 @@ impl StoredAdds {
     }
 }
 
-/// Appends the adds of the object that `dots` has turned to: each element, encoded, and its dot.
-pub fn encode_adds(dots: &mut DotDeriver, elements: &Elements<'_>, out: &mut Vec<u8>) {
-    for element in &elements.sound {
-        encode_add((element.as_ref(), dots.element(element.as_ref())), out);
-    }
-}
-
 pub fn encode_add((element, dot): Add<'_>, out: &mut Vec<u8>) {
     encode(element, out);
     out.extend_from_slice(&dot.0);
 }
 
-/// Reads back what [`encode_adds`] wrote.
+/// Reads back what [`encode_add`] wrote.
 pub fn encoded_adds(mut bytes: &[u8]) -> impl Iterator<Item = Add<'_>> {
     std::iter::from_fn(move || {
         let (element, rest) = decode(bytes)?;

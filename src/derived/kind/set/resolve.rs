@@ -3,6 +3,7 @@
 
 use rusqlite::Connection;
 
+use super::earlier::is_earlier_view;
 use super::notes::replaceable;
 use super::tables::{SetTables, check_adds, check_removes};
 use super::{OldForm, SetTarget};
@@ -65,6 +66,7 @@ pub fn resolve_set(
         layout,
         dots: DotDeriver::new(id, &change.table, change.source.name()),
         compares: true,
+        is_earlier: is_earlier_view(conn, &change.view)?,
         tables,
         table,
     })

@@ -2,11 +2,12 @@
 
 use rusqlite::Connection;
 
+use super::earlier::is_earlier_view;
 use super::epoch::{accept_again, note_unknown, standing};
 use super::mode::EpochSet;
 use super::notes::{set_note_schema, set_note_tables};
 use super::tables::{drop_tables, make_tables};
-use super::view::{ViewStage, view_schema, view_schema_drop};
+use super::view::{ViewStage, drop_view, view_schema, view_schema_drop};
 use super::{OldForm, SetTarget};
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
@@ -14,8 +15,10 @@ use crate::db::{DbError, Doing, Table, definition};
 use crate::derived::kind::resolve::At;
 use crate::derived::kind::{Kind, May, Schema, Subject};
 use crate::job::error::{Result, RunError};
+use crate::job::standing::put_back;
 use crate::job::state::{
-    ChangeRow, Dependency, ModeRow, Phase, SetRow, all_sides_drop, is_followed, note_schema_drop,
+    ChangeRow, ClosedObjects, Dependency, ModeRow, Phase, SetRow, all_sides_drop, is_followed,
+    note_schema_drop,
 };
 use crate::migration::Migration;
 
@@ -90,6 +93,7 @@ impl Schema for SetTarget {
         self.table = Table::read(conn, &self.table.name)?;
         self.table.walk_by_key();
         self.closed = ModeRow::read(conn, migration)?.closed_in(conn, migration)?;
+        self.is_earlier = is_earlier_view(conn, &self.view)?;
         Ok(String::new())
     }
 
@@ -143,8 +147,8 @@ impl Schema for SetTarget {
     }
 
     fn remove(&self, conn: &Connection, change: &ChangeRow, may: May) -> Result<Vec<String>> {
-        let sql = view_schema_drop(self) + &all_sides_drop(self.n);
-        conn.execute_batch(&sql).doing("drop dotfill's view and triggers")?;
+        drop_view(conn, &self.view)?;
+        conn.execute_batch(&all_sides_drop(self.n)).doing("drop dotfill's triggers")?;
         accept_again(conn, &change.migration)?;
         let Some(made) = SetRow::read(conn, self.n)? else { return Ok(Vec::new()) };
         SetRow::remove(conn, self.n)?;
@@ -167,13 +171,40 @@ impl Schema for SetTarget {
 }
 
 impl SetTarget {
-    /// Redefines the set's view for this stage of the fill.
+    /// Redefines the set's view and its lasting triggers for this stage, and upgrades those of an earlier release.
     pub fn update_view(&self, conn: &Connection, stage: ViewStage) -> Result<()> {
         let what = format!("create view {}", ident(&self.view));
         if stage == ViewStage::Filling {
             conn.execute_batch(&format!("DELETE FROM {}", self.frontier_table())).doing(&what)?;
         }
-        Ok(conn.execute_batch(&(view_schema_drop(self) + &view_schema(self, stage))).doing(what)?)
+        let set = Self { is_earlier: false, ..self.clone() };
+        if is_earlier_view(conn, &self.view)? {
+            set.mark_earlier_adds(conn)?;
+        }
+        if stage != ViewStage::Alone {
+            put_back(conn, &set.ended_schema())?;
+        }
+        conn.execute_batch(&(view_schema_drop(&set) + &view_schema(&set, stage))).doing(what)?;
+        Ok(set.install_lasting(conn, stage)?)
+    }
+
+    /// Returns a copy whose epoch is closed if kept triggers say so. A replica that was fed has no mode that would.
+    pub(crate) fn as_guarded(&self, conn: &Connection, migration: &str) -> Result<Self, DbError> {
+        let is_guarded = !standing(conn, migration)?.is_empty() || self.refuses_new_keys(conn)?;
+        Ok(Self {
+            closed: if is_guarded { ClosedObjects::All } else { self.closed },
+            ..self.clone()
+        })
+    }
+
+    /// Whether the view needs [`Self::update_view`]: an earlier release created it, its triggers are lost, or cr-sqlite
+    /// no longer replicates its tables.
+    pub(crate) fn is_view_outdated(&self, conn: &Connection, stage: ViewStage) -> Result<bool> {
+        let stored = definition(conn, "view", &self.view)?.unwrap_or_default();
+        let set = Self { is_earlier: false, ..self.clone() };
+        Ok(is_earlier_view(conn, &self.view)?
+            || !set.lasting_triggers(stage).lost(conn)?.is_empty()
+            || !self.is_replicated() && stored.contains("__crsql_clock\""))
     }
 
     /// The table and the columns that hold the old form.

@@ -1,11 +1,12 @@
 //! The statements over objects and their adds. The query plan of each is tested: none scans.
 
+use super::lives::IS_MARK;
 use super::{OldForm, SetTarget};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::{given, parameters, same};
 use crate::db::quote::{ident, list};
 use crate::db::{Pick, Range};
-use crate::derived::kind::set::mode::{add_columns, is_visible};
+use crate::derived::kind::set::mode::add_columns;
 
 /// Parameters of a statement that inserts many adds, about.
 const PARAMETERS: usize = 192;
@@ -30,6 +31,8 @@ pub struct SetStore<'t> {
     pub is_clocked: Option<String>,
     /// One row if users have added anything.
     pub any_key: Option<String>,
+    /// One row if an add of the object `?1..` was removed.
+    pub any_removed: String,
     /// Notes the key `?1..`.
     pub note: String,
     /// The first `?1` notes: id, key.
@@ -77,6 +80,11 @@ impl<'t> SetStore<'t> {
             set_frontier: format!(
                 "INSERT OR REPLACE INTO {} (one, {side}) VALUES (1, {key_values})",
                 target.frontier_table()
+            ),
+            any_removed: format!(
+                "SELECT 1 FROM {adds} AS a WHERE {} AND {}",
+                given(target.keys()),
+                target.lives().is_in_removes("a.dot")
             ),
             is_clocked,
             any_key: cr.map(|cr| format!("SELECT 1 FROM {} LIMIT 1", cr.pks)),
@@ -136,13 +144,14 @@ impl SetTarget {
     /// The visible adds of all objects, in order; one row without an add if an object has none.
     pub fn visible_sql(&self) -> String {
         let of_object = same(&self.keys_of("a"), &self.keys_of("o"));
-        let adds = format!("{} AS a ON {of_object} AND {}", ident(&self.adds), is_visible(self));
+        let adds =
+            format!("{} AS a ON {of_object} AND {}", ident(&self.adds), self.lives().is_visible());
         let all = self.joined("a.element, a.dot", &adds, Pick::Range(&Range::beyond(None)));
         all + ", a.element, a.dot"
     }
 
     /// All removes, in order.
     pub fn removes_sql(&self) -> String {
-        format!("SELECT dot FROM {} ORDER BY dot", ident(&self.removes))
+        format!("SELECT dot FROM {} WHERE NOT {IS_MARK} ORDER BY dot", ident(&self.removes))
     }
 }

@@ -6,7 +6,8 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::SetTarget;
 use super::elements::Elements;
-use super::read::{StoredAdds, encode_add, encode_adds, encoded_adds};
+use super::lives::Recreated;
+use super::read::{StoredAdds, encode_add, encoded_adds};
 use super::sql::SetStore;
 use crate::db::{Datum, DbError, Pick, Position, Range, Sql, encode, has_table};
 use crate::derived::kind::Kind;
@@ -26,7 +27,6 @@ pub(crate) fn see_objects(
 ) -> Result<Flaws, DbError> {
     let (store, mut found) = (SetStore::new(target), Flaws::default());
     let is_noted = target.is_followed() && has_table(conn, &target.dirty_table())?;
-    let mut judge = Judge { conn, store: &store, dots: target.dots.clone(), is_noted };
     let bytes_max = if range.rows > 1 { BYTES_MAX } else { usize::MAX };
     let stored = StoredAdds::read(conn, &store, Pick::Range(range), bytes_max)?;
     if stored.bytes.len() > bytes_max {
@@ -41,6 +41,12 @@ pub(crate) fn see_objects(
         }
         return Ok(found);
     }
+    let recreated = if evaluate == Evaluate::Nothing {
+        Recreated::default()
+    } else {
+        target.lives().read(conn, Pick::Range(range))?
+    };
+    let mut judge = Judge { conn, store: &store, dots: target.dots.clone(), recreated, is_noted };
     let mut there: HashMap<&[u8], &[u8]> = stored.objects().collect();
     let (mut cell, mut sources) = (Vec::new(), Vec::new());
     store.each_object(conn, Pick::Range(range), &mut |key, old| {
@@ -82,6 +88,7 @@ struct Judge<'j> {
     conn: &'j Connection,
     store: &'j SetStore<'j>,
     dots: DotDeriver,
+    recreated: Recreated,
     /// Whether others' changes are noted.
     is_noted: bool,
 }
@@ -97,13 +104,14 @@ impl Judge<'_> {
     ) -> Result<Holds, DbError> {
         let start = cell.len();
         self.dots.object(key.iter().map(Datum::as_ref));
-        encode_adds(&mut self.dots, elements, cell);
+        let life = self.recreated.life_of(key);
+        self.store.target.encode_adds(self.conn, &mut self.dots, life, elements, cell)?;
         if cell[start..] == *there {
             return Ok(Holds::Right);
         }
         let wanted = cell.split_off(start);
-        let migrated =
-            encoded_adds(there).filter(|(element, dot)| self.dots.element(*element) == *dot);
+        let migrated = encoded_adds(there)
+            .filter(|(element, dot)| self.dots.element(*element).life_of(*dot).is_some());
         migrated.for_each(|add| encode_add(add, cell));
         if !self.store.target.compares {
             return Ok(Holds::Right);

@@ -8,14 +8,18 @@
 
 use rusqlite::Connection;
 
+use super::earlier::VIEW_MARKER;
+use super::lasting::prefix_of;
 use super::resolve::resolve_set;
 use super::{OldForm, SetTarget};
 use crate::db::keys::same;
 use crate::db::quote::{all, ident, list};
-use crate::db::{Doing, ScanKey, definition};
+use crate::db::{DbError, Doing, ScanKey, definition};
+use crate::derived::kind::Kind;
 use crate::derived::kind::resolve::{At, Origin};
 use crate::job::error::{Result, RunError};
-use crate::job::state::ChangeRow;
+use crate::job::state::{ChangeRow, ClosedObjects, Phase, side_table};
+use crate::job::track;
 use crate::migration::{Migration, SetFormat};
 
 /// How far the translation is.
@@ -25,16 +29,33 @@ pub enum ViewStage {
     Filling,
     /// All are; those that are noted have changed since.
     Following,
-    /// Nothing of ours is left beside the new form.
+    /// The epoch is closed, and the migration is still open.
+    Closed,
+    /// No table of ours is left beside the new form.
     Alone,
+}
+
+impl ViewStage {
+    /// Returns the stage that a change has reached.
+    pub(crate) fn of(target: &SetTarget, change: &ChangeRow) -> Self {
+        match (change.phase, change.filled) {
+            (Phase::Closed | Phase::Applying | Phase::Applied, _) => Self::Alone,
+            (Phase::Following, _) if !target.is_followed() => Self::Closed,
+            (Phase::RollingBack, _) | (_, false) => Self::Filling,
+            (_, true) => Self::Following,
+        }
+    }
 }
 
 /// The statement that creates the view.
 pub fn view_schema(target: &SetTarget, stage: ViewStage) -> String {
     let columns = list(target.keys().into_iter().chain(["element".to_owned()]));
-    let new = new_form(target);
+    let mut new = new_form(target);
+    if stage != ViewStage::Alone {
+        new += &and_is_not_hidden(target);
+    }
     let rest = match stage {
-        ViewStage::Alone => String::new(),
+        ViewStage::Closed | ViewStage::Alone => String::new(),
         ViewStage::Following => format!("\nUNION\n{}", old_form(target, &noted(target))),
         ViewStage::Filling => format!(
             "\nUNION\n{}\nUNION\n{}",
@@ -42,8 +63,9 @@ pub fn view_schema(target: &SetTarget, stage: ViewStage) -> String {
             old_form(target, &beyond(target))
         ),
     };
-    let distinct = if stage == ViewStage::Alone { "SELECT DISTINCT" } else { "SELECT" };
-    format!("CREATE VIEW {} ({columns}) AS\n{distinct} {new}{rest};\n", ident(&target.view))
+    let distinct = if rest.is_empty() { "SELECT DISTINCT" } else { "SELECT" };
+    let marker = if target.is_earlier { "" } else { VIEW_MARKER };
+    format!("CREATE VIEW {} ({columns}) AS\n{distinct} {marker}{new}{rest};\n", ident(&target.view))
 }
 
 /// The statement that drops the view, whether or not it exists.
@@ -51,15 +73,30 @@ pub fn view_schema_drop(target: &SetTarget) -> String {
     format!("DROP VIEW IF EXISTS {};\n", ident(&target.view))
 }
 
+/// Drops the view of a set, and the triggers that last as long.
+pub(super) fn drop_view(conn: &Connection, view: &str) -> Result<(), DbError> {
+    track::drop_all(conn, &prefix_of(view))?;
+    conn.execute_batch(&format!("DROP VIEW IF EXISTS {}", ident(view)))
+        .doing("drop the view of a set")
+}
+
+/// Returns the further condition that no trigger of a plain table has hidden the add `a`.
+fn and_is_not_hidden(target: &SetTarget) -> String {
+    if target.is_replicated() || target.is_earlier {
+        return String::new();
+    }
+    let ended = side_table("ended", target.n);
+    format!(" AND NOT EXISTS (SELECT 1 FROM {ended} AS e WHERE e.dot = a.dot)")
+}
+
 fn new_form(target: &SetTarget) -> String {
     format!(
-        "{}, a.element FROM {} AS t JOIN {} AS a ON {}\n\
-         WHERE NOT EXISTS (SELECT 1 FROM {} AS r WHERE r.dot = a.dot)",
+        "{}, a.element FROM {} AS t JOIN {} AS a ON {}\nWHERE {}",
         list(target.keys_of("t")),
         target.table.sql(),
         ident(&target.adds),
         same(&target.keys_of("a"), &target.keys_of("t")),
-        ident(&target.removes)
+        target.lives().is_visible()
     )
 }
 
@@ -91,9 +128,14 @@ fn old_form(target: &SetTarget, condition: &str) -> String {
             (element, format!("{table} AS t JOIN {} AS o ON {on}", ident(rows)), sound)
         }
     };
+    let is_current = if target.is_earlier {
+        String::new()
+    } else {
+        format!(" AND {}{}", target.lives().is_current("a"), and_is_not_hidden(target))
+    };
     format!(
         "SELECT {keys}, {element} FROM {from}\nWHERE {sound} AND {condition}\n  \
-         AND NOT EXISTS (SELECT 1 FROM {} AS a WHERE {} AND a.element = {element})",
+         AND NOT EXISTS (SELECT 1 FROM {} AS a WHERE {} AND a.element = {element}{is_current})",
         ident(&target.adds),
         same(&target.keys_of("a"), &target.keys_of("t")),
     )
@@ -187,22 +229,27 @@ pub fn leave_view(
     change: &ChangeRow,
     view: &str,
 ) -> Result<()> {
-    if !definition(conn, "view", view)?.is_some_and(|text| text.contains("_dotfill_")) {
-        return Ok(());
-    }
+    let Some(stored) = definition(conn, "view", view)? else { return Ok(drop_view(conn, view)?) };
     let resolve = |migration: &Migration| {
         let set = migration.set(change.position)?;
         Some(resolve_set(conn, At(migration, change.position), set, Origin::Deltas))
     };
-    let alone = match migration.and_then(resolve) {
+    let reads_sides = stored.contains("_dotfill_");
+    match migration.and_then(resolve) {
         Some(Ok(set)) if set.tables.adds && set.tables.removes => {
-            view_schema(&SetTarget { n: change.n, ..set }, ViewStage::Alone)
+            if reads_sides {
+                // The migration could not be closed, so nothing is refused from now on.
+                let set = SetTarget { n: change.n, closed: ClosedObjects::None, ..set };
+                set.update_view(conn, ViewStage::Alone)?;
+            }
+            Ok(())
         }
-        Some(Err(RunError::Db(error))) => return Err(error.into()),
-        Some(Ok(_) | Err(_)) | None => String::new(),
-    };
-    let sql = format!("DROP VIEW {};\n{alone}", ident(view));
-    Ok(conn.execute_batch(&sql).doing("leave the view of a set")?)
+        Some(Err(RunError::Db(error))) => Err(error.into()),
+        Some(Ok(_) | Err(_)) | None if reads_sides => Ok(drop_view(conn, view)?),
+        // A table of the new form is gone, which would make the triggers fail.
+        Some(Ok(_)) => Ok(track::drop_all(conn, &prefix_of(view))?),
+        Some(Err(_)) | None => Ok(()),
+    }
 }
 
 #[cfg(test)]

@@ -109,20 +109,41 @@ impl SetStore<'_> {
         Ok(want.unwrap_or_default())
     }
 
-    /// Compares the adds of ours of an object with the set that it should have.
+    /// Pairs elements with their migration dots in the present life of an object.
+    pub fn with_dots(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        elements: Vec<Datum>,
+    ) -> Result<Vec<(Datum, Dot)>, DbError> {
+        let (lives, mut dots) = (self.target.lives(), self.target.dots.clone());
+        let life = lives.read_one(conn, key)?;
+        dots.object(key.iter().map(Datum::as_ref));
+        let add = |element: Datum| {
+            let dot = lives.dot_in(conn, life, dots.element(element.as_ref()))?;
+            Ok((element, dot))
+        };
+        elements.into_iter().map(add).collect()
+    }
+
+    /// Makes the derived adds of an object those of a list. Returns how many were written.
+    pub fn derive_from(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        list: Vec<Datum>,
+    ) -> Result<u64, DbError> {
+        self.set(conn, key, &self.difference(conn, key, self.with_dots(conn, key, list)?)?)
+    }
+
+    /// Compares the adds of ours of an object with those that it should have.
     pub fn difference(
         &self,
         conn: &Connection,
         key: &[Datum],
-        want: Vec<Datum>,
+        want: Vec<(Datum, Dot)>,
     ) -> Result<Difference, DbError> {
-        let mut dots = self.target.dots.clone();
-        let ours = self.ours_of(conn, &mut dots, key)?;
-        let want = want.into_iter().map(|element| {
-            let dot = dots.element(element.as_ref());
-            (element, dot)
-        });
-        let want: Vec<(Datum, Dot)> = want.collect();
+        let ours = self.ours_of(conn, &mut self.target.dots.clone(), key)?;
         if ours.is_empty() || ours == want {
             let missing = if ours.is_empty() { want } else { Vec::new() };
             return Ok(Difference { surplus: Vec::new(), missing });
@@ -158,7 +179,9 @@ impl SetStore<'_> {
         }
         let missing =
             difference.missing.iter().map(|(element, dot)| (key, (element.as_ref(), *dot)));
-        self.insert(conn, &missing.collect::<Vec<_>>()).doing("write an add")
+        let written = self.insert(conn, &missing.collect::<Vec<_>>()).doing("write an add")?;
+        self.remove_superseded(conn, key)?;
+        Ok(written)
     }
 }
 
@@ -183,9 +206,9 @@ impl Drain for SetStore<'_> {
                 reship.add(conn, key)?;
             }
             if self.target.is_followed() {
-                let want = self.wanted(conn, key)?;
+                self.end_hidden_adds(conn, key)?;
                 drained.counters.rows_written +=
-                    self.set(conn, key, &self.difference(conn, key, want)?)?;
+                    self.derive_from(conn, key, self.wanted(conn, key)?)?;
             }
         }
         drained.keys = seen.into_iter().collect();
@@ -224,7 +247,9 @@ impl Write for SetTarget {
         let (store, mut removed) = (SetStore::new(self), 0);
         for (key, surplus) in store.own_adds(conn, &mut self.dots.clone(), objects)? {
             removed += surplus.len() as u64;
-            store.set(conn, &key, &Difference { surplus, missing: Vec::new() })?;
+            surplus
+                .iter()
+                .try_for_each(|(element, dot)| store.delete(conn, &key, element, *dot))?;
         }
         Ok(removed)
     }

@@ -16,7 +16,7 @@ use crate::derived::kind::set::mode::EpochSet;
 use crate::derived::kind::set::plans::{Place, places};
 use crate::job::state::{ClosedObjects, ModeRow};
 use crate::migration::OldWrites;
-use crate::replica::epoch::old_writes::record_sql;
+use crate::replica::epoch::records::record_sql;
 
 /// Steps that a look at a table of one row may take.
 const STEPS_MAX: i32 = 4;

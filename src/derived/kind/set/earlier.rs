@@ -1,0 +1,50 @@
+//! Sets of releases up to 2026-12.6, whose views show the adds of every life.
+//!
+//! Commands that only read keep that rule. The first job replaces the view, and in the same transaction gives the adds of
+//! recreated objects the present life, so each set keeps its elements and its dots. It publishes those marks afterwards.
+
+use rusqlite::Connection;
+
+use super::SetTarget;
+use super::lasting::prefix_of;
+use super::lives::mark_sql;
+use crate::db::keys::same;
+use crate::db::quote::ident;
+use crate::db::{DbError, Sql, definition};
+use crate::derived::kind::Kind;
+use crate::job::track;
+
+/// The marker in the text of today's views.
+pub(super) const VIEW_MARKER: &str = "/* set format 2 */ ";
+
+/// Whether an earlier release created this view. The triggers tell if a schema tool has dropped the marker.
+pub(crate) fn is_earlier_view(conn: &Connection, view: &str) -> Result<bool, DbError> {
+    Ok(definition(conn, "view", view)?.is_some_and(|sql| !sql.contains(VIEW_MARKER))
+        && track::names(conn, &prefix_of(view))?.is_empty())
+}
+
+impl SetTarget {
+    /// Gives the unmarked adds of recreated objects the present life. The caller holds a write transaction.
+    ///
+    /// An application's removed add may be of a former life, and would supersede the list's. A removed derived add is
+    /// marked, or its element would be derived again with another dot.
+    pub(crate) fn mark_earlier_adds(&self, conn: &Connection) -> Result<(), DbError> {
+        if !self.is_replicated() {
+            return Ok(());
+        }
+        let lives = self.lives();
+        let sql = format!(
+            "INSERT OR IGNORE INTO {} (dot) SELECT {} FROM ({}) AS o CROSS JOIN {} AS a ON {} \
+             WHERE NOT {} AND NOT ({} AND {})",
+            ident(&self.removes),
+            mark_sql("a.dot", "o._dotfill_life"),
+            lives.recreated_sql("true"),
+            ident(&self.adds),
+            same(&self.keys_of("a"), &self.keys_of("+o")),
+            lives.is_marked("a"),
+            lives.is_in_removes("a.dot"),
+            lives.has_record()
+        );
+        conn.run("upgrade the sets of recreated objects", &sql, []).map(drop)
+    }
+}
