@@ -19,6 +19,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import accumulate
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -42,6 +43,33 @@ OBJECT_DATABASES = {
     "set-guarded": [*CANARY, "rollback labels --to read-new-write-both --keep-guards"],
 }
 READY = "--writers-on-new-form --old-clients-blocked --repair-tools-moved --snapshots-moved --dashboards-moved"
+# One rollout on cr-sqlite, recorded after each stage. Post 1 was deleted and created again.
+LIFE_STAGES = {
+    "read-old-write-old": [
+        """SELECT crsql_as_crr('posts'); DELETE FROM posts WHERE id = 1; INSERT INTO posts VALUES (1, '["a","b"]');
+CREATE TABLE label_adds (id INTEGER NOT NULL, element NOT NULL, dot BLOB NOT NULL, PRIMARY KEY (id, element, dot));
+CREATE TABLE label_removes (dot BLOB NOT NULL PRIMARY KEY);
+SELECT crsql_as_crr('label_adds'); SELECT crsql_as_crr('label_removes');""",
+        "run labels.toml",
+    ],
+    "read-new-write-old": BOTH[:1],
+    "read-new-write-both": [
+        BOTH[1],
+        """UPDATE posts SET labels = '["a","b","z"]' WHERE id = 1; INSERT INTO label_adds VALUES (1, 'z', x'01');""",
+        "run labels",
+    ],
+    "read-new-write-new": [CLOSE, "INSERT INTO label_removes SELECT dot FROM label_adds WHERE element = 'a';"],
+    "compact-old": [
+        """SELECT writefile('fleet/fleet.toml', 'replica = [{id = "' || hex(crsql_site_id()) || '"}]');""",
+        f"ack labels --fleet fleet --oldest-client 2.0 {READY}",
+        "advance labels --fleet fleet --to compact-old --no-export",
+        "UPDATE _dotfill_fleet SET place = 'fleet';",
+    ],
+    "closed": ["close labels"],
+}
+LIFE_DATABASES = {
+    f"set-recreated-{stage}": steps for stage, steps in zip(LIFE_STAGES, accumulate(LIFE_STAGES.values()), strict=True)
+}
 
 
 def merged(sql: str) -> str:
@@ -231,7 +259,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     if b"--together" in usage:
         databases |= GROUP_DATABASES | PURGE_DATABASES
     if b"--keep-guards" in subprocess.check_output([program, "rollback", "--help"]):
-        databases |= OBJECT_DATABASES
+        databases |= OBJECT_DATABASES | LIFE_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

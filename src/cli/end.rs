@@ -182,10 +182,7 @@ fn forgotten(report: &ForgetReport) -> String {
         report.triggers_kept.iter().map(|name| format!(" DROP TRIGGER {};", ident(name))).collect();
     let tables = match report.tables_kept.as_slice() {
         [] => String::new(),
-        tables => format!(
-            "  stays      table {}, empty: your replication inserts a row there while it merges\n",
-            tables.join(", ")
-        ),
+        tables => format!("  stays      table {}: those triggers need it\n", tables.join(", ")),
     };
     format!(
         "{id}: forgotten; its tables and its view stay\n  \

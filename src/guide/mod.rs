@@ -69,7 +69,7 @@ manual! {
         watch "watch": "watch, slow down and stop a job",
         disk "disk": "purge rows, and manage disk and backups",
         replicas "replicas": "fill a column on replicas, and drop its source",
-        sets "sets": "convert a list into a replicated set; wait for one index",
+        sets "sets": "convert a list into a replicated set",
         safety "safety": "what can cost data, and what to do after an error",
     }
     "Reference: SQL files" in "reference/" {

@@ -44,6 +44,9 @@ pub fn put_back(conn: &Connection, schema: &str) -> Result<(), DbError> {
     Ok(())
 }
 
+/// How the names of the triggers begin that last as long as the view of a set. No migration id contains a colon.
+pub(crate) const LASTING: &str = "_dotfill_kept_set:";
+
 /// The tables and views that all migrations share, without their prefix; those of earlier releases too.
 const SHARED: &str = "application applied btrees changes events fleet history indexes lease merging meta \
     migrations missing modes operations orphaned outcomes packed_indexed_rowids packed_left \

@@ -88,6 +88,7 @@ pub(super) fn enter(
     let Some((is_in_fleet, closed)) = entered.value else { return Ok(false) };
     for set in sets {
         (set.mode, set.target.closed, set.is_in_fleet) = (row, closed, is_in_fleet);
+        set.target.mode = row.mode;
     }
     Ok(true)
 }

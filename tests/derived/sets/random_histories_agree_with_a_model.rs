@@ -64,6 +64,10 @@ struct World {
     /// Users' adds: key, element, dot.
     adds: BTreeSet<(i64, String, Vec<u8>)>,
     removes: BTreeSet<Vec<u8>>,
+    /// The dots of users' adds whose object was deleted since.
+    ended: BTreeSet<Vec<u8>>,
+    /// Elements that were removed from a former object. In a plain table, a list may fail to bring them back.
+    doubtful: BTreeSet<(i64, String)>,
     deriver: DotDeriver,
 }
 
@@ -75,6 +79,8 @@ impl World {
             objects: BTreeMap::new(),
             adds: BTreeSet::new(),
             removes: BTreeSet::new(),
+            ended: BTreeSet::new(),
+            doubtful: BTreeSet::new(),
             deriver: DotDeriver::new("tags-v2", "objects", source),
         }
     }
@@ -154,7 +160,9 @@ impl World {
             Op::Delete(key) => {
                 conn.execute("DELETE FROM objects WHERE id = ?1", [key]).unwrap();
                 conn.execute("DELETE FROM member WHERE object = ?1", [key]).unwrap();
-                self.objects.remove(key);
+                if self.objects.remove(key).is_some() {
+                    self.end_set(*key);
+                }
             }
             Op::Move(from, to) => {
                 if self.objects.contains_key(from) && !self.objects.contains_key(to) {
@@ -164,6 +172,7 @@ impl World {
                         .unwrap();
                     let set = self.objects.remove(from).unwrap();
                     self.objects.insert(*to, set);
+                    self.end_set(*from);
                 }
             }
             Op::Add(key, element) => {
@@ -193,6 +202,14 @@ impl World {
         }
     }
 
+    fn end_set(&mut self, key: i64) {
+        for (_, element, dot) in self.adds.iter().filter(|add| add.0 == key) {
+            if self.ended.insert(dot.clone()) && self.removes.contains(dot) {
+                self.doubtful.insert((key, element.clone()));
+            }
+        }
+    }
+
     fn dot(&mut self, key: i64, element: &str) -> Vec<u8> {
         let element = ValueRef::Text(element.as_bytes());
         self.deriver.dot(&[ValueRef::Integer(key)], element).0.to_vec()
@@ -212,7 +229,13 @@ impl World {
 
     /// What the view shows in the end.
     fn visible(&mut self) -> BTreeSet<(i64, String)> {
-        let adds = self.all_adds().into_iter();
+        let mut adds = self.all_adds();
+        adds.retain(|add| !self.ended.contains(&add.2));
+        let by_users: Vec<_> =
+            adds.intersection(&self.adds).map(|add| (add.0, add.1.clone())).collect();
+        // An element that a user has added takes nothing from the list.
+        adds.retain(|add| self.adds.contains(add) || !by_users.contains(&(add.0, add.1.clone())));
+        let adds = adds.into_iter();
         adds.filter(|(key, _, dot)| self.objects.contains_key(key) && !self.removes.contains(dot))
             .map(|(key, element, _)| (key, element))
             .collect()
@@ -293,7 +316,9 @@ fn check_end(world: &mut World, conn: &Connection) -> Result<(), TestCaseError> 
         .collect();
     prop_assert_eq!(adds, world.all_adds());
     let shown: BTreeSet<_> = shown(conn).into_iter().collect();
-    prop_assert_eq!(shown, world.visible());
+    let visible = world.visible();
+    prop_assert!(shown.is_subset(&visible), "{:?} is not within {:?}", shown, visible);
+    prop_assert_eq!(&shown - &world.doubtful, &visible - &world.doubtful);
     Ok(())
 }
 

@@ -218,7 +218,10 @@ fn close_leaves_no_trace_but_the_new_form() {
     job.assert_equal();
     job.forget();
     assert_eq!(
-        a.count("SELECT count(*) FROM sqlite_schema WHERE sql LIKE '%\\_dotfill%' ESCAPE '\\'"),
+        a.count(
+            "SELECT count(*) FROM sqlite_schema WHERE sql LIKE '%\\_dotfill%' ESCAPE '\\'
+            AND name NOT GLOB '_dotfill_kept_set:*'"
+        ),
         0
     );
     assert_eq!(visible(&a), ["Integer(1) Text(\"y\")"]);

@@ -283,7 +283,7 @@ fn a_fed_replica_is_closed_rolled_back_and_forgotten() {
     assert_eq!(apply(b.db(), &dir).rows_written, 1);
     assert_eq!(all_adds(&b), all_adds(&a));
     theirs.forget();
-    assert!(rows(&b, "SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%'").is_empty());
+    assert!(rows(&b, "SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%' AND name NOT GLOB '_dotfill_kept_set:*'").is_empty());
     assert_eq!(visible(&b), visible(&a));
 
     let (_, _, c) = pair();

@@ -97,3 +97,16 @@ fn rows_that_arrive_are_decided_and_a_row_that_went_leaves_its_element() {
         }
     }
 }
+
+#[test]
+fn a_row_that_arrives_before_its_object_is_decided() {
+    let (a, _, old, scene) = closed("translate");
+    for sql in
+        ["INSERT INTO tags VALUES ('P3', 'c', NULL)", "INSERT INTO projects VALUES ('P3', '')"]
+    {
+        old.run(sql, []);
+        merge(&old, &a);
+        scene.run(&a);
+    }
+    assert_eq!(shown(&a, "P3"), "c");
+}

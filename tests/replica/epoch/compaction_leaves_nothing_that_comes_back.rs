@@ -6,20 +6,6 @@ use std::fs;
 use crate::common::{Records, Replica, apply, merge, merge_both_ways};
 use crate::epoch::scenario::{Scene, add, projects, remove, shown, tags};
 
-const STATED: [&str; 5] = [
-    "--writers-on-new-form",
-    "--old-clients-blocked",
-    "--repair-tools-moved",
-    "--snapshots-moved",
-    "--dashboards-moved",
-];
-
-fn ack(scene: &Scene, replica: &Replica) {
-    let mut more = vec!["--fleet", scene.fleet.as_str(), "--oldest-client", "4.8.0"];
-    more.extend(STATED);
-    scene.command("ack", replica, &more).expect_code(0);
-}
-
 /// Sends everything that a replica has, as if the other one had never seen it.
 fn resend(from: &Replica, to: &Replica) {
     to.execute_batch("BEGIN IMMEDIATE").unwrap();
@@ -45,8 +31,8 @@ fn the_old_form_of_a_column_goes_without_a_change_record() {
     merge_both_ways(&a, &b);
     let before = Records::of(&old);
 
-    ack(&scene, &a);
-    ack(&scene, &b);
+    scene.ack_ready(&a);
+    scene.ack_ready(&b);
     let kept = scene.folder().join("kept.jsonl");
     for replica in [&a, &b] {
         let versions = Records::of(replica).versions;
@@ -113,8 +99,8 @@ fn the_rows_of_a_child_table_leave_tombstones() {
     let before = Records::of(&a);
     let scene = Scene::new(toml, &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
-    ack(&scene, &a);
-    ack(&scene, &b);
+    scene.ack_ready(&a);
+    scene.ack_ready(&b);
     for replica in [&a, &b] {
         let output = scene.advance(replica, "compact-old", &["--no-export"]).expect_code(0);
         assert_eq!(output.json["compaction"]["rows_removed"], 2, "{}", output.json);

@@ -27,26 +27,18 @@ fn quarantine(verb: &str, replica: &Replica, id: &str) -> Output {
     dotfill(&["quarantine", verb, id, "--db", replica.db()])
 }
 
-fn settle(a: &Replica, b: &Replica, scene: &Scene) {
-    for _ in 0..2 {
-        merge_both_ways(a, b);
-        scene.run(a);
-        scene.run(b);
-    }
-}
-
 #[test]
 fn what_waits_is_shown_after_a_replay_and_gone_after_a_drop() {
     for (verb, want) in [("replay", &["a", "c"][..]), ("drop", &["a"][..])] {
         let (a, b, scene) = arrived("quarantine");
         quarantine(verb, &a, "1").expect_code(0);
         assert_eq!(shown(&a, "P1"), want, "{verb}");
-        settle(&a, &b, &scene);
+        scene.settle(&a, &b);
         assert_eq!(shown(&b, "P1"), want, "{verb}: the other replica");
         // The same decision on the other replica adds nothing, and a second one is refused.
         quarantine(verb, &b, "1").expect_code(0);
         quarantine(verb, &b, "1").expect_code(1).expect_words(&["before"]);
-        settle(&a, &b, &scene);
+        scene.settle(&a, &b);
         for replica in [&a, &b] {
             assert_eq!(shown(replica, "P1"), want, "{verb}");
             assert_eq!(
@@ -55,7 +47,7 @@ fn what_waits_is_shown_after_a_replay_and_gone_after_a_drop() {
             );
         }
         remove(&b, "P1", "a");
-        settle(&a, &b, &scene);
+        scene.settle(&a, &b);
         assert_eq!(shown(&a, "P1"), want[1..], "{verb}");
     }
 }
@@ -65,7 +57,7 @@ fn what_was_refused_for_good_comes_back_with_a_dot_of_its_own() {
     let (a, b, scene) = arrived("reject");
     assert_eq!(shown(&a, "P1"), ["a"]);
     quarantine("replay", &a, "1").expect_code(0);
-    settle(&a, &b, &scene);
+    scene.settle(&a, &b);
     for replica in [&a, &b] {
         assert_eq!(shown(replica, "P1"), ["a", "c"]);
     }
@@ -73,7 +65,7 @@ fn what_was_refused_for_good_comes_back_with_a_dot_of_its_own() {
     assert_eq!(list.json["rows"][0]["status"], "replayed", "{}", list.json);
     // Removed again, it stays removed, however often the old write arrives.
     remove(&b, "P1", "c");
-    settle(&a, &b, &scene);
+    scene.settle(&a, &b);
     assert_eq!(shown(&a, "P1"), ["a"]);
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use crate::common::{Output, Replica, dotfill, extension, migration_file};
+use crate::common::{Output, Replica, dotfill, extension, merge_both_ways, migration_file};
 
 /// The table of most scenarios.
 pub const PROJECTS: &str =
@@ -93,15 +93,58 @@ impl Scene {
         }
     }
 
-    /// Fills all replicas and closes their epoch.
+    /// Fills all replicas and takes them to `read-new-write-both`.
     #[track_caller]
-    pub fn close_epoch(&self, replicas: &[&Replica]) {
+    pub fn write_both(&self, replicas: &[&Replica]) {
         for replica in replicas {
             self.run(replica);
         }
-        for mode in ["read-new-write-old", "read-new-write-both", "read-new-write-new"] {
-            self.advance_all(replicas, mode);
+        self.advance_all(replicas, "read-new-write-old");
+        self.advance_all(replicas, "read-new-write-both");
+    }
+
+    /// Merges and runs until two replicas have each other's decisions.
+    #[track_caller]
+    pub fn settle(&self, a: &Replica, b: &Replica) {
+        for _ in 0..2 {
+            merge_both_ways(a, b);
+            self.run(a);
+            self.run(b);
         }
+    }
+
+    /// Acknowledges with the five statements that compaction needs.
+    #[track_caller]
+    pub fn ack_ready(&self, replica: &Replica) {
+        let mut more = vec!["--fleet", &self.fleet, "--oldest-client", "4.8.0"];
+        more.extend(["--writers-on-new-form", "--old-clients-blocked", "--repair-tools-moved"]);
+        more.extend(["--snapshots-moved", "--dashboards-moved"]);
+        self.command("ack", replica, &more).expect_code(0);
+    }
+
+    #[track_caller]
+    pub fn compact(&self, replicas: &[&Replica]) {
+        for replica in replicas {
+            self.ack_ready(replica);
+        }
+        for replica in replicas {
+            self.advance(replica, "compact-old", &["--no-export"]).expect_code(0);
+        }
+    }
+
+    /// Exports the deltas of a replica to a new folder, and returns its path.
+    #[track_caller]
+    pub fn export(&self, replica: &Replica, name: &str) -> String {
+        let deltas = self.folder().join(name).display().to_string();
+        self.command("export", replica, &["--deltas", &deltas]).expect_code(0);
+        deltas
+    }
+
+    /// Fills all replicas and closes their epoch.
+    #[track_caller]
+    pub fn close_epoch(&self, replicas: &[&Replica]) {
+        self.write_both(replicas);
+        self.advance_all(replicas, "read-new-write-new");
         // Who was first finds out that all the others have followed.
         self.run(replicas[0]);
     }
@@ -146,4 +189,21 @@ pub fn add(replica: &Replica, id: &str, tag: &str) {
         "INSERT INTO project_tag_adds(id, element, dot) VALUES (?1, ?2, randomblob(16))",
         [id, tag],
     );
+}
+
+/// Replicas that all have project P1 with the tags `p` and `q`.
+pub fn with_one_project<const N: usize>() -> [Replica; N] {
+    let all: [Replica; N] = std::array::from_fn(|_| projects());
+    all[0].run(r#"INSERT INTO projects VALUES ('P1', 'one', '["p","q"]')"#, []);
+    for other in &all[1..] {
+        merge_both_ways(&all[0], other);
+    }
+    all
+}
+
+#[track_caller]
+pub fn feed(replica: &Replica, deltas: &str) -> Output {
+    let extension = extension().display().to_string();
+    dotfill(&["apply", deltas, "--db", replica.db(), "--crsqlite", &extension, "--json"])
+        .expect_code(0)
 }

@@ -65,7 +65,7 @@ fn every_old_form_from_run_to_forget() {
         dotfill(&["doctor", "--db", db.db()]).expect_code(0);
         command(&["forget"]).expect_complete();
         assert_eq!(visible(&db), ["1a", "1b", "2a", "2b"]);
-        let ours = "SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%'";
+        let ours = "SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%' AND name NOT GLOB '_dotfill_kept_set:*'";
         assert_eq!(db.texts(ours), Vec::<Option<String>>::new());
     }
 }

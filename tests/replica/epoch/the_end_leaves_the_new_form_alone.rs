@@ -13,36 +13,13 @@ use crate::epoch::scenario::{PROJECTS, REFUSAL, Scene, add, projects, remove, sh
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 40)
     INSERT INTO projects SELECT 'P' || i, 'n', '[\"a\",\"b\"]' FROM i;";
 
-/// What of ours is in a schema.
-const OURS: &str = "SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%' ORDER BY 1";
+/// What of ours is in a schema, apart from the triggers of the view.
+const OURS: &str = "SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%'
+    AND name NOT GLOB '_dotfill_kept_set:*' ORDER BY 1";
 
 fn ours(replica: &Replica) -> Vec<String> {
     let mut statement = replica.prepare(OURS).unwrap();
     statement.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
-}
-
-fn ack(scene: &Scene, replica: &Replica) {
-    let more = [
-        "--fleet",
-        scene.fleet.as_str(),
-        "--oldest-client",
-        "4.8.0",
-        "--writers-on-new-form",
-        "--old-clients-blocked",
-        "--repair-tools-moved",
-        "--snapshots-moved",
-        "--dashboards-moved",
-    ];
-    scene.command("ack", replica, &more).expect_code(0);
-}
-
-fn compact(scene: &Scene, replicas: &[&Replica]) {
-    for replica in replicas {
-        ack(scene, replica);
-    }
-    for replica in replicas {
-        scene.advance(replica, "compact-old", &["--no-export"]).expect_code(0);
-    }
 }
 
 fn forget(db: &str) -> crate::common::Output {
@@ -60,7 +37,7 @@ fn on_replicas_old_writes_stay_refused_without_any_table_of_ours() {
     scene.close_epoch(&[&a, &b]);
     remove(&a, "P1", "a");
     merge_both_ways(&a, &b);
-    compact(&scene, &[&a, &b]);
+    scene.compact(&[&a, &b]);
     for replica in [&a, &b] {
         let closed = scene.command("close", replica, &[]).expect_complete();
         let names = ["_dotfill_kept_tags-or-set_0_insert", "_dotfill_kept_tags-or-set_0_update"];
@@ -243,4 +220,24 @@ fn what_is_undecided_or_left_is_refused_with_its_remedy() {
     close(&job).unwrap();
     let update = "UPDATE projects SET tags = '[\"old\"]' WHERE id = 'P1'";
     assert!(db.execute_batch(update).is_err(), "old writes are refused again");
+}
+
+#[test]
+fn the_rollback_of_a_purge_restores_objects_with_their_sets() {
+    let schema = format!("{PROJECTS}; {ROWS}");
+    let early = plain_db(&schema);
+    let job = Plain::new(early.db(), &tags("reject"));
+    job.run();
+    for (db, job) in [(early, job), compacted(&schema, &tags("reject"))] {
+        close(&job).unwrap();
+        let purge = db.folder().join("purge.sql");
+        std::fs::write(&purge, "DELETE FROM projects WHERE rowid > 10;").unwrap();
+        for (command, elements) in [("run", "20\n"), ("rollback", "80\n")] {
+            dotfill(&[command, purge.to_str().unwrap(), "--db", db.db()]).expect_code(0);
+            assert_eq!(
+                sqlite_shell(db.db(), "SELECT count(*) FROM project_tags_visible"),
+                elements
+            );
+        }
+    }
 }

@@ -16,12 +16,12 @@ fn a_late_replica_shows_what_it_can_no_longer_derive() {
     merge(&late, &a);
     scene.run(&a);
 
-    // One add is published, by a site of its own, at version 1, as a user's add would be.
+    // The adds of `a` and `c` are published, by a site of their own, at version 1, as a user's add would be.
     let records = Records::of(&a);
     let own: Vec<u8> = a.site_id();
     let published: Vec<_> =
         records.changes.iter().filter(|change| change.table == "project_tag_adds").collect();
-    assert_eq!(published.len(), 1, "{published:#?}");
+    assert_eq!(published.len(), 2, "{published:#?}");
     assert_ne!(published[0].site_id, own);
     assert_eq!((published[0].col_version, published[0].causal_length), (1, 1));
     assert_eq!(published[0].column, "-1");

@@ -9,7 +9,7 @@ use crate::db::schema::Objects;
 use crate::db::{DbError, has_table};
 use crate::derived::kind::column::rule::stored_triggers;
 use crate::derived::kind::set::epoch::MERGING_TABLE;
-use crate::derived::kind::set::lasting::LASTING;
+use crate::job::standing::LASTING;
 use crate::job::state::{ChangeRow, Phase};
 
 impl Doctor<'_> {

@@ -199,10 +199,13 @@ impl EpochSet {
     pub fn enter(&self, conn: &Connection, to: ModeRow, is_compared: bool) -> Result<()> {
         let mut after = self.clone();
         (after.mode, after.target.closed) = (to, to.closed_in(conn, &self.migration)?);
+        after.target.mode = to.mode;
         replace(conn, self.target.n, &after.schema(is_compared))?;
         match (self.target.is_followed(), after.target.is_followed()) {
             (true, false) => after.target.update_view(conn, ViewStage::Closed),
-            (false, true) => after.target.update_view(conn, ViewStage::Following),
+            (_, true) if self.mode.mode != to.mode => {
+                after.target.update_view(conn, ViewStage::Following)
+            }
             _ => Ok(()),
         }
     }

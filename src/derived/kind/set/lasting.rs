@@ -12,10 +12,8 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
 use crate::db::quote::ident;
 use crate::derived::kind::Kind;
+use crate::job::standing::LASTING;
 use crate::job::track::{self, Triggers};
-
-/// How the names of these triggers begin. No migration id contains a colon.
-pub(crate) const LASTING: &str = "_dotfill_kept_set:";
 
 /// Returns the prefix of the triggers that belong to a view.
 pub(super) fn prefix_of(view: &str) -> String {
@@ -57,13 +55,16 @@ impl SetTarget {
         Ok(!track::names(conn, &format!("{}key", prefix_of(&self.view)))?.is_empty())
     }
 
-    /// Marks the application's adds to a recreated object.
+    /// Marks the application's adds to a recreated object, and marked dots that it moves to another object.
     fn mark_adds(&self, triggers: &mut Triggers) {
         let lives = self.lives();
         let life = lives.life_sql(&self.keys_of("NEW"));
         let mark = mark_sql("NEW.dot", &life);
-        let when =
-            [IS_LOCAL, &format!("{life} > 1"), &format!("NOT {}", lives.is_in_removes(&mark))];
+        let when = [
+            IS_LOCAL,
+            &format!("({life} > 1 OR {})", lives.is_marked("NEW")),
+            &format!("NOT {}", lives.is_in_removes(&mark)),
+        ];
         let body = format!("  INSERT INTO {} (dot) VALUES ({mark});\n", ident(&self.removes));
         triggers.add("mark", "AFTER INSERT", &ident(&self.adds), &when, &body);
         triggers.add("mark_moved", "AFTER UPDATE", &ident(&self.adds), &when, &body);

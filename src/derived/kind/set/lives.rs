@@ -5,8 +5,8 @@
 //!   again. An add to a deleted object belongs to its next life, so a client may insert the two rows in any order.
 //! - A *mark* gives a dot a life. It is a row of the removes: the blob `life HEX N`, with the dot in upper-case
 //!   hexadecimal digits. Every sync layer of a set carries that table already, which would not hold for a third one.
-//! - An add is *current* if it belongs to the present life. In the first life, that is an add without a mark. In a later
-//!   one, it has that life's mark, or its dot names the life ([`Dot::in_life`]).
+//! - An add is *current* if it has the mark of the present life, or its dot names that life ([`Dot::in_life`]). In the
+//!   first life, an add without any mark is current too.
 //! - A derived add is *superseded* if its element has another current add, removed or not. A client that writes both
 //!   forms can therefore remove its element on a replica that has not derived the list yet.
 //!
@@ -91,7 +91,7 @@ impl Lives<'_> {
         }
         let (life, dot) = (self.life_sql(&self.objects.keys_of(add)), format!("{add}.dot"));
         format!(
-            "CASE {life} WHEN 1 THEN {is_first}\n    ELSE {}\n    OR {} END",
+            "(CASE {life} WHEN 1 THEN {is_first}\n    ELSE {} END\n    OR {})",
             Dot::names_life_sql(&dot, &life),
             self.is_in_removes(&mark_sql(&dot, &life))
         )

@@ -42,7 +42,7 @@ use crate::db::Table;
 use crate::db::crdt::Layout;
 use crate::db::keys::{side_declarations, side_keys};
 use crate::exchange::digest::dot::DotDeriver;
-use crate::job::state::{ChangeKind, ClosedObjects};
+use crate::job::state::{ChangeKind, ClosedObjects, Mode};
 use crate::migration::SetFormat;
 
 /// Where the old form is.
@@ -99,6 +99,8 @@ pub struct SetTarget {
     pub skip_malformed: bool,
     /// The objects whose epoch is closed.
     pub closed: ClosedObjects,
+    /// The mode of its migration.
+    pub(crate) mode: Mode,
     /// Where the new form lives.
     pub layout: Layout,
     /// Derives the migration dots.

@@ -13,8 +13,8 @@ use super::SetTarget;
 use super::lives::{OtherAdds, mark_sql};
 use super::mode::visible_adds;
 use super::sql::SetStore;
-use crate::db::keys::same;
-use crate::db::quote::ident;
+use crate::db::keys::{given, same};
+use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Sql};
 use crate::derived::kind::Kind;
 use crate::job::state::side_table;
@@ -26,14 +26,18 @@ impl SetTarget {
             return String::new();
         }
         let ended = side_table("ended", self.n);
-        format!("CREATE TABLE {ended} (dot);\nCREATE INDEX {ended}_dot ON {ended} (dot);\n")
+        let (declared, sides) = (self.side_declarations(), list(self.side_keys()));
+        format!(
+            "CREATE TABLE {ended} ({declared}, dot);\nCREATE INDEX {ended}_key ON {ended} ({sides}, dot);\n"
+        )
     }
 
     /// Returns a trigger's statement that hides the adds of the object `OLD`.
     pub(super) fn hide_adds_sql(&self) -> String {
         format!(
-            "  INSERT INTO {} SELECT a.dot FROM {} AS a WHERE {};\n",
+            "  INSERT INTO {} SELECT {}, a.dot FROM {} AS a WHERE {};\n",
             side_table("ended", self.n),
+            list(self.keys_of("a")),
             ident(&self.adds),
             same(&self.keys_of("a"), &self.keys_of("OLD"))
         )
@@ -54,11 +58,14 @@ impl SetStore<'_> {
         if target.is_replicated() || !conn.has(what, &format!("SELECT 1 FROM {ended}"), [])? {
             return Ok(());
         }
-        let unhide = format!("DELETE FROM {ended} WHERE dot = ?1");
+        let unhide =
+            format!("DELETE FROM {ended} WHERE {} RETURNING dot", given(target.side_keys()));
+        let hidden: Vec<Datum> =
+            conn.all(what, &unhide, params_from_iter(key), |row| row.get(0))?;
         let remove = format!("{}, ({})", self.remove_sql(), mark_sql("?1", "0"));
         let derived = self.ours_of(conn, &mut target.dots.clone(), key)?;
         for (element, dot) in self.adds(conn, key)? {
-            if conn.run(what, &unhide, [&dot])? == 0 {
+            if !hidden.contains(&dot) {
                 continue;
             }
             match derived.iter().find(|(_, own)| own.is(&dot)) {

@@ -170,6 +170,7 @@ fn place(kind: &Kind, replicated: bool, format: Option<SetFormat>) -> Place {
         dots: DotDeriver::new("m", "t", "old"),
         compares: true,
         is_earlier: false,
+        mode: state::Mode::ReadNewWriteBoth,
         tables: SetTables::default(),
     };
     conn.execute_batch(&set_note_schema(&target)).expect("side tables");

@@ -53,6 +53,7 @@ pub fn resolve_set(
     }
     let replaceable =
         if old_update.is_empty() { Vec::new() } else { replaceable(conn, &table, &old)? };
+    let row = ModeRow::read(conn, id)?;
     Ok(SetTarget {
         n: 0,
         replaceable,
@@ -62,7 +63,8 @@ pub fn resolve_set(
         removes: change.removes.clone(),
         view: change.view.clone(),
         skip_malformed: change.malformed == Malformed::Skip,
-        closed: ModeRow::read(conn, id)?.closed_in(conn, id)?,
+        closed: row.closed_in(conn, id)?,
+        mode: row.mode,
         layout,
         dots: DotDeriver::new(id, &change.table, change.source.name()),
         compares: true,

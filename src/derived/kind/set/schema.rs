@@ -92,7 +92,8 @@ impl Schema for SetTarget {
     fn refresh(&mut self, conn: &Connection, migration: &str) -> Result<String> {
         self.table = Table::read(conn, &self.table.name)?;
         self.table.walk_by_key();
-        self.closed = ModeRow::read(conn, migration)?.closed_in(conn, migration)?;
+        let row = ModeRow::read(conn, migration)?;
+        (self.mode, self.closed) = (row.mode, row.closed_in(conn, migration)?);
         self.is_earlier = is_earlier_view(conn, &self.view)?;
         Ok(String::new())
     }

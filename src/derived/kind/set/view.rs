@@ -17,8 +17,9 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, Doing, ScanKey, definition};
 use crate::derived::kind::Kind;
 use crate::derived::kind::resolve::{At, Origin};
+use crate::derived::kind::trigger::of;
 use crate::job::error::{Result, RunError};
-use crate::job::state::{ChangeRow, ClosedObjects, Phase, side_table};
+use crate::job::state::{ChangeRow, ClosedObjects, Mode, Phase, side_table};
 use crate::job::track;
 use crate::migration::{Migration, SetFormat};
 
@@ -86,7 +87,8 @@ fn and_is_not_hidden(target: &SetTarget) -> String {
         return String::new();
     }
     let ended = side_table("ended", target.n);
-    format!(" AND NOT EXISTS (SELECT 1 FROM {ended} AS e WHERE e.dot = a.dot)")
+    let is_key = same(&of("e", &target.side_keys()), &target.keys_of("a"));
+    format!(" AND NOT EXISTS (SELECT 1 FROM {ended} AS e WHERE {is_key} AND e.dot = a.dot)")
 }
 
 fn new_form(target: &SetTarget) -> String {
@@ -130,6 +132,10 @@ fn old_form(target: &SetTarget, condition: &str) -> String {
     };
     let is_current = if target.is_earlier {
         String::new()
+    } else if target.is_replicated() && target.mode == Mode::ReadNewWriteBoth {
+        // A client would seem to remove the element by the dots of a former life, and it would return.
+        let lives = target.lives();
+        format!(" AND (NOT {} OR {})", lives.is_in_removes("a.dot"), lives.is_current("a"))
     } else {
         format!(" AND {}{}", target.lives().is_current("a"), and_is_not_hidden(target))
     };

@@ -14,6 +14,7 @@ use super::SetTarget;
 use super::elements::Element;
 use super::read::{Add, DERIVED_BYTES_MAX, encoded_adds};
 use super::sql::SetStore;
+use crate::db::quote::ident;
 use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, encoded};
 use crate::derived::kind::reship::Reship;
 use crate::derived::kind::rows::{Drained, DrainedKeys, Input, Then, is_drained};
@@ -57,6 +58,9 @@ impl SetStore<'_> {
             adds.extend(encoded_adds(value).map(|add| (&key.0[..], add)));
         }
         let rows_written = self.insert(conn, &adds).doing(what)?;
+        if conn.has(what, &format!("SELECT 1 FROM {}", ident(&self.target.removes)), [])? {
+            objects.iter().try_for_each(|(key, _)| self.remove_superseded(conn, &key.0))?;
+        }
         conn.run(what, &self.set_frontier, params_from_iter(&input.range().through.0))?;
         Ok(Counters { rows_written, rows_skipped, ..Counters::default() })
     }

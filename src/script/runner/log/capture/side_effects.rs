@@ -11,7 +11,9 @@ use rusqlite::Connection;
 use super::{Capture, Event, create_trigger};
 use crate::db::effects::{Effects, TableWrites, Writes, application_triggers};
 use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
 use crate::db::{DbError, Table};
+use crate::job::standing::LASTING;
 #[cfg(doc)]
 use crate::script::runner::log::block::Shape;
 use crate::script::statement::analyse::Verb;
@@ -53,8 +55,44 @@ impl Capture {
             {
                 self.add_table(conn, &table, writes, recorded.get(name))?;
             }
+            if writes.deletes {
+                self.add_ended_sets(conn, name, &all)?;
+            }
         }
         Ok(self)
+    }
+
+    /// Captures how the triggers of finished sets end them when rows of `objects` are deleted, so that a rollback
+    /// restores each object with its set. Such a trigger either deletes adds or inserts removes.
+    fn add_ended_sets(
+        &mut self,
+        conn: &Connection,
+        objects: &str,
+        known: &Writes,
+    ) -> Result<(), DbError> {
+        for sql in Objects::triggers(conn)
+            .on_table(objects)
+            .matching(&format!("{LASTING}*_gone"))
+            .definitions()?
+        {
+            let Ok(tokens) = Tokens::new(&sql) else { continue };
+            let Some(at) = tokens.all().find(|at| tokens.is_any(*at, "into from")) else {
+                continue;
+            };
+            let Some(table) = self.tables.get(conn, &tokens.name(at + 1))?.cloned() else {
+                continue;
+            };
+            let stored: Vec<String> =
+                table.stored_columns().map(|column| column.name.clone()).collect();
+            if tokens.is(at, "into") {
+                let call = self.call(&table, Verb::Insert, (Vec::new(), stored), ["NEW.", "NEW."]);
+                self.add(conn, &table, "AFTER INSERT", ("", &call), None)?;
+            } else if !known.get(&table.name).is_some_and(|writes| writes.deletes) {
+                let call = self.call(&table, Verb::Delete, (stored, Vec::new()), ["OLD.", "OLD."]);
+                self.add(conn, &table, "AFTER DELETE", ("", &call), Some(SideEffect::Deleted))?;
+            }
+        }
+        Ok(())
     }
 
     fn add_table(

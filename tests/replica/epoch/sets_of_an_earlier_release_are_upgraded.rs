@@ -1,0 +1,93 @@
+//! Sets that release 2026-12.6 stored on cr-sqlite, in which post 1 was deleted and created again.
+
+use std::fs;
+
+use crate::common::{Replica, dotfill, merge};
+use crate::epoch::scenario::{Scene, feed, site};
+
+const SHOWN: &str = "SELECT group_concat(id || element, ' ' ORDER BY id, element) FROM labels_now";
+const ADDS: &str = "SELECT * FROM label_adds ORDER BY id, element, dot";
+
+fn read_fixture(name: &str) -> String {
+    fs::read_to_string(format!("{}/tests/releases/fixtures/{name}", env!("CARGO_MANIFEST_DIR")))
+        .unwrap()
+}
+
+fn restore(stage: &str) -> (Replica, Scene, tempfile::TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("app.db");
+    let dump = read_fixture(&format!("2026-12.6/set-recreated-{stage}.sql"));
+    rusqlite::Connection::open(&path).unwrap().execute_batch(&dump).unwrap();
+    let replica = Replica::at(&path);
+    let scene = Scene::new(&read_fixture("labels.toml"), &[&replica]);
+    (replica, scene, folder)
+}
+
+/// Returns a new replica that has the records and the deltas of `from`.
+fn join(scene: &Scene, from: &Replica, name: &str) -> Replica {
+    let posts = "CREATE TABLE posts (id INTEGER NOT NULL PRIMARY KEY, labels TEXT)";
+    let (joiner, deltas) = (Replica::with_tables(posts, &["posts"]), scene.export(from, name));
+    feed(&joiner, &deltas);
+    merge(from, &joiner);
+    feed(&joiner, &deltas);
+    joiner
+}
+
+#[test]
+fn dots_and_elements_stay_in_each_mode() {
+    for (stage, want) in [
+        ("read-old-write-old", "1a 1b 2c"),
+        ("read-new-write-old", "1a 1b 2c"),
+        ("read-new-write-both", "1a 1b 1z 2c"),
+        ("read-new-write-new", "1b 1z 2c"),
+        ("compact-old", "1b 1z 2c"),
+        ("closed", "1b 1z 2c"),
+    ] {
+        let (replica, scene, _folder) = restore(stage);
+        let adds = replica.rows(ADDS, []);
+        let check = |when: &str| {
+            dotfill(&["doctor", "--db", replica.db()]).expect_code(0);
+            scene.command("verify", &replica, &[]).expect_code(0);
+            for one in [&replica, &join(&scene, &replica, when)] {
+                assert_eq!(one.value::<String>(SHOWN, []), want, "{stage}, {when}");
+                assert_eq!(one.rows(ADDS, []), adds, "{stage}, {when}");
+            }
+        };
+        check("before");
+        let command = if stage == "closed" { "close" } else { "run" };
+        let upgrade = scene.command(command, &replica, &[]).expect_code(0);
+        assert!(!upgrade.stderr.contains("triggers of"), "{}", upgrade.stderr);
+        check("after");
+
+        replica.run("DELETE FROM posts WHERE id = 1", []);
+        replica.run("INSERT INTO posts (id) VALUES (1)", []);
+        assert_eq!(replica.value::<String>(SHOWN, []), "2c", "{stage}");
+    }
+}
+
+#[test]
+fn an_old_client_still_removes_an_upgraded_element() {
+    let (replica, scene, _folder) = restore("read-new-write-old");
+    scene.run(&replica);
+    replica.run(r#"UPDATE posts SET labels = '["b","d"]' WHERE id = 1"#, []);
+    scene.run(&replica);
+    assert_eq!(replica.value::<String>(SHOWN, []), "1b 1d 2c");
+}
+
+#[test]
+fn a_gate_names_the_replica_that_is_not_upgraded() {
+    let (replica, scene, _folder) = restore("read-old-write-old");
+    scene.ack(&replica);
+    let (fleet, own) = (&scene.fleet, site(&replica));
+    let ack = fs::read_to_string(format!("{fleet}/labels/{own}.json")).unwrap();
+    let ack = ack.replace(&own, "other").replace(env!("CARGO_PKG_VERSION"), "0.1.6");
+    fs::write(format!("{fleet}/labels/other.json"), ack).unwrap();
+    fs::write(
+        format!("{fleet}/fleet.toml"),
+        format!("replica = [{{id = '{own}'}}, {{id = 'other'}}]"),
+    )
+    .unwrap();
+
+    let refused = scene.advance(&replica, "read-new-write-old", &[]).expect_code(6);
+    refused.expect_words(&["replica other runs dotfill 0.1.6", "2026-12.7"]);
+}
