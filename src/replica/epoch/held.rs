@@ -17,6 +17,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, TransactionBehavior};
 use serde_json::Value;
 
+use super::old_writes::read_deletions;
 use super::records::Records;
 use super::sets_in;
 use crate::db::{self, Datum, Doing, from_json};
@@ -121,7 +122,9 @@ fn publish(conn: &Connection, db: &Path, row: &QuarantineRow) -> Result<u64> {
     let key = datums(&row.object["key"]);
     let lives = set.target.lives();
     let life = lives.read_one(conn, &key)?;
-    if row.detail["life"].as_u64().is_some_and(|then| then != u64::from(life.0)) {
+    if row.detail["life"].as_u64().is_some_and(|then| then != u64::from(life.0))
+        || read_deletions(conn, set)?.contains_key(&db::encoded(&key))
+    {
         return Ok(0);
     }
     let refs: Vec<ValueRef<'_>> = key.iter().map(Datum::as_ref).collect();

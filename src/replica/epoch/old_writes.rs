@@ -216,6 +216,23 @@ struct Note {
     key: Vec<Datum>,
 }
 
+/// In a plain table, returns the last undecided note of each object's deletion, by encoded key.
+pub(super) fn read_deletions(
+    conn: &Connection,
+    set: &EpochSet,
+) -> Result<HashMap<Vec<u8>, i64>, DbError> {
+    let (target, notes) = (&set.target, set.side("oldwrite"));
+    if target.is_replicated() || !has_table(conn, &notes)? {
+        return Ok(HashMap::new());
+    }
+    let (sides, keys) = (list(target.side_keys()), target.table.key.len());
+    let sql = format!("SELECT {sides}, rowid FROM {notes} WHERE written = {GONE} ORDER BY rowid");
+    let deletions = conn.all("look for deleted objects", &sql, [], |row| {
+        Ok((encoded(&Position::from_row(row, keys)?.0), row.get::<_, i64>(keys)?))
+    })?;
+    Ok(deletions.into_iter().collect())
+}
+
 /// What an element of an old write is to its set.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Novelty {
@@ -230,29 +247,13 @@ struct Decider<'s> {
     set: &'s EpochSet,
     store: SetStore<'s>,
     records: Records<'s>,
-    /// In a plain table, the last note of each object's deletion, by encoded key.
     deletions: HashMap<Vec<u8>, i64>,
 }
 
 impl<'s> Decider<'s> {
     fn new(conn: &'s Connection, set: &'s EpochSet) -> Result<Self, DbError> {
-        let (target, mut deletions) = (&set.target, HashMap::new());
-        if !target.is_replicated() {
-            let (sides, notes, keys) =
-                (list(target.side_keys()), set.side("oldwrite"), target.table.key.len());
-            let sql =
-                format!("SELECT {sides}, rowid FROM {notes} WHERE written = {GONE} ORDER BY rowid");
-            deletions.extend(conn.all("look for deleted objects", &sql, [], |row| {
-                Ok((encoded(&Position::from_row(row, keys)?.0), row.get::<_, i64>(keys)?))
-            })?);
-        }
-        Ok(Self {
-            conn,
-            set,
-            store: SetStore::new(target),
-            records: Records::new(conn, set)?,
-            deletions,
-        })
+        let (records, deletions) = (Records::new(conn, set)?, read_deletions(conn, set)?);
+        Ok(Self { conn, set, store: SetStore::new(&set.target), records, deletions })
     }
 
     /// Decides one note; returns how many new elements it brought.
@@ -268,6 +269,13 @@ impl<'s> Decider<'s> {
         }
         let now = self.store.one_object(conn, key, |old| Ok::<_, RunError>(sound(old)))?;
         self.store.end_hidden_adds(conn, key)?;
+        if note.why == GONE && !target.is_replicated() {
+            // No object has life 0, so a replay of these writes adds nothing.
+            let sql = "UPDATE _dotfill_quarantine SET detail = json_set(detail, '$.life', 0) \
+                       WHERE status = 'waiting' AND source = 'write' AND change_n = ?1 AND object = ?2";
+            let object = name_object(self.set, key).to_string();
+            conn.run("end the held writes of a deleted object", sql, (target.n, object))?;
+        }
         if note.life.is_none() && take == Take::Rest {
             self.finish_removes(note, now.is_none())?;
         }
@@ -433,6 +441,12 @@ fn sound(elements: &Elements<'_>) -> Vec<Datum> {
     elements.sound.iter().map(Element::to_datum).collect()
 }
 
+/// Returns an object's name in the quarantine.
+fn name_object(set: &EpochSet, key: &[Datum]) -> Value {
+    let key: Vec<Value> = key.iter().map(to_json).collect();
+    json!({ "table": set.target.table.name, "key": key })
+}
+
 /// Lists a write in quarantine, once.
 fn list_write(
     conn: &Connection,
@@ -447,13 +461,12 @@ fn list_write(
         identity.extend(life.0.to_le_bytes());
     }
     let identity = blake3::hash(&identity).to_hex();
-    let key: Vec<Value> = note.key.iter().map(to_json).collect();
     let refusal = Refusal {
         migration: Some(&set.migration),
         change_n: Some(set.target.n),
         source: QuarantineSource::Write,
         identity: identity.as_str(),
-        object: &json!({ "table": set.target.table.name, "key": key }),
+        object: &name_object(set, &note.key),
         reason,
         detail,
     };

@@ -213,14 +213,15 @@ enum Look {
 }
 
 /// Checks whether the epoch that this replica is closing is closed everywhere, or was reopened. A replica that has
-/// closed it checks only when an old write arrives, or if it polls its cluster.
+/// closed it checks only when a command begins, when an old write arrives, or if it polls its cluster.
 fn agree(job: &mut Job<'_>, sets: &mut [EpochSet], look: Look) -> Result<()> {
     let (conn, id) = (job.conn(), job.id());
     let mut row = ModeRow::read(conn, id)?;
     let fleet = FleetRow::read(conn, id)?.filter(|_| row.mode == Mode::ReadNewWriteNew);
     let Some(fleet) = fleet else { return Ok(()) };
     let polls = look == Look::Poll && Cluster::is_place(&fleet.place);
-    if !row.is_closing && !polls && old_writes_of(conn, id)? == 0 {
+    let is_waiting = row.is_closing || polls || old_writes_of(conn, id)? > 0;
+    if !is_waiting && look != Look::First {
         return Ok(());
     }
     // On the way back what is touched is noted, and has to be further on.
@@ -230,6 +231,7 @@ fn agree(job: &mut Job<'_>, sets: &mut [EpochSet], look: Look) -> Result<()> {
     let (mut others, meeting) =
         match meeting.and_then(|meeting| Ok((meeting.reports(id)?, meeting))) {
             Ok(read) => read,
+            Err(_) if !is_waiting => return Ok(()),
             Err(error) => {
                 job.monitor.warn(&format!("the epoch stays as it is: {error}"));
                 return Ok(());

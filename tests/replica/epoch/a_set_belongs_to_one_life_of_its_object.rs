@@ -176,3 +176,33 @@ fn in_a_plain_table_only_the_new_list_counts() {
     add_and_recreate("[]");
     assert_eq!(shown(), "");
 }
+
+#[test]
+fn while_clients_may_remove_no_element_is_shown_that_has_only_former_dots() {
+    let [a] = &with_one_project();
+    let scene = Scene::new(&tags("reject"), &[a]);
+    scene.write_both(&[a]);
+    recreate(a, Some(r#"["p","x"]"#));
+    assert_eq!(shown(a, "P1"), ["x"]);
+    scene.run(a);
+    assert_eq!(shown(a, "P1"), ["p", "x"]);
+}
+
+#[test]
+fn in_a_plain_table_a_held_write_ends_with_its_object() {
+    for runs_between in [false, true] {
+        let db = plain_db(&format!("{PROJECTS}; INSERT INTO projects (id) VALUES ('P1')"));
+        let job = Plain::new(db.db(), &tags("quarantine"));
+        job.close_epoch();
+        let late = r#"INSERT INTO _dotfill_merging VALUES (1); UPDATE projects SET tags = '["x"]';
+            DELETE FROM _dotfill_merging"#;
+        db.execute_batch(late).unwrap();
+        job.run();
+        db.execute_batch("DELETE FROM projects; INSERT INTO projects (id) VALUES ('P1')").unwrap();
+        if runs_between {
+            job.run();
+        }
+        dotfill(&["quarantine", "replay", "1", "--db", db.db()]).expect_code(0);
+        assert!(db.texts("SELECT element FROM project_tags_visible").is_empty());
+    }
+}

@@ -77,3 +77,14 @@ fn a_replace_may_keep_a_guarded_list_but_not_clear_it() {
     feed(fed, &scene.export(a, "deltas"));
     check(fed);
 }
+
+#[test]
+fn the_epoch_closes_again_after_one_replica_went_back() {
+    let [a, b] = &with_one_project();
+    let scene = Scene::new(&tags("reject"), &[a, b]);
+    scene.close_epoch(&[a, b]);
+    scene.command("rollback", a, &["--to", "read-new-write-both"]).expect_code(0);
+    assert_eq!(scene.advance(a, NEW, &[]).expect_code(0).json["is_closing"], true);
+    scene.settle(a, b);
+    scene.compact(&[a, b]);
+}

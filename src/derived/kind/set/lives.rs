@@ -80,7 +80,11 @@ impl Lives<'_> {
     pub fn is_marked(self, add: &str) -> String {
         let [first, last] = ["''", "':'"].map(|life| mark_sql(&format!("{add}.dot"), life));
         let removes = ident(self.removes);
-        format!("EXISTS (SELECT 1 FROM {removes} AS r WHERE r.dot BETWEEN {first} AND {last})")
+        // SQLite evaluates the first subquery once for a statement, and most sets have no mark at all.
+        format!(
+            "CASE WHEN EXISTS (SELECT 1 FROM {removes} WHERE {IS_MARK}) \
+             THEN EXISTS (SELECT 1 FROM {removes} AS r WHERE r.dot BETWEEN {first} AND {last}) ELSE 0 END"
+        )
     }
 
     /// Returns the condition that the row `add` belongs to the present life of its object.

@@ -18,6 +18,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Sql};
 use crate::derived::kind::Kind;
 use crate::job::state::side_table;
+use crate::job::track::declare_log;
 
 impl SetTarget {
     /// Returns the statements that create the table of ended dots, if the set needs one.
@@ -27,9 +28,8 @@ impl SetTarget {
         }
         let ended = side_table("ended", self.n);
         let (declared, sides) = (self.side_declarations(), list(self.side_keys()));
-        format!(
-            "CREATE TABLE {ended} ({declared}, dot);\nCREATE INDEX {ended}_key ON {ended} ({sides}, dot);\n"
-        )
+        let table = declare_log(&ended, &format!("{declared}, dot"));
+        format!("{table};\nCREATE INDEX {ended}_key ON {ended} ({sides}, dot);\n")
     }
 
     /// Returns a trigger's statement that hides the adds of the object `OLD`.
