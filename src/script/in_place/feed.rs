@@ -19,6 +19,7 @@ use super::proposal::Piece;
 use super::write::Source;
 use crate::db::DbError;
 use crate::script::runner::log::block::dense;
+use crate::script::runner::log::capture::read_set_endings;
 use crate::script::statement::analyse::{Batched, Verb};
 
 /// The most columns of a statement that is fed: `SQLite` limits arguments and parameters.
@@ -43,6 +44,13 @@ pub(crate) struct Written {
 }
 
 impl Feed {
+    /// As [`Self::of`], unless the statement deletes objects whose sets the undo log must capture.
+    pub fn find(conn: &Connection, batched: &Batched) -> Result<Option<Self>, DbError> {
+        let ends_sets = batched.verb == Verb::Delete
+            && !read_set_endings(conn, &batched.clauses.table)?.is_empty();
+        Ok(Self::of(batched).filter(|_| !ends_sets))
+    }
+
     /// The feed of a statement that does nothing but store what it proposes.
     pub fn of(batched: &Batched) -> Option<Self> {
         let is_plain = batched.clauses.conflict.is_none()

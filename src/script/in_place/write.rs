@@ -96,7 +96,7 @@ impl<'w> Writer<'w> {
         let (change, others) = runner.counters(step.position)?;
         let staged = runner.ledger.current.as_ref().and_then(|current| current.staged);
         let is_replicated = !matches!(runner.route, Route::Local);
-        let mut feed = Feed::of(batched).filter(|_| !is_replicated);
+        let mut feed = Feed::find(runner.job.conn(), batched)?.filter(|_| !is_replicated);
         if let Some(Feed::Update(update)) = feed.as_mut().filter(|_| runner.ledger.can_roll_back())
         {
             update.add_likenesses(runner.job.conn(), &runner.ledger.added_columns)?;

@@ -42,6 +42,13 @@ fn in_every_mode_and_whatever_arrives_first() {
         scene.command("forget", replica, &[]).expect_code(0);
     }
     check("forgotten");
+    a.run("UPDATE project_tag_adds SET dot = dot WHERE element = 'canary'", []);
+    merge(a, b);
+    assert_eq!(
+        shown(b, "P1"),
+        ["canary", "forgotten"],
+        "an update moves an add to the present life"
+    );
     let refusal = a.try_run("UPDATE projects SET id = 'P2'", []).unwrap_err();
     assert!(refusal.to_string().contains("new key rejected"), "{refusal}");
 }

@@ -106,9 +106,10 @@ fn replicas_that_hold_the_same_write_the_same() {
             assert_eq!(head["versions"][site(other)], most, "{head}");
         }
         assert_eq!(report["objects"], 1500);
+        // The application's second add of an element supersedes the migrated one.
         assert_eq!(
             (&report["elements"], &report["dots"]),
-            (&json!(2998), &json!(2999)),
+            (&json!(2998), &json!(2998)),
             "{report}"
         );
         assert_eq!(all.last().unwrap()["digest"], report["digest"]);

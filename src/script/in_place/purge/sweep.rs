@@ -84,7 +84,7 @@ impl<'s> Sweeper<'s> {
                 format!("{} {check}", delete.clauses.with)
             }),
             capture: Capture::default(),
-            feed: match Feed::of(delete) {
+            feed: match Feed::find(conn, delete)? {
                 Some(Feed::Delete(feed)) if !has_children => Some(feed),
                 _ => None,
             },

@@ -70,11 +70,7 @@ impl Capture {
         objects: &str,
         known: &Writes,
     ) -> Result<(), DbError> {
-        for sql in Objects::triggers(conn)
-            .on_table(objects)
-            .matching(&format!("{LASTING}*_gone"))
-            .definitions()?
-        {
+        for sql in read_set_endings(conn, objects)? {
             let Ok(tokens) = Tokens::new(&sql) else { continue };
             let Some(at) = tokens.all().find(|at| tokens.is_any(*at, "into from")) else {
                 continue;
@@ -241,4 +237,9 @@ pub(crate) fn is_filled_by_triggers(conn: &Connection, table: &str) -> Result<bo
     Ok(application_triggers(conn)?
         .iter()
         .any(|trigger| Tokens::new(&trigger.sql).is_ok_and(inserts)))
+}
+
+/// Returns the definitions of the triggers that end a finished set when a row of `objects` is deleted.
+pub(crate) fn read_set_endings(conn: &Connection, objects: &str) -> Result<Vec<String>, DbError> {
+    Objects::triggers(conn).on_table(objects).matching(&format!("{LASTING}*_gone")).definitions()
 }
