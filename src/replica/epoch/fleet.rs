@@ -356,6 +356,11 @@ impl Ack {
         Self { oldest_client: oldest_client.clone(), readiness: *readiness, ..self }
     }
 
+    /// Whether a release up to 2026-12.6 wrote it.
+    pub(super) fn predates_lives(&self) -> bool {
+        version(&self.dotfill_version).is_ok_and(|theirs| theirs[..] < [0, 1, 7][..])
+    }
+
     /// Whether the replica refuses all old writes.
     pub(super) const fn is_ahead(&self) -> bool {
         matches!(self.mode, Mode::ReadNewWriteNew | Mode::CompactOld)

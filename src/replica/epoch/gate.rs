@@ -410,8 +410,7 @@ fn same_rules(gate: &mut Gate, to: Mode, found: &Agreement, acks: &Reports) {
     ];
     gate.each(acks, "same-rules", texts, &|ack| {
         let theirs = &ack?.dotfill_version;
-        let is_earlier = version(theirs).is_ok_and(|theirs| theirs[..] < [0, 1, 7][..]);
-        is_earlier.then(|| {
+        ack?.predates_lives().then(|| {
             format!(
                 "runs dotfill {theirs} (2026-12.6 or earlier), which has other rules for {objects}"
             )

@@ -239,6 +239,15 @@ fn agree(job: &mut Job<'_>, sets: &mut [EpochSet], look: Look) -> Result<()> {
         };
     others.retain(|(one, _)| !one.is(&fleet.replica));
     let acks = || others.iter().filter_map(|(_, ack)| ack.as_ref());
+    if look == Look::First
+        && sets.iter().any(|set| set.target.lives().are_counted)
+        && let Some(Ack { replica, dotfill_version, .. }) = acks().find(|ack| ack.predates_lives())
+    {
+        job.monitor.warn(&format!(
+            "replica {replica} last acknowledged with dotfill {dotfill_version}: its adds to recreated \
+             objects stay hidden here until it runs release 2026-12.7 or later"
+        ));
+    }
     let newest = acks().map(|ack| ack.round).max().unwrap_or(0);
     if newest > row.round {
         row = ModeRow { round: newest, is_closing: true, ..row };
