@@ -166,6 +166,16 @@ SHORTCUT_DATABASES = {
 # It stores the translation of a SQL file.
 DERIVED_DATABASES = {"derived-file": ["SELECT crsql_as_crr('people');", "run loud.sql --derive", WRITES]}
 
+# They store the triggers of a column whose default sorts above its values, and its publication.
+ZONE = ["SELECT crsql_as_crr('people');", "run zone.sql --derive", "INSERT INTO people(id, name) VALUES (7, 'Gus');"]
+PUBLISH = "publish zone --crsqlite crsqlite.so"
+PUBLICATION_DATABASES = {
+    "publish-open": ZONE,
+    "publish-closed": [*ZONE, "close zone"],
+    "publish-half": [*ZONE, "close zone", f"{PUBLISH} --stage 50 --records-per-transaction 2"],
+    "publish-done": [*ZONE, "close zone", PUBLISH],
+}
+
 # It stores the digest of a virtual table.
 SPANS = "CREATE VIRTUAL TABLE spans USING rtree(id, low, high); INSERT INTO spans SELECT id, id, id FROM people;"
 DIGEST_DATABASES = {"virtual-half": [SPANS, f"run spans.sql --in-place {HALF}"]}
@@ -223,6 +233,7 @@ class Scene:
         self.crsqlite |= "crsql_as_crr" in text
         if self.crsqlite and not text.startswith(".dump"):
             extension = subprocess.check_output([ROOT / "tools/crsqlite"], text=True).strip()
+            shutil.copy(extension, self.folder / "crsqlite.so")
             text = f".load '{extension}' sqlite3_crsqlite_init\n{text}\nSELECT crsql_finalize();"
         return subprocess.check_output(["sqlite3", "-bail", db], input=text, text=True, cwd=self.folder)
 
@@ -260,6 +271,8 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         databases |= GROUP_DATABASES | PURGE_DATABASES
     if b"--keep-guards" in subprocess.check_output([program, "rollback", "--help"]):
         databases |= OBJECT_DATABASES | LIFE_DATABASES
+    if b"publish" in subprocess.check_output([program, "--help"]):
+        databases |= PUBLICATION_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

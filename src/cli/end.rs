@@ -153,15 +153,23 @@ fn rolled_back(report: &RollbackReport, migration: &Migration, context: &Context
 /// Runs `forget`: removes our traces.
 pub fn forget(args: &Forget, context: &Context) -> Result<Outcome, Failure> {
     let id = context.id()?;
-    let options = RunOptions {
+    let mut options = RunOptions {
         cancel: Arc::clone(&context.cancel),
         crsqlite: args.crsqlite.clone(),
         agent: args.agent.clone(),
         ..RunOptions::default()
     };
+    options.sql.anyway = args.anyway;
+    let warning = super::publish::warning_before_forget(context, &id);
     super::adapter::before_forget(&context.db, &id)?;
     let report = engine::group::forget(&context.db, &id, &options)?;
-    context.tell(&Ending::done(&id), &report, || forgotten(&report))
+    if let Some(warning) = warning.as_ref().filter(|_| context.args.output.json) {
+        log::warn!("{id}: {warning}");
+    }
+    let lines = warning.map(|warning| ("warning", warning));
+    context.tell(&Ending::done(&id), &report, || {
+        forgotten(&report) + &output::aligned(lines.as_slice())
+    })
 }
 
 /// What is gone, and what stays.

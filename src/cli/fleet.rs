@@ -40,6 +40,9 @@ pub fn order(args: &replicas::Order, context: &Context) -> Result<Outcome, Failu
     let cluster = Cluster::of(db, args.agent.as_deref(), args.crsqlite.as_deref())?;
     let hints = Hints::new(&id, db, &Hints::flags(args.agent.as_deref(), args.crsqlite.as_deref()));
     if let Some(request) = request {
+        if matches!(request, Request::Publish { .. }) {
+            super::publish::warn_of_rows(context, &id)?;
+        }
         let order = fleet::give(&cluster, &id, request, &hints, &context.cancel)?;
         if !args.no_wait {
             let (fleet, verdict) = wait(&id, &order, &hints, context)?;
@@ -82,7 +85,9 @@ fn request(id: &str, context: &Context) -> Result<Option<Request>, Failure> {
             })
         }
         Command::FleetClose(args) => Request::Close { anyway: args.anyway },
-        Command::FleetPublish(_) => Request::Publish(Limits(settings::asked(context))),
+        Command::FleetPublish(args) => {
+            Request::Publish { limits: Limits(settings::asked(context)), anyway: args.anyway }
+        }
         Command::FleetRemove(_) => Request::Remove,
         _ => return Ok(None),
     }))
@@ -282,7 +287,8 @@ fn table(id: &str, fleet: &Fleet) -> String {
     let share = wanted.percent.filter(|n| *n < 100).map(|n| format!(" for {n} % of the objects"));
     let what = match (wanted.end, wanted.mode) {
         (Some(End::Close), _) => match &wanted.publisher {
-            Some(node) => format!("published from {node}"),
+            Some(node) if fleet.is_done() => format!("published from {node}"),
+            Some(node) => format!("published from {node}, which is unfinished"),
             None => "closed".to_owned(),
         },
         (Some(End::Remove), _) => "removed".to_owned(),
@@ -335,7 +341,7 @@ fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(Str
     }
     let can_publish = fleet.reports.iter().all(|report| Milestone::Closed.is_reached_by(report));
     if outcome == Outcome::Done && can_publish && wanted.publisher.is_none() {
-        let what = "optional, before `dotfill forget`: sends one change record for each row";
+        let what = "optional, before `dotfill forget`: sends one change record for each value";
         return Some((hints.command("publish", &[]), what.to_owned()));
     }
     if outcome != Outcome::Done || !fleet.is_done() || wanted.end.is_some() || wanted.keep_guards {

@@ -82,6 +82,7 @@ impl Context {
                 Command::Publish(publish) => publish.anyway,
                 _ => false,
             },
+            publish_again: matches!(&self.args.command, Command::Publish(args) if args.again),
             awaited: None,
             no_undo: flags.waivers.no_undo,
             skip_errors: flags.waivers.skip_errors,

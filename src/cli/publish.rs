@@ -10,8 +10,8 @@ use crate::api::inspect::doctor::shell::word;
 use crate::db::DbError;
 use crate::db::crdt::crsqlite::record::Records;
 use crate::db::crdt::{environment, reader};
-use crate::derived::pipeline::rule::{DerivedColumn, count_unpublished, derived_columns};
 use crate::job::known::check_same;
+use crate::job::publication::{self, Unfinished, derived_columns};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 
@@ -32,8 +32,15 @@ fn published(report: &PublishReport, context: &Context) -> String {
         units::bytes(report.wire_bytes)
     );
     let mut lines = vec![("records", records), ("time", units::seconds(report.seconds))];
+    if report.rows_late > 0 {
+        lines
+            .push(("late", format!("{} without a value", units::several(report.rows_late, "row"))));
+    }
 
     let state = if Outcome::from(report.outcome) == Outcome::Done {
+        if report.triggers_removed {
+            lines.push(("triggers", "removed from this replica".to_owned()));
+        }
         let what = "on every replica, once the records have reached all of them";
         lines.extend(output::next(context.command("forget"), what));
         lines.extend(folder_warning(context, &report.migration));
@@ -67,6 +74,24 @@ pub(super) fn can_publish(context: &Context, id: &str) -> bool {
     read().unwrap_or(false)
 }
 
+/// Returns the warning for forgetting a migration in the middle of its publication. `forget` itself
+/// reports a database that cannot be read.
+pub(super) fn warning_before_forget(context: &Context, id: &str) -> Option<String> {
+    let unfinished = reader(&context.db).and_then(|conn| Unfinished::find(&conn, id)).ok()??;
+    Some(format!(
+        "{unfinished}; nothing protects users' writes or the sources on this replica now, \
+         until you run the file again"
+    ))
+}
+
+/// Gives the warnings of `publish` for `fleet publish`, whose work is done by this node's service.
+pub(super) fn warn_of_rows(context: &Context, id: &str) -> Result<(), DbError> {
+    for warning in publication::survey(&reader(&context.db)?, id)?.unwrap_or_default().warnings() {
+        log::warn!("{warning}");
+    }
+    Ok(())
+}
+
 /// Returns the line that warns of `forget`, if migration `id` was run from a folder.
 fn folder_warning(context: &Context, id: &str) -> Option<(&'static str, String)> {
     let is_in_folder = context.advice().continuing("run", context.name(), id).names_several();
@@ -82,7 +107,7 @@ pub(super) fn after_close(context: &Context, id: &str) -> Option<Vec<(&'static s
     }
 
     let what =
-        "optional, on one replica once all have closed: sends one change record for each row";
+        "optional, on one replica once all have closed: sends one change record for each value";
     let mut lines = output::next(command(context), what).to_vec();
     lines.push(("then", context.command("forget")));
     lines.push(("", "removes dotfill's tables and triggers; the values stay".to_owned()));
@@ -132,14 +157,11 @@ pub(super) fn plan_closed(
     let conn = reader(&context.db)?;
     let row = MigrationRow::read(&conn, id)?.filter(|row| row.phase == Phase::Closed);
     let Some(row) = row.filter(|_| !context.flags().dry_run) else { return Ok(None) };
-    let columns = DerivedColumn::all(&conn, id)?;
-    if columns.is_empty() || !environment(&conn)?.site_versions {
-        return Ok(None);
-    }
+    let Some(survey) = publication::survey(&conn, id)? else { return Ok(None) };
 
     check_same(&row, migration)?;
     let replicas = context.args.replicas();
-    let estimate = Estimate::new(count_unpublished(&conn, &columns)?, replicas);
+    let estimate = Estimate::new(survey.pending, replicas);
     let database = context.db.display().to_string();
     let about = json!({ "database": database, "replicas": replicas, "publication": estimate });
     let text = || format!("{id} on {database}: closed\n{}", estimate.render());

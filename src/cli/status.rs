@@ -10,6 +10,7 @@ use super::shrink::steer::Standing;
 use super::{Context, Failure, ensure, output, settings, units};
 use crate::api::inspect::doctor::{self, Finding, Severity};
 use crate::api::inspect::status::{Chosen, MigrationStatus, StatusReader, WayStatus};
+use crate::job::publication::Unfinished;
 use crate::job::state::{Mode, Phase};
 use crate::job::throttle::describe_pause;
 
@@ -44,6 +45,7 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
                     applies: (status.phase == Phase::Filling)
                         .then(|| super::adapter::group_members(&context.db, &status.id))
                         .flatten(),
+                    unfinished_publication: reader.unfinished_publication(status)?,
                     shown_phase: reader.shown_phase(status)?,
                     table_rows: reader.table_rows(&status.id)?,
                 })
@@ -79,6 +81,8 @@ struct Status<'s> {
     /// The migrations of a framework's unfinished group.
     #[serde(skip_serializing_if = "Option::is_none")]
     applies: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unfinished_publication: Option<Unfinished>,
     #[serde(skip)]
     shown_phase: &'static str,
     #[serde(skip)]
@@ -191,6 +195,7 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
     let closing = "old writes that arrive wait until all replicas refuse them".to_owned();
     let mut lines: Vec<String> = one.is_closing.then_some(closing).into_iter().collect();
     lines.extend(one.problem.clone());
+    lines.extend(status.unfinished_publication.map(|it| it.to_string()));
     if !members.is_empty() && !matches!(one.phase, Phase::Closed | Phase::RolledBack) {
         lines.push(format!("the group of {}", members.join(", ")));
     }
@@ -256,6 +261,7 @@ fn next_step(status: &Status<'_>, context: &Context) -> String {
         }
         Phase::Filling | Phase::Failed => "run",
         Phase::RollingBack => "rollback",
+        Phase::Closed if status.unfinished_publication.is_some() => "publish",
         _ => return String::new(),
     };
 

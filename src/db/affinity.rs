@@ -17,6 +17,22 @@ impl Affinity {
         }
     }
 
+    /// The condition that `cell` differs from what storing `value` would leave in it.
+    ///
+    /// The column's affinity converts the value, once a `+` has taken off one that the value may
+    /// have by itself; the one conversion that a comparison does not make is that of large integers,
+    /// and of text that holds them, to REAL.
+    pub(crate) fn differs_sql(self, cell: &str, value: &str) -> String {
+        let differs = format!("{cell} COLLATE BINARY IS NOT +{value}");
+        match self {
+            Self::Real => format!(
+                "({differs} AND NOT (+{value} IS CAST(+{value} AS NUMERIC) \
+                 AND {cell} IS CAST(+{value} AS REAL)))"
+            ),
+            Self::Integer | Self::Text | Self::Blob | Self::Numeric => differs,
+        }
+    }
+
     /// The value that a column with this affinity stores for `value`; `None` if it stores it unchanged. Conversions
     /// between text and floating point numbers are left to `SQLite`.
     #[inline]

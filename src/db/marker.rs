@@ -17,6 +17,17 @@ pub const SET_COMMENT: &str = "/* version 8: sets */";
 /// follows the trigger's own name.
 const TRIGGER: &str = "\" /* version ";
 
+/// The format of the triggers that keep the rule of ownership of a derived column on cr-sqlite.
+pub const RULE_FORMAT: u32 = 3;
+
+/// How the body of such a trigger begins. The number of its format follows.
+pub const RULE: &str = "  /* rule format ";
+
+/// The format of a trigger of the rule of ownership; `None` before format 2.
+pub fn of_rule(sql: &str) -> Option<u32> {
+    number_after(sql, &format!("BEGIN\n{RULE}"))
+}
+
 /// The version in the text of the table `_dotfill_migrations`.
 pub fn of_table(sql: &str) -> Option<u32> {
     number_after(sql, "(/* version ")
@@ -52,7 +63,11 @@ pub fn check_triggers(conn: &Connection) -> Result<(), DbError> {
         "SELECT name, sql FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill_*'";
     let all =
         conn.all("list dotfill's triggers", sql, [], |row| <(String, String)>::try_from(row))?;
-    all.iter().try_for_each(|(name, sql)| check(conn, &format!("trigger {name}"), of_trigger(sql)))
+    all.iter().try_for_each(|(name, sql)| {
+        let what = format!("trigger {name}");
+        check(conn, &what, of_trigger(sql))?;
+        check_up_to(conn, &what, of_rule(sql), RULE_FORMAT)
+    })
 }
 
 /// Refuses `what` if its version is later than ours.

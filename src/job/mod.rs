@@ -27,6 +27,7 @@ pub(crate) mod pace;
 pub(crate) mod panics;
 pub(crate) mod precondition;
 pub(crate) mod progress;
+pub(crate) mod publication;
 pub(crate) mod readers;
 pub(crate) mod report;
 pub(crate) mod request;

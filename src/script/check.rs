@@ -159,7 +159,7 @@ pub(super) fn judge(
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     check_assumed_keys(conn, schema, migration, &steps, options)?;
-    crate::script::runner::replicated::check_sources(conn, schema, migration, &steps, options)?;
+    crate::script::runner::replicated::check_sources(conn, schema, migration, &mut steps, options)?;
     crate::script::runner::replicated::check(
         (conn, found.as_ref()),
         migration,

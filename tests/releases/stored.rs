@@ -77,13 +77,13 @@ fn a_replicated_column_gets_the_rule_of_ownership() {
     let scene = Scene::stored("2026-12.5", "derived-file");
     assert_eq!(scene.rows(rule), "move reset");
     scene.done("close loud");
-    assert_eq!(scene.rows(rule), "carry_move raise_insert raise_update");
+    assert_eq!(scene.rows(rule), "carry_move outdate raise_insert raise_update");
     assert_eq!(scene.rows(LOUD), DERIVED);
 
     let scene = Scene::stored("2026-12.6", "derived-file");
     assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule 1 */")), open);
     scene.done("run loud");
-    assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule format 2 */")), open);
+    assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule format 3 */")), open);
 }
 
 #[test]

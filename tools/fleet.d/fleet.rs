@@ -129,11 +129,19 @@ impl Fleet {
 
     /// Joins a node that has never been there; the schema is that of the others.
     pub fn join_another(&mut self, options: &Options) -> Outcome<()> {
+        self.join_from(options, None)
+    }
+
+    /// As [`Self::join_another`]; the node starts with the database of `backup`, if there is one.
+    pub fn join_from(&mut self, options: &Options, backup: Option<&str>) -> Outcome<()> {
         let number = self.nodes.len();
         let dir = self.nodes[0].dir.with_file_name(format!("n{}", number + 1));
         let mut node = Node::prepare(number, number, dir, &options.agent, &self.network)?;
         let sql = std::fs::read_to_string(self.nodes[0].dir.join("schema/fleet.sql"))?;
         node.write_schema(&sql)?;
+        if let Some(backup) = backup {
+            node.tell(&["restore", backup])?;
+        }
         node.start()?;
         self.nodes.push(node);
         Ok(())

@@ -15,6 +15,7 @@ use crate::job::claim::{held, held_by};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
+use crate::job::publication::{self, Unfinished};
 use crate::job::session::connect;
 use crate::job::state::lease::{Attempt, Claim, Fence, Lease, acquire};
 use crate::job::state::{
@@ -52,11 +53,11 @@ pub struct ForgetReport {
 /// Removes every trace of a migration that is closed, rolled back, fed by deltas, or has failed and
 /// left nothing, or that can neither be run nor closed because its table or a column is gone; where
 /// nothing of it waits in quarantine; and with the last one our tables themselves. Only `lease`,
-/// `no_wait`, `cancel`, `crsqlite` and `agent` of the options count.
+/// `no_wait`, `cancel`, `crsqlite`, `agent` and `sql.anyway` of the options count.
 ///
 /// # Errors
 /// [`RunError::Held`] while another process is running, [`RunError::Refused`] while the migration is
-/// open or unfinished; nothing was changed then.
+/// open or unfinished, or its publication is; nothing was changed then.
 pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetReport> {
     caught("forgetting a migration", || {
         let mut conn = connect(db)?;
@@ -65,6 +66,7 @@ pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetRe
         }
         let should_continue = || !options.cancel.load(Ordering::Relaxed);
         wake_agent(&conn, db, options.agent.as_deref(), &should_continue)?;
+        db::marker::check_triggers(&conn)?;
         track::drop_broken(&conn)?;
         let mut unfit = None;
         if matches!(check_forgettable(&conn, db, id, None), Err(RunError::Refused { .. })) {
@@ -76,7 +78,8 @@ pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetRe
             };
         }
         let unfit = unfit.as_deref();
-        let forgettable = check_forgettable(&conn, db, id, unfit);
+        let forgettable = check_forgettable(&conn, db, id, unfit)
+            .and_then(|()| check_publication(&conn, id, options));
         match (held_by(&conn, id)?, &forgettable) {
             (Some(holder), Err(RunError::Refused { .. })) => return Err(held(&conn, id, &holder)?),
             (Some(holder), _) if options.no_wait => return Err(held(&conn, id, &holder)?),
@@ -162,6 +165,19 @@ fn check_forgettable(conn: &Connection, db: &Path, id: &str, unfit: Option<&str>
         "`dotfill close {id} --db FILE` or `dotfill rollback {id} --db FILE` ends it first"
     );
     Err(RunError::refused(id, problem, remedy))
+}
+
+/// Refuses to remove the triggers and the gate before a drop while a publication needs them.
+fn check_publication(conn: &Connection, id: &str, options: &RunOptions) -> Result<()> {
+    if options.sql.anyway || !publication::is_under_way(conn, id)? {
+        return Ok(());
+    }
+    let Some(unfinished) = Unfinished::find(conn, id)? else { return Ok(()) };
+    let remedy = format!(
+        "`dotfill publish {id} --db FILE` continues it; or add --anyway if new replicas do not \
+         need those values"
+    );
+    Err(RunError::refused(id, unfinished.to_string(), remedy))
 }
 
 /// Lets other replicas run a SQL file again that this one has claimed.

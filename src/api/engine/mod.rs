@@ -46,6 +46,7 @@ pub use derived::run_with_deltas;
 pub use forget::{ForgetReport, forget, forget_with};
 pub(crate) use history::record_as_applied;
 pub(crate) use member_names::member_reports;
+pub(crate) use publish::publish_as_agreed;
 pub use publish::{PublishReport, publish};
 #[cfg(feature = "cli")]
 pub(crate) use revert::{is_being_undone, revert};

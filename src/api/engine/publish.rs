@@ -1,29 +1,31 @@
 //! `publish`: turns the values of closed derived columns into ordinary replicated data.
 //!
-//! [`crate::db::crdt::crsqlite::publication`] has the statement. This job sends it in batches at
-//! its pace, and stores no checkpoint: the clock table shows what is left, on every replica.
+//! [`crate::db::crdt::crsqlite::publication`] has the statement. This job reads the rows once, and
+//! then sends it in batches, in the order of the clock table. It stores no checkpoint: the clock
+//! table shows what is left, on every replica.
 
 mod check;
 mod route;
+mod scan;
 
 use std::path::Path;
 
 use serde::Serialize;
 
 use self::route::Route;
-use crate::db::Splitter;
+use self::scan::{Pending, find_pending};
 use crate::db::cluster::Milestone;
-use crate::db::crdt::crsqlite::publication::{Publication, RANGE_ROWS, Unpublished};
+use crate::db::crdt::crsqlite::publication::{Publication, Survey};
 use crate::db::crdt::crsqlite::record::Records;
 use crate::derived::commands::others;
-use crate::derived::pipeline::rule::{self, DerivedColumn};
+use crate::derived::pipeline::rule;
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::report::Outcome;
-use crate::job::{Job, Start, Unclaimed, state};
+use crate::job::{Job, Start, Unclaimed, publication};
 use crate::migration::Migration;
 
 /// Passes over the tables before the job gives up. The second one normally finds nothing.
@@ -48,6 +50,10 @@ pub struct PublishReport {
     pub wire_bytes: u64,
     /// The values that still lack a record.
     pub rows_left: u64,
+    /// The rows that came after `close` and lack their derived value. They are not published.
+    pub rows_late: u64,
+    /// Whether this replica's triggers are gone, because users' writes now win without them.
+    pub triggers_removed: bool,
     /// The transactions that wrote the records.
     pub batches: u64,
     /// Seconds in all.
@@ -65,15 +71,46 @@ pub fn publish(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<PublishReport> {
+    run_job(db, migration, options, monitor, false)
+}
+
+/// As [`publish`], once the nodes of a fleet have agreed that this one has all their writes.
+pub(crate) fn publish_as_agreed(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<PublishReport> {
+    run_job(db, migration, options, monitor, true)
+}
+
+fn run_job(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+    is_agreed: bool,
+) -> Result<PublishReport> {
     caught("publishing derived values", || {
         let job = Unclaimed::open_known(db, migration, options)?;
-        let columns = check::columns(&job.conn, migration)?;
+        let mut columns = check::columns(&job.conn, migration)?;
+        for column in &mut columns {
+            column.repeats |= options.sql.publish_again;
+        }
         let route = Route::of(&job)?;
 
         let mut job = job.claim(Claiming::of(options), Start::default(), monitor)?;
-        let mut publisher = Publisher { job: &mut job, route, sent: Records::default(), total: 0 };
+        let mut publisher = Publisher {
+            job: &mut job,
+            route,
+            is_agreed,
+            sent: Records::default(),
+            total: 0,
+            survey: Survey::default(),
+            warned: Vec::new(),
+        };
         let result = split_stop(publisher.run(&columns));
-        let Publisher { sent, total, .. } = publisher;
+        let Publisher { sent, total, survey, .. } = publisher;
         let stop = job.end(result)?.err();
         Ok(PublishReport {
             migration: job.id().to_owned(),
@@ -85,7 +122,9 @@ pub fn publish(
             reason: stop.as_ref().map(Stop::reason),
             change_records_written: sent.count,
             wire_bytes: sent.bytes,
-            rows_left: if stop.is_some() { total.saturating_sub(sent.count) } else { 0 },
+            rows_left: total.saturating_sub(sent.count) + survey.missing.count,
+            rows_late: survey.missing.count + survey.inserted.count,
+            triggers_removed: publication::has_rule_ended(job.conn(), job.id())?,
             batches: job.pace.batches(),
             seconds: job.started.elapsed().as_secs_f64(),
         })
@@ -96,31 +135,37 @@ pub fn publish(
 struct Publisher<'p, 'a> {
     job: &'p mut Job<'a>,
     route: Route,
+    is_agreed: bool,
     sent: Records,
-    /// The values that lacked a record at the start.
+    /// The records that were sent before the last scan, and those that it found pending.
     total: u64,
+    /// What the last scan found in all columns.
+    survey: Survey,
+    warned: Vec<String>,
 }
 
 impl Publisher<'_, '_> {
-    fn run(&mut self, columns: &[DerivedColumn]) -> Result<()> {
+    fn run(&mut self, columns: &[Publication]) -> Result<()> {
         rule::restore_for(self.job)?;
-        self.total = rule::count_unpublished(self.job.conn(), columns)?.count;
-        if self.total == 0 {
-            return Ok(());
-        }
-        others::check(self.job, Milestone::Closed)?;
-        check::values(self.job)?;
-        self.record(rule::PUBLISHING, &format!("{} values lack a change record", self.total))?;
-
-        self.job.pace.stage(Stage::Exporting, 0, self.total);
-        for _ in 0..PASSES_MAX {
-            let mut found = 0;
-            for column in columns {
-                found += self.pass(column.publication())?;
+        for pass in 0..PASSES_MAX {
+            let data_version = self.job.session.data_version()?;
+            let pending = self.scan(columns)?;
+            if self.survey.pending.count == 0 {
+                return self.finish();
             }
-            if found == 0 {
-                let detail = format!("{} change records; every value has one now", self.sent.count);
-                return self.record("published", &detail);
+            if pass == 0 {
+                self.begin(columns)?;
+            }
+
+            self.job.pace.stage(Stage::Exporting, self.sent.count, self.total);
+            for (column, pending) in columns.iter().zip(pending) {
+                self.send(column, pending)?;
+            }
+            // Unless somebody else has written meanwhile, the scan still describes the other cells.
+            let is_unchanged = self.job.session.data_version()? == data_version;
+            if is_unchanged && self.sent.count == self.total && self.survey.weak == 0 {
+                self.survey.pending = Records::default();
+                return self.finish();
             }
         }
         Err(RunError::Failed {
@@ -131,55 +176,90 @@ impl Publisher<'_, '_> {
         })
     }
 
-    /// Publishes one column from its first row to its last. Returns how many cells lacked a record.
-    fn pass(&mut self, publication: Publication<'_>) -> Result<usize> {
-        let mut found = 0;
-        let mut splitter = Splitter::new(publication.table, RANGE_ROWS, None);
-        while let Some(range) = splitter.next_range(self.job.conn())? {
-            let mut cells = publication.cells(self.job.conn(), &range)?;
-            if cells.iter().any(|cell| cell.key.is_none()) {
-                let sql = publication.cr.create_keys(publication.table, &range);
-                self.job.turn()?;
-                self.job
-                    .session
-                    .transact_again(|conn| Ok(range.run(conn, "number keys", &sql)?))?;
-                cells = publication.cells(self.job.conn(), &range)?;
-            }
+    fn scan(&mut self, columns: &[Publication]) -> Result<Vec<Pending>> {
+        let pending = columns.iter().map(|column| find_pending(self.job, column));
+        let pending = pending.collect::<Result<Vec<_>>>()?;
+        self.survey = Survey::default();
+        for column in &pending {
+            self.survey += column.survey.clone();
+        }
+        self.total = self.sent.count + self.survey.pending.count;
+        Ok(pending)
+    }
 
-            found += cells.len();
-            let mut left = cells.as_slice();
-            while !left.is_empty() {
-                let published = self.batch(publication, left)?;
-                left = &left[published..];
+    /// Checks the other replicas and the rows, and records that the publication has begun.
+    fn begin(&mut self, columns: &[Publication]) -> Result<()> {
+        if !self.is_agreed {
+            let is_raised = self.survey.raised > 0;
+            others::check(
+                self.job,
+                if is_raised { Milestone::Protected } else { Milestone::Closed },
+            )?;
+            if is_raised && columns.iter().any(|column| column.repeats) {
+                self.job.monitor.warn(
+                    "values are published at version 2, and can overwrite a write that is still \
+                     on its way from a replica with the triggers of an earlier release; repeating \
+                     `close` there replaces them",
+                );
             }
         }
-        Ok(found)
+        self.check_rows()?;
+
+        let (id, detail) = (self.job.id(), format!("{} values lack a change record", self.total));
+        self.job
+            .session
+            .transact_again(|conn| Ok(publication::record_start(conn, id, &detail)?))?;
+        // The end of an earlier publication may have removed the triggers.
+        rule::restore_for(self.job)
     }
 
-    /// Publishes the first of `cells` in one transaction. Returns how many it took.
-    fn batch(&mut self, publication: Publication<'_>, cells: &[Unpublished]) -> Result<usize> {
-        self.job.turn()?;
-        let pace = &self.job.pace;
-        let most = pace.budget().rows.min(pace.tuning().records_per_transaction);
-        let cells = &cells[..cells.len().min(usize::try_from(most).unwrap_or(1)).max(1)];
-        let keys: Vec<i64> = cells.iter().filter_map(|cell| cell.key).collect();
-
-        let done = self.route.execute(self.job, &publication.statement(&keys))?;
-        let count = done.value;
-        // A cell that a user has just written gets no record.
-        let bytes = cells.iter().map(|cell| cell.bytes).sum::<u64>() * count / cells.len() as u64;
-        self.sent += Records { count, bytes };
-
-        let pace = &mut self.job.pace;
-        pace.after_batch(done, cells.len() as u64, bytes);
-        pace.passed(count);
-        pace.end_after_stage(self.sent.count, self.total);
-        Ok(cells.len())
+    fn finish(&mut self) -> Result<()> {
+        self.check_rows()?;
+        let (id, survey) = (self.job.id(), &self.survey);
+        // A replica that has neither sent nor received a value may have the publication ahead of it.
+        if survey.published > 0 || publication::has_begun(self.job.conn(), id)? {
+            self.job
+                .session
+                .transact_again(|conn| Ok(publication::record_end(conn, id, survey)?))?;
+        }
+        Ok(())
     }
 
-    fn record(&mut self, kind: &str, detail: &str) -> Result<()> {
-        let id = self.job.id();
-        self.job.session.transact_again(|conn| Ok(state::event(conn, id, kind, detail)?))?;
+    fn check_rows(&mut self) -> Result<()> {
+        check::late_rows(self.job, &self.survey)?;
+        for warning in self.survey.warnings() {
+            if !self.warned.contains(&warning) {
+                self.job.monitor.warn(&warning);
+                self.warned.push(warning);
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes the pending cells of one column. Rows that get their key number now are left to
+    /// the next pass.
+    fn send(&mut self, column: &Publication, mut pending: Pending) -> Result<()> {
+        for range in &pending.unnumbered {
+            let sql = column.cr.create_keys(&column.table, range);
+            self.job.turn()?;
+            self.job.session.transact_again(|conn| Ok(range.run(conn, "number keys", &sql)?))?;
+        }
+
+        let mut left = pending.survey.pending;
+        while !pending.keys.is_empty() {
+            let keys = pending.keys.take_lowest(self.route.wait_for_turn(self.job)?);
+            let done = self.route.execute(self.job, &column.statement(&keys))?;
+            // A cell that a user has just written gets no record.
+            let count = done.value.min(left.count);
+            let bytes = left.bytes.saturating_mul(count) / left.count.max(1);
+            left = Records { count: left.count - count, bytes: left.bytes - bytes };
+            self.sent += Records { count, bytes };
+
+            let pace = &mut self.job.pace;
+            pace.after_batch(done, keys.len() as u64, bytes);
+            pace.passed(count);
+            pace.end_after_stage(self.sent.count, self.total);
+        }
         Ok(())
     }
 }

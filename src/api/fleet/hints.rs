@@ -61,6 +61,9 @@ impl Hints {
     /// The command that gives an order.
     pub fn repeat(&self, wanted: &Wanted) -> String {
         match (wanted.end, wanted.mode) {
+            (Some(End::Close), _) if wanted.publish_anyway => {
+                self.command("publish", &["--anyway"])
+            }
             (Some(End::Close), _) if wanted.publisher.is_some() => self.command("publish", &[]),
             (Some(End::Close), _) => self.command("close", &[]),
             (Some(End::Remove), _) => self.command("remove", &[]),

@@ -46,6 +46,9 @@ pub struct Wanted {
     /// The node that publishes the closed migration. Earlier releases refuse this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publisher: Option<String>,
+    /// Whether it publishes despite late rows or unprotected nodes. 2026-12.6 refuses this key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub publish_anyway: bool,
     /// The mode that the sets are to reach, step by step.
     pub mode: Option<Mode>,
     /// The share of the objects, in percent, whose old writes are refused first.

@@ -13,6 +13,7 @@ use super::orders::{End, Order, REMOVED, Wanted, new_id, not_started};
 use super::view::{Fleet, Standing};
 use crate::db::cluster::{Cluster, Report};
 use crate::job::error::{Result, RunError};
+use crate::job::publication;
 use crate::job::state::Phase;
 use crate::job::throttle::Limits;
 use crate::migration::Migration;
@@ -23,7 +24,7 @@ pub enum Request {
     Start { file: Box<Migration>, nodes: Vec<String> },
     Mode(ModeRequest),
     Close { anyway: bool },
-    Publish(Limits),
+    Publish { limits: Limits, anyway: bool },
     Remove,
 }
 
@@ -45,22 +46,26 @@ pub fn give(
     let fleet = Fleet::read(&conn, id, before.unwrap_or_default())?;
     let judge = Judge { id, fleet: &fleet, cluster, hints, cancel };
     let before = &fleet.order;
+    let has_more = matches!(request, Request::Publish { .. })
+        && before.wanted.publisher.is_some()
+        && fleet.is_done()
+        && publication::survey(&conn, id)?.is_some_and(|survey| survey.pending.count > 0);
     let wanted = match request {
         Request::Start { file, nodes } => judge.start(&file, nodes)?,
         Request::Mode(request) => judge.mode(request)?,
         Request::Close { anyway } => judge.close(anyway)?,
-        Request::Publish(limits) => judge.publish(limits)?,
+        Request::Publish { limits, anyway } => judge.publish(limits, anyway, has_more)?,
         Request::Remove => judge.remove()?,
     };
     let is_repeat = wanted.has_goal_of(&before.wanted);
     let has_failed = |report: &Report| matches!(fleet.standing(report), Standing::Failed(_));
     let is_retry = is_repeat && fleet.reports.iter().any(has_failed);
-    if wanted == before.wanted && !is_retry {
+    if wanted == before.wanted && !is_retry && !has_more {
         return Ok(before.clone());
     }
     let mut order = Order { wanted, stamp: before.stamp.clone() };
     order.sign(&conn)?;
-    if !is_repeat || is_retry {
+    if !is_repeat || is_retry || has_more {
         order.stamp.order = new_id(&format!("{order:?}"));
         order.stamp.is_retry = is_retry;
     }

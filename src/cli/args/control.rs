@@ -248,6 +248,9 @@ pub struct Rollback {
 pub struct Forget {
     #[command(flatten)]
     pub target: Folder,
+    /// Forget it although its publication is unfinished
+    #[arg(long)]
+    pub anyway: bool,
     /// The extension of cr-sqlite 0.16, to withdraw a claim on a file
     #[arg(long, value_name = "PATH")]
     pub crsqlite: Option<PathBuf>,

@@ -48,6 +48,9 @@ pub struct Publish {
     /// Publish although a replica is behind, or late rows lack a value
     #[arg(long)]
     pub anyway: bool,
+    /// Also repeat the records of an earlier release that can lose to the default
+    #[arg(long)]
+    pub again: bool,
     #[command(flatten)]
     pub job: Job,
 }
@@ -172,6 +175,9 @@ pub struct FleetClose {
 pub struct FleetPublish {
     #[command(flatten)]
     pub order: Order,
+    /// Publish although a node has forgotten it, or late rows lack a value
+    #[arg(long)]
+    pub anyway: bool,
     #[command(flatten)]
     pub limits: Limits,
 }

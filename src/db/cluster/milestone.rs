@@ -15,6 +15,8 @@ pub(crate) enum Milestone {
     Verified,
     /// It has closed the migration, and keeps the triggers that protect users' writes.
     Closed,
+    /// As [`Self::Closed`], with triggers that also beat a value that is published at version 2.
+    Protected,
 }
 
 impl Milestone {
@@ -24,6 +26,10 @@ impl Milestone {
         match self {
             Self::Verified => ["following", "closed"].contains(&report.phase.as_str()),
             Self::Closed => report.phase == "closed" && has_rule,
+            Self::Protected => {
+                Self::Closed.is_reached_by(report)
+                    && report.answer.as_ref().is_some_and(|answer| answer.version_3)
+            }
         }
     }
 }

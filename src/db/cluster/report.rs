@@ -74,6 +74,10 @@ pub struct Answer {
     /// Whether it has the whole publication.
     #[serde(skip_serializing_if = "Not::not")]
     pub published: bool,
+    /// Whether its triggers raise users' writes to version 3, as they do since 2026-12.7 for a
+    /// column with a default.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub version_3: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rows: Option<RowDigests>,
     /// The flags that an order needs on this node, such as ` --crsqlite PATH`.

@@ -233,6 +233,7 @@ fn drain_last(conn: &Connection, prepared: &mut [Ready]) -> Result<bool> {
 /// Stops following a change that has no dirty rows.
 fn close_change(conn: &Connection, ready: &Ready) -> Result<ChangeRow> {
     let change = ChangeRow { phase: Phase::Closed, ..ready.change().clone() };
+    change.save(conn)?;
     if let Some(subject) = ready.subject()
         && subject.drainer(&change.migration, Then::Derive).is_some()
     {
@@ -241,6 +242,5 @@ fn close_change(conn: &Connection, ready: &Ready) -> Result<ChangeRow> {
         conn.execute_batch(&drop).doing("drop dotfill's triggers")?;
         subject.as_column().map_or(Ok(()), |column| column.install_rule(conn))?;
     }
-    change.save(conn)?;
     Ok(change)
 }

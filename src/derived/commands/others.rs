@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use crate::db::cluster::{Milestone, members_outside, nodes_before};
 use crate::db::crdt::positions::Position;
-use crate::derived::pipeline::rule::derived_columns;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
+use crate::job::publication::derived_columns;
 
 /// How often a job looks whether the agent has filled its gaps, and the time in between.
 const LOOKS_MAX: u32 = 100;
@@ -24,7 +24,9 @@ pub(crate) fn check(job: &mut Job<'_>, milestone: Milestone) -> Result<()> {
     }
     let (verb, lacks) = match milestone {
         Milestone::Verified => ("close", "has not verified its rows"),
-        Milestone::Closed => ("publish", "has not closed it with this release of dotfill"),
+        Milestone::Closed | Milestone::Protected => {
+            ("publish", "has not closed it with this release of dotfill")
+        }
     };
     let anyway =
         format!("`dotfill {verb} {id} --db FILE --anyway` accepts that replicas may differ");

@@ -206,6 +206,7 @@ pub(crate) fn remove(
     }
     let what = "drop dotfill's triggers and tables";
     conn.execute_batch(&all_sides_drop(change.n)).doing(what)?;
+    crate::derived::kind::column::rule::clear_outdated(conn, change)?;
     SetRow::remove(conn, change.n)?;
     IndexRow::remove(conn, change.n)?;
     Ok(crate::derived::kind::set::epoch::forget(conn, change.n)?)

@@ -12,91 +12,31 @@ use rusqlite::{Connection, TransactionBehavior};
 use super::gone::gone;
 use crate::db::cluster::{AgentStart, wake_agent};
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::publication::Publication;
-use crate::db::crdt::crsqlite::record::Records;
 use crate::db::crdt::{environment, reader};
-use crate::db::{self, DbError, Doing, Table};
+use crate::db::{self, DbError, Doing};
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::rule::stored_triggers;
 use crate::derived::kind::resolve::{At, Origin};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::publication::is_derived_column;
 use crate::job::session::connect;
-use crate::job::state::{ChangeKind, ChangeRow, MigrationRow, Phase, Strategy};
+use crate::job::state::{ChangeRow, MigrationRow};
 use crate::job::track;
 use crate::migration::Migration;
 
-/// The kind of the event that says that this replica has begun to publish.
-pub(crate) const PUBLISHING: &str = "publishing";
-
-const WHAT: &str = "restore the triggers that protect users' writes";
-
-/// Returns the changes of a migration that derive a column in a table of cr-sqlite.
-pub(crate) fn derived_columns(conn: &Connection, id: &str) -> Result<Vec<ChangeRow>, DbError> {
-    let mut columns = Vec::new();
-    for change in ChangeRow::of(conn, id)? {
-        if is_derived_column(&change) && CrTable::exists(conn, &change.table)? {
-            columns.push(change);
-        }
-    }
-    Ok(columns)
-}
-
-fn is_derived_column(change: &ChangeRow) -> bool {
-    change.kind == ChangeKind::Column
-        && change.strategy == Strategy::Derive
-        && !change.was_plain
-        && !matches!(change.phase, Phase::RollingBack | Phase::RolledBack)
-}
-
-/// A derived column as the schema has it now. Its sources may be gone.
-pub(crate) struct DerivedColumn {
-    cr: CrTable,
-    table: Table,
-    column: String,
-}
-
-impl DerivedColumn {
-    /// Returns those of a migration's [`derived_columns`] that still exist.
-    pub fn all(conn: &Connection, id: &str) -> Result<Vec<Self>, DbError> {
-        let mut columns = Vec::new();
-        for change in derived_columns(conn, id)? {
-            if gone(conn, &change)?.is_none() {
-                let table = Table::read(conn, &change.table)?;
-                let cr = CrTable::find(conn, &table)?;
-                columns.extend(cr.map(|cr| Self { cr, table, column: change.column }));
-            }
-        }
-        Ok(columns)
-    }
-
-    pub fn publication(&self) -> Publication<'_> {
-        Publication { cr: &self.cr, table: &self.table, column: &self.column }
-    }
-}
-
-/// Returns the records that are still to be published for `columns`. Reads every row.
-pub(crate) fn count_unpublished(
-    conn: &Connection,
-    columns: &[DerivedColumn],
-) -> Result<Records, DbError> {
-    let mut records = Records::default();
-    for column in columns {
-        records += column.publication().count(conn)?;
-    }
-    Ok(records)
-}
+const WHAT: &str = "update the triggers that protect users' writes";
 
 /// Resolves a change that has begun; `None` if the migration no longer fits its table. `conn` must
 /// not be a job's, because resolving turns its triggers off.
-pub(crate) fn resolve_begun(
+fn resolve_begun(
     conn: &mut Connection,
     migration: &Migration,
     change: &ChangeRow,
-    origin: Origin,
 ) -> Result<Option<Target>> {
-    let mut subject = match At(migration, change.position).resolve(conn, origin) {
+    // The triggers read no source, and those may be gone.
+    let mut subject = match At(migration, change.position).resolve(conn, Origin::Deltas) {
         Err(RunError::Unfit { .. } | RunError::Db(DbError::Unusable { .. })) => None,
         resolved => resolved?.values().cloned(),
     };
@@ -134,8 +74,7 @@ impl Repair {
         let Ok(migration) = Migration::parse(&row.text, Path::new(&row.id)) else {
             return Ok(None);
         };
-        // The triggers read no source, and those may be gone.
-        Ok(match resolve_begun(conn, &migration, &change, Origin::Deltas)? {
+        Ok(match resolve_begun(conn, &migration, &change)? {
             Some(target) if target.lacks_rule(conn)? => Some(Self { change, target: Some(target) }),
             _ => None,
         })
@@ -161,19 +100,28 @@ pub(crate) fn restore(conn: &Connection, db: &Path, options: &RunOptions) -> Res
     if !environment(conn)?.crsqlite {
         return Ok(false);
     }
+    db::marker::check_triggers(conn)?;
     let repairs = Repair::find_all(db)?;
     if repairs.is_empty() {
         return Ok(false);
     }
+    write_without_lease(db, options, |conn| repairs.iter().try_for_each(|one| one.apply(conn)))?;
+    Ok(true)
+}
 
+/// Runs `write` in a transaction on a new connection.
+pub(crate) fn write_without_lease(
+    db: &Path,
+    options: &RunOptions,
+    write: impl FnOnce(&Connection) -> Result<(), DbError>,
+) -> Result<()> {
     let mut conn = connect(db)?;
     let should_continue = || !options.cancel.load(Ordering::Relaxed);
     wake_agent(&conn, db, options.agent.as_deref(), &should_continue)?;
     AgentStart::new(db, &conn)?.wait();
     let tx = db::begin_unless(&mut conn, TransactionBehavior::Immediate, WHAT, &options.cancel)?;
-    repairs.iter().try_for_each(|repair| repair.apply(&tx))?;
-    tx.commit().doing(WHAT)?;
-    Ok(true)
+    write(&tx)?;
+    Ok(tx.commit().doing(WHAT)?)
 }
 
 /// As [`restore`], at the start of a job.

@@ -18,6 +18,7 @@ use crate::derived::kind::Write;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::notes::{note_schema, refused_schema};
 use crate::derived::kind::column::resolve::Resolved;
+use crate::derived::kind::column::rule::Stage;
 use crate::derived::kind::column::seed::Seeder;
 use crate::derived::kind::rows::{DrainedKeys, Input};
 use crate::job::error::{Result, RunError};
@@ -193,7 +194,7 @@ impl Sample {
             before = used_bytes(own)?;
         }
         if !is_generated {
-            let schema = note_schema(target) + &target.rule_triggers(true).sql();
+            let schema = note_schema(target) + &target.rule_triggers(&Stage::Open).sql();
             own.execute_batch(&schema).doing(what)?;
         }
         let state_bytes = used_bytes(own)?.saturating_sub(before);
@@ -281,10 +282,10 @@ impl Sample {
             )?,
             None => Records::default(),
         };
-        let unpublished = match target.layout.crsqlite().filter(|_| !is_published) {
-            Some(cr) => Publication { cr, table: &target.table, column: &target.column }
-                .count(&copy.conn)?,
-            None => Records::default(),
+        let unpublished = if target.layout.is_plain() || is_published {
+            Records::default()
+        } else {
+            Publication::new(target.table.clone(), &target.column).survey(&copy.conn)?.pending
         };
         Ok(Trial { measured, written, records, unpublished, failure })
     }

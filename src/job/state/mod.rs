@@ -12,7 +12,8 @@
 //! - `_dotfill_runner`: of the runner with that token: where and when its process began (see
 //!   `lease::owner`), the lease period that it keeps, and `rows_written` of the migration before it.
 //! - `_dotfill_orphaned`: columns whose record a schema tool has dropped (`repair.rs`).
-//! - `_dotfill_events`: transitions, with the wall clock time (for people; no logic reads it).
+//! - `_dotfill_events`: transitions, with the wall clock time for people. Some of them are the state
+//!   of a publication (`job/publication.rs`).
 //! - `_dotfill_samples`: how many rows were done at which time ([`Sample`]).
 //! - `_dotfill_dirty_<n>(id, kind, key columns, old key columns)`: keys noted by triggers, in the order of their rowids.
 //! - `_dotfill_user_<n>(key columns)`: keys whose target cell is a user's.

@@ -9,13 +9,14 @@ use crate::db::{DbError, Sql, definition, has_table, rows_of};
 
 /// How the names of the triggers end that keep the rule of ownership in a table of cr-sqlite. The
 /// last two are those of earlier releases.
-pub(crate) const RULE_TRIGGERS: [&str; 8] = [
+pub(crate) const RULE_TRIGGERS: [&str; 9] = [
     "raise_insert",
     "raise_update",
     "reset_replace",
     "reset_move",
     "reset_moved",
     "carry_move",
+    "outdate",
     "move",
     "reset",
 ];

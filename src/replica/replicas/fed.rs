@@ -137,6 +137,7 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
         MigrationRow::set_phase(conn, id, Phase::Closed, None)?;
         Ok(state::event(conn, id, "closed", "values came from deltas; triggers dropped")?)
     })?;
+    crate::derived::pipeline::rule::restore_for(job)?;
     Ok(rows)
 }
 

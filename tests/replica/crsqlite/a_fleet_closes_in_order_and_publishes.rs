@@ -5,6 +5,8 @@ use crate::crsqlite::fleet::{COLUMN, Scene, Service};
 
 const RECORDS: &str = "SELECT CAST(count(*) AS TEXT) FROM machines__crsql_clock \
                        WHERE col_name = 'owner' AND col_version > 0";
+const TRIGGERS: &str = "SELECT CAST(count(*) AS TEXT) FROM sqlite_schema \
+                        WHERE type = 'trigger' AND name GLOB '_dotfill*'";
 
 #[test]
 fn no_node_closes_before_all_have_derived_the_last_rows() {
@@ -44,6 +46,8 @@ fn a_publication_waits_for_every_node_and_moves_to_another_one() {
     scene.order(0, &["publish", "owner"]);
     let says = || scene.status(0, "owner").json["nodes"][0]["says"].to_string();
     scene.until("the wait", || says().contains("waiting for b"));
+    let forget = dotfill(&["forget", "owner", "--db", scene.nodes[0].db()]);
+    forget.expect_code(2).expect_words(&["publication is unfinished"]);
     scene.nodes[1].run("UPDATE machines SET owner = 'ann' WHERE id = 1", []);
     assert_eq!(scene.nodes[1].owner_version(1), Some(1), "premise: it would lose the tie");
     assert_eq!(scene.on_both(RECORDS), ["0", "1"]);
@@ -58,8 +62,28 @@ fn a_publication_waits_for_every_node_and_moves_to_another_one() {
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["ann,o-db"; 2]);
 
     scene.nodes[1].run("UPDATE machines SET owner = 'bob' WHERE id = 2", []);
-    assert_eq!(scene.nodes[1].owner_version(2), Some(3), "the trigger is back");
+    assert_eq!(scene.nodes[1].owner_version(2), Some(2), "above the published value");
+    assert_eq!(scene.on_both(TRIGGERS), ["0"; 2]);
     scene.command(0, &["publish", "owner"]).expect_code(0);
+}
+
+#[test]
+fn a_changed_source_is_a_warning_and_a_late_row_needs_anyway() {
+    for is_late in [false, true] {
+        let scene = Scene::new();
+        let _services = scene.start(COLUMN);
+        scene.command(0, &["close", "owner"]).expect_code(0);
+        scene.nodes[0].run("UPDATE machines SET app = 'mail' WHERE id = 2", []);
+        let mut words = vec!["publish", "owner"];
+        if is_late {
+            scene.nodes[0].run("INSERT INTO machines (id, app) VALUES (3, 'late')", []);
+            scene.command(0, &words).expect_code(1).expect_words(&["row (3)", "--anyway"]);
+            words.push("--anyway");
+        }
+        scene.command(0, &words).expect_code(0).expect_words(&["changed in 1 of"]);
+        assert_eq!(scene.on_both(RECORDS), [if is_late { "3" } else { "2" }; 2]);
+        assert_eq!(scene.on_both("SELECT owner FROM machines WHERE id = 2"), ["o-db"; 2]);
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::common::{Output, Records, Replica, corrosion_tables, dotfill, merge, merge_both_ways};
-use crate::crsqlite::scenario::{CLOSED_TRIGGERS, CRSQL_TRIGGERS, DERIVE, Pair, command, triggers};
+use crate::crsqlite::scenario::{CRSQL_TRIGGERS, DERIVE, FED_TRIGGERS, Pair, command, triggers};
 
 /// `dotfill export ID --db FROM --deltas DIR --json`.
 #[track_caller]
@@ -85,7 +85,7 @@ fn and_is_equal_then() {
     assert_eq!(digest(&new), digest(&pair.a));
     assert_eq!(digest(&new), digest(&pair.b));
     command("verify", "machines-owner", &new).expect_code(0);
-    assert_eq!(triggers(&new), CLOSED_TRIGGERS, "nothing is noted any more");
+    assert_eq!(triggers(&new), FED_TRIGGERS, "nothing is noted any more");
     let status = dotfill(&["status", "--db", new.db(), "--json"]).expect_code(0);
     assert_eq!(status.json["migrations"][0]["phase"], "applied");
     dotfill(&["doctor", "--db", new.db(), "--json"]).expect_code(0);

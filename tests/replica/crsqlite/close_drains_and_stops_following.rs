@@ -1,12 +1,12 @@
 //! `close`: the last drain, the last proof, and no trigger left that marks rows.
 
 use crate::common::{Records, dotfill, merge_both_ways};
-use crate::crsqlite::scenario::{CLOSED_TRIGGERS, DERIVE, Pair, command, triggers};
+use crate::crsqlite::scenario::{CRSQL_TRIGGERS, DERIVE, Pair, command, triggers};
 
 #[test]
 fn on_both_replicas() {
     let pair = Pair::filled(DERIVE);
-    assert!(triggers(&pair.a).len() > CLOSED_TRIGGERS.len(), "following while open");
+    assert!(triggers(&pair.a).len() > CRSQL_TRIGGERS.len(), "following while open");
     pair.a.run("UPDATE machines SET app = 'moved' WHERE id = 1", []);
     pair.a.run("UPDATE machines SET owner = 'mine' WHERE id = 2", []);
     pair.b.run("INSERT INTO machines(id, app) VALUES (101, 'late')", []);
@@ -15,7 +15,7 @@ fn on_both_replicas() {
         let before = Records::of(replica);
         command("close", &pair.migration, replica).expect_code(0);
         before.assert_none_created(replica);
-        assert_eq!(triggers(replica), CLOSED_TRIGGERS);
+        assert_eq!(triggers(replica), CRSQL_TRIGGERS);
     }
     pair.assert_equal(&[(2, Some("mine"))]);
     let sent = merge_both_ways(&pair.a, &pair.b);

@@ -112,6 +112,13 @@ fn two_replicas_of_0_16_derive_the_same_and_users_win() {
     }
     a.dotfill(&["verify", "--against", &b.db], DERIVE).expect_code(0);
     a.dotfill(&["close"], DERIVE).expect_complete();
+    let raised = a.sql(
+        "DELETE FROM machines__crsql_clock WHERE col_name = 'owner' AND key = 2;
+         UPDATE machines SET owner = NULL WHERE id IN (2, 4); DELETE FROM machines WHERE id = 1;
+         INSERT INTO machines (id) VALUES (6);
+         SELECT count(*) FROM crsql_changes WHERE cid = 'owner' AND col_version = 2",
+    );
+    assert_eq!(raised.trim(), "2", "the closed column's triggers raise both updates");
     b.dotfill(&["rollback"], DERIVE).expect_complete();
     assert_eq!(b.owners(), "A");
 }

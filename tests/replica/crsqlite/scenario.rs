@@ -66,9 +66,8 @@ pub fn triggers(replica: &Replica) -> Vec<String> {
 pub const CRSQL_TRIGGERS: [&str; 3] =
     ["machines__crsql_dtrig", "machines__crsql_itrig", "machines__crsql_utrig"];
 
-/// The triggers on `machines` from `close` until `forget`.
-pub const CLOSED_TRIGGERS: [&str; 6] = [
-    "_dotfill_1_carry_move",
+/// The triggers on `machines` of a replica that has applied deltas, until `close`.
+pub const FED_TRIGGERS: [&str; 5] = [
     "_dotfill_1_raise_insert",
     "_dotfill_1_raise_update",
     CRSQL_TRIGGERS[0],

@@ -1,4 +1,4 @@
-//! `publish`: one record for each row, once, at the operator's pace, and never over a user's write.
+//! `publish`: one record for each value, once, at the operator's pace, and never over a user's write.
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,7 @@ const RECORDS: &str =
 
 fn closed(rows: u32) -> Scene {
     let scene = Scene::new(2, rows, OWNER);
-    for on in 0..2 {
-        scene.command("run", on, &["--derive", "--close"]).expect_complete();
-    }
+    scene.close_everywhere();
     scene
 }
 
@@ -27,19 +25,19 @@ fn as_plan_says_and_once_although_it_is_killed_and_continued_elsewhere() {
     scene.command("close", 1, &[]).expect_complete();
     let counted = scene.command("plan", 0, &["--replicas", "3"]).expect_code(0).json;
     assert_eq!(estimate["publication"], counted["publication"]);
-    assert_eq!(counted["publication"]["change_records"], 10_000);
+    assert_eq!(counted["publication"]["change_records"], 9_999, "row 5 derives NULL");
 
     let library = extension().to_str().unwrap();
     let running = scene.start("publish", 0, &["--crsqlite", library, "--rows-per-second", "500"]);
     eventually("some records exist", || scene.replica(0).count(RECORDS) > 0);
     running.kill();
     let first = scene.replica(0).count(RECORDS);
-    assert!(first < 10_000);
+    assert!(first < 9_999);
     let sent = scene.replicate();
 
     let rest = scene.with_extension("publish", 1, &[]).expect_complete();
-    assert_eq!(rest.json["change_records_written"], 10_000 - first);
-    assert_eq!(sent + scene.replicate(), 10_000);
+    assert_eq!(rest.json["change_records_written"], 9_999 - first);
+    assert_eq!(sent + scene.replicate(), 9_999);
     let again = scene.with_extension("publish", 0, &[]).expect_complete();
     assert_eq!(again.counter("change_records_written"), 0);
 
@@ -59,7 +57,7 @@ fn in_small_transactions_within_the_rate() {
     let stopped = scene.with_extension("publish", 0, &flags).expect_code(4);
     assert!(began.elapsed() > Duration::from_secs(1));
     assert_eq!(stopped.counter("change_records_written"), 245);
-    assert_eq!(stopped.counter("rows_left"), 55);
+    assert_eq!(stopped.counter("rows_left"), 54);
 
     let largest = "SELECT max(seq) + 1 FROM t__crsql_clock WHERE col_name = 'owner'";
     assert_eq!(scene.replica(0).count(largest), 7);
@@ -98,7 +96,7 @@ fn writes_that_are_on_their_way_win_and_a_new_replica_gets_everything() {
     // cr-sqlite has never seen this row.
     scene.on(0, "SELECT crsql_internal_sync_bit(1); INSERT INTO t VALUES (20, '', 0, 'o0')");
     let published = scene.with_extension("publish", 0, &[]).expect_complete();
-    assert_eq!(published.counter("change_records_written"), 9);
+    assert_eq!(published.counter("change_records_written"), 8);
 
     scene.replicate();
     let owners = "SELECT group_concat(ifnull(owner, '-'), ' ') FROM t";

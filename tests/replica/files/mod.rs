@@ -2,11 +2,14 @@
 
 mod a_file_is_derived;
 mod a_file_says_that_it_is_derived;
+mod a_finished_migration_fails_no_statement;
+mod a_publication_delivers_every_value;
 mod derived_values_are_published;
 mod half_a_row_waits;
 mod later_versions_are_refused;
 mod nothing_destroys_the_only_copy;
 mod other_writes_run_once;
+mod publications_of_2026_12_6_continue;
 mod random_derived_files_end_equal;
 mod random_writes_keep_their_owner;
 mod scene;

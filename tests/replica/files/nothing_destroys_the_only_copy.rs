@@ -33,7 +33,7 @@ fn a_file_waits_for_the_steps_that_remain() {
     let of_sources = [
         DROP,
         "ALTER TABLE t DROP n",
-        "ALTER TABLE T RENAME config TO settings",
+        "ALTER TABLE T RENAME config TO settings; ALTER TABLE t DROP settings",
         &rebuild,
         &edit_schema("config", "settings"),
         "SELECT crsql_as_table('t'); DROP TABLE t",
@@ -64,6 +64,21 @@ fn a_file_waits_for_the_steps_that_remain() {
     scene.assert_everywhere(APPS, "Web1,Web2,Web3");
     scene.command("forget", 0, &[]).expect_code(0);
     scene.other_file("run", "next.sql", of_target[1], &[]).expect_complete();
+}
+
+#[test]
+fn a_closed_columns_source_can_be_renamed_and_stays_guarded() {
+    let scene = Scene::new(1, 3, APP);
+    scene.close_everywhere();
+    let rename = "ALTER TABLE t RENAME config TO settings";
+    scene.other_file("run", "rename.sql", rename, &[]).expect_complete();
+    let refused = scene.other_file("run", "next.sql", "ALTER TABLE t DROP settings", &[]);
+    refused.expect_code(2).expect_words(&["3 of its values"]);
+    scene.other_file("rollback", "rename.sql", rename, &[]).expect_complete();
+    scene
+        .other_file("run", "next.sql", DROP, &[])
+        .expect_code(2)
+        .expect_words(&["3 of its values"]);
 }
 
 /// A folder cannot `forget` its file, because it would then run it again.

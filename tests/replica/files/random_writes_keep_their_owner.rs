@@ -1,7 +1,8 @@
 //! Random histories of one derived column on three replicas, from the fill to the publication.
 //!
 //! The oracle knows no versions. It records what users wrote and what each writer had received. A
-//! cell must end with one of its latest writes, or with the derived value if it has none.
+//! cell must end with one of its latest writes, or with the derived value if it has none. That also
+//! holds for replicas without dotfill that were cut off at some moment, like a restored backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +32,8 @@ struct History {
     writes: Vec<Write>,
     received: [BTreeSet<usize>; 3],
     closed: BTreeSet<usize>,
+    /// Replicas that have received the writes up to some moment, and nothing since.
+    backups: Vec<Replica>,
     /// Makes keys and values unique.
     count: usize,
     story: Vec<String>,
@@ -58,6 +61,7 @@ impl History {
             writes: Vec::new(),
             received: Default::default(),
             closed: BTreeSet::new(),
+            backups: Vec::new(),
             count: 100,
             story: vec![format!("seed {seed}: {file}")],
         }
@@ -66,10 +70,11 @@ impl History {
     fn steps(&mut self, count: usize) {
         for _ in 0..count {
             let on = self.dice.below(3);
-            match self.dice.below(20) {
+            match self.dice.below(22) {
                 0..=11 => self.write(on),
                 12..=16 => self.sync(on),
                 17 => self.change_schema(on),
+                18 | 19 => self.back_up(on),
                 _ => self.catch_up(on),
             }
         }
@@ -94,6 +99,13 @@ impl History {
             2 | 3 if has_old_clients => {
                 let sql = format!("REPLACE INTO t (id, n) VALUES ({key}, {fresh})");
                 (sql, is_users.then(|| (key, self.default.to_owned())))
+            }
+            2 if self.closed.len() == 3 => {
+                let sql = format!(
+                    "REPLACE INTO t (id, n, owner) VALUES ({key}, {fresh}, {})",
+                    self.default
+                );
+                (sql, Some((key, self.default.to_owned())))
             }
             4 if has_old_clients => (format!("UPDATE t SET n = {fresh} WHERE id = {key}"), None),
             5 if has_old_clients || is_closed => {
@@ -140,6 +152,15 @@ impl History {
         let theirs = self.received[from].clone();
         self.received[on].extend(theirs);
         self.story.push(format!("{on} fetches from {from}"));
+    }
+
+    fn back_up(&mut self, on: usize) {
+        let replica = self.scene.replica(on);
+        let sql: String = replica.value("SELECT sql FROM sqlite_schema WHERE name = 't'", []);
+        let backup = Replica::with_tables(&sql, &["t"]);
+        merge(&replica, &backup);
+        self.story.push(format!("backup {} of {on}", self.backups.len()));
+        self.backups.push(backup);
     }
 
     fn fetch_everywhere(&mut self) {
@@ -196,8 +217,18 @@ impl History {
         for flags in [&["--stage", "40", "--records-per-transaction", "1"][..], &[]] {
             let on = self.dice.below(3);
             self.story.push(format!("{on}: dotfill publish {flags:?}"));
+            let defaults = format!(
+                "SELECT pk, db_version FROM crsql_changes WHERE cid = 'owner' AND quote(val) = quote({})",
+                self.default
+            );
+            let before = self.scene.replica(on).rows(&defaults, []);
             let output = self.scene.with_extension("publish", on, flags);
             assert!(output.code == 0 || output.code == 4 && !flags.is_empty(), "{output:?}");
+            assert_eq!(
+                self.scene.replica(on).rows(&defaults, []),
+                before,
+                "a default was published"
+            );
             self.steps(8);
         }
     }
@@ -242,11 +273,15 @@ fn through_closes_schema_changes_and_a_publication() {
         history.fetch_everywhere();
         history.judge();
 
-        let definition = "SELECT sql FROM sqlite_schema WHERE name = 't'";
-        let definition: String = history.scene.replica(0).value(definition, []);
-        let newcomer = Replica::with_tables(&definition, &["t"]);
-        merge(&history.scene.replica(1), &newcomer);
-        let rows = newcomer.rows("SELECT * FROM t ORDER BY 1", []);
-        assert_eq!(rows, history.scene.rows(0), "a new replica:\n{}", history.story.join("\n"));
+        history.back_up(1);
+        let story = history.story.join("\n");
+        for (number, backup) in history.backups.iter().enumerate() {
+            merge(&history.scene.replica(1), backup);
+            assert_eq!(
+                cells(backup),
+                cells(&history.scene.replica(0)),
+                "backup {number}:\n{story}"
+            );
+        }
     }
 }

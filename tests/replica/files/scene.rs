@@ -109,6 +109,13 @@ impl Scene {
         }
     }
 
+    #[track_caller]
+    pub fn close_everywhere(&self) {
+        for on in 0..self.replicas {
+            self.command("run", on, &["--derive", "--close"]).expect_complete();
+        }
+    }
+
     /// Merges each replica into each other one; returns how many records were sent.
     pub fn replicate(&self) -> u64 {
         let all: Vec<Replica> = (0..self.replicas).map(|on| self.replica(on)).collect();

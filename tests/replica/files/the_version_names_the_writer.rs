@@ -72,9 +72,11 @@ fn with_any_key_and_conflict_clause_whichever_trigger_fires_first() {
 
         let raised = "SELECT count(*) FROM crsql_changes WHERE cid = 'owner' AND col_version > 1 \
                       AND db_version > 0";
-        assert_eq!(replica.count(raised), 40, "{columns} after {verb}");
+        // After `close`, the insert of a new row keeps version 1.
+        let wanted = if verb == "run" { 40 } else { 30 };
+        assert_eq!(replica.count(raised), wanted, "{columns} after {verb}");
         merge(&replica, &other);
-        assert_eq!(other.count(raised), 40, "{columns} after {verb}");
+        assert_eq!(other.count(raised), wanted, "{columns} after {verb}");
         assert_eq!(other.count("SELECT count(*) FROM t"), 109, "{columns} after {verb}");
     }
 }
@@ -148,16 +150,18 @@ fn any_command_restores_the_triggers_and_forget_removes_them() {
         "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_*' AND type = 'trigger'";
     close_everywhere(&scene);
     scene.doctor(0).expect_code(0);
-    for (verb, flags) in [("close", &[][..]), ("run", &["--close"]), ("publish", &[])] {
-        scene.rebuild(0);
-        assert_eq!(scene.replica(0).count(triggers), 0);
-        scene.with_extension(verb, 0, flags).expect_complete();
-        assert_eq!(scene.replica(0).count(triggers), 3, "{verb}");
+    let half = ["--stage", "50", "--records-per-transaction", "1"];
+    for (verb, flags, code) in
+        [("close", &[][..], 0), ("run", &["--close"], 0), ("publish", &half, 4)]
+    {
+        scene.on(0, "DROP TRIGGER _dotfill_1_raise_update");
+        scene.with_extension(verb, 0, flags).expect_code(code);
+        assert_eq!(scene.replica(0).count(triggers), 4, "{verb}");
     }
 
     scene.on(0, &alter("ALTER TABLE t DROP COLUMN n"));
     scene.on(0, "UPDATE t SET owner = 'ann' WHERE id = 1");
-    scene.command("forget", 0, &[]).expect_complete();
+    scene.command("forget", 0, &["--anyway"]).expect_complete();
     assert_eq!(scene.replica(0).count(triggers), 0);
 }
 
@@ -166,13 +170,14 @@ fn writes_succeed_after_the_application_has_renamed_the_key() {
     let scene = filled();
     scene.command("close", 1, &[]).expect_complete();
     scene.on_all(&alter("ALTER TABLE t RENAME id TO k"));
+    // cr-sqlite has created its clock table again, and has given every value version 1.
     scene.on_all(
         "INSERT INTO t (k) VALUES (20); INSERT INTO t (k, owner) VALUES (21, 'ann');
          UPDATE t SET owner = 'bo' WHERE k = 1; UPDATE t SET k = 22 WHERE k = 2",
     );
     let raised = "SELECT group_concat(val) FROM (SELECT val FROM crsql_changes \
                   WHERE cid = 'owner' AND col_version > 1 AND val || '' < 'o' ORDER BY val || '')";
-    scene.assert_everywhere(raised, "ann,bo");
+    assert_eq!([0, 1].map(|on| scene.replica(on).value::<String>(raised, [])), ["ann,bo", "bo"]);
     scene.assert_everywhere(&owner(22).replace("id", "k"), "'o2'");
 }
 

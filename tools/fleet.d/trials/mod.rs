@@ -11,6 +11,7 @@ mod joiner;
 mod proof;
 mod publication;
 mod random;
+mod restored;
 mod rollout;
 mod scene;
 mod services;
@@ -51,6 +52,7 @@ const TRIALS: &[Trial] = &[
     ("a SQL file on one node reaches all, once, and is rolled back", statement::file),
     ("a SQL file is derived on every node, without change records", derived_file::file),
     ("a column goes from a canary to its publication, under writes", publication::story),
+    ("a node restored from a backup older than the fill gets every value", restored::node),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];
 

@@ -60,7 +60,11 @@ impl Drop for Services {
 
 /// A fleet whose schema files have what `dotfill schema` prints, and its services, which are to be started.
 pub fn scene(options: &Options, rows: u64, migration: &str) -> Outcome<(Fleet, Services)> {
-    let mut fleet = Fleet::loaded(options, rows)?;
+    scene_on(Fleet::loaded(options, rows)?, migration)
+}
+
+/// As [`scene`], for a fleet that is running.
+pub fn scene_on(mut fleet: Fleet, migration: &str) -> Outcome<(Fleet, Services)> {
     std::fs::write(&fleet.migration, migration)?;
     let printed = program::run(&fleet, &fleet.nodes[0], "schema", &[])?.expect(0)?.stdout;
     let beats = "CREATE TABLE beats (id INTEGER NOT NULL PRIMARY KEY);\n";

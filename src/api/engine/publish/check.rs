@@ -1,27 +1,25 @@
-//! What `publish` refuses before it writes a record.
+//! What `publish` refuses.
 
 use rusqlite::Connection;
 
 use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
-use crate::db::crdt::{environment, reader};
-use crate::db::quote::ident;
-use crate::derived::kind::column::late::Late;
-use crate::derived::kind::resolve::{Origin, known_environment};
-use crate::derived::pipeline::rule::{DerivedColumn, derived_columns, resolve_begun};
-use crate::job::Job;
+use crate::db::crdt::crsqlite::publication::{Publication, Survey};
+use crate::db::crdt::environment;
+use crate::derived::kind::resolve::known_environment;
 use crate::job::error::{Result, RunError};
 use crate::job::known::check_same;
 use crate::job::state::{MigrationRow, Phase};
+use crate::job::{Job, publication};
 use crate::migration::Migration;
 
 /// Returns the columns to publish. Refuses a migration that has none, or is not closed.
-pub(super) fn columns(conn: &Connection, migration: &Migration) -> Result<Vec<DerivedColumn>> {
+pub(super) fn columns(conn: &Connection, migration: &Migration) -> Result<Vec<Publication>> {
     let id = migration.id.as_str();
     let row = MigrationRow::read(conn, id)?;
     row.as_ref().map_or(Ok(()), |row| check_same(row, migration))?;
     known_environment(conn)?;
 
-    let columns = DerivedColumn::all(conn, id)?;
+    let columns = publication::columns(conn, id)?;
     if columns.is_empty() {
         return Err(RunError::refused(
             id,
@@ -43,41 +41,15 @@ pub(super) fn columns(conn: &Connection, migration: &Migration) -> Result<Vec<De
     Ok(columns)
 }
 
-/// Refuses to publish an empty cell over the value that other replicas may have derived, and warns
-/// of values whose sources have changed. A replica that lacks the sources cannot tell either.
-pub(super) fn values(job: &Job<'_>) -> Result<()> {
+/// Refuses a publication that would lack the values of late rows.
+pub(super) fn late_rows(job: &Job<'_>, survey: &Survey) -> Result<()> {
     let id = job.id();
-    let mut conn = reader(&job.db)?;
-    for change in derived_columns(&conn, id)? {
-        let Some(column) = resolve_begun(&mut conn, job.migration, &change, Origin::Rows)? else {
-            continue;
-        };
-        let count = |late| column.count_late(&conn, late, &job.options.cancel);
-        let stale = count(Late::Stale)?;
-        if stale == 0 {
-            continue;
-        }
-
-        let name = format!("{}.{}", ident(&change.table), ident(&change.column));
-        let empty = if job.options.sql.anyway { 0 } else { count(Late::Empty)? };
-        if empty > 0 {
-            return Err(RunError::refused(
-                id,
-                format!(
-                    "{name} is empty in {empty} of the rows that were written or arrived after it \
-                     was closed here, and publishing would empty those cells on every replica"
-                ),
-                format!(
-                    "publish on a replica that has the values, or derive them here: `dotfill \
-                     forget {id} --db FILE`, then run the file with --close; if they are meant to \
-                     be empty, add --anyway"
-                ),
-            ));
-        }
-        job.monitor.warn(&format!(
-            "the sources of {name} have changed in {stale} of the rows since the migration was \
-             closed here; their values are published as they are"
-        ));
-    }
-    Ok(())
+    let Some(problem) = survey.describe_missing().filter(|_| !job.options.sql.anyway) else {
+        return Ok(());
+    };
+    let remedy = format!(
+        "publish on a replica that has the values, or derive them here: `dotfill forget {id} --db \
+         FILE --anyway`, then run the file with --close; or add --anyway to publish without them"
+    );
+    Err(RunError::refused(id, problem, remedy))
 }

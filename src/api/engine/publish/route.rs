@@ -34,6 +34,17 @@ impl Route {
         Ok(Self::Extension)
     }
 
+    /// Waits until the next batch may be written. Returns how many records it may have.
+    pub fn wait_for_turn(&self, job: &mut Job<'_>) -> Result<u64> {
+        let by_time = job.turn()?;
+        let rows = match self {
+            Self::Extension => by_time,
+            // The time of a request does not tell how long the agent held the lock.
+            Self::Agent(_) => job.pace.budget().rows,
+        };
+        Ok(rows.min(job.pace.tuning().records_per_transaction).max(1))
+    }
+
     /// Executes one statement in a transaction of its own. Its value is the number of changed rows.
     pub fn execute(&self, job: &mut Job<'_>, sql: &str) -> Result<Committed<u64>> {
         let agent = match self {

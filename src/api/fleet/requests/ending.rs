@@ -4,12 +4,12 @@ use super::Judge;
 use crate::api::fleet::orders::{End, Wanted};
 use crate::api::fleet::view::{Fleet, name_some};
 use crate::compat::Release;
-use crate::db::cluster::{Milestone, Report};
+use crate::db::cluster::Report;
 use crate::db::crdt::corrosion::live_members;
 use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
 use crate::db::crdt::environment;
-use crate::derived::pipeline::rule::derived_columns;
 use crate::job::error::Result;
+use crate::job::publication::{self, derived_columns};
 use crate::job::state::{Mode, Phase};
 use crate::job::throttle::{Limits, Tuning};
 use crate::replica::epoch::site;
@@ -112,8 +112,9 @@ impl Judge<'_> {
         )
     }
 
-    /// Makes this node the publisher. That also moves an unfinished publication here.
-    pub(super) fn publish(&self, limits: Limits) -> Result<Wanted> {
+    /// Makes this node the publisher. That also moves an unfinished publication here, and repeats a
+    /// finished one if this node `has_more` to send.
+    pub(super) fn publish(&self, limits: Limits, anyway: bool, has_more: bool) -> Result<Wanted> {
         let conn = self.cluster.reader()?;
         let mut wanted = self.wanted().clone();
         wanted.limits.0.extend(limits.0);
@@ -121,8 +122,8 @@ impl Judge<'_> {
             crate::job::ask::check(&conn, &sql)?;
         }
         if wanted.publisher.is_none() {
-            self.check_may_publish()?;
-        } else if self.fleet.is_done() {
+            self.check_may_publish(anyway)?;
+        } else if self.fleet.is_done() && !has_more {
             return Ok(wanted);
         }
         if !environment(&conn)?.site_versions {
@@ -136,19 +137,17 @@ impl Judge<'_> {
             return self.refuse("this node takes no part in it, and so cannot publish it", remedy);
         };
         wanted.publisher = Some(node.to_owned());
+        wanted.publish_anyway = anyway;
         Ok(wanted)
     }
 
-    fn check_may_publish(&self) -> Result<()> {
+    fn check_may_publish(&self, anyway: bool) -> Result<()> {
         let is_open = |report: &Report| report.phase != Phase::Closed.as_str();
         if self.wanted().end != Some(End::Close) || self.find(is_open).is_some() {
             let remedy = format!("first run `{}`", self.hints.command("close", &[]));
             return self.refuse("it is not closed on every node", remedy);
         }
 
-        let Some(node) = self.find(|report| !Milestone::Closed.is_reached_by(report)) else {
-            return Ok(());
-        };
         let conn = self.cluster.reader()?;
         if Phase::of(&conn, self.id)?.is_some() && derived_columns(&conn, self.id)?.is_empty() {
             return self.refuse(
@@ -156,12 +155,17 @@ impl Judge<'_> {
                 "`dotfill forget` on each node ends it",
             );
         }
+        let milestone = publication::needed_milestone(&conn, self.id)?;
+        let Some(node) = self.find(|report| !anyway && !milestone.is_reached_by(report)) else {
+            return Ok(());
+        };
         self.refuse(
             format!(
                 "node {node} runs an earlier release or has forgotten the migration, so a \
                  publication could overwrite what users write there"
             ),
-            "upgrade dotfill on that node and restart its service, or run the migration there again",
+            "upgrade dotfill on that node and restart its service, or run the migration there \
+             again; --anyway publishes beside a node that has forgotten it",
         )
     }
 }

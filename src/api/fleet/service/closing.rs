@@ -22,18 +22,17 @@ use super::Node;
 use super::job::{Job, State};
 use super::plan::Next;
 use crate::api::engine::{self, LookOptions};
-use crate::api::fleet::orders::End;
+use crate::api::fleet::orders::{End, Wanted};
 use crate::api::fleet::view::name_some;
 use crate::db::DbError;
 use crate::db::cluster::Report;
 use crate::db::crdt::positions::{Position, Present};
 use crate::db::crdt::reader;
 use crate::derived::kind::Schema;
-use crate::derived::kind::column::late::Late;
 use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
-use crate::derived::pipeline::rule::{self, derived_columns};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Quiet;
+use crate::job::publication::{self, derived_columns};
 use crate::job::state::{ChangeRow, Mode, Phase, rows_dirty};
 use crate::migration::Migration;
 use crate::replica::epoch::{is_left, sets_in, site};
@@ -106,7 +105,7 @@ impl Node<'_> {
             return Ok(Next::Nothing);
         }
         if state.order.wanted.publisher.is_some() && state.attempt.closing.is_none() {
-            rule::restore(conn, self.db, self.options)?;
+            self.begin_publication(conn, &job.id)?;
         }
         Self::record_position(job, conn, state, Phase::Closed)?;
 
@@ -134,8 +133,11 @@ impl Node<'_> {
         state: &State,
     ) -> Result<Option<String>> {
         let peers = self.peers(conn, id)?;
-        match names(&peers, |peer| !is_closed(peer)) {
-            Some(names) => Ok(Some(format!("waiting for {names} to close"))),
+        if let Some(names) = names(&peers, |peer| !is_closed(peer)) {
+            return Ok(Some(format!("waiting for {names} to close")));
+        }
+        match self.unprotected_peer(conn, id, state, &peers)? {
+            Some(problem) => Ok(Some(problem)),
             // Later writes change the hash of a position that was reached.
             None if state.attempt.has_checked_all() => Ok(None),
             None => missing_writes(conn, id, state, &peers),
@@ -194,8 +196,14 @@ pub(super) struct LateRows {
 
 impl LateRows {
     /// Checks a closed migration. One whose source columns were dropped since has no late rows.
-    pub fn find(db: &Path, migration: &Migration, options: &LookOptions) -> Result<Self> {
-        match Self::count(db, migration, options) {
+    /// Once it is to be published, a cell keeps its value when its source changes.
+    pub fn find(
+        db: &Path,
+        migration: &Migration,
+        wanted: &Wanted,
+        options: &LookOptions,
+    ) -> Result<Self> {
+        match Self::count(db, migration, wanted, options) {
             Err(
                 RunError::Unfit { .. }
                 | RunError::Refused { .. }
@@ -205,7 +213,12 @@ impl LateRows {
         }
     }
 
-    fn count(db: &Path, migration: &Migration, options: &LookOptions) -> Result<Self> {
+    fn count(
+        db: &Path,
+        migration: &Migration,
+        wanted: &Wanted,
+        options: &LookOptions,
+    ) -> Result<Self> {
         let mut conn = reader(db)?;
         let verified = engine::verify(db, migration, options, &Quiet)?;
         let mut late = Self::default();
@@ -213,19 +226,24 @@ impl LateRows {
             let resolved = At(migration, change.position).resolve(&mut conn, Origin::Rows)?;
             // After closing, only clock rows tell a managed cell from a user's.
             let ResolvedChange::Values(subject) = resolved else { continue };
-            if !subject.is_replicated() {
+            let is_published =
+                wanted.publisher.is_some() && publication::is_derived_column(&change);
+            if !subject.is_replicated() || (is_published && wanted.publish_anyway) {
                 continue;
             }
             let is_change = |one: &&engine::ChangeVerdict| {
                 (one.table.as_str(), one.column.as_str()) == (&subject.table().name, subject.name())
             };
-            late.stale +=
-                verified.changes.iter().find(is_change).map_or(0, |one| one.rows_different);
+            late.stale += if is_published {
+                publication::of_change(&conn, &change)?.survey(&conn)?.missing.count
+            } else {
+                verified.changes.iter().find(is_change).map_or(0, |one| one.rows_different)
+            };
             if let Some(mut column) =
                 subject.as_column().filter(|_| change.strategy.writes_cells()).cloned()
             {
                 column.load_state(&change);
-                late.stale += column.count_late(&conn, Late::Inserted, &options.cancel)?;
+                late.stale += column.count_late(&conn, &options.cancel)?;
             }
         }
         for set in sets_in(&conn, migration)?.iter().filter(|set| set.mode.mode == Mode::CompactOld)
@@ -236,9 +254,13 @@ impl LateRows {
     }
 
     /// The failure that a node reports for them.
-    pub fn describe(self, id: &str, db: &Path) -> Option<String> {
+    pub fn describe(self, id: &str, db: &Path, wanted: &Wanted) -> Option<String> {
         let forget = crate::api::inspect::doctor::shell::dotfill("forget", id, db);
-        let ends = format!("if that is intended, `{forget}` on this node ends the check");
+        let ends = if wanted.publisher.is_some() {
+            "`fleet publish --anyway` publishes without them".to_owned()
+        } else {
+            format!("if that is intended, `{forget}` on this node ends the check")
+        };
         match self {
             Self { has_old_form: true, .. } => Some(format!(
                 "old clients wrote the old form after the migration was closed, and nothing translates it; \

@@ -213,10 +213,10 @@ impl Node<'_> {
             None
         } else if is_due {
             let since = last.and_then(|last| last.failing_since).unwrap_or_else(Instant::now);
-            let late = memory
-                .checks
-                .run(|| LateRows::find(self.db, migration, &Self::look_options(job)))?;
-            let failure = late.describe(&job.id, self.db);
+            let late = memory.checks.run(|| {
+                LateRows::find(self.db, migration, &state.order.wanted, &Self::look_options(job))
+            })?;
+            let failure = late.describe(&job.id, self.db, &state.order.wanted);
             let check = Check { mark, failing_since: failure.is_some().then_some(since) };
             if memory.last_check.insert(check).is_too_early(conn)? && reported.is_none() {
                 return Ok(());

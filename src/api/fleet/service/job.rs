@@ -9,9 +9,10 @@ use rusqlite::Connection;
 
 use crate::api::fleet::orders::{End, Order, REMOVED};
 use crate::api::fleet::view::DIGEST_DIGITS;
-use crate::db::cluster::{Cadence, Refusing, Report, RowDigests};
+use crate::db::cluster::{Cadence, Milestone, Refusing, Report, RowDigests};
 use crate::db::crdt::positions::Position;
 use crate::db::{DbError, hex};
+use crate::job::publication::needed_milestone;
 use crate::job::state::{CohortRule, MigrationRow, ModeRow, Phase};
 use crate::migration::Migration;
 
@@ -246,6 +247,14 @@ impl Job {
                 whole => whole.clone(),
             };
             state.attempt.closing = Phase::named(&answer.phase).zip(closing);
+            // A position counts for a publication only if the present triggers existed by then.
+            let is_publishing = state.order.wanted.publisher.is_some() && !answer.published;
+            if is_publishing
+                && !answer.version_3
+                && needed_milestone(conn, id)? == Milestone::Protected
+            {
+                state.attempt.closing = None;
+            }
             if was_closed {
                 state.keep_digests_of(last);
             }

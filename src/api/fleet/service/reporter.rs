@@ -11,9 +11,9 @@ use super::plan::next_step;
 use super::positions::Audience;
 use crate::api::fleet::orders::{End, REMOVED, refusing};
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
-use crate::db::cluster::{Answer, Brief, FORMAT, Report};
-use crate::derived::pipeline::rule::derived_columns;
+use crate::db::cluster::{Answer, Brief, FORMAT, Milestone, Report};
 use crate::job::error::Result;
+use crate::job::publication::{self, derived_columns};
 use crate::job::state::{ClosedObjects, Phase};
 use crate::replica::epoch::{expand_ack, site};
 
@@ -21,6 +21,8 @@ use crate::replica::epoch::{expand_ack, site};
 const MESSAGE_BYTES_MAX: usize = 800;
 /// How long following must run again before its last error no longer counts.
 const RECOVERED_AFTER: Duration = Duration::from_secs(3);
+/// What a node says whose publication no order completes.
+const UNFINISHED: &str = "its publication is unfinished; `dotfill publish` there completes it";
 
 impl Node<'_> {
     /// Sends this node's report if the other nodes need it.
@@ -75,8 +77,10 @@ impl Node<'_> {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 100")]
         let percent =
             status.as_ref().map_or(if is_closed { 100 } else { 0 }, |it| it.percent as u8);
+        let is_publishing = done && is_closed && publication::is_under_way(conn, &job.id)?;
         let says = failure
             .clone()
+            .or_else(|| is_publishing.then(|| UNFINISHED.to_owned()))
             .unwrap_or_else(|| shorten(says(state, local.as_ref(), status.as_ref(), done)));
         let (updated_at, is_brief) = (jiff::Timestamp::now().as_second(), audience.reads_brief());
 
@@ -95,6 +99,9 @@ impl Node<'_> {
             rule,
             derived: rule && state.attempt.has_derived && !is_closed,
             published: state.attempt.is_published,
+            version_3: rule
+                && is_closed
+                && publication::needed_milestone(conn, &job.id)? == Milestone::Protected,
             rows: state.rows.clone().filter(|_| local.is_some()),
             flags: self.flags.clone(),
             brief: is_brief.then(|| Brief(updated_at, percent, says.clone())),

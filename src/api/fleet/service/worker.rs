@@ -116,14 +116,14 @@ impl Node<'_> {
     }
 
     /// The options of a job that the service can interrupt, with the order's present limits.
-    fn run_options(&self, job: &Job) -> RunOptions {
+    pub(super) fn run_options(&self, job: &Job) -> RunOptions {
         let asked = Some(job.state.lock().order.wanted.limits.clone());
         RunOptions { cancel: Arc::clone(&job.wake), asked, ..self.options.clone() }
     }
 
     /// The same for a step whose order the nodes have agreed on. Their positions say more than a
     /// job can check.
-    pub(super) fn agreed_options(&self, job: &Job) -> RunOptions {
+    fn agreed_options(&self, job: &Job) -> RunOptions {
         let mut options = self.run_options(job);
         options.sql.anyway = true;
         options
@@ -191,11 +191,13 @@ impl Node<'_> {
             return self.remove(job, &migration, &local);
         }
         if local.row.phase == Phase::Closed {
-            let is_publisher = state.order.wanted.publisher.as_deref() == Some(self.name);
-            if is_publisher && !state.attempt.may_reopen && state.attempt.has_checked_all() {
-                return self.publish(job, state, &migration).map(|()| None);
-            }
-            return self.reopen(job, state, &migration).map(|()| None);
+            let is_ready = !state.attempt.may_reopen && state.attempt.has_checked_all();
+            let done = match state.order.wanted.publisher.as_deref().filter(|_| is_ready) {
+                Some(publisher) if publisher == self.name => self.publish(job, state, &migration),
+                Some(_) => self.end_publication(job, state),
+                None => self.reopen(job, state, &migration),
+            };
+            return done.map(|()| None);
         }
         if let Some(step) = next_step(state, &local) {
             return self.step(job, state, &migration, step);
@@ -297,12 +299,12 @@ impl Node<'_> {
     /// Forgets a closed migration that has late rows. It is then run and closed again.
     fn reopen(&self, job: &Job, state: &State, migration: &Migration) -> Result<()> {
         let look = LookOptions { cancel: Arc::clone(&job.wake), ..Self::look_options(job) };
-        let late = LateRows::find(self.db, migration, &look)?;
+        let late = LateRows::find(self.db, migration, &state.order.wanted, &look)?;
         if late.stale > 0 && !late.has_old_form && state.attempt.may_reopen {
             // The next service must not take the missing migration for one that an operator has forgotten.
             job.state.lock().was_closed = false;
             self.report(job, &self.cluster.reader()?)?;
-            engine::forget_with(self.db, &job.id, &self.run_options(job))?;
+            engine::forget_with(self.db, &job.id, &self.agreed_options(job))?;
         }
         job.update(state, |attempt| attempt.may_reopen = false);
         Ok(())

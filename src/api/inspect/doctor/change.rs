@@ -1,7 +1,7 @@
 //! One change of a migration: its column, set or index, its triggers and side tables, and the rows
 //! that are dirty.
 
-use super::{Doctor, Finding, shell, stamp};
+use super::{Doctor, Finding, publication, shell, stamp};
 use crate::db::crdt::crsqlite::{self, CrTable};
 use crate::db::quote::ident;
 use crate::db::{DbError, Table, definition, has_table};
@@ -170,6 +170,10 @@ impl Case<'_, '_> {
             if strategy == Strategy::Derive {
                 let stamped = stamp::cells(self.doctor, &table, &cr, change)?;
                 self.doctor.findings.push(stamped);
+                if change.phase == Phase::Closed && !change.was_plain {
+                    let triggers = publication::examine_triggers(self.doctor, change)?;
+                    self.doctor.findings.extend(triggers);
+                }
             }
         }
         Ok(strategy.writes_cells() && change.phase != Phase::Closed)

@@ -7,6 +7,7 @@ mod corrosion;
 mod file;
 mod leftover;
 mod migration;
+mod publication;
 mod replication;
 pub(crate) mod shell;
 mod stamp;

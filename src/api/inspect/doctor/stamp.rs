@@ -18,14 +18,13 @@ use rusqlite::types::ValueRef;
 use super::{Doctor, Finding};
 use crate::db::crdt::Layout;
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::publication::Publication;
 use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Doing, Sql, Table, has_table};
 use crate::derived::kind::Kind;
 use crate::derived::kind::column::{default_of, is_empty};
 use crate::derived::kind::set::SetTarget;
-use crate::derived::pipeline::rule::PUBLISHING;
-use crate::job::state::{ChangeRow, Phase, last_event};
+use crate::job::publication::has_begun;
+use crate::job::state::{ChangeRow, Phase};
 
 /// What a stamp does, said of cells and adds.
 const STAMPED: &str = "were stamped with clock rows of version 1 by a full crsql_commit_alter: they are \
@@ -49,12 +48,13 @@ pub(super) fn cells(
         );
         let most = doctor.conn.value(what, &sql, [])?;
         // One batch of a publication can cover a small table too.
-        let has_published = last_event(&doctor.conn, &change.migration, PUBLISHING)?.is_some();
-        let is_stamped = is_stamp(most, change.rows_total) && !has_published;
-        let publication = Publication { cr, table, column: &change.column };
-        if !is_stamped && change.rows_total > 0 && publication.count(&doctor.conn)?.count == 0 {
-            let detail = "every value has a change record, so replication carries them all";
-            return Ok(Finding::ok(format!("clock rows of {name}"), detail));
+        let is_stamped =
+            is_stamp(most, change.rows_total) && !has_begun(&doctor.conn, &change.migration)?;
+        if !is_stamped
+            && doctor.environment.site_versions
+            && let Some(finding) = super::publication::examine(doctor, change)?
+        {
+            return Ok(finding);
         }
         if is_stamped { most } else { 0 }
     } else if change.seeded && has_table(&doctor.conn, &dirty)? && has_table(&doctor.conn, &user)? {

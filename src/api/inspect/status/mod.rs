@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use crate::api::engine;
 use crate::db::{self, Access, DbError, Doing};
+use crate::job::publication::{self, Unfinished};
 use crate::job::settings::Settings;
 use crate::job::state::lease::Holder;
 use crate::job::state::{
@@ -197,6 +198,18 @@ impl StatusReader {
         Ok(way)
     }
 
+    /// What the publication of a migration lacks here, if one has begun and is not running. This may
+    /// read every row.
+    pub(crate) fn unfinished_publication(
+        &self,
+        status: &MigrationStatus,
+    ) -> Result<Option<Unfinished>, DbError> {
+        if status.is_sql || status.running || status.phase != Phase::Closed {
+            return Ok(None);
+        }
+        Unfinished::find(&self.conn, &status.id)
+    }
+
     /// The phase as people read it. JSON has the stored one.
     pub(crate) fn shown_phase(&self, status: &MigrationStatus) -> Result<&'static str, DbError> {
         if status.is_sql {
@@ -205,6 +218,8 @@ impl StatusReader {
                 &members::running_id(&self.conn, &status.id)?,
                 status.phase,
             )
+        } else if status.running && publication::is_under_way(&self.conn, &status.id)? {
+            Ok("publishing")
         } else {
             Ok(status.phase.as_str())
         }

@@ -66,6 +66,16 @@ pub fn check_triggers(conn: &Connection, table: &Table) -> Result<(), DbError> {
     Ok(())
 }
 
+/// The condition, for a trigger, that cr-sqlite still records a column. It cannot read a clock row
+/// of one that the application has dropped or renamed.
+pub(crate) fn is_recorded_sql(table: &Table, column: &str) -> String {
+    format!(
+        "EXISTS (SELECT 1 FROM sqlite_master WHERE name = {} COLLATE NOCASE AND instr(sql, {}))",
+        text(&format!("{}__crsql_utrig", table.name)),
+        text(&format!("NEW.{}", ident(column)))
+    )
+}
+
 fn squeeze(sql: &str) -> String {
     sql.split_whitespace().collect::<Vec<_>>().join(" ")
 }

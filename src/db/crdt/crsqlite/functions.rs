@@ -22,7 +22,12 @@ pub fn register(conn: &Connection) -> Result<(), DbError> {
     // Triggers on `crsql_site_id` keep a cache of the extension's own connection up to date with it.
     conn.create_scalar_function("crsql_update_site_id", 2, FunctionFlags::SQLITE_UTF8, |_| Ok(0))
         .doing(what)?;
-    for name in ["crsql_after_insert", "crsql_after_update", "crsql_after_delete"] {
+    // The triggers of a closed column recognise a local write by it. This connection makes none.
+    conn.create_scalar_function("crsql_get_seq", 0, FunctionFlags::SQLITE_UTF8, |_| Ok(0))
+        .doing(what)?;
+    for name in
+        ["crsql_after_insert", "crsql_after_update", "crsql_after_delete", "crsql_db_version"]
+    {
         conn.create_scalar_function(
             name,
             -1,

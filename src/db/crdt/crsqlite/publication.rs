@@ -1,104 +1,144 @@
-//! Publishing a derived column: every cell without a record above version 0 gets one at version 1.
+//! Publishing a derived column: every value that a new replica would lack gets a change record.
 //!
 //! # Invariants
 //! - Only the clock table is written. A record carries the value that its cell holds when it is
 //!   sent.
-//! - Version 1 beats every derived value, and loses to every write of a user, which has 2 or more.
-//! - The clock table is the only state. Published cells are skipped, so any replica can continue.
+//! - A published value beats the default of an insert, which has version 1. cr-sqlite decides a tie
+//!   for the larger value, so the record has version 1 if that is enough, and otherwise version 2.
+//! - A user's write has a higher version than any published value: see [`user_version`].
+//! - A cell that holds the default gets no record. A row that arrives without its value holds the
+//!   default too, so no batch can empty a cell on another replica.
+//! - The clock table shows what is left, so any replica can continue.
 
-use rusqlite::{Connection, Row, params_from_iter};
+mod keys;
+mod survey;
 
 use super::CrTable;
-use super::record::{Records, measure};
-use crate::db::keys::{row_keys, same};
+use crate::db::keys::same;
 use crate::db::quote::{ident, list, text};
-use crate::db::{DbError, Range, Splitter, Sql, Table};
+use crate::db::{Affinity, Datum, Table, default_value};
 
-/// The rows that one snapshot reads.
-pub(crate) const RANGE_ROWS: u64 = 8192;
+pub(crate) use self::keys::KeySet;
+pub(crate) use self::survey::{RANGE_ROWS, Survey};
 
-/// The digits of a record's timestamp, whether a Corrosion agent or dotfill sets it.
-const TIMESTAMP_BYTES: u64 = 19;
+/// The `db_version` of a clock row whose cell still holds the value of a deleted row with its key.
+pub(crate) const OUTDATED: i64 = -1;
 
-/// A cell that has no record above version 0.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Unpublished {
-    /// The number of its row's key; `None` if cr-sqlite has never seen the row.
-    pub key: Option<i64>,
-    /// The size that its record will have.
-    pub bytes: u64,
+/// The lowest version that beats every published value of a column. Any value wins a tie with NULL.
+pub(crate) fn user_version(table: &Table, column: &str) -> u8 {
+    if affinity_and_default(table, column).1 == Some(Datum::Null) { 2 } else { 3 }
+}
+
+fn affinity_and_default(table: &Table, column: &str) -> (Affinity, Option<Datum>) {
+    let column = table.column(column);
+    let affinity = Affinity::of(column.map_or("", |it| &it.type_name), table.strict);
+    (affinity, default_value(affinity, column.and_then(|it| it.default.as_deref())))
 }
 
 /// The statements for one column.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Publication<'p> {
-    pub cr: &'p CrTable,
-    pub table: &'p Table,
-    pub column: &'p str,
+#[derive(Clone, Debug)]
+pub(crate) struct Publication {
+    pub cr: CrTable,
+    pub table: Table,
+    pub column: String,
+    /// The condition that a cell differs from its derived value; `0` if that cannot be computed.
+    pub differs: String,
+    /// Whether values are sent again whose record can lose to the default. Release 2026-12.6
+    /// published every value at version 1.
+    pub repeats: bool,
+    affinity: Affinity,
+    /// `None` if the default may differ from row to row.
+    default: Option<Datum>,
 }
 
-impl Publication<'_> {
-    /// Returns the records that are still to be published.
-    pub fn count(&self, conn: &Connection) -> Result<Records, DbError> {
-        let mut records = Records::default();
-        let mut splitter = Splitter::new(self.table, RANGE_ROWS, None);
-        while let Some(range) = splitter.next_range(conn)? {
-            for cell in self.cells(conn, &range)? {
-                records += Records { count: 1, bytes: cell.bytes };
-            }
+impl Publication {
+    pub fn new(table: Table, column: &str) -> Self {
+        let (affinity, default) = affinity_and_default(&table, column);
+        Self {
+            cr: CrTable::named(&table.name),
+            table,
+            column: column.to_owned(),
+            differs: "0".to_owned(),
+            repeats: false,
+            affinity,
+            default,
         }
-        Ok(records)
     }
 
-    /// Returns the unpublished cells of a range.
-    pub fn cells(&self, conn: &Connection, range: &Range) -> Result<Vec<Unpublished>, DbError> {
-        let key = self.cr.key_of_row(self.table);
-        let sql = format!(
-            "SELECT {TIMESTAMP_BYTES}, {}, {}, {key} FROM {} AND NOT {}",
-            ident(self.column),
-            list(row_keys(self.table)),
-            self.table.rows(range),
-            self.is_published(&key),
-        );
+    /// `table.column`, quoted.
+    pub fn cell(&self) -> String {
+        format!("{}.{}", self.table.sql(), ident(&self.column))
+    }
 
-        let read = |row: &Row<'_>| {
-            let bytes = measure(row, self.table, self.column)?;
-            Ok(Unpublished { key: row.get(self.table.key.len() + 2)?, bytes })
-        };
-        conn.all("look for unpublished values", &sql, params_from_iter(range.parameters()), read)
+    /// Whether the column has another default than NULL, so that a value may need version 2.
+    pub fn has_default(&self) -> bool {
+        self.default != Some(Datum::Null)
+    }
+
+    /// The condition that a cell differs from `value`, or is not empty although `filter` rejects
+    /// its row.
+    pub fn differs_from(&self, value: &str, filter: &str) -> String {
+        let cell = self.cell();
+        format!(
+            "CASE WHEN (\n{filter}\n) THEN {} ELSE NOT ({cell} IS NULL OR {}) END",
+            self.affinity.differs_sql(&cell, &format!("(\n{value}\n)")),
+            self.holds_default(),
+        )
     }
 
     /// Returns the statement that publishes the cells with these key numbers, in one version of the
-    /// local site. It needs cr-sqlite's functions. It skips a row that was deleted, and a cell that
-    /// was written or published, since the numbers were read.
+    /// local site. It needs cr-sqlite's functions. It checks each cell again, because the row may
+    /// have been deleted, replaced, written or published since the numbers were read.
+    ///
+    /// Like a merge, it replaces clock rows and does not advance cr-sqlite's `seq`. The triggers of
+    /// a closed column therefore do not take it for a user's write, even in an agent's connection.
     pub fn statement(&self, keys: &[i64]) -> String {
-        let CrTable { clock, pks, .. } = self.cr;
-        let table = self.table.sql();
+        let CrTable { clock, pks, .. } = &self.cr;
+        let (table, column) = (self.table.sql(), text(&self.column));
         let stored = self.table.keys_of(pks);
         // The table's collation may take the key of a deleted row for that of another one.
         let is_exact = same(&stored, &self.table.keys_of(&format!("+{table}")));
+        let wins_tie = self.wins_tie();
+        let is_repeated =
+            if self.repeats { &format!("{clock}.col_version = 1 AND NOT {wins_tie}") } else { "0" };
         format!(
-            "INSERT INTO {clock} (key, col_name, col_version, db_version, site_id, seq, ts) \
-             SELECT __crsql_key, {}, 1, crsql_next_db_version(), 0, crsql_increment_and_get_seq(), \
-             crsql_get_ts() FROM {pks} WHERE __crsql_key IN ({}) \
-             AND EXISTS (SELECT 1 FROM {table} WHERE {} AND {is_exact}) AND NOT {} \
-             ON CONFLICT (key, col_name) DO UPDATE SET col_version = max(col_version, 1), \
-             db_version = excluded.db_version, site_id = 0, seq = excluded.seq, ts = excluded.ts",
-            text(self.column),
-            list(keys.iter().map(i64::to_string)),
+            "INSERT OR REPLACE INTO {clock} (key, col_name, col_version, db_version, site_id, seq, ts) \
+             SELECT {pks}.__crsql_key, {column}, \
+             max(coalesce({clock}.col_version, 0), iif({wins_tie}, 1, 2)), \
+             (SELECT crsql_next_db_version()), 0, row_number() OVER () - 1, (SELECT crsql_get_ts()) \
+             FROM {pks} CROSS JOIN {table} ON {} AND {is_exact} \
+             LEFT JOIN {clock} ON {clock}.key = {pks}.__crsql_key AND {clock}.col_name = {column} \
+             WHERE {pks}.__crsql_key IN ({}) AND NOT {} AND {clock}.db_version IS NOT {OUTDATED} \
+             AND ({clock}.key IS NULL OR {} OR {is_repeated})",
             self.table.has_key_of(&table, &stored),
-            self.is_published(&format!("{pks}.__crsql_key")),
+            list(keys.iter().map(i64::to_string)),
+            self.holds_default(),
+            self.is_unrecorded(),
         )
     }
 
-    /// The condition that the cell of the row with the key number `key` has a record. A user's
-    /// insert has a version but no record if its connection did not know the column yet.
-    fn is_published(&self, key: &str) -> String {
-        format!(
-            "EXISTS (SELECT 1 FROM {} WHERE key = {key} AND col_name = {} AND col_version > 0 \
-             AND db_version > 0)",
-            self.cr.clock,
-            text(self.column)
-        )
+    /// The condition that a clock row is no record of a value. A user's insert has a version but no
+    /// record if its connection did not know the column yet.
+    fn is_unrecorded(&self) -> String {
+        format!("({0}.col_version = 0 OR {0}.db_version = 0)", self.cr.clock)
+    }
+
+    /// The condition that a cell holds what a new replica has without any record.
+    fn holds_default(&self) -> String {
+        let Some(default) = &self.default else { return "0".to_owned() };
+        format!("({})", self.affinity.identical_sql(&self.cell(), &default.to_string()))
+    }
+
+    /// The condition that a value is known to beat the default at the same version. cr-sqlite
+    /// orders different types otherwise than `SQLite` does.
+    fn wins_tie(&self) -> String {
+        match &self.default {
+            None => "0".to_owned(),
+            Some(Datum::Null) => "1".to_owned(),
+            Some(default) => format!(
+                "(typeof({0}) = typeof({default}) AND {0} COLLATE BINARY > {default})",
+                self.cell()
+            ),
+        }
     }
 }

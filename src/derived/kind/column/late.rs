@@ -1,4 +1,5 @@
-//! Counts the cells of a closed column in a table of cr-sqlite that lack their derived value.
+//! Counts the cells of a closed column in a table of cr-sqlite that an insert has left without
+//! their derived value. Verification takes them for a user's.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,25 +14,9 @@ use crate::job::error::{Result, RunError, Stop};
 /// The rows that one snapshot reads.
 const RANGE_ROWS: u64 = 8192;
 
-/// Which of the cells that differ from their derived value are counted.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Late {
-    /// Those that an insert has left empty. Verification takes them for a user's.
-    Inserted,
-    /// Those without a record above version 0.
-    Stale,
-    /// Those of the stale ones that are empty.
-    Empty,
-}
-
 impl Target {
-    pub(crate) fn count_late(
-        &self,
-        conn: &Connection,
-        late: Late,
-        cancel: &AtomicBool,
-    ) -> Result<u64> {
-        let Some(condition) = self.is_late(conn, late)? else { return Ok(0) };
+    pub(crate) fn count_late(&self, conn: &Connection, cancel: &AtomicBool) -> Result<u64> {
+        let Some(condition) = self.is_late(conn)? else { return Ok(0) };
         let table = &self.table;
         let count = |range: &Range| {
             let sql = format!("SELECT count(*) FROM {} AND {condition}", table.rows(range));
@@ -60,20 +45,16 @@ impl Target {
     }
 
     /// The condition over a row of the table; `None` for a plain table.
-    fn is_late(&self, conn: &Connection, late: Late) -> Result<Option<String>, DbError> {
+    fn is_late(&self, conn: &Connection) -> Result<Option<String>, DbError> {
         let Some(cr) = self.layout.crsqlite() else { return Ok(None) };
         let cell = self.column_sql();
-        let which = match late {
-            Late::Inserted => format!(
-                "{} AND EXISTS (SELECT 1 FROM {} WHERE key = {} AND col_name = {} AND col_version = 1)",
-                self.is_unwritten(&cell),
-                cr.clock,
-                cr.key_of_row(&self.table),
-                text(&self.column),
-            ),
-            Late::Stale => format!("NOT {}", cr.claims(self)),
-            Late::Empty => format!("{} AND NOT {}", self.is_empty(&cell), cr.claims(self)),
-        };
+        let which = format!(
+            "{} AND EXISTS (SELECT 1 FROM {} WHERE key = {} AND col_name = {} AND col_version = 1)",
+            self.is_unwritten(&cell),
+            cr.clock,
+            cr.key_of_row(&self.table),
+            text(&self.column),
+        );
 
         let refused = self.refused_table();
         let is_not_refused = if has_table(conn, &refused)? {

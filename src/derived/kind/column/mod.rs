@@ -129,20 +129,8 @@ impl Target {
     }
 
     /// The condition that the cell differs from what storing `value` would leave in it.
-    ///
-    /// The column's affinity converts the value, once a `+` has taken off one that the value may
-    /// have by itself; the one conversion that a comparison does not make is that of large integers,
-    /// and of text that holds them, to REAL.
     pub fn differs_from(&self, value: &str) -> String {
-        let column = self.column_sql();
-        let differs = format!("{column} COLLATE BINARY IS NOT +{value}");
-        match Affinity::of(&self.type_name, self.table.strict) {
-            Affinity::Real => format!(
-                "({differs} AND NOT (+{value} IS CAST(+{value} AS NUMERIC) \
-                 AND {column} IS CAST(+{value} AS REAL)))"
-            ),
-            Affinity::Integer | Affinity::Text | Affinity::Blob | Affinity::Numeric => differs,
-        }
+        Affinity::of(&self.type_name, self.table.strict).differs_sql(&self.column_sql(), value)
     }
 
     /// The target column, quoted.

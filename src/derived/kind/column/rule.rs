@@ -4,13 +4,15 @@
 //! A change record carries no other evidence of who wrote a cell, so every replica keeps to one
 //! rule:
 //!
-//! 1. Every write of a user gets version 2 or more, and so beats the default of any insert.
+//! 1. Every write of a user gets at least [`user_version`], and so beats the default of any insert
+//!    and every published value.
 //! 2. Nothing else raises a managed cell above version 1.
 //! 3. A fill sets the version to 0, and withdraws the cell's record ([`CrTable::lower`]).
-//! 4. The triggers of rule 1 stay until `forget`. After `close`, a value moves with its row's key.
+//! 4. The triggers of rule 1 stay until the publication is complete, or until `forget`. After
+//!    `close` they are those of [`closed`], and a value moves with its row's key.
 //! 5. Every replica derives what it has received before any replica closes.
 //!
-//! # Invariants
+//! # Invariants of the triggers on the application's table
 //! - cr-sqlite's own triggers add 1 to the version and stamp the record. They may fire before or
 //!   after ours; the result is within the rule either way.
 //! - Merges and dotfill's own writes set the sync bit, so no trigger here acts on them.
@@ -24,55 +26,101 @@
 //! table of a trigger when it compiles the application's statement, whatever the trigger's `WHEN`.
 //!
 //! # Format
-//! The marker is [`MARKER`]. Format 1 named the key columns of the table of keys. Releases up to
-//! 2026-12.5 had the triggers `move` and `reset` instead.
+//! The marker has [`RULE_FORMAT`]. Format 2 raised writes only to version 2, and stayed on the
+//! application's table after `close`. Format 1 named the key columns of the table of keys. Releases
+//! up to 2026-12.5 had the triggers `move` and `reset` instead.
+
+mod closed;
 
 use rusqlite::Connection;
 
 use super::Target;
 use super::notes::holds_new_value;
-use crate::db::DbError;
 use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::publication::{OUTDATED, user_version};
 use crate::db::keys::{same, side_keys};
+use crate::db::marker::{RULE, RULE_FORMAT};
 use crate::db::quote::{all, ident, list, text};
-use crate::job::state::{RULE_TRIGGERS, Strategy, is_noted};
+use crate::db::{DbError, Sql};
+use crate::job::publication::{has_rule_ended, is_derived_column, record_upgrade};
+use crate::job::state::{ChangeRow, Phase, RULE_TRIGGERS, Strategy, is_noted};
 use crate::job::track::{self, Triggers};
-
-const MARKER: &str = "  /* rule format 2 */\n";
 
 /// The condition that the application makes the write on this replica.
 const IS_LOCAL: &str = "crsql_internal_sync_bit() = 0";
 
+/// The state of a change, as far as it decides which triggers the change has.
+pub(crate) enum Stage {
+    /// Writes are noted.
+    Open,
+    /// The values came from deltas, and the migration is not closed.
+    Fed,
+    Closed(Box<ChangeRow>),
+    /// This replica has the whole publication.
+    Ended,
+}
+
+impl Stage {
+    fn read(conn: &Connection, n: i64) -> Result<Self, DbError> {
+        if is_noted(conn, n)? {
+            return Ok(Self::Open);
+        }
+        let mut changes = ChangeRow::all_columns(conn)?.into_iter();
+        Ok(match changes.find(|change| change.n == n && change.phase == Phase::Closed) {
+            Some(change) if has_rule_ended(conn, &change.migration)? => Self::Ended,
+            Some(change) => Self::Closed(Box::new(change)),
+            None => Self::Fed,
+        })
+    }
+}
+
 impl Target {
-    /// Returns the rule's triggers: those of a change whose writes are noted (`is_open`), or those
-    /// that stay afterwards. Only a column that is derived in a table of cr-sqlite has any.
-    pub(crate) fn rule_triggers(&self, is_open: bool) -> Triggers {
+    /// Returns the rule's triggers. Only a column that is derived in a table of cr-sqlite has any.
+    pub(crate) fn rule_triggers(&self, stage: &Stage) -> Triggers {
         let mut triggers = Triggers::new(format!("_dotfill_{}_", self.n));
         let Some(cr) = self.ruled_table() else { return triggers };
 
         let rule = Rule { target: self, cr };
-        rule.add_raises(&mut triggers);
-        if is_open {
-            rule.add_resets(&mut triggers);
-        } else {
-            rule.add_carry(&mut triggers);
+        match stage {
+            Stage::Open => {
+                rule.add_raises(&mut triggers);
+                rule.add_resets(&mut triggers);
+            }
+            Stage::Fed => {
+                rule.add_raises(&mut triggers);
+                closed::add_carry(&mut triggers, self, cr);
+            }
+            Stage::Closed(change) => {
+                let is_new_replica = change.rows_total + change.counters.rows_written == 0;
+                closed::add_raises(&mut triggers, self, cr, is_new_replica);
+                closed::add_carry(&mut triggers, self, cr);
+                if cr.has_site_versions {
+                    closed::add_outdating(&mut triggers, self, cr);
+                }
+            }
+            Stage::Ended => {}
         }
         triggers
     }
 
     /// Whether [`Self::install_rule`] would change anything.
     pub(crate) fn lacks_rule(&self, conn: &Connection) -> Result<bool, DbError> {
-        let wanted = self.rule_triggers(is_noted(conn, self.n)?);
+        let wanted = self.rule_triggers(&Stage::read(conn, self.n)?);
         Ok(!wanted.lost(conn)?.is_empty() || !surplus(conn, self.n, &wanted)?.is_empty())
     }
 
-    /// Creates the rule's triggers for the present state of the change, and drops those of another
-    /// state or release. The caller holds a write transaction.
+    /// Creates the rule's triggers for the stored state of the change, and drops those of another
+    /// state or of an earlier release. The caller holds a write transaction.
     pub(crate) fn install_rule(&self, conn: &Connection) -> Result<(), DbError> {
         if self.ruled_table().is_none() {
             return Ok(());
         }
-        let wanted = self.rule_triggers(is_noted(conn, self.n)?);
+        crate::db::marker::check_triggers(conn)?;
+        let stage = Stage::read(conn, self.n)?;
+        if let Stage::Closed(change) = &stage {
+            record_upgrade(conn, change)?;
+        }
+        let wanted = self.rule_triggers(&stage);
         track::drop_named(conn, surplus(conn, self.n, &wanted)?)?;
         wanted.create(conn)
     }
@@ -90,13 +138,30 @@ pub(crate) fn stored_triggers(conn: &Connection, n: i64) -> Result<Vec<String>, 
     Ok(names)
 }
 
+/// Removes the marks of [`closed::add_outdating`], so that a later run can publish those cells.
+pub(crate) fn clear_outdated(conn: &Connection, change: &ChangeRow) -> Result<(), DbError> {
+    if !is_derived_column(change) || !CrTable::exists(conn, &change.table)? {
+        return Ok(());
+    }
+    let sql = format!(
+        "UPDATE {} SET db_version = 0 WHERE site_id = 0 AND db_version = {OUTDATED} AND col_name = ?1",
+        CrTable::named(&change.table).clock
+    );
+    conn.run("remove the marks of outdated cells", &sql, [&change.column]).map(drop)
+}
+
+/// The first line of every trigger's body.
+fn marker() -> String {
+    format!("{RULE}{RULE_FORMAT} */\n")
+}
+
 fn surplus(conn: &Connection, n: i64, wanted: &Triggers) -> Result<Vec<String>, DbError> {
     let mut names = stored_triggers(conn, n)?;
     names.retain(|name| !wanted.has(name));
     Ok(names)
 }
 
-/// Builds the text of the triggers.
+/// Builds the text of the triggers on the application's table.
 struct Rule<'r> {
     target: &'r Target,
     cr: &'r CrTable,
@@ -106,8 +171,12 @@ impl Rule<'_> {
     /// Rule 1.
     fn add_raises(&self, triggers: &mut Triggers) {
         let column = self.target.column_sql();
-        let raise = "DO UPDATE SET col_version = col_version + 1 WHERE col_version < 2";
-        let body = format!("{}  {} {raise};\n", self.number_key(), self.upsert_clock("NEW", 1));
+        let version = user_version(&self.target.table, &self.target.column);
+        let step = version - 1;
+        let raise = format!(
+            "DO UPDATE SET col_version = col_version + {step} WHERE col_version < {version}"
+        );
+        let body = format!("{}  {} {raise};\n", self.number_key(), self.upsert_clock("NEW", step));
 
         let brings_value = format!("NOT ({})", self.is_omitted());
         self.add(triggers, "raise_insert", "AFTER INSERT", &brings_value, &body);
@@ -148,12 +217,6 @@ impl Rule<'_> {
         }
     }
 
-    /// Rule 4. cr-sqlite sends only those cells of a moved row that have a clock row.
-    fn add_carry(&self, triggers: &mut Triggers) {
-        let body = format!("  {} DO NOTHING;\n", self.upsert_clock("OLD", 0));
-        self.add_on_move(triggers, "carry_move", "BEFORE", &body);
-    }
-
     fn add_on_move(&self, triggers: &mut Triggers, name: &str, time: &str, body: &str) {
         let table = &self.target.table;
         let keeps_key = all(table.keys().iter().map(|key| holds_new_value(key, "OLD")));
@@ -163,7 +226,7 @@ impl Rule<'_> {
 
     fn add(&self, triggers: &mut Triggers, name: &str, event: &str, when: &str, body: &str) {
         let table = self.target.table.sql();
-        triggers.add(name, event, &table, &[IS_LOCAL, when], &format!("{MARKER}{body}"));
+        triggers.add(name, event, &table, &[IS_LOCAL, when], &(marker() + body));
     }
 
     /// The condition that an insert may have come from a client that does not know the column.

@@ -2,7 +2,7 @@
 //!
 //! On a replicated table, a source, the target or the table may go once the migration is closed and
 //! published. Each replica judges by what it has received, so none drops a source before it has the
-//! published values.
+//! published values. A source may be renamed before that, and is then guarded under its new name.
 //!
 //! On a plain table they stay while rows wait to be derived, and the target cannot be dropped
 //! before the migration has ended.
@@ -10,17 +10,18 @@
 use rusqlite::Connection;
 
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::publication::Publication;
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Table, spelled_column};
+use crate::db::{DbError, Doing, spelled_column};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
+use crate::job::publication;
 use crate::job::state::{ChangeRow, Phase, Strategy, is_noted, needs_sources, rule_drop};
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::script::statement::analyse::Refusal;
 use crate::script::statement::analyse::rehearse::{Step, refused};
+use crate::script::statement::warning::Concern;
 
 /// A name that a file takes away.
 #[derive(Clone, Copy)]
@@ -30,6 +31,8 @@ struct Removal<'r> {
     column: Option<&'r str>,
     /// Whether a column is dropped by `ALTER TABLE`, which fails while a trigger names it.
     drops_column: bool,
+    /// The new name of a column that is only renamed.
+    renamed_to: Option<&'r str>,
 }
 
 impl<'r> Removal<'r> {
@@ -42,7 +45,18 @@ impl<'r> Removal<'r> {
             table: ddl.removes_from()?,
             column: column.map(String::as_str),
             drops_column: matches!(ddl, Ddl::DropColumn { .. }),
+            renamed_to: if let Ddl::RenameColumn { to, .. } = ddl { Some(to) } else { None },
         })
+    }
+
+    /// Gives a renamed source of `change` its new name. Returns whether there is one.
+    fn rename_source(self, change: &mut ChangeRow) -> bool {
+        let Some((from, to)) = self.column.zip(self.renamed_to) else { return false };
+        let Some(source) = change.reads.iter_mut().find(|one| one.is(self.table, from)) else {
+            return false;
+        };
+        to.clone_into(&mut source.column);
+        true
     }
 }
 
@@ -55,45 +69,81 @@ pub(crate) fn check(
     conn: &Connection,
     result: &Connection,
     migration: &Migration,
-    steps: &[Step],
+    steps: &mut [Step],
     options: &RunOptions,
 ) -> Result<()> {
-    let check_removal = |step: &Step, removal: Removal<'_>| {
-        let why = why_kept(conn, removal, options.sql.drop_anyway)?;
+    let check_removal = |changes: &[ChangeRow], step: &Step, removal: Removal<'_>| {
+        let why = why_kept(conn, changes, removal, options.sql.drop_anyway)?;
         why.map_or(Ok(()), |why| Err(refused(migration, &step.statement, Refusal(why))))
     };
-    for step in steps.iter().filter(|step| step.is_effective) {
+    let mut changes = ChangeRow::all_columns(conn)?;
+    let stored = changes.clone();
+    for step in steps.iter_mut().filter(|step| step.is_effective) {
         if let Some(removal) = step.ddl().and_then(Removal::of) {
-            check_removal(step, removal)?;
+            check_removal(&changes, step, removal)?;
+            for change in changes.iter_mut().filter(|change| change.phase == Phase::Closed) {
+                removal.rename_source(change);
+            }
+            let late = describe_late_rows(conn, removal)?;
+            let (line, remedy) = (step.statement.line, "do that before their source is removed");
+            step.warnings.extend(
+                late.into_iter().map(|it| Concern::DroppedColumn.warning(line, it, remedy)),
+            );
         }
     }
 
     let blamed = steps.iter().find(|step| step.is_locked_only()).or(steps.last());
     let Some(blamed) = blamed else { return Ok(()) };
-    for change in ChangeRow::all_columns(conn)? {
-        let table = change.table.as_str();
-        for name in change.reads.iter().map(|source| &source.column).chain([&change.column]) {
-            if has_column(conn, table, name)? && !has_column(result, table, name)? {
-                check_removal(blamed, Removal { table, column: Some(name), drops_column: false })?;
+    for (before, after) in stored.iter().zip(&changes) {
+        let table = before.table.as_str();
+        let sources =
+            before.reads.iter().zip(&after.reads).map(|(old, new)| (&old.column, &new.column));
+        for (old, new) in sources.chain([(&before.column, &after.column)]) {
+            if has_column(conn, table, old)? && !has_column(result, table, new)? {
+                let removal =
+                    Removal { table, column: Some(new), drops_column: false, renamed_to: None };
+                check_removal(&changes, blamed, removal)?;
             }
         }
     }
     Ok(())
 }
 
+/// Names the cells that an insert has left empty, and whose source is removed. They do not keep the
+/// source, because a user may have inserted the default.
+fn describe_late_rows(conn: &Connection, removal: Removal<'_>) -> Result<Vec<String>, DbError> {
+    let Removal { table, column: Some(column), drops_column: true, .. } = removal else {
+        return Ok(Vec::new());
+    };
+    let mut late = Vec::new();
+    for change in
+        ChangeRow::all_columns(conn)?.iter().filter(|it| publication::is_derived_column(it))
+    {
+        if change.reads.iter().any(|source| source.is(table, column))
+            && CrTable::exists(conn, &change.table)?
+            && has_column(conn, &change.table, &change.column)?
+        {
+            late.extend(publication::of_change(conn, change)?.survey(conn)?.describe_inserted());
+        }
+    }
+    Ok(late)
+}
+
 /// Why `ddl` cannot run yet, with the steps that remain.
 pub(super) fn why_needed(conn: &Connection, ddl: &Ddl) -> Result<Option<String>, DbError> {
-    Removal::of(ddl).map_or(Ok(None), |removal| why_kept(conn, removal, false))
+    let changes = ChangeRow::all_columns(conn)?;
+    Removal::of(ddl).map_or(Ok(None), |removal| why_kept(conn, &changes, removal, false))
 }
 
 /// As [`why_needed`]. `drop_anyway` gives up the publication, or the values of rows that wait.
 fn why_kept(
     conn: &Connection,
+    changes: &[ChangeRow],
     removal: Removal<'_>,
     drop_anyway: bool,
 ) -> Result<Option<String>, DbError> {
-    let Removal { table, column, drops_column } = removal;
-    for change in ChangeRow::all_columns(conn)? {
+    let Removal { table, column, drops_column, renamed_to } = removal;
+    for change in changes {
         let is_source =
             column.is_some_and(|name| change.reads.iter().any(|one| one.is(table, name)));
         let is_target = column.is_none_or(|name| name.eq_ignore_ascii_case(&change.column));
@@ -106,9 +156,15 @@ fn why_kept(
         }
 
         let steps = if CrTable::exists(conn, table)? {
-            steps_on_replicas(conn, &change, is_source || column.is_none(), drop_anyway)?
+            let loses_nothing = renamed_to.is_some() && !is_target;
+            steps_on_replicas(
+                conn,
+                change,
+                is_source || column.is_none(),
+                drop_anyway || loses_nothing,
+            )?
         } else {
-            steps_on_plain_table(conn, &change, is_target && drops_column, drop_anyway)?
+            steps_on_plain_table(conn, change, is_target && drops_column, drop_anyway)?
         };
         if let Some(steps) = steps {
             let target = format!("column {}.{}", ident(&change.table), ident(&change.column));
@@ -182,9 +238,12 @@ fn steps_on_replicas(
         return Ok(None);
     }
 
-    let table = Table::read(conn, &change.table)?;
-    let cr = CrTable::named(&table.name);
-    let rows = Publication { cr: &cr, table: &table, column: &change.column }.count(conn)?.count;
+    // A record that an earlier release has published can be repeated without the sources.
+    let mut column = publication::of_change(conn, change)?;
+    column.repeats = false;
+    let survey = column.survey(conn)?;
+    let rows = survey.left();
+    let missing = survey.describe_missing().map(|it| it + "; ").unwrap_or_default();
     let first = if can_publish {
         format!("first {publish}, and wait until its records have arrived here; or ")
     } else {
@@ -197,22 +256,26 @@ fn steps_on_replicas(
     };
     Ok((rows > 0).then(|| {
         format!(
-            "{rows} of its values have no change record, so a new replica {effect}; {first}add \
-             --drop-anyway if new replicas {condition}"
+            "{rows} of its values have no change record, so a new replica {effect}; \
+             {missing}{first}add --drop-anyway if new replicas {condition}"
         )
     }))
 }
 
 /// Drops the triggers that a closed migration keeps on the column which `ddl` is about to drop or
-/// rename. They know the column by its name.
+/// rename. They know the column by its name. Also records the new name of a source.
 pub(crate) fn release_target(conn: &Connection, ddl: &Ddl) -> Result<(), DbError> {
-    let Some(Removal { table, column: Some(column), .. }) = Removal::of(ddl) else { return Ok(()) };
-    for change in ChangeRow::all_columns(conn)? {
-        if change.phase == Phase::Closed
-            && change.table.eq_ignore_ascii_case(table)
-            && change.column.eq_ignore_ascii_case(column)
-        {
+    let Some(removal @ Removal { table, column: Some(column), .. }) = Removal::of(ddl) else {
+        return Ok(());
+    };
+    for mut change in ChangeRow::all_columns(conn)? {
+        if change.phase != Phase::Closed {
+            continue;
+        }
+        if change.table.eq_ignore_ascii_case(table) && change.column.eq_ignore_ascii_case(column) {
             conn.execute_batch(&rule_drop(change.n)).doing("drop dotfill's triggers")?;
+        } else if removal.rename_source(&mut change) {
+            change.save_reads(conn)?;
         }
     }
     Ok(())

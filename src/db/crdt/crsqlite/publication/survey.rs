@@ -1,0 +1,307 @@
+//! Reads a derived column and its clock rows, and counts what its publication still lacks.
+
+use std::ops::AddAssign;
+
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Row, params_from_iter};
+
+use super::{OUTDATED, Publication};
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::record::{Records, measure};
+use crate::db::keys::{row_keys, same};
+use crate::db::quote::{list, shown, text};
+use crate::db::{DbError, Position, Range, Splitter, Sql};
+
+/// The rows that one snapshot reads.
+pub(crate) const RANGE_ROWS: u64 = 8192;
+
+/// The digits of a record's timestamp, whether a Corrosion agent or dotfill sets it.
+const TIMESTAMP_BYTES: u64 = 19;
+
+/// The rows that a message names, and the characters that it shows of each key.
+const NAMED_MAX: usize = 5;
+const KEY_CHARS_MAX: usize = 80;
+
+/// The cells of one or more columns, by what they mean for the publication.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Survey {
+    /// The records that are still to be sent.
+    pub pending: Records,
+    /// How many of those need version 2.
+    pub raised: u64,
+    /// How many of those carry a value whose sources have changed.
+    pub stale: u64,
+    /// Values whose record looks like that of a publication.
+    pub published: u64,
+    /// Values with such a record that can lose to the default.
+    pub weak: u64,
+    /// Cells without a record that lack their derived value. Another replica may have it.
+    pub missing: Named,
+    /// Cells that an insert has left empty, although the expression gives a value. An old client
+    /// makes the same record as a user who inserts the default.
+    pub inserted: Named,
+    /// Cells that hold a default whose record was withdrawn here, and may still exist in a backup.
+    withdrawn: u64,
+}
+
+/// Some cells, of which the first few are named.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Named {
+    pub count: u64,
+    names: Vec<String>,
+}
+
+impl Named {
+    fn add(&mut self, count: u64, names: impl IntoIterator<Item = String>) {
+        self.count += count;
+        self.names.extend(names.into_iter().take(NAMED_MAX - self.names.len()));
+    }
+
+    fn list(&self) -> String {
+        let more = if self.count > self.names.len() as u64 { ", and more" } else { "" };
+        format!("{}{more}", self.names.join(", "))
+    }
+}
+
+impl Survey {
+    /// The values that a new replica would not receive from this one.
+    pub fn left(&self) -> u64 {
+        self.pending.count + self.missing.count
+    }
+
+    /// Whether a user's write could still lose to a published value or a default, unless triggers
+    /// raise its version.
+    pub fn needs_triggers(&self) -> bool {
+        self.left() + self.weak + self.inserted.count + self.withdrawn > 0
+    }
+
+    /// Describes the [`Self::missing`] cells, if there are any.
+    pub fn describe_missing(&self) -> Option<String> {
+        (self.missing.count > 0).then(|| {
+            format!(
+                "the derived column is outdated or empty in {} of the rows that were written or \
+                 arrived after `close`, so this replica cannot publish their values: {}",
+                self.missing.count,
+                self.missing.list()
+            )
+        })
+    }
+
+    /// Describes the [`Self::inserted`] cells, if there are any.
+    pub fn describe_inserted(&self) -> Option<String> {
+        (self.inserted.count > 0).then(|| {
+            format!(
+                "an insert has left the derived column empty in {} of the rows, so no value is \
+                 published for them: {}; if an old client wrote them, stop it, and UPDATE those cells",
+                self.inserted.count,
+                self.inserted.list()
+            )
+        })
+    }
+
+    /// What an operator must know before these values are published.
+    pub fn warnings(&self) -> Vec<String> {
+        let stale = (self.stale > 0).then(|| {
+            format!(
+                "the sources of the derived column have changed in {} of the rows since `close`; \
+                 their values are published as they are",
+                self.stale
+            )
+        });
+        [self.describe_missing(), self.describe_inserted(), stale].into_iter().flatten().collect()
+    }
+}
+
+impl AddAssign for Survey {
+    fn add_assign(&mut self, other: Self) {
+        self.pending += other.pending;
+        self.raised += other.raised;
+        self.stale += other.stale;
+        self.published += other.published;
+        self.weak += other.weak;
+        self.missing.add(other.missing.count, other.missing.names);
+        self.inserted.add(other.inserted.count, other.inserted.names);
+        self.withdrawn += other.withdrawn;
+    }
+}
+
+/// What a cell's clock row says. A record is *alone* if its transaction wrote no other cell of the
+/// row, as in a publication.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Clock {
+    Absent,
+    Unrecorded,
+    Outdated,
+    AloneAt1,
+    AloneAt2,
+    /// An empty cell that was written with its whole row, or at version 1.
+    Inserted,
+    Written,
+}
+
+impl Clock {
+    /// In the order of their numbers in [`Publication::key_and_clock`].
+    const ALL: [Self; 7] = [
+        Self::Absent,
+        Self::Unrecorded,
+        Self::Outdated,
+        Self::AloneAt1,
+        Self::AloneAt2,
+        Self::Inserted,
+        Self::Written,
+    ];
+    const BITS: u32 = 3;
+
+    /// Splits the result of [`Publication::key_and_clock`].
+    fn unpack(packed: i64) -> (i64, Self) {
+        let number = usize::try_from(packed & ((1 << Self::BITS) - 1)).unwrap_or_default();
+        (packed >> Self::BITS, Self::ALL[number])
+    }
+}
+
+/// The key numbers of pending cells; `None` for a row that cr-sqlite has never seen.
+type PendingKeys = Vec<Option<i64>>;
+
+impl Publication {
+    /// Surveys every row.
+    pub fn survey(&self, conn: &Connection) -> Result<Survey, DbError> {
+        let mut survey = Survey::default();
+        let mut splitter = Splitter::new(&self.table, RANGE_ROWS, None);
+        while let Some(range) = splitter.next_range(conn)? {
+            survey += self.survey_range(conn, &range)?.0;
+        }
+        Ok(survey)
+    }
+
+    /// Whether the table's first range has published values.
+    pub fn looks_begun(&self, conn: &Connection) -> Result<bool, DbError> {
+        let first = Splitter::new(&self.table, RANGE_ROWS, None).next_range(conn)?;
+        first.map_or(Ok(false), |range| Ok(self.survey_range(conn, &range)?.0.published > 0))
+    }
+
+    /// Surveys one range. A row whose expression fails derives no value.
+    pub fn survey_range(
+        &self,
+        conn: &Connection,
+        range: &Range,
+    ) -> Result<(Survey, PendingKeys), DbError> {
+        match self.read_range(conn, range, &self.differs) {
+            Err(error) if error.is_row_error() => {}
+            read => return read,
+        }
+        let (mut survey, mut keys) = (Survey::default(), Vec::new());
+        for row in range.one_by_one(conn, &self.table)? {
+            let (found, key) = match self.read_range(conn, &row, &self.differs) {
+                Err(error) if error.is_row_error() => self.read_range(conn, &row, "0")?,
+                read => read?,
+            };
+            survey += found;
+            keys.extend(key);
+        }
+        Ok((survey, keys))
+    }
+
+    fn read_range(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        differs: &str,
+    ) -> Result<(Survey, PendingKeys), DbError> {
+        let sql = format!(
+            "SELECT {TIMESTAMP_BYTES}, {}, {}, {}, {}, {}, {differs} FROM {}",
+            self.cell(),
+            list(row_keys(&self.table)),
+            self.key_and_clock(),
+            self.holds_default(),
+            self.wins_tie(),
+            self.table.rows(range),
+        );
+        let (mut survey, mut keys) = (Survey::default(), Vec::new());
+        let bounds = params_from_iter(range.parameters());
+        conn.all("look for unpublished values", &sql, bounds, |row| {
+            self.count_cell(row, &mut survey, &mut keys)
+        })?;
+        Ok((survey, keys))
+    }
+
+    /// A row's key number and its [`Clock`] in one integer, so that the key is looked up once. A
+    /// join would bring the names of cr-sqlite's columns into the scope of the user's expression.
+    fn key_and_clock(&self) -> String {
+        let CrTable { clock, pks, .. } = &self.cr;
+        let has_other_cell = |comparison: &str| {
+            format!(
+                "EXISTS (SELECT 1 FROM {clock} AS other WHERE other.key = {clock}.key \
+                 AND other.col_name NOT IN ({clock}.col_name, '-1') AND (other.site_id, \
+                 other.db_version) {comparison} ({clock}.site_id, {clock}.db_version))"
+            )
+        };
+        format!(
+            "(SELECT {pks}.__crsql_key << {} | CASE WHEN {clock}.key IS NULL THEN 0 \
+             WHEN {clock}.db_version = {OUTDATED} THEN 2 WHEN {} THEN 1 \
+             WHEN {clock}.col_version <= 2 AND NOT {} THEN 2 + {clock}.col_version \
+             WHEN ({} IS NULL OR {}) AND ({clock}.col_version = 1 OR NOT {}) THEN 5 ELSE 6 END \
+             FROM {pks} LEFT JOIN {clock} ON {clock}.key = {pks}.__crsql_key \
+             AND {clock}.col_name = {} WHERE {})",
+            Clock::BITS,
+            self.is_unrecorded(),
+            has_other_cell("IS"),
+            self.cell(),
+            self.holds_default(),
+            has_other_cell("IS NOT"),
+            text(&self.column),
+            same(&self.table.keys_of(pks), &self.table.keys_of(&format!("+{}", self.table.sql()))),
+        )
+    }
+
+    /// Counts one row of [`Self::read_range`].
+    fn count_cell(
+        &self,
+        row: &Row<'_>,
+        survey: &mut Survey,
+        keys: &mut PendingKeys,
+    ) -> rusqlite::Result<()> {
+        let at = self.table.key.len() + 2;
+        let (key, clock) = row.get::<_, Option<i64>>(at)?.map(Clock::unpack).unzip();
+        let clock = clock.unwrap_or(Clock::Absent);
+        let is_default: bool = row.get(at + 1)?;
+        let wins_tie: bool = row.get(at + 2)?;
+        let differs: bool = row.get(at + 3)?;
+        let lacks_value = differs && (is_default || row.get_ref(1)? == ValueRef::Null);
+
+        let mut is_pending = false;
+        match clock {
+            Clock::AloneAt1 | Clock::Inserted if lacks_value => {
+                survey.inserted.add(1, [self.name_cell(row)?]);
+            }
+            Clock::AloneAt1 if !is_default => {
+                survey.published += u64::from(!differs);
+                survey.weak += u64::from(!wins_tie);
+                is_pending = self.repeats && !wins_tie;
+            }
+            Clock::AloneAt2 => survey.published += u64::from(!(differs || is_default || wins_tie)),
+            Clock::AloneAt1 | Clock::Inserted | Clock::Written => {}
+            Clock::Absent | Clock::Unrecorded | Clock::Outdated => {
+                if is_default && !differs {
+                    survey.withdrawn += u64::from(clock != Clock::Absent && self.has_default());
+                } else if lacks_value || clock == Clock::Outdated {
+                    survey.missing.add(1, [self.name_cell(row)?]);
+                } else {
+                    is_pending = true;
+                }
+            }
+        }
+        if is_pending {
+            survey.pending += Records { count: 1, bytes: measure(row, &self.table, &self.column)? };
+            survey.raised += u64::from(!wins_tie);
+            survey.stale += u64::from(differs);
+            keys.push(key);
+        }
+        Ok(())
+    }
+
+    fn name_cell(&self, row: &Row<'_>) -> rusqlite::Result<String> {
+        let key = (0..self.table.key.len()).map(|i| row.get(2 + i));
+        let key = Position(key.collect::<Result<_, _>>()?).to_string();
+        Ok(shown(&format!("{}.{} of row ({key:.KEY_CHARS_MAX$})", self.table.name, self.column)))
+    }
+}

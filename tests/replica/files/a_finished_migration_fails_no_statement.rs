@@ -1,0 +1,84 @@
+//! The triggers that stay after `close` fail no statement, and go when they protect nothing.
+
+use super::scene::{OWNER, Scene, alter};
+use crate::common::{Records, Replica, apply};
+
+const TRIGGERS: &str =
+    "SELECT count(*) FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill*'";
+const HIGHEST: &str = "SELECT max(col_version) FROM t__crsql_clock WHERE col_name = 'owner'";
+
+/// Closed replicas whose derived cells have no clock rows, as on Corrosion.
+fn closed() -> Scene {
+    let scene = Scene::new(2, 9, OWNER);
+    scene.close_everywhere();
+    scene.on_all("DELETE FROM t__crsql_clock WHERE col_name = 'owner'");
+    scene
+}
+
+#[test]
+fn whatever_becomes_of_the_table_or_the_column() {
+    let rebuild = "CREATE TABLE x (id INTEGER NOT NULL PRIMARY KEY, n); \
+                   INSERT INTO x SELECT id, n FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t";
+    for change in [
+        "SELECT crsql_as_table('t')".to_owned(),
+        alter("ALTER TABLE t DROP owner"),
+        alter("ALTER TABLE t RENAME owner TO team"),
+        alter(rebuild),
+    ] {
+        let scene = closed();
+        scene.on(0, &change);
+        scene.on(
+            0,
+            "INSERT INTO t (id) VALUES (20); REPLACE INTO t (id) VALUES (1); UPDATE t SET id = -id;
+             DELETE FROM t WHERE id = -2; CREATE TABLE other (a); ALTER TABLE other RENAME a TO b",
+        );
+        let strays = "SELECT count(*) FROM crsql_changes WHERE cid = 'owner'";
+        assert_eq!(scene.replica(0).count(strays), 0, "{change}");
+        scene.command("status", 0, &[]).expect_code(0);
+        scene.command("forget", 0, &[]).expect_code(0);
+        assert_eq!(scene.replica(0).count(TRIGGERS), 0, "{change}");
+    }
+}
+
+#[test]
+fn each_replica_loses_them_with_the_whole_publication() {
+    let scene = closed();
+    for on in 0..2 {
+        assert_eq!(scene.replica(on).count(TRIGGERS), 4);
+        let report = scene.with_extension("publish", on, &[]).expect_complete();
+        assert_eq!(report.json["triggers_removed"], true);
+        assert_eq!(scene.replicate(), [8, 0][on]);
+        scene.command("close", on, &[]).expect_complete();
+        assert_eq!(scene.replica(on).count(TRIGGERS), 0);
+    }
+}
+
+#[test]
+fn they_take_neither_a_stamp_nor_a_merge_for_a_write() {
+    let scene = closed();
+    scene.on(1, &alter("SELECT 1"));
+    assert_eq!(scene.replica(1).count(HIGHEST), 1);
+
+    // The copy has the publisher's site, so the records look like its own.
+    scene.replica(0).run("VACUUM INTO ?1", [scene.path("copy.db")]);
+    scene.with_extension("publish", 0, &[]).expect_complete();
+    let copy = Replica::at(scene.path("copy.db").as_ref());
+    Records::of(&scene.replica(0)).of_column("owner").for_each(|record| apply(&copy, record));
+    assert_eq!(copy.count(HIGHEST), 1);
+}
+
+#[test]
+fn those_of_a_later_format_are_refused() {
+    let scene = Scene::new(2, 3, OWNER);
+    scene.derive_everywhere();
+    scene.command("close", 1, &[]).expect_complete();
+    scene.on_all(
+        "PRAGMA writable_schema = ON;
+         UPDATE sqlite_schema SET sql = replace(sql, 'rule format 3', 'rule format 4')",
+    );
+    for (verb, on) in [("run", 0), ("close", 0), ("close", 1), ("publish", 1), ("forget", 1)] {
+        let before = scene.replica(on).schema();
+        scene.with_extension(verb, on, &[]).expect_code(2).expect_words(&["later release"]);
+        assert_eq!(scene.replica(on).schema(), before);
+    }
+}

@@ -1,0 +1,171 @@
+//! A replica with the whole publication holds every value, and an incomplete one is never silent.
+
+use super::scene::{OWNER, Scene, alter};
+use crate::common::{Records, apply, eventually, extension, merge};
+
+const OWNERS: &str = "SELECT group_concat(quote(owner), ' ') FROM t";
+const RECORDS: &str = "SELECT count(*) FROM crsql_changes WHERE cid = 'owner' AND db_version > 0";
+const DROP: &str = "ALTER TABLE t DROP n";
+
+#[test]
+fn whatever_the_types_of_the_value_and_the_default() {
+    let values = ["NULL", "-1", "0", "1", "0.5", "''", "'a'", "'M'", "'m'", "'Z'", "'z'", "x'00'"];
+    let cases: String =
+        values.iter().zip(2..).map(|(it, id)| format!("WHEN {id} THEN {it} ")).collect();
+    for default in ["NULL", "0", "0.5", "'m'", "x'00'"] {
+        let add = format!("ALTER TABLE t ADD owner BLOB COLLATE NOCASE DEFAULT {default}");
+        let fill = format!("UPDATE t SET owner = CASE id {cases}END WHERE owner IS {default}");
+        let scene = Scene::new(2, 1, &format!("{add}; {fill}"));
+        scene.on_all(&alter(&add));
+        scene.on(0, "DELETE FROM t");
+        (2..)
+            .zip(values)
+            .for_each(|(id, _)| scene.on(0, &format!("INSERT INTO t (id) VALUES ({id})")));
+        scene.replicate();
+
+        scene.command("run", 0, &["--derive", "--close"]).expect_complete();
+        scene.with_extension("publish", 0, &[]).expect_complete();
+        assert_eq!(scene.replicate(), 11, "the default {default} needs no record");
+        scene.assert_everywhere(OWNERS, &values.join(" ").replace("x'", "X'"));
+    }
+}
+
+#[test]
+fn a_few_values_need_few_records_also_for_the_gate() {
+    let scene = Scene::new(1, 1000, &OWNER.replace("|| n", "|| n WHERE n % 100 = 0"));
+    let planned = scene.command("plan", 0, &["--derive"]).expect_code(0).json;
+    assert_eq!(planned["publication"]["change_records"], 10);
+    scene.close_everywhere();
+    scene.with_extension("publish", 0, &[]).expect_complete();
+    assert_eq!(scene.replica(0).count(RECORDS), 10);
+    scene.other_file("run", "drop.sql", DROP, &[]).expect_complete();
+}
+
+#[test]
+fn a_row_that_arrives_meanwhile_is_named_and_keeps_its_value() {
+    let scene = Scene::new(2, 3, OWNER);
+    scene.derive_everywhere();
+    scene.on(1, "INSERT INTO t (id, n) VALUES (4, 4); DELETE FROM t WHERE id = 3");
+    scene.on(1, "INSERT INTO t (id, n) VALUES (3, 0)");
+    scene.close_everywhere();
+
+    let until_arrival = "SELECT count(*) = 3 AND EXISTS (SELECT 1 FROM t__crsql_clock \
+                         WHERE col_name = 'owner' AND db_version > 0) FROM t";
+    let library = extension().to_str().unwrap();
+    let flags = ["--crsqlite", library, "--rows-per-second", "1", "--pause-when", until_arrival];
+    let running = scene.start("publish", 0, &flags);
+    eventually("the first record", || scene.replica(0).count(RECORDS) > 0);
+    merge(&scene.replica(1), &scene.replica(0));
+    running.end().expect_code(2).expect_words(&["row (3)", "row (4)"]);
+
+    let report = scene.with_extension("publish", 0, &["--anyway"]).expect_complete();
+    assert_eq!((report.counter("rows_late"), scene.replica(0).count(RECORDS)), (2, 2));
+    scene.other_file("run", "drop.sql", DROP, &[]).expect_code(2).expect_words(&["row (4)"]);
+    scene.replicate();
+    scene.with_extension("publish", 1, &[]).expect_complete();
+    scene.replicate();
+    scene.assert_everywhere(OWNERS, "'o1' 'o2' 'o0' 'o4'");
+}
+
+#[test]
+fn a_deleted_rows_value_is_not_published_over_the_new_rows() {
+    let scene = Scene::new(2, 1, OWNER);
+    scene.close_everywhere();
+    scene.on(1, "DELETE FROM t; INSERT INTO t VALUES (1, '', 1, 'ann'); UPDATE t SET config = 'x'");
+    let records = Records::of(&scene.replica(1));
+    records.of_column("config").for_each(|record| apply(&scene.replica(0), record));
+    scene.with_extension("publish", 0, &["--anyway"]).expect_complete();
+    records.changes.iter().for_each(|record| apply(&scene.replica(0), record));
+    scene.replicate();
+    scene.assert_everywhere(OWNERS, "'ann'");
+}
+
+#[test]
+fn an_old_clients_late_row_is_named_and_can_be_derived() {
+    let scene = Scene::new(2, 2, OWNER);
+    scene.close_everywhere();
+    scene.on(1, "INSERT INTO t (id, n) VALUES (3, 3); REPLACE INTO t (id, n) VALUES (2, 2)");
+    scene.replicate();
+    let rows = ["row (2)", "row (3)"];
+    let report = scene.with_extension("publish", 0, &[]).expect_complete();
+    report.expect_words(&rows);
+    assert_eq!(report.counter("rows_late"), 2);
+    scene.doctor(0).expect_words(&rows);
+    scene.other_file("plan", "drop.sql", DROP, &[]).expect_words(&rows);
+
+    scene.command("forget", 0, &[]).expect_code(0);
+    scene.command("run", 0, &["--derive", "--close"]).expect_complete();
+    scene.with_extension("publish", 0, &[]).expect_complete();
+    scene.replicate();
+    scene.assert_everywhere(OWNERS, "'o1' NULL 'o3'");
+    scene.other_file("run", "drop.sql", DROP, &[]).expect_complete().expect_words(&rows[..1]);
+}
+
+#[test]
+fn an_unfinished_one_is_visible_until_any_replica_has_completed_it() {
+    let scene = Scene::new(3, 4, OWNER);
+    scene.close_everywhere();
+    let left = |on| {
+        let status = scene.command("status", on, &[]).expect_code(0).json;
+        status["migrations"][0]["unfinished_publication"]["rows_left"].as_u64()
+    };
+    assert_eq!(left(0), None);
+    let half = ["--stage", "50", "--records-per-transaction", "1"];
+    scene.with_extension("publish", 0, &half).expect_code(4);
+    scene.replicate();
+
+    assert_eq!([left(0), left(1)], [Some(2); 2]);
+    scene.doctor(0).expect_code(1).expect_words(&["unfinished", "dotfill publish"]);
+    scene.command("forget", 0, &[]).expect_code(2).expect_words(&["unfinished", "--anyway"]);
+    scene.command("forget", 2, &[]).expect_code(0).expect_words(&["unfinished"]);
+
+    scene.with_extension("publish", 1, &[]).expect_complete();
+    scene.replicate();
+    assert_eq!([left(0), left(1)], [None; 2]);
+    scene.doctor(0).expect_code(0);
+    scene.command("forget", 0, &[]).expect_code(0);
+}
+
+#[test]
+fn a_joining_replica_that_has_run_the_file_keeps_its_users_writes() {
+    join_during_a_publication(&["--derive"]);
+    join_during_a_publication(&["--derive", "--close"]);
+}
+
+fn join_during_a_publication(flags: &[&str]) {
+    let add = "ALTER TABLE t ADD owner TEXT DEFAULT 'unknown'";
+    let scene =
+        Scene::new(1, 3, &format!("{add}; UPDATE t SET owner = 'o' || n WHERE owner = 'unknown'"));
+    scene.close_everywhere();
+    let sql: String = scene.replica(0).value("SELECT sql FROM sqlite_schema WHERE name = 't'", []);
+    scene.on(1, &format!("{sql}; SELECT crsql_as_crr('t')"));
+    scene.command("run", 1, flags).expect_complete();
+
+    scene.on(1, "INSERT INTO t (id, owner) VALUES (1, 'ann')");
+    merge(&scene.replica(0), &scene.replica(1));
+    scene.on(1, "UPDATE t SET owner = 'bob' WHERE id = 2");
+    scene.with_extension("publish", 0, &[]).expect_complete();
+    for (from, to) in [(0, 1), (1, 0)] {
+        merge(&scene.replica(from), &scene.replica(to));
+        assert_eq!(scene.replica(to).value::<String>(OWNERS, []), "'ann' 'bob' 'o3'");
+    }
+    scene.command("close", 1, &[]).expect_complete();
+}
+
+#[test]
+fn in_the_order_of_the_clock_table_whatever_the_columns_are_called() {
+    let scene = Scene::new(1, 1, "ALTER TABLE other ADD seq; UPDATE other SET seq = key || ts");
+    scene.on(
+        0,
+        "CREATE TABLE other (key TEXT NOT NULL PRIMARY KEY, ts) WITHOUT ROWID;
+         SELECT crsql_as_crr('other');
+         WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 200)
+         INSERT INTO other SELECT i * 7919 % 1000, i FROM c",
+    );
+    scene.close_everywhere();
+    scene.with_extension("publish", 0, &["--records-per-transaction", "30"]).expect_complete();
+    let in_order = "SELECT sum(key = place) FROM (SELECT key, row_number() OVER (ORDER BY \
+                    db_version, seq) AS place FROM other__crsql_clock WHERE col_name = 'seq' \
+                    AND db_version > 0)";
+    assert_eq!(scene.replica(0).count(in_order), 200);
+}
