@@ -29,14 +29,14 @@ fn with_collation(name: &str, hides: bool) -> (Program, Older) {
 }
 
 #[test]
-fn a_sort_that_compares_wrongly_is_found_even_in_a_rare_class_of_values() {
-    let index = "CREATE INDEX i ON t (n COLLATE NOCASE);";
+fn a_sort_that_compares_wrongly_is_found_even_if_it_misplaces_one_row() {
+    let index = "CREATE INDEX i ON t (name COLLATE NOCASE);";
     for (sql, flags) in
         [(index.to_owned(), "--online-indexes"), (format!("{DROP} {index}"), "--atomic")]
     {
         let (program, mut application) = with_collation("NOCASE", true);
         application
-            .ask("UPDATE t SET n = iif(id = 1234, 'az', 'by') WHERE id IN (1234, 4321); SELECT 1");
+            .ask("UPDATE t SET name = 'the name of person 4321' || iif(id = 1234, '_', 'x') WHERE id IN (1234, 4321); SELECT 1");
         program.write("m.sql", &sql);
         program
             .ends(0, &format!("run m.sql --load-extension other.so {flags}"))

@@ -1,7 +1,8 @@
 //! Lets `SQLite` find a sample of rows through an index, with its own b-tree search and its own comparison.
 //!
 //! The sort and the check of its order share [`super::entry`], and so would share a mistake. For each field and each class
-//! of value, the sample has the first entries, and then others at growing distances up to the end of the index.
+//! of value, the sample has the first entries, and then others at growing distances up to the end of the index. It also has the
+//! first two neighbours that each byte of a text tells apart: if neighbours are in the wrong order, a search misses one.
 
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, params_from_iter};
@@ -42,6 +43,9 @@ pub(super) struct Sample<'s> {
     search: String,
     distance_max: u64,
     strata: Vec<[Stratum; CLASSES]>,
+    previous: Vec<u8>,
+    /// For each field and byte, whether it has told a text from the next one, and from the one before.
+    has_decided: Vec<[[bool; 2]; 256]>,
     /// Searching ends with the first miss or error.
     has_found_all: Result<bool, DbError>,
 }
@@ -51,7 +55,16 @@ impl<'s> Sample<'s> {
         let fields = index.layout.fields;
         let search = format!("{} WHERE {}", index.select_held(imposter), index.has_fields(fields));
         let strata = vec![[Stratum::default(); CLASSES]; fields];
-        Self { conn, index, search, distance_max: DISTANCE_MAX, strata, has_found_all: Ok(true) }
+        Self {
+            conn,
+            index,
+            search,
+            distance_max: DISTANCE_MAX,
+            strata,
+            previous: Vec::new(),
+            has_decided: vec![[[false; 2]; 256]; fields],
+            has_found_all: Ok(true),
+        }
     }
 
     /// Makes it search for every row.
@@ -61,9 +74,15 @@ impl<'s> Sample<'s> {
 
     #[inline]
     pub fn offer(&mut self, entry: &[u8]) {
-        if self.count_classes(entry::values(entry).map(classify)) {
+        let is_new_pair = self.note_deciding_bytes(entry) == Some(true);
+        if is_new_pair {
+            let previous = std::mem::take(&mut self.previous);
+            self.search_row(&previous);
+        }
+        if self.count_classes(entry::values(entry).map(classify)) || is_new_pair {
             self.search_row(entry);
         }
+        entry.clone_into(&mut self.previous);
     }
 
     /// As [`Self::offer`], for a record that `SQLite` has sorted. Its classes are the serial types, without lengths.
@@ -79,6 +98,22 @@ impl<'s> Sample<'s> {
         let mut fields = self.strata.iter().zip(&self.index.reals);
         let has_large_reals = fields.any(|(strata, is_real)| *is_real && strata[LARGE].seen > 0);
         Ok(Findings { has_missed: !self.has_found_all?, has_large_reals })
+    }
+
+    /// Returns whether a byte that tells `entry` from the previous one does so for the first time; `None` unless texts do.
+    #[inline]
+    fn note_deciding_bytes(&mut self, entry: &[u8]) -> Option<bool> {
+        let mut fields =
+            entry::values(&self.previous).zip(entry::values(entry)).zip(&mut self.has_decided);
+        let (values, has_decided) = fields.find(|((before, after), _)| before != after)?;
+        let (ValueRef::Text(before), ValueRef::Text(after)) = values else { return None };
+        let (before, after) = before
+            .iter()
+            .zip(after)
+            .find(|(one, other)| one != other && !one.eq_ignore_ascii_case(other))?;
+        let knew_before = std::mem::replace(&mut has_decided[usize::from(*before)][0], true);
+        let knew_after = std::mem::replace(&mut has_decided[usize::from(*after)][1], true);
+        Some(!knew_before || !knew_after)
     }
 
     /// Counts an entry whose fields have these classes. Returns whether it belongs to the sample.
