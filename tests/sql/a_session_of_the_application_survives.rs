@@ -14,7 +14,7 @@ const WRITES: &str = "UPDATE t SET note = 'walrus', n = 0 WHERE id = 590; REPLAC
 #[test]
 fn a_session_records_no_log_and_each_log_notices_a_replace() {
     let (fill, half) = ("UPDATE t SET twice = n * 2", "--batch-rows-max 50 --stage 50");
-    let (filled, clear) = ("t WHERE twice = n * 2", "UPDATE t SET old = NULL");
+    let (filled, narrow) = ("t WHERE twice = n * 2", "ALTER TABLE t DROP old");
     for (file, text, starts, end, rows) in [
         (
             "m.sql",
@@ -33,14 +33,14 @@ fn a_session_records_no_log_and_each_log_notices_a_replace() {
         ),
         (
             "m.sql",
-            clear,
+            narrow,
             &["run --reversible".to_owned()],
             "rollback",
             "t WHERE old NOT NULL OR id = 595",
         ),
         (
             "m.sql",
-            clear,
+            narrow,
             &["run --reversible".to_owned(), "rollback --prepare".to_owned()],
             "rollback",
             "t WHERE old NOT NULL OR id = 595",

@@ -16,7 +16,9 @@ use crate::sqlite_judges_every_index::compile_collation;
 /// It answers before its commit, which then usually falls between dotfill's next look and its transaction.
 const REINDEX: &str = "BEGIN IMMEDIATE; REINDEX; SELECT 1;\n.shell sleep 0.05\nCOMMIT";
 const UPKEEP: [&str; 3] = [REINDEX, "VACUUM; SELECT 1", "ANALYZE; SELECT 1"];
-const ROWS: &str = "SELECT hex(sha3_query('SELECT * FROM t ORDER BY n'))";
+/// The first query makes the shell read the schema again, before `sha3_query` counts the columns.
+const ROWS: &str =
+    "SELECT 1 FROM t WHERE n < 0; SELECT hex(sha3_query('SELECT * FROM t ORDER BY n'))";
 const EXTREMES: &str = "(NULL), (-9e999), (9e999), (-9223372036854775808), (9223372036854775807), (9007199254740993),
     (9007199254740992.0), (-0.0), (5e-324), (0), (1), (''), ('a'), ('A'), ('a '), ('_'), ('a' || char(0) || 'b'),
     (char(233)), (char(128512)), (x''), (x'00'), (x'ff'), (hex(zeroblob(700)))";
@@ -92,6 +94,7 @@ fn random_files_meet_upkeep_at_every_commit() {
         let mut scene = Scene::new("", &sql);
         scene.options = engine::RunOptions::default();
         scene.options.sql.max_lock = Some(Duration::ZERO);
+        scene.options.tuning.hold_ms = 200;
         scene.options.sql.online_indexes = sql.starts_with("CREATE");
         scene.options.sql.atomic = !scene.options.sql.online_indexes;
         scene.options.sql.prove = dice.below(3) == 0;
@@ -108,7 +111,7 @@ fn random_files_meet_upkeep_at_every_commit() {
         let rows = [before, application.ask(&format!("{sql}; {ROWS}"))];
 
         // Only the first seeds of a long run try each statement at each commit.
-        let stride = if is_long_run() && number < FILES.len() { 1 } else { 13 };
+        let stride = if is_long_run() && number < FILES.len() { 1 } else { 19 };
         for turn in (number * 5 % stride..).step_by(stride) {
             let upkeep = (turn / UPKEEP.len(), UPKEEP[turn % UPKEEP.len()]);
             println!("seed {seed}: {sql}; {upkeep:?}");

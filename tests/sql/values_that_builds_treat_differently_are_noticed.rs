@@ -83,7 +83,7 @@ fn a_statement_whose_result_depends_on_the_build_gets_a_warning() {
     ] {
         let program = with(schema, sql);
         program.call("plan m.sql").says(&["warning"]);
-        program.ends(0, "run m.sql").says(&["warning", cause]);
+        program.ends(0, "run m.sql").says(&["WARN", cause]);
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Names are not resolved: a column stands for every column of that name in the tables concerned.
 
+use std::collections::BTreeSet;
+
 use super::Definition;
 use super::definition::{Column, is_in, word};
 use crate::db::quote::ident;
@@ -10,6 +12,9 @@ use crate::db::sql_tokens::{Token, items, spelling, tokens};
 /// Tokens that separate an expression from the rest of its statement.
 const CLAUSES: &str =
     ", ; as select distinct all set from where returning union order group limit on";
+
+/// Tokens that may name tables.
+pub(super) type Names<'n> = BTreeSet<&'n str>;
 
 /// The statements of a migration, and the tables and views that they find.
 pub(super) struct Origins {
@@ -28,15 +33,21 @@ impl Origins {
     }
 
     /// `names`, and the names in every statement or view that may bring values into a table among them.
-    pub(super) fn find_related<'o>(&'o self, mut names: Vec<&'o str>) -> Vec<&'o str> {
+    pub(super) fn find_related<'o>(&'o self, mut names: Names<'o>) -> Names<'o> {
         let views = self.definitions.iter().filter(|(_, sql)| word(sql, 1) == "view");
         let views = views.map(|(name, sql)| (name.as_str(), sql));
         let mut unused: Vec<_> =
             self.statements.iter().map(|sql| (target(sql), sql)).chain(views).collect();
-        while let Some(at) = unused.iter().position(|(target, _)| names.contains(target)) {
-            names.extend(unused.swap_remove(at).1.iter().map(|(token, _)| token.as_str()));
+        loop {
+            let used: Vec<_> =
+                unused.extract_if(.., |(target, _)| names.contains(*target)).collect();
+            if used.is_empty() {
+                return names;
+            }
+            for (_, sql) in used {
+                names.extend(list_names(sql));
+            }
         }
-        names
     }
 
     /// Whether an `ALTER TABLE` may add a column `name`, or give a column that name.
@@ -46,10 +57,9 @@ impl Origins {
     }
 
     /// The expressions whose values a column `name` of one of the `related` tables may get.
-    pub(super) fn find_assigned(&self, name: &str, related: &[&str]) -> Vec<&[Token]> {
-        let statements = self.statements.iter().filter(|sql| related.contains(&target(sql)));
-        let definitions =
-            self.definitions.iter().filter(|(own, _)| related.contains(&own.as_str()));
+    pub(super) fn find_assigned(&self, name: &str, related: &Names<'_>) -> Vec<&[Token]> {
+        let statements = self.statements.iter().filter(|sql| related.contains(target(sql)));
+        let definitions = self.definitions.iter().filter(|(own, _)| related.contains(own.as_str()));
         let mut found = Vec::new();
         for sql in statements.chain(definitions.map(|(_, sql)| sql)) {
             for at in (1..sql.len()).filter(|at| word(sql, *at) == name) {
@@ -106,6 +116,12 @@ fn target(sql: &[Token]) -> &str {
     let skipped = "or abort fail ignore replace rollback if not exists .";
     let is_name = |at: &usize| !is_in(skipped, word(sql, *at)) && word(sql, at + 1) != ".";
     (at + 1..sql.len()).find(is_name).map_or("", |at| word(sql, at))
+}
+
+/// The words and quoted names in `sql`.
+pub(super) fn list_names(sql: &[Token]) -> impl Iterator<Item = &str> {
+    let begins_name = |c: char| c.is_alphabetic() || !c.is_ascii() || c == '_' || c == '"';
+    sql.iter().map(|(token, _)| token.as_str()).filter(move |token| token.starts_with(begins_name))
 }
 
 pub(super) fn as_token(name: &str) -> String {

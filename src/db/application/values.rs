@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use rusqlite::Connection;
 
 use super::definition::{Column, is_in, word};
-use super::origins::{Origins, as_token, take_after, take_before};
+use super::origins::{Names, Origins, as_token, list_names, take_after, take_before};
 use super::{Definition, SqliteVersion};
 use crate::db::imposter::has_short_record;
 use crate::db::quote::ident;
@@ -63,14 +63,23 @@ impl<'v> Values<'v> {
 
     /// Describes a `LIKE` or `GLOB` in `sql` that may get a BLOB from `table`, or from a table that `sql` names.
     pub fn find_matched_blob(&self, sql: &[Token], table: &str) -> Result<Option<String>, DbError> {
-        for at in (0..sql.len()).filter(|at| is_in("like glob", word(sql, *at))) {
-            let table = as_token(table);
-            let names = sql.iter().map(|(token, _)| token.as_str()).chain([table.as_str()]);
-            let related = self.origins().find_related(names.collect());
+        let is_operator = |at: &usize| matches!(word(sql, *at), "like" | "glob");
+        let (table, names) = (as_token(table), OnceCell::new());
+        for at in (0..sql.len()).filter(is_operator) {
+            let names: &Names<'_> =
+                names.get_or_init(|| list_names(sql).chain([table.as_str()]).collect());
             let start = at - usize::from(word(sql, at.wrapping_sub(1)) == "not");
             // In a call of the function, the pattern has both arguments.
             let (text, pattern) =
                 (take_before(sql, start, OPERAND_ENDS), take_after(sql, at, OPERAND_ENDS));
+            // Statements that differ only in their literals share this first search.
+            let key = format!("{names:?} {:?}", [text, pattern].map(find_passed_names));
+            let search = |test: &str| {
+                self.find_blob([text, pattern], test, &self.origins().find_related(names.clone()))
+            };
+            if !self.search_once(&key, || Ok(search("NOT NULL")?.is_some()))? {
+                continue;
+            }
             let operator = word(sql, at).to_ascii_uppercase();
             // All builds agree about a BLOB that does not match.
             let test = match (text, pattern) {
@@ -81,7 +90,7 @@ impl<'v> Values<'v> {
                 }
                 _ => "NOT NULL".to_owned(),
             };
-            if let Some(blob) = self.find_blob([text, pattern], &test, &related)? {
+            if let Some(blob) = search(&test)? {
                 return Ok(Some(format!("{operator} with {blob}")));
             }
         }
@@ -93,7 +102,7 @@ impl<'v> Values<'v> {
         &self,
         operands: [&[Token]; 2],
         test: &str,
-        related: &[&str],
+        related: &Names<'_>,
     ) -> Result<Option<String>, DbError> {
         let tables = self.find_tables(related)?;
         let mut pending = operands.map(|operand| (operand, test)).to_vec();
@@ -148,7 +157,9 @@ impl<'v> Values<'v> {
                 continue;
             }
             let token = as_token(table);
-            for source in self.find_tables(&self.origins().find_related(vec![&token]))? {
+            for source in
+                self.find_tables(&self.origins().find_related(Names::from([token.as_str()])))?
+            {
                 if self
                     .search_once(&format!("{source}\0{name}"), || self.lacks_value(&source, name))?
                 {
@@ -188,9 +199,9 @@ impl<'v> Values<'v> {
     }
 
     /// The stored tables among these tokens.
-    fn find_tables(&self, names: &[&str]) -> Result<Vec<String>, DbError> {
+    fn find_tables(&self, names: &Names<'_>) -> Result<Vec<String>, DbError> {
         let mut tables = Objects::tables(self.live).stored().names()?;
-        tables.retain(|table| names.contains(&as_token(table).as_str()));
+        tables.retain(|table| names.contains(as_token(table).as_str()));
         Ok(tables)
     }
 
@@ -241,8 +252,7 @@ fn find_passed_names(expression: &[Token]) -> Option<Vec<&str>> {
         } else if is_in("when where", token) {
             at += 1 + take_after(expression, at, "then union").len();
         } else {
-            let is_name = token.starts_with(|c: char| c.is_alphabetic() || c == '_' || c == '"');
-            names.extend((is_name && !is_call).then_some(token.as_str()));
+            names.extend(list_names(&expression[at..=at]).filter(|_| !is_call));
             at += 1;
         }
     }

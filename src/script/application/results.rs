@@ -1,5 +1,7 @@
 //! Warns of statements whose result depends on how the application's `SQLite` was built, or on how it reads a default.
 
+use std::collections::HashSet;
+
 use crate::db::DbError;
 use crate::db::application::Definition;
 use crate::db::application::entries::Cause;
@@ -9,7 +11,8 @@ use crate::job::application::Mismatch;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::script::statement::analyse::rehearse::Step;
 
-/// Returns each warning with the position of the first step that causes it. `schema` has the definitions before and after them.
+/// Returns each warning with the position of its step. A definition is warned of only once.
+/// `schema` has the definitions before and after them.
 pub(super) fn find_differing(
     values: &Values<'_>,
     schema: &[&Definition],
@@ -24,7 +27,10 @@ pub(super) fn find_differing(
         let mut warnings = Vec::new();
         for (title, table, sql) in &texts {
             let blob = values.find_matched_blob(sql, table)?;
-            warnings.extend(blob.map(|blob| Mismatch::warn_of(title, &Cause::MatchedBlob(blob))));
+            match blob.map(|blob| Mismatch::warn_of(title, &Cause::MatchedBlob(blob))) {
+                Some(own) if table.is_empty() => found.push((at, own)),
+                of_definition => warnings.extend(of_definition),
+            }
             if sql.get(1).is_some_and(|(kind, _)| kind == "table") {
                 let default = values.find_unstable_default(table, sql)?;
                 warnings
@@ -65,10 +71,13 @@ fn find_used<'d>(step: &Step, schema: &[&'d Definition]) -> Vec<&'d Definition> 
     let (mut used, mut unused) = (Vec::new(), schema.to_vec());
     let mut unread = vec![step.sql.clone()];
     while let Some(sql) = unread.pop() {
+        let words = sql.tokens();
+        let names: HashSet<String> =
+            words.all().map(|at| words.name(at).to_ascii_lowercase()).collect();
         let is_used = |one: &mut &Definition| match one.kind.as_str() {
             "index" => false,
             "trigger" => fired().any(|name| one.is("trigger", name)),
-            _ => sql.mentions(&[&one.name]),
+            _ => names.contains(&one.name.to_ascii_lowercase()),
         };
         for one in unused.extract_if(.., is_used) {
             unread.extend((one.kind != "table").then(|| ParsedSql::new(&one.sql)));
