@@ -280,3 +280,30 @@ fn a_roll_up_by_day_catches_up_with_rows_that_enter_and_leave_its_condition() {
          INSERT INTO mails VALUES (NULL, 8, 2000, 1), (NULL, 9, 7, 1)",
     );
 }
+
+#[test]
+fn thousands_of_children_of_one_row_do_not_share_a_transaction() {
+    let schema = schema(5100, "") + "UPDATE files SET mail = 7";
+    let mut scene = Scene::new(&schema, &[FILES, DELETE].concat().replace('@', "id = 7"));
+    scene.options.tuning.batch_rows_max = 20_000;
+    scene.run_part(5.0);
+    assert_eq!(scene.read("SELECT count(*) BETWEEN 1 AND 5099 FROM files"), "1");
+    scene.run();
+    assert_eq!(
+        scene.read("SELECT count(*) FROM files UNION ALL SELECT count(*) FROM mails"),
+        "0,5099"
+    );
+}
+
+#[test]
+fn a_roll_up_by_another_condition_prefers_the_cut_over_in_a_large_database() {
+    let schema = schema(200, "")
+        + "DELETE FROM mails WHERE box IS NULL; CREATE TABLE ballast AS SELECT zeroblob(9e6)";
+    let scene = Scene::new(
+        &schema,
+        &(COUNT.replace('@', "sent <= 499") + &DELETE.replace('@', "sent < 500")),
+    );
+    let rows = scene.read("SELECT count(*) FROM mails");
+    assert_eq!(scene.run().script.unwrap().way.as_deref(), Some("cut-over"));
+    assert_eq!(scene.read("SELECT sum(n) + (SELECT count(*) FROM mails) FROM usage"), rows);
+}

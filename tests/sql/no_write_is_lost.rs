@@ -71,7 +71,7 @@ fn children_that_were_not_copied_are_not_deleted() {
     ] {
         let scene = Scene::new(&schema, &format!("{copy} {delete}"));
         scene.run_part(30.0);
-        scene.write("UPDATE t SET note = 'a' WHERE id = 10; INSERT INTO items VALUES (20, 'late')");
+        scene.write("UPDATE t SET note = 'a' WHERE id = 10; INSERT INTO items SELECT min(id), 'late' FROM t WHERE id > 10");
         scene.run();
         assert_eq!(
             scene.read("SELECT count(*) FROM (SELECT * FROM old UNION SELECT * FROM items)"),

@@ -58,6 +58,7 @@ pub(super) fn missing_index(
     queries: &[String],
 ) -> Result<Option<String>, DbError> {
     let conn = runner.job.conn();
+    let catalog = purge.catalog(conn, sweep.selecting);
     if count_scans(conn, queries) == 0 {
         return Ok(None);
     }
@@ -71,7 +72,7 @@ pub(super) fn missing_index(
         if measured.count_rows_up_to(conn, SCANNED_ROWS_MAX)? < SCANNED_ROWS_MAX {
             continue;
         }
-        for column in columns {
+        for column in columns.into_iter().filter(|name| !catalog.is_indexed(&table, name)) {
             let on = format!("ON {} ({})", table.sql(), ident(&column));
             let tried =
                 format!("DROP INDEX IF EXISTS _dotfill_tried; CREATE INDEX _dotfill_tried {on}");
@@ -89,7 +90,7 @@ pub(super) fn missing_index(
 /// The loops of `queries` that go through a whole table.
 fn count_scans(conn: &Connection, queries: &[String]) -> usize {
     let is_scan = |step: &String| {
-        step.starts_with("SCAN") && !step.contains("_dotfill_")
+        step.starts_with("SCAN") && !step.contains("_dotfill_batch")
             || step.starts_with("SEARCH") && !step.contains("USING")
             || step.contains("AUTOMATIC")
     };

@@ -4,6 +4,7 @@
 //! the statements for them. So for each row, the purge has the effect of the plain statements at one moment.
 
 mod batch;
+mod bounds;
 mod catalog;
 mod cost;
 mod groups;
@@ -17,8 +18,8 @@ mod sweep;
 mod ties;
 mod verdicts;
 
+pub(crate) use self::bounds::first_unsplittable;
 use self::plan::Purge;
-pub(crate) use self::plan::first_unsplittable;
 use self::progress::Progress;
 use self::sweep::Sweeper;
 use super::batches::{self, Advise};
@@ -76,12 +77,12 @@ pub(crate) fn run(
 fn find<'s>(runner: &mut Runner<'_, '_>, steps: &'s [Step]) -> Result<Option<Purge<'s>>> {
     let Some(picks) = runner.ledger.picks().cloned() else {
         let is_free = runner.ledger.current.is_none();
-        return Ok(is_free.then(|| Purge::find(runner.job.conn(), steps)).flatten());
+        return Ok(is_free.then(|| Purge::find_bounded(runner.job.conn(), steps)).flatten());
     };
     let begun = &steps[..picks.digests.len().min(steps.len())];
     if !begun.iter().map(|step| &step.statement.digest).eq(&picks.digests) {
         discard_picks(runner, begun)?;
-        return Ok(Purge::find(runner.job.conn(), steps));
+        return Ok(Purge::find_bounded(runner.job.conn(), steps));
     }
     let is_same =
         |purge: &Purge<'_>| purge.steps.len() == begun.len() && picks.sweep < purge.sweeps.len();

@@ -8,7 +8,6 @@ use super::selection::Selection;
 use super::ties::{Link, Tie, Tied};
 use crate::db::Sql;
 use crate::db::foreign_keys::{Action, ForeignKey};
-use crate::db::quote::ident;
 use crate::script::runner::replicated;
 use crate::script::statement::analyse::query::Rows;
 use crate::script::statement::analyse::rehearse::{How, Step};
@@ -18,8 +17,6 @@ use crate::text::select::{ColumnName, Membership, Select, join_terms, normalize}
 
 /// The most statements of one purge.
 const STATEMENTS_MAX: usize = 32;
-/// A group with more rows, which cannot be divided, is a reason for a cut-over.
-const GROUP_ROWS_MAX: u64 = 10_000;
 /// A simple `DELETE` picks its keys by an index if its table has this many rows, and it takes at most one in [`SPARSE`].
 const LARGE_ROWS: u64 = 20_000;
 const SPARSE: u64 = 16;
@@ -239,55 +236,4 @@ impl<'p> Purge<'p> {
             && has_one_key(&sweep.selection.table.name)
             && sweep.tied.iter().all(is_apart)
     }
-
-    /// Whether more than [`GROUP_ROWS_MAX`] rows of `sweep` must share a transaction.
-    fn has_large_group(&self, conn: &Connection, sweep: &Sweep) -> bool {
-        let Some(Groups { terms, divisible_at: None }) = &sweep.groups else { return false };
-        let Sweep { selection, selecting, .. } = sweep;
-        let sql = format!(
-            "{} SELECT 1 FROM {} WHERE ({}) IN ({}) GROUP BY {} HAVING count(*) > {GROUP_ROWS_MAX}",
-            self.statements[*selecting].clauses.with,
-            selection.source(),
-            selection.key(),
-            selection.keys_sql(),
-            terms.join(", ")
-        );
-        // The run reports a condition that fails.
-        conn.has("count rows", &sql, []).unwrap_or(false)
-    }
-}
-
-/// The first `DELETE` of a file without updates that cannot be split into short batches, and a predicate that says why.
-pub(crate) fn first_unsplittable<'s>(
-    conn: &Connection,
-    steps: &'s [Step],
-) -> Option<(&'s Step, String)> {
-    if steps.iter().filter_map(Step::batched).any(|one| one.verb == Verb::Update) {
-        return None;
-    }
-    let (mut at, mut copied) = (0, Reads::new());
-    while let Some(step) = steps.get(at) {
-        let Some(purge) = Purge::find(conn, &steps[at..]) else {
-            copied.extend(step.batched().map(Batched::reads).unwrap_or_default());
-            at += 1;
-            continue;
-        };
-        for sweep in &purge.sweeps {
-            let table = &sweep.selection.table.name;
-            let why = match () {
-                () if copied.contains_key(table) => {
-                    "that an earlier statement selects in another way"
-                }
-                () if sweep.is_entangled => "by a condition that its own deletes change",
-                () if purge.has_large_group(conn, sweep) => "in groups too large for one batch",
-                () => continue,
-            };
-            return Some((
-                &purge.steps[sweep.deleting],
-                format!("deletes rows of {} {why}", ident(table)),
-            ));
-        }
-        at += purge.steps.len();
-    }
-    None
 }
