@@ -29,6 +29,7 @@ use crate::script::runner::conflicts::rules::RowStates;
 use crate::script::runner::conflicts::virtual_tables;
 use crate::script::runner::conflicts::write_log;
 use crate::script::runner::log::schema_undo::Inverse;
+use crate::script::runner::log::sets::describe_deleted_sets;
 use crate::script::runner::replicated;
 use crate::script::statement::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
 use crate::script::statement::history::members;
@@ -47,6 +48,10 @@ impl Runner<'_, '_> {
         let decision = pending.decide(Occasion::Run(checked))?;
         if matches!(decision, Decision::InPlace { .. }) {
             virtual_rows::mark(conn, ledger, &mut steps, options)?;
+        }
+        let is_cut_over = matches!(decision, Decision::CutOver { .. });
+        for warning in describe_deleted_sets(conn, &steps, is_cut_over, ledger.keeps_undo)? {
+            self.job.monitor.warn(&warning);
         }
         self.note_way(&steps, &decision);
         if steps.is_empty() || self.ledger.cutover.as_ref().is_some_and(cutover::State::is_open) {

@@ -19,7 +19,7 @@ use super::proposal::Piece;
 use super::write::Source;
 use crate::db::DbError;
 use crate::script::runner::log::block::dense;
-use crate::script::runner::log::capture::read_set_endings;
+use crate::script::runner::log::sets::read_set_endings;
 use crate::script::statement::analyse::{Batched, Verb};
 
 /// The most columns of a statement that is fed: `SQLite` limits arguments and parameters.

@@ -29,6 +29,7 @@ use crate::script::runner::conflicts::left::LeftRow;
 use crate::script::runner::log::block::Block;
 use crate::script::runner::log::kept::KEPT;
 use crate::script::runner::log::schema_undo::{Applied, Inverse};
+use crate::script::runner::log::sets::describe_lost_sets;
 use crate::script::runner::replicated::Route;
 use crate::script::statement::connection::set_foreign_keys;
 use crate::script::statement::ledger::{Ledger, Record};
@@ -74,6 +75,8 @@ struct Replay<'r> {
     obstacle: Option<String>,
     /// The tables that have got old values without a check of their foreign keys.
     unchecked: BTreeSet<String>,
+    /// The tables that have got deleted rows back.
+    refilled: BTreeSet<String>,
     large: LargeIndexes,
     waiting: Waiting,
     /// Whether an update was kept because other rows were in its way.
@@ -104,6 +107,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         is_atomic,
         obstacle: None,
         unchecked,
+        refilled: BTreeSet::new(),
         large,
         waiting: Waiting::Nothing,
         may_have_cycles: false,
@@ -125,6 +129,11 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         }
         btree::finish_drops(runner.job)
     })?;
+    for table in &replay.refilled {
+        if let Some(warning) = describe_lost_sets(runner.job.conn(), table)? {
+            runner.job.monitor.warn(&warning);
+        }
+    }
     let orphans = "SELECT count(*) FROM pragma_foreign_key_check(?1)";
     for table in &replay.unchecked {
         // The table may be gone, or have a foreign key that `SQLite` cannot check.

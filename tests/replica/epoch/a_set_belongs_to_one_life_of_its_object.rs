@@ -1,6 +1,8 @@
 //! An object that is deleted and created again has nothing of its former set, and keeps all of its new one.
 
-use crate::common::{Records, Replica, apply, dotfill, merge, merge_both_ways, plain_db};
+use crate::common::{
+    Records, Replica, apply, dotfill, extension, merge, merge_both_ways, plain_db,
+};
 use crate::epoch::plain::{Plain, STEPS};
 use crate::epoch::scenario::{PROJECTS, Scene, add, feed, remove, shown, tags, with_one_project};
 
@@ -212,4 +214,47 @@ fn in_a_plain_table_a_held_write_ends_with_its_object() {
         dotfill(&["quarantine", "replay", "1", "--db", db.db()]).expect_code(0);
         assert!(db.texts("SELECT element FROM project_tags_visible").is_empty());
     }
+}
+
+#[test]
+fn a_purge_and_its_rollback_warn_that_sets_end() {
+    let [a] = &with_one_project();
+    let scene = Scene::new(&tags("reject"), &[a]);
+    scene.run(a);
+    scene.command("close", a, &[]).expect_code(0);
+    let purge = scene.folder().join("purge.sql").display().to_string();
+    std::fs::write(&purge, "DELETE FROM projects WHERE name = 'one';").unwrap();
+    let extension = extension().display().to_string();
+    for command in ["run", "rollback"] {
+        let output =
+            dotfill(&[command, &purge, "--db", a.db(), "--crsqlite", &extension]).expect_code(0);
+        assert!(
+            output.stderr.contains("a set ends with its object"),
+            "{command}: {}",
+            output.stderr
+        );
+    }
+}
+
+#[test]
+fn doctor_repairs_a_forgotten_set_that_is_no_longer_replicated() {
+    let [a] = &with_one_project();
+    let scene = Scene::new(&tags("reject"), &[a]);
+    scene.run(a);
+    for command in ["close", "forget"] {
+        scene.command(command, a, &[]).expect_code(0);
+    }
+    remove(a, "P1", "q");
+    a.alter("projects", "ALTER TABLE projects ADD COLUMN note TEXT");
+    assert_eq!(shown(a, "P1"), ["p"]);
+    a.run("SELECT crsql_as_table('projects')", []);
+    a.run("INSERT INTO projects (id) VALUES ('P2')", []);
+
+    let report = dotfill(&["doctor", "--db", a.db(), "--json"]).json;
+    let mut findings = report["findings"].as_array().unwrap().iter();
+    let finding = findings.find(|one| one["what"] == "view \"project_tags_visible\"").unwrap();
+    let repair = ["-c", finding["next"].as_str().unwrap()];
+    assert!(std::process::Command::new("sh").args(repair).status().unwrap().success());
+    add(a, "P1", "x");
+    assert_eq!(shown(a, "P1"), ["p", "x"]);
 }

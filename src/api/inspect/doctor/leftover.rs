@@ -9,7 +9,9 @@ use crate::db::schema::Objects;
 use crate::db::{DbError, has_table};
 use crate::derived::kind::column::rule::stored_triggers;
 use crate::derived::kind::set::epoch::MERGING_TABLE;
-use crate::job::standing::LASTING;
+use crate::derived::kind::set::lasting::prefix_of;
+use crate::derived::kind::set::view::strip_lives;
+use crate::job::standing::{LASTING, VIEW_MARKER, lacks_clock};
 use crate::job::state::{ChangeRow, Phase};
 
 impl Doctor<'_> {
@@ -71,6 +73,32 @@ impl Doctor<'_> {
                 format!("{names} belong to no migration that is followed here: {harm}"),
                 shell::sqlite(self.db, &sql),
             ));
+        }
+        Ok(())
+    }
+
+    /// Finds the finished sets whose tables cr-sqlite no longer replicates. Their migrations may be forgotten.
+    pub(super) fn check_finished_sets(&mut self) -> Result<(), DbError> {
+        let clocks = Objects::tables(&self.conn).matching("*__crsql_clock").names()?;
+        let views =
+            Objects::of(&self.conn).kinds(&["view"]).mentioning(VIEW_MARKER).named_definitions()?;
+        for (name, sql) in views {
+            if sql.contains("_dotfill_") || !lacks_clock(&sql, &clocks) {
+                continue;
+            }
+            let triggers = Objects::triggers(&self.conn).prefixed(&prefix_of(&name)).names()?;
+            let drops: Vec<String> =
+                triggers.iter().map(|name| format!("DROP TRIGGER {}; ", ident(name))).collect();
+            let view = ident(&name);
+            let repair = format!(
+                "BEGIN; {}DROP VIEW {view}; {}; COMMIT;",
+                drops.concat(),
+                strip_lives(&sql)
+            );
+            let detail = "reads clock tables that crsql_as_table has dropped: reads and adds of the \
+                          set FAIL. Without them, a recreated object shows its former adds too";
+            let next = shell::sqlite(self.db, &repair);
+            self.findings.push(Finding::wrong(format!("view {view}"), detail, next));
         }
         Ok(())
     }

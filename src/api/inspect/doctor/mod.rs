@@ -117,6 +117,7 @@ fn examine_once(db: &Path, by_framework: ByFramework<'_>) -> Result<Vec<Finding>
     doctor.corrosion()?;
     doctor.leftovers(changes.iter().flatten())?;
     doctor.kept_triggers()?;
+    doctor.check_finished_sets()?;
     for (row, changes) in rows.iter().zip(&changes) {
         doctor.migration(row, changes)?;
     }

@@ -12,10 +12,8 @@ use crate::db::keys::same;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, definition};
 use crate::derived::kind::Kind;
+use crate::job::standing::VIEW_MARKER;
 use crate::job::track;
-
-/// The marker in the text of today's views.
-pub(super) const VIEW_MARKER: &str = "/* set format 2 */ ";
 
 /// Whether an earlier release created this view. The triggers tell if a schema tool has dropped the marker.
 pub(crate) fn is_earlier_view(conn: &Connection, view: &str) -> Result<bool, DbError> {

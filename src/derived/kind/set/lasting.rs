@@ -16,7 +16,7 @@ use crate::job::standing::LASTING;
 use crate::job::track::{self, Triggers};
 
 /// Returns the prefix of the triggers that belong to a view.
-pub(super) fn prefix_of(view: &str) -> String {
+pub(crate) fn prefix_of(view: &str) -> String {
     let hash = blake3::hash(view.to_ascii_lowercase().as_bytes()).to_hex();
     format!("{LASTING}{}_", &hash[..8])
 }

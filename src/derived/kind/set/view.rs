@@ -8,7 +8,6 @@
 
 use rusqlite::Connection;
 
-use super::earlier::VIEW_MARKER;
 use super::lasting::prefix_of;
 use super::resolve::resolve_set;
 use super::{OldForm, SetTarget};
@@ -19,6 +18,7 @@ use crate::derived::kind::Kind;
 use crate::derived::kind::resolve::{At, Origin};
 use crate::derived::kind::trigger::of;
 use crate::job::error::{Result, RunError};
+use crate::job::standing::VIEW_MARKER;
 use crate::job::state::{ChangeRow, ClosedObjects, Mode, Phase, side_table};
 use crate::job::track;
 use crate::migration::{Migration, SetFormat};
@@ -89,6 +89,11 @@ fn and_is_not_hidden(target: &SetTarget) -> String {
     let ended = side_table("ended", target.n);
     let is_key = same(&of("e", &target.side_keys()), &target.keys_of("a"));
     format!(" AND NOT EXISTS (SELECT 1 FROM {ended} AS e WHERE {is_key} AND e.dot = a.dot)")
+}
+
+/// Returns the definition of a finished set's view without the conditions that read cr-sqlite's clock tables.
+pub(crate) fn strip_lives(definition: &str) -> &str {
+    definition.split_once("\n  AND ").map_or(definition, |(plain, _)| plain)
 }
 
 fn new_form(target: &SetTarget) -> String {

@@ -108,6 +108,8 @@ impl Replay<'_> {
                 block.used_shapes().filter(|shape| self.restorer.writes_reference(shape));
             self.unchecked.extend(restoring.map(|shape| shape.table.clone()));
         }
+        let deleted = block.used_shapes().filter(|shape| shape.verb == Verb::Delete);
+        self.refilled.extend(deleted.map(|shape| shape.table.clone()));
         self.restorer.forget_table_ends();
         let is_guarded = guard::install(conn, block)?;
         let (began, mut waiting, mut kept) = (Instant::now(), Vec::new(), Vec::new());

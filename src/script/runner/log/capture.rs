@@ -12,7 +12,7 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, Error, params_from_iter};
 
-pub(crate) use self::side_effects::{SideEffect, is_filled_by_triggers, read_set_endings};
+pub(crate) use self::side_effects::{SideEffect, is_filled_by_triggers};
 use super::block::{Block, Shape, Tables};
 use super::likeness::Describer;
 use crate::db::effects::Writes;

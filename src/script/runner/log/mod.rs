@@ -9,3 +9,4 @@ pub(crate) mod later;
 pub(crate) mod likeness;
 pub(crate) mod orphans;
 pub(crate) mod schema_undo;
+pub(crate) mod sets;

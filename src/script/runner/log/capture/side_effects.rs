@@ -11,11 +11,10 @@ use rusqlite::Connection;
 use super::{Capture, Event, create_trigger};
 use crate::db::effects::{Effects, TableWrites, Writes, application_triggers};
 use crate::db::quote::{ident, list};
-use crate::db::schema::Objects;
 use crate::db::{DbError, Table};
-use crate::job::standing::LASTING;
 #[cfg(doc)]
 use crate::script::runner::log::block::Shape;
+use crate::script::runner::log::sets::read_set_endings;
 use crate::script::statement::analyse::Verb;
 use crate::script::statement::analyse::query::guards;
 use crate::script::statement::key::Key;
@@ -237,9 +236,4 @@ pub(crate) fn is_filled_by_triggers(conn: &Connection, table: &str) -> Result<bo
     Ok(application_triggers(conn)?
         .iter()
         .any(|trigger| Tokens::new(&trigger.sql).is_ok_and(inserts)))
-}
-
-/// Returns the definitions of the triggers that end a finished set when a row of `objects` is deleted.
-pub(crate) fn read_set_endings(conn: &Connection, objects: &str) -> Result<Vec<String>, DbError> {
-    Objects::triggers(conn).on_table(objects).matching(&format!("{LASTING}*_gone")).definitions()
 }
