@@ -307,3 +307,18 @@ fn a_roll_up_by_another_condition_prefers_the_cut_over_in_a_large_database() {
     assert_eq!(scene.run().script.unwrap().way.as_deref(), Some("cut-over"));
     assert_eq!(scene.read("SELECT sum(n) + (SELECT count(*) FROM mails) FROM usage"), rows);
 }
+
+#[test]
+fn a_replace_can_move_a_row_back_among_the_newest() {
+    for (index, id) in [("", "90"), ("CREATE UNIQUE INDEX once ON mails (size)", "NULL")] {
+        let schema = format!("{} UPDATE mails SET sent = id, size = id; {index}", schema(90, ""));
+        let scene = Scene::new(
+            &schema,
+            &DELETE.replace('@', "id NOT IN (SELECT id FROM mails ORDER BY sent DESC LIMIT 30)"),
+        );
+        scene.run_part(10.0);
+        scene.write(&format!("REPLACE INTO mails VALUES ({id}, 1, 0, 90)"));
+        scene.run();
+        assert_eq!(scene.read("SELECT min(id) FROM mails"), "60", "{index}");
+    }
+}

@@ -41,3 +41,33 @@ fn a_file_and_its_rollback_reach_the_other_replica_in_small_transactions() {
     merge(&here, &there);
     assert_eq!((here.count(sum), there.count(sum)), (5150, 5150));
 }
+
+#[test]
+fn a_purge_archives_and_deletes_each_replicated_row_together() {
+    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY NOT NULL, n INTEGER); CREATE TABLE old (id, n); CREATE TABLE used (id)";
+    let (here, there) =
+        (Replica::with_tables(schema, &["t"]), Replica::with_tables(schema, &["t"]));
+    here.connect().run("WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 40) INSERT INTO t SELECT x, x FROM c", []);
+    merge(&here, &there);
+    let (file, rows) =
+        (here.folder().join("m.sql"), "FROM t WHERE id NOT IN (SELECT id FROM used)");
+    std::fs::write(&file, format!("INSERT INTO old SELECT * {rows}; DELETE {rows}"))
+        .expect("a file");
+    let command = |verb, more: &[&str]| {
+        let (file, library) =
+            (file.to_str().expect("a path"), extension().to_str().expect("a path"));
+        dotfill(&[&[verb, file, "--db", here.db(), "--json", "--crsqlite", library], more].concat())
+    };
+    let (kept, archived) = ("SELECT count(*) FROM t", "SELECT count(*) FROM old");
+
+    command("run", &["--stage", "25"]).expect_code(4);
+    assert_eq!((here.count(kept), here.count(archived)), (30, 10));
+    here.connect().run("INSERT INTO used VALUES (39)", []);
+    assert_eq!(command("run", &[]).expect_code(0).counter("change_records_written"), 39);
+    merge(&here, &there);
+    assert_eq!((there.count(kept), here.count(archived)), (1, 39));
+
+    command("rollback", &[]).expect_code(0);
+    merge(&here, &there);
+    assert_eq!((there.count(kept), here.count(archived)), (40, 0));
+}

@@ -222,7 +222,7 @@ fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
         match (*width, row.value(column)) {
             (1, value) => add(value),
             (_, ValueRef::Blob(packed)) => {
-                crate::script::statement::key::values(packed).for_each(&mut add)
+                crate::script::statement::key::values(packed).for_each(&mut add);
             }
             (width, _) => (0..width).for_each(|_| add(ValueRef::Null)),
         }

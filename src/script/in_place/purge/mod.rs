@@ -35,6 +35,7 @@ use crate::script::locked::statement::failure;
 use crate::script::runner::Runner;
 use crate::script::runner::log::capture;
 use crate::script::runner::reading::Reading;
+use crate::script::runner::replicated::{self, Route};
 use crate::script::statement::analyse::rehearse::{How, Step};
 use crate::script::statement::analyse::{Verb, settings};
 use crate::script::statement::ledger::Current;
@@ -50,15 +51,31 @@ pub(crate) fn run(
     let Some(purge) = find(runner, steps)? else { return Ok(None) };
     settings::set_up(runner.job.conn(), &steps[0].statement)?;
     let mut progress = Progress::read(runner, &purge)?;
+    let mut are_replicated = Vec::new();
+    for step in purge.steps {
+        are_replicated.push(replicated::written(runner.job.conn(), step)?.is_some());
+    }
+    runner.route(are_replicated.contains(&true))?;
+    // An agent applies a batch in a transaction of its own, so our lock decides nothing there.
+    let is_relayed = matches!(runner.route, Route::Agent(_));
     if runner.ledger.current.is_none() {
-        if purge.is_better_in_ranges(runner.job.conn(), progress.rows_total()) {
-            return Ok(None);
+        if is_relayed || purge.is_better_in_ranges(runner.job.conn(), progress.rows_total()) {
+            return runner.route(are_replicated[0]).map(|()| None);
         }
         match begin(runner, (&purge, steps), &mut progress) {
             // The statement by itself names the row for which its condition fails, and can skip it.
-            Err(RunError::Db(error)) if error.is_row_error() => return Ok(None),
+            Err(RunError::Db(error)) if error.is_row_error() => {
+                return runner.route(are_replicated[0]).map(|()| None);
+            }
             begun => begun?,
         }
+    } else if is_relayed {
+        let remedy = "end it with `dotfill forget`, then run the file again";
+        return Err(RunError::refused(
+            runner.job.id(),
+            "its purge has begun without the agent",
+            remedy,
+        ));
     }
     let (last, mut had_parents) = (purge.last(), false);
     let change = progress.changes[last].clone();

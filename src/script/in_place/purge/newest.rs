@@ -1,16 +1,21 @@
 //! Recognises the conditions that keep the first rows in some order, such as the newest thousand.
 //!
 //! They are costly to evaluate, and their table usually gets a steady stream of inserts. An insert only pushes other rows
-//! further back, so it is no reason to evaluate them again.
+//! further back, so it is no reason to evaluate them again, unless it may have replaced a row: that fires no trigger.
 
 use super::catalog::Catalog;
 use super::selection::Selection;
+use crate::db::Sql;
 use crate::migration::script::ParsedSql;
 use crate::text::select::{ColumnName, Membership, Select, final_subquery, normalize, parse_call};
 use crate::text::tokens::Tokens;
 
-/// Whether a row that meets the conditions still does after any insert into its table.
+/// Whether a row that meets the conditions still does after an insert beyond the last rowid of its table.
 pub(super) fn ignores_inserts(catalog: Catalog<'_>, selection: &Selection) -> bool {
+    let unique = "SELECT 1 FROM pragma_index_list(?1) WHERE \"unique\"";
+    if catalog.conn.has("list indexes", unique, [&selection.table.name]).unwrap_or(true) {
+        return false;
+    }
     let ranking = Ranking { catalog, selection };
     let reads_rows = |term: &&String| {
         let sql = ParsedSql::new(*term);

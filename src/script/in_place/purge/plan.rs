@@ -8,7 +8,6 @@ use super::selection::Selection;
 use super::ties::{Link, Tie, Tied};
 use crate::db::Sql;
 use crate::db::foreign_keys::{Action, ForeignKey};
-use crate::script::runner::replicated;
 use crate::script::statement::analyse::query::Rows;
 use crate::script::statement::analyse::rehearse::{How, Step};
 use crate::script::statement::analyse::{Batched, Reads, Verb};
@@ -60,7 +59,6 @@ impl<'p> Purge<'p> {
                     && batched.query.calls.is_empty()
                     && step.rebuild.is_none()
                     && (step.position == first.position || is_alike && !creates)
-                    && replicated::written(conn, step).is_ok_and(|table| table.is_none())
             })
         };
         let statements: Vec<&Batched> = steps.iter().take(STATEMENTS_MAX).map_while(fits).collect();
@@ -165,7 +163,7 @@ impl<'p> Purge<'p> {
             sweep.tied.iter().filter(|one| one.needs_order).map(|one| one.at).collect();
         match (&ordered[..], &sweep.groups) {
             ([at], None) => {
-                sweep.ordered_sql = Some(self.ordered_keys(conn, *at, &sweep.selection)?)
+                sweep.ordered_sql = Some(self.ordered_keys(conn, *at, &sweep.selection)?);
             }
             ([], groups) if groups.as_ref().is_none_or(|groups| !groups.terms.is_empty()) => {}
             _ => return None,

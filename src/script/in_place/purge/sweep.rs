@@ -15,7 +15,7 @@ use super::selection::create_batch;
 use super::verdicts::Verdicts;
 use crate::db::effects::Effects;
 use crate::db::expr::row_error;
-use crate::db::{self, Doing};
+use crate::db::{self, Doing, Sql};
 use crate::job::error::{Result, RunError, Stop};
 use crate::migration::script::ParsedSql;
 use crate::script::in_place::fan_out;
@@ -30,6 +30,7 @@ use crate::script::runner::Runner;
 use crate::script::runner::conflicts::rules::{Frontier, Pass, drain_all};
 use crate::script::runner::conflicts::write_log::label;
 use crate::script::runner::log::capture::Capture;
+use crate::script::runner::replicated::{Route, records_per_row};
 use crate::script::statement::analyse::Verb;
 use crate::script::statement::analyse::rehearse::place;
 use crate::script::statement::ledger::forms::Picks;
@@ -85,7 +86,11 @@ impl<'s> Sweeper<'s> {
             }),
             capture: Capture::default(),
             feed: match Feed::find(conn, delete)? {
-                Some(Feed::Delete(feed)) if !has_children => Some(feed),
+                Some(Feed::Delete(feed))
+                    if !has_children && matches!(runner.route, Route::Local) =>
+                {
+                    Some(feed)
+                }
                 _ => None,
             },
             floor: Floor::default(),
@@ -123,9 +128,11 @@ impl<'s> Sweeper<'s> {
             );
         }
         self.install_capture(runner)?;
+        let records: u64 = self.work.purge.statements.iter().map(|one| records_per_row(one)).sum();
         while self.queue.done < self.queue.total {
             self.prepare_verdicts(runner)?;
             let paced = runner.job.turn()?.max(self.work.floor.keys as u64);
+            let paced = paced.min(runner.route.rows_max(runner.job, records));
             let pace = &runner.job.pace;
             let of_stage = pace.tuning().stage_percent.map_or(u64::MAX, |_| self.queue.total / 100);
             let wanted =
@@ -210,6 +217,7 @@ impl<'s> Sweeper<'s> {
         let (mut next, mut attempt) = (progress.clone(), Attempt::default());
         let (ledger, marks, changes_before) =
             (&runner.ledger, &runner.marks, runner.job.conn().total_changes());
+        let is_replicated = matches!(runner.route, Route::Extension);
         let done = runner.job.session.transact_interruptible(|conn: &Connection| {
             let (deadline, was_outdated) =
                 (Instant::now() + time, self.work.verdicts.is_outdated());
@@ -235,6 +243,10 @@ impl<'s> Sweeper<'s> {
             };
             let rows = &self.queue.rows[..count];
             let (keys, records) = timer.run(conn, &options.cancel, || batch.run(rows, deadline))?;
+            if is_replicated {
+                next.changes[self.work.sweep.deleting].counters.change_records_written +=
+                    conn.value::<u64>("count change records", "SELECT crsql_get_seq()", [])?;
+            }
             next.save(conn, ledger, self.queue.done + keys as u64)?;
             Ok((keys, records))
         });

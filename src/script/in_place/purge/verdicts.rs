@@ -46,6 +46,8 @@ pub(super) struct Verdicts<'v> {
     /// Each table that the condition reads, with the condition for the notes that matter.
     watched: Vec<(RowStates, String)>,
     seen: LastNotes,
+    /// If inserts can save no row: the rowid beyond which they replace none that the snapshot had.
+    last_rowid: Option<i64>,
     /// A virtual table has no notes, so any commit may have written it.
     reads_virtual_table: bool,
     pub data_version: Option<i64>,
@@ -65,6 +67,12 @@ pub(super) fn last_notes(conn: &Connection, marks: &[RowStates]) -> Result<LastN
         .iter()
         .map(|one| Ok((one.table.name.clone(), one.write_log.last_notes(conn)?.0)))
         .collect()
+}
+
+fn read_last_rowid(conn: &Connection, table: &Table) -> Result<i64, DbError> {
+    let sql =
+        format!("SELECT coalesce(max({}), 0) FROM main.{}", table.scan.columns(), table.sql());
+    conn.value(WHAT, &sql, [])
 }
 
 /// Fails if this thread has compared values by a collation that only the application has.
@@ -108,15 +116,10 @@ impl<'v> Verdicts<'v> {
         let (mut watched, mut reads_virtual_table) = (Vec::new(), false);
         for (table, columns) in &sweep.reads {
             reads_virtual_table |= Objects::virtual_tables(conn).named(table).exists()?;
-            // Inserts, deletes and changes of a hidden rowid name no column.
-            let rows = if ignores_inserts && *table == checked.table.name {
-                "changed = '' AND verb <> 'insert'"
-            } else {
-                "changed = ''"
-            };
             let cells =
                 columns.iter().map(|name| format!("instr(',' || changed, ',{},')", label(name)));
-            let matters = chain(cells.chain([rows.to_owned()]), " OR ");
+            // Inserts, deletes and changes of a hidden rowid name no column.
+            let matters = chain(cells.chain(["changed = ''".to_owned()]), " OR ");
             watched
                 .extend(RowStates::of(&runner.marks, table).map(|marks| (marks.clone(), matters)));
         }
@@ -128,6 +131,9 @@ impl<'v> Verdicts<'v> {
             table: &sweep.selection.table,
             watched,
             seen,
+            last_rowid: ignores_inserts
+                .then(|| read_last_rowid(conn, &checked.table))
+                .transpose()?,
             reads_virtual_table,
             data_version: None,
             snapshot: Snapshot::Used,
@@ -159,9 +165,11 @@ impl<'v> Verdicts<'v> {
             let seen = self.seen.insert(marks.table.name.clone(), last).unwrap_or_default();
             let notes = marks.write_log.notes();
             let sql = format!(
-                "SELECT 1 FROM (SELECT * FROM {notes} ORDER BY rowid DESC LIMIT ?1) WHERE {matters}"
+                "SELECT 1 FROM (SELECT * FROM {notes} ORDER BY rowid DESC LIMIT ?1) \
+                 WHERE ({matters}) AND NOT coalesce(verb = 'insert' AND k1 > ?2, 0)"
             );
-            is_outdated |= drained > seen || last > seen && conn.has(WHAT, &sql, [last - seen])?;
+            is_outdated |= drained > seen
+                || last > seen && conn.has(WHAT, &sql, (last - seen, self.last_rowid))?;
         }
         if self.snapshot == Snapshot::New {
             self.wasted = if is_outdated { self.wasted + 1 } else { 0 };
@@ -186,21 +194,26 @@ impl<'v> Verdicts<'v> {
         let (began, marks) = (Instant::now(), runner.marks.clone());
         let sql = format!("{} {}", self.statement.clauses.with, self.all);
         let width = self.table.scan.terms.len();
+        let appended = self.last_rowid.map(|_| self.table);
         self.data_version = Some(runner.job.session.data_version()?);
         let found = Reading::new(runner).long_snapshot(runner, |conn| {
             let mut keys =
                 conn.all(WHAT, &sql, [], |row| Ok(number(&Key::in_row(row, 0..width))))?;
             check_collations()?;
             keys.sort_unstable();
-            Ok((Some(keys), last_notes(conn, &marks)?))
+            let last_rowid = appended.map(|table| read_last_rowid(conn, table)).transpose()?;
+            Ok((Some(keys), last_notes(conn, &marks)?, last_rowid))
         });
         self.debt = began.elapsed();
         match found {
             // The batches find out whether the row that fails is one of theirs.
             Err(crate::job::error::RunError::Db(error)) if error.is_row_error() => {
-                self.debt = Duration::MAX
+                self.debt = Duration::MAX;
             }
-            found => ((self.matching, self.seen), self.snapshot) = (found?, Snapshot::New),
+            found => {
+                (self.matching, self.seen, self.last_rowid) = found?;
+                self.snapshot = Snapshot::New;
+            }
         }
         Ok(())
     }
