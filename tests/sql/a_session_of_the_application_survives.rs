@@ -14,7 +14,7 @@ const WRITES: &str = "UPDATE t SET note = 'walrus', n = 0 WHERE id = 590; REPLAC
 #[test]
 fn a_session_records_no_log_and_each_log_notices_a_replace() {
     let (fill, half) = ("UPDATE t SET twice = n * 2", "--batch-rows-max 50 --stage 50");
-    let (filled, narrow) = ("t WHERE twice = n * 2", "ALTER TABLE t DROP old");
+    let (filled, delete) = ("t WHERE twice = n * 2", "DELETE FROM t WHERE id = 300");
     for (file, text, starts, end, rows) in [
         (
             "m.sql",
@@ -31,19 +31,13 @@ fn a_session_records_no_log_and_each_log_notices_a_replace() {
             "run",
             "t INDEXED BY i WHERE n >= 0",
         ),
+        ("m.sql", delete, &["run --reversible".to_owned()], "rollback", "t"),
         (
             "m.sql",
-            narrow,
-            &["run --reversible".to_owned()],
-            "rollback",
-            "t WHERE old NOT NULL OR id = 595",
-        ),
-        (
-            "m.sql",
-            narrow,
+            delete,
             &["run --reversible".to_owned(), "rollback --prepare".to_owned()],
             "rollback",
-            "t WHERE old NOT NULL OR id = 595",
+            "t",
         ),
         ("m.toml", COLUMN, &[format!("run {half}")], "run --close", filled),
         ("m.toml", SET, &[format!("run {half}")], "run", "tags"),
