@@ -194,7 +194,7 @@ fn find_work(db: &Path, conn: &Connection, tasks: Tasks) -> Result<(ShrinkReport
     }
     if tasks.packs {
         report.tables = if tasks.is_routine {
-            survey::tables(conn, survey::QUICK_LEAVES)?
+            survey::tables(conn, survey::HURRIED_LEAVES)?
         } else {
             survey_tables(db, conn)?
         };
@@ -207,7 +207,13 @@ fn find_work(db: &Path, conn: &Connection, tasks: Tasks) -> Result<(ShrinkReport
     let has_work =
         bytes_free + packable > negligible || is_long || !report.fts_optimized.is_empty();
     if !has_work {
-        report.bytes_packable = if tasks.packs { Some(packable) } else { survey::estimate(conn) };
+        report.bytes_packable = if tasks.packs {
+            Some(packable)
+        } else if tasks.is_routine {
+            survey::tables(conn, survey::HURRIED_LEAVES).ok().as_deref().map(survey::packable_bytes)
+        } else {
+            survey::estimate(conn)
+        };
         report.tables.retain(|table| table.skipped.is_some());
     }
     Ok((report, has_work))

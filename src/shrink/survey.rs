@@ -18,8 +18,8 @@ use crate::pages::Fill;
 /// The leaves that are read for a suggestion, and for a list of tables.
 pub(super) const QUICK_LEAVES: usize = 2048;
 pub(super) const THOROUGH_LEAVES: usize = 32_768;
-/// The same, if the WAL has no room for a longer read.
-const HURRIED_LEAVES: usize = 256;
+/// The same, on a night without work, or if the WAL has no room for a longer read.
+pub(super) const HURRIED_LEAVES: usize = 256;
 /// A table is packed if one in so many of its merged leaves becomes free. Each is written twice.
 const TABLE_MERGED_PER_FREED: f64 = 12.0;
 /// The same for an index. One on random keys would gain about a tenth, and soon lose that again.
