@@ -1,5 +1,5 @@
 //! The columns of a database to which the rule of ownership applies
-//! ([`crate::derived::kind::column::rule`]), from their first fill until `forget`.
+//! ([`crate::derived::kind::column::rule`]), from their first fill until their publication or `forget`.
 //!
 //! An earlier release did not create the rule's triggers, and a rebuild of their table drops them.
 //! They hold no state, so restoring them needs no lease, and covers all migrations of a database.

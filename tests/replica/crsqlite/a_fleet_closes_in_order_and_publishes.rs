@@ -74,7 +74,7 @@ fn a_changed_source_is_a_warning_and_a_late_row_needs_anyway() {
         let _services = scene.start(COLUMN);
         scene.command(0, &["close", "owner"]).expect_code(0);
         scene.nodes[0].run("UPDATE machines SET app = 'mail' WHERE id = 2", []);
-        let mut words = vec!["publish", "owner"];
+        let mut words = vec!["publish", "owner", "--json"];
         if is_late {
             scene.nodes[0].run("INSERT INTO machines (id, app) VALUES (3, 'late')", []);
             scene.command(0, &words).expect_code(1).expect_words(&["row (3)", "--anyway"]);
@@ -84,6 +84,20 @@ fn a_changed_source_is_a_warning_and_a_late_row_needs_anyway() {
         assert_eq!(scene.on_both(RECORDS), [if is_late { "3" } else { "2" }; 2]);
         assert_eq!(scene.on_both("SELECT owner FROM machines WHERE id = 2"), ["o-db"; 2]);
     }
+}
+
+#[test]
+fn a_finished_order_is_repeated_if_a_value_lacks_its_record() {
+    let scene = Scene::new();
+    let _services = scene.start(COLUMN);
+    scene.command(0, &["close", "owner"]).expect_code(0);
+    scene.command(0, &["publish", "owner"]).expect_code(0);
+    for node in &scene.nodes {
+        node.run("DELETE FROM machines__crsql_clock WHERE col_name = 'owner'", []);
+    }
+    scene.command(0, &["publish", "owner"]).expect_code(0);
+    assert_eq!(scene.on_both(RECORDS), ["2"; 2]);
+    assert_eq!(scene.on_both(TRIGGERS), ["0"; 2]);
 }
 
 #[test]
