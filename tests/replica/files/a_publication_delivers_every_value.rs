@@ -86,7 +86,9 @@ fn an_old_clients_late_row_is_named_and_can_be_derived() {
     scene.close_everywhere();
     scene.on(1, "INSERT INTO t (id, n) VALUES (3, 3); REPLACE INTO t (id, n) VALUES (2, 2)");
     scene.replicate();
+    scene.on(0, "UPDATE t SET config = 'later'");
     let rows = ["row (2)", "row (3)"];
+    scene.doctor(0).expect_words(&rows);
     let report = scene.with_extension("publish", 0, &[]).expect_complete();
     report.expect_words(&rows);
     assert_eq!(report.counter("rows_late"), 2);

@@ -23,12 +23,13 @@ pub(super) fn examine_triggers(
     Ok(Some(Finding::ok(format!("protection of {}.{}", change.table, change.column), detail)))
 }
 
-/// Returns nothing if no publication has begun, since publishing is optional.
+/// Returns nothing if no row is late and no publication has begun, since publishing is optional.
 pub(super) fn examine(doctor: &Doctor<'_>, change: &ChangeRow) -> Result<Option<Finding>, DbError> {
     let (conn, id) = (&doctor.conn, &change.migration);
     let column = publication::of_change(conn, change)?;
     let survey = column.survey(conn)?;
-    if !publication::has_begun(conn, id)? && survey.published == 0 {
+    let has_begun = publication::has_begun(conn, id)? || survey.published > 0;
+    if !has_begun && survey.missing.count + survey.inserted.count == 0 {
         return Ok(None);
     }
 
@@ -37,7 +38,7 @@ pub(super) fn examine(doctor: &Doctor<'_>, change: &ChangeRow) -> Result<Option<
     if !doctor.environment.corrosion && !command.contains(" --crsqlite ") {
         command += " --crsqlite PATH";
     }
-    let unfinished = Unfinished::of(&survey);
+    let unfinished = Unfinished::of(&survey).filter(|_| has_begun);
     let weak = (survey.weak > 0).then(|| {
         format!(
             "{} values have version 1, as release 2026-12.6 published them, and lose to the \

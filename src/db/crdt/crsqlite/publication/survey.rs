@@ -134,7 +134,7 @@ enum Clock {
     Outdated,
     AloneAt1,
     AloneAt2,
-    /// An empty cell that was written with its whole row, or at version 1.
+    /// An empty cell at version 1, or one that may have been written with its whole row.
     Inserted,
     Written,
 }
@@ -228,26 +228,30 @@ impl Publication {
     /// join would bring the names of cr-sqlite's columns into the scope of the user's expression.
     fn key_and_clock(&self) -> String {
         let CrTable { clock, pks, .. } = &self.cr;
-        let has_other_cell = |comparison: &str| {
+        let has_other_cell = |condition: &str| {
             format!(
                 "EXISTS (SELECT 1 FROM {clock} AS other WHERE other.key = {clock}.key \
-                 AND other.col_name NOT IN ({clock}.col_name, '-1') AND (other.site_id, \
-                 other.db_version) {comparison} ({clock}.site_id, {clock}.db_version))"
+                 AND other.col_name NOT IN ({clock}.col_name, '-1') AND {condition})"
             )
         };
+        let is_simultaneous =
+            format!("(other.site_id, other.db_version) IS ({clock}.site_id, {clock}.db_version)");
+        let is_accompanied = has_other_cell(&is_simultaneous);
+        // A `REPLACE` writes every cell, so a later write of one has a version above 1.
+        let has_older_cell =
+            has_other_cell(&format!("other.col_version = 1 AND NOT ({is_simultaneous})"));
         format!(
             "(SELECT {pks}.__crsql_key << {} | CASE WHEN {clock}.key IS NULL THEN 0 \
              WHEN {clock}.db_version = {OUTDATED} THEN 2 WHEN {} THEN 1 \
-             WHEN {clock}.col_version <= 2 AND NOT {} THEN 2 + {clock}.col_version \
-             WHEN ({} IS NULL OR {}) AND ({clock}.col_version = 1 OR NOT {}) THEN 5 ELSE 6 END \
+             WHEN {clock}.col_version <= 2 AND NOT {is_accompanied} THEN 2 + {clock}.col_version \
+             WHEN ({} IS NULL OR {}) AND ({clock}.col_version = 1 \
+             OR {is_accompanied} AND NOT {has_older_cell}) THEN 5 ELSE 6 END \
              FROM {pks} LEFT JOIN {clock} ON {clock}.key = {pks}.__crsql_key \
              AND {clock}.col_name = {} WHERE {})",
             Clock::BITS,
             self.is_unrecorded(),
-            has_other_cell("IS"),
             self.cell(),
             self.holds_default(),
-            has_other_cell("IS NOT"),
             text(&self.column),
             same(&self.table.keys_of(pks), &self.table.keys_of(&format!("+{}", self.table.sql()))),
         )
