@@ -255,6 +255,7 @@ fn doctor_repairs_a_forgotten_set_that_is_no_longer_replicated() {
     let finding = findings.find(|one| one["what"] == "view \"project_tags_visible\"").unwrap();
     let repair = ["-c", finding["next"].as_str().unwrap()];
     assert!(std::process::Command::new("sh").args(repair).status().unwrap().success());
+    assert_eq!(shown(a, "P1"), ["p"]);
     add(a, "P1", "x");
     assert_eq!(shown(a, "P1"), ["p", "x"]);
 }
