@@ -103,6 +103,7 @@ manual! {
         publishing "publishing": "sending derived values once, as change records",
         deltas "deltas": "copying derived values to replicas that join late",
         set_rollout "set-rollout": "the five modes of a set, and late writes of old clients",
+        set_storage "set-storage": "how lists become sets, and how a set ends with its object",
     }
     "Reference: operation" in "reference/" {
         commands "commands": "the help of every command",

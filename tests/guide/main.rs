@@ -63,7 +63,7 @@ pages! {
         disk_space exit_codes flags folders frameworks full_text_search functions glossary groups
         guarantees in_place indexes internal_tables limits loops many_databases measurements
         online_sql packages plan postgres proof publishing rebuilds replicated_sql replicated_tables
-        rollback rolling_rename set_rollout sql sqlite_versions tuning upgrading
+        rollback rolling_rename set_rollout set_storage sql sqlite_versions tuning upgrading
     }
     "contributors/" {
         admit decisions design development lineage protocol

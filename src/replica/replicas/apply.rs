@@ -552,7 +552,7 @@ impl<'r, 'a> Apply<'r, 'a> {
             for Change { ready, .. } in changes {
                 if let Some(set) = ready.subject.as_set().filter(|_| becomes_fed) {
                     set.guard_fed(conn, At(migration, ready.change.position), is_closed)?;
-                    if !has_lives {
+                    if !has_lives && ready.subject.is_replicated() {
                         set.mark_earlier_adds(conn)?;
                     }
                 }

@@ -75,6 +75,17 @@ fn an_old_client_still_removes_an_upgraded_element() {
 }
 
 #[test]
+fn an_element_that_a_list_brought_back_stays() {
+    let (replica, scene, _folder) = restore("read-new-write-both");
+    replica.run("INSERT INTO label_adds VALUES (2, 'c', x'02')", []);
+    replica.run("INSERT INTO label_removes VALUES (x'02')", []);
+    scene.run(&replica);
+    for one in [&replica, &join(&scene, &replica, "deltas")] {
+        assert_eq!(one.value::<String>(SHOWN, []), "1a 1b 1z 2c");
+    }
+}
+
+#[test]
 fn a_gate_names_the_replica_that_is_not_upgraded() {
     let (replica, scene, _folder) = restore("read-old-write-old");
     scene.ack(&replica);

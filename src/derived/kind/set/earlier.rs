@@ -8,6 +8,7 @@ use rusqlite::Connection;
 use super::SetTarget;
 use super::lasting::prefix_of;
 use super::lives::mark_sql;
+use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, definition};
@@ -27,6 +28,7 @@ impl SetTarget {
     /// An application's removed add may be of a former life, and would supersede the list's. A removed derived add is
     /// marked, or its element would be derived again with another dot.
     pub(crate) fn mark_earlier_adds(&self, conn: &Connection) -> Result<(), DbError> {
+        self.keep_listed_elements(conn)?;
         if !self.is_replicated() {
             return Ok(());
         }
@@ -44,5 +46,25 @@ impl SetTarget {
             lives.has_record()
         );
         conn.run("upgrade the sets of recreated objects", &sql, []).map(drop)
+    }
+
+    /// Earlier releases let a list bring back an element that the application had added and removed. The removed add gets
+    /// life 0, so that it does not supersede the one that is shown.
+    fn keep_listed_elements(&self, conn: &Connection) -> Result<(), DbError> {
+        let (lives, adds, removes) = (self.lives(), ident(&self.adds), ident(&self.removes));
+        let (candidates, is_derived) = if self.is_replicated() {
+            (CrTable::named(&self.adds).pks, format!("NOT {}", lives.has_record()))
+        } else {
+            (adds.clone(), "true".to_owned())
+        };
+        let sql = format!(
+            "INSERT OR IGNORE INTO {removes} (dot) SELECT {} FROM {candidates} AS b \
+             WHERE b.dot IN (SELECT dot FROM {removes}) AND EXISTS (SELECT 1 FROM {adds} AS a \
+             WHERE {} AND a.element = +b.element AND NOT {} AND {is_derived})",
+            mark_sql("b.dot", "0"),
+            same(&self.keys_of("a"), &self.keys_of("+b")),
+            lives.is_in_removes("a.dot")
+        );
+        conn.run("upgrade the elements that a list has added again", &sql, []).map(drop)
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn describe_lost_sets(
     Ok(is_lost.then(|| {
         format!(
             "a set ends with its object, so a rollback restores deleted rows of {} without their \
-             sets: see `dotfill guide set-rollout`",
+             sets: see `dotfill guide set-storage`",
             ident(objects)
         )
     }))
