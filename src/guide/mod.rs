@@ -64,13 +64,13 @@ manual! {
     "The guide, to be read in order" in "" {
         install "install": "install dotfill, and prepare the application",
         first_migration "first-migration": "run a first migration, in place or as a cut-over, and undo it",
+        safety "safety": "what can cost data, and what to do after an error",
         deploy "deploy": "prepare, switch and roll back a deploy",
         tools "tools": "keep your migration tool, framework or embedded migrations",
         watch "watch": "watch, slow down and stop a job",
         disk "disk": "purge rows, and manage disk and backups",
         replicas "replicas": "fill a column on replicas, and drop its source",
         sets "sets": "convert a list into a replicated set",
-        safety "safety": "what can cost data, and what to do after an error",
     }
     "Reference: SQL files" in "reference/" {
         sql "sql": "the three ways, long locks, and how a file is read",
