@@ -15,7 +15,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
-        "purge-first-half" | "purge-second-half" => &all[6..7],
+        "purge-first-half" | "purge-second-half" => &all[6..],
         "virtual-half" | "virtual-rows-half" | "back-typeless" => &all[5..],
         _ if ["back-", "shortcut-", "reused-", "join-"]
             .iter()
