@@ -21,7 +21,9 @@ fn in_every_mode_and_whatever_arrives_first() {
         a.run("REPLACE INTO projects (id, name) VALUES ('P1', 'renamed')", []);
         let mut records = Records::of(a).changes;
         records.sort_by_key(|record| record.table == "projects");
-        records.iter().for_each(|record| apply(b, record));
+        for record in &records {
+            apply(b, record);
+        }
         assert_eq!([shown(a, "P1"), shown(b, "P1")], [[stage], [stage]]);
     };
     scene.write_both(&[a, b]);
