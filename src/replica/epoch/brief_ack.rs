@@ -1,6 +1,6 @@
 //! The brief acknowledgement (format 3), which five or more nodes use beside brief reports.
 //!
-//! It omits what the key of its row says, and what no gate reads: the time and the release.
+//! It omits what the key of its row says, and the time. Of the release it tells only whether that is 2026-12.7 or later.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,9 @@ use crate::db::quote::text;
 use crate::job::state::Mode;
 
 const FORMAT: u32 = 3;
+
+/// The version that is assumed without the last flag. Releases up to this one neither set nor read it.
+const BEFORE_LIVES: &str = "0.1.6";
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -34,6 +37,7 @@ impl Ack {
             self.readiness.repair_tools_moved,
             self.readiness.snapshots_moved,
             self.readiness.dashboards_moved,
+            !self.predates_lives(),
         ];
         let facts = (
             self.round,
@@ -76,7 +80,8 @@ impl Ack {
                 snapshots_moved: flag(5),
                 dashboards_moved: flag(6),
             },
-            dotfill_version: env!("CARGO_PKG_VERSION").to_owned(),
+            dotfill_version: if flag(7) { env!("CARGO_PKG_VERSION") } else { BEFORE_LIVES }
+                .to_owned(),
             at: String::new(),
         })
     }
@@ -96,4 +101,21 @@ pub(crate) fn expand_ack(cluster: &Cluster, migration: &str, own: &Report) -> Re
         text(&own.node),
         text(&own.ack)
     )])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_brief_acknowledgement_tells_whether_its_release_counts_lives() {
+        let read = |ack| Ack::from_brief("m", &Report { ack, ..Report::default() }).expect("brief");
+        let stored =
+            r#"{"format":3,"mode":"compact-old","facts":[0,126,[3,0,0],"aa","55",null,null]}"#;
+        let earlier = read(stored.to_owned());
+        assert!(read(earlier.to_brief()).predates_lives());
+
+        let upgraded = Ack { dotfill_version: env!("CARGO_PKG_VERSION").to_owned(), ..earlier };
+        assert_eq!(read(upgraded.to_brief()), upgraded);
+    }
 }

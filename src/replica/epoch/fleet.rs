@@ -357,7 +357,7 @@ impl Ack {
     }
 
     /// Whether a release up to 2026-12.6 wrote it.
-    pub(super) fn predates_lives(&self) -> bool {
+    pub(crate) fn predates_lives(&self) -> bool {
         version(&self.dotfill_version).is_ok_and(|theirs| theirs[..] < [0, 1, 7][..])
     }
 

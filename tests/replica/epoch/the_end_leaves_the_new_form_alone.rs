@@ -241,3 +241,17 @@ fn the_rollback_of_a_purge_restores_objects_with_their_sets() {
         }
     }
 }
+
+#[test]
+fn a_cut_over_that_deletes_objects_warns_of_their_sets() {
+    let (db, job) = compacted(&format!("{PROJECTS}; {ROWS}"), &tags("reject"));
+    close(&job).unwrap();
+    let file = db.folder().join("trim.sql");
+    std::fs::write(
+        &file,
+        "DELETE FROM projects WHERE id > 'P2'; ALTER TABLE projects DROP COLUMN name;",
+    )
+    .unwrap();
+    let output = dotfill(&["run", file.to_str().unwrap(), "--db", db.db()]).expect_code(0);
+    assert!(output.stderr.contains("a cut-over does not end the sets"), "{}", output.stderr);
+}

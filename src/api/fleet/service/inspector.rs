@@ -163,6 +163,7 @@ impl Node<'_> {
             Some(ack) => {
                 let blocks = !ack.verified
                     || ack.undecided > 0
+                    || ack.predates_lives()
                     || (ack.disagreements > 0 && !ack.mode.is_after(Mode::ReadNewWriteBoth));
                 (blocks || state.attempt.wants_ack) && pacer.is_ready()
             }
