@@ -26,6 +26,11 @@ pub(crate) fn sqlite_version(
     options.sql.sqlite_version.map_or_else(|| application::version(conn), |stated| Ok(Some(stated)))
 }
 
+/// Whether the options turn refusals into warnings.
+pub(crate) fn only_warns(options: &RunOptions) -> bool {
+    options.sql.ignore_sqlite_version || Release::Third.is_selected()
+}
+
 /// The warning for a database that Litestream replicates.
 pub(crate) fn litestream_warning(conn: &Connection) -> Result<Option<String>, DbError> {
     Ok(has_table(conn, "_litestream_seq")?.then(|| LITESTREAM.to_owned()))
@@ -44,14 +49,13 @@ pub(crate) struct Mismatch {
 pub(crate) struct Application<'c> {
     conn: &'c Connection,
     version: Option<SqliteVersion>,
-    /// Whether the options turn refusals into warnings.
     proceeds: bool,
 }
 
 impl<'c> Application<'c> {
     pub(crate) fn of(conn: &'c Connection, options: &RunOptions) -> Result<Self, DbError> {
         let version = sqlite_version(conn, options)?;
-        let proceeds = options.sql.ignore_sqlite_version || Release::Third.is_selected();
+        let proceeds = only_warns(options);
         Ok(Self { conn, version, proceeds })
     }
 

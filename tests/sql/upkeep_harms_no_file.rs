@@ -158,3 +158,26 @@ fn a_vacuum_before_the_switch_leaves_the_rollback_of_a_table_without_a_key() {
     scene.rollback();
     assert_eq!(application.ask(ROWS), before);
 }
+
+#[test]
+fn a_first_null_just_before_a_large_index_is_dropped_leaves_every_commit_sound() {
+    for at in 1..6 {
+        let mut scene = Scene::new("", "DROP INDEX i");
+        scene.options.sql.max_lock = Some(Duration::ZERO);
+        let mut application = Older::open(&scene.db);
+        application.ask(
+            "CREATE TABLE t AS SELECT value AS a, zeroblob(500) AS b FROM generate_series(1, 3000);
+             CREATE INDEX i ON t (a, b); SELECT 1",
+        );
+        let mut commits = 0;
+        let monitor = AfterCommit(Mutex::new(|| {
+            assert_eq!(scene.read("PRAGMA integrity_check"), "ok");
+            commits += 1;
+            if commits == at {
+                application.ask("BEGIN IMMEDIATE; INSERT INTO t VALUES (9, NULL); SELECT 1;\n.shell sleep 0.2\nCOMMIT");
+            }
+        }));
+        engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+        application.assert_sound();
+    }
+}

@@ -1,6 +1,11 @@
 //! An index over a value that the application's `SQLite` may treat differently is refused, and a statement gets a warning.
 
+use dotfill::engine::{self, RunOptions};
+use parking_lot::Mutex;
+
+use crate::older::Older;
 use crate::program::Program;
+use crate::scene::{AfterCommit, Scene};
 
 const USERS: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, mail TEXT, name TEXT);
     INSERT INTO t VALUES (1, 'ann@new', 'Ann'), (2, CAST('bob@old' AS BLOB), 'Bob');";
@@ -37,6 +42,41 @@ fn an_index_that_matches_a_blob_is_refused_in_every_version() {
         ),
     ] {
         with(schema, sql).refuses("plan", &own, &["index \"i\"", OPTION]);
+    }
+}
+
+#[test]
+fn a_first_blob_at_any_commit_leaves_a_sound_file() {
+    for first in ["", "ALTER TABLE t DROP old;"] {
+        for at in 1.. {
+            let mut scene = Scene::new(
+                "",
+                &format!("{first} CREATE INDEX i ON t (id) WHERE mail NOT LIKE 'b%'"),
+            );
+            scene.options = RunOptions::default();
+            scene.options.tuning.hold_ms = 200;
+            scene.options.sql.online_indexes = first.is_empty();
+            scene.options.sql.atomic = !first.is_empty();
+            let mut application = Older::open(&scene.db);
+            application.ask(
+                "CREATE TABLE t (id INTEGER PRIMARY KEY, mail, padding, old);
+                 INSERT INTO t SELECT value, 'ann', zeroblob(1000), 1 FROM generate_series(1, 200); SELECT 1",
+            );
+            let mut commits = 0;
+            let monitor = AfterCommit(Mutex::new(|| {
+                commits += 1;
+                if commits == at {
+                    application.ask("UPDATE t SET mail = x'62' WHERE id = 7; SELECT 1");
+                }
+            }));
+            let ended = engine::run(&scene.db, &scene.migration(), &scene.options, &monitor);
+            application.assert_sound();
+            let Err(error) = ended else {
+                assert!(at > 3, "only a BLOB that follows the index is allowed");
+                break;
+            };
+            assert!(error.to_string().contains(OPTION), "{at}: {error}");
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use super::{Definition, SqliteVersion};
 use crate::db::imposter::has_short_record;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
-use crate::db::sql_tokens::{Token, items, spelling};
+use crate::db::sql_tokens::{Token, items, spelling, tokens};
 use crate::db::{Affinity, DbError, Sql, Table};
 
 const WHAT: &str = "look for values that the application's SQLite treats differently";
@@ -63,33 +63,18 @@ impl<'v> Values<'v> {
 
     /// Describes a `LIKE` or `GLOB` in `sql` that may get a BLOB from `table`, or from a table that `sql` names.
     pub fn find_matched_blob(&self, sql: &[Token], table: &str) -> Result<Option<String>, DbError> {
-        let is_operator = |at: &usize| matches!(word(sql, *at), "like" | "glob");
         let (table, names) = (as_token(table), OnceCell::new());
-        for at in (0..sql.len()).filter(is_operator) {
+        for Matching { operator, operands, test } in list_matchings(sql) {
             let names: &Names<'_> =
                 names.get_or_init(|| list_names(sql).chain([table.as_str()]).collect());
-            let start = at - usize::from(word(sql, at.wrapping_sub(1)) == "not");
-            // In a call of the function, the pattern has both arguments.
-            let (text, pattern) =
-                (take_before(sql, start, OPERAND_ENDS), take_after(sql, at, OPERAND_ENDS));
             // Statements that differ only in their literals share this first search.
-            let key = format!("{names:?} {:?}", [text, pattern].map(find_passed_names));
+            let key = format!("{names:?} {:?}", operands.map(find_passed_names));
             let search = |test: &str| {
-                self.find_blob([text, pattern], test, &self.origins().find_related(names.clone()))
+                self.find_blob(operands, test, &self.origins().find_related(names.clone()))
             };
             if !self.search_once(&key, || Ok(search("NOT NULL")?.is_some()))? {
                 continue;
             }
-            let operator = word(sql, at).to_ascii_uppercase();
-            // All builds agree about a BLOB that does not match.
-            let test = match (text, pattern) {
-                ([_], [(literal, _)])
-                    if literal.starts_with('\'') && word(sql, at + 2) != "escape" =>
-                {
-                    format!("{operator} {literal}")
-                }
-                _ => "NOT NULL".to_owned(),
-            };
             if let Some(blob) = search(&test)? {
                 return Ok(Some(format!("{operator} with {blob}")));
             }
@@ -123,10 +108,8 @@ impl<'v> Values<'v> {
                 for table in &tables {
                     let Some(column) = self.find_column(table, name)? else { continue };
                     let (table, column) = (ident(table), ident(&column));
-                    // BLOBs sort last, so an index on the column can answer.
-                    let sql = format!(
-                        "SELECT 1 FROM main.{table} WHERE {column} COLLATE BINARY >= x'' AND CAST({column} AS TEXT) {test}"
-                    );
+                    let sql =
+                        format!("SELECT 1 FROM main.{table} WHERE {}", is_blob_sql(&column, test));
                     if self.search_once(&sql, || self.live.has(WHAT, &sql, []))? {
                         return Ok(Some(format!("a BLOB in column {column} of table {table}")));
                     }
@@ -226,6 +209,61 @@ impl<'v> Values<'v> {
         self.searched.borrow_mut().insert(key.to_owned(), found);
         Ok(found)
     }
+}
+
+/// One `LIKE` or `GLOB`.
+struct Matching<'s> {
+    operator: String,
+    /// In a call of the function, the second has both arguments.
+    operands: [&'s [Token]; 2],
+    /// What the text of a BLOB must pass to matter. All builds agree about one that does not match.
+    test: String,
+}
+
+fn list_matchings(sql: &[Token]) -> impl Iterator<Item = Matching<'_>> {
+    let places = (0..sql.len()).filter(move |at| matches!(word(sql, *at), "like" | "glob"));
+    places.map(move |at| {
+        let start = at - usize::from(word(sql, at.wrapping_sub(1)) == "not");
+        let operands = [take_before(sql, start, OPERAND_ENDS), take_after(sql, at, OPERAND_ENDS)];
+        let operator = word(sql, at).to_ascii_uppercase();
+        let test = match operands {
+            [[_], [(literal, _)]] if literal.starts_with('\'') && word(sql, at + 2) != "escape" => {
+                format!("{operator} {literal}")
+            }
+            _ => "NOT NULL".to_owned(),
+        };
+        Matching { operator, operands, test }
+    })
+}
+
+/// BLOBs sort last, so an index on the column can answer this condition.
+fn is_blob_sql(column: &str, test: &str) -> String {
+    format!("{column} COLLATE BINARY >= x'' AND CAST({column} AS TEXT) {test}")
+}
+
+/// The conditions under which a row of `table` gives a BLOB to a `LIKE` or `GLOB` of an index, also through
+/// a virtual column. `create` and `index` are their statements.
+pub(crate) fn list_blob_conditions(table: &Table, create: &str, index: &str) -> Vec<String> {
+    let (create, index) = (tokens(create), tokens(index));
+    let mut unread = Column::all(&create);
+    let mut pending: Vec<&[Token]> = vec![index.as_slice()];
+    let mut conditions = Vec::new();
+    while let Some(sql) = pending.pop() {
+        let is_read =
+            |column: &mut Column<'_>| list_names(sql).any(|name| column.name() == Some(name));
+        for column in unread.extract_if(.., is_read) {
+            if let Some((expression, false)) = column.generated() {
+                pending.push(expression);
+            }
+        }
+        for Matching { operands, test, .. } in list_matchings(sql) {
+            for name in operands.into_iter().filter_map(find_passed_names).flatten() {
+                let column = table.columns.iter().find(|column| as_token(&column.name) == name);
+                conditions.extend(column.map(|column| is_blob_sql(&ident(&column.name), &test)));
+            }
+        }
+    }
+    conditions
 }
 
 /// The names whose BLOB may be the value of `expression`; `None` if it may make a BLOB itself.

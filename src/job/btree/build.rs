@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, bounded};
 use rusqlite::Connection;
 
-use super::compare::{Expected, Flaw, compare, compare_at_once, compare_existing};
+use super::compare::{Expected, Flaw, compare, compare_at_once, compare_existing, open_reader};
 use super::definition::Definition;
 use super::entry::Checksum;
 use super::feed::Feed;
@@ -18,10 +18,11 @@ use super::merge::{Chunk, MERGERS_MAX};
 use super::schema::{self, Object};
 use super::sort::{Sorted, Sorter, Task, Turn};
 use super::write_log::{self, Stride, WriteLog};
-use super::{Method, NewIndex, Writers, batch, remove};
+use super::{BlobGuard, Method, NewIndex, Writers, batch, remove};
 use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, threads};
+use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::options::SqlOptions;
 use crate::job::panics::caught;
@@ -207,13 +208,14 @@ fn begin(
             done => return done.and_then(|()| remove::discard(job, &is_its)).map(|()| None),
         }
     }
-    let Some(definition) = define(job, index)? else {
+    let Some(mut definition) = define(job, index)? else {
         if !is_small {
             announce_lock(job, index, NEEDS_APPLICATION)?;
         }
         remove::discard(job, &is_its)?;
         return run_statement(job, index, record).map(|()| None);
     };
+    definition.guard = BlobGuard::read(job, index)?;
     let former = digest(job.conn(), &definition, writers, KEYED_LOG)?;
     let digest = digest(job.conn(), &definition, writers, KEYLESS_LOG)?;
     for holder in Holder::all(job.conn(), job.id())? {
@@ -311,7 +313,11 @@ pub(crate) fn takes_online_way(
 
 fn run_statement(job: &mut Job<'_>, index: &NewIndex, record: Record<'_>) -> Result<()> {
     let what = format!("build index {}", ident(&index.name));
+    let guard = BlobGuard::read(job, index)?;
     batch::transact(job, |conn, _| {
+        if let Some(guard) = &guard {
+            guard.check(conn, None)?;
+        }
         record(conn, &mut || Ok(conn.execute_batch(&index.sql).doing(&what)?))
     })
 }
@@ -434,6 +440,13 @@ fn build_one(
     record: Record<'_>,
 ) -> Result<Option<Flaw>> {
     let log = (writers == Writers::Application).then(|| WriteLog::new(index, holder));
+    if let Some(guard) = &index.guard {
+        // The log has every later write.
+        let leave = Arc::<AtomicBool>::default();
+        let conn = open_reader(job, &leave)?;
+        index.equip(&conn)?;
+        run_cancellable(job, &leave, &mut |_| Ok(()), move |_| guard.check(&conn, None))?;
+    }
     let mut scanned = None;
     if holder.stage == Stage::Loading {
         job.pace.stage(monitor::Stage::Building, 0, 0);

@@ -3,9 +3,9 @@
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Params, params_from_iter};
 
-use super::NewIndex;
 use super::entry::{self, Encoding, Form};
 use super::layout::Layout;
+use super::{BlobGuard, NewIndex};
 use crate::db::application::settings::{real_digits, set_real_digits};
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::record::{self, RecordReader};
@@ -44,6 +44,8 @@ pub(super) struct Definition {
     row_key: Vec<usize>,
     /// The digits of a REAL as text on the job's connection, which are those of the application.
     real_digits: u8,
+    /// A build sets it.
+    pub guard: Option<BlobGuard>,
 }
 
 impl Definition {
@@ -130,6 +132,7 @@ impl Definition {
             filter,
             row_key,
             real_digits: real_digits(conn)?,
+            guard: None,
         }))
     }
 

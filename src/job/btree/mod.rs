@@ -17,6 +17,7 @@
 //! index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
 
 mod batch;
+mod blob_guard;
 mod build;
 mod compare;
 mod definition;
@@ -25,6 +26,7 @@ mod existing;
 mod feed;
 mod free;
 mod holder;
+mod late_nulls;
 mod layout;
 mod load;
 mod merge;
@@ -40,6 +42,7 @@ pub(crate) mod twin;
 mod write_log;
 
 pub(crate) use batch::transact;
+pub(crate) use blob_guard::BlobGuard;
 pub(crate) use build::{are_sound, build, build_recorded, prefers_online, takes_online_way};
 pub(crate) use existing::{Judgement, judge_existing};
 pub(crate) use holder::{forget, is_building, is_recording_writes};

@@ -14,11 +14,12 @@ use super::batch::{self, count_pages};
 use super::build::{NULL_INDEX_BYTES, NULL_INDEX_LOCK};
 use super::free::{WholeTrees, free_in_steps};
 use super::holder::{Holder, Stage, has_orphans, remove_orphans};
+use super::late_nulls::may_have_got_null;
 use super::layout::{Field, Layout, close_imposters};
 use super::schema::{self, Object};
 use crate::db::crdt::reader;
 use crate::db::quote::{all, chain, ident, list};
-use crate::db::{self, Datum, DbError, Doing, Sql};
+use crate::db::{self, Datum, DbError, Doing, Sql, WalMark};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
@@ -132,17 +133,22 @@ impl LargeIndexes {
         // The transaction may have given the name to another index.
         let is_index = Object::named(conn, name)?.is_some_and(|now| now.kind == "index");
         if is_index && Layout::read(conn, name)?.as_ref() == Some(&index.layout) {
-            take_records(conn, id, std::slice::from_ref(index))?;
+            let has_nulls =
+                index.has_nulls || may_have_got_null(conn, name, &index.layout, index.mark)?;
+            take_records(conn, id, &[Large { has_nulls, ..index.clone() }])?;
         }
         Ok(())
     }
 }
 
 /// A b-tree that is to be emptied in batches.
+#[derive(Clone)]
 struct Large {
     name: String,
     layout: Layout,
     has_nulls: bool,
+    /// Precedes the search for NULLs.
+    mark: WalMark,
 }
 
 impl Large {
@@ -162,12 +168,13 @@ impl Large {
         };
         for Object { name, kind, .. } in objects {
             if let Some(layout) = Layout::read(job.conn(), name)? {
+                let mark = WalMark::take(job.conn());
                 let has_nulls = kind == "index" && has_nulls(job, name, &layout)?;
                 let pages =
                     has_nulls.then(|| count_pages(job.conn(), name, spare_pages)).transpose()?;
                 match pages.filter(|pages| *pages < spare_pages) {
                     Some(pages) => spare_pages -= pages,
-                    None => found.push(Self { name: name.clone(), layout, has_nulls }),
+                    None => found.push(Self { name: name.clone(), layout, has_nulls, mark }),
                 }
             }
         }

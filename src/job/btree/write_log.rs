@@ -157,8 +157,12 @@ impl<'l> WriteLog<'l> {
             Err(error) if error.is_row_error() => None,
             old => old?,
         };
+        let row = Position(key);
+        if let Some(guard) = &self.index.guard {
+            guard.check(conn, Some(&row))?;
+        }
         let current = self.index.first(conn, &self.current, [id]);
-        let current = current.map_err(|error| self.index.blame_row(conn, &Position(key), error))?;
+        let current = current.map_err(|error| self.index.blame_row(conn, &row, error))?;
         Ok(Some((id, [old, current])))
     }
 

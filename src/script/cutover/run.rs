@@ -205,7 +205,8 @@ fn run_stages<'c>(
     tables.row_counts.count_all(runner.job, slices)?;
     writer.counters.add_narrowed(runner.job.conn())?;
 
-    let mut catch_up = CatchUp::new(state::of(runner), slices, writer.with_indexes(), checker);
+    let writer = writer.with_indexes(runner.job)?;
+    let mut catch_up = CatchUp::new(state::of(runner), slices, writer, checker);
     tables.inherited.verify(runner, slices)?;
     if slices.plan.keeps_records() {
         let proof = Record::new(proof::Outcome::NotNeeded, "no row is copied, and all are checked");

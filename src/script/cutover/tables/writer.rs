@@ -10,6 +10,7 @@ use super::rows::{self, RowBuffer, RowChange};
 use super::skipped::Skipped;
 use crate::db::{DbError, Range};
 use crate::job::Job;
+use crate::job::btree::BlobGuard;
 use crate::job::budget::rows_within;
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::pace;
@@ -34,18 +35,23 @@ pub(crate) struct CopyWriter<'c> {
     pub tables: &'c CutoverTables<'c>,
     pub counters: Counters<'c>,
     has_indexes: bool,
+    guards: Vec<BlobGuard>,
     /// The factor by which it lengthens its transactions.
     urgency: u32,
 }
 
 impl<'c> CopyWriter<'c> {
     pub fn new(tables: &'c CutoverTables<'c>, counters: Counters<'c>) -> Self {
-        Self { tables, counters, has_indexes: false, urgency: 1 }
+        Self { tables, counters, has_indexes: false, guards: Vec::new(), urgency: 1 }
     }
 
     /// The writer for copies whose indexes are built. It looks for a duplicate of each row that it stores.
-    pub fn with_indexes(self) -> Self {
-        Self { has_indexes: true, ..self }
+    pub fn with_indexes(self, job: &Job<'_>) -> Result<Self> {
+        let mut guards = Vec::new();
+        for index in &self.tables.copy_indexes {
+            guards.extend(BlobGuard::read(job, index)?);
+        }
+        Ok(Self { has_indexes: true, guards, ..self })
     }
 
     pub fn lengthen_transactions(&mut self) {
@@ -71,6 +77,11 @@ impl<'c> CopyWriter<'c> {
             match applied {
                 Applied::Stored(key) if self.has_indexes => {
                     unique.probe(conn, &copy_table.name, &key)?;
+                    for guard in
+                        self.guards.iter().filter(|guard| guard.table.name == copy_table.name)
+                    {
+                        guard.check(conn, Some(&rows::position(&key)))?;
+                    }
                 }
                 Applied::Collides(row) => {
                     unique.suspects.add_collision(conn, at, &copy_table.partition_of(row))?;
