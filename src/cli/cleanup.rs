@@ -3,9 +3,13 @@
 //! Forgetting comes last, so that the same command continues after any failure, and applies no
 //! file a second time.
 
+use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, Instant};
+
 use serde_json::{Map, Value, json};
 
 use super::args::Verb;
+use super::files::control::{Announced, Control};
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, shrink};
 use crate::api::engine::{self, RunError};
@@ -14,6 +18,42 @@ use crate::job::journal::STAYS_IN_WAL_MODE;
 use crate::job::state::{MigrationRow, Phase};
 
 type Command = fn(&Context) -> Result<Outcome, Failure>;
+
+/// How long `--forget` waits for commands that overlap it, and how often it looks.
+const OVERLAP_WAIT_MAX: Duration = Duration::from_mins(1);
+const POLL: Duration = Duration::from_millis(20);
+
+/// The commands that run the same migrations on one database with `--forget`. Each must read the
+/// result before any removes it, or it would run the migrations again.
+struct Overlap {
+    control: Control,
+    own: Announced,
+}
+
+impl Overlap {
+    /// Announces this command. `None` without `--forget`; the command itself reports a missing file.
+    fn join(context: &Context) -> Option<Self> {
+        let db = context.flags().forget.then(|| context.db.canonicalize())?.ok()?;
+        let inode = db.metadata().ok()?.ino();
+        let ids = context.ids().ok()?.iter().map(|id| format!("forget:{inode}:{id}")).collect();
+        let control = Control::above(ids, std::iter::once(db.as_path()));
+        let warn = |error: &_| log::warn!("an overlapping command may run the file again: {error}");
+        let own = control.announce().inspect_err(warn).ok()?;
+        Some(Self { control, own })
+    }
+
+    /// Withdraws this command, and waits until the others have their result too.
+    fn leave(self, context: &Context) {
+        drop(self.own);
+        let began = Instant::now();
+        while self.control.has_run()
+            && began.elapsed() < OVERLAP_WAIT_MAX
+            && !context.is_cancelled()
+        {
+            std::thread::sleep(POLL);
+        }
+    }
+}
 
 /// Runs any `command` on one database, and then cleans up as its flags ask.
 pub(super) fn run_with(context: &Context, command: Command) -> Result<Outcome, Failure> {
@@ -44,13 +84,14 @@ fn run_and_clean_up(context: &Context, command: Command) -> Result<Outcome, Fail
         return Ok(outcome);
     }
 
+    let overlap = Overlap::join(context);
     let answer = context.capture(command).expect("these commands report a result");
     let Value::Object(mut about) = answer.value() else { unreachable!("a result is an object") };
     answer.failure.map_or(Ok(()), Err)?;
     let [id, reason, _] =
         ["id", "reason", "outcome"].map(|key| about.remove(key).unwrap_or_default());
     let text = if answer.outcome == Outcome::Done {
-        clean_up(context, &mut about)?
+        clean_up(context, overlap, &mut about)?
     } else {
         String::new()
     };
@@ -59,7 +100,11 @@ fn run_and_clean_up(context: &Context, command: Command) -> Result<Outcome, Fail
 }
 
 /// Adds its results to the JSON `about`, and returns them as text.
-fn clean_up(context: &Context, about: &mut Map<String, Value>) -> Result<String, Failure> {
+fn clean_up(
+    context: &Context,
+    overlap: Option<Overlap>,
+    about: &mut Map<String, Value>,
+) -> Result<String, Failure> {
     let details = about.clone();
     let unfinished = |doing: &str, failure: Failure| Failure {
         message: format!("the migration is done, but {doing} is not: {}", failure.message),
@@ -76,6 +121,9 @@ fn clean_up(context: &Context, about: &mut Map<String, Value>) -> Result<String,
         about.insert("shrink".to_owned(), json!(report));
     }
     if context.flags().forget {
+        if let Some(overlap) = overlap {
+            overlap.leave(context);
+        }
         let others = forget_all(context).map_err(|failure| unfinished("forgetting it", failure))?;
         let tables = match others.as_slice() {
             [] => "are removed".to_owned(),
@@ -90,7 +138,12 @@ fn clean_up(context: &Context, about: &mut Map<String, Value>) -> Result<String,
 
 /// Forgets the migrations of the command, and returns the ids of those that stay.
 fn forget_all(context: &Context) -> Result<Vec<String>, Failure> {
-    let (options, reader) = (context.options()?, || db::open(&context.db, Access::Read));
+    let options = context.options()?;
+    // Another process may drop the tables between two queries.
+    let reader = || {
+        let conn = db::open(&context.db, Access::Read)?;
+        db::begin_snapshot(&conn).map(|()| conn)
+    };
     for id in context.ids()?.iter().rev() {
         let is_closed = || Ok::<_, Failure>(Phase::of(&reader()?, id)? == Some(Phase::Closed));
         if is_closed()?

@@ -120,9 +120,9 @@ fn the_last_run_rolls_back_even_after_one_that_could_not_begin() {
 #[test]
 fn two_at_once_do_it_once() {
     let program = program("-- dotfill: repeat\nUPDATE t SET n = n + 1");
-    for sum in ["5150", "5250"] {
+    for (sum, flags) in [("5150", ""), ("5250", ""), ("5350", "--forget"), ("5450", "--forget")] {
         program.ask("UPDATE today SET day = 1");
-        let line = "run m.sql --pause-when SELECT~day~FROM~today";
+        let line = &format!("run m.sql {flags} --pause-when SELECT~day~FROM~today");
         let mut first = program.command(line).spawn().unwrap();
         eventually("the pause", || program.call("status --json").text.contains("day FROM today"));
         let mut second = program.command(line).spawn().unwrap();
@@ -133,6 +133,8 @@ fn two_at_once_do_it_once() {
         assert_eq!((waits, codes), (true, [Some(0); 2]));
         assert_eq!(program.ask("SELECT sum(n) FROM t"), sum);
     }
+    assert_eq!(program.ask("SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%'"), "");
+    assert!(!program.path(".dotfill-runs").exists());
 }
 
 #[test]

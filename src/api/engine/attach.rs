@@ -111,7 +111,7 @@ impl Waiting<'_> {
             file.check()?;
             let conn = db::open(self.db, Access::Read)?;
             let look = match self.look(&conn) {
-                // With `--forget`, the other process has left no result.
+                // The other process was refused, or its run was forgotten.
                 Err(RunError::Refused { .. }) if self.repeats() => return Ok(Ended::Free(None)),
                 look => look?,
             };

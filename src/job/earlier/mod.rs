@@ -8,6 +8,7 @@
 
 pub(crate) mod options;
 pub(crate) mod rebuilds;
+pub(crate) mod refusal;
 mod rows;
 pub(super) mod self_view;
 pub(super) mod state;
