@@ -83,6 +83,10 @@ impl Fleet {
 
     /// Waits until what each node writes is seen on every other.
     pub fn wait_until_joined(&mut self) -> Outcome<()> {
+        // An agent exits if it finds its database locked, so no file is read before all have started.
+        self.wait_for(JOIN_PATIENCE, "the agents to listen", |fleet| {
+            Ok(fleet.nodes.iter().all(|node| node.api.query("SELECT 1").is_ok()))
+        })?;
         for writer in 0..self.nodes.len() {
             let beat = fresh_beat()?;
             self.wait_for(JOIN_PATIENCE, "the agents to start", |fleet| {
