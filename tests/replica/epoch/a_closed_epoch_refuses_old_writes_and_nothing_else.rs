@@ -62,9 +62,7 @@ fn what_says_nothing_in_the_old_form_passes() {
         a.run("INSERT OR REPLACE INTO projects VALUES ('P5', 'five', '')", []);
         a.run("INSERT OR IGNORE INTO projects VALUES ('P1', 'ignored', '[\"z\"]')", []);
         assert_eq!(a.count("SELECT count(*) FROM projects WHERE name = 'upserted'"), 1);
-        // With that pragma cr-sqlite, too, takes a REPLACE for a DELETE and an INSERT.
-        let want: &[&str] = if recursive { &[] } else { &["a", "b"] };
-        assert_eq!(shown(&a, "P1"), want);
+        assert_eq!(shown(&a, "P1"), ["a", "b"]);
     }
     add(&a, "P3", "new");
     add(&a, "P1", "again");
@@ -74,7 +72,7 @@ fn what_says_nothing_in_the_old_form_passes() {
     scene.run(&b);
     merge_both_ways(&a, &b);
     for replica in [&a, &b] {
-        assert_eq!(shown(replica, "P1"), ["again"]);
+        assert_eq!(shown(replica, "P1"), ["a", "again", "b"]);
         assert_eq!(shown(replica, "P3"), ["new"]);
         assert_eq!(replica.count("SELECT count(*) FROM projects"), 4);
         replica.assert_sound();

@@ -261,3 +261,25 @@ fn doctor_repairs_a_forgotten_set_that_is_no_longer_replicated() {
     add(a, "P1", "x");
     assert_eq!(shown(a, "P1"), ["p", "x"]);
 }
+
+/// A Corrosion agent sets this pragma.
+#[test]
+fn with_recursive_triggers_a_replace_keeps_the_set_and_a_delete_ends_it() {
+    let [a, b] = &with_one_project();
+    Scene::new(&tags("reject"), &[a, b]).close_epoch(&[a, b]);
+    a.pragma_update(None, "recursive_triggers", true).unwrap();
+    for want in [&["p", "q", "x"][..], &["x"]] {
+        add(a, "P1", "x");
+        // Each name would lose a tie with the one before.
+        for name in ["c", "b", "a"] {
+            a.run("REPLACE INTO projects SELECT id, ?1, tags FROM projects", [name]);
+            merge(a, b);
+            assert_eq!(b.value::<String>("SELECT name FROM projects", []), name);
+            assert_eq!([shown(a, "P1"), shown(b, "P1")], [want; 2]);
+        }
+        a.run("REPLACE INTO projects (id) VALUES ('P1') ON CONFLICT DO NOTHING", []);
+        recreate(a, None);
+        merge(a, b);
+        assert!(shown(a, "P1").is_empty() && shown(b, "P1").is_empty());
+    }
+}

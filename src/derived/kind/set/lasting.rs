@@ -10,7 +10,7 @@ use super::view::ViewStage;
 use crate::db::DbError;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
-use crate::db::quote::ident;
+use crate::db::quote::{ident, text};
 use crate::derived::kind::Kind;
 use crate::job::standing::LASTING;
 use crate::job::track::{self, Triggers};
@@ -28,6 +28,7 @@ impl SetTarget {
         if self.is_replicated() {
             self.mark_adds(&mut triggers);
             self.keep_life_on_replace(&mut triggers);
+            self.hide_delete_of_replace(&mut triggers);
         } else if stage == ViewStage::Alone {
             self.end_sets(&mut triggers);
         }
@@ -84,6 +85,59 @@ impl SetTarget {
              WHERE key = NEW.key AND col_name = '-1';\n"
         );
         triggers.add("same_life", "AFTER UPDATE OF col_version", &clock, &when, &body);
+    }
+
+    /// With `recursive_triggers`, which a Corrosion agent sets, REPLACE also fires cr-sqlite's delete trigger. Its writes
+    /// to the clock table are ignored, so the clocks end as they do without that pragma.
+    ///
+    /// One row of `crsql_master` has the state, because that table outlives `forget` and `crsql_as_table`. An insert that
+    /// meets an existing key stores `insert KEY`. The delete of that key then tries to store `replace KEY` with OR IGNORE,
+    /// which succeeds only if a REPLACE has caused the delete, and so overrides that conflict clause.
+    fn hide_delete_of_replace(&self, triggers: &mut Triggers) {
+        let (table, name) = (self.table.sql(), text(&prefix_of(&self.view)));
+        let state = |verb: &str, row: &str| {
+            let key: Vec<_> = self.keys_of(row).iter().map(|key| format!("quote({key})")).collect();
+            format!("'{verb} ' || {}", key.join(" || ',' || "))
+        };
+        let stored = format!("(SELECT value FROM crsql_master WHERE key = {name})");
+        let clear = format!("  DELETE FROM crsql_master WHERE key = {name};\n");
+
+        let existing =
+            format!("FROM {table} AS t WHERE {}", same(&self.keys_of("t"), &self.keys_of("NEW")));
+        let exists = format!("EXISTS (SELECT 1 {existing})");
+        let body = format!(
+            "{clear}  INSERT INTO crsql_master SELECT {name}, {} {existing};\n",
+            state("insert", "t")
+        );
+        triggers.add("collides", "BEFORE INSERT", &table, &[&exists], &body);
+
+        let (inserting, replacing) = (state("insert", "OLD"), state("replace", "OLD"));
+        let body = format!(
+            "  UPDATE crsql_master SET value = {inserting} WHERE key = {name};\n  \
+             INSERT OR IGNORE INTO crsql_master VALUES ({name}, {replacing});\n"
+        );
+        let is_armed = format!("{stored} IN ({inserting}, {replacing})");
+        triggers.add("replacing", "BEFORE DELETE", &table, &[&is_armed], &body);
+        triggers.add("inserted", "AFTER INSERT", &table, &[], &clear);
+        triggers.add(
+            "moving",
+            &format!("BEFORE {}", self.table.update_of_key()),
+            &table,
+            &[],
+            &clear,
+        );
+
+        let CrTable { clock, pks, .. } = CrTable::named(&self.table.name);
+        let is_replaced = |row: &str| {
+            let replacing = state("replace", "p");
+            format!(
+                "{stored} = (SELECT {replacing} FROM {pks} AS p WHERE p.__crsql_key = {row}.key)"
+            )
+        };
+        let ignore = "  SELECT RAISE(IGNORE);\n";
+        let when = ["NEW.col_name = '-1' AND NEW.col_version = 2", &is_replaced("NEW")];
+        triggers.add("no_tombstone", "BEFORE INSERT", &clock, &when, ignore);
+        triggers.add("same_versions", "BEFORE DELETE", &clock, &[&is_replaced("OLD")], ignore);
     }
 
     /// Ends the set of an object that is deleted from a plain table.
