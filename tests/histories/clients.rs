@@ -150,11 +150,15 @@ impl World {
         }
         let node = &mut self.nodes[at];
         // Without dotfill, cr-sqlite records the REPLACE of a row that was once deleted as a delete and an insert.
+        // With recursive triggers, it records every REPLACE so.
         let is_unprotected = node.stage == Stage::NotRun && self.setup.storage != Storage::Plain;
         let life = node.lives.entry(key).or_default();
         if !exists {
             *life += 1;
-        } else if save == Save::Replace && *life > 1 && is_unprotected {
+        } else if save == Save::Replace
+            && (*life > 1 || node.has_recursive_triggers)
+            && is_unprotected
+        {
             *life += 2;
         }
         let (name, object, stored) = (node.name, node.object(key), node.read_list(key));

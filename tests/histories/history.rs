@@ -14,7 +14,8 @@ pub const OBJECTS: Key = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {
     CrSqlite,
-    /// The application has created and replicates only the tables of adds and removes.
+    /// As on Corrosion: the application has created the tables of adds and removes, dotfill has no extension to
+    /// create others, and servers write with `recursive_triggers`.
     CrSqliteWithTwoTables,
     Plain,
 }

@@ -52,6 +52,7 @@ pub struct Node {
     pub path: String,
     pub database: Database,
     pub role: Role,
+    pub has_recursive_triggers: bool,
     pub stage: Stage,
     /// The inserts and deletes of each key that this replica has heard of.
     pub lives: BTreeMap<Key, Life>,
@@ -94,6 +95,8 @@ impl Node {
             path: path.display().to_string(),
             database,
             role,
+            has_recursive_triggers: storage == Storage::CrSqliteWithTwoTables
+                && role == Role::Server,
             stage: Stage::NotRun,
             lives: BTreeMap::new(),
             lives_at_rollback: BTreeMap::new(),
@@ -126,6 +129,7 @@ impl Node {
             }
             self.execute("ROLLBACK");
             self.database = Database::CrSqlite(Replica::at(Path::new(&self.path)));
+            self.execute(&format!("PRAGMA recursive_triggers = {}", self.has_recursive_triggers));
             self.schema_version = version;
         }
     }
