@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::Context;
 use super::args::Command;
+use super::{Context, Failure};
 use crate::api::engine::SqlOptions;
+use crate::db;
 use crate::job::error::RunError;
 use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
 use crate::job::throttle::{Limits, Tuning};
+use crate::job::triggers;
 use crate::migration::{HistoryRow, Migration};
 use crate::replica::epoch::Readiness;
 
@@ -146,4 +148,29 @@ impl Context {
         }
         options
     }
+}
+
+/// The options of the run that is planned. `plan` lacks the flags of `run`, so it refuses only what
+/// no flag would allow.
+pub(super) fn run_options(context: &Context, id: &str) -> Result<RunOptions, Failure> {
+    let user_triggers_skipped = match &context.flags().job.user_triggers {
+        Some(policy) => policy == "skip",
+        None => triggers::was_skipped(&db::open(&context.db, db::Access::Read)?, id)?,
+    };
+    if context.flags().dry_run {
+        let close = context.flags().close;
+        let options = RunOptions { close, user_triggers_skipped, ..context.options()? };
+        options.check()?;
+        return Ok(options);
+    }
+    let crsqlite = Some(context.flags().job.crsqlite.clone().unwrap_or_default());
+    Ok(RunOptions {
+        crsqlite,
+        agent: context.flags().job.agent.clone(),
+        user_triggers_allowed: true,
+        user_triggers_skipped,
+        tuning: context.options()?.tuning,
+        sql: context.sql_options(),
+        ..RunOptions::default()
+    })
 }

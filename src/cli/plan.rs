@@ -3,13 +3,14 @@
 
 use serde_json::json;
 
+use super::options::run_options;
 use super::outcome::{Ending, Outcome};
 use super::output::{section, wrap};
 use super::{Context, Failure, output, publish, units};
 use crate::api::engine;
 use crate::api::fleet::Traffic;
+use crate::db::from_json;
 use crate::db::quote::{ident, list, shown};
-use crate::db::{self, from_json};
 use crate::derived::kind::column::triggers::UserTrigger;
 use crate::derived::plan;
 use crate::derived::plan::{
@@ -17,7 +18,6 @@ use crate::derived::plan::{
 };
 use crate::job::options::RunOptions;
 use crate::job::state::Strategy;
-use crate::job::triggers;
 use crate::migration::Migration;
 
 /// Runs `plan`.
@@ -106,31 +106,6 @@ fn online_indexes(plan: &Plan, options: &RunOptions) -> String {
         )
     };
     plan.indexes.iter().filter(|index| !index.exists).map(ways).collect()
-}
-
-/// The options of the run that is planned. `plan` lacks the flags of `run`, so it refuses only what
-/// no flag would allow.
-pub(super) fn run_options(context: &Context, id: &str) -> Result<RunOptions, Failure> {
-    let user_triggers_skipped = match &context.flags().job.user_triggers {
-        Some(policy) => policy == "skip",
-        None => triggers::was_skipped(&db::open(&context.db, db::Access::Read)?, id)?,
-    };
-    if context.flags().dry_run {
-        let close = context.flags().close;
-        let options = RunOptions { close, user_triggers_skipped, ..context.options()? };
-        options.check()?;
-        return Ok(options);
-    }
-    let crsqlite = Some(context.flags().job.crsqlite.clone().unwrap_or_default());
-    Ok(RunOptions {
-        crsqlite,
-        agent: context.flags().job.agent.clone(),
-        user_triggers_allowed: true,
-        user_triggers_skipped,
-        tuning: context.options()?.tuning,
-        sql: context.sql_options(),
-        ..RunOptions::default()
-    })
 }
 
 /// Runs `schema`.

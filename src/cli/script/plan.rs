@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::api::engine::{self, SampleRow, ScriptPlan, StatementPlan};
+use crate::cli::options::run_options;
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::units::rows;
 use crate::cli::{Context, Failure, output, units};
@@ -181,14 +182,12 @@ fn suggest_run(plan: &ScriptPlan, context: &Context) -> [(&'static str, String);
     if plan.point_of_no_return.is_none() || context.flags().ways.reversible {
         return output::next(context.command("run"), "runs it");
     }
+    let options = run_options(context, &plan.migration).ok();
     let can_be_reversible = context.part.name.is_none()
-        && context.migration().ok().zip(context.options().ok()).is_some_and(
-            |(file, mut options)| {
-                options.sql.reversible = true;
-                options.check().is_ok()
-                    && engine::check_runnable(&context.db, &file, &options).is_ok()
-            },
-        );
+        && context.migration().ok().zip(options).is_some_and(|(file, mut options)| {
+            options.sql.reversible = true;
+            options.check().is_ok() && engine::check_runnable(&context.db, &file, &options).is_ok()
+        });
     if !can_be_reversible {
         return output::next(
             context.command("run"),

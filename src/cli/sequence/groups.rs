@@ -9,7 +9,7 @@ use crate::api::engine::RunOptions;
 use crate::cli::args::Verb;
 use crate::cli::folder::Sequence;
 use crate::cli::survey::Survey;
-use crate::cli::{Context, Failure, plan};
+use crate::cli::{Context, Failure, options};
 use crate::script::group::Division;
 
 /// How often files are divided again because another process has applied some of them meanwhile.
@@ -128,7 +128,7 @@ impl Groups {
         let mut options = if context.args.verb == Verb::Run {
             step.context.options()?
         } else {
-            let planned = plan::run_options(&step.context, &sequence.ids[first])?;
+            let planned = options::run_options(&step.context, &sequence.ids[first])?;
             RunOptions { functions: context.functions.clone(), ..planned }
         };
         options.sql.foreign_keys = options.sql.foreign_keys.or(sequence.foreign_keys);

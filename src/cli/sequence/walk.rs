@@ -13,7 +13,7 @@ use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
 use crate::cli::progress::Show;
 use crate::cli::survey::{Survey, awaits_history_table};
-use crate::cli::{Context, Failure, group, plan, script};
+use crate::cli::{Context, Failure, group, options, script};
 use crate::migration::Migration;
 
 pub(super) struct Walk<'w> {
@@ -213,7 +213,7 @@ impl<'w> Walk<'w> {
 
         let Some(&first) = positions.first() else { return Ok(HashMap::new()) };
         let step = Step::new(sequence, survey, first, context);
-        let options = plan::run_options(&step.context, &sequence.ids[first])?;
+        let options = options::run_options(&step.context, &sequence.ids[first])?;
         Ok(positions.into_iter().zip(script::plan_in_order(context, &files, &options)?).collect())
     }
 }
