@@ -144,8 +144,9 @@ fn a_null_that_a_user_wrote_stays() {
 fn derived_cells_get_clock_rows_at_version_0() {
     each(&["crsqlite"], |scene| {
         scene.done("pause upper");
-        let clocks =
-            "SELECT key, col_version FROM people__crsql_clock WHERE col_name = 'loud' AND key < 7";
+        // The user's write in row 2 has version 1, or 2 since 2026-12.6.
+        let clocks = "SELECT key, col_version > 0 FROM people__crsql_clock \
+                      WHERE col_name = 'loud' AND key < 7";
         assert_eq!(scene.rows(clocks), "1:0 2:1 3:0 4:0 5:0 6:0");
     });
 }
