@@ -322,3 +322,18 @@ fn a_replace_can_move_a_row_back_among_the_newest() {
         assert_eq!(scene.read("SELECT min(id) FROM mails"), "60", "{index}");
     }
 }
+
+#[test]
+fn the_next_in_rank_takes_the_place_of_a_kept_row_that_is_deleted() {
+    for condition in [
+        "id NOT IN (SELECT id FROM mails ORDER BY sent DESC LIMIT 30)",
+        "sent < (SELECT sent FROM mails ORDER BY sent DESC LIMIT 1 OFFSET 29)",
+    ] {
+        let schema = schema(90, "") + "UPDATE mails SET sent = -id";
+        let scene = Scene::new(&schema, &DELETE.replace('@', condition));
+        scene.run_part(50.0);
+        scene.write("DELETE FROM mails WHERE id = 1");
+        scene.run();
+        assert_eq!(scene.read("SELECT max(id) FROM mails"), "31", "{condition}");
+    }
+}

@@ -6,6 +6,7 @@
 use super::catalog::Catalog;
 use super::selection::Selection;
 use crate::db::Sql;
+use crate::db::quote::ident;
 use crate::migration::script::ParsedSql;
 use crate::text::select::{ColumnName, Membership, Select, final_subquery, normalize, parse_call};
 use crate::text::tokens::Tokens;
@@ -24,6 +25,23 @@ pub(super) fn ignores_inserts(catalog: Catalog<'_>, selection: &Selection) -> bo
     };
     let mut terms = selection.conditions.iter().filter(reads_rows);
     terms.all(|term| ranking.is_by_list(term).or_else(|| ranking.is_by_bound(term)) == Some(true))
+}
+
+/// A term of `ORDER BY`, with its comma, by which the rows next to the kept ones go last. If the application deletes a
+/// kept row meanwhile, the next in rank then takes its place, and not whichever is left.
+pub(super) fn furthest_first(selection: &Selection, with: &str) -> Option<String> {
+    let sql = ParsedSql::new(format!("{with} {}", selection.keys_sql()));
+    let tokens = sql.tokens();
+    tokens.all().filter(|at| tokens.is_subquery(*at)).find_map(|open| {
+        let select = Select::parse(tokens.text(tokens.inside(open)))?;
+        select.only_source(&selection.table.name)?;
+        let keeps_first = tokens.is(open.wrapping_sub(2), "not")
+            || ParsedSql::new(&select.limit).has_any("offset ,");
+        let order = Tokens::new(&select.order).ok().filter(|_| keeps_first)?;
+        let (name, next) = order.qualified_name(2);
+        let column = ident(&selection.table.column(&name)?.name);
+        Some(format!("+{column} {}, ", if order.is(next, "desc") { "ASC" } else { "DESC" }))
+    })
 }
 
 struct Ranking<'r> {

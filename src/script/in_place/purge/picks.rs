@@ -32,8 +32,12 @@ fn pick_sql(sweep: &Sweep, with: &str) -> String {
         if !selection.limit.is_empty() {
             return format!("{with} {keys}");
         }
+        let first = super::newest::furthest_first(selection, with).unwrap_or_default();
         // The plus sign keeps SQLite from scanning the table to save the sort.
-        return format!("{with} {keys} ORDER BY {}", selection.table.scan.sorted("+", false));
+        return format!(
+            "{with} {keys} ORDER BY {first}{}",
+            selection.table.scan.sorted("+", false)
+        );
     };
     let condition = match selection.limit.as_str() {
         "" => join_terms(&selection.conditions),
