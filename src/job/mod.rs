@@ -19,6 +19,7 @@ pub(crate) mod firing;
 pub(crate) mod gap;
 pub(crate) mod journal;
 pub(crate) mod known;
+pub(crate) mod lasting;
 #[doc(hidden)]
 pub mod monitor;
 pub(crate) mod options;

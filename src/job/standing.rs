@@ -44,12 +44,6 @@ pub fn put_back(conn: &Connection, schema: &str) -> Result<(), DbError> {
     Ok(())
 }
 
-/// How the names of the triggers begin that last as long as the view of a set. No migration id contains a colon.
-pub(crate) const LASTING: &str = "_dotfill_kept_set:";
-
-/// The marker in the text of the view of a set.
-pub(crate) const VIEW_MARKER: &str = "/* set format 2 */ ";
-
 /// The tables and views that all migrations share, without their prefix; those of earlier releases too.
 const SHARED: &str = "application applied btrees changes events fleet history indexes lease merging meta \
     migrations missing modes operations orphaned outcomes packed_indexed_rowids packed_left \
@@ -107,8 +101,8 @@ pub fn broken(conn: &Connection) -> Result<Vec<String>, DbError> {
     Ok(triggers.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Whether a trigger or a view names a clock table that `crsql_as_table` has dropped.
-pub(crate) fn lacks_clock(sql: &str, clocks: &[String]) -> bool {
+/// Whether a trigger names a clock table that `crsql_as_table` has dropped.
+fn lacks_clock(sql: &str, clocks: &[String]) -> bool {
     let sql = sql.to_ascii_lowercase();
     sql.match_indices("__crsql_clock\"").any(|(at, suffix)| {
         let start = &sql[..at + suffix.len()];

@@ -17,6 +17,7 @@ pub(crate) use self::estimate::estimate;
 use super::runner::Runner;
 use crate::db::{self, DbError};
 use crate::job::error::Result;
+use crate::job::lasting::LastingTriggers;
 use crate::job::monitor::Stage;
 use crate::job::state::{self, ChangeRow, Counters, Phase};
 use crate::script::reversible::{Gate, SwitchBack};
@@ -162,6 +163,7 @@ pub(crate) fn apply<'s>(
         ledger.write_logs.iter().try_for_each(|write_log| write_log.drop_triggers(conn))?;
     }
     let (mut written, first_record) = (Vec::new(), ledger.last_record(conn)?);
+    let of_sets = LastingTriggers::read(conn)?;
     for step in steps {
         before(step, ledger)?;
         edits.before(conn, step)?;
@@ -172,6 +174,7 @@ pub(crate) fn apply<'s>(
     }
     edits.finish(conn)?;
     settings::drop_temporary_objects(conn)?;
+    of_sets.restore(conn)?;
     ledger.note_table_ends(conn, first_record)?;
     ledger.verified = ledger.last_record(conn)?;
     ledger.track_writes(conn, &[])?;

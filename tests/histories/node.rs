@@ -71,10 +71,16 @@ pub struct Node {
 impl Node {
     pub fn create(folder: &Path, name: &'static str, role: Role, storage: Storage) -> Self {
         let path = folder.join(format!("{name}.db"));
+        let has_recursive_triggers = match storage {
+            Storage::CrSqlite => false,
+            Storage::CrSqliteWithTwoTables => role == Role::Server,
+            Storage::Plain => name == "b",
+        };
         let database = if storage == Storage::Plain {
             let conn = Connection::open(&path).unwrap();
             conn.busy_timeout(Duration::from_mins(1)).unwrap();
             conn.pragma_update(None, "journal_mode", "WAL").unwrap();
+            conn.pragma_update(None, "recursive_triggers", has_recursive_triggers).unwrap();
             conn.execute_batch(OLD_TABLES).unwrap();
             conn.execute_batch("CREATE TABLE _dotfill_merging (token INTEGER)").unwrap();
             Database::Plain(conn)
@@ -95,8 +101,7 @@ impl Node {
             path: path.display().to_string(),
             database,
             role,
-            has_recursive_triggers: storage == Storage::CrSqliteWithTwoTables
-                && role == Role::Server,
+            has_recursive_triggers,
             stage: Stage::NotRun,
             lives: BTreeMap::new(),
             lives_at_rollback: BTreeMap::new(),

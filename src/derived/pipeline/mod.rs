@@ -21,6 +21,7 @@ mod report;
 pub(crate) mod rollback;
 pub(crate) mod rule;
 pub(crate) mod seed;
+pub(crate) mod set_view;
 pub(crate) mod sources;
 mod space;
 pub(crate) mod together;

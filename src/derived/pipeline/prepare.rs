@@ -7,7 +7,7 @@ use crate::db::quote::ident;
 use crate::derived::kind::Subject;
 use crate::derived::kind::resolve::At;
 use crate::derived::kind::set::view::ViewStage;
-use crate::derived::pipeline::DerivedJob;
+use crate::derived::pipeline::{DerivedJob, set_view};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::standing;
@@ -37,14 +37,14 @@ pub fn prepare(job: &mut DerivedJob<'_>, position: usize, derives: bool) -> Resu
     if !standing::lost(job.conn(), &schema)?.is_empty() {
         job.session.transact_again(|conn| Ok(standing::put_back(conn, &schema)?))?;
     }
-    if let Some(set) = subject.as_set()
-        && state::is_followed(job.conn(), &change)?
-    {
-        let stage = ViewStage::of(set, &change);
-        if set.is_view_outdated(job.conn(), stage)? {
-            job.session.transact_again(|conn| set.update_view(conn, stage))?;
-            subject.refresh(job.conn(), id)?;
+    if let Some(set) = subject.as_set() {
+        if !derives && !state::is_noted(job.conn(), change.n)? {
+            let fed = set.as_guarded(job.conn(), id)?;
+            set_view::update(job, &fed, ViewStage::Alone)?;
+        } else if state::is_followed(job.conn(), &change)? {
+            set_view::update(job, set, ViewStage::of(set, &change))?;
         }
+        subject.refresh(job.conn(), id)?;
     }
     Ok(Prepared { subject, change })
 }

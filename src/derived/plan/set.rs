@@ -215,7 +215,8 @@ fn prepare(conn: &Connection, target: &SetTarget) -> Result<(Scratch, u64)> {
             before = used_bytes(&scratch.conn)?;
         }
     }
-    let notes = set_note_schema(target) + &view_schema(target, ViewStage::Filling);
+    let notes =
+        target.copy_schema() + &set_note_schema(target) + &view_schema(target, ViewStage::Filling);
     scratch.conn.execute_batch(&notes).doing(what)?;
     // cr-sqlite keeps two tables and two indexes for each.
     let pages = if replicated && !tables.adds { 8 } else { 0 };

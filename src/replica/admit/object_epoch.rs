@@ -7,6 +7,7 @@ use super::registry::OLD_VERSION;
 use super::{Operation, Registry, SetEntry};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::{Datum, DbError, Sql, Table, from_json, has_table};
+use crate::derived::kind::set::clocks::is_copy_complete;
 use crate::derived::kind::set::earlier::is_earlier_view;
 use crate::derived::kind::set::lives::{Lives, OtherAdds};
 use crate::exchange::digest::dot::{Dot, DotDeriver};
@@ -45,14 +46,18 @@ pub(super) fn move_to_present_life(
 ) -> Result<(), DbError> {
     let Some(first) = adds.first().cloned() else { return Ok(()) };
     let Some((set, _)) = registry.set(&first) else { return Ok(()) };
-    if !CrTable::exists(conn, &set.table)? {
+    let Some(n) = find_change(conn, set)? else { return Ok(()) };
+    let Some(SetRow { adds: adds_table, removes, view, .. }) = &SetRow::read(conn, n)? else {
+        return Ok(());
+    };
+    let is_replicated = CrTable::exists(conn, &set.table)?;
+    let copy_of = is_copy_complete(conn, view, is_replicated)?.then_some(view.as_str());
+    if !is_replicated && copy_of.is_none() {
         return Ok(());
     }
-    let Some(n) = find_change(conn, set)? else { return Ok(()) };
-    let Some(names) = SetRow::read(conn, n)? else { return Ok(()) };
     let (objects, key) = (&Table::read(conn, &set.table)?, &first.object.key);
-    let are_counted = !is_earlier_view(conn, &names.view)?;
-    let lives = Lives { objects, adds: &names.adds, removes: &names.removes, are_counted };
+    let are_counted = !is_earlier_view(conn, view)?;
+    let lives = Lives { objects, adds: adds_table, removes, are_counted, copy_of };
     let life = lives.read_one(conn, key)?;
     let mut dots = DotDeriver::new(&set.migration, &set.table, &set.source);
     dots.object(key.iter().map(Datum::as_ref));

@@ -19,7 +19,7 @@ use crate::db::quote::ident;
 use crate::derived::kind::Kind;
 use crate::derived::kind::resolve::ResolvedChange;
 use crate::derived::kind::set::view::ViewStage;
-use crate::derived::pipeline::DerivedJob;
+use crate::derived::pipeline::{DerivedJob, set_view};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::standing::put_back;
@@ -118,9 +118,7 @@ pub(crate) fn refuse_again(job: &mut Job<'_>) -> Result<()> {
     }
     for set in sets.iter().filter(|set| set.target.tables.adds && set.target.tables.removes) {
         let target = set.target.as_guarded(job.conn(), job.id())?;
-        if target.is_view_outdated(job.conn(), ViewStage::Alone)? {
-            job.session.transact_again(|conn| target.update_view(conn, ViewStage::Alone))?;
-        }
+        set_view::update(job, &target, ViewStage::Alone)?;
         take(job, std::slice::from_ref(set), Take::Marks)?;
     }
     Ok(())

@@ -33,7 +33,7 @@ pub(super) fn record_sql(table: &str, columns: &[String]) -> [String; 4] {
     [
         format!("INSERT INTO {} ({names}) VALUES ({row}) ON CONFLICT DO NOTHING", ident(table)),
         format!("INSERT OR IGNORE INTO {pks} ({names}) VALUES ({row})"),
-        format!("SELECT 1 FROM {clock} WHERE key = {key}"),
+        format!("SELECT key FROM {clock} WHERE key = {key}"),
         format!(
             "INSERT INTO {clock} (key, col_name, col_version, db_version, site_id, seq, ts) \
              VALUES ({key}, '-1', 1, ?{version}, ?{site}, ?{seq}, '0')"
@@ -115,6 +115,10 @@ impl<'s> Records<'s> {
         };
         let rest = [db_version, ordinal, self.count.cast_signed()].map(Datum::Integer);
         conn.run(WHAT, &sentinel, params_from_iter(row.iter().chain(&rest)))?;
+        if table == self.set.target.adds {
+            let number = conn.value(WHAT, &find, params_from_iter(row))?;
+            self.set.target.note_published(conn, number)?;
+        }
         self.count += 1;
         Ok(true)
     }

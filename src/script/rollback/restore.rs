@@ -23,6 +23,7 @@ use crate::script::runner::conflicts::left::{LeftRow, shown};
 use crate::script::runner::log::block::{Block, Entry, Shape, Tables};
 use crate::script::runner::log::likeness::Recogniser;
 use crate::script::runner::log::schema_undo::Rename;
+use crate::script::runner::log::sets::RestorableSets;
 use crate::script::statement::analyse::Verb;
 use crate::script::statement::key::{Key, values};
 use crate::script::statement::ledger::Ledger;
@@ -69,6 +70,7 @@ pub(super) struct Restorer {
     foreign_keys: Vec<ForeignKey>,
     copies: Copies,
     holders: Holders,
+    sets: RestorableSets,
     /// The parents that the pending records will not restore; `None` until those are read.
     lost_parents: Option<HashSet<Parent>>,
     /// Whether the list may have notes; `None` until that is looked up.
@@ -85,6 +87,7 @@ impl Restorer {
             foreign_keys,
             copies: Copies::default(),
             holders: Holders::default(),
+            sets: RestorableSets::read(conn)?,
             lost_parents: None,
             has_notes: None,
             recogniser: crate::compat::rollback::compares_other_cells()
@@ -96,6 +99,7 @@ impl Restorer {
     pub fn read_schema_again(&mut self, conn: &Connection) -> Result<(), DbError> {
         (self.tables, self.foreign_keys) = (Tables::default(), ForeignKey::all(conn)?);
         (self.holders, self.lost_parents) = (Holders::default(), None);
+        self.sets = RestorableSets::read(conn)?;
         Ok(())
     }
 
@@ -280,6 +284,10 @@ impl Restorer {
                 if has_moved && restored == Restored::Yes {
                     let rowid = conn.last_insert_rowid().to_string();
                     self.add_note(conn, ledger, NEW_ROWIDS, about_row(shape, key), rowid)?;
+                }
+                if restored == Restored::Yes {
+                    let declared = || shape.old_values(old, table.key.iter().map(|key| &key.name));
+                    self.sets.restore(conn, &table, declared)?;
                 }
                 Ok(restored)
             }

@@ -1,8 +1,8 @@
 //! An object that is deleted and created again has nothing of its former set, and keeps all of its new one.
 
-use crate::common::{
-    Records, Replica, apply, dotfill, extension, merge, merge_both_ways, plain_db,
-};
+use dotfill::state::Mode;
+
+use crate::common::{Records, Replica, apply, dotfill, merge, merge_both_ways, plain_db};
 use crate::epoch::plain::{Plain, STEPS};
 use crate::epoch::scenario::{PROJECTS, Scene, add, feed, remove, shown, tags, with_one_project};
 
@@ -46,14 +46,11 @@ fn in_every_mode_and_whatever_arrives_first() {
         scene.command("forget", replica, &[]).expect_code(0);
     }
     check("forgotten");
-    a.run("UPDATE project_tag_adds SET dot = dot WHERE element = 'canary'", []);
+    a.run("INSERT INTO projects (id) VALUES ('P3')", []);
+    a.run("UPDATE project_tag_adds SET id = 'P3' WHERE element = 'forgotten'", []);
     merge(a, b);
-    assert_eq!(
-        shown(b, "P1"),
-        ["canary", "forgotten"],
-        "an update moves an add to the present life"
-    );
-    let refusal = a.try_run("UPDATE projects SET id = 'P2'", []).unwrap_err();
+    assert_eq!(shown(b, "P3"), ["forgotten"], "an update moves an add to another object");
+    let refusal = a.try_run("UPDATE projects SET id = 'P2' WHERE id = 'P3'", []).unwrap_err();
     assert!(refusal.to_string().contains("new key rejected"), "{refusal}");
 }
 
@@ -75,7 +72,7 @@ fn a_new_list_may_have_a_removed_element_and_is_derived_without_records() {
     scene.command("rollback", a, &[]).expect_code(0);
     records.assert_none_created(a);
     assert_eq!(a.count("SELECT count(*) FROM project_tag_adds"), 0);
-    assert_eq!(a.count("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_kept*'"), 0);
+    assert_eq!(a.count("SELECT count(*) FROM sqlite_schema WHERE name GLOB '*_set[:_]*'"), 0);
 }
 
 #[test]
@@ -219,47 +216,81 @@ fn in_a_plain_table_a_held_write_ends_with_its_object() {
 }
 
 #[test]
-fn a_purge_and_its_rollback_warn_that_sets_end() {
-    let [a] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
-    scene.run(a);
-    scene.command("close", a, &[]).expect_code(0);
-    let purge = scene.folder().join("purge.sql").display().to_string();
-    std::fs::write(&purge, "DELETE FROM projects WHERE name = 'one';").unwrap();
-    let extension = extension().display().to_string();
-    for command in ["run", "rollback"] {
-        let output =
-            dotfill(&[command, &purge, "--db", a.db(), "--crsqlite", &extension]).expect_code(0);
-        assert!(
-            output.stderr.contains("a set ends with its object"),
-            "{command}: {}",
-            output.stderr
-        );
+fn a_restored_replica_keeps_the_life_of_its_own_later_add() {
+    let [a, b] = &with_one_project();
+    let scene = Scene::new(&tags("reject"), &[a, b]);
+    scene.close_epoch(&[a, b]);
+    let backup = scene.folder().join("backup.db");
+    a.run("VACUUM INTO ?1", [backup.to_str().unwrap()]);
+    add(a, "P1", "former");
+    merge(a, b);
+    recreate(b, None);
+
+    let (restored, mut records) = (Replica::at(&backup), Records::of(b).changes);
+    records.sort_by_key(|record| record.table != "projects");
+    for record in &records {
+        apply(&restored, record);
     }
+    assert_eq!(restored.count("SELECT count(*) FROM project_tag_adds WHERE element = 'former'"), 1);
+    assert!(shown(&restored, "P1").is_empty());
+    assert_eq!(restored.count("SELECT count(*) FROM project_tag_removes"), 0);
 }
 
 #[test]
-fn doctor_repairs_a_forgotten_set_that_is_no_longer_replicated() {
-    let [a] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
+fn objects_that_were_deleted_before_the_migration_keep_their_lives() {
+    let [a, b] = &with_one_project();
+    let many = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)
+        INSERT INTO projects (id) SELECT 'D' || i FROM n";
+    a.run(many, []);
+    let scene = Scene::new(&tags("reject"), &[b]);
+    scene.run(b);
+    a.run("DELETE FROM projects", []);
+    a.run("INSERT INTO projects (id) VALUES ('D300')", []);
     scene.run(a);
-    for command in ["close", "forget"] {
-        scene.command(command, a, &[]).expect_code(0);
+    for id in ["D1", "D300"] {
+        add(a, id, "x");
+        a.run("INSERT OR IGNORE INTO projects (id) VALUES (?1)", [id]);
+        merge(a, &Replica::at(b.path()));
+        assert_eq!([shown(a, id), shown(b, id)], [["x"], ["x"]]);
     }
-    remove(a, "P1", "q");
-    a.alter("projects", "ALTER TABLE projects ADD COLUMN note TEXT");
-    assert_eq!(shown(a, "P1"), ["p"]);
-    a.run("SELECT crsql_as_table('projects')", []);
-    a.run("INSERT INTO projects (id) VALUES ('P2')", []);
+}
 
-    let report = dotfill(&["doctor", "--db", a.db(), "--json"]).json;
-    let mut findings = report["findings"].as_array().unwrap().iter();
-    let finding = findings.find(|one| one["what"] == "view \"project_tags_visible\"").unwrap();
-    let repair = ["-c", finding["next"].as_str().unwrap()];
-    assert!(std::process::Command::new("sh").args(repair).status().unwrap().success());
-    assert_eq!(shown(a, "P1"), ["p"]);
-    add(a, "P1", "x");
-    assert_eq!(shown(a, "P1"), ["p", "x"]);
+/// Room sets this pragma, and saves its objects with REPLACE.
+#[test]
+fn in_a_plain_table_a_recursive_replace_keeps_the_set() {
+    for steps in [1, 4] {
+        let db =
+            plain_db(&format!(r#"{PROJECTS}; INSERT INTO projects VALUES ('P1', '', '["p"]')"#));
+        db.pragma_update(None, "recursive_triggers", true).unwrap();
+        let shown = || db.texts("SELECT element FROM project_tags_visible").len();
+        let job = Plain::new(db.db(), &tags("reject"));
+        let check = |stage: &str| {
+            let sql = "INSERT INTO project_tag_adds VALUES ('P1', 'x', randomblob(16));
+                REPLACE INTO projects SELECT id, 'renamed', tags FROM projects";
+            db.execute_batch(sql).unwrap();
+            assert_eq!(shown(), 2, "{stage}");
+        };
+        job.run();
+        for mode in STEPS.into_iter().take(steps) {
+            check("before the step");
+            job.run();
+            assert_eq!(shown(), 2, "before {mode}");
+            let remove = "INSERT OR IGNORE INTO project_tag_removes
+                SELECT dot FROM project_tag_adds WHERE element = 'x'";
+            db.execute_batch(remove).unwrap();
+            if mode == Mode::CompactOld {
+                job.compact();
+            } else {
+                job.advance(mode);
+            }
+        }
+        for command in ["close", "forget"] {
+            dotfill(&[command, "tags-or-set", "--db", db.db()]).expect_code(0);
+            check(command);
+        }
+        db.execute_batch("DELETE FROM projects; INSERT INTO projects (id) VALUES ('P1')").unwrap();
+        assert_eq!(shown(), 0);
+    }
 }
 
 /// A Corrosion agent sets this pragma.

@@ -60,6 +60,24 @@ impl Plain {
         report
     }
 
+    /// Acknowledges as the only replica of a fleet, and removes the old form.
+    #[track_caller]
+    pub fn compact(&self) {
+        let fleet = self.db.with_file_name("fleet");
+        std::fs::create_dir(&fleet).unwrap();
+        std::fs::write(fleet.join("fleet.toml"), "[[replica]]\nid = \"app\"\n").unwrap();
+        let (db, fleet) = (self.db.to_str().unwrap(), fleet.to_str().unwrap());
+        for command in [
+            "ack --replica app --oldest-client 4.8.0 --writers-on-new-form --old-clients-blocked \
+             --repair-tools-moved --snapshots-moved --dashboards-moved",
+            "advance --to compact-old --no-export",
+        ] {
+            let mut args: Vec<_> = command.split(' ').collect();
+            args.extend([self.migration.id.as_str(), "--db", db, "--fleet", fleet]);
+            crate::common::dotfill(&args).expect_code(0);
+        }
+    }
+
     /// Fills, proves, and closes the epoch.
     #[track_caller]
     pub fn close_epoch(&self) {

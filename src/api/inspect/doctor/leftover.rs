@@ -9,9 +9,8 @@ use crate::db::schema::Objects;
 use crate::db::{DbError, has_table};
 use crate::derived::kind::column::rule::stored_triggers;
 use crate::derived::kind::set::epoch::MERGING_TABLE;
-use crate::derived::kind::set::lasting::prefix_of;
 use crate::derived::kind::set::view::strip_lives;
-use crate::job::standing::{LASTING, VIEW_MARKER, lacks_clock};
+use crate::job::lasting::{LASTING, SetNames, set_views};
 use crate::job::state::{ChangeRow, Phase};
 
 impl Doctor<'_> {
@@ -77,16 +76,15 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// Finds the finished sets whose tables cr-sqlite no longer replicates. Their migrations may be forgotten.
+    /// Finds the finished sets that have lost the lives of their objects. Their migrations may be forgotten.
     pub(super) fn check_finished_sets(&mut self) -> Result<(), DbError> {
-        let clocks = Objects::tables(&self.conn).matching("*__crsql_clock").names()?;
-        let views =
-            Objects::of(&self.conn).kinds(&["view"]).mentioning(VIEW_MARKER).named_definitions()?;
-        for (name, sql) in views {
-            if sql.contains("_dotfill_") || !lacks_clock(&sql, &clocks) {
-                continue;
-            }
-            let triggers = Objects::triggers(&self.conn).prefixed(&prefix_of(&name)).names()?;
+        let tables = Objects::tables(&self.conn).prefixed("crsql_set_").names()?;
+        for (name, sql) in set_views(&self.conn).named_definitions()? {
+            let names = SetNames::of(&name);
+            let lost = names.tables().into_iter().find(|table| !tables.contains(table));
+            let reads_lives = sql.contains(&names.lives()) && !sql.contains("_dotfill_");
+            let Some(lost) = lost.filter(|_| reads_lives) else { continue };
+            let triggers = Objects::triggers(&self.conn).prefixed(&names.trigger("")).names()?;
             let drops: Vec<String> =
                 triggers.iter().map(|name| format!("DROP TRIGGER {}; ", ident(name))).collect();
             let view = ident(&name);
@@ -95,8 +93,10 @@ impl Doctor<'_> {
                 drops.concat(),
                 strip_lives(&sql)
             );
-            let detail = "reads clock tables that crsql_as_table has dropped: reads and adds of the \
-                          set FAIL. Without them, a recreated object shows its former adds too";
+            let detail = format!(
+                "lost table {lost}: reads and writes of the set FAIL. After this repair, a \
+                 recreated object shows its former adds too"
+            );
             let next = shell::sqlite(self.db, &repair);
             self.findings.push(Finding::wrong(format!("view {view}"), detail, next));
         }

@@ -6,20 +6,22 @@
 use rusqlite::Connection;
 
 use super::SetTarget;
-use super::lasting::prefix_of;
 use super::lives::mark_sql;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, definition};
 use crate::derived::kind::Kind;
-use crate::job::standing::VIEW_MARKER;
-use crate::job::track;
+use crate::job::lasting::{LIFE, SetNames, VIEW_MARKER};
 
 /// Whether an earlier release created this view. The triggers tell if a schema tool has dropped the marker.
 pub(crate) fn is_earlier_view(conn: &Connection, view: &str) -> Result<bool, DbError> {
+    let lacks = |suffix| {
+        definition(conn, "trigger", &SetNames::of(view).trigger(suffix)).map(|sql| sql.is_none())
+    };
     Ok(definition(conn, "view", view)?.is_some_and(|sql| !sql.contains(VIEW_MARKER))
-        && track::names(conn, &prefix_of(view))?.is_empty())
+        && lacks("collides")?
+        && lacks("gone")?)
 }
 
 impl SetTarget {
@@ -37,7 +39,7 @@ impl SetTarget {
             "INSERT OR IGNORE INTO {} (dot) SELECT {} FROM ({}) AS o CROSS JOIN {} AS a ON {} \
              WHERE NOT {} AND NOT ({} AND {})",
             ident(&self.removes),
-            mark_sql("a.dot", "o._dotfill_life"),
+            mark_sql("a.dot", &format!("o.{LIFE}")),
             lives.recreated_sql("true"),
             ident(&self.adds),
             same(&self.keys_of("a"), &self.keys_of("+o")),

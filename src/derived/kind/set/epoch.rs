@@ -40,6 +40,7 @@ use rusqlite::Connection;
 
 use super::mode::{EpochSet, add_columns, visible_adds};
 use super::notes::{note_recreated, set_note_schema};
+use super::plain::{UNLESS_REPLACED, detect_replace_sql};
 use super::view::{ViewStage, row_value, without_add};
 use super::{OldForm, SetTarget};
 use crate::db::keys::same;
@@ -61,8 +62,8 @@ pub(super) const MERGING_SCHEMA: &str = "CREATE TABLE _dotfill_merging (token IN
 pub(super) const IS_NOT_MERGING: &str = "NOT EXISTS (SELECT 1 FROM _dotfill_merging)";
 
 /// The conditions that the application, or replication, writes a table of cr-sqlite.
-pub(super) const IS_LOCAL: &str = "crsql_internal_sync_bit() = 0";
-pub(super) const IS_MERGE: &str = "crsql_internal_sync_bit() = 1";
+const IS_LOCAL: &str = "crsql_internal_sync_bit() = 0";
+const IS_MERGE: &str = "crsql_internal_sync_bit() = 1";
 
 /// The table that tells what an insert replaces.
 const STOOD_TABLE: &str = "_dotfill_stood";
@@ -404,17 +405,22 @@ impl EpochSet {
             ),
             OldForm::Rows { .. } => (others, made.clone()),
         };
-        let end = match (target.is_replicated(), self.mode.is_closing) {
+        let end = |and| match (target.is_replicated(), self.mode.is_closing) {
             (true, _) => String::new(),
-            (false, true) => target.hide_adds_sql(),
-            (false, false) => target.remove_adds_sql(),
+            (false, true) => target.hide_adds_sql(and),
+            (false, false) => target.remove_adds_sql(and),
         };
-        let gone = end + &self.note("OLD", &keys, GONE, "NULL");
+        let mut gone = self.note("OLD", &keys, GONE, "NULL");
         let update = format!("AFTER {}", target.table.update_of_key());
         triggers.add("made", "AFTER INSERT", &objects, &[came], &made);
-        let body = gone.clone() + &rekeyed;
+        let body = end("") + &gone + &rekeyed;
         triggers.add("rekeyed", &update, &objects, &[others, &moved(&keys)], &body);
-        triggers.add("gone", "AFTER DELETE", &objects, &[others], &gone);
+        if !target.is_replicated() {
+            let columns = format!("written, {}", list(target.side_keys()));
+            let touched = format!("{TOUCHED}, {}", list(target.keys_of("OLD")));
+            gone += &detect_replace_sql(&self.side("oldwrite"), &columns, &touched);
+        }
+        triggers.add("gone", "AFTER DELETE", &objects, &[others], &(gone + &end(UNLESS_REPLACED)));
         if target.is_replicated() {
             note_recreated(target, triggers, &made);
         }

@@ -10,7 +10,8 @@
 //! - A derived add is *superseded* if its element has another current add, removed or not. A client that writes both
 //!   forms can therefore remove its element on a replica that has not derived the list yet.
 //!
-//! A plain table has neither a causal length nor clock rows: see [`super::plain`].
+//! Both facts of the clock tables are read from their copy, [`super::clocks`]. A table that was never replicated has
+//! neither a causal length nor clock rows: see [`super::plain`].
 //!
 //! # Invariants
 //! On cr-sqlite these conditions read only replicated rows and derived adds, so the order of arrival does not matter.
@@ -27,6 +28,7 @@ use crate::db::{Datum, DbError, Pick, Position, Sql, Table, encoded};
 use crate::derived::kind::Kind;
 use crate::derived::kind::trigger::of;
 use crate::exchange::digest::dot::{Dot, Life};
+use crate::job::lasting::{LIFE, SetNames};
 
 const WHAT: &str = "read the life of an object";
 
@@ -44,14 +46,21 @@ pub(crate) struct Lives<'t> {
     pub objects: &'t Table,
     pub adds: &'t str,
     pub removes: &'t str,
-    /// Whether cr-sqlite counts the lives. If not, every object is in its first one.
+    /// Whether lives are counted. If not, every object is in its first one.
     pub are_counted: bool,
+    /// The set's view, if the copy of the clock tables is read in their place.
+    pub copy_of: Option<&'t str>,
 }
 
 impl SetTarget {
     pub(crate) fn lives(&self) -> Lives<'_> {
-        let are_counted = self.is_replicated() && !self.is_earlier;
-        Lives { objects: &self.table, adds: &self.adds, removes: &self.removes, are_counted }
+        Lives {
+            objects: &self.table,
+            adds: &self.adds,
+            removes: &self.removes,
+            are_counted: (self.is_replicated() || self.has_clock_copy) && !self.is_earlier,
+            copy_of: self.has_clock_copy.then_some(&self.view),
+        }
     }
 }
 
@@ -67,6 +76,12 @@ pub(crate) fn clock_rows(table: &str, columns: &[String], values: &[String]) -> 
 impl Lives<'_> {
     /// Returns SQL for the life of the object whose key is given as SQL.
     pub fn life_sql(self, key: &[String]) -> String {
+        if let Some(view) = self.copy_of {
+            let key: Vec<_> = key.iter().map(|value| format!("+{value}")).collect();
+            let (lives, is_key) =
+                (SetNames::of(view).lives(), same(&self.objects.keys_of("l"), &key));
+            return format!("coalesce((SELECT l.{LIFE} FROM {lives} AS l WHERE {is_key}), 1)");
+        }
         let clocks = clock_rows(&self.objects.name, &self.objects.keys(), key);
         format!("coalesce((SELECT c.col_version | 1 {clocks} AND c.col_name = '-1'), 1)")
     }
@@ -89,15 +104,20 @@ impl Lives<'_> {
 
     /// Returns the condition that the row `add` belongs to the present life of its object.
     pub fn is_current(self, add: &str) -> String {
-        let is_first = format!("NOT {}", self.is_marked(add));
         if !self.are_counted {
-            return is_first;
+            return format!("NOT {}", self.is_marked(add));
         }
-        let (life, dot) = (self.life_sql(&self.objects.keys_of(add)), format!("{add}.dot"));
+        self.belongs_to(add, &self.life_sql(&self.objects.keys_of(add)))
+    }
+
+    /// Returns the condition that the row `add` belongs to a life, which is given as SQL.
+    fn belongs_to(self, add: &str, life: &str) -> String {
+        let dot = format!("{add}.dot");
         format!(
-            "(CASE {life} WHEN 1 THEN {is_first}\n    ELSE {} END\n    OR {})",
-            Dot::names_life_sql(&dot, &life),
-            self.is_in_removes(&mark_sql(&dot, &life))
+            "(CASE {life} WHEN 1 THEN NOT {}\n    ELSE {} END\n    OR {})",
+            self.is_marked(add),
+            Dot::names_life_sql(&dot, life),
+            self.is_in_removes(&mark_sql(&dot, life))
         )
     }
 
@@ -109,30 +129,51 @@ impl Lives<'_> {
 
     /// Returns the condition that the set shows the add `a`, if its object exists.
     pub fn is_visible(self) -> String {
-        let is_kept = format!("NOT {}", self.is_in_removes("a.dot"));
         if !self.are_counted {
-            return is_kept;
+            return format!("NOT {}", self.is_in_removes("a.dot"));
         }
+        self.is_visible_in(&self.life_sql(&self.objects.keys_of("a")))
+    }
+
+    /// As [`Self::is_visible`], for a life that is given as SQL.
+    pub fn is_visible_in(self, life: &str) -> String {
+        let may_be_superseded = match self.copy_of.map(SetNames::of) {
+            Some(names) => format!("a.dot IN {}", names.contested()),
+            None => format!("NOT {}", self.has_record()),
+        };
         format!(
-            "{is_kept}\n  AND {}\n  AND (NOT EXISTS (SELECT 1 FROM {} AS b WHERE {} \
-             AND b.element = a.element AND b.dot <> a.dot AND {})\n    OR {})",
-            self.is_current("a"),
+            "NOT {}\n  AND {}\n  AND NOT ({may_be_superseded} AND EXISTS (SELECT 1 FROM {} AS b WHERE {} \
+             AND b.element = a.element AND b.dot <> a.dot AND {}))",
+            self.is_in_removes("a.dot"),
+            self.belongs_to("a", life),
             ident(self.adds),
             same(&self.objects.keys_of("b"), &self.objects.keys_of("a")),
-            self.is_current("b"),
-            self.has_record()
+            self.belongs_to("b", life)
         )
     }
 
     /// Returns a query for the key and the life of each recreated object that meets `condition`.
     pub fn recreated_sql(self, condition: &str) -> String {
+        let keys = list(self.objects.keys_of("p"));
+        if let Some(view) = self.copy_of {
+            return format!(
+                "SELECT {keys}, {LIFE} FROM {} AS p WHERE {condition} AND {}",
+                SetNames::of(view).lives(),
+                self.exists_sql("p")
+            );
+        }
         let CrTable { clock, pks, .. } = CrTable::named(&self.objects.name);
         format!(
-            "SELECT {}, c.col_version AS _dotfill_life FROM (SELECT * FROM {pks} WHERE {condition}) \
+            "SELECT {keys}, c.col_version AS {LIFE} FROM (SELECT * FROM {pks} WHERE {condition}) \
              AS p JOIN {clock} AS c ON c.key = p.__crsql_key \
-             WHERE c.col_name = '-1' AND c.col_version > 1 AND c.col_version % 2 = 1",
-            list(self.objects.keys_of("p"))
+             WHERE c.col_name = '-1' AND c.col_version > 1 AND c.col_version % 2 = 1"
         )
+    }
+
+    /// Returns the condition that an object has the key of `row`.
+    pub fn exists_sql(self, row: &str) -> String {
+        let is_key = same(&self.objects.keys_of("t"), &self.objects.keys_of(row));
+        format!("EXISTS (SELECT 1 FROM {} AS t WHERE {is_key})", self.objects.sql())
     }
 
     /// Reads the lives of some objects.

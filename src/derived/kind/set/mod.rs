@@ -16,6 +16,7 @@
 //! elements of the old form, but for those that have a clock row of a deletion, and but for objects
 //! that are noted. That is a function of what the replicas share.
 
+pub(crate) mod clocks;
 pub(crate) mod deltas;
 pub(crate) mod earlier;
 pub(crate) mod elements;
@@ -111,6 +112,8 @@ pub struct SetTarget {
     pub tables: SetTables,
     /// Whether its view is still that of an [`earlier`] release.
     pub(crate) is_earlier: bool,
+    /// Whether its copy of the [`clocks`] is complete.
+    pub(crate) has_clock_copy: bool,
 }
 
 impl SetTarget {

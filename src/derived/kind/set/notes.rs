@@ -7,8 +7,8 @@
 
 use rusqlite::Connection;
 
-use super::epoch::{IS_MERGE, moved};
-use super::lives::clock_rows;
+use super::epoch::moved;
+use super::plain::{UNLESS_REPLACED, detect_replace_sql};
 use super::{OldForm, SetTarget};
 use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
@@ -83,7 +83,7 @@ fn set_note_triggers(target: &SetTarget) -> String {
     if target.is_replicated() {
         note_recreated(target, &mut triggers, &note("NEW"));
     } else {
-        let (hide, update) = (target.hide_adds_sql(), target.table.update_of_key());
+        let (hide, update) = (target.hide_adds_sql(""), target.table.update_of_key());
         triggers.add(
             "rekeyed",
             &format!("AFTER {update}"),
@@ -91,7 +91,8 @@ fn set_note_triggers(target: &SetTarget) -> String {
             &[&moved(&objects.1)],
             &hide,
         );
-        deleted += &hide;
+        deleted += &detect_replace_sql(&dirty, &sides, &list(target.keys_of("OLD")));
+        deleted += &target.hide_adds_sql(UNLESS_REPLACED);
     }
     triggers.add("delete", "AFTER DELETE", &objects.0, &["1"], &deleted);
     for (prefix, table, collisions, keys) in &target.replaceable {
@@ -104,16 +105,9 @@ fn set_note_triggers(target: &SetTarget) -> String {
     triggers.sql()
 }
 
-/// Runs `note` when one merge deletes an object and creates it again. cr-sqlite then keeps the row, and sets the versions
-/// of its columns to 0 until they arrive.
+/// Runs `note` when a merge gives an object another life. If one merge deletes it and creates it again, cr-sqlite keeps
+/// its row, so no trigger of its table fires.
 pub(super) fn note_recreated(target: &SetTarget, triggers: &mut Triggers, note: &str) {
-    let (table, key) = (&target.table, target.keys_of("NEW"));
-    if table.stored_columns().count() == table.key.len() {
-        // The merge of such a row is an insert that is ignored.
-        return triggers.add("recreated", "BEFORE INSERT", &table.sql(), &[IS_MERGE], note);
-    }
-    let is_later = format!("{} > 1", target.lives().life_sql(&key));
-    let clocks = clock_rows(&table.name, &target.keys(), &key);
-    let is_new = format!("EXISTS (SELECT 1 {clocks} AND c.col_version = 0)");
-    triggers.add("recreated", "AFTER UPDATE", &table.sql(), &[IS_MERGE, &is_later, &is_new], note);
+    let exists = target.lives().exists_sql("NEW");
+    triggers.add("recreated", "AFTER INSERT", &target.names().lives(), &[&exists], note);
 }

@@ -5,11 +5,13 @@
 //!   need them. A trigger copies the object's dots to `_dotfill_ended_<n>`, which hides them. The next job deletes the
 //!   derived adds among them. It removes the others, and marks them with life 0, so that they supersede nothing.
 //! - Once no list counts any more, the trigger removes all dots itself.
+//! - With `recursive_triggers`, REPLACE fires delete triggers too. They end no set then: see [`detect_replace_sql`].
 //! - When the application's adds of an element are all removed, dotfill removes the derived one too.
 
 use rusqlite::{Connection, params_from_iter};
 
 use super::SetTarget;
+use super::epoch::moved;
 use super::lives::{OtherAdds, mark_sql};
 use super::mode::visible_adds;
 use super::sql::SetStore;
@@ -18,7 +20,18 @@ use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Sql};
 use crate::derived::kind::Kind;
 use crate::job::state::side_table;
-use crate::job::track::declare_log;
+use crate::job::track::{Triggers, declare_log};
+
+/// Continues the condition of a statement that follows [`detect_replace_sql`].
+pub(super) const UNLESS_REPLACED: &str = " AND changes() = 0";
+
+/// Returns a delete trigger's statement that overwrites the last note in `log` if a REPLACE has fired the trigger, and
+/// changes no row otherwise: only then does `SQLite` override its conflict clause.
+pub(super) fn detect_replace_sql(log: &str, columns: &str, values: &str) -> String {
+    format!(
+        "  INSERT OR IGNORE INTO {log} (rowid, {columns}) VALUES (last_insert_rowid(), {values});\n"
+    )
+}
 
 impl SetTarget {
     /// Returns the statements that create the table of ended dots, if the set needs one.
@@ -32,10 +45,10 @@ impl SetTarget {
         format!("{table};\nCREATE INDEX {ended}_key ON {ended} ({sides}, dot);\n")
     }
 
-    /// Returns a trigger's statement that hides the adds of the object `OLD`.
-    pub(super) fn hide_adds_sql(&self) -> String {
+    /// Returns a trigger's statement that hides the adds of the object `OLD`. `and` continues its condition.
+    pub(super) fn hide_adds_sql(&self, and: &str) -> String {
         format!(
-            "  INSERT INTO {} SELECT {}, a.dot FROM {} AS a WHERE {};\n",
+            "  INSERT INTO {} SELECT {}, a.dot FROM {} AS a WHERE {}{and};\n",
             side_table("ended", self.n),
             list(self.keys_of("a")),
             ident(&self.adds),
@@ -43,10 +56,33 @@ impl SetTarget {
         )
     }
 
-    /// Returns a trigger's statement that removes the adds of the object `OLD`.
-    pub(super) fn remove_adds_sql(&self) -> String {
+    /// As [`Self::hide_adds_sql`], for a statement that removes them.
+    pub(super) fn remove_adds_sql(&self, and: &str) -> String {
         let (removes, adds) = (ident(&self.removes), visible_adds(self, &self.keys_of("OLD")));
-        format!("  INSERT INTO {removes} (dot) SELECT DISTINCT a.dot {adds};\n")
+        format!("  INSERT INTO {removes} (dot) SELECT DISTINCT a.dot {adds}{and};\n")
+    }
+
+    /// Adds the triggers that end the set of a deleted object once its migration has finished.
+    pub(super) fn end_sets(&self, triggers: &mut Triggers) {
+        let (table, adds) = (self.table.sql(), ident(&self.adds));
+        let of_object = format!("FROM {adds} WHERE {}", same(&self.keys(), &self.keys_of("OLD")));
+        // No log is left to detect a REPLACE with, so it overwrites an add with itself.
+        let detect = format!("  INSERT OR IGNORE INTO {adds} SELECT * {of_object} LIMIT 1;\n");
+        let end = if self.is_followed() {
+            // Other replicas may derive the same dots for a recreated object, so they must not be removed.
+            format!("  DELETE {of_object}{UNLESS_REPLACED};\n")
+        } else {
+            let (event, end) = (self.table.update_of_key(), self.remove_adds_sql(""));
+            triggers.add(
+                "rekeyed",
+                &format!("AFTER {event}"),
+                &table,
+                &[&moved(&self.keys())],
+                &end,
+            );
+            self.remove_adds_sql(UNLESS_REPLACED)
+        };
+        triggers.add("gone", "AFTER DELETE", &table, &[], &(detect + &end));
     }
 }
 

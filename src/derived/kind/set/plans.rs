@@ -170,10 +170,11 @@ fn place(kind: &Kind, replicated: bool, format: Option<SetFormat>) -> Place {
         dots: DotDeriver::new("m", "t", "old"),
         compares: true,
         is_earlier: false,
+        has_clock_copy: replicated,
         mode: state::Mode::ReadNewWriteBoth,
         tables: SetTables::default(),
     };
-    conn.execute_batch(&set_note_schema(&target)).expect("side tables");
+    conn.execute_batch(&(target.copy_schema() + &set_note_schema(&target))).expect("side tables");
     let name = format!("{}, {format:?}, replicated {replicated}", kind.name);
     Place { name, conn, target }
 }

@@ -3,6 +3,7 @@
 
 use rusqlite::Connection;
 
+use super::clocks::is_copy_complete;
 use super::earlier::is_earlier_view;
 use super::notes::replaceable;
 use super::tables::{SetTables, check_adds, check_removes};
@@ -65,6 +66,7 @@ pub fn resolve_set(
         skip_malformed: change.malformed == Malformed::Skip,
         closed: row.closed_in(conn, id)?,
         mode: row.mode,
+        has_clock_copy: is_copy_complete(conn, &change.view, !layout.is_plain())?,
         layout,
         dots: DotDeriver::new(id, &change.table, change.source.name()),
         compares: true,

@@ -2,6 +2,7 @@
 
 use rusqlite::Connection;
 
+use super::clocks::is_copy_complete;
 use super::earlier::is_earlier_view;
 use super::epoch::{accept_again, note_unknown, standing};
 use super::mode::EpochSet;
@@ -77,6 +78,7 @@ impl Schema for SetTarget {
         let made = SetRow { n, adds, removes, view, adds_made, removes_made };
         make_tables(conn, self, &made)?;
         made.save(conn)?;
+        self.begin_copy(conn)?;
         if derives {
             let schema = note_schema_drop(n) + &set_note_schema(self);
             conn.execute_batch(&schema).doing("create the triggers that mark dirty rows")?;
@@ -95,6 +97,7 @@ impl Schema for SetTarget {
         let row = ModeRow::read(conn, migration)?;
         (self.mode, self.closed) = (row.mode, row.closed_in(conn, migration)?);
         self.is_earlier = is_earlier_view(conn, &self.view)?;
+        self.has_clock_copy = is_copy_complete(conn, &self.view, self.is_replicated())?;
         Ok(String::new())
     }
 
@@ -178,7 +181,8 @@ impl SetTarget {
         if stage == ViewStage::Filling {
             conn.execute_batch(&format!("DELETE FROM {}", self.frontier_table())).doing(&what)?;
         }
-        let set = Self { is_earlier: false, ..self.clone() };
+        self.begin_copy(conn)?;
+        let set = self.as_upgraded(conn)?;
         if is_earlier_view(conn, &self.view)? {
             set.mark_earlier_adds(conn)?;
         }
@@ -198,14 +202,21 @@ impl SetTarget {
         })
     }
 
-    /// Whether the view needs [`Self::update_view`]: an earlier release created it, its triggers are lost, or cr-sqlite
-    /// no longer replicates its tables.
+    /// Returns a copy whose view is that of this release, with the present state of its copy of the clocks.
+    fn as_upgraded(&self, conn: &Connection) -> Result<Self, DbError> {
+        let has_clock_copy = is_copy_complete(conn, &self.view, self.is_replicated())?;
+        Ok(Self { is_earlier: false, has_clock_copy, ..self.clone() })
+    }
+
+    /// Whether the view needs [`Self::update_view`]: an earlier release created it, its triggers are lost, or it reads
+    /// the lives of objects from other tables than it should.
     pub(crate) fn is_view_outdated(&self, conn: &Connection, stage: ViewStage) -> Result<bool> {
-        let stored = definition(conn, "view", &self.view)?.unwrap_or_default();
-        let set = Self { is_earlier: false, ..self.clone() };
+        let (stored, set) = (definition(conn, "view", &self.view)?, self.as_upgraded(conn)?);
+        let reads = |table: &str| stored.as_ref().is_some_and(|sql| sql.contains(table));
         Ok(is_earlier_view(conn, &self.view)?
             || !set.lasting_triggers(stage).lost(conn)?.is_empty()
-            || !self.is_replicated() && stored.contains("__crsql_clock\""))
+            || reads(&self.names().lives()) && !set.has_clock_copy
+            || reads("__crsql_clock\"") && (set.has_clock_copy || !set.is_replicated()))
     }
 
     /// The table and the columns that hold the old form.

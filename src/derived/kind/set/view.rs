@@ -8,7 +8,7 @@
 
 use rusqlite::Connection;
 
-use super::lasting::prefix_of;
+use super::clocks::drop_copy;
 use super::resolve::resolve_set;
 use super::{OldForm, SetTarget};
 use crate::db::keys::same;
@@ -18,7 +18,7 @@ use crate::derived::kind::Kind;
 use crate::derived::kind::resolve::{At, Origin};
 use crate::derived::kind::trigger::of;
 use crate::job::error::{Result, RunError};
-use crate::job::standing::VIEW_MARKER;
+use crate::job::lasting::{SetNames, VIEW_MARKER};
 use crate::job::state::{ChangeRow, ClosedObjects, Mode, Phase, side_table};
 use crate::job::track;
 use crate::migration::{Migration, SetFormat};
@@ -74,9 +74,10 @@ pub fn view_schema_drop(target: &SetTarget) -> String {
     format!("DROP VIEW IF EXISTS {};\n", ident(&target.view))
 }
 
-/// Drops the view of a set, and the triggers that last as long.
+/// Drops the view of a set, and the triggers and tables that last as long.
 pub(super) fn drop_view(conn: &Connection, view: &str) -> Result<(), DbError> {
-    track::drop_all(conn, &prefix_of(view))?;
+    track::drop_all(conn, &SetNames::of(view).trigger(""))?;
+    drop_copy(conn, view)?;
     conn.execute_batch(&format!("DROP VIEW IF EXISTS {}", ident(view)))
         .doing("drop the view of a set")
 }
@@ -91,7 +92,7 @@ fn and_is_not_hidden(target: &SetTarget) -> String {
     format!(" AND NOT EXISTS (SELECT 1 FROM {ended} AS e WHERE {is_key} AND e.dot = a.dot)")
 }
 
-/// Returns the definition of a finished set's view without the conditions that read cr-sqlite's clock tables.
+/// Returns the definition of a finished set's view without the conditions that read the lives of objects.
 pub(crate) fn strip_lives(definition: &str) -> &str {
     definition.split_once("\n  AND ").map_or(definition, |(plain, _)| plain)
 }
@@ -258,7 +259,7 @@ pub fn leave_view(
         Some(Err(RunError::Db(error))) => Err(error.into()),
         Some(Ok(_) | Err(_)) | None if reads_sides => Ok(drop_view(conn, view)?),
         // A table of the new form is gone, which would make the triggers fail.
-        Some(Ok(_)) => Ok(track::drop_all(conn, &prefix_of(view))?),
+        Some(Ok(_)) => Ok(track::drop_all(conn, &SetNames::of(view).trigger(""))?),
         Some(Err(_)) | None => Ok(()),
     }
 }

@@ -58,6 +58,7 @@ impl SetStore<'_> {
             adds.extend(encoded_adds(value).map(|add| (&key.0[..], add)));
         }
         let rows_written = self.insert(conn, &adds).doing(what)?;
+        self.target.note_derived(conn, Pick::Range(input.range()))?;
         if conn.has(what, &format!("SELECT 1 FROM {}", ident(&self.target.removes)), [])? {
             objects.iter().try_for_each(|(key, _)| self.remove_superseded(conn, &key.0))?;
         }
@@ -184,6 +185,7 @@ impl SetStore<'_> {
         let missing =
             difference.missing.iter().map(|(element, dot)| (key, (element.as_ref(), *dot)));
         let written = self.insert(conn, &missing.collect::<Vec<_>>()).doing("write an add")?;
+        self.target.note_derived(conn, Pick::One(key))?;
         self.remove_superseded(conn, key)?;
         Ok(written)
     }

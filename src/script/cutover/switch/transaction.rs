@@ -16,6 +16,7 @@ use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
+use crate::job::lasting::LastingTriggers;
 use crate::job::options::RunOptions;
 use crate::job::track;
 use crate::migration::script::Temporary;
@@ -79,6 +80,7 @@ impl<'s> Switch<'s> {
         let copies = &open.expect("a cut-over switches once").copies;
         assert!(copies.iter().all(|copy| copy.is_copied), "only complete copies replace tables");
         track::drop_all(conn, &self.tables.prefix)?;
+        let of_sets = LastingTriggers::read(conn)?;
         let back = SwitchBack::begin(conn, self.file.migration)?;
         let keeper = plan.keeper(conn, ledger, steps)?;
         // FTS5 writes what it holds in memory at a savepoint.
@@ -129,6 +131,7 @@ impl<'s> Switch<'s> {
             statement::run_whole(conn, ledger, &steps[at], (&mut counts, is_undoable))?;
         }
         settings::drop_temporary_objects(conn)?;
+        of_sets.restore(conn)?;
         keeper.map_or(Ok(()), |keeper| keeper.finish(conn, ledger))?;
         let undo = is_undoable
             .then(|| Undo::new(conn, ledger, self.tables, self.file, first_record))

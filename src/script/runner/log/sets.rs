@@ -1,17 +1,17 @@
 //! What deleting objects means for the sets that a TOML migration has given them.
 //!
-//! The undo log restores a finished set in a plain table. It cannot restore any other: on cr-sqlite a restored row begins
-//! a new life, and an open migration ends the set in transactions of its own.
+//! A rollback restores a finished set with its object. In a plain table, the undo log has what the set's trigger did. On
+//! cr-sqlite the restored row begins another life, which is given the adds of the one before. An open migration derives
+//! the set from the restored list, unless its epoch is closed: then the set ends in transactions of its own.
 
 use std::collections::BTreeSet;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter};
 
-use crate::db::DbError;
-use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
-use crate::job::standing::{LASTING, VIEW_MARKER};
+use crate::db::{DbError, Position, Sql, Table};
+use crate::job::lasting::{LASTING, LIFE, RESTORED, SetNames, set_views};
 use crate::script::statement::analyse::rehearse::Step;
 
 /// Returns the definitions of the triggers that end a finished set when a row of `objects` is deleted.
@@ -19,9 +19,41 @@ pub(crate) fn read_set_endings(conn: &Connection, objects: &str) -> Result<Vec<S
     Objects::triggers(conn).on_table(objects).matching(&format!("{LASTING}*_gone")).definitions()
 }
 
-fn count_sets(conn: &Connection, objects: &str) -> Result<usize, DbError> {
-    let views = Objects::of(conn).kinds(&["view"]).mentioning(VIEW_MARKER);
-    Ok(views.mentioning(&format!("FROM {} AS t JOIN", ident(objects))).names()?.len())
+/// The tables with the lives of objects whose sets can be restored, each with the name of the objects' table.
+#[derive(Debug)]
+pub(crate) struct RestorableSets(Vec<(String, String)>);
+
+impl RestorableSets {
+    pub fn read(conn: &Connection) -> Result<Self, DbError> {
+        let mut sets = Vec::new();
+        for view in set_views(conn).names()? {
+            let find = |suffix| Objects::triggers(conn).named(&SetNames::of(&view).trigger(suffix));
+            if let (Some(on_objects), Some(on_lives)) =
+                (find("collides").first()?, find("restore").first()?)
+            {
+                sets.push((on_objects.table, on_lives.table));
+            }
+        }
+        Ok(Self(sets))
+    }
+
+    /// Gives an object that was just inserted again the sets that its key had last.
+    pub fn restore(
+        &self,
+        conn: &Connection,
+        objects: &Table,
+        key: impl Fn() -> Option<Position>,
+    ) -> Result<(), DbError> {
+        for (_, lives) in self.0.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&objects.name))
+        {
+            let sql =
+                format!("UPDATE {lives} SET {RESTORED} = {LIFE} WHERE {}", objects.key_match_sql());
+            if let Some(Position(key)) = key() {
+                conn.run("restore the set of an object", &sql, params_from_iter(key))?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns a warning if rows of `objects` that a rollback restores do not get their sets back.
@@ -29,11 +61,12 @@ pub(crate) fn describe_lost_sets(
     conn: &Connection,
     objects: &str,
 ) -> Result<Option<String>, DbError> {
-    let is_lost = count_sets(conn, objects)? > read_set_endings(conn, objects)?.len();
+    let guards = Objects::triggers(conn).on_table(objects).matching("_dotfill_[0-9]*_epoch_key");
+    let is_lost = guards.exists()?;
     Ok(is_lost.then(|| {
         format!(
-            "a set ends with its object, so a rollback restores deleted rows of {} without their \
-             sets: see `dotfill guide set-storage`",
+            "a set ends with its object, and a rollback cannot restore it while its migration refuses \
+             old writes to {}: close that migration first, or see `dotfill guide set-storage`",
             ident(objects)
         )
     }))
@@ -52,7 +85,7 @@ pub(crate) fn describe_deleted_sets(
         writes.filter(|(_, writes)| writes.deletes).map(|(table, _)| table).collect();
     let mut warnings = Vec::new();
     for table in tables {
-        if is_cut_over && count_sets(conn, table)? > 0 && !CrTable::exists(conn, table)? {
+        if is_cut_over && !read_set_endings(conn, table)?.is_empty() {
             warnings.push(format!(
                 "a cut-over does not end the sets of the rows that it deletes from {}: delete their \
                  adds too, or a new row with the same key inherits them",

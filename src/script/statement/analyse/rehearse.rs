@@ -22,6 +22,7 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::function::{Functions, restore_names};
 use crate::job::error::{Result, RunError};
+use crate::job::lasting::set_views;
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, ParsedSql, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
@@ -94,7 +95,11 @@ fn copy_objects(conn: &Connection, scratch: &Connection) -> Result<(), DbError> 
     });
     let mut objects: Vec<_> =
         all.into_iter().filter_map(|object| Some((object.name, object.sql?))).collect();
-    objects.retain(|(name, _)| is_application_trigger(name));
+    // The view of a set reads side tables, and ALTER TABLE checks every view.
+    let views = set_views(conn).definitions()?.concat();
+    objects.retain(|(name, sql)| {
+        is_application_trigger(name) || sql.starts_with("CREATE TABLE") && views.contains(name)
+    });
     let imitate = |(name, sql): &(String, String)| {
         if let Err(error) = db::absent::imitate(scratch, sql) {
             super::explain::note_missing_module(scratch, name, &error).doing(what)?;

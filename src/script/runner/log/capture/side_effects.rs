@@ -62,7 +62,7 @@ impl Capture {
     }
 
     /// Captures how the triggers of finished sets end them when rows of `objects` are deleted, so that a rollback
-    /// restores each object with its set. Such a trigger either deletes adds or inserts removes.
+    /// restores each object with its set. The last statement of such a trigger either deletes adds or inserts removes.
     fn add_ended_sets(
         &mut self,
         conn: &Connection,
@@ -71,15 +71,15 @@ impl Capture {
     ) -> Result<(), DbError> {
         for sql in read_set_endings(conn, objects)? {
             let Ok(tokens) = Tokens::new(&sql) else { continue };
-            let Some(at) = tokens.all().find(|at| tokens.is_any(*at, "into from")) else {
+            let Some(verb) = tokens.all().rfind(|at| tokens.is_any(*at, "insert delete")) else {
                 continue;
             };
-            let Some(table) = self.tables.get(conn, &tokens.name(at + 1))?.cloned() else {
+            let Some(table) = self.tables.get(conn, &tokens.name(verb + 2))?.cloned() else {
                 continue;
             };
             let stored: Vec<String> =
                 table.stored_columns().map(|column| column.name.clone()).collect();
-            if tokens.is(at, "into") {
+            if tokens.is(verb, "insert") {
                 let call = self.call(&table, Verb::Insert, (Vec::new(), stored), ["NEW.", "NEW."]);
                 self.add(conn, &table, "AFTER INSERT", ("", &call), None)?;
             } else if !known.get(&table.name).is_some_and(|writes| writes.deletes) {

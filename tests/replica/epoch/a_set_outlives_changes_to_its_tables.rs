@@ -1,0 +1,163 @@
+//! SQL files and `crsql_as_table` work on a database with a set, and leave the set right.
+
+use rusqlite::Connection;
+
+use crate::common::{Output, Replica, dotfill, extension, merge, plain_db};
+use crate::epoch::plain::Plain;
+use crate::epoch::scenario::{PROJECTS, Scene, add, remove, shown, tags, with_one_project};
+
+const RECREATE: &str =
+    "DELETE FROM projects WHERE id = 'P1'; INSERT INTO projects (id) VALUES ('P1');";
+const ADD: &str = "INSERT INTO project_tag_adds VALUES ('P1', 'x', randomblob(16));";
+
+/// Runs `command` on a SQL file, which lies beside the database.
+#[track_caller]
+fn on_file(command: &str, db: &str, (name, sql): (&str, &str), more: &[&str]) -> Output {
+    let file = std::path::Path::new(db).with_file_name(format!("{name}.sql")).display().to_string();
+    std::fs::write(&file, sql).unwrap();
+    let extension = extension().display().to_string();
+    dotfill(&[&[command, &file, "--db", db, "--crsqlite", &extension], more].concat())
+        .expect_code(0)
+}
+
+/// Runs `sql`, and returns the elements of all objects.
+#[track_caller]
+fn shown_after(conn: &Connection, sql: &str) -> String {
+    conn.execute_batch(sql).unwrap();
+    let all =
+        "SELECT coalesce(group_concat(element, '' ORDER BY element), '') FROM project_tags_visible";
+    conn.query_row(all, [], |row| row.get(0)).unwrap()
+}
+
+fn finish(scene: &Scene, replica: &Replica) {
+    for command in ["close", "forget"] {
+        scene.command(command, replica, &[]).expect_code(0);
+    }
+}
+
+#[test]
+fn the_rollback_of_a_purge_restores_sets_on_every_replica() {
+    let [a, b] = &with_one_project();
+    let scene = Scene::new(&tags("reject"), &[a, b]);
+    for replica in [a, b] {
+        scene.run(replica);
+        finish(&scene, replica);
+    }
+    remove(a, "P1", "q");
+    for (name, want) in [("first", &["first", "p"][..]), ("later", &["later"])] {
+        add(a, "P1", name);
+        let purge =
+            (name, "DELETE FROM projects WHERE id IN (SELECT id FROM project_tags_visible);");
+        for (command, want) in [("run", &[][..]), ("rollback", want)] {
+            let output = on_file(command, a.db(), purge, &[]);
+            assert!(!output.stderr.contains("a set ends"), "{}", output.stderr);
+            merge(a, b);
+            assert_eq!([shown(a, "P1"), shown(b, "P1")], [want; 2], "{command} {name}");
+        }
+        assert_eq!(shown_after(a, RECREATE), "");
+    }
+}
+
+#[test]
+fn a_purge_in_a_closed_epoch_warns_that_its_sets_end() {
+    let [a] = &with_one_project();
+    let scene = Scene::new(&tags("reject"), &[a]);
+    scene.close_epoch(&[a]);
+    scene.compact(&[a]);
+    for command in ["run", "rollback"] {
+        let output =
+            on_file(command, a.db(), ("purge", "DELETE FROM projects WHERE name = 'one';"), &[]);
+        assert!(output.stderr.contains("a set ends with its object"), "{}", output.stderr);
+    }
+}
+
+#[test]
+fn a_file_can_alter_tables_in_every_mode() {
+    let [a] = &with_one_project();
+    a.execute_batch("CREATE TABLE t0 (a)").unwrap();
+    let scene = Scene::new(&tags("reject"), &[a]);
+    let rename = |n: u32| {
+        let sql = format!("ALTER TABLE t{n} RENAME TO t{};", n + 1);
+        on_file("run", a.db(), (&format!("rename{n}"), &sql), &[]);
+    };
+    scene.write_both(&[a]);
+    rename(0);
+    scene.advance_all(&[a], "read-new-write-new");
+    rename(1);
+    scene.compact(&[a]);
+    finish(&scene, a);
+    rename(2);
+    assert_eq!(shown(a, "P1"), ["p", "q"]);
+}
+
+#[test]
+fn a_rebuilt_plain_table_still_ends_its_sets() {
+    let db = plain_db(&format!(r#"{PROJECTS}; INSERT INTO projects VALUES ('P1', '', '["p"]')"#));
+    Plain::new(db.db(), &tags("reject")).run();
+    for command in ["close", "forget"] {
+        dotfill(&[command, "tags-or-set", "--db", db.db()]).expect_code(0);
+    }
+    let drop_list = ("drop", "ALTER TABLE projects DROP COLUMN tags;");
+    on_file("run", db.db(), drop_list, &["--reversible"]);
+    on_file("rollback", db.db(), drop_list, &[]);
+    assert_eq!(shown_after(&db, ADD), "px");
+    assert_eq!(shown_after(&db, RECREATE), "");
+
+    let rebuild = "PRAGMA legacy_alter_table = ON;
+        CREATE TABLE rebuilt (id TEXT NOT NULL PRIMARY KEY, name TEXT);
+        INSERT INTO rebuilt SELECT id, name FROM projects;
+        DROP TABLE projects;
+        ALTER TABLE rebuilt RENAME TO projects;";
+    on_file("run", db.db(), ("rebuild", rebuild), &[]);
+    assert_eq!(shown_after(&db, ADD), "x");
+    assert_eq!(shown_after(&db, RECREATE), "");
+}
+
+#[test]
+fn after_crsql_as_table_a_set_works_without_the_extension() {
+    for is_finished in [true, false] {
+        let [a] = &with_one_project();
+        let scene = Scene::new(&tags("reject"), &[a]);
+        scene.run(a);
+        if is_finished {
+            finish(&scene, a);
+        }
+        shown_after(a, RECREATE);
+        add(a, "P1", "kept");
+        for table in ["projects", "project_tag_adds", "project_tag_removes"] {
+            a.run("SELECT crsql_as_table(?1)", [table]);
+            assert_eq!(shown_after(a, "UPDATE projects SET name = 'renamed'"), "kept", "{table}");
+        }
+        let plain = Connection::open(a.path()).unwrap();
+        plain.pragma_update(None, "recursive_triggers", true).unwrap();
+        assert_eq!(shown_after(&plain, ADD), "keptx");
+        assert_eq!(shown_after(&plain, "REPLACE INTO projects (id) VALUES ('P1')"), "keptx");
+        if !is_finished {
+            scene.command("run", a, &[]).expect_complete();
+            finish(&scene, a);
+            assert_eq!(shown_after(&plain, ""), "keptx");
+        }
+        assert_eq!(shown_after(&plain, RECREATE), "");
+        assert_eq!(shown_after(&plain, ADD), "x");
+        dotfill(&["doctor", "--db", a.db()]).expect_code(0);
+    }
+}
+
+#[test]
+fn doctor_repairs_a_forgotten_set_that_has_lost_a_table() {
+    let [a] = &with_one_project();
+    let scene = Scene::new(&tags("reject"), &[a]);
+    scene.run(a);
+    finish(&scene, a);
+    remove(a, "P1", "q");
+    let lives: String =
+        a.value("SELECT name FROM sqlite_schema WHERE name GLOB 'crsql_set_*_lives'", []);
+    a.run(&format!("DROP TABLE {lives}"), []);
+
+    let report = dotfill(&["doctor", "--db", a.db(), "--json"]).json;
+    let mut findings = report["findings"].as_array().unwrap().iter();
+    let finding = findings.find(|one| one["what"] == "view \"project_tags_visible\"").unwrap();
+    let repair = ["-c", finding["next"].as_str().unwrap()];
+    assert!(std::process::Command::new("sh").args(repair).status().unwrap().success());
+    assert_eq!(shown_after(&a.connect(), ADD), "px");
+}
