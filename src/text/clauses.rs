@@ -203,6 +203,27 @@ fn insert(tokens: &Tokens<'_>, span: Span) -> Body {
     }
 }
 
+impl Filter {
+    /// Whether each row of a table gives at least one row, if `joins` follow that table.
+    pub fn takes_every_row(&self, joins: &str) -> bool {
+        let is_left_join = |tokens: Tokens<'_>| {
+            let mut joins = tokens.outer(tokens.all()).filter(|at| tokens.is_any(*at, "join ,"));
+            joins.all(|at| tokens.is_any(at.wrapping_sub(1), "left outer"))
+        };
+        let has_limit = |tokens: Tokens<'_>| tokens.find(tokens.all(), "limit").is_some();
+        self.condition.is_none()
+            && Tokens::new(joins).is_ok_and(is_left_join)
+            && !Tokens::new(&self.order).is_ok_and(has_limit)
+    }
+}
+
+/// Whether these result `columns` name `column`, or all columns.
+pub(crate) fn selects(columns: &str, column: &str) -> bool {
+    let Ok(tokens) = Tokens::new(columns) else { return false };
+    tokens.items(tokens.all()).iter().any(|item| tokens.is(item.end - 1, "*"))
+        || tokens.all().any(|at| tokens.name(at).eq_ignore_ascii_case(column))
+}
+
 impl RowByRow {
     /// Cuts a `SELECT`, if it has that form. `defined` are the names of an enclosing `WITH` clause, and
     /// `is_aggregate` knows functions by name and number of arguments.

@@ -4,10 +4,9 @@ use super::shape::{Index, Shape};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::migration::script::{Action, Ddl};
-use crate::script::statement::analyse::query::Query;
 use crate::script::statement::analyse::rehearse::Step;
 use crate::script::statement::warning::Concern;
-use crate::text::clauses::{Body, RowByRow};
+use crate::text::clauses::{Body, RowByRow, selects};
 use crate::text::tokens::Tokens;
 
 /// A warning, with the statement that it is about.
@@ -330,11 +329,10 @@ fn find_whole_copy<'s>(step: &'s Step, key: &ForeignKey) -> Option<(String, &'s 
     let may_aggregate = step.batched().is_none_or(|batched| batched.driver().is_none());
     let cut =
         RowByRow::cut(&Tokens::new(select).ok()?, &clauses.with_names, &|_, _| may_aggregate)?;
-    let (table, copy) = (cut.table.clone(), Query::without_driver(cut));
-    let is_whole = copy.takes_every_row()
+    let is_whole = cut.filter.takes_every_row(&cut.joins)
         && !matches!(clauses.conflict.as_deref(), Some("IGNORE" | "REPLACE"))
-        && key.columns.iter().all(|(_, parent)| copy.selects(parent));
-    is_whole.then_some((table, &clauses.table))
+        && key.columns.iter().all(|(_, parent)| selects(&cut.columns, parent));
+    is_whole.then_some((cut.table, &clauses.table))
 }
 
 fn names(columns: &[String]) -> String {

@@ -9,7 +9,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{Affinity, KeyKind, Pick, ScanKey, Table};
 use crate::function::Calls;
 use crate::script::statement::connection::pack_sql;
-use crate::text::clauses::{Assignment, Body, Clauses, Filter, RowByRow};
+use crate::text::clauses::{Assignment, Body, Clauses, Filter, RowByRow, selects};
 use crate::text::tokens::Tokens;
 
 /// The table whose rows a statement goes through, one by one.
@@ -167,11 +167,6 @@ impl Query {
         }
     }
 
-    /// A query that can be examined, but not run.
-    pub fn without_driver(cut: RowByRow) -> Self {
-        Self { columns: cut.columns, joins: cut.joins, filter: cut.filter, ..Self::default() }
-    }
-
     /// Whether the author has said in which order, or how many, rows are taken.
     pub fn is_ordered(&self) -> bool {
         !self.filter.order.is_empty()
@@ -179,21 +174,12 @@ impl Query {
 
     /// Whether each row of the driver gives at least one proposal.
     pub fn takes_every_row(&self) -> bool {
-        let is_left_join = |tokens: Tokens<'_>| {
-            let mut joins = tokens.outer(tokens.all()).filter(|at| tokens.is_any(*at, "join ,"));
-            joins.all(|at| tokens.is_any(at.wrapping_sub(1), "left outer"))
-        };
-        let has_limit = |tokens: Tokens<'_>| tokens.find(tokens.all(), "limit").is_some();
-        self.filter.condition.is_none()
-            && Tokens::new(&self.joins).is_ok_and(is_left_join)
-            && !Tokens::new(&self.filter.order).is_ok_and(has_limit)
+        self.filter.takes_every_row(&self.joins)
     }
 
     /// Whether its result columns name `column`, or all columns.
     pub fn selects(&self, column: &str) -> bool {
-        let Ok(tokens) = Tokens::new(&self.columns) else { return false };
-        tokens.items(tokens.all()).iter().any(|item| tokens.is(item.end - 1, "*"))
-            || tokens.all().any(|at| tokens.name(at).eq_ignore_ascii_case(column))
+        selects(&self.columns, column)
     }
 
     /// The number of columns of the key.
