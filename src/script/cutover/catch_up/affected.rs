@@ -9,7 +9,7 @@ use crate::job::error::Result;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::slice::input::SliceLimit;
 use crate::script::cutover::special::assigned_ids::{IdTracker, SpentRange};
-use crate::script::cutover::special::{instant, utf16};
+use crate::script::cutover::special::{cutoffs, instant, utf16};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::write_log::{self, Dirty, Images};
 use crate::script::lineage::index_types::CopyId;
@@ -30,6 +30,9 @@ impl<'t> Affected<'t> {
         tables: &CutoverTables<'_>,
         limit: &SliceLimit,
     ) -> Result<()> {
+        if cutoffs::spare_written_rows(slices, &self.images, limit)? {
+            return Ok(());
+        }
         instant::check_switch(slices.file(), &self.images)?;
         self.dirty.iter_enumerated().try_for_each(|(at, dirty)| {
             instant::check_copy(slices, &tables.copies[at], dirty, limit)

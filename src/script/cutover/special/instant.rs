@@ -3,7 +3,8 @@
 //!
 //! - The file's instant is the moment at which its write logs begin, so every later write is logged.
 //! - Catching up also computes the written rows at the present time. If the file's instant loses a
-//!   row or a value of that result, the copies begin again with a new instant.
+//!   row or a value of that result, the copies begin again with a new instant. For a purge,
+//!   [`super::cutoffs`] judges the written rows themselves first.
 //! - A statement that runs in the switch uses the time of the switch, unless it shares a table with
 //!   the copies.
 

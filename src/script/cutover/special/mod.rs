@@ -5,6 +5,7 @@
 //! | [`assigned_ids`] | `SQLite` chooses the ids of inserted rows |
 //! | [`autoincrement`] | the file raises, reads or sets a counter in `sqlite_sequence` |
 //! | [`counters`] | a statement that runs in slices must report how many rows it has written |
+//! | [`cutoffs`] | `'now'` only divides the rows of a table into old and new ones |
 //! | [`dangling`] | the file drops a table to which a foreign key refers |
 //! | [`few_changes`] | a statement changes so few rows of a large table that it runs in the switch |
 //! | [`indexed_writes`] | a file cannot catch up, but indexes make it quick enough for the switch |
@@ -20,6 +21,7 @@
 pub(super) mod assigned_ids;
 pub(super) mod autoincrement;
 pub(super) mod counters;
+pub(super) mod cutoffs;
 pub(super) mod dangling;
 pub(super) mod few_changes;
 pub(super) mod indexed_writes;

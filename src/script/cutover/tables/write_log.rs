@@ -129,6 +129,12 @@ impl<'p> SourceLog<'p> {
         conn.value(WHAT, &format!("SELECT count(*) FROM (SELECT DISTINCT {key} FROM {name})"), [])
     }
 
+    /// The query for the keys of its images up to number `last`.
+    pub fn keys_sql(&self, last: i64) -> String {
+        let (name, id, key) = (&self.name, self.id, self.source.table.scan.columns());
+        format!("SELECT {key} FROM main.{name} WHERE {id} <= {last}")
+    }
+
     /// Its first `limit` images; `None` if it is empty.
     pub fn first_images(
         &self,

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use rusqlite::Connection;
 
+use crate::db::quote::text;
 use crate::db::{self, Affinity, Datum};
 use crate::migration::script::ParsedSql;
 use crate::text::tokens::{Span, Tokens};
@@ -38,6 +39,26 @@ pub(crate) fn with_one_instant(sql: &ParsedSql) -> ParsedSql {
         }
     }
     sql.edited(edits)
+}
+
+/// The result of [`with_one_instant`] with the instant `now` as a literal, so that it needs none of our functions.
+pub(crate) fn with_literal_instant(sql: &str, now: &str) -> String {
+    let sql = ParsedSql::new(sql);
+    let tokens = sql.tokens();
+    let times = sql.calls().iter().filter(|call| call.name == "_dotfill_now");
+    let times: Vec<Span> = times.map(|call| tokens.inside(call.at + 1)).collect();
+    let edit = |at: usize| {
+        let value = match tokens.word(at).to_ascii_lowercase().as_str() {
+            "'now'" if times.iter().any(|time| time.contains(&at)) => text(&format!("{now}Z")),
+            "_dotfill_now" => String::new(),
+            "current_timestamp" => text(now.get(..19)?),
+            "current_date" => text(now.get(..10)?),
+            "current_time" => text(now.get(11..19)?),
+            _ => return None,
+        };
+        Some((tokens.bytes(&(at..at + 1)), value))
+    };
+    tokens.replaced(tokens.all().filter_map(edit).collect())
 }
 
 /// The largest value that takes the place of its subquery, in bytes.
