@@ -13,7 +13,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::answers::Answers;
-use super::evaluate::{Calls, begin_query};
+use super::evaluate::{Calls, Resolver, begin_query};
 use super::protocol::Answer;
 use super::sites::{PREFIX, restore_names};
 use super::{AskOptions, FunctionError, Functions};
@@ -138,6 +138,13 @@ impl Remembered {
         Ok(())
     }
 
+    /// Begins an evaluation that shares these answers.
+    pub fn resolver(&self, calls: &Calls) -> Resolver {
+        let mut resolver = calls.resolver(self.options.clone());
+        resolver.0.iter_mut().for_each(|state| state.memory = Some(Arc::clone(&self.memory)));
+        resolver
+    }
+
     /// Has `work` run one statement, `sql`, on `conn`. `work` gets the text to run, and is repeated until every call
     /// has had its answer; only its last changes stay. Without calls it runs once, with `sql` itself.
     ///
@@ -150,9 +157,8 @@ impl Remembered {
     ) -> Result<T, E> {
         let Some((sql, calls)) = self.find_calls(sql)? else { return work(sql) };
         let execute = |sql| conn.execute_batch(sql).doing("repeat a statement with functions");
-        let mut resolver = calls.resolver(self.options.clone());
+        let mut resolver = self.resolver(&calls);
         if let Some(state) = &mut resolver.0 {
-            state.memory = Some(Arc::clone(&self.memory));
             state.calls_directly = may_end_transaction(conn, &sql).map_err(FunctionError::Db)?;
         }
         let mut has_savepoint = false;

@@ -105,6 +105,7 @@ impl Runner<'_, '_> {
     fn run_in_place(&mut self, steps: &[Step]) -> Result<()> {
         replicated::claim(self.job, steps)?;
         let steps = super::in_place::no_match::skip_statements(self, steps)?;
+        purge::warn_of_untied(self, steps);
         self.track_and_count(steps)?;
         let mut rest = steps;
         while let Some(step) = rest.first() {

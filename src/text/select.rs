@@ -217,6 +217,11 @@ pub(crate) fn final_subquery<'t>(tokens: &Tokens<'t>, open: usize) -> Option<&'t
     is_final.then(|| tokens.text(tokens.inside(open)))
 }
 
+/// The query of a term that is `EXISTS (query)`.
+pub(crate) fn parse_exists(term: &str) -> Option<&str> {
+    final_subquery(&Tokens::new(term).ok().filter(|tokens| tokens.is(0, "exists"))?, 1)
+}
+
 /// The name, in lower case, and the arguments of an expression that is one call.
 pub(crate) fn parse_call(expression: &str) -> Option<(String, &str)> {
     let tokens = Tokens::new(expression).ok()?;

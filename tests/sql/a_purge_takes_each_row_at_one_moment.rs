@@ -3,15 +3,19 @@
 
 use std::collections::BTreeSet;
 
+use dotfill::Functions;
+use dotfill::db::Datum;
 use dotfill::engine::{self, Outcome, RunError};
 use dotfill::monitor::{Monitor, Progress};
 use parking_lot::Mutex;
 use rusqlite::Connection;
+use rusqlite::functions::{Context, FunctionFlags};
 
+use crate::a_file_cuts_over::prepare;
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::scene::{AfterCommit, Scene, assert_same, connect, contents, seed_count};
 
-const CONDITIONS: [&str; 16] = [
+const CONDITIONS: [&str; 18] = [
     "sent BETWEEN 0 AND 500 AND size > 1",
     "NOT EXISTS (SELECT 1 FROM stars WHERE mail = mails.id)",
     "id NOT IN (SELECT mail FROM starred) OR sent < 50",
@@ -28,6 +32,8 @@ const CONDITIONS: [&str; 16] = [
     "id NOT IN (SELECT id FROM mails ORDER BY sent DESC LIMIT 30)",
     "sent < (SELECT sent FROM mails ORDER BY sent DESC LIMIT 1 OFFSET 30)",
     "sent < (SELECT max(sent) FROM mails) - 400",
+    "is_odd(size) AND id NOT IN (SELECT mail FROM starred)",
+    "box IN (SELECT id FROM boxes WHERE is_odd(is_trash))",
 ];
 
 const ARCHIVE: &str = "INSERT INTO archive SELECT * FROM mails WHERE @;";
@@ -63,6 +69,19 @@ fn schema(rows: u64, options: &str) -> String {
 fn numbers(conn: &Connection, sql: &str) -> BTreeSet<u64> {
     let mut query = conn.prepare(sql).expect(sql);
     query.query_map([], |row| row.get(0)).and_then(Iterator::collect).expect(sql)
+}
+
+/// Gives the file of `scene`, and the `others`, the function `is_odd`.
+fn define_is_odd(scene: &mut Scene, others: &[&Connection]) {
+    let is_odd = |values: &[Datum]| {
+        Ok(Datum::Integer(matches!(values[0], Datum::Integer(n) if n % 2 == 1).into()))
+    };
+    scene.options.functions =
+        Functions::builder().closure("is_odd", Some(1), is_odd).start().unwrap();
+    for conn in others {
+        let is_odd = |call: &Context<'_>| Ok(call.get::<i64>(0)? % 2);
+        conn.create_scalar_function("is_odd", 1, FunctionFlags::SQLITE_UTF8, is_odd).unwrap();
+    }
 }
 
 struct History {
@@ -130,14 +149,15 @@ impl History {
 
 #[test]
 fn random_purges_beside_a_writer_delete_what_matches_and_nothing_else() {
-    for seed in 0..seed_count(32) {
+    for seed in 0..seed_count(36) {
         let (mut dice, at) = (Dice(seed), usize::try_from(seed).unwrap());
         let (condition, form) = (CONDITIONS[at % CONDITIONS.len()], FORMS[at % FORMS.len()]);
         let schema = schema(90, if seed % 3 == 0 { "WITHOUT ROWID" } else { "" });
         let sql = form.concat().replace('@', condition);
-        let (scene, about) = (Scene::new(&schema, &sql), format!("seed {seed}: {sql}"));
+        let (mut scene, about) = (Scene::new(&schema, &sql), format!("seed {seed}: {sql}"));
         let (live, twin) = (connect(&scene.db), Connection::open_in_memory().unwrap());
         twin.execute_batch(&schema).unwrap();
+        define_is_odd(&mut scene, &[&live, &twin]);
         let doomed = format!("SELECT id FROM mails WHERE {condition}");
         let (alive, may_go) = (numbers(&twin, "SELECT id FROM mails"), numbers(&twin, &doomed));
         let mut history =
@@ -195,6 +215,34 @@ fn a_resumed_purge_gives_the_plain_result_and_is_rolled_back() {
         assert_same(&contents(&scene.db), &wanted, &sql);
         scene.rollback();
         assert_same(&contents(&scene.db), &before, &sql);
+    }
+}
+
+#[test]
+fn other_spellings_spare_a_row_that_comes_into_use_with_all_that_belongs_to_it() {
+    for sql in [
+        [ARCHIVE, "DELETE FROM mails WHERE size >= 0 AND id IN (SELECT id FROM archive)"],
+        [ARCHIVE, "DELETE FROM mails WHERE EXISTS (SELECT 1 FROM archive a WHERE a.id = mails.id)"],
+        [ARCHIVE, "DELETE FROM mails WHERE @ AND id IN (SELECT id FROM archive)"],
+        [
+            "WITH old AS (SELECT id FROM mails WHERE @) DELETE FROM files WHERE mail IN (SELECT id FROM old);",
+            DELETE,
+        ],
+        [
+            "DELETE FROM files WHERE n IN (SELECT n FROM files f JOIN mails ON id = f.mail WHERE @);",
+            DELETE,
+        ],
+    ] {
+        let schema = schema(90, "")
+            + "ALTER TABLE files ADD n; UPDATE files SET n = -mail; CREATE UNIQUE INDEX n ON files (n)";
+        let sql = sql.concat().replace('@', "id NOT IN (SELECT s.mail FROM stars s)");
+        let [scene, plain] = [(); 2].map(|()| Scene::new(&schema, &sql));
+        scene.run_part(70.0);
+        for one in [&scene, &plain] {
+            one.write("INSERT INTO stars VALUES (89)");
+        }
+        scene.run();
+        assert_same(&contents(&scene.db), &plain.in_one_go().unwrap(), &sql);
     }
 }
 
@@ -282,17 +330,22 @@ fn a_roll_up_by_day_catches_up_with_rows_that_enter_and_leave_its_condition() {
 }
 
 #[test]
-fn thousands_of_children_of_one_row_do_not_share_a_transaction() {
-    let schema = schema(5100, "") + "UPDATE files SET mail = 7";
-    let mut scene = Scene::new(&schema, &[FILES, DELETE].concat().replace('@', "id = 7"));
-    scene.options.tuning.batch_rows_max = 20_000;
-    scene.run_part(5.0);
-    assert_eq!(scene.read("SELECT count(*) BETWEEN 1 AND 5099 FROM files"), "1");
-    scene.run();
-    assert_eq!(
-        scene.read("SELECT count(*) FROM files UNION ALL SELECT count(*) FROM mails"),
-        "0,5099"
-    );
+fn thousands_of_children_go_with_their_parent_unless_the_lock_has_a_limit() {
+    for max_lock in [None, Some(std::time::Duration::from_mins(1))] {
+        let schema = schema(5100, "") + "UPDATE files SET mail = 7";
+        let mut scene = Scene::new(&schema, &[FILES, DELETE].concat().replace('@', "id = 7"));
+        (scene.options.sql.in_place, scene.options.sql.max_lock) = (true, max_lock);
+        scene.options.tuning.batch_rows_max = 1000;
+        let mut counts = BTreeSet::new();
+        let monitor = AfterCommit(Mutex::new(|| {
+            counts.insert(
+                scene.read("SELECT count(*) FROM files UNION ALL SELECT count(*) FROM mails"),
+            );
+        }));
+        engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+        assert!(counts.remove("0,5099") && counts.remove("5100,5100"), "{counts:?}");
+        assert_eq!(counts.is_empty(), max_lock.is_none(), "{counts:?}");
+    }
 }
 
 #[test]
@@ -306,6 +359,25 @@ fn a_roll_up_by_another_condition_prefers_the_cut_over_in_a_large_database() {
     let rows = scene.read("SELECT count(*) FROM mails");
     assert_eq!(scene.run().script.unwrap().way.as_deref(), Some("cut-over"));
     assert_eq!(scene.read("SELECT sum(n) + (SELECT count(*) FROM mails) FROM usage"), rows);
+}
+
+#[test]
+fn so_do_children_that_cannot_share_the_batches() {
+    let schema = schema(200, "")
+        + "CREATE INDEX f ON files (mail); CREATE INDEX m ON mails (box); CREATE TABLE ballast AS SELECT zeroblob(9e6)";
+    for (first, second, way) in [
+        (
+            "DELETE FROM files WHERE (SELECT sent FROM mails WHERE id = mail) < 500;",
+            DELETE,
+            "cut-over",
+        ),
+        (FILES, "DELETE FROM mails WHERE id NOT IN (SELECT mail FROM files)", "in place"),
+    ] {
+        let sql = [first, second].concat().replace('@', "sent < 500");
+        let mut scene = Scene::new(&schema, &sql);
+        scene.options.tuning.batch_rows_max = 1000;
+        assert_eq!(scene.run().script.unwrap().way.as_deref(), Some(way), "{sql}");
+    }
 }
 
 #[test]
@@ -325,15 +397,86 @@ fn a_replace_can_move_a_row_back_among_the_newest() {
 
 #[test]
 fn the_next_in_rank_takes_the_place_of_a_kept_row_that_is_deleted() {
-    for condition in [
+    let conditions = [
         "id NOT IN (SELECT id FROM mails ORDER BY sent DESC LIMIT 30)",
+        "id NOT IN (SELECT id FROM (SELECT m.id FROM mails m ORDER BY -m.sent NULLS LAST LIMIT 30))",
+        "id IN (SELECT id FROM mails ORDER BY sent DESC LIMIT -1 OFFSET 30)",
+        "id IN (SELECT id FROM (SELECT id, rank() OVER (ORDER BY sent DESC) r FROM mails) WHERE r > 30)",
         "sent < (SELECT sent FROM mails ORDER BY sent DESC LIMIT 1 OFFSET 29)",
-    ] {
-        let schema = schema(90, "") + "UPDATE mails SET sent = -id";
-        let scene = Scene::new(&schema, &DELETE.replace('@', condition));
+        "id > (SELECT id FROM mails ORDER BY id ASC LIMIT 1 OFFSET 29)",
+    ];
+    let average =
+        "INSERT INTO usage SELECT box, count(*), avg(size) FROM mails WHERE @ GROUP BY box;";
+    for (condition, first) in
+        conditions.iter().flat_map(|one| ["", COUNT, average].map(|first| (one, first)))
+    {
+        let schema = schema(90, "") + "UPDATE mails SET sent = -id, box = (id + 1) % 16";
+        let sql = [first, DELETE].concat().replace('@', condition);
+        let scene = Scene::new(&schema, &sql);
         scene.run_part(50.0);
         scene.write("DELETE FROM mails WHERE id = 1");
         scene.run();
-        assert_eq!(scene.read("SELECT max(id) FROM mails"), "31", "{condition}");
+        assert_eq!(scene.read("SELECT max(id) || ',' || count(*) FROM mails"), "31,30", "{sql}");
+    }
+}
+
+#[test]
+fn a_row_that_is_used_again_is_no_longer_among_the_oldest() {
+    let schema = schema(90, "") + "UPDATE mails SET sent = id";
+    let scene = Scene::new(
+        &schema,
+        &DELETE.replace('@', "id IN (SELECT id FROM mails ORDER BY sent LIMIT 60)"),
+    );
+    scene.run_part(20.0);
+    scene.write("UPDATE mails SET sent = 1000 WHERE id = 59");
+    scene.run();
+    assert_eq!(scene.read("SELECT id FROM mails WHERE id <= 60"), "59");
+}
+
+#[test]
+fn a_random_sample_keeps_its_size_and_spares_rows_in_use() {
+    let unused = "NOT EXISTS (SELECT 1 FROM stars WHERE mail = mails.id)";
+    // Of the 1,000 rows that stay unused, a half would be missed by more than 150 once in 10^20 runs.
+    for (sample, left) in [
+        ("random() % 2", 350..=650),
+        ("id NOT IN (SELECT id FROM mails WHERE id < 1000 ORDER BY random() LIMIT 30)", 30..=30),
+    ] {
+        let schema = schema(1200, "") + "DELETE FROM stars; UPDATE mails SET id = id - 1";
+        let mut scene =
+            Scene::new(&schema, &DELETE.replace('@', &format!("{sample} AND {unused}")));
+        scene.options.tuning.batch_rows_max = 100;
+        scene.run_part(5.0);
+        let in_use = "SELECT count(*) FROM mails WHERE id >= 1000";
+        let before = scene.read(in_use);
+        scene.write("INSERT INTO stars SELECT id FROM mails WHERE id >= 1000");
+        scene.run();
+        assert_eq!(scene.read(in_use), before, "{sample}");
+        let rows: u32 = scene.read("SELECT count(*) FROM mails WHERE id < 1000").parse().unwrap();
+        assert!(left.contains(&rows), "{rows} rows are left: {sample}");
+    }
+}
+
+#[test]
+fn a_cut_over_keeps_its_copies_while_old_rows_pass_the_cutoff_and_new_ones_arrive() {
+    for cutoff in ["julianday('now') - at > 1", "at < julianday('now')"] {
+        let schema = schema(90, "")
+            + "ALTER TABLE mails ADD at; UPDATE mails SET box = 1, at = julianday() - 2";
+        let mut scene = Scene::new(&schema, &[COUNT, DELETE].concat().replace('@', cutoff));
+        // Row 1 passes the cutoff 1.5 s from now, and the row that arrives is newer than the file's instant.
+        scene.write(&format!(
+            "UPDATE mails SET at = julianday() - {} + 1.5 / 86400 WHERE id = 1",
+            u8::from(cutoff.ends_with("> 1"))
+        ));
+        prepare(&mut scene);
+        let instant = "SELECT state ->> 'now' FROM _dotfill_scripts";
+        let before = scene.read(instant);
+        crate::common::eventually("row 1 has passed the cutoff", || {
+            scene.read(&format!("SELECT {cutoff} FROM mails WHERE id = 1")) == "1"
+        });
+        scene.write("INSERT INTO mails VALUES (100, 1, 0, 1, julianday())");
+        assert_eq!(scene.run().script.unwrap().way.as_deref(), Some("cut-over"));
+        assert_eq!(scene.read(instant), before, "{cutoff}");
+        assert_eq!(scene.read("SELECT max(id) FROM mails"), "100");
+        assert_eq!(scene.read("SELECT n + (SELECT count(*) FROM mails) FROM usage"), "91");
     }
 }

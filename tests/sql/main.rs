@@ -19,6 +19,7 @@ mod a_file_rolls_back_and_attaches;
 mod a_join_catches_up_at_any_size;
 mod a_prepared_file_meets_changes;
 mod a_purge_takes_each_row_at_one_moment;
+mod a_purge_through_an_agent_is_guarded;
 mod a_rebuild_keeps_its_records;
 mod a_replicated_table_gets_change_records;
 mod a_reused_key_gets_no_old_value;

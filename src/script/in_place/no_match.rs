@@ -3,6 +3,7 @@
 //!
 //! If no statement matches a row in one snapshot, the whole file has no effect at that moment.
 
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -27,17 +28,13 @@ pub(crate) fn skip_statements<'s>(
     runner: &mut Runner<'_, '_>,
     steps: &'s [Step],
 ) -> Result<&'s [Step]> {
-    let count = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
+    let count = count_statements(steps);
     let (statements, maintenance) = steps.split_at(count);
     let (ledger, cancel) = (&runner.ledger, &runner.job.options.cancel);
     if !ledger.repeats || count == 0 || !ledger.done.is_empty() || ledger.current.is_some() {
         return Ok(steps);
     }
-    let matches_nothing = Reading::new(runner).snapshot(|conn| {
-        let search = || statements.iter().all(|step| has_no_effect(conn, step));
-        Ok(deadline::within(conn, Some(SEARCH_TIME_MAX), cancel, search).0)
-    })?;
-    if !matches_nothing {
+    if !Reading::new(runner).snapshot(|conn| Ok(matches_nothing(conn, steps, cancel)))? {
         return Ok(steps);
     }
 
@@ -58,6 +55,17 @@ pub(crate) fn skip_statements<'s>(
         Ok(locked::record(conn, (id, statements), &mut changes, &vec![0; count])?)
     })?;
     Ok(maintenance)
+}
+
+/// The number of `steps` before the maintenance at their end.
+fn count_statements(steps: &[Step]) -> usize {
+    steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1)
+}
+
+/// Whether a quick search shows that no statement has an effect.
+pub(crate) fn matches_nothing(conn: &Connection, steps: &[Step], cancel: &AtomicBool) -> bool {
+    let search = || steps[..count_statements(steps)].iter().all(|step| has_no_effect(conn, step));
+    deadline::within(conn, Some(SEARCH_TIME_MAX), cancel, search).0
 }
 
 /// False in case of doubt. The batches then report any error, with its row.

@@ -1,6 +1,7 @@
 //! A row is deleted only if it matches at that moment. A `DELETE` whose condition reads other rows therefore evaluates it
-//! again if the application has written those since. This serves the statements that cannot run as a [purge](super::purge):
-//! those that call the user's functions or write through an agent, and those that an earlier release has begun.
+//! again if the application has written those since. This serves the statements that do not run as a [purge](super::purge):
+//! those that call the user's functions range by range, those whose condition fails for a row, and those that an earlier
+//! release has begun.
 //!
 //! The condition must also hold without the rows that earlier statements have left alone: the children of a row that was
 //! not copied have not been copied either.

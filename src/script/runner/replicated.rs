@@ -26,6 +26,7 @@ pub(crate) use self::check::check;
 pub(crate) use self::derive::derive;
 pub(crate) use self::once::{claim, release, release_forgotten};
 use self::relay::Relay;
+pub(crate) use self::relay::{literal, require_if_written};
 pub(crate) use self::share::local_share;
 pub(crate) use self::sources::{check as check_sources, release_target};
 pub(crate) use self::tables::ReplicatedTables;

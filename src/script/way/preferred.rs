@@ -9,7 +9,7 @@ use crate::job::error::Result;
 use crate::job::journal::is_small_and_idle;
 use crate::migration::script::Ddl;
 use crate::script::in_place::cascade::Cascade;
-use crate::script::in_place::purge;
+use crate::script::in_place::{no_match, purge};
 use crate::script::statement::analyse::Verb;
 use crate::script::statement::ledger::Ledger;
 
@@ -65,7 +65,10 @@ impl Pending<'_> {
             return None;
         }
         let (step, predicate) = purge::first_unsplittable(self.conn, self.steps)?;
-        Some(Reason::of_step(step, &predicate))
+        // A night without a match needs no copy.
+        let is_idle = self.options.sql.repeats(self.migration)
+            && no_match::matches_nothing(self.conn, self.steps, &self.options.cancel);
+        (!is_idle).then(|| Reason::of_step(step, &predicate))
     }
 
     /// Whether the file adds this column, or its table.

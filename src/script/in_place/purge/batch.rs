@@ -9,11 +9,11 @@ use rusqlite::Connection;
 use super::cost::Floor;
 use super::picks::{Picked, end_of_group};
 use super::plan::{Purge, Sweep};
-use super::selection::fill_batch;
+use super::selection::{fill_batch, with_literal_batch};
 use super::ties::Tied;
 use super::verdicts::{Verdicts, select_keys, take_steps};
 use crate::db::expr::row_error;
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
 use crate::script::in_place::feed::Delete;
@@ -25,7 +25,9 @@ use crate::script::runner::conflicts::left::{LeftRow, shown};
 use crate::script::runner::conflicts::rules::{Frontier, Pass, RowStates};
 use crate::script::runner::log::block::Block;
 use crate::script::runner::log::capture::{Capture, Event, take_events};
+use crate::script::runner::replicated::require_if_written;
 use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::constants::with_literal_instant;
 use crate::script::statement::key::Key;
 use crate::script::statement::ledger::Ledger;
 
@@ -48,6 +50,8 @@ pub(super) struct Work<'w> {
     pub lists_rejected: bool,
     /// The query for [`Sweep::copied`].
     pub copied_sql: Option<String>,
+    /// Whether an agent commits the batches, and must repeat their queries.
+    pub guards_queries: bool,
     pub capture: Capture,
     /// Deletes the rows if that causes no other write.
     pub feed: Option<Delete>,
@@ -139,7 +143,7 @@ impl Batch<'_, '_> {
                 }
                 _ => {
                     keys.push(key);
-                    let cells = mark.map(|mark| mark.changed);
+                    let cells = mark.filter(|mark| mark.note > *last_note).map(|mark| mark.changed);
                     let is_read = |cells: BTreeSet<String>| {
                         cells.is_empty() || !cells.is_disjoint(&self.work.read)
                     };
@@ -155,7 +159,19 @@ impl Batch<'_, '_> {
             }
         }
         keys.retain(|key| !rejected.contains(key));
+        if self.work.guards_queries && !sweep.reads.is_empty() && !keys.is_empty() {
+            fill_batch(self.conn, &sweep.selection.table, &keys)?;
+            self.guard(&self.work.verdicts.check_sql(), keys.len() as u64)?;
+        }
         Ok(keys)
+    }
+
+    /// Has the agent refuse the transaction unless `query` has so many `rows` at this point there too.
+    fn guard(&self, query: &str, rows: u64) -> Result<(), DbError> {
+        let query = with_literal_instant(query, &self.ledger.now);
+        let query = with_literal_batch(self.conn, &self.work.sweep.selection.table, &query)?;
+        require_if_written(self.ledger, &format!("(SELECT count(*) FROM ({query})) = {rows}"));
+        Ok(())
     }
 
     /// Lists a row for statement number `at`, and has later statements leave it alone too.
@@ -192,6 +208,9 @@ impl Batch<'_, '_> {
             if let Some(sql) = self.work.copied_sql.as_ref().filter(|_| number == 0) {
                 fill_batch(self.conn, &selection.table, &keys)?;
                 let copied = select_keys(self.conn, sql, &mut self.steps)?;
+                if self.work.guards_queries {
+                    self.guard(sql, copied.len() as u64)?;
+                }
                 keys.retain(|key| copied.contains(*key));
             }
         }
@@ -201,6 +220,10 @@ impl Batch<'_, '_> {
     fn run_tied(&mut self, tied: &Tied) -> Result<()> {
         let conn = self.conn;
         self.attempt.statement = tied.at;
+        if self.work.guards_queries && !tied.links.is_empty() {
+            let count = format!("SELECT count(*) FROM ({})", tied.rows_sql);
+            self.guard(&tied.rows_sql, conn.value(WHAT, &count, [])?)?;
+        }
         let mut statement =
             db::absent::naming_functions(conn, || conn.prepare_cached(&tied.sql)).doing(WHAT)?;
         let rows = match statement.raw_execute().doing(WHAT) {

@@ -1,34 +1,56 @@
 //! Finds the purges that short batches cannot hold, by the rows that would have to share a transaction.
 
+use std::collections::BTreeSet;
+
 use rusqlite::Connection;
 
 use super::catalog::DEPTH_MAX;
 use super::groups::Groups;
 use super::plan::{Purge, Sweep};
+use super::selection::Selection;
 use super::ties::Link;
 use crate::db::Sql;
 use crate::db::quote::ident;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::job::journal::is_small_and_idle;
+use crate::script::runner::Runner;
+use crate::script::statement::analyse::rehearse::{Step, place};
 use crate::script::statement::analyse::{Batched, Reads, Verb};
 
 /// The most rows of a group that cannot be divided, and the most children of one row in one table.
 const GROUP_ROWS_MAX: u64 = 10_000;
 const CHILDREN_MAX: u64 = 5000;
+/// The most children that share the transaction of their parent where no cut-over has divided them.
+const CHILDREN_IN_PLACE_MAX: u64 = 50_000;
 
 impl<'p> Purge<'p> {
     /// As [`Self::find`]. If a row has too many children for one transaction, the first statement runs by itself.
-    pub fn find_bounded(conn: &Connection, steps: &'p [Step]) -> Option<Self> {
+    pub fn find_bounded(runner: &Runner<'_, '_>, steps: &'p [Step]) -> Option<Self> {
+        let conn = runner.job.conn();
         let purge = Self::find(conn, steps)?;
-        let is_unbounded = purge.sweeps.iter().any(|sweep| purge.has_large_family(conn, sweep));
-        if is_unbounded { Self::find(conn, &steps[..1]) } else { Some(purge) }
+        // Without a subquery, no write can save a parent whose children are gone.
+        let can_be_saved = !purge.statements[0].other_reads.is_empty();
+        let allows_long_lock = can_be_saved && runner.job.options.sql.max_lock.is_none();
+        let most = if allows_long_lock { CHILDREN_IN_PLACE_MAX } else { CHILDREN_MAX };
+        if !purge.sweeps.iter().any(|sweep| purge.has_large_family(conn, sweep, most)) {
+            return Some(purge);
+        }
+        if can_be_saved {
+            runner.job.monitor.warn(&format!(
+                "{}: a row has over {most} children, too many for one transaction, so this statement runs by itself: \
+                 a row that the application saves meanwhile may have lost its children; --atomic avoids that",
+                place(runner.job.migration, &steps[0].statement)
+            ));
+        }
+        Self::find(conn, &steps[..1])
     }
 
-    fn has_large_family(&self, conn: &Connection, sweep: &Sweep) -> bool {
-        let (root, with) = (&sweep.selection, &self.statements[sweep.selecting].clauses.with);
+    fn has_large_family(&self, conn: &Connection, sweep: &Sweep, most: u64) -> bool {
+        let (root, with) =
+            (&self.without_calls(sweep), &self.statements[sweep.selecting].clauses.with);
         let is_large = |links: &[Link], last: &Link| {
             let (mut table, mut depth) = (&last.child[0], 0);
             let mut from = vec![format!("main.{} AS t0", ident(table))];
-            let has_many = format!("SELECT 1 FROM {} LIMIT 1 OFFSET {CHILDREN_MAX}", from[0]);
+            let has_many = format!("SELECT 1 FROM {} LIMIT 1 OFFSET {most}", from[0]);
             while depth < DEPTH_MAX
                 && let Some(Link { child, parent }) =
                     links.iter().find(|link| link.child[0] == *table)
@@ -43,7 +65,7 @@ impl<'p> Purge<'p> {
             }
             let key = root.table.scan.qualified(&format!("t{depth}")).columns();
             let sql = format!(
-                "{with} SELECT 1 FROM {} WHERE ({key}) IN ({}) GROUP BY {key} HAVING count(*) > {CHILDREN_MAX}",
+                "{with} SELECT 1 FROM {} WHERE ({key}) IN ({}) GROUP BY {key} HAVING count(*) > {most}",
                 from.join(" JOIN "),
                 root.keys_sql()
             );
@@ -52,13 +74,24 @@ impl<'p> Purge<'p> {
         sweep.tied.iter().any(|tied| tied.links.iter().any(|link| is_large(&tied.links, link)))
     }
 
+    /// The rows of `sweep`, and possibly more: counting them must not call the user's functions.
+    fn without_calls(&self, sweep: &Sweep) -> Selection {
+        let (mut selection, calls) =
+            (sweep.selection.clone(), &self.statements[sweep.selecting].query.calls);
+        if calls.occur_in(&selection.keys_sql()) {
+            selection.conditions.retain(|term| !calls.occur_in(term));
+            selection.limit.clear();
+        }
+        selection
+    }
+
     /// Whether more than [`GROUP_ROWS_MAX`] rows of `sweep` must share a transaction.
     fn has_large_group(&self, conn: &Connection, sweep: &Sweep) -> bool {
         let Some(Groups { terms, divisible_at: None }) = &sweep.groups else { return false };
-        let Sweep { selection, selecting, .. } = sweep;
+        let selection = self.without_calls(sweep);
         let sql = format!(
             "{} SELECT 1 FROM {} WHERE ({}) IN ({}) GROUP BY {} HAVING count(*) > {GROUP_ROWS_MAX}",
-            self.statements[*selecting].clauses.with,
+            self.statements[sweep.selecting].clauses.with,
             selection.source(),
             selection.key(),
             selection.keys_sql(),
@@ -69,11 +102,63 @@ impl<'p> Purge<'p> {
     }
 }
 
-/// The first `DELETE` of a file without updates that cannot be split into short batches, and a predicate that says why.
+/// Whether `earlier` deletes or updates rows of another table by all that the condition of `delete` reads, as for children
+/// or totals. A `DELETE` that reads that other table, such as one of orphans, looks at the result instead.
+fn selects_same_rows(earlier: &Batched, delete: &Batched) -> bool {
+    let is_read = |(table, columns): (&String, &BTreeSet<String>)| {
+        earlier.other_reads.get(table).is_some_and(|read| read.is_superset(columns))
+    };
+    let reads = delete.reads();
+    earlier.verb != Verb::Insert
+        && !delete.own_reads.is_empty()
+        && earlier.reached(&reads).is_none()
+        && reads.iter().all(is_read)
+}
+
+/// The first `DELETE` whose rows an earlier statement selects without belonging to its purge.
+fn first_untied<'s>(conn: &Connection, steps: &'s [Step]) -> Option<&'s Step> {
+    let is_untied = |earlier: &[Step], step: &Step| {
+        let delete = step.batched().filter(|one| one.verb == Verb::Delete);
+        let mut earlier = earlier.iter().filter_map(Step::batched);
+        delete.is_some_and(|delete| earlier.any(|one| selects_same_rows(one, delete)))
+    };
+    // Most files have no candidate, and so need no plan.
+    (0..steps.len()).find(|at| is_untied(&steps[..*at], &steps[*at]))?;
+    let mut at = 0;
+    while at < steps.len() {
+        let end = at + Purge::find(conn, &steps[at..]).map_or(1, |purge| purge.steps.len());
+        if let Some(step) = steps[at..end].iter().find(|step| is_untied(&steps[..at], step)) {
+            return Some(step);
+        }
+        at = end;
+    }
+    None
+}
+
+/// Warns of such a `DELETE` in a file that runs in place beside an application.
+pub(crate) fn warn_of_untied(runner: &Runner<'_, '_>, steps: &[Step]) {
+    let conn = runner.job.conn();
+    if let Some(step) = first_untied(conn, steps).filter(|_| !is_small_and_idle(conn)) {
+        runner.job.monitor.warn(&format!(
+            "{}: an earlier statement selects these rows, and cannot share their batches, so a row that the application \
+             saves meanwhile may have lost its children, or be counted already; put a DELETE of children directly before \
+             this one, as `WHERE parent IN (SELECT id FROM .. WHERE the same condition)`, or pass --atomic",
+            place(runner.job.migration, &step.statement)
+        ));
+    }
+}
+
+/// The first `DELETE` that cannot be split into short batches, and a predicate that says why.
 pub(crate) fn first_unsplittable<'s>(
     conn: &Connection,
     steps: &'s [Step],
 ) -> Option<(&'s Step, String)> {
+    if let Some(step) = first_untied(conn, steps) {
+        return Some((
+            step,
+            "deletes rows that an earlier statement selects in another way".to_owned(),
+        ));
+    }
     if steps.iter().filter_map(Step::batched).any(|one| one.verb == Verb::Update) {
         return None;
     }
@@ -95,7 +180,7 @@ pub(crate) fn first_unsplittable<'s>(
                 () if sweep.is_entangled => "by a condition that its own deletes change",
                 () if purge.has_large_group(conn, sweep) => "in groups too large for one batch",
                 () if !purge.statements[0].other_reads.is_empty()
-                    && purge.has_large_family(conn, sweep) =>
+                    && purge.has_large_family(conn, sweep, CHILDREN_MAX) =>
                 {
                     "with too many children for one batch"
                 }

@@ -63,6 +63,20 @@ impl Catalog<'_> {
         (!is_captured).then(|| tokens.text(start + 1..tokens.all().end).to_owned())
     }
 
+    /// `query` without the levels that only pass the one column of another query on.
+    pub fn unwrap_select(self, query: &str) -> Option<Select> {
+        let unwrap = |outer: &Select| {
+            let [source] = &outer.sources[..] else { return None };
+            let is_bare =
+                outer.conditions.is_empty() && outer.group.is_empty() && outer.limit.is_empty();
+            let inner = Select::parse(&self.query(source).filter(|_| is_bare)?)?;
+            let is_same =
+                ColumnName::parse(&outer.columns)?.name == ColumnName::parse(&inner.columns)?.name;
+            is_same.then_some(inner)
+        };
+        std::iter::successors(Select::parse(query), unwrap).take(DEPTH_MAX).last()
+    }
+
     /// The source of `select` that has `column`, if that is an ordinary table.
     pub fn locate(self, select: &Select, column: &ColumnName) -> Option<(Source, Table)> {
         select.sources.iter().filter(|source| column.fits(&source.alias)).find_map(|source| {
@@ -143,7 +157,9 @@ impl Catalog<'_> {
         };
         let terms: Vec<String> = terms.iter().map(|term| unqualify(term, &source.alias)).collect();
         let query = format!("SELECT {} FROM main.{}", terms.join(", "), ident(&source.name));
-        (!ParsedSql::new(&query).has_subquery() && self.is_uncorrelated(&query)).then_some(terms)
+        let query = ParsedSql::new(query);
+        (!query.has_subquery() && !query.is_random() && self.is_uncorrelated(&query))
+            .then_some(terms)
     }
 }
 

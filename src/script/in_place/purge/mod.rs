@@ -18,14 +18,14 @@ mod sweep;
 mod ties;
 mod verdicts;
 
-pub(crate) use self::bounds::first_unsplittable;
+pub(crate) use self::bounds::{first_unsplittable, warn_of_untied};
 use self::plan::Purge;
 use self::progress::Progress;
 use self::sweep::Sweeper;
 use super::batches::{self, Advise};
 use super::verify::verifying_all;
 use super::write::{Source, Writer};
-use super::{staged, stragglers};
+use super::{calls, staged, stragglers};
 use crate::db::DbError;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
@@ -35,7 +35,7 @@ use crate::script::locked::statement::failure;
 use crate::script::runner::Runner;
 use crate::script::runner::log::capture;
 use crate::script::runner::reading::Reading;
-use crate::script::runner::replicated::{self, Route};
+use crate::script::runner::replicated;
 use crate::script::statement::analyse::rehearse::{How, Step};
 use crate::script::statement::analyse::{Verb, settings};
 use crate::script::statement::ledger::Current;
@@ -56,10 +56,8 @@ pub(crate) fn run(
         are_replicated.push(replicated::written(runner.job.conn(), step)?.is_some());
     }
     runner.route(are_replicated.contains(&true))?;
-    // An agent applies a batch in a transaction of its own, so our lock decides nothing there.
-    let is_relayed = matches!(runner.route, Route::Agent(_));
     if runner.ledger.current.is_none() {
-        if is_relayed || purge.is_better_in_ranges(runner.job.conn(), progress.rows_total()) {
+        if purge.is_better_in_ranges(runner.job.conn(), progress.rows_total()) {
             return runner.route(are_replicated[0]).map(|()| None);
         }
         match begin(runner, (&purge, steps), &mut progress) {
@@ -69,13 +67,6 @@ pub(crate) fn run(
             }
             begun => begun?,
         }
-    } else if is_relayed {
-        let remedy = "end it with `dotfill forget`, then run the file again";
-        return Err(RunError::refused(
-            runner.job.id(),
-            "its purge has begun without the agent",
-            remedy,
-        ));
     }
     let (last, mut had_parents) = (purge.last(), false);
     let change = progress.changes[last].clone();
@@ -94,12 +85,12 @@ pub(crate) fn run(
 fn find<'s>(runner: &mut Runner<'_, '_>, steps: &'s [Step]) -> Result<Option<Purge<'s>>> {
     let Some(picks) = runner.ledger.picks().cloned() else {
         let is_free = runner.ledger.current.is_none();
-        return Ok(is_free.then(|| Purge::find_bounded(runner.job.conn(), steps)).flatten());
+        return Ok(is_free.then(|| Purge::find_bounded(runner, steps)).flatten());
     };
     let begun = &steps[..picks.digests.len().min(steps.len())];
     if !begun.iter().map(|step| &step.statement.digest).eq(&picks.digests) {
         discard_picks(runner, begun)?;
-        return Ok(Purge::find_bounded(runner.job.conn(), steps));
+        return Ok(Purge::find_bounded(runner, steps));
     }
     let is_same =
         |purge: &Purge<'_>| purge.steps.len() == begun.len() && picks.sweep < purge.sweeps.len();
@@ -186,10 +177,13 @@ fn pick(
     runner.job.pace.stage(Stage::Scanning, 0, 0);
     progress.data_version = Some(runner.job.session.data_version()?);
     let (db, marks) = (runner.job.db.clone(), runner.marks.clone());
-    let with = &purge.statements[sweep.selecting].clauses.with;
-    let (seen, spill) = Reading::new(runner).long_snapshot(runner, |conn| {
+    let (selecting, reading) = (purge.statements[sweep.selecting], Reading::new(runner));
+    let statement = (purge.steps[sweep.selecting].position, &selecting.query.calls);
+    let (seen, spill) = calls::evaluate_whole(runner, &reading, statement, |conn| {
+        let with = &selecting.clauses.with;
         Ok((verdicts::last_notes(conn, &marks)?, picks::pick(conn, sweep, with, &db)?))
     })?;
+    calls::record(runner, None)?;
     (picks.seen, picks.keys) = (seen, staged::copy_in(runner, spill, &table)?);
     let mut next = progress.clone();
     for (change, is_whole) in next.changes.iter_mut().zip(&picks.are_whole) {
@@ -243,6 +237,7 @@ fn finish(
 ) -> Result<()> {
     capture::uninstall(runner.job.conn())?;
     selection::drop_batch(runner.job.conn())?;
+    calls::discard_answers(runner)?;
     runner.transact_drained(None, |_, _| Ok(()))?;
     let Some(Current { sql, picks: Some(picks), .. }) = runner.ledger.current.clone() else {
         return Err(RunError::SchemaChanged);

@@ -6,10 +6,20 @@
 use super::catalog::Catalog;
 use super::selection::Selection;
 use crate::db::Sql;
-use crate::db::quote::ident;
+use crate::db::quote::list;
 use crate::migration::script::ParsedSql;
-use crate::text::select::{ColumnName, Membership, Select, final_subquery, normalize, parse_call};
+use crate::text::select::{
+    ColumnName, Membership, Select, final_subquery, normalize, parse_call, unqualify,
+};
 use crate::text::tokens::Tokens;
+
+/// A condition that keeps the first rows.
+struct Cap {
+    /// `ORDER BY` with its terms, without qualifiers; empty if it has no order.
+    order: String,
+    /// Whether no new row can save an old one.
+    ignores_inserts: bool,
+}
 
 /// Whether a row that meets the conditions still does after an insert beyond the last rowid of its table.
 pub(super) fn ignores_inserts(catalog: Catalog<'_>, selection: &Selection) -> bool {
@@ -24,24 +34,27 @@ pub(super) fn ignores_inserts(catalog: Catalog<'_>, selection: &Selection) -> bo
         sql.has_subquery() || tokens.all().any(|at| tokens.is(at, "in") && !tokens.is(at + 1, "("))
     };
     let mut terms = selection.conditions.iter().filter(reads_rows);
-    terms.all(|term| ranking.is_by_list(term).or_else(|| ranking.is_by_bound(term)) == Some(true))
+    terms.all(|term| ranking.parse_cap(term).is_some_and(|cap| cap.ignores_inserts))
 }
 
-/// A term of `ORDER BY`, with its comma, by which the rows next to the kept ones go last. If the application deletes a
-/// kept row meanwhile, the next in rank then takes its place, and not whichever is left.
-pub(super) fn furthest_first(selection: &Selection, with: &str) -> Option<String> {
-    let sql = ParsedSql::new(format!("{with} {}", selection.keys_sql()));
-    let tokens = sql.tokens();
-    tokens.all().filter(|at| tokens.is_subquery(*at)).find_map(|open| {
-        let select = Select::parse(tokens.text(tokens.inside(open)))?;
-        select.only_source(&selection.table.name)?;
-        let keeps_first = tokens.is(open.wrapping_sub(2), "not")
-            || ParsedSql::new(&select.limit).has_any("offset ,");
-        let order = Tokens::new(&select.order).ok().filter(|_| keeps_first)?;
-        let (name, next) = order.qualified_name(2);
-        let column = ident(&selection.table.column(&name)?.name);
-        Some(format!("+{column} {}, ", if order.is(next, "desc") { "ASC" } else { "DESC" }))
-    })
+/// The terms of `ORDER BY` by which the rows next to the kept ones go last. If the application deletes a kept row
+/// meanwhile, the next in rank then takes its place, and not whichever is left.
+pub(super) fn furthest_first(catalog: Catalog<'_>, selection: &Selection) -> Option<String> {
+    let ranking = Ranking { catalog, selection };
+    let cap = selection.conditions.iter().find_map(|term| ranking.parse_cap(term))?;
+    let tokens = Tokens::new(&cap.order).ok()?;
+    let reversed = list(tokens.items(2..tokens.all().end).into_iter().map(|term| {
+        let end = tokens.find(term.clone(), "asc desc nulls").unwrap_or(term.end);
+        let direction = if tokens.is(end, "desc") { "ASC" } else { "DESC" };
+        let nulls = match tokens.find(end..term.end, "first last") {
+            Some(at) if tokens.is(at, "first") => "NULLS LAST",
+            Some(_) => "NULLS FIRST",
+            None => "",
+        };
+        format!("+({}) {direction} {nulls}", tokens.text(term.start..end))
+    }));
+    let query = format!("SELECT 1 FROM main.{} ORDER BY {reversed}", selection.table.sql());
+    catalog.is_uncorrelated(&query).then_some(reversed)
 }
 
 struct Ranking<'r> {
@@ -50,64 +63,81 @@ struct Ranking<'r> {
 }
 
 impl Ranking<'_> {
-    /// A query of the table itself that has no subquery.
+    fn parse_cap(&self, term: &str) -> Option<Cap> {
+        self.parse_list(term).or_else(|| self.parse_bound(term))
+    }
+
+    /// A query of the table itself that has no subquery, with no qualifiers in its columns and its order.
     fn parse_own(&self, query: &str) -> Option<Select> {
         let select = Select::parse(query).filter(|_| !ParsedSql::new(query).has_subquery())?;
-        self.catalog.table(select.only_source(&self.selection.table.name)?)?;
-        select.having.is_empty().then_some(select)
+        let source = select.only_source(&self.selection.table.name)?;
+        self.catalog.table(source)?;
+        let [columns, order] =
+            [&select.columns, &select.order].map(|sql| unqualify(sql, &source.alias));
+        select.having.is_empty().then_some(Select { columns, order, ..select })
     }
 
     /// `id NOT IN (.. LIMIT n)`, `id NOT IN (SELECT max(id) ..)`, `id IN (.. LIMIT -1 OFFSET n)`, or a window.
-    fn is_by_list(&self, term: &str) -> Option<bool> {
+    fn parse_list(&self, term: &str) -> Option<Cap> {
         let Membership { left, column, is_negated, query } = Membership::parse(term)?;
-        ColumnName::parse(&left)
-            .filter(|one| self.catalog.is_unique(&self.selection.table, &one.name))?;
+        let ignores_inserts = ColumnName::parse(&left)
+            .is_some_and(|one| self.catalog.is_unique(&self.selection.table, &one.name));
         let is_key = |sql: &str| ColumnName::parse(sql).is_some_and(|one| one.name == column.name);
-        let Some(select) = self.parse_own(&query) else {
-            let outer = Select::parse(&query).filter(|outer| is_key(&outer.columns))?;
-            return self.is_by_window(&outer, if is_negated { "< <=" } else { "> >=" });
+        let outer = self.catalog.unwrap_select(&query)?;
+        let Some(select) = self.parse_own(&outer.sql()) else {
+            let order = self.parse_window(&outer, if is_negated { "< <=" } else { "> >=" })?;
+            return is_key(&outer.columns).then_some(Cap { order, ignores_inserts });
         };
         let limit = ParsedSql::new(&select.limit);
         if let Some((name, argument)) = parse_call(&select.columns) {
             let is_extreme = (name == "min" || name == "max") && is_key(argument);
-            return Some(is_negated && is_extreme && limit.is_empty());
+            let order = format!("ORDER BY {argument} {}", if name == "max" { "DESC" } else { "" });
+            return (is_negated && is_extreme && limit.is_empty())
+                .then_some(Cap { order, ignores_inserts });
         }
         let keeps_first = if is_negated {
             !limit.has_any("offset ,")
         } else {
             limit.has_phrase("limit - 1 offset")
         };
-        Some(keeps_first && is_key(&select.columns) && !self.catalog.combines_rows(&select))
+        (keeps_first && is_key(&select.columns) && !self.catalog.combines_rows(&select))
+            .then_some(Cap { order: select.order, ignores_inserts })
     }
 
-    /// Whether `outer` compares a rank with a number by one of `signs`.
-    fn is_by_window(&self, outer: &Select, signs: &str) -> Option<bool> {
+    /// The order of the window, if `outer` compares a rank with a number by one of `signs`.
+    fn parse_window(&self, outer: &Select, signs: &str) -> Option<String> {
         let ([source], [term]) = (&outer.sources[..], &outer.conditions[..]) else { return None };
         let inner = self.parse_own(&self.catalog.query(source)?)?;
         let term = normalize(term, &source.alias);
         let [name, sign, number] = &term[..] else { return None };
         let rank = inner.outputs().into_iter().find(|output| output.name == *name)?;
         let rank = Tokens::new(&rank.expression).ok()?;
-        Some(
-            rank.is_any(0, "row_number rank dense_rank")
-                && rank.close(4) + 1 == rank.all().end
-                && signs.split(' ').any(|one| one == sign)
-                && number.parse::<u64>().is_ok()
-                && [outer, &inner].iter().all(|one| one.group.is_empty() && one.limit.is_empty()),
-        )
+        let window = rank.inside(4);
+        let order = rank.find(window.clone(), "order").unwrap_or(window.end);
+        (rank.is_any(0, "row_number rank dense_rank")
+            && rank.close(4) + 1 == rank.all().end
+            && signs.split(' ').any(|one| one == sign)
+            && number.parse::<u64>().is_ok()
+            && [outer, &inner].iter().all(|one| one.group.is_empty() && one.limit.is_empty()))
+        .then(|| rank.text(order..window.end).to_owned())
     }
 
-    /// `at < (SELECT at .. ORDER BY at DESC LIMIT 1 OFFSET n)`, or `at < (SELECT max(at) ..)`.
-    fn is_by_bound(&self, term: &str) -> Option<bool> {
+    /// `at < (SELECT at .. ORDER BY at DESC LIMIT 1 OFFSET n)`, `at < (SELECT max(at) ..)`, or the reverse.
+    fn parse_bound(&self, term: &str) -> Option<Cap> {
         let tokens = Tokens::new(term).ok()?;
-        let sign = tokens.find(tokens.all(), "< <=")?;
+        let sign = tokens.find(tokens.all(), "< <= > >=")?;
         ColumnName::parse(tokens.text(0..sign))?;
         let select = self.parse_own(final_subquery(&tokens, sign + 1)?)?;
-        let descending = format!("ORDER BY {} DESC", select.columns);
-        let is_nth = ColumnName::parse(&select.columns).is_some()
-            && normalize(&select.order, "") == normalize(&descending, "");
-        let is_greatest = parse_call(&select.columns)
-            .is_some_and(|(name, argument)| name == "max" && ColumnName::parse(argument).is_some());
-        Some(select.group.is_empty() && (is_nth || is_greatest))
+        // An inserted NULL comes first in ascending order, and can become the bound.
+        let ignores_inserts = tokens.is_any(sign, "< <=");
+        let (direction, extreme) = if ignores_inserts { ("DESC", "max") } else { ("", "min") };
+        let call = parse_call(&select.columns).filter(|(name, _)| name == extreme);
+        let column = call.as_ref().map_or(select.columns.as_str(), |(_, argument)| argument);
+        let order = format!("ORDER BY {column} {direction}");
+        let mut written = normalize(&select.order, "");
+        written.pop_if(|word| word == "asc");
+        let is_first = call.is_some() || written == normalize(&order, "");
+        (select.group.is_empty() && ColumnName::parse(column).is_some() && is_first)
+            .then_some(Cap { order, ignores_inserts })
     }
 }

@@ -8,7 +8,9 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::plan::Sweep;
-use crate::db::{self, DbError};
+use crate::db::quote::list;
+use crate::db::{self, DbError, Doing};
+use crate::function;
 use crate::job::error::Result;
 use crate::script::in_place::proposal::{Proposal, Proposals};
 use crate::script::in_place::staged::{self, FRAME_ROWS, Spill};
@@ -28,26 +30,31 @@ pub(super) struct Picked {
 fn pick_sql(sweep: &Sweep, with: &str) -> String {
     let selection = &sweep.selection;
     let (key, keys) = (selection.key(), selection.keys_sql());
-    let Some(groups) = &sweep.groups else {
-        if !selection.limit.is_empty() {
-            return format!("{with} {keys}");
-        }
-        let first = super::newest::furthest_first(selection, with).unwrap_or_default();
-        // The plus sign keeps SQLite from scanning the table to save the sort.
-        return format!(
-            "{with} {keys} ORDER BY {first}{}",
-            selection.table.scan.sorted("+", false)
-        );
-    };
     let condition = match selection.limit.as_str() {
         "" => join_terms(&selection.conditions),
+        _ if sweep.groups.is_none() && sweep.rank.is_none() => return format!("{with} {keys}"),
         _ => format!("({key}) IN ({keys})"),
+    };
+    let rows = format!("FROM {} WHERE {condition}", selection.source());
+    // The plus signs keep SQLite from scanning the table to save the sort.
+    let rank = list(sweep.rank.iter().cloned().chain([selection.table.scan.sorted("+", false)]));
+    let Some(groups) = &sweep.groups else {
+        return format!("{with} SELECT {key} {rows} ORDER BY {rank}");
     };
     let order = format!("ORDER BY +({})", groups.terms.join("), +("));
     let may_begin = groups.divisible_at.as_deref().map_or_else(|| "0".to_owned(), join_terms);
+    let group = format!("dense_rank() OVER ({order})");
+    if !sweep.ranks_groups {
+        let within = sweep.rank.as_ref().map(|_| format!(", {rank}")).unwrap_or_default();
+        return format!("{with} SELECT {group}, {may_begin}, {key} {rows} {order}{within}");
+    }
+    // A group takes the place of its last row, unless each of its rows can go by itself.
+    let columns = selection.table.scan.over('k').columns();
     format!(
-        "{with} SELECT dense_rank() OVER ({order}), {may_begin}, {key} FROM {} WHERE {condition} {order}",
-        selection.source()
+        "{with} SELECT iif(min(may_begin) OVER peers, place, max(place) OVER peers), may_begin, {columns} \
+         FROM (WITH _dotfill_ranked(place, number, may_begin, {columns}) AS \
+           (SELECT row_number() OVER (ORDER BY {rank}), {group}, {may_begin}, {key} {rows}) SELECT * FROM _dotfill_ranked) \
+         WINDOW peers AS (PARTITION BY number) ORDER BY 1, place"
     )
 }
 
@@ -62,7 +69,9 @@ pub(super) fn pick(
     let (mut spill, mut frame) = (Spill::beside(db)?, Proposals::default());
     let (mut group, mut part_rows, mut stored) = (None, 0, Ok(()));
     let width = sweep.selection.table.scan.terms.len();
-    db::scan(conn, ("pick the rows to delete", &sql), [], &mut |row| {
+    let what = "pick the rows to delete";
+    function::begin_query(conn, &sql).doing(what)?;
+    db::scan(conn, (what, &sql), [], &mut |row| {
         let mut continues_group = false;
         if sweep.groups.is_some() {
             let (number, may_begin) =

@@ -4,15 +4,17 @@ use rusqlite::Connection;
 
 use super::catalog::Catalog;
 use super::groups::Groups;
+use super::newest::furthest_first;
 use super::selection::Selection;
 use super::ties::{Link, Tie, Tied};
 use crate::db::Sql;
 use crate::db::foreign_keys::{Action, ForeignKey};
+use crate::migration::script::ParsedSql;
 use crate::script::statement::analyse::query::Rows;
 use crate::script::statement::analyse::rehearse::{How, Step};
 use crate::script::statement::analyse::{Batched, Reads, Verb};
 use crate::text::clauses::Body;
-use crate::text::select::{ColumnName, Membership, Select, join_terms, normalize};
+use crate::text::select::{Membership, Select, join_terms, normalize, parse_exists};
 
 /// The most statements of one purge.
 const STATEMENTS_MAX: usize = 32;
@@ -43,6 +45,9 @@ pub(super) struct Sweep {
     pub is_entangled: bool,
     /// A query whose last columns are the keys, if they must come in its order.
     pub ordered_sql: Option<String>,
+    /// See [`furthest_first`]. It orders the rows within each group, or also the groups.
+    pub rank: Option<String>,
+    pub ranks_groups: bool,
 }
 
 impl<'p> Purge<'p> {
@@ -55,8 +60,7 @@ impl<'p> Purge<'p> {
             let creates = matches!(step.how, How::Batched { create: Some(_), .. });
             step.batched().filter(|batched| {
                 batched.verb != Verb::Update
-                    && batched.is_repeatable
-                    && batched.query.calls.is_empty()
+                    && batched.query.calls.register(conn).is_ok()
                     && step.rebuild.is_none()
                     && (step.position == first.position || is_alike && !creates)
             })
@@ -78,8 +82,13 @@ impl<'p> Purge<'p> {
     }
 
     /// Whether it is one `DELETE` that judges each row by itself, for which ranges of its table, of `rows` rows, are faster.
+    /// With the user's functions, ranges also store each answer as it comes, and need none twice.
     pub fn is_better_in_ranges(&self, conn: &Connection, rows: u64) -> bool {
         let [delete] = self.statements[..] else { return false };
+        if !delete.query.calls.is_empty() {
+            return (delete.is_repeatable || delete.other_reads.is_empty())
+                && delete.why_whole(conn).is_ok_and(|why| why.is_none());
+        }
         let keys = self.sweeps[0].selection.keys_sql();
         let is_sparse = || {
             let beyond = format!("{keys} LIMIT 1 OFFSET {}", rows / SPARSE);
@@ -93,14 +102,25 @@ impl<'p> Purge<'p> {
 
     fn plan_sweeps(&self, conn: &Connection) -> Option<Vec<Sweep>> {
         let last = self.last();
-        let root = Selection::of_delete(self.statements[last])?;
+        // Statements that repeat a condition with random values select different rows.
+        let root = Selection::of_delete(self.statements[last])
+            .filter(|_| last == 0 || self.statements[last].is_repeatable)?;
         let copied = self.copied_rows(conn, &root);
         let first = usize::from(copied.is_some());
         let tie = |at: usize, root: &Selection| {
             let with = |at: usize| normalize(&self.statements[at].clauses.with, "");
             let (catalog, batched) = (self.catalog(conn, at), self.statements[at]);
             let tied = Tie { catalog, steps: self.steps, batched, root }.restrict()?;
-            (at < first || with(at) == with(last)).then_some(Tied { at, ..tied })
+            // No function is called under the lock.
+            let has_calls = batched.query.calls.occur_in(&tied.sql);
+            let defines_others = with(last).is_empty()
+                && !batched
+                    .clauses
+                    .with_names
+                    .iter()
+                    .any(|name| self.steps[last].sql.mentions(&[name]));
+            (!has_calls && (at < first || with(at) == with(last) || defines_others))
+                .then_some(Tied { at, ..tied })
         };
         let tied: Vec<Tied> = (first..last).map(|at| tie(at, &root)).collect::<Option<_>>()?;
         let mut sweeps = Vec::new();
@@ -119,16 +139,25 @@ impl<'p> Purge<'p> {
         Some(sweeps)
     }
 
-    /// The rows that the first statement copies, if `root` is `WHERE id IN (SELECT id FROM the copies)`.
+    /// The rows that the first statement copies, if `root` looks for its rows among the copies, by `IN` or `EXISTS`.
     fn copied_rows(&self, conn: &Connection, root: &Selection) -> Option<Selection> {
         let (clauses, catalog) = (&self.statements[0].clauses, self.catalog(conn, 0));
         let Body::Insert { select, .. } = &clauses.body else { return None };
-        let ([term], "") = (&root.conditions[..], root.limit.as_str()) else { return None };
-        let copies = Select::parse(&Membership::parse(term).filter(Membership::is_plain)?.query)?;
-        copies.only_source(&clauses.table).and(ColumnName::parse(&copies.columns))?;
-        let is_all =
-            copies.conditions.is_empty() && copies.group.is_empty() && copies.limit.is_empty();
-        Selection::of_select(catalog, &Select::parse(select)?, &root.table).filter(|_| is_all)
+        let mut terms =
+            root.conditions.iter().filter(|term| ParsedSql::new(*term).mentions(&[&clauses.table]));
+        let (Some(term), None) = (terms.next(), terms.next()) else { return None };
+        let member = Membership::parse(term).filter(Membership::is_plain);
+        let query = member.as_ref().map(|one| one.query.as_str()).or_else(|| parse_exists(term))?;
+        let copies = Select::parse(query).filter(|_| !ParsedSql::new(query).has_subquery())?;
+        copies.only_source(&clauses.table)?;
+        let delete = self.statements[self.last()];
+        // No later batch may change the answer for a row.
+        let is_final = root.limit.is_empty()
+            && copies.limit.is_empty()
+            && !catalog.combines_rows(&copies)
+            && delete.query.calls.is_empty()
+            && delete.reached(&delete.other_reads).is_none();
+        Selection::of_select(catalog, &Select::parse(select)?, &root.table).filter(|_| is_final)
     }
 
     fn plan_sweep(
@@ -139,9 +168,14 @@ impl<'p> Purge<'p> {
         tied: Vec<Tied>,
     ) -> Option<Sweep> {
         let (catalog, statement) = (self.catalog(conn, selecting), self.statements[selecting]);
+        let selection = selection.seeded(catalog, self.steps[selecting].position);
         let checked = selection.without_limit(catalog);
         let mut compared = Groups::of_condition(catalog, &checked);
         let is_entangled = compared.take_if(|groups| groups.terms.is_empty()).is_some();
+        let rank =
+            furthest_first(catalog, &checked).filter(|rank| !statement.query.calls.occur_in(rank));
+        let ranks_groups =
+            rank.is_some() && compared.is_none() && !tied.iter().any(|one| one.needs_group_order);
         let has_own_order = tied.iter().any(|one| one.groups.is_some() || one.needs_order);
         let compared = compared.filter(|groups| groups.divisible_at.is_none() || !has_own_order);
         let groups =
@@ -158,6 +192,8 @@ impl<'p> Purge<'p> {
             is_entangled,
             copied: None,
             ordered_sql: None,
+            rank,
+            ranks_groups,
         };
         let ordered: Vec<usize> =
             sweep.tied.iter().filter(|one| one.needs_order).map(|one| one.at).collect();

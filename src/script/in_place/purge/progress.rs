@@ -7,6 +7,7 @@ use crate::db::{DbError, Position, Sql};
 use crate::job::error::Result;
 use crate::job::state::ChangeRow;
 use crate::script::runner::Runner;
+use crate::script::runner::replicated::records_per_row;
 use crate::script::statement::key::Key;
 use crate::script::statement::ledger::Ledger;
 
@@ -62,6 +63,16 @@ impl Progress {
 
     pub fn rows_total(&self) -> u64 {
         self.changes.iter().map(|change| change.rows_total).sum()
+    }
+
+    /// Counts the change records that an agent makes of the rows written since `before`.
+    pub fn count_change_records(&mut self, before: &Self, purge: &Purge<'_>) {
+        for ((change, before), one) in
+            self.changes.iter_mut().zip(&before.changes).zip(&purge.statements)
+        {
+            let rows = change.counters.rows_written - before.counters.rows_written;
+            change.counters.change_records_written += rows * records_per_row(one);
+        }
     }
 
     /// Records that the first `done` keys are dealt with, and removes the frames that have only those.

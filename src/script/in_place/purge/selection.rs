@@ -2,15 +2,18 @@
 
 use rusqlite::Connection;
 
-use super::catalog::{Catalog, DEPTH_MAX};
+use super::catalog::Catalog;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, Sql, Table};
 use crate::migration::script::ParsedSql;
+use crate::script::runner::replicated::literal;
 use crate::script::statement::analyse::Batched;
 use crate::script::statement::key::Key;
 use crate::text::clauses::Body;
+use crate::text::parsed::Call;
 use crate::text::select::{ColumnName, Membership, Select, join_terms, split_terms};
+use crate::text::tokens::Tokens;
 
 const BATCH: &str = "_dotfill_batch";
 const WHAT: &str = "list the keys of a batch";
@@ -48,8 +51,12 @@ impl Selection {
         };
         // A number or an alias in ORDER BY means a result column.
         let order = ParsedSql::new(&select.order);
-        let has_ordinal = order.tokens().all().any(|at| order.tokens().is_literal(at))
-            && !select.limit.is_empty();
+        let tokens = order.tokens();
+        let mut firsts = tokens
+            .items(2..tokens.all().end)
+            .into_iter()
+            .filter_map(|mut term| term.find(|at| !tokens.is_any(*at, "( +")));
+        let has_ordinal = firsts.any(|at| tokens.is_literal(at)) && !select.limit.is_empty();
         let has_alias =
             ParsedSql::new(&select.columns).has_clause("as") && !select.limit.is_empty();
         (!has_ordinal && !has_alias && catalog.is_uncorrelated(&selection.keys_sql()))
@@ -59,19 +66,43 @@ impl Selection {
     /// The inner selection of `WHERE id IN (SELECT id FROM the same table ..)`.
     pub fn inner(&self, catalog: Catalog<'_>) -> Option<Self> {
         let ([term], "") = (&self.conditions[..], self.limit.as_str()) else { return None };
-        let Membership { column, mut query, .. } = Membership::parse(term)
+        let Membership { column, query, .. } = Membership::parse(term)
             .filter(|one| one.is_plain() && catalog.is_unique(&self.table, &one.column.name))?;
-        for _ in 0..DEPTH_MAX {
-            let select = Select::parse(&query).filter(|select| select.sources.len() == 1)?;
-            ColumnName::parse(&select.columns).filter(|output| output.name == column.name)?;
-            let is_bare =
-                select.conditions.is_empty() && select.group.is_empty() && select.limit.is_empty();
-            match catalog.query(&select.sources[0]) {
-                Some(inner) if is_bare => query = inner,
-                _ => return Self::of_select(catalog, &select, &self.table),
-            }
-        }
-        None
+        let select = catalog.unwrap_select(&query)?;
+        ColumnName::parse(&select.columns).filter(|output| output.name == column.name)?;
+        Self::of_select(catalog, &select, &self.table)
+    }
+
+    /// The same with a hash of the row's key and the file's instant for each `random()`, so that a batch confirms the draw
+    /// of the snapshot. Where no key names the row of a call, the batch draws again, which can only spare rows.
+    pub fn seeded(self, catalog: Catalog<'_>, position: usize) -> Self {
+        let key_at = |tokens: &Tokens<'_>, at: usize| {
+            let encloses = |open: &usize| tokens.is_subquery(*open) && tokens.close(*open) > at;
+            let Some(open) = (0..at).rfind(encloses) else { return Some(self.key()) };
+            let query = tokens.text(tokens.inside(open));
+            let select = Select::parse(query).filter(|_| catalog.is_uncorrelated(query))?;
+            let keys = select.sources.iter().map(|source| {
+                Some(catalog.table(source)?.scan.qualified(&ident(&source.alias)).columns())
+            });
+            keys.collect::<Option<Vec<_>>>().map(list)
+        };
+        let seed = |(term, sql): (usize, &String)| {
+            let sql = ParsedSql::new(sql);
+            let tokens = sql.tokens();
+            let calls = sql.calls().iter().filter(|call| call.name == "random");
+            let edits = calls.filter_map(|&Call { at, .. }| {
+                let key = key_at(&tokens, at)?;
+                let hash = format!(
+                    " _dotfill_random(_dotfill_now('now'), {position}, {term}, {at}, {key})"
+                );
+                Some((tokens.bytes(&(at..at + 3)), hash))
+            });
+            tokens.replaced(edits.collect())
+        };
+        let mut seeded = self.clone();
+        seeded.conditions = self.conditions.iter().enumerate().map(seed).collect();
+        let is_changed = seeded.conditions != self.conditions;
+        if is_changed && catalog.is_uncorrelated(&seeded.keys_sql()) { seeded } else { self }
     }
 
     /// What a row must meet when it is deleted. The snapshot has applied a `LIMIT`, but an `OFFSET` protects rows.
@@ -122,6 +153,31 @@ pub(super) fn create_batch(conn: &Connection, table: &Table) -> Result<(), DbErr
 
 pub(super) fn drop_batch(conn: &Connection) -> Result<(), DbError> {
     conn.execute_batch(&format!("DROP TABLE IF EXISTS temp.{BATCH}")).doing(WHAT)
+}
+
+/// `query` with the keys that the batch has now in the place of its table, for another connection.
+pub(super) fn with_literal_batch(
+    conn: &Connection,
+    table: &Table,
+    query: &str,
+) -> Result<String, DbError> {
+    let columns: Vec<String> =
+        table.scan.over('k').terms.into_iter().map(|term| term.sql).collect();
+    let mut rows = conn.all(WHAT, &format!("SELECT * FROM temp.{BATCH}"), [], |row| {
+        (0..columns.len())
+            .map(|at| row.get_ref(at).map(literal))
+            .collect::<Result<Vec<_>, _>>()
+            .map(list)
+    })?;
+    // VALUES needs a row, and this one equals no key.
+    rows.push(list(columns.iter().map(|_| "NULL".to_owned())));
+    let rows = rows.join("), (");
+    let names = list(columns.iter().zip(1..).map(|(name, i)| format!("column{i} AS {name}")));
+    let (query, batch) =
+        (ParsedSql::new(query), format!("(SELECT {names} FROM (VALUES ({rows})))"));
+    let tokens = query.tokens();
+    let uses = tokens.all().filter(|at| tokens.is(at + 2, BATCH));
+    Ok(tokens.replaced(uses.map(|at| (tokens.bytes(&(at..at + 3)), batch.clone())).collect()))
 }
 
 /// Makes `keys` the batch.

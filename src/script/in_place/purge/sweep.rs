@@ -6,15 +6,17 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::batch::{Attempt, Batch, Work};
+use super::catalog::Catalog;
 use super::cost::{self, Floor};
 use super::narrow;
 use super::picks::{Queue, end_of_group};
 use super::plan::{Purge, Sweep};
 use super::progress::Progress;
-use super::selection::create_batch;
+use super::selection::{create_batch, with_literal_batch};
 use super::verdicts::Verdicts;
 use crate::db::effects::Effects;
 use crate::db::expr::row_error;
+use crate::db::quote::list;
 use crate::db::{self, Doing, Sql};
 use crate::job::error::{Result, RunError, Stop};
 use crate::migration::script::ParsedSql;
@@ -32,6 +34,7 @@ use crate::script::runner::conflicts::write_log::label;
 use crate::script::runner::log::capture::Capture;
 use crate::script::runner::replicated::{Route, records_per_row};
 use crate::script::statement::analyse::Verb;
+use crate::script::statement::analyse::constants::with_literal_instant;
 use crate::script::statement::analyse::rehearse::place;
 use crate::script::statement::ledger::forms::Picks;
 
@@ -64,8 +67,10 @@ impl<'s> Sweeper<'s> {
         let (step, delete) = (&purge.steps[sweep.deleting], purge.statements[sweep.deleting]);
         let (table, read) = (&sweep.selection.table, &purge.statements[sweep.selecting].own_reads);
         create_batch(conn, table)?;
-        let is_whole = picks.are_whole[sweep.selecting] || sweep.reads.contains_key(&table.name);
-        let mut placed_by = grouping_labels(sweep);
+        let is_whole = picks.are_whole[sweep.selecting]
+            || sweep.reads.contains_key(&table.name)
+            || !purge.statements[sweep.selecting].query.calls.is_empty();
+        let mut placed_by = placing_labels(purge.catalog(conn, sweep.selecting), sweep);
         placed_by.extend(read.iter().filter(|_| is_whole).map(|name| label(name)));
         // The blocks of children must have the shape of their parents, or these would pass for missing.
         let has_children =
@@ -84,6 +89,7 @@ impl<'s> Sweeper<'s> {
                 let check = narrow::check_sql(purge.catalog(conn, sweep.deleting), copied);
                 format!("{} {check}", delete.clauses.with)
             }),
+            guards_queries: false,
             capture: Capture::default(),
             feed: match Feed::find(conn, delete)? {
                 Some(Feed::Delete(feed))
@@ -128,6 +134,7 @@ impl<'s> Sweeper<'s> {
             );
         }
         self.install_capture(runner)?;
+        self.work.guards_queries = self.can_guard_queries(runner)?;
         let records: u64 = self.work.purge.statements.iter().map(|one| records_per_row(one)).sum();
         while self.queue.done < self.queue.total {
             self.prepare_verdicts(runner)?;
@@ -138,9 +145,36 @@ impl<'s> Sweeper<'s> {
             let wanted =
                 usize::try_from(paced.min(pace.budget().rows).min(of_stage)).unwrap_or(usize::MAX);
             let count = self.queue.fill(runner, wanted.min(self.suspects).min(self.ceiling))?;
+            let keys: Vec<_> = self.queue.rows[..count].iter().map(|row| &row.key).collect();
+            self.work.verdicts.ask_functions(runner.job.conn(), &keys)?;
             self.transact(runner, progress, count)?.into_iter().for_each(verify);
         }
         Ok(())
+    }
+
+    /// Whether the batches go through an agent that can evaluate what they read of other rows.
+    fn can_guard_queries(&self, runner: &Runner<'_, '_>) -> Result<bool> {
+        let Route::Agent(relay) = &runner.route else { return Ok(false) };
+        let (conn, Work { purge, sweep, verdicts, .. }) = (runner.job.conn(), &self.work);
+        let children = sweep.tied.iter().filter(|one| !one.links.is_empty());
+        let condition = (!sweep.reads.is_empty()).then(|| verdicts.check_sql());
+        for query in children
+            .map(|one| one.rows_sql.clone())
+            .chain(condition)
+            .chain(self.work.copied_sql.clone())
+        {
+            let query = with_literal_instant(&query, &runner.ledger.now);
+            let query = with_literal_batch(conn, &sweep.selection.table, &query)?;
+            if let Err(error) = relay.compile(&runner.ledger, &query) {
+                let at = place(runner.job.migration, &purge.steps[sweep.deleting].statement);
+                runner.job.monitor.warn(&format!(
+                    "{at}: the agent cannot evaluate this condition ({error}), so it is checked just before each batch is \
+                     sent, and a write to another row in between does not save a row"
+                ));
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Creates the temporary triggers that record the writes of all statements.
@@ -217,15 +251,19 @@ impl<'s> Sweeper<'s> {
         let (mut next, mut attempt) = (progress.clone(), Attempt::default());
         let (ledger, marks, changes_before) =
             (&runner.ledger, &runner.marks, runner.job.conn().total_changes());
-        let is_replicated = matches!(runner.route, Route::Extension);
-        let done = runner.job.session.transact_interruptible(|conn: &Connection| {
-            let (deadline, was_outdated) =
-                (Instant::now() + time, self.work.verdicts.is_outdated());
+        let is_recorded = matches!(runner.route, Route::Extension);
+        let is_relayed = matches!(runner.route, Route::Agent(_));
+        let body = |conn: &Connection| {
+            let (deadline, checked_all) = (Instant::now() + time, self.work.verdicts.checks_all());
+            let was_outdated = self.work.verdicts.is_outdated();
             self.work.verdicts.read_notes(conn)?;
             if !drain_all(conn, marks, None)? || self.work.verdicts.is_outdated() != was_outdated {
                 return Ok((0, Vec::new()));
             }
             self.work.verdicts.read_marks(conn)?;
+            if self.work.verdicts.checks_all() && !checked_all {
+                return Ok((0, Vec::new()));
+            }
             if self.work.purge.statements.iter().any(|one| one.defers_foreign_keys) {
                 conn.pragma_update(None, "defer_foreign_keys", true).doing("defer foreign keys")?;
             }
@@ -243,15 +281,23 @@ impl<'s> Sweeper<'s> {
             };
             let rows = &self.queue.rows[..count];
             let (keys, records) = timer.run(conn, &options.cancel, || batch.run(rows, deadline))?;
-            if is_replicated {
+            if is_relayed {
+                next.count_change_records(progress, self.work.purge);
+            } else if is_recorded {
                 next.changes[self.work.sweep.deleting].counters.change_records_written +=
                     conn.value::<u64>("count change records", "SELECT crsql_get_seq()", [])?;
             }
             next.save(conn, ledger, self.queue.done + keys as u64)?;
             Ok((keys, records))
-        });
+        };
+        let done = if is_relayed {
+            runner.route.transact(runner.job, ledger, body)
+        } else {
+            runner.job.session.transact_interruptible(body).map(Some)
+        };
         let done = match done {
-            Ok(done) => done,
+            Ok(Some(done)) => done,
+            Ok(None) => return Ok(Vec::new()),
             Err(_) if timer.has_run_out() => {
                 return self.note_overrun(runner, attempt.rows.end).map(|()| Vec::new());
             }
@@ -386,12 +432,12 @@ impl<'s> Sweeper<'s> {
     }
 }
 
-/// The labels of the columns that decide the group of a row.
-fn grouping_labels(sweep: &Sweep) -> BTreeSet<String> {
+/// The labels of the columns that decide the group of a row, and its place under a `LIMIT`.
+fn placing_labels(catalog: Catalog<'_>, sweep: &Sweep) -> BTreeSet<String> {
     let table = &sweep.selection.table;
-    let terms = ParsedSql::new(
-        sweep.groups.as_ref().map(|groups| groups.terms.join(", ")).unwrap_or_default(),
-    );
+    let limit = sweep.selection.inner(catalog).map(|inner| inner.limit);
+    let terms = sweep.groups.iter().flat_map(|groups| groups.terms.clone());
+    let terms = ParsedSql::new(list(terms.chain(limit)));
     let names = table.columns.iter().map(|column| column.name.clone());
     let named: Vec<String> = names.filter(|name| terms.mentions(&[name])).collect();
     table.with_bases(&named).iter().map(|name| label(name)).collect()

@@ -15,7 +15,7 @@ use crate::script::statement::analyse::rehearse::Step;
 use crate::script::statement::analyse::{Batched, Verb};
 use crate::text::clauses::Body;
 use crate::text::select::{
-    ColumnName, Membership, Select, Source, final_subquery, join_terms, normalize, split_list,
+    ColumnName, Membership, Select, Source, join_terms, normalize, parse_exists, split_list,
 };
 use crate::text::tokens::Tokens;
 
@@ -25,10 +25,14 @@ pub(super) struct Tied {
     /// Its number among the statements of the purge.
     pub at: usize,
     pub sql: String,
+    /// The query for the rows that it inserts or deletes.
+    pub rows_sql: String,
     /// Of a roll-up.
     pub groups: Option<Groups>,
     /// Whether the order of its rows decides new ids or conflicts.
     pub needs_order: bool,
+    /// Whether the order of its groups does.
+    pub needs_group_order: bool,
     pub links: Vec<Link>,
     /// The rows that it also deletes, although they have no parent.
     pub orphans: Option<Selection>,
@@ -90,6 +94,7 @@ impl Tie<'_> {
                 return None;
             }
             tied.groups = Some(Groups::of_roll_up(*catalog, batched, &select, source?)?);
+            tied.needs_group_order = is_ordered;
         } else {
             tied.needs_order = is_ordered;
         }
@@ -98,6 +103,7 @@ impl Tie<'_> {
             clauses.conflict.as_ref().map(|word| format!("OR {word}")).unwrap_or_default();
         let alias = ident(clauses.alias.as_ref().unwrap_or(&target.name));
         let (with, table) = (&clauses.with, target.sql());
+        tied.rows_sql = format!("{with} {select}");
         tied.sql = format!(
             "{with} INSERT {conflict} INTO main.{table} AS {alias} {columns} {select} {upsert}"
         );
@@ -138,7 +144,9 @@ impl Tie<'_> {
                 None => vec![self.restrict_by_reference(&own, &mut tied)?],
             };
         let with = &self.batched.clauses.with;
-        tied.sql = format!("{with} DELETE FROM {} WHERE {}", own.source(), join_terms(&conditions));
+        let rows = format!("FROM {} WHERE {}", own.source(), join_terms(&conditions));
+        (tied.sql, tied.rows_sql) =
+            (format!("{with} DELETE {rows}"), format!("{with} SELECT 1 {rows}"));
         Some(tied)
     }
 
@@ -214,7 +222,7 @@ impl Tie<'_> {
         let catalog = self.catalog;
         let member = Membership::parse(term).filter(Membership::is_plain);
         let (column, inner) = match &member {
-            Some(member) => (member.column.clone(), Select::parse(&member.query)?),
+            Some(member) => (member.column.clone(), catalog.unwrap_select(&member.query)?),
             None => self.parse_exists(term)?,
         };
         let key = ColumnName::parse(&inner.columns)?;
@@ -224,12 +232,12 @@ impl Tie<'_> {
             (catalog.comparison(&child, &column.name)?, catalog.comparison(&parent, &key.name)?);
         let is_same_table = child.name == parent.name;
         // A row with several parents would be copied with each of them.
-        let has_one_parent = catalog.is_unique(&parent, &key.name) && inner.sources.len() == 1;
+        let is_unique = catalog.is_unique(&parent, &key.name);
         if own.collation != other.collation
             || catalog.combines_rows(&inner)
             || !catalog.is_uncorrelated(&inner.sql())
-            || self.batched.verb == Verb::Insert && !has_one_parent
-            || is_same_table && (column.name != key.name || !has_one_parent)
+            || self.batched.verb == Verb::Insert && !(is_unique && inner.sources.len() == 1)
+            || is_same_table && (column.name != key.name || !is_unique)
         {
             return None;
         }
@@ -242,8 +250,7 @@ impl Tie<'_> {
 
     /// The outer column of `EXISTS (.. WHERE key = column ..)`, and the query for the keys.
     fn parse_exists(&self, term: &str) -> Option<(ColumnName, Select)> {
-        let tokens = Tokens::new(term).ok().filter(|tokens| tokens.is(0, "exists"))?;
-        let mut inner = Select::parse(final_subquery(&tokens, 1)?)
+        let mut inner = Select::parse(parse_exists(term)?)
             .filter(|inner| inner.limit.is_empty() && !self.catalog.combines_rows(inner))?;
         let (at, column, key) = inner.conditions.iter().enumerate().find_map(|(at, term)| {
             let mut pair = ColumnName::parse_pair(term, "= ==")?;
@@ -330,7 +337,7 @@ impl Tie<'_> {
         self.steps.iter().any(|step| step.changes(table))
     }
 
-    /// Whether the subqueries in `sql` read nothing that the purge writes, and so give the same in each batch.
+    /// Whether the subqueries in `sql` read nothing that the purge writes and draw no random values, and so give the same in each batch.
     fn is_unaffected(&self, sql: &str) -> bool {
         let Ok(tokens) = Tokens::new(sql) else { return false };
         let inside =
@@ -342,7 +349,10 @@ impl Tie<'_> {
                 db::relation(self.catalog.conn, &name)
                     .map_or(true, |found| found.is_some_and(|[kind, ..]| kind != "table"))
             };
-            !self.is_written(&name) && !self.catalog.is_defined(&name) && !is_view()
+            !tokens.is_any(at, "random randomblob")
+                && !self.is_written(&name)
+                && !self.catalog.is_defined(&name)
+                && !is_view()
         })
     }
 }

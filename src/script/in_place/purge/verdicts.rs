@@ -2,6 +2,7 @@
 //!
 //! What a snapshot has found holds until the application writes something that the condition reads. From then on, each
 //! batch evaluates the condition for its keys under the lock. If that is costly, a new snapshot may take its place.
+//! The user's functions give their answers for those keys before the lock is taken.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -14,7 +15,8 @@ use super::{narrow, newest};
 use crate::db::quote::chain;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::job::error::Result;
+use crate::function::{self, Remembered, Resolver};
+use crate::job::error::{Result, RunError};
 use crate::script::in_place::pins::number;
 use crate::script::in_place::recheck;
 use crate::script::runner::Runner;
@@ -60,6 +62,9 @@ pub(super) struct Verdicts<'v> {
     /// For how long batches must work before the next snapshot, and how many in a row were outdated at once.
     pub debt: Duration,
     wasted: u32,
+    /// The answers of the user's functions since the keys were picked, and those of the next batch.
+    remembered: Remembered,
+    answers: Resolver,
 }
 
 pub(super) fn last_notes(conn: &Connection, marks: &[RowStates]) -> Result<LastNotes, DbError> {
@@ -94,6 +99,7 @@ pub(super) fn select_keys(
     sql: &str,
     steps: &mut u64,
 ) -> Result<HashSet<Key>, DbError> {
+    function::begin_query(conn, sql).doing(WHAT)?;
     let mut query = conn.prepare_cached(sql).doing(WHAT)?;
     let width = query.column_count();
     let keys =
@@ -142,6 +148,12 @@ impl<'v> Verdicts<'v> {
             without_uncopied: None,
             debt: Duration::ZERO,
             wasted: 0,
+            remembered: runner
+                .job
+                .options
+                .functions
+                .remembering(Reading::new(runner).ask_options()),
+            answers: Resolver::default(),
         })
     }
 
@@ -151,6 +163,30 @@ impl<'v> Verdicts<'v> {
 
     pub fn is_outdated(&self) -> bool {
         self.snapshot == Snapshot::Outdated
+    }
+
+    /// Whether a batch evaluates the condition for all of its keys.
+    pub fn checks_all(&self) -> bool {
+        self.is_outdated() || self.without_uncopied.is_some()
+    }
+
+    fn has_calls(&self) -> bool {
+        !self.statement.query.calls.is_empty()
+    }
+
+    /// Gets the answers that a batch of `keys` will need from the user's functions. Call it outside of the lock.
+    pub fn ask_functions(&mut self, conn: &Connection, keys: &[&Key]) -> Result<()> {
+        if !self.has_calls() || !self.checks_all() {
+            return Ok(());
+        }
+        fill_batch(conn, self.table, keys)?;
+        let sql = self.check_sql();
+        self.answers = self.remembered.resolver(&self.statement.query.calls);
+        match self.answers.resolve(|| Ok(select_keys(conn, &sql, &mut 0)?)) {
+            // The rows without an answer stay.
+            Err(RunError::Db(error)) if error.is_row_error() => Ok(()),
+            found => found.map(drop),
+        }
     }
 
     /// Looks at the application's latest writes. Call it under the lock, before the notes become marks.
@@ -189,8 +225,12 @@ impl<'v> Verdicts<'v> {
         Ok(())
     }
 
-    /// Takes a new snapshot.
+    /// Takes a new snapshot, unless that would call the user's functions for all rows again.
     pub fn refresh(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        if self.has_calls() {
+            self.debt = Duration::MAX;
+            return Ok(());
+        }
         let (began, marks) = (Instant::now(), runner.marks.clone());
         let sql = format!("{} {}", self.statement.clauses.with, self.all);
         let width = self.table.scan.terms.len();
@@ -207,7 +247,7 @@ impl<'v> Verdicts<'v> {
         self.debt = began.elapsed();
         match found {
             // The batches find out whether the row that fails is one of theirs.
-            Err(crate::job::error::RunError::Db(error)) if error.is_row_error() => {
+            Err(RunError::Db(error)) if error.is_row_error() => {
                 self.debt = Duration::MAX;
             }
             found => {
@@ -220,7 +260,7 @@ impl<'v> Verdicts<'v> {
 
     /// Those of `keys` that no longer match. The application has `changed` cells that the condition reads in some of them.
     pub fn rejected<'k>(
-        &self,
+        &mut self,
         conn: &Connection,
         (keys, changed): (&[&'k Key], &[&'k Key]),
         steps: &mut u64,
@@ -235,9 +275,21 @@ impl<'v> Verdicts<'v> {
         for (sql, keys) in
             own.into_iter().chain(self.without_uncopied.clone().map(|sql| (sql, keys)))
         {
-            fill_batch(conn, self.table, keys)?;
-            let found = select_keys(conn, &sql, steps)?;
-            rejected.extend(keys.iter().filter(|key| !found.contains(**key)));
+            let mut parts = vec![keys];
+            while let Some(keys) = parts.pop() {
+                fill_batch(conn, self.table, keys)?;
+                match self.answers.recall(|| select_keys(conn, &sql, steps)) {
+                    // A call has no answer, because the application has just written its arguments.
+                    Err(error) if error.is_row_error() && self.has_calls() => match keys {
+                        [] | [_] => rejected.extend(keys),
+                        _ => parts.extend(<[_; 2]>::from(keys.split_at(keys.len() / 2))),
+                    },
+                    found => {
+                        let found = found?;
+                        rejected.extend(keys.iter().filter(|key| !found.contains(**key)));
+                    }
+                }
+            }
         }
         Ok(rejected)
     }

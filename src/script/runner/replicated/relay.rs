@@ -4,6 +4,7 @@
 //! is then rolled back. The agent commits those changes as one transaction: the application's rows together with the undo
 //! block, the marks and the checkpoint. Each row is guarded by the values that it had, and the whole by the lease and the end
 //! of the undo log, so a transaction that the application has overtaken, or that arrives twice, fails and is made again.
+//! A purge also has the agent repeat what it has read of other rows ([`require_if_written`]).
 
 use std::cell::RefCell;
 use std::time::Instant;
@@ -13,7 +14,7 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ValueRef;
 
 use crate::db::cluster::Agent;
-use crate::db::quote::{ident, list, text};
+use crate::db::quote::{chain, ident, list, text};
 use crate::db::{self, Datum, DbError, Doing, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::session::{Committed, Session};
@@ -34,28 +35,45 @@ thread_local! {
     static JOURNAL: RefCell<Option<Vec<String>>> = RefCell::default();
 }
 
+/// An expression that has exactly this value in the agent.
+pub(crate) fn literal(value: ValueRef<'_>) -> String {
+    match value {
+        ValueRef::Text(bytes) if bytes.contains(&0) || std::str::from_utf8(bytes).is_err() => {
+            format!("CAST(x'{}' AS TEXT)", db::hex(bytes))
+        }
+        ValueRef::Real(real) if real.is_infinite() => format!("{}e999", real.signum()),
+        value => Datum::from(value).to_string(),
+    }
+}
+
+fn add_to_journal(statement: String) {
+    JOURNAL.with_borrow_mut(|journal| journal.as_mut().map(|journal| journal.push(statement)));
+}
+
+/// Has the agent refuse the current transaction unless `condition` holds at this point. It is only evaluated if the
+/// application has written a tracked table since the transaction read all notes.
+pub(crate) fn require_if_written(ledger: &Ledger, condition: &str) {
+    let is_written = ledger.write_logs.iter().map(|write_log| {
+        format!(
+            "(SELECT verb FROM {} WHERE verb IS NOT NULL ORDER BY rowid) <> 'ours'",
+            write_log.notes()
+        )
+    });
+    let is_written = chain(is_written, " OR ");
+    add_to_journal(fails_unless(
+        ledger,
+        &format!("CASE WHEN {is_written} THEN {condition} ELSE 1 END"),
+    ));
+}
+
 fn register(conn: &Connection) -> rusqlite::Result<()> {
     conn.create_scalar_function("_dotfill_literal", 1, FunctionFlags::SQLITE_UTF8, |call| {
-        Ok(match call.get_raw(0) {
-            ValueRef::Text(bytes) if bytes.contains(&0) || std::str::from_utf8(bytes).is_err() => {
-                format!("CAST(x'{}' AS TEXT)", db::hex(bytes))
-            }
-            ValueRef::Real(real) if real.is_infinite() => format!("{}e999", real.signum()),
-            value => Datum::from(value).to_string(),
-        })
+        Ok(literal(call.get_raw(0)))
     })?;
     conn.create_scalar_function("_dotfill_journal", -1, FunctionFlags::SQLITE_UTF8, |call| {
         let parts: rusqlite::Result<String> =
             (0..call.len()).map(|at| call.get::<String>(at)).collect();
-        parts
-            .map(|statement| {
-                JOURNAL.with_borrow_mut(|journal| {
-                    if let Some(journal) = journal {
-                        journal.push(statement);
-                    }
-                });
-            })
-            .map(|()| 0)
+        parts.map(add_to_journal).map(|()| 0)
     })
 }
 
@@ -72,6 +90,12 @@ pub(crate) struct Relay {
 impl Relay {
     pub fn new(agent: Agent) -> Self {
         Self { agent, journalled: None, overtaken: 0 }
+    }
+
+    /// Fails unless the agent can compile `query`: it lacks the user's functions, and may have another `SQLite`.
+    pub fn compile(&self, ledger: &Ledger, query: &str) -> Result<(), DbError> {
+        let never = format!("CASE WHEN n < 0 THEN EXISTS ({query}) ELSE 1 END");
+        self.agent.execute(&[fails_unless(ledger, &never)])
     }
 
     /// As [`Session::transact`], committed by the agent; `None` if a guard has failed. `body` must not change the schema.
