@@ -362,12 +362,17 @@ fn a_roll_up_by_another_condition_prefers_the_cut_over_in_a_large_database() {
 }
 
 #[test]
-fn so_do_children_that_cannot_share_the_batches() {
+fn so_do_children_and_totals_that_cannot_share_the_batches() {
     let schema = schema(200, "")
         + "CREATE INDEX f ON files (mail); CREATE INDEX m ON mails (box); CREATE TABLE ballast AS SELECT zeroblob(9e6)";
     for (first, second, way) in [
         (
             "DELETE FROM files WHERE (SELECT sent FROM mails WHERE id = mail) < 500;",
+            DELETE,
+            "cut-over",
+        ),
+        (
+            "UPDATE boxes SET is_trash = (SELECT count(*) FROM mails WHERE box = boxes.id AND @);",
             DELETE,
             "cut-over",
         ),

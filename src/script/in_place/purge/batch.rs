@@ -9,7 +9,7 @@ use rusqlite::Connection;
 use super::cost::Floor;
 use super::picks::{Picked, end_of_group};
 use super::plan::{Purge, Sweep};
-use super::selection::{fill_batch, with_literal_batch};
+use super::selection::fill_batch;
 use super::ties::Tied;
 use super::verdicts::{Verdicts, select_keys, take_steps};
 use crate::db::expr::row_error;
@@ -25,9 +25,7 @@ use crate::script::runner::conflicts::left::{LeftRow, shown};
 use crate::script::runner::conflicts::rules::{Frontier, Pass, RowStates};
 use crate::script::runner::log::block::Block;
 use crate::script::runner::log::capture::{Capture, Event, take_events};
-use crate::script::runner::replicated::require_if_written;
 use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::constants::with_literal_instant;
 use crate::script::statement::key::Key;
 use crate::script::statement::ledger::Ledger;
 
@@ -164,14 +162,6 @@ impl Batch<'_, '_> {
             self.guard(&self.work.verdicts.check_sql(), keys.len() as u64)?;
         }
         Ok(keys)
-    }
-
-    /// Has the agent refuse the transaction unless `query` has so many `rows` at this point there too.
-    fn guard(&self, query: &str, rows: u64) -> Result<(), DbError> {
-        let query = with_literal_instant(query, &self.ledger.now);
-        let query = with_literal_batch(self.conn, &self.work.sweep.selection.table, &query)?;
-        require_if_written(self.ledger, &format!("(SELECT count(*) FROM ({query})) = {rows}"));
-        Ok(())
     }
 
     /// Lists a row for statement number `at`, and has later statements leave it alone too.

@@ -105,13 +105,19 @@ impl<'p> Purge<'p> {
 /// Whether `earlier` deletes or updates rows of another table by all that the condition of `delete` reads, as for children
 /// or totals. A `DELETE` that reads that other table, such as one of orphans, looks at the result instead.
 fn selects_same_rows(earlier: &Batched, delete: &Batched) -> bool {
+    let (Some(own), mut reads) = (delete.driver(), delete.other_reads.clone()) else {
+        return false;
+    };
+    // Every DELETE reads the keys of its rows.
+    let is_cell = |name: &&String| own.column(name).is_some() && !own.keys().contains(name);
+    let cells = delete.own_reads.iter().filter(is_cell).cloned();
+    reads.entry(own.name.clone()).or_default().extend(cells);
     let is_read = |(table, columns): (&String, &BTreeSet<String>)| {
         earlier.other_reads.get(table).is_some_and(|read| read.is_superset(columns))
     };
-    let reads = delete.reads();
     earlier.verb != Verb::Insert
-        && !delete.own_reads.is_empty()
-        && earlier.reached(&reads).is_none()
+        && reads.values().any(|columns| !columns.is_empty())
+        && earlier.reached(&delete.reads()).is_none()
         && reads.iter().all(is_read)
 }
 

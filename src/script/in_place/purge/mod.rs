@@ -8,6 +8,7 @@ mod bounds;
 mod catalog;
 mod cost;
 mod groups;
+mod guards;
 mod narrow;
 mod newest;
 mod picks;

@@ -7,7 +7,6 @@ use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, Sql, Table};
 use crate::migration::script::ParsedSql;
-use crate::script::runner::replicated::literal;
 use crate::script::statement::analyse::Batched;
 use crate::script::statement::key::Key;
 use crate::text::clauses::Body;
@@ -15,7 +14,7 @@ use crate::text::parsed::Call;
 use crate::text::select::{ColumnName, Membership, Select, join_terms, split_terms};
 use crate::text::tokens::Tokens;
 
-const BATCH: &str = "_dotfill_batch";
+pub(super) const BATCH: &str = "_dotfill_batch";
 const WHAT: &str = "list the keys of a batch";
 
 #[derive(Clone)]
@@ -153,31 +152,6 @@ pub(super) fn create_batch(conn: &Connection, table: &Table) -> Result<(), DbErr
 
 pub(super) fn drop_batch(conn: &Connection) -> Result<(), DbError> {
     conn.execute_batch(&format!("DROP TABLE IF EXISTS temp.{BATCH}")).doing(WHAT)
-}
-
-/// `query` with the keys that the batch has now in the place of its table, for another connection.
-pub(super) fn with_literal_batch(
-    conn: &Connection,
-    table: &Table,
-    query: &str,
-) -> Result<String, DbError> {
-    let columns: Vec<String> =
-        table.scan.over('k').terms.into_iter().map(|term| term.sql).collect();
-    let mut rows = conn.all(WHAT, &format!("SELECT * FROM temp.{BATCH}"), [], |row| {
-        (0..columns.len())
-            .map(|at| row.get_ref(at).map(literal))
-            .collect::<Result<Vec<_>, _>>()
-            .map(list)
-    })?;
-    // VALUES needs a row, and this one equals no key.
-    rows.push(list(columns.iter().map(|_| "NULL".to_owned())));
-    let rows = rows.join("), (");
-    let names = list(columns.iter().zip(1..).map(|(name, i)| format!("column{i} AS {name}")));
-    let (query, batch) =
-        (ParsedSql::new(query), format!("(SELECT {names} FROM (VALUES ({rows})))"));
-    let tokens = query.tokens();
-    let uses = tokens.all().filter(|at| tokens.is(at + 2, BATCH));
-    Ok(tokens.replaced(uses.map(|at| (tokens.bytes(&(at..at + 3)), batch.clone())).collect()))
 }
 
 /// Makes `keys` the batch.

@@ -8,12 +8,12 @@ use rusqlite::Connection;
 use super::batch::{Attempt, Batch, Work};
 use super::catalog::Catalog;
 use super::cost::{self, Floor};
-use super::narrow;
 use super::picks::{Queue, end_of_group};
 use super::plan::{Purge, Sweep};
 use super::progress::Progress;
-use super::selection::{create_batch, with_literal_batch};
+use super::selection::create_batch;
 use super::verdicts::Verdicts;
+use super::{guards, narrow};
 use crate::db::effects::Effects;
 use crate::db::expr::row_error;
 use crate::db::quote::list;
@@ -34,7 +34,6 @@ use crate::script::runner::conflicts::write_log::label;
 use crate::script::runner::log::capture::Capture;
 use crate::script::runner::replicated::{Route, records_per_row};
 use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::constants::with_literal_instant;
 use crate::script::statement::analyse::rehearse::place;
 use crate::script::statement::ledger::forms::Picks;
 
@@ -134,7 +133,7 @@ impl<'s> Sweeper<'s> {
             );
         }
         self.install_capture(runner)?;
-        self.work.guards_queries = self.can_guard_queries(runner)?;
+        self.work.guards_queries = guards::are_possible(runner, &self.work)?;
         let records: u64 = self.work.purge.statements.iter().map(|one| records_per_row(one)).sum();
         while self.queue.done < self.queue.total {
             self.prepare_verdicts(runner)?;
@@ -150,31 +149,6 @@ impl<'s> Sweeper<'s> {
             self.transact(runner, progress, count)?.into_iter().for_each(verify);
         }
         Ok(())
-    }
-
-    /// Whether the batches go through an agent that can evaluate what they read of other rows.
-    fn can_guard_queries(&self, runner: &Runner<'_, '_>) -> Result<bool> {
-        let Route::Agent(relay) = &runner.route else { return Ok(false) };
-        let (conn, Work { purge, sweep, verdicts, .. }) = (runner.job.conn(), &self.work);
-        let children = sweep.tied.iter().filter(|one| !one.links.is_empty());
-        let condition = (!sweep.reads.is_empty()).then(|| verdicts.check_sql());
-        for query in children
-            .map(|one| one.rows_sql.clone())
-            .chain(condition)
-            .chain(self.work.copied_sql.clone())
-        {
-            let query = with_literal_instant(&query, &runner.ledger.now);
-            let query = with_literal_batch(conn, &sweep.selection.table, &query)?;
-            if let Err(error) = relay.compile(&runner.ledger, &query) {
-                let at = place(runner.job.migration, &purge.steps[sweep.deleting].statement);
-                runner.job.monitor.warn(&format!(
-                    "{at}: the agent cannot evaluate this condition ({error}), so it is checked just before each batch is \
-                     sent, and a write to another row in between does not save a row"
-                ));
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     /// Creates the temporary triggers that record the writes of all statements.
