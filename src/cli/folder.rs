@@ -44,7 +44,7 @@ pub(super) struct Sequence {
     /// Whether that tool enforces foreign keys.
     pub foreign_keys: Option<bool>,
     /// Why that is only an assumption, if it is.
-    pub foreign_keys_doubt: Option<&'static str>,
+    pub foreign_keys_doubt: Option<ForeignKeys>,
     /// Why the folder or its tool's settings allow no run.
     pub problem: Option<String>,
 }
@@ -177,7 +177,10 @@ impl Sequence {
             tool: Some(tool),
             entries,
             foreign_keys: Some(keys == ForeignKeys::On),
-            foreign_keys_doubt: keys.doubt().filter(|_| !Release::Sixth.is_selected()),
+            foreign_keys_doubt: keys
+                .doubt()
+                .filter(|_| !Release::Sixth.is_selected())
+                .map(|_| keys),
             problem,
         })
     }

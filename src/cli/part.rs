@@ -12,6 +12,7 @@ use super::Failure;
 use super::folder::Sequence;
 use super::outcome::{Ending, Outcome};
 use crate::migration::HistoryRow;
+use crate::migration::tools::ForeignKeys;
 
 /// How a part differs from the command line.
 #[derive(Clone)]
@@ -64,7 +65,7 @@ impl Part {
 pub(super) struct InFolder {
     pub history: Option<HistoryRow>,
     pub foreign_keys: Option<bool>,
-    pub foreign_keys_doubt: Option<&'static str>,
+    pub foreign_keys_doubt: Option<ForeignKeys>,
     pub double_quoted_text: bool,
     /// The ids of all its files.
     pub ids: Arc<[String]>,

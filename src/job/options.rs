@@ -11,6 +11,7 @@ use crate::exchange::segment::SegmentSize;
 use crate::function::Functions;
 use crate::job::error::Result;
 use crate::job::throttle::{Limits, Tuning, TuningError};
+use crate::migration::tools::ForeignKeys;
 
 /// The default of [`SqlOptions::max_lock`].
 const MAX_LOCK: Duration = Duration::from_millis(100);
@@ -115,8 +116,8 @@ pub struct SqlOptions {
     pub max_lock: Option<Duration>,
     /// Whether foreign keys are enforced until the file says otherwise. `None` is what the file began with, or on.
     pub foreign_keys: Option<bool>,
-    /// Why it is only assumed that the file's own tool has foreign keys off, if it is.
-    pub(crate) foreign_keys_doubt: Option<&'static str>,
+    /// What is known of the foreign keys of the file's own tool, if it is only assumed that they are off.
+    pub(crate) foreign_keys_doubt: Option<ForeignKeys>,
     /// Reads a word in double quotes as a text if no column has that name, as most of `SQLite`'s drivers do.
     pub double_quoted_text: bool,
     /// Lets the file `ATTACH` and read any database that this process can read. The command line always allows that.
@@ -235,6 +236,11 @@ impl RunOptions {
     /// means that the copies keep catching up.
     pub(crate) fn follows_rows(&self) -> bool {
         (self.follow || self.sql.tracks_writes) && !self.sql.prepare
+    }
+
+    /// Whether `--prepare` or `--stage` ends the run before its files take effect.
+    pub(crate) fn stops_early(&self) -> bool {
+        self.sql.prepare || self.tuning.stage_percent.is_some_and(|percent| percent < 100.0)
     }
 
     pub(crate) fn check(&self) -> Result<()> {

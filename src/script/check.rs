@@ -22,7 +22,9 @@ use crate::job::progress::listen;
 use crate::job::report::planned::Warning;
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
+use crate::migration::tools::ForeignKeys;
 use crate::script::runner::conflicts::checks::{check_is_free, lost};
+use crate::script::statement::analyse::Refusal;
 use crate::script::statement::analyse::attached::check_is_other;
 use crate::script::statement::analyse::references::{check_dangling, check_independent_of_keys};
 use crate::script::statement::analyse::rehearse::{
@@ -158,7 +160,7 @@ pub(super) fn judge(
     crate::script::reversible::check_is_free(conn, migration, &steps, &closable)?;
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
-    check_assumed_keys(conn, schema, migration, &steps, options)?;
+    check_assumed_keys(conn, schema, migration, &mut steps, options)?;
     crate::script::runner::replicated::check_sources(conn, schema, migration, &mut steps, options)?;
     crate::script::runner::replicated::check(
         (conn, found.as_ref()),
@@ -246,16 +248,17 @@ fn check_statements(
     super::locked::afterwards::check(conn, migration, steps, options)
 }
 
-/// Refuses a file whose result depends on foreign keys, if it is unknown whether its tool has them on.
-/// `schema` has the schema that the file leaves.
+/// Refuses a file whose result depends on foreign keys, if its tool may well have them on, and warns
+/// if they are only assumed to be off. `schema` has the schema that the file leaves.
 fn check_assumed_keys(
     conn: &Connection,
     schema: &Connection,
     migration: &Migration,
-    steps: &[Step],
+    steps: &mut [Step],
     options: &RunOptions,
 ) -> Result<()> {
-    let Some(doubt) = options.sql.foreign_keys_doubt else { return Ok(()) };
+    let assumed = options.sql.foreign_keys_doubt;
+    let Some(doubt) = assumed.and_then(ForeignKeys::doubt) else { return Ok(()) };
     let mut keys = ForeignKey::all(conn)?;
     keys.extend(ForeignKey::all(schema)?);
     // A table that neither exists nor is filled by the file has no rows to lose.
@@ -265,10 +268,25 @@ fn check_assumed_keys(
             keys.push(key);
         }
     }
-    for (at, step) in steps.iter().enumerate() {
-        if let Some(refusal) = check_independent_of_keys(conn, steps, at, &keys, doubt) {
-            return Err(refused(migration, &step.statement, refusal));
+    let remedy = "pass --foreign-keys on or --foreign-keys off";
+    for at in 0..steps.len() {
+        let Some(problem) = check_independent_of_keys(conn, steps, at, &keys, doubt) else {
+            continue;
+        };
+        let step = &mut steps[at];
+        if assumed != Some(ForeignKeys::AssumedOff(doubt)) {
+            return Err(refused(
+                migration,
+                &step.statement,
+                Refusal(format!("{problem}; {remedy}")),
+            ));
         }
+        let problem = format!("{problem}. The file runs without them");
+        step.warnings.push(Concern::AssumedForeignKeys.warning(
+            step.statement.line,
+            problem,
+            remedy,
+        ));
     }
     Ok(())
 }

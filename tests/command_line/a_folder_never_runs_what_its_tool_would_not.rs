@@ -284,9 +284,8 @@ fn foreign_keys_are_those_of_the_tool_or_are_asked_for() {
 
     let dbmate = format!("-- migrate:up\n{}", PURGE.1);
     let flyway = ("V1__a.sql", PURGE.1);
-    let unknown: [Files<'_>; 6] = [
-        &[diesel],
-        &[diesel, ("../Cargo.toml", "[dependencies]\ndiesel = '2'")],
+    let unknown: [Files<'_>; 5] = [
+        &[diesel, ("../Cargo.toml", "[features]\nstatic = ['libsqlite3-sys/bundled']")],
         &[("a.sql", PURGE.1), ONE_ENTRY],
         &[("1_a.sql", &dbmate), ("../.env", "DATABASE_URL=sqlite:t.db?_fk=1")],
         &[flyway, ("../flyway.conf", "flyway.url=jdbc:sqlite:t.db?foreign_keys=on")],
@@ -299,6 +298,14 @@ fn foreign_keys_are_those_of_the_tool_or_are_asked_for() {
         project.call("run m").expect(2).says(&["--foreign-keys on", "table \"c\""]);
         project.call(&format!("run m --foreign-keys {keys}")).expect(0);
         assert_eq!(project.0.number("SELECT count(*) FROM c"), *children, "{files:?}");
+    }
+
+    for files in [&[diesel][..], &[diesel, ("../Cargo.toml", "[dependencies]\ndiesel = '2'")]] {
+        let assumed = project(files);
+        assumed.sql(FAMILY);
+        assumed.call("plan m --deny assumed-foreign-keys").expect(6);
+        assumed.call("run m").expect(0).says(&["--foreign-keys on", "table \"c\""]);
+        assert_eq!(assumed.0.number("SELECT count(*) FROM c"), 200);
     }
 
     let without_children = project(&[diesel]);

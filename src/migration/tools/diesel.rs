@@ -30,7 +30,10 @@ pub(super) const TOOL: Tool = Tool {
 /// Diesel sets no pragma. The `SQLite` that libsqlite3-sys bundles is built to enforce foreign keys,
 /// and that of most systems is not.
 fn foreign_keys(folder: &Folder) -> ForeignKeys {
-    let manifest: toml::Table = folder.project_file("Cargo.toml").parse().unwrap_or_default();
+    const DOUBT: &str = "Diesel enforces them with a bundled SQLite, as its prebuilt command has, \
+                         but not with that of most systems";
+    let text = folder.project_file("Cargo.toml");
+    let manifest: toml::Table = text.parse().unwrap_or_default();
     let bundles = |name: &str| {
         let dependency = manifest.get("dependencies")?.get(name)?;
         let mut features =
@@ -43,11 +46,10 @@ fn foreign_keys(folder: &Folder) -> ForeignKeys {
         ForeignKeys::Off
     } else if ["libsqlite3-sys", "rusqlite"].into_iter().any(|name| bundles(name) == Some(true)) {
         ForeignKeys::On
+    } else if text.contains("bundled") || text.contains("libsqlite3-sys") {
+        ForeignKeys::Unknown(DOUBT)
     } else {
-        ForeignKeys::Unknown(
-            "Diesel enforces them with a bundled SQLite, as its prebuilt command has, but not with \
-             that of most systems",
-        )
+        ForeignKeys::AssumedOff(DOUBT)
     }
 }
 

@@ -104,9 +104,10 @@ pub(crate) struct Tool {
 pub(crate) enum ForeignKeys {
     On,
     Off,
-    /// The project does not say, for this reason. A file for which that makes no difference runs
-    /// without them.
+    /// They may well be on, for this reason. Only a file for which that makes no difference runs.
     Unknown(&'static str),
+    /// Nothing in the project turns them on. A file for which they matter gets this reason in a warning.
+    AssumedOff(&'static str),
 }
 
 impl ForeignKeys {
@@ -126,7 +127,7 @@ impl ForeignKeys {
 
     /// Why they are unknown, if they are.
     pub fn doubt(self) -> Option<&'static str> {
-        if let Self::Unknown(why) = self { Some(why) } else { None }
+        if let Self::Unknown(why) | Self::AssumedOff(why) = self { Some(why) } else { None }
     }
 }
 

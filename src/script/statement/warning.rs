@@ -54,6 +54,8 @@ words! {
         ReplicatedWrite = "replicated-write",
         /// A unique index can stop the merges of a replicated table.
         ReplicatedUnique = "replicated-unique",
+        /// The result depends on foreign keys, which the file's tool is only assumed to have off.
+        AssumedForeignKeys = "assumed-foreign-keys",
     }
 }
 

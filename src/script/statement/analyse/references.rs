@@ -264,7 +264,7 @@ pub(crate) fn has_affected_children(
     conn.has(what, &sql, []).ok()
 }
 
-/// Refuses step number `at` if foreign keys, which are assumed to be off because of `doubt`, may change
+/// The problem of step number `at` if foreign keys, which are assumed to be off because of `doubt`, may change
 /// its result: by an action, or by refusing to leave rows without their parent.
 pub(crate) fn check_independent_of_keys(
     conn: &Connection,
@@ -272,7 +272,7 @@ pub(crate) fn check_independent_of_keys(
     at: usize,
     keys: &[ForeignKey],
     doubt: &str,
-) -> Option<Refusal> {
+) -> Option<String> {
     let step = &steps[at];
     let matters = |key: &&ForeignKey| {
         let changes = changes_parents(step, key);
@@ -288,9 +288,9 @@ pub(crate) fn check_independent_of_keys(
         }
     };
     let key = keys.iter().filter(|_| !step.statement.settings.sets_foreign_keys).find(matters)?;
-    Some(Refusal(format!(
+    Some(format!(
         "rows of table {} refer to rows that this changes, and dotfill cannot tell whether your tool \
-         enforces foreign keys: {doubt}; pass --foreign-keys on or --foreign-keys off",
+         enforces foreign keys: {doubt}",
         ident(&key.child)
-    )))
+    ))
 }
