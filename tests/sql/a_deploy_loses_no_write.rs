@@ -427,6 +427,20 @@ fn the_newest_file_of_a_group_is_rolled_back_alone_unless_its_tables_were_writte
 }
 
 #[test]
+fn close_of_one_file_leaves_the_later_ones_their_undo_logs() {
+    let label = "ALTER TABLE goods ADD label; UPDATE goods SET label = cents || ' cents'";
+    let program =
+        folder(&[FILL, label, "ALTER TABLE goods ADD loud; UPDATE goods SET loud = label"]);
+    program.ends(0, RUN).says(&["(1-m, 2-m, 3-m)"]);
+    program.ends(0, "close f/1_m.sql");
+    program.ends(0, "rollback f/3_m.sql");
+    assert_eq!(program.ask("SELECT * FROM goods WHERE id = 1"), "1|a|1|100|100 cents");
+    program.ends(0, "forget f/2_m.sql");
+    program.ends(2, "rollback f/1_m.sql");
+    assert_eq!(program.ask(HISTORY), "1,2");
+}
+
+#[test]
 fn a_file_that_earlier_ones_cannot_affect_is_rolled_back_alone_after_any_write() {
     let program = folder(&[FILL, "UPDATE goods SET name = upper(name)"]);
     program.ends(0, RUN);

@@ -10,7 +10,7 @@ use super::choice::Call;
 use super::{ForgetReport, RollbackReport};
 use crate::db::{self, Access, Doing};
 use crate::job::error::{Result, RunError, Stop};
-use crate::job::monitor::Monitor;
+use crate::job::monitor::{Monitor, Quiet};
 use crate::job::options::RunOptions;
 use crate::job::report::{Cleared, Outcome};
 use crate::job::state::{self, MigrationRow, Part, Phase};
@@ -21,6 +21,9 @@ use crate::script::{self, Share};
 
 /// The event of a group whose rollback is only meant for the member that the event names.
 const SPLIT: &str = "split";
+
+/// The event of a file that has left its group because an earlier member was closed.
+const SPARED: &str = "spared";
 
 /// Before a run: removes the records under which its files have begun, or have run and were undone.
 pub(super) fn make_room(call: &Call<'_>) -> Result<()> {
@@ -126,10 +129,8 @@ pub(crate) fn give_up(
     monitor: &dyn Monitor,
 ) -> Result<bool> {
     let (conn, id) = (db::open(db, Access::Read)?, group.id.as_str());
-    let stops_early =
-        options.sql.prepare || options.tuning.stage_percent.is_some_and(|at| at < 100.0);
     if failed == 0
-        || stops_early
+        || options.stops_early()
         || options.sql.skip_errors && !options.sql.in_place
         || !group.is_joined(Joining::Dependent)
         || has_taken_effect(&conn, id)?
@@ -216,30 +217,19 @@ pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>
         return Ok(None);
     }
     let group = stored.migration(&conn)?;
-    let mut earlier: Vec<_> = group.members().iter().map(|member| &member.file).collect();
-    earlier.pop();
-    let again = members::options_to_repeat(&conn, &stored, &earlier, options)?;
-    let earlier = match earlier[..] {
-        [only] => only.clone(),
-        _ => Migration::recorded_group(&earlier, Joining::Dependent)?,
-    };
     let mut whole = options.clone();
     whole.sql.history = None;
-
     if stored.phase == Phase::Following
         && let Some(share) = Share::find(&conn, &group)?
     {
-        let mut job =
-            super::script::claim_known(&Call { migration: &group, options: &whole, ..*call })?;
-        let separated = share.separate(&mut job, &earlier);
-        let report = super::rollback::end(&mut job, separated, Cleared::default())?;
-        if report.outcome != Outcome::Complete {
-            return Ok(Some(RollbackReport { migration: id.to_owned(), ..report }));
-        }
-        drop(job);
-        return super::forget_with(db, &stored.id, &whole).map(|_| None);
+        let report =
+            separate_newest(&Call { migration: &group, options: &whole, ..*call }, &share)?;
+        let is_unfinished = report.outcome != Outcome::Complete;
+        return Ok(is_unfinished.then(|| RollbackReport { migration: id.to_owned(), ..report }));
     }
 
+    let (files, earlier) = without_newest(&group)?;
+    let again = members::options_to_repeat(&conn, &stored, &files, options)?;
     super::history::write(db, options, |conn| Ok(state::event(conn, &stored.id, SPLIT, id)?))?;
     let report = super::rollback(db, &group, &whole, monitor)?;
     let report = RollbackReport { migration: id.to_owned(), ..report };
@@ -268,9 +258,77 @@ pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>
     Ok(Some(report))
 }
 
+/// The files of `group` but its newest, and the migration that stands for them.
+fn without_newest(group: &Migration) -> Result<(Vec<&Migration>, Migration)> {
+    let mut files: Vec<_> = group.members().iter().map(|member| &member.file).collect();
+    files.pop();
+    let rest = match files[..] {
+        [only] => only.clone(),
+        _ => Migration::recorded_group(&files, Joining::Dependent)?,
+    };
+    Ok((files, rest))
+}
+
+/// Gives the newest file of the call's group its `share` of the undo log, and the others the rest.
+fn separate_newest(call: &Call<'_>, share: &Share) -> Result<RollbackReport> {
+    let mut job = super::script::claim_known(call)?;
+    let separated = share.separate(&mut job, &without_newest(call.migration)?.1);
+    let report = super::rollback::end(&mut job, separated, Cleared::default())?;
+    drop(job);
+    if report.outcome == Outcome::Complete {
+        super::forget_with(call.db, call.migration.id.as_str(), call.options)?;
+    }
+    Ok(report)
+}
+
+/// As [`of_member`], for `close`. The later files leave the group first if they can, so that they
+/// keep their undo logs, as they would have if each had run by itself.
+pub(crate) fn to_close(
+    db: &Path,
+    id: &str,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<Option<Migration>> {
+    let conn = db::open(db, Access::Read)?;
+    let mut options = options.clone();
+    options.sql.history = None;
+    while let Some(stored) = StoredGroup::of_member(&conn, id)? {
+        let group = stored.migration(&conn)?;
+        let newest = stored.roster.members.last().map_or(id, |member| &member.id);
+        let may_leave = stored.phase == Phase::Following
+            && stored.roster.joining == Joining::Dependent
+            && newest != id;
+        let share = if may_leave { Share::find(&conn, &group)? } else { None };
+        let Some(share) = share else { return Ok(Some(group)) };
+
+        super::history::write(db, &options, |conn| Ok(state::event(conn, newest, SPARED, id)?))?;
+        let call = Call { db, migration: &group, options: &options, monitor };
+        if separate_newest(&call, &share)?.outcome != Outcome::Complete {
+            return Err(RunError::Stopped(Stop::Interrupted));
+        }
+        monitor.note(&format!("{newest} has left its group, and can still be rolled back"));
+    }
+    Ok(None)
+}
+
+/// Closes a file that [`to_close`] has left open, because 2026-12.6 let a script forget it next.
+fn close_spared(conn: &Connection, db: &Path, id: &str, options: &RunOptions) -> Result<()> {
+    let started = state::last_event(conn, id, "started")?.unwrap_or_default().0;
+    let is_spared =
+        state::last_event(conn, id, SPARED)?.is_some_and(|(number, _)| number > started);
+    match MigrationRow::read(conn, id)? {
+        Some(row) if is_spared && row.phase == Phase::Following => {
+            let file = Migration::parse(&row.text, Path::new(id))?;
+            super::close(db, &file, options, &Quiet).map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Forgets the migration `id`, and its group if it has one. The other members keep their records.
 pub(crate) fn forget(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetReport> {
     let conn = db::open(db, Access::Read)?;
+    close_spared(&conn, db, id, options)?;
     if let Some(group) = StoredGroup::of_member(&conn, id)? {
         let report = super::forget_with(db, &group.id, options)?;
         if Phase::of(&conn, id)?.is_none() {

@@ -102,7 +102,8 @@ pub fn close(
     migration: &Migration,
     options: &Options,
 ) -> Result<CloseReport> {
-    let group = engine::group::of_member(db.as_ref(), migration.id.as_str())?;
+    let (id, monitor) = (migration.id.as_str(), options.monitor.as_ref());
+    let group = engine::group::to_close(db.as_ref(), id, &options.run, monitor)?;
     let migration = group.as_ref().unwrap_or(migration);
     let report = engine::close(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
     require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref())?;
