@@ -130,7 +130,7 @@ pub(crate) fn release_forgotten(
         let id = file.id.as_str();
         let is_harmless = Phase::of(conn, id)? == Some(Phase::RolledBack)
             || Ledger::read(conn, id)?.is_some_and(|ledger| ledger.repeats);
-        if !is_harmless && !is_safe_to_repeat(conn, file) {
+        if !is_harmless && !is_safe_to_repeat(conn, file, options) {
             continue;
         }
         let environment = environment(conn)?;
