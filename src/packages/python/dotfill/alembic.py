@@ -33,6 +33,7 @@ from ._commands import Option
 from ._direct import IMPLICIT_BEGIN
 from ._each import Loop, describe_value
 from ._results import Refused
+from ._rows import readable_as_rows
 
 __all__ = ["each", "install"]
 
@@ -69,16 +70,17 @@ def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = Fa
     bind: Any = op.get_bind() if attempt or not is_legacy else None
     models = [one for one in getattr(select, "column_descriptions", []) if one["expr"] is one.get("entity")]
     orm: Any = query.session if is_legacy else import_module("sqlalchemy.orm").Session(bind) if models else None
+    is_one_model = not is_legacy and len(models) == 1 == len(select.column_descriptions)
 
     def fetch(condition: str) -> Any:
         batch = restrict(query, condition) if condition else query
         result = batch if is_legacy else (orm or bind).execute(batch)
-        is_one_model = not is_legacy and models and len(select.column_descriptions) == 1
         return (result.unique().scalars() if is_one_model else result).all()
 
     def visit(rows: Sequence[Any]) -> None:
-        for row in rows:
-            function(row)
+        with readable_as_rows(models[0]["type"]) if is_one_model else contextlib.nullcontext():
+            for row in rows:
+                function(row)
         flush_sessions(orm, bind)
 
     if attempt is None or attempt.is_looping:
