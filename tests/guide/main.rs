@@ -20,6 +20,7 @@
 #[path = "../common/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "shared by several suites")]
 mod common;
+mod earlier_manuals;
 mod files;
 mod generated;
 mod page;

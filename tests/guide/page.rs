@@ -13,10 +13,10 @@ use crate::printed::is_as_shown;
 use crate::server;
 
 /// A fenced block: what its fence says, its lines, and where these stand in the page.
-struct Block<'a> {
-    fence: &'a str,
-    body: String,
-    lines: Range<usize>,
+pub struct Block<'a> {
+    pub fence: &'a str,
+    pub body: String,
+    pub lines: Range<usize>,
 }
 
 /// Does everything that the page says. Panics with all that is not as it says, or if it has more than
@@ -27,9 +27,7 @@ pub fn play(file: &str, lines_max: usize) {
     let text = fs::read_to_string(&path).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines.len() <= lines_max, "{file} has {} lines, and may have {lines_max}", lines.len());
-    let reader = Reader::new(
-        ["import dotfill", "dotfill.django", "import numpy"].iter().any(|line| text.contains(line)),
-    );
+    let reader = Reader::of(&text);
     let mut printed = None;
     let mut differing = Vec::new();
     for block in blocks(&lines) {
@@ -64,7 +62,7 @@ pub fn play(file: &str, lines_max: usize) {
     assert!(differing.is_empty(), "{}", told.collect::<Vec<_>>().join("\n"));
 }
 
-fn blocks<'a>(lines: &[&'a str]) -> Vec<Block<'a>> {
+pub fn blocks<'a>(lines: &[&'a str]) -> Vec<Block<'a>> {
     let fences: Vec<usize> = (0..lines.len()).filter(|&n| lines[n].starts_with("```")).collect();
     let block = |pair: &[usize]| {
         let lines_of = pair[0] + 1..pair[1];
@@ -83,7 +81,7 @@ fn rewrite(path: &Path, lines: &[&str], differing: &[(Block<'_>, String)]) {
 }
 
 /// Somebody in an empty folder beside a clone of dotfill, who has it installed.
-struct Reader {
+pub struct Reader {
     folder: PathBuf,
     path: String,
     server: OnceCell<String>,
@@ -91,7 +89,9 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(needs_packages: bool) -> Self {
+    pub fn of(page: &str) -> Self {
+        let imports = ["import dotfill", "dotfill.django", "import numpy"];
+        let needs_packages = imports.iter().any(|line| page.contains(line));
         let home = TempDir::new().unwrap();
         let (folder, programs) = (home.path().join("try"), home.path().join("bin"));
         fs::create_dir(&folder).unwrap();
@@ -112,7 +112,7 @@ impl Reader {
     }
 
     /// Saves a block whose first line is a comment with a file name; other blocks are ignored.
-    fn save(&self, body: &str) {
+    pub fn save(&self, body: &str) {
         let first = body.lines().next().unwrap_or_default();
         let name = ["# ", "-- ", "// "].iter().find_map(|comment| first.strip_prefix(comment));
         if let Some(name) = name.filter(|name| name.contains('.') && !name.contains(' ')) {
@@ -129,6 +129,10 @@ impl Reader {
 
     /// Runs a block; what it has printed, with its errors if it had to fail.
     fn run(&self, commands: &str, code: i32, at: &str) -> String {
+        self.try_to_run(commands, code).unwrap_or_else(|failure| panic!("{at}: {failure}"))
+    }
+
+    pub fn try_to_run(&self, commands: &str, code: i32) -> Result<String, String> {
         let output = Command::new("sh")
             .args(["-ec", commands])
             .current_dir(&self.folder)
@@ -139,7 +143,9 @@ impl Reader {
             .unwrap();
         let [stdout, stderr] =
             [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-        assert_eq!(output.status.code(), Some(code), "{at}: {commands}\n{stdout}{stderr}");
-        if code == 0 { stdout } else { stdout + &stderr }
+        if output.status.code() != Some(code) {
+            return Err(format!("{}, not {code}: {commands}\n{stdout}{stderr}", output.status));
+        }
+        Ok(if code == 0 { stdout } else { stdout + &stderr })
     }
 }
