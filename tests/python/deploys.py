@@ -2,11 +2,11 @@
 
 import contextlib
 import json
-import re
 import sqlite3
 import threading
 from collections.abc import Iterator
 
+from loops import UNDONE, Loops
 from promise import LONG, ROWS, WARNING
 
 FILL = "UPDATE item SET name = upper(old)"
@@ -17,7 +17,7 @@ def options(**flags):
     return {"OPTIONS": json.dumps(flags)}
 
 
-class Deploys:
+class Deploys(Loops):
     """Mixed into a scene of `Promise`, which also defines:
 
     - `numbered(number, *operations)`, which writes a migration, and `sql(text)`, an operation;
@@ -36,6 +36,9 @@ class Deploys:
             cls.test_together_applies_nothing_if_one_migration_fails = None
             cls.test_a_loop_that_is_not_repeatable_takes_the_lock_before_a_drop = None
             cls.test_the_framework_runs_a_migration_whose_query_is_outdated = None
+            cls.test_a_loop_that_is_not_repeatable_stops_where_its_undo_is_in_doubt = None
+            cls.test_an_undo_leaves_what_triggers_have_written_as_after_one_visit = None
+            cls.QUICK_LOOPS = (("creates once", "twice"),)
 
     def deploy(self, *migrations):
         for number, operation in enumerate(migrations, 2):
@@ -188,7 +191,7 @@ class Deploys:
         self.deploy(self.EACH, self.REMOVE)
         self.assertRegex(self.both(*self.UP), f"{WARNING}.*repeatable=True")
 
-    def test_a_stop_before_a_loss_lasts_until_it_is_forgotten(self) -> None:
+    def test_a_staged_loop_keeps_the_writes_between_two_commands(self) -> None:
         self.shrink()
         self.deploy(self.REPEATABLE, self.REMOVE)
         self.python(*self.UP, code=self.STOPPED, **options(stage=10))
@@ -197,12 +200,5 @@ class Deploys:
         self.assertNotIn(WARNING, self.both(*self.UP))
 
         self.deploy(self.EACH)
-        output = self.python(*self.UP, code=self.BLOCKED, DB="half.db")
-        self.assertRegex(output, r"(?s)keys: 2\).*would lose writes")
-        self.assertIn("would lose writes", self.python(*self.UP, code=self.BLOCKED, DB="half.db"))
-        self.assertEqual(self.rows("SELECT old FROM item WHERE id = 2", "half.db"), [("edited",)])
-
-        stop = re.findall(r"dotfill forget (\S+)", output)[-1]
-        self.python("-m", "dotfill", "forget", stop, "--db=half.db")
-        self.python(*self.UP, DB="half.db")
-        self.assertEqual(self.rows("SELECT name FROM pragma_table_info('item') WHERE name = 'old'", "half.db"), [])
+        self.assertIn(UNDONE, self.python(*self.UP, DB="half.db"))
+        self.assertEqual(self.rows("SELECT name, price FROM item WHERE id = 2", "half.db"), [("EDITED", 3)])

@@ -6,6 +6,7 @@ import textwrap
 import alembic.config  # noqa: F401 (for the forks)
 import sqlalchemy.dialects.sqlite  # noqa: F401
 from deploys import Deploys, options
+from loops import Loop
 from promise import ROWS, WARNING, Promise
 from scene import Scene
 
@@ -63,6 +64,16 @@ class Alembic(Deploys, Promise, Scene):
     def sql(self, text):
         return f"op.execute({text!r})", ""
 
+    def each(self, loop: Loop) -> tuple[str, str]:
+        return CONVERT + textwrap.dedent(f"""
+            import string
+            run = op.get_bind().exec_driver_sql
+            value = run({loop.before!r}).scalar()
+            def visit(row):
+                for sql in {loop.statements!r}:
+                    run(string.Template(sql).substitute(id=row.id, old=row.old, value=value))
+            each(sa.select(item).where(sa.text({loop.where!r})), visit, repeatable={loop.is_repeatable})"""), ""
+
     def numbered(self, number, *operations):
         self.revision(number, "\n".join(one[0] for one in operations))
 
@@ -117,6 +128,24 @@ class Alembic(Deploys, Promise, Scene):
         self.revision(2, loop("orm.Session(op.get_bind().engine).query(Item)"))
         self.assertIn("another connection", self.python(*self.UP, code=1))
         self.revision(2, loop("sa.select(Item)"))
+        self.assertEqual(self.warned(), [])
+        self.assertEqual(self.rows("SELECT DISTINCT price - id FROM item"), [(1,)])
+
+    def test_a_function_for_rows_reads_the_objects_of_a_model(self) -> None:
+        self.shrink()
+        self.revision(2, """
+            from dotfill.alembic import each
+            from sqlalchemy import orm
+            class Item(orm.declarative_base()):
+                __tablename__ = "item"
+                id, cost = sa.Column(sa.Integer, primary_key=True), sa.Column("price", sa.Integer)
+            def convert(row):
+                key, price = row
+                assert (key, price, len(row)) == (row[0], row.price, 2) and row._asdict() == dict(row._mapping)
+                op.execute(f"UPDATE item SET price = {row._mapping['price'] + 1} WHERE id = {row.id}")
+            each(sa.select(Item), convert)
+            assert not hasattr(Item, "__getitem__")
+        """)
         self.assertEqual(self.warned(), [])
         self.assertEqual(self.rows("SELECT DISTINCT price - id FROM item"), [(1,)])
 

@@ -7,6 +7,7 @@ import signal
 
 import django.core.management.commands.migrate  # noqa: F401 (for the forks)
 from deploys import Deploys, options
+from loops import UNDONE, Loop
 from promise import ROWS, WARNING, Promise
 from scene import Scene
 
@@ -28,6 +29,7 @@ FIRST = """
 """
 HEAD = f"""
 import itertools, os, sqlite3
+from string import Template
 from django.db.migrations import *
 from django.db.models import *
 from django.db.models.functions import *
@@ -49,6 +51,15 @@ def convert(item, step=1):
 
 def loop(*both):
     for item in items(*both).all(): convert(item)
+
+def each_sql(statements, where, before, is_repeatable):
+    def run(apps, editor):
+        value = editor.connection.cursor().execute(before).fetchone()[0]
+        def visit(item):
+            for sql in statements:
+                editor.execute(Template(sql).substitute(id=item.id, old=item.old, value=value), None)
+        each(items(apps, editor).extra(where=[where]), visit, repeatable=is_repeatable)
+    return RunPython(run)
 
 def number(*both):
     numbers = itertools.count()
@@ -91,6 +102,9 @@ class Django(Deploys, Promise, Scene):
 
     def sql(self, text):
         return f"RunSQL({text!r})"
+
+    def each(self, loop: Loop) -> str:
+        return f"each_sql{tuple(loop)!r}"
 
     def numbered(self, number, *operations):
         self.migration(number, ", ".join(operations))
@@ -186,22 +200,6 @@ class Django(Deploys, Promise, Scene):
             self.migration(number, operations, more)
             self.assertEqual(self.both(*self.UP).count(WARNING), warnings, operations)
 
-    def test_a_loop_that_copies_rows_stops_a_drop_after_a_delete(self) -> None:
-        self.shrink()
-        shelves = 'apps.get_model("shop", "Shelf").objects.using("live")'
-        copy = f"lambda item: {shelves}.get_or_create(id=item.id)"
-        loop = f"RunPython(lambda apps, editor: each(items(apps, editor), {copy}, repeatable=True))"
-        self.deploy(loop, 'DeleteModel("Item")')
-        self.python(*self.UP, code=4, **options(stage=10))
-        self.rows("DELETE FROM item WHERE id = 1")
-        for _ in range(2):
-            output = self.python(*self.UP, code=6)
-            self.assertIn("it has deleted some", output)
-
-        self.python("-m", "dotfill", "forget", re.findall(r"dotfill forget (\S+)", output)[-1], "--db=online.db")
-        self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB '_dotfill*'"), [])
-        self.python(*self.UP)
-
     def copy_beside_a_delete(self, *later: str) -> None:
         """Writes a deploy whose loop fills a new table, while the application deletes its first row."""
         self.shrink()
@@ -213,7 +211,7 @@ class Django(Deploys, Promise, Scene):
         self.deploy('CreateModel("Copy", [("id", AutoField(primary_key=True))])', ", ".join([loop, *later]))
 
     def assert_is_copied_again(self) -> None:
-        self.assertIn("has visited all rows again", self.python(*self.UP, DELETE="1"))
+        self.assertIn(UNDONE, self.python(*self.UP, DELETE="1"))
         self.assertEqual(self.rows("SELECT min(id), count(*) FROM shop_copy"), [(2, 299)])
         self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB 'item*'"), [])
 
@@ -238,13 +236,9 @@ class Django(Deploys, Promise, Scene):
         once = "os.environ.pop('INSERT', '')"
         visit = f"lambda item: ({count}, {once} and editor.connection.on_commit(lambda: {insert}))"
         counter = "CREATE TRIGGER n AFTER INSERT ON shop_shelf BEGIN UPDATE item SET price = price + 1; END"
-        for rows, code in [(".filter(id__gt=0)", 6), ("", 0)]:
-            loop = f"RunPython(lambda apps, editor: each(items(apps, editor){rows}, {visit}, repeatable=True))"
-            self.deploy(loop, f"RunSQL({[counter]})")
-            output = self.python(*self.UP, code=code, INSERT="1")
-            for name in re.findall(r"dotfill forget (\S+)", output)[-1:]:
-                self.python("-m", "dotfill", "forget", name, "--db=online.db")
-                self.rows("DELETE FROM shop_shelf")
+        loop = f"RunPython(lambda apps, editor: each(items(apps, editor).filter(id__gt=0), {visit}, repeatable=True))"
+        self.deploy(loop, f"RunSQL({[counter]})")
+        self.assertIn(UNDONE, self.python(*self.UP, INSERT="1"))
         self.assertEqual(self.rows("SELECT DISTINCT price FROM item"), [(1,)])
 
     def test_a_loop_follows_a_write_to_another_row_that_it_looks_up(self) -> None:
@@ -258,7 +252,7 @@ class Django(Deploys, Promise, Scene):
 
         self.copy("alone.db", "online.db")
         self.deploy(loop, self.REMOVE)
-        self.assertIn("has visited all rows again", self.python(*self.UP, WRITE="1"))
+        self.assertIn(UNDONE, self.python(*self.UP, WRITE="1"))
         self.assertEqual(self.rows("SELECT DISTINCT name FROM item"), [("7",)])
 
     def locked(self, *migrations: str) -> list[str]:
@@ -287,10 +281,22 @@ class Django(Deploys, Promise, Scene):
         add = 'RunPython(lambda apps, _: apps.get_model("shop", "Shelf").objects.using("live").create())'
         self.assertEqual(self.locked(self.DOUBLE, add, self.COUNTED), ["m2", "m3", "m4"])
 
-    def test_max_lock_keeps_a_loop_from_filling_a_new_table_again(self) -> None:
-        self.copy_beside_a_delete('DeleteModel("Item")')
-        self.assertIn("it has deleted some", self.python(*self.UP, code=6, DELETE="1", **options(max_lock="0s")))
-        self.assertEqual(self.rows("SELECT count(*) FROM item"), [(299,)])
+    def test_a_later_reader_of_a_filled_table_keeps_the_lock(self) -> None:
+        self.shrink()
+        shelves = 'apps.get_model("shop", "Shelf").objects.using("live")'
+        fill = f"RunPython(lambda apps, editor: [{shelves}.create(id=item.id) for item in items(apps, editor)])"
+        read = f"RunPython(lambda apps, editor: [{shelves}.get_or_create(id=item.id) for item in items(apps, editor)])"
+        self.write_both("CREATE TABLE other AS SELECT 1 AS a")
+        self.deploy(fill, self.sql("UPDATE other SET a = 2"), read)
+        # Online, the update between them would pause forever.
+        self.python(*self.UP, **options(pause_when="SELECT 1"))
+        self.assertEqual(self.rows("SELECT a, count(*) FROM other, shop_shelf"), [(2, 300)])
+
+    def test_a_stage_is_not_passed_by_a_drop_after_a_locked_migration(self) -> None:
+        self.shrink()
+        self.deploy(self.LOOP, self.REMOVE)
+        self.assertIn("would lose writes", self.python(*self.UP, code=6, **options(stage=50)))
+        self.assertEqual(self.rows("SELECT count(old) FROM item"), [(300,)])
 
     def test_a_repeatable_loop_ends_under_the_lock_before_a_plain_one(self) -> None:
         self.shrink()

@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 
 from deploys import Deploys
+from loops import Loop
 from promise import ROWS, WARNING, Promise
 from scene import Scene
 
@@ -83,6 +84,16 @@ class Knex(Deploys, Promise, Scene):
 
     def sql(self, text):
         return f'await knex.raw("{text}");', ""
+
+    def each(self, loop: Loop) -> tuple[str, str]:
+        statements, where, before, is_repeatable = map(json.dumps, loop)
+        return f"""{{
+          const [value] = Object.values((await knex.raw({before}))[0]);
+          await require("dotfill/knex").each(knex("item").whereRaw({where}), async (row) => {{
+            const fill = (_, name) => ({{ ...row, value }})[name];
+            for (const sql of {statements}) await knex.raw(sql.replace(/[$]([a-z]+)/g, fill));
+          }}, {{ repeatable: {is_repeatable} }});
+        }}""", ""
 
     def numbered(self, number, *operations):
         self.change(*operations, file=f"steps/{number}.js")

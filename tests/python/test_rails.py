@@ -1,8 +1,10 @@
 """`db:migrate` with dotfill ends as it does without."""
 
+import json
 from pathlib import Path
 
 from deploys import Deploys
+from loops import Loop
 from promise import ROWS, WARNING, Promise
 from scene import Scene
 
@@ -58,6 +60,15 @@ class Rails(Deploys, Promise, Scene):
 
     def sql(self, text):
         return f'execute "{text}"'
+
+    def each(self, loop: Loop) -> str:
+        statements, where, before, is_repeatable = map(json.dumps, loop)
+        return f"""require "dotfill/each"
+        value = connection.select_value({before})
+        Dotfill.each({ITEM}.where({where}), repeatable: {is_repeatable}) do |item|
+          values = {{ "$id" => item.id, "$old" => item.old, "$value" => value }}
+          {statements}.each {{ |sql| connection.execute(sql.gsub(/[$][a-z]+/, values)) }}
+        end"""
 
     def numbered(self, number, *operations):
         self.change(*operations, file=f"db/migrate/{number}_step{number}.rb")

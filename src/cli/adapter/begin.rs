@@ -108,7 +108,6 @@ impl Session<'_> {
             limit: None,
             next_loops: BTreeMap::new(),
             has_step_after_loop: false,
-            is_loop_followed: false,
             after_loop: None,
         });
         let cause = cause.filter(|_| !offline && !is_recorded);

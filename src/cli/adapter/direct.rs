@@ -14,7 +14,7 @@ use crate::cli::{Failure, units};
 use crate::db::quote::ident;
 use crate::db::{self, Sql};
 use crate::job::precondition::Precondition;
-use crate::script::group::{Risk, Source, Sources, Usage};
+use crate::script::group::{Obstacle, Risk, Source, Sources, Usage};
 
 /// A statement that rewrites or indexes more rows than this per millisecond of `max_lock` is not
 /// started, because some drivers cannot interrupt it. It is a bound, not an estimate.
@@ -138,12 +138,12 @@ impl Session<'_> {
             "several migrations of this command use {table}, and {name} cannot share a cut-over with \
              those before it"
         ));
-        let drops = self.sources.is_removed_by(usage)
-            || self.held.iter().any(|member| usage.risk_after(member.usage()) == Risk::Dropped);
+        let risks = self.held.iter().map(|member| usage.risk_after(member.usage()));
+        let risk = risks.fold(self.sources.risk_of(usage), Risk::max);
         if self.first_group_size() <= first {
             self.apply_all_but(self.held.len() - first)?;
         }
-        if !drops && !self.can_lock_all(&self.held, &cause) {
+        if self.may_give_up_lock(risk) && !self.can_lock_all(&self.held, &cause) {
             return self.apply_earlier();
         }
         Err(self.start_again(self.held.len(), &cause))
@@ -159,11 +159,19 @@ impl Session<'_> {
         rows_per_ms: u64,
     ) -> bool {
         let limit = self.lock_limit(name, cause);
-        let stage = self.context.options().ok().and_then(|options| options.tuning.stage_percent);
-        !self.context.flags().ways.prepare
-            && stage.is_none_or(|percent| percent >= 100.0)
+        !self.stops_early()
             && self.check_fallback(name, cause, footprint).is_ok()
             && limit.is_none_or(|limit| self.fits(footprint, limit.ms.saturating_mul(rows_per_ms)))
+    }
+
+    fn stops_early(&self) -> bool {
+        self.context.options().is_ok_and(|options| options.stops_early())
+    }
+
+    /// Whether migrations with this `risk` between them run apart, if [`Self::can_lock`] says no.
+    pub(super) fn may_give_up_lock(&self, risk: Risk) -> bool {
+        let is_staged = self.stops_early() && !self.context.flags().ways.prepare;
+        (if is_staged { Obstacle::Stage } else { Obstacle::LongLock }).allows(risk, false)
     }
 
     pub(super) fn is_brief(&self, footprint: &Footprint) -> bool {

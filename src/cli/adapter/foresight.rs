@@ -59,6 +59,10 @@ impl Code {
         Self { start, counts_rows: false, ..code }
     }
 
+    pub fn has_verb(&self) -> bool {
+        self.verbs().next().is_some()
+    }
+
     pub fn may_change(&self, table: &str) -> bool {
         // A model's name lacks the prefix and the plural ending of its table.
         let endings = table.match_indices('_').map(|(at, _)| &table[at..]);
@@ -67,7 +71,7 @@ impl Code {
             self.word(at.wrapping_sub(1)) != "field"
                 && models.iter().any(|model| stem(model) == stem(self.word(at)))
         };
-        (0..self.words.len()).any(is_table) && self.verbs().next().is_some()
+        (0..self.words.len()).any(is_table) && self.has_verb()
     }
 
     /// Whether it may use what an earlier migration has converted, or change what that has read.
@@ -82,6 +86,7 @@ impl Code {
         self.may_change(&source.table)
             && (source.converted.iter().any(ColumnName::is_rows)
                 || self.mentions(&source.converted).next().is_some()
+                || source.filled.iter().any(|table| self.may_change(table))
                 || self.verbs().any(changes_read))
     }
 

@@ -7,7 +7,7 @@ use super::protocol::{Answer, Commit};
 use super::session::{Flow, Interruption, Reads, Session, State, edited, not_begun};
 use crate::cli::Failure;
 use crate::cli::outcome::Outcome;
-use crate::script::group::{Risk, Source, find_groups, worst_risk};
+use crate::script::group::{Obstacle, Risk, Source, find_groups, worst_risk};
 
 /// Statements are taken to fit `max_lock` up to so many rows for each millisecond.
 const ROWS_PER_MS: u64 = 200;
@@ -31,9 +31,9 @@ impl Session<'_> {
             || self.held.len() + 1 < self.resumed_members
             || rehearsal.has_work() && self.sources.locked().next().is_some();
         let waits = may_hold
-            && own_loop
-                .as_ref()
-                .map_or(is_needed || !self.held.is_empty(), |own| own.is_repeatable());
+            && own_loop.as_ref().map_or(is_needed || !self.held.is_empty(), |own| {
+                own.is_repeatable() || own.is_followed
+            });
         if let Some(own) = own_loop {
             own.first_held = Some(current.position);
             rehearsal.unchanged.retain(|table| !own.usage().tables.contains(table));
@@ -75,14 +75,23 @@ impl Session<'_> {
             "it uses {table}, as {earlier} has just done, and nothing would convert what the \
              application wrote there meanwhile"
         ));
-        if self.sources.is_removed_by(member.usage()) {
-            return Some(cause);
-        }
         let can_lock = self.can_lock(&member.name, &cause, &member.footprint, ROWS_PER_MS);
-        if can_lock && self.is_brief(&member.footprint) {
+        if !can_lock && self.may_give_up_lock(self.sources.risk_of(member.usage())) {
+            if self.sources.risk_of(member.usage()) == Risk::Dropped {
+                // The command would end before the removal, and the next would not know of the writes.
+                log::warn!(
+                    "{} has to stop at its stage, which lets the application write",
+                    member.name
+                );
+                self.sources.note_written();
+            }
+            return None;
+        }
+        if self.sources.risk_of(member.usage()) < Risk::Dropped && self.is_brief(&member.footprint)
+        {
             self.brief.insert(member.name.clone());
         }
-        can_lock.then_some(cause)
+        Some(cause)
     }
 
     /// Applies the held migrations in the middle of the current one, which needs their result.
@@ -134,7 +143,7 @@ impl Session<'_> {
         Ok(None)
     }
 
-    fn apply_first(&mut self, size: usize, has_successors: bool) -> Result<Committed, Failure> {
+    fn apply_first(&mut self, size: usize, has_successors: bool) -> Flow<Committed> {
         (self.is_tidy, self.resumed_members) = (false, 0);
         let (members, later) = self.held.split_at(size);
         let is_used = |usage| later.iter().any(|member| member.usage().depends_on(usage));
@@ -185,11 +194,12 @@ impl Session<'_> {
             return false;
         }
         let members = &self.held[..size];
-        let loses_nothing = || worst_risk(members.iter().map(Member::usage)) <= Risk::Stale;
-        let Some(cause) = cause else {
-            return self.context.flags().waivers.skip_errors && loses_nothing();
+        let obstacle = match cause {
+            None => self.context.flags().waivers.skip_errors.then_some(Obstacle::SkipErrors),
+            Some(_) if members[0].usage().is_settled() => return true,
+            Some(cause) => (!self.can_lock_all(members, cause)).then_some(Obstacle::NoOnlineWay),
         };
-        members[0].usage().is_settled() || !self.can_lock_all(members, cause) && loses_nothing()
+        obstacle.is_some_and(|one| one.allows(worst_risk(members.iter().map(Member::usage)), false))
     }
 
     pub(super) fn can_lock_all(&self, members: &[Member], cause: &Cause) -> bool {

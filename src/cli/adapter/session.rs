@@ -30,8 +30,6 @@ pub(super) struct Current {
     pub next_loops: BTreeMap<String, usize>,
     /// Whether a step after one of its loops seems to change the table of that loop.
     pub has_step_after_loop: bool,
-    /// Whether a later step of the command seems to change a table that its last loop reads.
-    pub is_loop_followed: bool,
     /// The warning for the first change after a loop that has ended under the lock.
     pub after_loop: Option<Cause>,
 }
@@ -88,9 +86,13 @@ pub(super) struct Session<'c> {
     pub tracker: Tracker,
     /// The loop that still notes writes. Its migration is the first held one, or else the current one.
     pub open: Option<Loop>,
-    /// The migrations whose loops end under the lock when the framework repeats them, each with the
-    /// tables to empty if its loop may begin again.
-    pub ending_locked: HashMap<String, Option<Vec<String>>>,
+    /// The migrations whose loops end under the lock when the framework repeats them, each with
+    /// whether a later step needs every write.
+    pub ending_locked: HashMap<String, bool>,
+    /// The migrations whose loops this command has undone.
+    pub undone: HashSet<String>,
+    /// Those among them whose loops then hold the lock from their first row.
+    pub locked_loops: HashMap<String, Cause>,
     /// A stop that the database does not have yet, because the framework holds the lock.
     pub unsaved_stop: Option<Stored>,
     /// The migrations that the framework has to run itself when it repeats them.
@@ -117,6 +119,8 @@ impl<'c> Session<'c> {
             tracker: Tracker::default(),
             open: None,
             ending_locked: HashMap::new(),
+            undone: HashSet::new(),
+            locked_loops: HashMap::new(),
             unsaved_stop: None,
             forced: HashMap::new(),
             bypassing: HashSet::new(),

@@ -1,4 +1,4 @@
-//! Decides whether dependent files run one by one instead of as a group, as earlier releases ran them.
+//! Decides whether dependent migrations run one by one instead of as a group, for folders and frameworks.
 
 use rusqlite::Connection;
 
@@ -6,14 +6,13 @@ use super::usage::Risk;
 use crate::compat::Release;
 use crate::db::schema::Objects;
 use crate::job::error::{Result, RunError};
-use crate::job::journal::is_small_and_idle;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::script::statement::analyse::rehearse::statements;
 
-/// Why files cannot be a group.
+/// Why migrations cannot take effect together.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(crate) enum Obstacle {
     /// They have no cut-over, and replicas agree on each by its own id.
     Replicated,
     NotSql,
@@ -22,11 +21,16 @@ pub(super) enum Obstacle {
     /// The user has asked for the ways of single files.
     Options,
     NoOnlineWay,
+    /// The framework has to run one of them, and the options rule out its lock for the others.
+    /// [`super::Sources`] then stops a later one before it overwrites a write.
+    LongLock,
+    /// The same because of `--stage`, which ends the command before the first online one takes effect.
+    Stage,
 }
 
 impl Obstacle {
     /// The obstacle that needs no planning to find.
-    pub fn find(
+    pub(super) fn find(
         conn: &Connection,
         files: &[&Migration],
         options: &RunOptions,
@@ -45,23 +49,25 @@ impl Obstacle {
         })
     }
 
-    /// Whether files with this `risk` between them may run one by one. If that run is interrupted,
-    /// the next command looks for the application's writes.
-    pub fn allows(self, conn: &Connection, risk: Risk) -> bool {
+    /// Whether migrations with this `risk` between them may run one by one. `is_idle` says that the
+    /// database is small and idle; if that run is interrupted, the next command looks for writes.
+    pub fn allows(self, risk: Risk, is_idle: bool) -> bool {
         match (risk, self) {
-            (Risk::None | Risk::Stale, _) | (Risk::Overwritten, Self::Replicated) => true,
-            (Risk::Overwritten, Self::NotSql | Self::SkipErrors) => is_small_and_idle(conn),
+            (Risk::None | Risk::Stale, _)
+            | (Risk::Overwritten, Self::Replicated | Self::LongLock)
+            | (_, Self::Stage) => true,
+            (Risk::Overwritten, Self::NotSql | Self::SkipErrors) => is_idle,
             _ => false,
         }
     }
 
     /// For files that run one by one.
-    pub fn warning(self, files: &[&Migration]) -> String {
+    pub(super) fn warning(self, files: &[&Migration]) -> String {
         let why = match self {
             Self::Replicated => "they use a replicated table",
             Self::NotSql => "a file among them is derived or is no SQL file",
             Self::SkipErrors => "--skip-errors is given",
-            Self::Options => "the options ask for that",
+            Self::Options | Self::LongLock | Self::Stage => "the options ask for that",
             Self::NoOnlineWay => "together they have no online way",
         };
         format!(
@@ -73,7 +79,7 @@ impl Obstacle {
     }
 
     /// For files that may not run one by one. `None` if they can still be a group.
-    pub fn refusal(self, files: &[&Migration]) -> Option<RunError> {
+    pub(super) fn refusal(self, files: &[&Migration]) -> Option<RunError> {
         let cause = match files.iter().find(|file| has_toml_file(&[file])) {
             _ if self == Self::Replicated => {
                 "files on replicated tables cannot take effect together; nothing has changed: leave \

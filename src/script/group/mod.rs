@@ -14,7 +14,8 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use self::apart::{Obstacle, has_toml_file, names_replicated_table};
+pub(crate) use self::apart::Obstacle;
+use self::apart::{has_toml_file, names_replicated_table};
 pub(crate) use self::dependencies::find_groups;
 use self::dependencies::{Rehearsed, find_file_groups, merge, rehearse_file};
 pub(crate) use self::sources::{Loss, Source, Sources};
@@ -300,8 +301,9 @@ impl Divider<'_> {
             None => return Ok(false),
         };
 
-        if obstacle.allows(self.conn, risk) {
-            let may_be_written = obstacle == Obstacle::Replicated || !is_small_and_idle(self.conn);
+        let is_idle = is_small_and_idle(self.conn);
+        if obstacle.allows(risk, is_idle) {
+            let may_be_written = obstacle == Obstacle::Replicated || !is_idle;
             warnings.extend(may_be_written.then(|| obstacle.warning(members)));
             return Ok(true);
         }

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use rusqlite::Connection;
 
-use super::usage::{ColumnName, Columns, Tables, Usage};
+use super::usage::{ColumnName, Columns, Risk, Tables, Usage};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql};
 use crate::job::precondition::Precondition;
@@ -29,6 +29,8 @@ pub(crate) struct Source {
     pub columns: Columns,
     /// See [`Usage::converted`].
     pub converted: Columns,
+    /// See [`Usage::filled_from`].
+    pub filled: Tables,
     since: Since,
 }
 
@@ -69,6 +71,7 @@ impl Sources {
             table: table.clone(),
             columns: usage.values_read(table),
             converted: usage.converted(table),
+            filled: usage.filled_from(table),
             since: Since::Locked,
         };
         self.exposed_by(usage).map(source).collect()
@@ -101,6 +104,7 @@ impl Sources {
             table,
             columns,
             converted,
+            filled: Tables::new(),
             since: Since::Written(hint),
         });
     }
@@ -110,9 +114,15 @@ impl Sources {
         self.list.iter().filter(|source| matches!(source.since, Since::Locked))
     }
 
-    /// Whether `usage` removes values that a locked source has read.
-    pub fn is_removed_by(&self, usage: &Usage) -> bool {
-        self.locked().any(|source| source.removed_by(usage).is_some())
+    /// What a write risks that the application makes before `usage`, if it gets the lock.
+    pub fn risk_of(&self, usage: &Usage) -> Risk {
+        let removes = self.locked().any(|source| source.removed_by(usage).is_some());
+        if removes { Risk::Dropped } else { Risk::Stale }
+    }
+
+    /// Removes a migration whose writes are undone.
+    pub fn remove(&mut self, migration: &str) {
+        self.list.retain(|source| source.migration != migration);
     }
 
     /// Takes the digests of the locked sources, because the application is about to get the lock.
@@ -186,10 +196,12 @@ impl Sources {
 
 impl Source {
     /// Whether the application should not write the table until a `later` migration has taken effect.
-    /// It may if both leave its rows as they are, because every value then survives in its form.
+    /// It may if both leave its rows as they are, because every value then survives in its form, and
+    /// if the later one does not expect each row to have its counterpart in a filled table.
     pub fn is_needed_by(&self, later: &Usage) -> bool {
         later.tables.contains(&self.table)
             && (!self.converted.is_empty()
+                || !self.filled.is_disjoint(&later.tables)
                 || later.altered.contains(&self.table)
                 || later.updated_by_key.contains(&self.table))
     }

@@ -209,6 +209,12 @@ impl Usage {
         columns
     }
 
+    /// The other tables that it has written, if it has read many rows of `table`.
+    pub(super) fn filled_from(&self, table: &str) -> Tables {
+        let others = self.written.iter().map(|name| &name.table).filter(|other| *other != table);
+        others.filter(|_| self.scanned.contains(table)).cloned().collect()
+    }
+
     pub fn has_created(&self, table: &str) -> bool {
         self.rebuilds.created.contains(&table.to_ascii_lowercase())
     }

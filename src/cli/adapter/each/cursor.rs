@@ -1,27 +1,26 @@
 //! The cursor of a loop, and the SQL that moves it inside the framework's transaction.
 //!
-//! # Tables (version 2)
-//! They have the names that `forget` removes for change `n`, and all but the last the key's columns.
+//! # Tables (version 3)
+//! They have the names that `forget` removes for change `n`, and the key's columns. `notes.rs` has more.
 //! - `_dotfill_frontier_<n>`: the last key that the loop has passed.
 //! - `_dotfill_reship_<n>`: the keys of the running batch. It is empty at every commit, so a trigger
 //!   that finds a row there has been fired by the loop's function.
 //! - `_dotfill_dirty_<n>`: rows that the application has written behind the cursor.
 //! - `_dotfill_user_<n>`: rows ahead of the cursor that the first pass skips: the function has
 //!   inserted them, or they were visited under another key.
-//! - `_dotfill_refused_<n>`: the keys of repeated batches of which the query has omitted a row.
-//! - `_dotfill_pending_<n>`: in hexadecimal, the names of the tables with a write that no second visit
-//!   can follow. The triggers `_dotfill_<n>_mark_*` fill it. Version 1 lacks both.
+//! - `_dotfill_refused_<n>`, up to version 2: the keys of repeated batches of which the query has
+//!   omitted a row.
 //!
 //! Each batch reads the cursor under the write lock, so even two processes visit no row twice.
 
-use std::collections::BTreeMap;
-
 use rusqlite::Connection;
 
+use super::notes::{Fact, Miss, Notes, name_text, quoted};
+use super::undo::holds;
 use crate::cli::Failure;
 use crate::cli::adapter::protocol::{Batch, Each};
 use crate::db::keys::{key_index, same, side_declarations, side_keys};
-use crate::db::quote::{ident, list};
+use crate::db::quote::{ident, list, text};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::Job;
@@ -33,10 +32,6 @@ const FRONTIER: &str = "frontier";
 const BATCH: &str = "reship";
 const DIRTY: &str = "dirty";
 const SKIPPED: &str = "user";
-const OMITTED: &str = "refused";
-const MARKS: &str = "pending";
-
-const EVENTS: [&str; 3] = ["DELETE", "INSERT", "UPDATE"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pass {
@@ -50,14 +45,6 @@ pub(super) enum Pass {
     Last,
 }
 
-/// Which of the application's writes mark a table.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Marked {
-    /// The deletion of a visited row of the loop's own table.
-    Deletes,
-    Writes,
-}
-
 /// What the framework's connection has seen at the end of a batch.
 pub(super) struct Report {
     /// The rows of the batch, whether or not the query has returned them.
@@ -65,38 +52,41 @@ pub(super) struct Report {
     pub rows_passed: u64,
     pub has_dirty: bool,
     pub data_version: u64,
+    /// Whether a later step would need the loop undone.
+    pub has_missed: bool,
     /// After the last batch: the rows whose present values the function has not seen.
     pub rows_left: u64,
-    pub left_table: String,
-    marks: String,
     pub examples: String,
+    /// After the last batch: the tables with a missed write, and whether the code has looked it up.
+    pub tables: Vec<(String, bool)>,
 }
 
 impl Report {
     pub fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.splitn(8, ' ');
+        let mut parts = text.splitn(7, ' ');
         let mut number = || parts.next()?.parse::<u64>().ok();
+        let (rows, rows_passed, has_dirty) = (number()?, number()?, number()? > 0);
+        let (data_version, has_missed, rows_left) = (number()?, number()? > 0, number()?);
+        let (tables, examples) = parts.next()?.split_once('\x1e')?;
+        let tables = tables.split('\x1f').filter_map(|entry| entry.split_at_checked(1));
         Some(Self {
-            rows: number()?,
-            rows_passed: number()?,
-            has_dirty: number()? > 0,
-            data_version: number()?,
-            rows_left: number()?,
-            left_table: parts.next()?.to_owned(),
-            marks: parts.next()?.to_owned(),
-            examples: parts.next()?.to_owned(),
+            rows,
+            rows_passed,
+            has_dirty,
+            data_version,
+            has_missed,
+            rows_left,
+            examples: examples.to_owned(),
+            tables: tables.map(|(flag, table)| (table.to_owned(), flag == "1")).collect(),
         })
-    }
-
-    pub fn has_mark(&self, table: &str) -> bool {
-        self.marks.split(',').any(|mark| mark == db::hex(table.as_bytes()))
     }
 }
 
 pub(super) struct Cursor {
     /// As it was at the start of this command.
     pub change: ChangeRow,
-    table: Table,
+    pub table: Table,
+    pub notes: Notes,
     alias: String,
     pub is_repeatable: bool,
 }
@@ -113,15 +103,20 @@ impl Cursor {
         }
     }
 
-    /// Continues the job's loop, or creates its tables and triggers.
-    pub fn open(job: &mut Job<'_>, table: Table, request: &Each) -> Result<Self, RunError> {
+    /// Continues the job's loop, or creates its tables and triggers, with an undo log if it `logs`.
+    pub fn open(
+        job: &mut Job<'_>,
+        table: Table,
+        request: &Each,
+        logs: bool,
+    ) -> Result<Self, RunError> {
         let id = job.id();
         let stored = ChangeRow::at(job.conn(), id, 0)?;
         let is_new = stored.is_none();
         let change = stored.unwrap_or_else(|| ChangeRow::for_statement(id, 0, &table.name, "each"));
-        let alias = ident(request.alias.as_ref().unwrap_or(&table.name));
-        let mut cursor = Self { change, table, alias, is_repeatable: request.repeatable };
-        let batch = cursor.batch_table();
+        let (alias, notes) =
+            (ident(request.alias.as_ref().unwrap_or(&table.name)), Notes::of(change.n));
+        let mut cursor = Self { change, table, notes, alias, is_repeatable: request.repeatable };
 
         if is_new {
             cursor.change.rows_total = cursor.table.count_rows(job.conn())?;
@@ -129,9 +124,14 @@ impl Cursor {
                 // Another process may have finished the loop, and removed its record.
                 cursor.change.filled = conn.has("read the history", &request.recorded_if, [])?;
                 cursor.change.n = state::next_change_number(conn)?;
-                Ok(cursor.create(conn)?)
+                cursor.notes = Notes::of(cursor.change.n);
+                Ok(cursor.create(conn, logs && !cursor.change.filled)?)
             })?;
-        } else if job.conn().has("read a loop's batch", &format!("SELECT 1 FROM {batch}"), [])? {
+            return Ok(cursor);
+        }
+
+        let batch = &cursor.notes.batch;
+        if job.conn().has("read a loop's batch", &format!("SELECT 1 FROM {batch}"), [])? {
             let problem = format!(
                 "the function has committed part of a batch on the driver's connection; {batch} has \
                  the keys of that batch"
@@ -139,111 +139,106 @@ impl Cursor {
             let remedy = "remove that commit, convert what is left of those rows and of the rows \
                           written since, and then empty that table";
             return Err(RunError::refused(id, problem, remedy));
-        } else if !cursor.change.filled && !cursor.triggers().lost(job.conn())?.is_empty() {
-            let problem = "its table was rebuilt, so the application's writes since are unknown";
-            return Err(RunError::refused(id, problem, "check the rows, and discard the cursor"));
         }
-        if !db::has_table(job.conn(), &cursor.side(MARKS))? {
-            job.session.transact_again(|conn| Ok(cursor.create_marks(conn)?))?;
+        if !cursor.change.filled && !cursor.triggers().lost(job.conn())?.is_empty() {
+            // A last batch that finds a missed write removes them too.
+            let has_notes = db::has_table(job.conn(), &cursor.notes.missed)?;
+            if !has_notes || !holds(job.conn(), &cursor.missed_sql())? {
+                let problem =
+                    "its table was rebuilt, so the application's writes since are unknown";
+                return Err(RunError::refused(
+                    id,
+                    problem,
+                    "check the rows, and discard the cursor",
+                ));
+            }
+            job.session.transact_again(|conn| Ok(cursor.triggers().create(conn)?))?;
         }
         Ok(cursor)
     }
 
-    fn create(&self, conn: &Connection) -> Result<(), DbError> {
+    fn create(&self, conn: &Connection, logs: bool) -> Result<(), DbError> {
         self.change.insert(conn)?;
-        let tables = [FRONTIER, BATCH, DIRTY, SKIPPED, OMITTED]
-            .map(|kind| self.create_sql(&self.side(kind)));
-        let indexes = [DIRTY, SKIPPED].map(|kind| key_index(&self.table, &self.side(kind)));
-        conn.execute_batch(&(tables.concat() + &indexes.concat()))
-            .doing("create a loop's tables")?;
-        self.create_marks(conn)?;
+        let mut sql = [FRONTIER, BATCH, DIRTY, SKIPPED]
+            .map(|kind| self.create_sql(&self.side(kind)))
+            .concat();
+        sql += &[DIRTY, SKIPPED].map(|kind| key_index(&self.table, &self.side(kind))).concat();
+        sql.extend([self.notes.create_sql().as_str(), ";"]);
+        if logs {
+            sql.extend([key_index(&self.table, &self.notes.batch), self.notes.add(Fact::Logged)]);
+        }
+        conn.execute_batch(&sql).doing("create a loop's tables")?;
         self.triggers().create(conn)
     }
 
-    fn create_marks(&self, conn: &Connection) -> Result<(), DbError> {
-        if db::has_table(conn, &self.side(MARKS))? {
+    /// Gives a loop of version 1 or 2 its notes. The caller holds a write transaction.
+    pub fn upgrade(&self, conn: &Connection) -> Result<(), DbError> {
+        let (notes, what) = (&self.notes, "upgrade the notes of a loop");
+        if db::has_table(conn, &notes.missed)? {
             return Ok(());
         }
-        let sql = track::declare_log(&self.side(MARKS), "name TEXT");
-        conn.execute_batch(&sql).doing("create a loop's tables")
+        let mut marks = Vec::new();
+        if db::has_table(conn, &notes.facts)? {
+            let sql = format!("SELECT name FROM {}", notes.facts);
+            marks = conn.all(what, &sql, [], |row| row.get::<_, String>(0))?;
+        }
+        let (omitted, name) = (self.side("refused"), name_text(&self.table));
+        let mut sql = vec![
+            format!("DROP TABLE IF EXISTS {}", notes.facts),
+            notes.create_sql(),
+            notes.add(Fact::Earlier),
+            format!("{} FROM {omitted}", notes.miss(&name, &self.side_key(), Miss::Omitted)),
+            format!("DROP TABLE {omitted}"),
+        ];
+        for table in marks.iter().filter_map(|mark| String::from_utf8(db::unhex(mark)?).ok()) {
+            sql.push(notes.miss(&text(&table), "NULL", Miss::LookedUp));
+        }
+        for trigger in Objects::triggers(conn).prefixed(&notes.trigger_prefix()).all()? {
+            sql.push(format!("DROP TRIGGER {}", ident(&trigger.name)));
+            let table = Table::read_to_index(conn, &trigger.table)?;
+            sql.extend((table.name == self.table.name).then(|| notes.add(Fact::Shared)));
+            if trigger.name.ends_with("INSERT") {
+                let columns = Vec::from_iter(table.columns.iter().map(|one| one.name.clone()));
+                sql.extend(notes.watch_lookup(&table, &columns).into_iter().map(|(_, sql)| sql));
+            }
+        }
+        sql.iter().try_for_each(|sql| conn.execute_batch(sql).doing(what))
     }
 
     pub fn trigger_prefix(&self) -> String {
         format!("_dotfill_{}_", self.change.n)
     }
 
-    fn mark_prefix(&self, table: &str) -> String {
-        format!("{}mark_{}_", self.trigger_prefix(), db::hex(table.as_bytes()))
-    }
-
-    /// The tables that have the triggers of [`Self::mark_sql`].
-    pub fn marked_tables(&self, conn: &Connection) -> Result<BTreeMap<String, Marked>, DbError> {
-        let mut tables = BTreeMap::new();
-        for trigger in Objects::triggers(conn).prefixed(&(self.trigger_prefix() + "mark_")).all()? {
-            let marked =
-                tables.entry(trigger.table.to_ascii_lowercase()).or_insert(Marked::Deletes);
-            if !trigger.name.ends_with(EVENTS[0]) {
-                *marked = Marked::Writes;
-            }
-        }
-        Ok(tables)
-    }
-
-    /// Creates the triggers that mark `table` when the application writes it.
-    pub fn mark_sql(&self, table: &str, marked: Marked) -> Vec<String> {
-        let marks = self.side(MARKS);
-        let name = db::hex(table.as_bytes());
-        let only_deletes = marked == Marked::Deletes;
-        let is_new = format!("NOT EXISTS (SELECT 1 FROM {marks} WHERE name = '{name}')");
-        let is_theirs = format!("NOT EXISTS (SELECT 1 FROM {})", self.side(BATCH));
-        let is_passed = if only_deletes { self.is_passed("OLD") } else { String::new() };
-
-        let create = |event: &&str| {
-            let mut trigger = Triggers::new(self.mark_prefix(table));
-            let body = format!("INSERT INTO {marks} VALUES ('{name}');\n");
-            let when = [is_new.as_str(), &is_theirs, &is_passed];
-            trigger.add(event, &format!("AFTER {event}"), &ident(table), &when, &body);
-            trigger.sql().trim_end().to_owned()
-        };
-        EVENTS[..if only_deletes { 1 } else { EVENTS.len() }].iter().map(create).collect()
-    }
-
-    pub fn unmark_sql(&self, table: &str) -> [String; 3] {
-        EVENTS.map(|event| format!("DROP TRIGGER IF EXISTS {}{event}", self.mark_prefix(table)))
-    }
-
-    /// The condition that one of `tables` is marked, or that the query has omitted a written row.
-    pub fn missed_sql<'t>(
-        &self,
-        tables: impl Iterator<Item = &'t String>,
-        counts_omitted: bool,
-    ) -> String {
+    /// The condition that the function's result is outdated, and that no visit of single rows helps.
+    pub fn missed_sql(&self) -> String {
         format!(
-            "(EXISTS (SELECT 1 FROM {} WHERE name IN ({})) OR {} AND EXISTS (SELECT 1 FROM {}))",
-            self.side(MARKS),
-            list(tables.map(|table| format!("'{}'", db::hex(table.as_bytes())))),
-            u8::from(counts_omitted),
-            self.existing(OMITTED)
+            "(EXISTS (SELECT 1 FROM {}) OR {} OR NOT {} AND EXISTS (SELECT 1 FROM {}))",
+            self.notes.missed,
+            self.notes.has(Fact::Undoing),
+            self.follows_rows(),
+            self.existing(DIRTY)
         )
     }
 
-    /// If the loop has missed a write, these statements empty `tables`, and put the cursor before the
-    /// first row.
-    pub fn restart_sql(&self, tables: &[String]) -> Vec<String> {
-        let marks = self.side(MARKS);
-        let has_missed = format!("EXISTS (SELECT 1 FROM {marks})");
-        let own = [FRONTIER, DIRTY, SKIPPED, OMITTED].map(|kind| self.side(kind));
-        let emptied = tables.iter().map(|table| ident(table)).chain(own);
+    fn follows_rows(&self) -> String {
+        if self.is_repeatable { self.notes.follows_rows() } else { "0".to_owned() }
+    }
 
-        let mut statements =
-            vec![format!("INSERT INTO {marks} SELECT '' FROM {} LIMIT 1", self.existing(OMITTED))];
-        statements.extend(emptied.map(|table| format!("DELETE FROM {table} WHERE {has_missed}")));
-        statements.push(format!(
-            "UPDATE _dotfill_changes SET rows_passed = 0 WHERE n = {} AND {has_missed}",
-            self.change.n
-        ));
-        statements.push(format!("DELETE FROM {marks}"));
-        statements
+    /// Creates the triggers again, and moves the dirty rows that no visit can follow to the missed ones.
+    pub fn keep_noting(&self, conn: &Connection) -> Result<(), DbError> {
+        self.triggers().create(conn)?;
+        let note = self.notes.miss(&name_text(&self.table), &self.side_key(), Miss::Visited);
+        let (dirty, follows) = (self.side(DIRTY), self.follows_rows());
+        let sql = format!(
+            "{note} FROM {} AND NOT {follows}; DELETE FROM {dirty} WHERE NOT {follows}",
+            self.existing(DIRTY)
+        );
+        conn.execute_batch(&sql).doing("keep the notes of a loop")
+    }
+
+    /// The key in a row of a side table, as the notes have it.
+    fn side_key(&self) -> String {
+        quoted(side_keys(&self.table))
     }
 
     /// The condition that a row is dirty, or ahead of the cursor.
@@ -268,7 +263,7 @@ impl Cursor {
     }
 
     /// The condition that the first pass will not visit `row`.
-    fn is_passed(&self, row: &str) -> String {
+    pub fn is_passed(&self, row: &str) -> String {
         format!(
             "(EXISTS (SELECT 1 FROM {} WHERE ({}) >= ({})) OR {})",
             self.side(FRONTIER),
@@ -282,8 +277,8 @@ impl Cursor {
         track::declare_log(name, &side_declarations(&self.table, 'k')) + ";"
     }
 
-    pub fn batch_table(&self) -> String {
-        self.side(BATCH)
+    pub fn is_in_batch(&self, row: &str) -> String {
+        self.has(BATCH, row)
     }
 
     fn side(&self, kind: &str) -> String {
@@ -371,16 +366,28 @@ impl Cursor {
         conn.has("look for new rows", &format!("{} LIMIT 1 OFFSET ?1", self.ahead(false)), [count])
     }
 
-    /// A batch of at most `rows` rows. The last has no limit.
-    pub fn batch(&self, pass: Pass, rows: u64) -> Batch {
+    /// A batch of at most `rows` rows. The last has no limit. `written` are the columns to undo in
+    /// dirty rows. With `is_strict`, it has no rows and ends no loop once a write is missed.
+    pub fn batch(&self, pass: Pass, rows: u64, written: &[String], is_strict: bool) -> Batch {
         let (n, batch) = (self.change.n, self.side(BATCH));
         let is_last = pass == Pass::Last;
         let rows = if is_last { "-1".to_owned() } else { rows.to_string() };
         let repeats = self.is_repeatable && pass != Pass::First;
+        let may_visit =
+            if is_strict { format!("(NOT {})", self.missed_sql()) } else { "1".to_owned() };
+        let limit = format!("{rows} * {may_visit}");
 
-        let mut before = if pass == Pass::Repeat { Vec::new() } else { self.advance(&rows) };
+        let mut before = Vec::new();
         if repeats {
-            before.extend(self.take_dirty(&rows));
+            let (keys, dirty) = (list(self.table.keys_of(&self.table.sql())), self.existing(DIRTY));
+            let taken = format!("({keys}) IN (SELECT * FROM {dirty} ORDER BY rowid LIMIT {rows})");
+            before = self.notes.undo_visits(&self.table, &taken, written);
+        }
+        if pass != Pass::Repeat {
+            before.extend(self.advance(&limit));
+        }
+        if repeats {
+            before.extend(self.take_dirty(&limit));
         }
         let mut after = vec![format!("DELETE FROM {batch}")];
         if is_last {
@@ -388,14 +395,15 @@ impl Cursor {
                 ["insert", "key", "source"]
                     .map(|event| format!("DROP TRIGGER IF EXISTS _dotfill_{n}_{event}")),
             );
-            after.push(self.filled_sql());
+            after.push(format!("{} AND {may_visit}", self.filled_sql()));
         }
 
         let count = if repeats {
-            // The query may have omitted a dirty row because the first visit has changed it.
+            // Without an undo, the query may omit a dirty row because the first visit has changed it.
             format!(
-                "INSERT INTO {} SELECT * FROM {batch} WHERE rowid < 0 AND ? < (SELECT count(*) FROM {batch})",
-                self.side(OMITTED)
+                "{} FROM {batch} WHERE rowid < 0 AND ? < (SELECT count(*) FROM {batch}) AND NOT {}",
+                self.notes.miss(&name_text(&self.table), &self.side_key(), Miss::Omitted),
+                self.notes.undoes_rows()
             )
         } else {
             format!("UPDATE _dotfill_changes SET rows_written = rows_written + ? WHERE n = {n}")
@@ -443,7 +451,7 @@ impl Cursor {
             (self.side(BATCH), self.side(DIRTY), list(side_keys(&self.table)));
         [
             format!(
-                "INSERT INTO {batch} (rowid, {keys}) SELECT -rowid, * FROM {} ORDER BY rowid LIMIT {rows}",
+                "INSERT INTO {batch} (rowid, {keys}) SELECT -rowid, * FROM {} ORDER BY rowid LIMIT (SELECT {rows})",
                 self.existing(DIRTY)
             ),
             format!("DELETE FROM {dirty} WHERE rowid <= -(SELECT min(rowid) FROM {batch})"),
@@ -462,27 +470,29 @@ impl Cursor {
     }
 
     /// The query whose value [`Report::parse`] reads.
-    pub fn report(&self, is_last: bool) -> String {
-        let kind = if self.is_repeatable { OMITTED } else { DIRTY };
-        let key = side_keys(&self.table)
-            .iter()
-            .map(|name| format!("quote({name})"))
-            .collect::<Vec<_>>()
-            .join(" || '/' || ");
-        let left = if is_last {
-            format!("SELECT DISTINCT {key} AS k FROM {}", self.existing(kind))
+    fn report(&self, is_last: bool) -> String {
+        let (missed, only_last) = (&self.notes.missed, u8::from(is_last));
+        let left = if self.is_repeatable {
+            format!("row_key AS k FROM {missed} WHERE cause = '{}'", Miss::Omitted.as_str())
         } else {
-            "SELECT 0 AS k WHERE 0".to_owned()
+            format!("{} AS k FROM {}", self.side_key(), self.existing(DIRTY))
         };
+        let left = format!("SELECT DISTINCT {left} AND {only_last}");
+        let tables = format!(
+            "SELECT DISTINCT (cause = '{}') || table_name AS entry FROM {missed} WHERE {only_last}",
+            Miss::LookedUp.as_str()
+        );
         let parts = [
             format!("(SELECT count(*) FROM {})", self.side(BATCH)),
             format!("(SELECT rows_passed FROM _dotfill_changes WHERE n = {})", self.change.n),
             format!("EXISTS (SELECT 1 FROM {})", self.side(DIRTY)),
             "(SELECT data_version & 0xffffffff FROM pragma_data_version)".to_owned(),
+            self.missed_sql(),
             format!("(SELECT count(*) FROM ({left}))"),
-            format!("'{}'", self.side(kind)),
-            format!("(SELECT coalesce(group_concat(name), '') FROM {})", self.side(MARKS)),
-            format!("(SELECT coalesce(group_concat(k, ', '), '') FROM ({left} LIMIT 20))"),
+            format!(
+                "(SELECT coalesce(group_concat(entry, char(31)), '') FROM ({tables})) || char(30) || \
+                 (SELECT coalesce(group_concat(k, ', '), '') FROM ({left} LIMIT 20))"
+            ),
         ];
         format!("SELECT {} AS report", parts.join(" || ' ' || "))
     }

@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::cursor::{Pass, Report};
 use super::stored::Stored;
+use super::undo::holds;
 use super::visits::Loop;
 use crate::cli::Failure;
 use crate::cli::adapter::cause::Remedy;
 use crate::cli::adapter::commit::{self, Committed};
-use crate::cli::adapter::direct::blocked;
 use crate::cli::adapter::member::Member;
 use crate::cli::adapter::protocol::{Answer, Batch};
 use crate::cli::adapter::session::{Flow, Interruption, Session};
-use crate::script::group::Sources;
+use crate::script::group::{ColumnName, Risk};
 
 impl Session<'_> {
     /// Has the last batch run in a transaction that stays open for the rest of the migration.
@@ -22,18 +22,11 @@ impl Session<'_> {
         mut open: Loop,
         kind: fn(Batch) -> Answer,
     ) -> Flow<()> {
-        let emptied = self.restart_of(&open)?;
-        let mut batch = open.cursor.batch(Pass::Last, 0);
-        if let Some(tables) = &emptied {
-            batch.before.splice(..0, open.cursor.restart_sql(tables));
-        }
+        let is_strict = open.is_followed && !self.locked_loops.contains_key(&open.stored.migration);
+        let batch = open.batch(Pass::Last, 0, is_strict);
         let (_, report) = open.exchange(kind, batch, &mut |_| Ok(()))?;
-        if emptied.is_some() && report.rows > 0 && report.rows == report.rows_passed {
-            log::warn!(
-                "{}: `each` has visited all rows again under the write lock, {}",
-                open.stored.migration,
-                open.restart_cause().explain(None)
-            );
+        if is_strict && report.has_missed {
+            return Err(self.recover(&open));
         }
         self.note_ended(&open, &report);
         self.current()?.after_loop =
@@ -44,10 +37,7 @@ impl Session<'_> {
     /// Has the framework repeat the held migrations, the first of which ends its loop under the lock.
     pub(in crate::cli::adapter) fn repeat_loop(&mut self) -> Interruption {
         if let Some(open) = self.open.take() {
-            match self.restart_of(&open) {
-                Ok(tables) => self.ending_locked.insert(open.stored.migration, tables),
-                Err(error) => return error.into(),
-            };
+            self.ending_locked.insert(open.stored.migration, open.is_followed);
         }
         self.read_stored().map_or_else(Interruption::from, |()| Interruption::Again)
     }
@@ -58,16 +48,18 @@ impl Session<'_> {
         open: &mut Loop,
         size: usize,
         is_followed: bool,
-    ) -> Result<Committed, Failure> {
+    ) -> Flow<Committed> {
         let members = &self.held[..size];
         let is_needed = members.iter().any(|member| member.usage().depends_on(open.usage()));
         let has_work = members.iter().any(|member| member.has_work);
-        if open.is_repeatable() && is_needed && has_work {
+        let is_destructive = |one: &Member| one.usage().risk_after(open.usage()) > Risk::Stale;
+        open.is_followed = members.iter().any(is_destructive);
+        if has_work && (open.is_followed || open.is_repeatable() && is_needed) {
             return self.commit_beside_loop(open, size, is_followed);
         }
 
         commit::check_not_recorded(&self.attempts(), members)?;
-        let mut batch = Batch { is_last: false, ..open.cursor.batch(Pass::Last, 0) };
+        let mut batch = Batch { is_last: false, ..open.batch(Pass::Last, 0, false) };
         batch.after.extend(members.iter().filter(|_| !has_work).flat_map(Member::history));
         let (_, report) = open.exchange(Answer::Revisit, batch, &mut |_| Ok(()))?;
         self.note_ended(open, &report);
@@ -77,7 +69,7 @@ impl Session<'_> {
         if !has_work {
             return Ok(Committed::Done);
         }
-        commit::commit(self.context, &self.held[..size], &mut self.sources, is_followed, None)
+        Ok(commit::commit(self.context, &self.held[..size], &mut self.sources, is_followed, None)?)
     }
 
     /// Runs the cut-over while another thread has the rows visited that the application writes.
@@ -86,18 +78,25 @@ impl Session<'_> {
         open: &mut Loop,
         size: usize,
         is_followed: bool,
-    ) -> Result<Committed, Failure> {
-        let context = self.context;
-        let members = &self.held[..size];
-        let usages: Vec<_> = members.iter().map(Member::usage).collect();
-        let (awaited, missed) = open.awaited(&usages);
+    ) -> Flow<Committed> {
+        let (context, is_strict) = (self.context, open.is_followed);
+        let has_missed = |session: &Self, open: &Loop| -> Result<bool, Failure> {
+            let conn = session.attempts().reader()?;
+            Ok(is_strict
+                && !open.cursor.is_filled(&conn)?
+                && holds(&conn, &open.cursor.missed_sql())?)
+        };
+        if is_strict && holds(&self.attempts().reader()?, &open.cursor.missed_sql())? {
+            return Err(self.recover(open));
+        }
+        let (members, awaited) = (&self.held[..size], open.awaited(is_strict));
         let is_over = AtomicBool::new(false);
         let cancel = &context.cancel;
 
         let (committed, visited) = std::thread::scope(|scope| {
             let visitor = scope.spawn(|| {
-                let visited = open.keep_visiting(&context.db, &awaited, &missed, &is_over);
-                let gives_up = !matches!(visited, Ok(None));
+                let visited = open.keep_visiting(&context.db, &awaited, is_strict, &is_over);
+                let gives_up = !matches!(visited, Ok(false));
                 (visited, gives_up && !cancel.swap(true, Ordering::Relaxed))
             });
             let awaited = Some(awaited.clone());
@@ -114,12 +113,9 @@ impl Session<'_> {
         if has_cancelled {
             self.attempts().abandon(|_| false)?;
         }
-        if let Some(report) = visited? {
-            open.is_followed = true;
-            if self.restart_of(open)?.is_none() {
-                return Err(self.stop_before_loss(open, &report, size));
-            }
-            return Ok(Committed::Direct(open.restart_cause()));
+        // A statement may also have failed because of the missed write.
+        if visited? || has_missed(self, open)? {
+            return Err(self.recover(open));
         }
         match committed?? {
             // The cause may be a row that the loop had not visited yet.
@@ -128,20 +124,6 @@ impl Session<'_> {
             )),
             other => Ok(other),
         }
-    }
-
-    /// The stop for a write that the loop has missed. Its marks keep stopping the same command.
-    fn stop_before_loss(&self, open: &Loop, report: &Report, size: usize) -> Failure {
-        let mut missed = Sources::default();
-        open.add_missed(report, &mut missed);
-        let mut members = self.held[..size].iter();
-        let loss = members.find_map(|member| missed.check(&member.name, member.usage()).err());
-        blocked(format!(
-            "{}. Then discard the notes of the loop with `{}`, and repeat the command: it visits all \
-             rows again",
-            loss.map_or("the loop has missed writes".to_owned(), |loss| loss.message),
-            open.stored.forget_command(&self.context.db)
-        ))
     }
 
     /// Reports the rows that the function has not seen, and protects what they still need.
@@ -157,13 +139,24 @@ impl Session<'_> {
             );
         }
 
-        open.warn_of_lookups(report);
+        for (looked_up, _) in report.tables.iter().filter(|(_, is_looked_up)| *is_looked_up) {
+            log::warn!(
+                "{migration}: the application may have written {looked_up} while `each` was looking up \
+                 rows there; check the values that the function has computed from them"
+            );
+        }
 
         // No trigger has noted the writes since an earlier command ended this loop.
         if open.cursor.change.filled && !self.sources.has(migration) {
             self.sources.add_written(migration, open.usage().values_read(table), String::new());
         }
         self.sources.add(migration, open.usage());
-        open.add_missed(report, &mut self.sources);
+        let dirty = (report.rows_left > 0 && !open.is_repeatable()).then_some((table, "dirty"));
+        for (table, kind) in report.tables.iter().map(|(table, _)| (table, "missed")).chain(dirty) {
+            let mut columns = open.usage().values_read(table);
+            columns.insert(ColumnName::rows_of(table));
+            let keys = crate::job::state::side_table(kind, open.cursor.change.n);
+            self.sources.add_written(migration, columns, format!(" (table {keys} has their keys)"));
+        }
     }
 }

@@ -3,22 +3,31 @@
 //! dotfill chooses each batch and its moment, and gives the adapter the statements that store the
 //! cursor in the batch's transaction. A loop is a job, so `status`, `pause`, `tune` and `stop` work.
 //! After its last row it stays open: its triggers keep noting writes until [`ending`] ends it.
+//!
+//! Before a destructive step, whatever the code has computed from outdated rows is undone and computed
+//! again: one row at a time where [`notes`] allows that, and otherwise as a whole, by [`recovery`].
 
 mod cursor;
 mod ending;
+mod notes;
 mod pacing;
 mod prefix;
 mod query;
 mod records;
-mod restart;
+mod recovery;
 pub(super) mod stored;
+mod undo;
 pub(super) mod visits;
+mod watcher;
 
 use self::cursor::{Cursor, Pass};
+use self::notes::{Fact, Miss};
 use self::pacing::Pacing;
-use self::restart::ROWS_PER_MS;
+use self::recovery::ROWS_PER_MS;
 use self::stored::Stored;
+use self::undo::{Undo, holds};
 use self::visits::Loop;
+use self::watcher::Watcher;
 use super::cause::{Cause, Remedy};
 use super::direct::{blocked, guard_sources};
 use super::footprint::Footprint;
@@ -30,10 +39,9 @@ use super::scratch::{self, Scratch};
 use super::session::{Current, Flow, Reads, Session, State, not_begun};
 use crate::cli::outcome::Outcome;
 use crate::cli::{Failure, watch};
-use crate::db::Table;
+use crate::db::{Doing, Table, quote};
 use crate::job::claim::Claiming;
 use crate::job::{Job, Start, Unclaimed, session};
-use crate::migration::script::ParsedSql;
 use crate::script::group::{Tables, Usage};
 
 /// A loop stops after so many visits for each row at its start, and for each of [`ROWS_SPARE`].
@@ -65,7 +73,14 @@ impl Session<'_> {
             let why = "what precedes `each` cannot take effect by itself";
             return self.loop_plainly(&stored, Remedy::EachFirst.because(why));
         }
-        // What the code has read so far may be outdated: a loop is not one transaction.
+        // The adapter would run the statements before a plain loop again, but not those before a batch.
+        let locked = self.locked_loops.get(&name).cloned();
+        match locked.clone() {
+            Some(cause) if stored.prefix.is_none() => return self.loop_plainly(&stored, cause),
+            Some(cause) => log::warn!("{}", self.warning(&name, &cause)),
+            None => {}
+        }
+        // What the code has read so far may be outdated, which the loop then notes as a missed write.
         self.current()?.reads = Reads::None;
         self.apply_earlier()?;
         self.check_may_run_apart(&name, "because `each` commits every batch")?;
@@ -73,6 +88,7 @@ impl Session<'_> {
         let stays_open = request.revisits
             && self.current()?.state == State::Rehearsing
             && !self.ending_locked.contains_key(&name)
+            && locked.is_none()
             && super::commit::has_switch(&self.context.options()?);
         if stays_open {
             // The cut-over of the loop's group continues after a kill.
@@ -81,7 +97,10 @@ impl Session<'_> {
         } else {
             self.fall_back(None)?;
         }
-        let open = self.run_loop(request, &stored)?;
+        let (open, has_missed) = self.run_loop(request, &stored)?;
+        if has_missed {
+            return Err(self.recover(&open));
+        }
         self.current()?.rehearsal.restart(&open.footprint.tracker)?;
 
         if stays_open {
@@ -132,26 +151,23 @@ impl Session<'_> {
         query.note_unseen(&rehearsal.scratch, &Tables::from([stored.table.clone()]));
         query.note(&mut rehearsal.scratch, request.sql.as_deref().unwrap_or_default());
 
-        let own_code = self.hello.migrations.get(current.position).map_or("", String::as_str);
-        let rest = request.rest.as_deref().map_or_else(|| Code::after_each(own_code), Code::new);
-        let follows_own_step = current.has_step_after_loop;
-        current.has_step_after_loop |= rest.may_change(&stored.table);
-        let mut later = Code::steps(self.hello.migrations.iter().skip(current.position + 1));
-        later.push(rest);
+        let (position, follows_own_step) = (current.position, current.has_step_after_loop);
+        let later = self.later_steps(request, position);
+        self.current()?.has_step_after_loop |= later[0].may_change(&stored.table);
         let is_changed = |table: &String| later.iter().any(|code| code.may_change(table));
-        current.is_loop_followed = query.usage.tables.iter().any(is_changed);
 
         let current = self.current.as_ref().ok_or_else(not_begun)?;
-        let locked = self
-            .sources
-            .locked()
-            .filter(|one| follows_own_step || one.migration != stored.migration);
+        let locked = self.sources.locked().filter(|one| {
+            follows_own_step || one.migration != stored.migration || is_changed(&one.table)
+        });
+        let filled = self.sources.locked().flat_map(|one| &one.filled).find(|one| is_changed(one));
         let usages = self.held.iter().map(Member::usage);
         let waiting = usages.chain([&current.rehearsal.footprint.usage]);
         let shared = waiting
             .flat_map(|usage| self.sources.exposed_by(usage))
             .chain(locked.map(|source| &source.table))
-            .find(|table| query.usage.tables.contains(*table) || is_changed(table));
+            .find(|table| query.usage.tables.contains(*table) || is_changed(table))
+            .or(filled);
         let followed = self.sources.exposed_by(&query.usage).find(|table| is_changed(table));
 
         let cause = match (shared, followed) {
@@ -175,6 +191,24 @@ impl Session<'_> {
         Ok(Some(cause))
     }
 
+    /// The code of the rest of the migration at `position`, and then that of the later steps.
+    fn later_steps(&self, request: &Each, position: usize) -> Vec<Code> {
+        let own_code = self.hello.migrations.get(position).map_or("", String::as_str);
+        let rest = request.rest.as_deref().map_or_else(|| Code::after_each(own_code), Code::new);
+        let mut steps = vec![rest];
+        steps.extend(Code::steps(self.hello.migrations.iter().skip(position + 1)));
+        steps
+    }
+
+    /// Whether the loop is known to be the last step of its command, so that it needs no undo log.
+    fn is_last_step(&self, request: &Each, position: usize) -> bool {
+        let ends_migration = |code: &String| match &request.rest {
+            Some(rest) => rest.is_empty(),
+            None => !code.is_empty() && !Code::after_each(code).has_verb(),
+        };
+        matches!(self.hello.migrations.get(position..), Some([code]) if ends_migration(code))
+    }
+
     fn loop_plainly(&mut self, stored: &Stored, cause: Cause) -> Flow<Answer> {
         if self.has_begun(stored) {
             let part = if cause.remedy == Remedy::EachFirst {
@@ -195,25 +229,33 @@ impl Session<'_> {
         Ok(Answer::Direct(Fallback::default()))
     }
 
-    /// Runs all batches but the last.
-    fn run_loop(&mut self, request: &Each, stored: &Stored) -> Flow<Loop> {
+    /// Runs `work` with the lease and the pace of a loop's job.
+    fn in_job<T>(
+        &mut self,
+        stored: &Stored,
+        work: impl FnOnce(&mut Self, &mut Job<'_>) -> T,
+    ) -> Result<T, Failure> {
         let context = self.context;
-        let id = stored.id();
-        let table = Cursor::check_table(&self.attempts().reader()?, &request.table)?;
         let migration = stored.to_migration(&self.attempts().reader()?)?;
         let options = context.options()?;
-        let unfinished = stored.describe(&context.db);
-
-        let ran = watch::beside(Some(&id), &named_context(context, &stored.migration), |monitor| {
+        watch::beside(Some(&stored.id()), &named_context(context, &stored.migration), |monitor| {
             let conn = session::open(&context.db)?;
             let unclaimed = Unclaimed::with_connection(conn, &context.db, &migration, &options)?;
             let mut job = unclaimed.claim(Claiming::of(&options), Start::default(), monitor)?;
-            let ran = self.open_loop(&mut job, table, request, stored.clone());
-            let ran = ran
-                .and_then(|mut open| self.run_batches(&mut job, &mut open, request).map(|()| open));
-            job.end(Ok(ran))
+            let done = work(self, &mut job);
+            job.end(Ok(done))
+        })
+    }
+
+    /// Runs all batches but the last. Also returns whether it has given up because of a missed write.
+    fn run_loop(&mut self, request: &Each, stored: &Stored) -> Flow<(Loop, bool)> {
+        let table = Cursor::check_table(&self.attempts().reader()?, &request.table)?;
+        let ran = self.in_job(stored, |session, job| -> Flow<_> {
+            let mut open = session.open_loop(job, table, request, stored.clone())?;
+            let has_missed = session.run_batches(job, &mut open, request)?;
+            Ok((open, has_missed))
         });
-        ran?.inspect_err(|_| log::warn!("{unfinished}"))
+        ran?.inspect_err(|_| log::warn!("{}", stored.describe(&self.context.db)))
     }
 
     fn open_loop(
@@ -223,42 +265,104 @@ impl Session<'_> {
         request: &Each,
         stored: Stored,
     ) -> Flow<Loop> {
+        let name = &stored.migration;
         log::info!(
-            "{}: `each` commits every batch; after a failure, the same command continues",
-            stored.migration
+            "{name}: `each` commits every batch; after a failure, the same command continues"
         );
-        let cursor = Cursor::open(job, table, request)?;
-        if cursor.change.counters.rows_passed == 0 {
-            job.session.transact_again(|conn| Ok(stored.update(conn)?))?;
-        }
-        let Current { rehearsal, is_loop_followed, .. } =
-            self.current.as_ref().ok_or_else(not_begun)?;
+        let Current { rehearsal, position, .. } = self.current.as_ref().ok_or_else(not_begun)?;
+        let logs = !self.is_last_step(request, *position) && !self.locked_loops.contains_key(name);
+        let cursor = Cursor::open(job, table, request, logs)?;
+        job.session.transact_again(|conn| {
+            cursor.upgrade(conn)?;
+            Ok(stored.update(conn)?)
+        })?;
+
         let definitions = scratch::definitions(&rehearsal.scratch.conn)?;
-        let mut scratch = Scratch::new(&definitions, &self.context.functions)?;
+        let scratch = Scratch::new(&definitions, &self.context.functions)?;
+        let batch = cursor.create_sql(&cursor.notes.batch);
+        scratch.conn.execute_batch(&batch).doing("rehearse a loop")?;
+        let mut watcher = Watcher::new(job.conn(), &cursor, &self.sources.tables)?;
         let mut footprint = rehearsal.footprint.clone();
-        footprint.note(&mut scratch, request.sql.as_deref().unwrap_or_default());
+        watcher.look_up(&scratch.conn, &cursor, &footprint.usage.read)?;
+        if cursor.change.counters.rows_passed > 0 {
+            // An earlier command has seen the function's statements.
+            watcher.earlier_tables.insert(stored.table.clone());
+            footprint.note_unseen(&scratch, &watcher.earlier_tables);
+        }
+        let mut open = Loop {
+            is_followed: self.ending_locked.get(name) == Some(&true),
+            stored,
+            cursor,
+            scratch,
+            footprint,
+            watcher,
+            later: self.later_steps(request, *position),
+            first_held: None,
+            batch_rows: 1,
+            has_revisited: false,
+        };
+        open.learn(request.sql.as_deref().unwrap_or_default(), true)?;
         // The function may be called for no row in this command, and for some later.
-        footprint.usage.assume_writes();
-        let mut open = Loop::new(job.conn(), stored, cursor, scratch, footprint, &self.sources)?;
-        open.note_lookups(request.sql.as_deref().unwrap_or_default(), true);
-        open.is_followed = *is_loop_followed;
-        open.is_filtered =
-            request.sql.as_deref().is_none_or(|sql| ParsedSql::new(sql).has_clause("where join"));
-        open.find_new_tables(job.conn(), &self.sources)?;
+        open.footprint.usage.assume_writes();
+        self.start_noting(job, &mut open)?;
         Ok(open)
     }
 
-    fn run_batches(&mut self, job: &mut Job<'_>, open: &mut Loop, request: &Each) -> Flow<()> {
+    /// Creates the triggers for what the code has read so far, and notes what they have come too late for.
+    fn start_noting(&self, job: &mut Job<'_>, open: &mut Loop) -> Flow<()> {
+        let rehearsal = &self.current.as_ref().ok_or_else(not_begun)?.rehearsal;
+        let (notes, mut first) = (&open.cursor.notes, std::mem::take(&mut open.watcher.due));
+        first.extend((!open.cursor.is_repeatable).then(|| notes.add(Fact::Once)));
+        let mut run = |statements: &[String]| {
+            let run_all = |conn: &rusqlite::Connection| {
+                Ok(statements
+                    .iter()
+                    .try_for_each(|sql| conn.execute_batch(sql).doing("begin a loop"))?)
+            };
+            job.session.transact_again(run_all).map(drop)
+        };
+        run(&first)?;
+
+        let read = &rehearsal.footprint.usage.read;
+        let mut unnoted: Tables = read.iter().map(|name| name.table.clone()).collect();
+        unnoted.retain(|table| self.sources.tables.contains(table));
+        if !unnoted.is_empty() && rehearsal.queries.as_ref().is_some_and(|all| all.are_unchanged(0))
+        {
+            unnoted.clear();
+        }
+        let note = |table: &String, cause| notes.miss(&quote::text(table), "NULL", cause);
+        let mut missed = Vec::from_iter(unnoted.iter().map(|table| note(table, Miss::LookedUp)));
+        let change = &open.cursor.change;
+        if change.filled
+            && change.counters.rows_passed > 0
+            && !self.sources.has(&open.stored.migration)
+        {
+            let ended = note(&open.stored.table, Miss::Visited);
+            missed.extend([
+                format!("{ended} WHERE NOT {}", notes.has(Fact::Ended)),
+                notes.add(Fact::Ended),
+            ]);
+        }
+        Ok(run(&missed)?)
+    }
+
+    /// Returns true as soon as it is known that the loop has to be undone.
+    fn run_batches(&mut self, job: &mut Job<'_>, open: &mut Loop, request: &Each) -> Flow<bool> {
         let change = open.cursor.change.clone();
         let name = open.stored.migration.clone();
+        if holds(job.conn(), &open.cursor.notes.has(Fact::Undoing))? {
+            return Ok(true);
+        }
         let mut pacing = Pacing::new(job, &change);
         let mut visits_left = (change.rows_total + ROWS_SPARE) * VISITS_PER_ROW_MAX;
-        // A restart was judged by what the function had written until then.
-        let may_restart = self.ending_locked.get(&name).is_some_and(Option::is_some);
-        let mut pass = if change.filled || may_restart { Pass::Last } else { Pass::First };
+        // Where a missed write may stop the command, only the later steps themselves decide that.
+        let mut may_give_up = request.repeatable && self.can_lock_loop(open);
+        let is_locked = self.locked_loops.contains_key(&name);
+        let mut pass = if change.filled || is_locked { Pass::Last } else { Pass::First };
         while pass != Pass::Last {
             let rows = pacing.turn(job)?;
-            let mut batch = open.cursor.batch(pass, rows);
+            let is_strict = may_give_up && open.is_followed;
+            let mut batch = open.batch(pass, rows, is_strict);
             if !request.caches_statements && !job.pace.has_company() {
                 open.cursor.spare_trigger(&mut batch);
             }
@@ -269,6 +373,16 @@ impl Session<'_> {
             pacing.learn(job, &visited, &report)?;
             open.batch_rows = rows.max(BATCH_ROWS_MIN);
 
+            if is_strict && report.has_missed {
+                if Undo::read(job.conn(), change.n)?.obstacle(job.conn())?.is_none() {
+                    return Ok(true);
+                }
+                may_give_up = false;
+                continue;
+            }
+            if report.rows != rows {
+                open.watcher.read_written(job.conn(), &open.cursor)?;
+            }
             pass = match pass {
                 _ if report.rows == rows => pass,
                 Pass::First if request.repeatable && report.has_dirty => Pass::Repeat,
@@ -285,6 +399,6 @@ impl Session<'_> {
         if change.counters.rows_passed > 0 || pacing.has_seen_writer {
             self.sources.note_written();
         }
-        Ok(())
+        Ok(false)
     }
 }

@@ -18,12 +18,15 @@ impl Session<'_> {
         let attempts = self.attempts();
         let conn = attempts.reader()?;
         self.stored_loops.clear();
-        for stored in Stored::all(&conn)? {
+        let all = Stored::all(&conn)?;
+        // A stop may name a table of a recorded loop, for the keys of the rows to convert.
+        let has_stop = all.iter().any(|stored| stored.stop.is_some());
+        for stored in all {
             attempts.wait_for(&stored.id())?;
-            if conn.has("read the framework's history", &stored.recorded_if, [])? {
-                attempts.forget(&stored.id())?;
-            } else {
+            if !conn.has("read the framework's history", &stored.recorded_if, [])? {
                 self.stored_loops.push(stored);
+            } else if !has_stop {
+                attempts.forget(&stored.id())?;
             }
         }
         Ok(())

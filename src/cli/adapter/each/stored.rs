@@ -1,10 +1,10 @@
 //! What a framework's command records of a migration that is not in the framework's history yet: a
 //! loop, the statements before a forgotten loop, or a stop.
 //!
-//! # Format (version 2)
+//! # Format (version 3)
 //! A row of `_dotfill_migrations` whose text is [`HEADING`] and a [`Stored`] as JSON. A loop also has
 //! one row of `_dotfill_changes` with the counters; `cursor.rs` defines the tables of that change.
-//! Version 1 has only loops, and no `query`.
+//! Version 2 differs only in those tables. Version 1 has only loops, and no `query`.
 
 use std::path::Path;
 
@@ -14,13 +14,14 @@ use serde::{Deserialize, Serialize};
 use crate::api::inspect::doctor::shell::dotfill;
 use crate::cli::Failure;
 use crate::cli::adapter::file::id_for;
+use crate::cli::adapter::queries::observe;
 use crate::db::{self, Access, DbError, Doing, Sql};
 use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
 use crate::migration::Migration;
 use crate::migration::script::MARKER;
 
 const HEADING: &str = "-- dotfill each ";
-const VERSIONS: [&str; 2] = ["2: ", "1: "];
+const VERSIONS: [&str; 3] = ["3: ", "2: ", "1: "];
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(in crate::cli::adapter) struct Stored {
@@ -90,6 +91,12 @@ impl Stored {
         Ok(transaction.commit().doing(what)?)
     }
 
+    /// Records the statements before a loop by themselves, so that they outlast the loop's record.
+    pub(super) fn keep_prefix(&self, conn: &Connection) -> Result<(), Failure> {
+        let before = Self { table: String::new(), number: 0, query: None, ..self.clone() };
+        if self.prefix.is_some() { before.insert(conn) } else { Ok(()) }
+    }
+
     pub fn forget_command(&self, db: &Path) -> String {
         dotfill("forget", &self.id(), db)
     }
@@ -98,7 +105,7 @@ impl Stored {
         format!("{MARKER}{HEADING}{}{}\n", VERSIONS[0], serde_json::json!(self))
     }
 
-    /// Gives the record of a loop its present query. The caller holds a write transaction.
+    /// Gives the record of a loop its present query and version. The caller holds a write transaction.
     pub(super) fn update(&self, conn: &Connection) -> Result<(), DbError> {
         let sql = "UPDATE _dotfill_migrations SET text = ?2 WHERE id = ?1";
         conn.run("record a loop", sql, (self.id(), self.text())).map(drop)
@@ -118,6 +125,15 @@ impl Stored {
         Ok(Migration::parse(&text, Path::new(&format!("{}.sql", self.id())))?)
     }
 
+    fn table_with_notes(&self, db: &Path) -> Option<String> {
+        let conn = observe(db)?;
+        let change = ChangeRow::at(&conn, &self.id(), 0).ok()??;
+        let has_rows =
+            |table: &String| conn.has("read a loop", &format!("SELECT 1 FROM {table}"), []);
+        let tables = ["missed", "dirty"].map(|kind| state::side_table(kind, change.n));
+        tables.into_iter().find(|table| has_rows(table).unwrap_or(false))
+    }
+
     pub fn describe(&self, db: &Path) -> String {
         let Self { migration, table, .. } = self;
         let forget = self.forget_command(db);
@@ -129,10 +145,17 @@ impl Stored {
             ),
             None => {
                 let prefix = if self.prefix.is_some() { " and the changes before it" } else { "" };
+                // Those notes are the only record of these writes.
+                let more = self.table_with_notes(db).map_or_else(
+                    || format!("`{forget}` discards the cursor instead"),
+                    |notes| {
+                        format!("table {notes} has the keys of rows that were written meanwhile")
+                    },
+                );
                 format!(
                     "the loop of {migration} over {table} is unfinished, and its committed \
                      batches{prefix} stay. Apply that migration with its framework to continue after \
-                     them; `{forget}` discards the cursor instead"
+                     them; {more}"
                 )
             }
         }
@@ -156,7 +179,7 @@ pub(in crate::cli) fn before_forget(path: &Path, id: &str) -> Result<(), Failure
         return Ok(());
     }
     log::warn!("the statements of {migration} before `each` stay applied, and will be skipped");
-    Stored { table: String::new(), number: 0, query: None, ..stored }.insert(&conn)
+    stored.keep_prefix(&conn)
 }
 
 /// How to continue, if `id` is that of a loop. No command of dotfill's own can run one.

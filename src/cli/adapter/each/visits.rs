@@ -1,23 +1,24 @@
-//! A loop whose triggers exist: exchanges its batches, and learns what its function reads and writes.
+//! A loop whose triggers exist: exchanges its batches, also beside the cut-over of its group.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::cursor::{Cursor, Marked, Pass, Report};
+use super::cursor::{Cursor, Pass, Report};
 use super::stored::Stored;
+use super::undo::holds;
+use super::watcher::Watcher;
 use crate::cli::Failure;
 use crate::cli::adapter::channel::{self, Line};
 use crate::cli::adapter::footprint::Footprint;
+use crate::cli::adapter::foresight::Code;
 use crate::cli::adapter::protocol::{Answer, Batch, Envelope, Request, Visited};
 use crate::cli::adapter::scratch::Scratch;
-use crate::db::schema::Objects;
+use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::awaited::Awaited;
-use crate::migration::script::ParsedSql;
-use crate::script::group::{ColumnName, Columns, Sources, Tables, Usage};
+use crate::script::group::Usage;
 use crate::text::tokens::Tokens;
 
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -30,73 +31,47 @@ pub(in crate::cli::adapter) struct Loop {
     pub(super) cursor: Cursor,
     pub(super) scratch: Scratch,
     pub footprint: Footprint,
-    /// The application's ordinary tables.
-    tables: Tables,
-    /// Those whose writes or deletes triggers mark.
-    marked: BTreeMap<String, Marked>,
-    /// What it reads in its own table, of rows that may be others than the visited one.
-    looked_up: Columns,
-    /// Creates the newest of those triggers, in case the adapter has not.
-    unconfirmed: Vec<String>,
+    pub(super) watcher: Watcher,
+    /// The code of the command's later steps.
+    pub(super) later: Vec<Code>,
     /// The position of its migration, once that waits.
     pub first_held: Option<usize>,
     /// The size of the last batch that the pace has chosen.
     pub(super) batch_rows: u64,
     pub(super) has_revisited: bool,
     /// Whether a later step needs, or seems to need, every write that the loop may miss.
-    pub(super) is_followed: bool,
-    /// Whether its query may leave out rows.
-    pub(super) is_filtered: bool,
-    /// The tables that this command has created, and that were empty before the first batch.
-    pub(super) new_tables: Tables,
+    pub is_followed: bool,
 }
 
 impl Loop {
-    pub(super) fn new(
-        conn: &Connection,
-        stored: Stored,
-        cursor: Cursor,
-        scratch: Scratch,
-        mut footprint: Footprint,
-        sources: &Sources,
-    ) -> Result<Self, DbError> {
-        let create = cursor.create_sql(&cursor.batch_table());
-        scratch.conn.execute_batch(&create).doing("rehearse a loop")?;
-        let mut tables = Tables::from_iter(Objects::tables(conn).stored().lowercase_names()?);
-        tables.retain(|table| sources.tables.contains(table));
-
-        let marked = cursor.marked_tables(conn)?;
-        if cursor.change.counters.rows_passed > 0 {
-            // An earlier command has seen the function's statements.
-            footprint
-                .note_unseen(&scratch, &marked.keys().chain([&stored.table]).cloned().collect());
-        }
-        let mut looked_up = footprint.usage.values_read(&stored.table);
-        looked_up.retain(|_| marked.get(&stored.table) == Some(&Marked::Writes));
-        Ok(Self {
-            stored,
-            cursor,
-            scratch,
-            footprint,
-            tables,
-            marked,
-            looked_up,
-            unconfirmed: Vec::new(),
-            first_held: None,
-            batch_rows: 1,
-            has_revisited: false,
-            is_followed: false,
-            is_filtered: true,
-            new_tables: Tables::new(),
-        })
-    }
-
     pub fn is_repeatable(&self) -> bool {
         self.cursor.is_repeatable
     }
 
     pub fn usage(&self) -> &Usage {
         &self.footprint.usage
+    }
+
+    /// Notes a statement of the function, or the loop's own query, before it runs.
+    pub(super) fn learn(&mut self, sql: &str, is_own_query: bool) -> Result<(), DbError> {
+        self.footprint.note(&mut self.scratch, sql);
+        let is_changed = |table: &String| self.later.iter().any(|code| code.may_change(table));
+        self.is_followed = self.is_followed || self.footprint.usage.tables.iter().any(is_changed);
+        let schema = (&mut self.scratch, &self.footprint.tracker);
+        self.watcher.learn(schema, &self.cursor, sql, is_own_query)
+    }
+
+    /// See [`Cursor::batch`].
+    pub(super) fn batch(&self, pass: Pass, rows: u64, is_strict: bool) -> Batch {
+        self.cursor.batch(pass, rows, &Vec::from_iter(self.watcher.written.clone()), is_strict)
+    }
+
+    /// Creates the triggers again that a last batch has removed. The caller holds a write transaction.
+    pub(super) fn keep_noting(&self, conn: &Connection) -> Result<(), DbError> {
+        for sql in self.watcher.unconfirmed.iter().chain(self.watcher.triggers.values()) {
+            conn.execute_batch(sql).doing("keep the notes of a loop")?;
+        }
+        self.cursor.keep_noting(conn)
     }
 
     fn send(&self, answer: Answer) -> Result<(), Failure> {
@@ -110,10 +85,11 @@ impl Loop {
         mut batch: Batch,
         guard: Guard<'_>,
     ) -> Result<(Visited, Report), Failure> {
-        batch.before.append(&mut self.unconfirmed);
-        let ends_loop = batch.ends_loop;
-        if ends_loop {
-            batch.after.extend(self.marked.keys().flat_map(|table| self.cursor.unmark_sql(table)));
+        batch.before.splice(..0, std::mem::take(&mut self.watcher.unconfirmed));
+        self.watcher.is_ending = batch.ends_loop;
+        if batch.ends_loop {
+            let names = self.watcher.triggers.keys();
+            batch.after.extend(names.map(|name| format!("DROP TRIGGER IF EXISTS {}", ident(name))));
         }
         self.send(kind(batch))?;
 
@@ -128,11 +104,11 @@ impl Loop {
                 Line::Request(Request::Watch { sql, .. }) => {
                     // A failure would have to end the job, which needs the lock that the adapter holds.
                     let noted = check_stays_in_batch(&sql).and_then(|()| {
-                        self.footprint.note(&mut self.scratch, &sql);
-                        self.note_lookups(&sql, sql.contains(&self.cursor.batch_table()));
+                        self.learn(&sql, sql.contains(&self.cursor.notes.batch))?;
                         guard(self.usage())
                     });
-                    let first = if ends_loop { Vec::new() } else { self.mark_new_tables() };
+                    let first = std::mem::take(&mut self.watcher.due);
+                    self.watcher.unconfirmed.extend(first.iter().cloned());
                     let run = Answer::RunInBatch { reads_rows: false, first };
                     self.send(noted.map_or_else(Answer::from, |()| run))?;
                 }
@@ -142,128 +118,35 @@ impl Loop {
         }
     }
 
-    /// Notes what a statement reads in the loop's table, unless it is known to use one row at a time:
-    /// the loop's own query, or a write, that selects from the table nowhere else.
-    pub(super) fn note_lookups(&mut self, sql: &str, is_own_query: bool) {
-        let (own, sql) = (&self.stored.table, ParsedSql::new(sql));
-        let mut read = Usage::default();
-        self.footprint.tracker.clone().note_query(&mut read, &mut self.scratch.conn, &sql);
-
-        let tokens = sql.tokens();
-        let is_source = |at: &usize| {
-            let name = tokens.qualified_name(at + 1).0;
-            let views = || Objects::of(&self.scratch.conn).kinds(&["view"]).named(&name);
-            name.eq_ignore_ascii_case(own) || views().exists().unwrap_or(true)
-        };
-        let clauses = tokens.all().skip_while(|at| !tokens.is(*at, "from"));
-        let sources = clauses.filter(|at| tokens.is_any(*at, "from join ,"));
-        let deletes_own = tokens.is(0, "delete") && is_source(&1);
-        if sources.filter(is_source).count() > usize::from(is_own_query || deletes_own) {
-            self.looked_up.extend(read.read.into_iter().filter(|name| name.table == *own));
-        }
-    }
-
-    /// The statements that mark the writes which no second visit could follow: those to a table that
-    /// the function looks up, and deletes if it writes other rows than its own.
-    fn mark_new_tables(&mut self) -> Vec<String> {
-        let own = &self.stored.table;
-        let usage = &self.footprint.usage;
-        let looked_up = usage.read.iter().map(|name| &name.table).filter(|table| *table != own);
-        let writes_others = usage.written.iter().any(|name| name.table != *own);
-
-        let of_own = if self.looked_up.is_empty() {
-            writes_others.then_some(Marked::Deletes)
-        } else {
-            Some(Marked::Writes)
-        };
-
-        let mut statements = Vec::new();
-        for (table, marked) in
-            looked_up.map(|table| (table, Marked::Writes)).chain(Some(own).zip(of_own))
-        {
-            if self.tables.contains(table)
-                && self.marked.insert(table.clone(), marked) != Some(marked)
-            {
-                statements.extend(self.cursor.unmark_sql(table));
-                statements.extend(self.cursor.mark_sql(table, marked));
-            }
-        }
-        self.unconfirmed.extend(statements.iter().cloned());
-        statements
-    }
-
-    /// What a mark of `table` makes outdated.
-    fn marked_columns(&self, table: &str) -> Columns {
-        let is_own = table == self.stored.table;
-        let mut columns =
-            if is_own { self.looked_up.clone() } else { self.usage().values_read(table) };
-        columns.insert(ColumnName::rows_of(table));
-        columns
-    }
-
-    /// Warns if the application has written a table that the function looks up, according to `report`.
-    pub(super) fn warn_of_lookups(&self, report: &Report) {
-        for (table, marked) in &self.marked {
-            if *marked == Marked::Writes && report.has_mark(table) {
-                log::warn!(
-                    "{}: the application has written {table} while `each` was looking up rows there; \
-                     check the values that the function has computed from them",
-                    self.stored.migration
-                );
-            }
-        }
-    }
-
-    /// Tells `sources` of the writes that the function has missed, according to a last report.
-    pub(super) fn add_missed(&self, report: &Report, sources: &mut Sources) {
-        let Stored { migration, table, .. } = &self.stored;
-        if report.rows_left > 0 {
-            let hint = format!(" (table {} has their keys)", report.left_table);
-            sources.add_written(migration, self.usage().values_read(table), hint);
-        }
-        for (marked, writes) in self.marked.iter().filter(|(table, _)| report.has_mark(table)) {
-            let hint = if *writes == Marked::Deletes { " (it has deleted some)" } else { "" };
-            sources.add_written(migration, self.marked_columns(marked), hint.to_owned());
-        }
-    }
-
-    /// What keeps the `later` migrations from their switch. Also returns a query that has a row once
-    /// the loop has missed a write which they would lose.
-    pub(super) fn awaited(&self, later: &[&Usage]) -> (Awaited, String) {
-        let is_removed = |columns: Columns| {
-            columns.iter().any(|name| later.iter().any(|usage| usage.removes(name)))
-        };
-        let tables = self.tables.iter().filter(|table| is_removed(self.marked_columns(table)));
-        let counts_omitted = is_removed(self.usage().values_read(&self.stored.table));
-        let missed = self.cursor.missed_sql(tables, counts_omitted);
-        let awaited = Awaited {
+    /// What keeps the later migrations from their switch. With `is_strict`, a missed write does.
+    pub(super) fn awaited(&self, is_strict: bool) -> Awaited {
+        let missed = if is_strict { self.cursor.missed_sql() } else { "0".to_owned() };
+        Awaited {
             pending: format!("SELECT 1 WHERE {} OR {missed}", self.cursor.pending_sql()),
             trigger_prefix: self.cursor.trigger_prefix(),
             end_sql: self.cursor.filled_sql(),
             is_visiting: std::sync::Arc::default(),
-        };
-        (awaited, format!("SELECT 1 WHERE {missed}"))
+        }
     }
 
-    /// Has the noted rows visited until the switch, or until `is_over`. Returns a last report instead
-    /// as soon as the query `missed` has a row.
+    /// Has the noted rows visited until the switch, or until `is_over`. With `is_strict`, it returns
+    /// true as soon as a write is missed.
     pub(super) fn keep_visiting(
         &mut self,
         path: &std::path::Path,
         awaited: &Awaited,
-        missed: &str,
+        is_strict: bool,
         is_over: &AtomicBool,
-    ) -> Result<Option<Report>, Failure> {
+    ) -> Result<bool, Failure> {
         let what = "look for rows that a loop has to visit";
-        let conn = db::open(path, db::Access::Read)?;
+        let (conn, missed) = (db::open(path, db::Access::Read)?, self.cursor.missed_sql());
         while !is_over.load(Ordering::Relaxed) {
             let snapshot = conn.unchecked_transaction().doing(what)?;
             if self.cursor.is_filled(&snapshot)? {
                 break;
             }
-            if snapshot.has(what, missed, [])? {
-                let report: String = snapshot.value(what, &self.cursor.report(true), [])?;
-                return Ok(Report::parse(&report));
+            if is_strict && holds(&snapshot, &missed)? {
+                return Ok(true);
             }
             let is_pending = snapshot.has(what, &awaited.pending, [])?;
             drop(snapshot);
@@ -271,7 +154,7 @@ impl Loop {
             // The flag must be set before the look that leads to a batch.
             let was_announced = awaited.is_visiting.swap(is_pending, Ordering::SeqCst);
             if is_pending && was_announced {
-                let batch = self.cursor.batch(Pass::Both, self.batch_rows);
+                let batch = self.batch(Pass::Both, self.batch_rows, is_strict);
                 self.exchange(Answer::Revisit, batch, &mut |_| Ok(()))?;
                 self.has_revisited = true;
                 awaited.is_visiting.store(false, Ordering::SeqCst);
@@ -280,7 +163,7 @@ impl Loop {
                 std::thread::sleep(LOOK_EVERY);
             }
         }
-        Ok(None)
+        Ok(false)
     }
 }
 

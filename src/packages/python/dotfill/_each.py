@@ -49,6 +49,8 @@ class Loop:
             self.configure(attempt, is_looping=True)
             answer = self.run_committed_batches(attempt, answer)
             if answer["answer"] == "batch":
+                # Later steps share the transaction of the last batch, and no setting changes inside it.
+                self.configure(attempt, is_looping=not request.get("rest"))
                 answer = attempt.ask("next", **self.run_batch(attempt, answer))
 
         attempt.direct.restart(answer["limit"])

@@ -136,7 +136,10 @@ class Command:
                 except Again as again:
                     position = again.rewind(migration.connection.connection)
                 if position < len(self.migrations):
+                    # A clone shares its models, whose relations the later migrations have changed since.
                     state = self.states[position].clone()
+                    vars(state).pop("apps", None)
+                    _ = state.apps
         finally:
             self.report_up_to(position)
         return state

@@ -1,0 +1,154 @@
+"""A loop before a drop ends as it does without dotfill if the application's writes come before the command."""
+
+import contextlib
+import itertools
+import json
+import os
+import random
+import re
+import signal
+import sqlite3
+import time
+from multiprocessing.process import BaseProcess
+from typing import Any, NamedTuple
+
+from promise import FAST, LONG, WARNING
+
+ROWS = 30
+TABLES = [
+    "PRAGMA journal_mode = WAL",
+    f"DELETE FROM item WHERE id > {ROWS}",
+    "CREATE TABLE part (id INTEGER PRIMARY KEY, item INTEGER, note TEXT)",
+    "INSERT INTO part SELECT id, id, 'p' || id FROM item",
+    "CREATE TABLE copy (id INTEGER PRIMARY KEY, value TEXT)",
+]
+HAS_BEGUN = "SELECT n FROM _dotfill_changes WHERE rows_passed BETWEEN 3 AND 27 AND NOT filled"
+SLOW = {"batch_rows_max": 3, "rows_per_second": 60}
+UNDONE = "the loop is undone"
+
+
+class Loop(NamedTuple):
+    """`$id` and `$old` stand for the visited row's, and `$value` for the result of the query `before`."""
+
+    statements: list[str]
+    where: str = "1"
+    before: str = "SELECT ''"
+    is_repeatable: bool = True
+
+
+class Kind(NamedTuple):
+    loops: list[Loop]
+    #: What the application writes behind the loop. `{n}` is 1 the first time, and 2 the second.
+    write: str = "UPDATE item SET old = 'edited' WHERE id = {n}"
+    #: Whether one row can be undone by itself.
+    is_by_row: bool = False
+
+
+NAME = "UPDATE item SET name = {} WHERE id = $id"
+COPY = "INSERT INTO copy SELECT $id, '$old' WHERE NOT EXISTS (SELECT 1 FROM copy WHERE id = $id)"
+PARTS = "(SELECT count(*) FROM part WHERE part.item = $id)"
+KINDS = {
+    "filter": Kind([Loop([NAME.format("'$old'")], where="name GLOB 'n*'")], is_by_row=True),
+    "keeps a value": Kind([Loop([NAME.format("CASE WHEN name GLOB 'n*' THEN old ELSE name END")])], is_by_row=True),
+    "dictionary": Kind(
+        [Loop([NAME.format("'$value'")], before="SELECT group_concat(old) FROM item WHERE id > 27")],
+        "UPDATE item SET old = 'edited' WHERE id = 28 + {n}",
+    ),
+    "creates once": Kind([Loop([COPY])]),
+    "copies a deleted row": Kind([Loop([COPY])], "DELETE FROM item WHERE id = {n}"),
+    "child moves": Kind([Loop([NAME.format(f"'$old' || {PARTS}")])], "UPDATE part SET item = 9 WHERE id = {n}"),
+    "two loops": Kind([Loop([NAME.format("'$old'")]), Loop([COPY])]),
+    "deletes children": Kind([Loop(["DELETE FROM part WHERE item = $id AND '$old' <> 'edited'"])]),
+    "moves rows": Kind(
+        [Loop([COPY, "DELETE FROM item WHERE id = $id AND id % 3 = 0", "UPDATE part SET note = '$old' WHERE id = $id"])]
+    ),
+}
+WAYS = ("once", "twice", "kill", "max_lock")
+
+
+class Loops:
+    """Mixed into a scene of `Deploys`, which also defines `each(loop)`, an operation."""
+
+    #: The kinds and ways of the ordinary run.
+    QUICK_LOOPS = (("filter", "twice"), ("dictionary", "twice"), ("moves rows", "kill"), ("child moves", "max_lock"))
+
+    def write_behind(self: Any, process: BaseProcess, sql: str, undos: int = 0) -> bool:
+        """Commits `sql` behind the cursor, after so many `undos`. Returns false if the command has ended first."""
+        with contextlib.closing(sqlite3.connect(self.folder / "online.db", isolation_level=None, timeout=60)) as db:
+            while process.is_alive():
+                time.sleep(0.005)
+                # The tables of dotfill come and go.
+                with contextlib.suppress(sqlite3.OperationalError), db:
+                    db.execute("BEGIN IMMEDIATE")
+                    for (n,) in db.execute(HAS_BEGUN).fetchall():
+                        has_missed = db.execute(f"SELECT 1 FROM _dotfill_missed_{n}").fetchall()
+                        if not has_missed and (self.folder / "log").read_text().count(UNDONE) >= undos:
+                            db.execute(sql)
+                            self.rows(sql, "alone.db")
+                            return True
+        return False
+
+    def play(self: Any, name: str, way: str) -> None:
+        kind = KINDS[name]
+        self.copy("first.db", "online.db")
+        self.make_twin()
+        self.numbered(2, *map(self.each, kind.loops))
+        self.numbered(3, self.REMOVE)
+        limit = {"max_lock": "0s"} if way == "max_lock" else {}
+        process = self.start(*self.UP, OPTIONS=json.dumps({**SLOW, **limit}))
+        writes = self.write_behind(process, kind.write.format(n=1))
+        if way == "kill":
+            # It may hit the loop, its undo, or the second attempt.
+            process.join(random.Random(name).random())
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.join()
+            process = self.start(*self.UP, OPTIONS=FAST)
+        elif way != "once":
+            writes += self.write_behind(process, kind.write.format(n=2), undos=0 if kind.is_by_row else 1)
+
+        is_one_loop = len(kind.loops) == 1
+        must_stop = way == "max_lock" and writes == 2 and not kind.is_by_row
+        output = self.finish(process, self.BLOCKED if must_stop else 0)
+        if must_stop:
+            [table] = set(re.findall(r"table (_dotfill_missed_\d+) has their keys", output))
+            self.assertTrue(self.rows(f"SELECT row_key FROM {table}"))
+            self.assertNotIn("dotfill forget", output)
+            self.python(*self.UP, OPTIONS=json.dumps({**json.loads(FAST), **limit}))
+        elif way != "kill" and is_one_loop:
+            self.assertEqual(output.count(UNDONE), 0 if kind.is_by_row else writes, output)
+            self.assertEqual(WARNING in output, writes == 2 and not kind.is_by_row, output)
+        self.python(*self.UP, DB="alone.db")
+        self.assert_same_as_alone()
+
+    def test_a_loop_before_a_drop_keeps_each_kind_of_write(self: Any) -> None:
+        self.write_both(*TABLES)
+        self.copy("online.db", "first.db")
+        cases = [case for case in itertools.product(KINDS, WAYS) if case != ("two loops", "max_lock")]
+        for name, way in cases if LONG else self.QUICK_LOOPS:
+            with self.subTest(kind=name, way=way):
+                self.play(name, way)
+
+    def test_a_loop_that_is_not_repeatable_stops_where_its_undo_is_in_doubt(self: Any) -> None:
+        self.write_both(*TABLES)
+        self.deploy(self.each(Loop(["UPDATE item SET price = price * 100, name = old WHERE id = $id"], is_repeatable=False)))
+        self.numbered(3, self.REMOVE)
+        self.python(*self.UP, code=self.STOPPED, OPTIONS=json.dumps({"stage": 20, "batch_rows_max": 3}))
+        self.rows("UPDATE item SET price = price + 100 WHERE id = 2")
+        for _ in range(2):
+            output = self.python(*self.UP, code=self.BLOCKED)
+        [table] = set(re.findall(r"_dotfill_missed_\d+", output))
+        left = self.rows(f"SELECT row_key, column_name, value FROM {table} WHERE cause = 'not undone'")
+        self.assertEqual((left, self.rows("SELECT price FROM item WHERE id < 4")), ([("2", "price", 2)], [(1,), (300,), (3,)]))
+
+        self.write_both("UPDATE item SET price = 3 WHERE id = 2")
+        self.rows(f"DELETE FROM {table}")
+        self.both(*self.UP)
+
+    def test_an_undo_leaves_what_triggers_have_written_as_after_one_visit(self: Any) -> None:
+        audit = "INSERT INTO copy VALUES (NULL, NEW.name)"
+        self.write_both(*TABLES, f"CREATE TRIGGER audit AFTER UPDATE OF name ON item BEGIN {audit}; END")
+        self.deploy(self.each(KINDS["filter"].loops[0]), self.sql("ALTER TABLE item DROP old"))
+        self.python(*self.UP, code=self.STOPPED, OPTIONS=json.dumps({"stage": 20, "batch_rows_max": 3}))
+        self.write_both("UPDATE item SET old = 'edited' WHERE id = 2")
+        self.assertIn(UNDONE, self.both(*self.UP))
