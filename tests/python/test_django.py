@@ -282,15 +282,11 @@ class Django(Deploys, Promise, Scene):
         self.assertEqual(self.locked(self.DOUBLE, add, self.COUNTED), ["m2", "m3", "m4"])
 
     def test_a_later_reader_of_a_filled_table_keeps_the_lock(self) -> None:
-        self.shrink()
         shelves = 'apps.get_model("shop", "Shelf").objects.using("live")'
-        fill = f"RunPython(lambda apps, editor: [{shelves}.create(id=item.id) for item in items(apps, editor)])"
-        read = f"RunPython(lambda apps, editor: [{shelves}.get_or_create(id=item.id) for item in items(apps, editor)])"
-        self.write_both("CREATE TABLE other AS SELECT 1 AS a")
-        self.deploy(fill, self.sql("UPDATE other SET a = 2"), read)
-        # Online, the update between them would pause forever.
-        self.python(*self.UP, **options(pause_when="SELECT 1"))
-        self.assertEqual(self.rows("SELECT a, count(*) FROM other, shop_shelf"), [(2, 300)])
+        add = f"RunPython(lambda apps, editor: [{shelves}.get_or_create(id=ID) for item in items(apps, editor)[:3]])"
+        self.write_both("CREATE TABLE other AS SELECT id FROM item")
+        migrations = add.replace("ID", "item.id"), self.sql("UPDATE other SET id = 2"), add.replace("ID", "-item.id")
+        self.assertEqual(self.locked(*migrations), ["m2", "m3", "m4"])
 
     def test_a_stage_is_not_passed_by_a_drop_after_a_locked_migration(self) -> None:
         self.shrink()

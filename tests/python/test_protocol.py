@@ -126,10 +126,11 @@ class Protocol(Scene):
         self.hello(2)
         self.assertIn("the loop of loop over t is unfinished", self.begin("other")["reason"])
 
-    def begin_counting(self) -> dict:
+    def begin_counting(self, **members: object) -> dict:
         self.hello(2)
         self.begin("count", "ALTER TABLE t ADD visits DEFAULT 0")
-        return self.ask("each", table="t", recorded_if="SELECT 1 FROM history", connection=self.rows(self.describe))
+        members.update(recorded_if="SELECT 1 FROM history", connection=self.rows(self.describe))
+        return self.ask("each", table="t", **members)
 
     def count_visits(self, batch: dict) -> dict:
         self.db.executescript(";".join(["BEGIN IMMEDIATE", *batch["before"]]))
@@ -156,6 +157,22 @@ class Protocol(Scene):
 
     def test_a_stored_loop_of_version_2_continues_after_its_cursor(self) -> None:
         self.continue_stored_loop("2026-12.6")
+
+    def test_a_stored_loop_of_version_2_stops_a_drop_until_its_written_rows_are_corrected(self) -> None:
+        self.db.executescript("DROP TABLE history; DROP TABLE goods")
+        self.db.executescript((FIXTURES / "2026-12.6/loop-half.sql").read_text())
+        self.db.executescript("UPDATE t SET visits = 1 WHERE visits; INSERT INTO _dotfill_pending_1 VALUES ('74')")
+        for has_notes in (True, True, False):
+            if not has_notes:
+                self.rows("DELETE FROM _dotfill_missed_1")
+            answer = self.begin_counting(rest="DROP TABLE t")
+            while answer["answer"] == "batch":
+                answer = self.count_visits(answer)
+            if has_notes:
+                self.assertRegex(answer["reason"], "kept no undo log.* _dotfill_missed_1 has their keys")
+                causes = self.rows("SELECT DISTINCT table_name, cause FROM _dotfill_missed_1")
+                self.assertEqual(causes, [("t", "looked up"), ("t", "visited")])
+        self.assertEqual((answer["answer"], self.rows("SELECT visits FROM t")), ("done", [(1,)] * 6))
 
     def test_only_a_query_that_treats_each_row_by_itself_runs_in_batches(self):
         self.rows("CREATE TABLE t (a NOT NULL, b NOT NULL, n, PRIMARY KEY (a, b))")
