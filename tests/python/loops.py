@@ -131,15 +131,16 @@ class Loops:
 
     def test_a_loop_that_is_not_repeatable_stops_where_its_undo_is_in_doubt(self: Any) -> None:
         self.write_both(*TABLES)
-        self.deploy(self.each(Loop(["UPDATE item SET price = price * 100, name = old WHERE id = $id"], is_repeatable=False)))
-        self.numbered(3, self.REMOVE)
+        loop = Loop(["UPDATE item SET price = price * 100, name = old WHERE id = $id"], is_repeatable=False)
+        self.deploy(self.each(loop), self.REMOVE)
         self.python(*self.UP, code=self.STOPPED, OPTIONS=json.dumps({"stage": 20, "batch_rows_max": 3}))
         self.rows("UPDATE item SET price = price + 100 WHERE id = 2")
         for _ in range(2):
             output = self.python(*self.UP, code=self.BLOCKED)
         [table] = set(re.findall(r"_dotfill_missed_\d+", output))
         left = self.rows(f"SELECT row_key, column_name, value FROM {table} WHERE cause = 'not undone'")
-        self.assertEqual((left, self.rows("SELECT price FROM item WHERE id < 4")), ([("2", "price", 2)], [(1,), (300,), (3,)]))
+        self.assertEqual(left, [("2", "price", 2)])
+        self.assertEqual(self.rows("SELECT price FROM item WHERE id < 4"), [(1,), (300,), (3,)])
 
         self.write_both("UPDATE item SET price = 3 WHERE id = 2")
         self.rows(f"DELETE FROM {table}")
