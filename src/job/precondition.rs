@@ -34,6 +34,11 @@ impl Precondition {
         holds
     }
 
+    /// The digest of the former result.
+    pub fn hex(&self) -> String {
+        self.digest.to_hex().to_string()
+    }
+
     pub fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
     }

@@ -291,8 +291,15 @@ class Django(Deploys, Promise, Scene):
     def test_a_stage_is_not_passed_by_a_drop_after_a_locked_migration(self) -> None:
         self.shrink()
         self.deploy(self.LOOP, self.REMOVE)
-        self.assertIn("would lose writes", self.python(*self.UP, code=6, **options(stage=50)))
-        self.assertEqual(self.rows("SELECT count(old) FROM item"), [(300,)])
+        self.python(*self.UP, code=4, **options(stage=50))
+        self.copy("online.db", "written.db")
+        self.both(*self.UP)
+
+        self.rows("UPDATE item SET old = 'edited' WHERE id = 2", "written.db")
+        output = self.python(*self.UP, code=6, DB="written.db")
+        self.assertEqual(self.rows("SELECT old FROM item WHERE id = 2", "written.db"), [("edited",)])
+        self.python("-m", "dotfill", "forget", re.findall(r"dotfill forget (\S+)", output)[-1], "--db=written.db")
+        self.python(*self.UP, DB="written.db")
 
     def test_a_repeatable_loop_ends_under_the_lock_before_a_plain_one(self) -> None:
         self.shrink()

@@ -170,8 +170,11 @@ impl Session<'_> {
 
     /// Whether migrations with this `risk` between them run apart, if [`Self::can_lock`] says no.
     pub(super) fn may_give_up_lock(&self, risk: Risk) -> bool {
-        let is_staged = self.stops_early() && !self.context.flags().ways.prepare;
-        (if is_staged { Obstacle::Stage } else { Obstacle::LongLock }).allows(risk, false)
+        (if self.is_staged() { Obstacle::Stage } else { Obstacle::LongLock }).allows(risk, false)
+    }
+
+    pub(super) fn is_staged(&self) -> bool {
+        self.stops_early() && !self.context.flags().ways.prepare
     }
 
     pub(super) fn is_brief(&self, footprint: &Footprint) -> bool {

@@ -51,6 +51,10 @@ impl Session<'_> {
             return self.direct(Some(cause));
         }
 
+        if member.has_work && self.is_staged() && self.sources.locked().next().is_some() {
+            self.keep_sources(&member)?;
+        }
+
         self.current()?.state = State::Ended;
         self.tracker = member.footprint.tracker.clone();
         self.held.push(member);
@@ -76,19 +80,11 @@ impl Session<'_> {
              application wrote there meanwhile"
         ));
         let can_lock = self.can_lock(&member.name, &cause, &member.footprint, ROWS_PER_MS);
-        if !can_lock && self.may_give_up_lock(self.sources.risk_of(member.usage())) {
-            if self.sources.risk_of(member.usage()) == Risk::Dropped {
-                // The command would end before the removal, and the next would not know of the writes.
-                log::warn!(
-                    "{} has to stop at its stage, which lets the application write",
-                    member.name
-                );
-                self.sources.note_written();
-            }
+        let risk = self.sources.risk_of(member.usage());
+        if !can_lock && self.may_give_up_lock(risk) {
             return None;
         }
-        if self.sources.risk_of(member.usage()) < Risk::Dropped && self.is_brief(&member.footprint)
-        {
+        if risk < Risk::Dropped && self.is_brief(&member.footprint) {
             self.brief.insert(member.name.clone());
         }
         Some(cause)

@@ -25,6 +25,7 @@ pub(crate) enum Obstacle {
     /// [`super::Sources`] then stops a later one before it overwrites a write.
     LongLock,
     /// The same because of `--stage`, which ends the command before the first online one takes effect.
+    /// The next command gets the sources.
     Stage,
 }
 

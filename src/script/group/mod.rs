@@ -18,7 +18,7 @@ pub(crate) use self::apart::Obstacle;
 use self::apart::{has_toml_file, names_replicated_table};
 pub(crate) use self::dependencies::find_groups;
 use self::dependencies::{Rehearsed, find_file_groups, merge, rehearse_file};
-pub(crate) use self::sources::{Loss, Source, Sources};
+pub(crate) use self::sources::{Loss, SavedSource, Source, Sources};
 pub(crate) use self::tracker::Tracker;
 pub(crate) use self::usage::{ColumnName, Columns, Risk, Tables, Usage, worst_risk};
 use crate::compat::Release;

@@ -6,6 +6,7 @@
 use std::sync::OnceLock;
 
 use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
 
 use super::usage::{ColumnName, Columns, Risk, Tables, Usage};
 use crate::db::quote::{ident, list};
@@ -32,6 +33,15 @@ pub(crate) struct Source {
     /// See [`Usage::filled_from`].
     pub filled: Tables,
     since: Since,
+}
+
+/// A [`Source`] for a later command. It has no digest if the application has written it.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct SavedSource {
+    migration: String,
+    table: String,
+    columns: Vec<String>,
+    digest: Option<String>,
 }
 
 /// Why a migration must not run.
@@ -130,6 +140,38 @@ impl Sources {
         for source in self.list.iter_mut().filter(|source| matches!(source.since, Since::Locked)) {
             source.since =
                 source.digest(conn).map_or(Since::Written(String::new()), Since::Watched);
+        }
+    }
+
+    pub fn saved(&self) -> Vec<SavedSource> {
+        let save = |source: &Source| SavedSource {
+            migration: source.migration.clone(),
+            table: source.table.clone(),
+            columns: source.columns.iter().map(|name| name.column.clone()).collect(),
+            digest: if let Since::Watched(digest) = &source.since {
+                Some(digest.hex())
+            } else {
+                None
+            },
+        };
+        self.list.iter().map(save).collect()
+    }
+
+    /// Adds the sources of an earlier command, as written unless their values are the same.
+    pub fn restore(&mut self, conn: &Connection, saved: &[SavedSource]) {
+        for SavedSource { migration, table, columns, digest } in saved {
+            let mut source = Source {
+                migration: migration.clone(),
+                table: table.clone(),
+                columns: columns.iter().map(|column| ColumnName::new(table, column)).collect(),
+                converted: Columns::new(),
+                filled: Tables::new(),
+                since: Since::Written(String::new()),
+            };
+            if let Some(now) = source.digest(conn).ok().filter(|now| Some(now.hex()) == *digest) {
+                source.since = Since::Watched(now);
+            }
+            self.list.push(source);
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::stored::Stored;
 use crate::cli::Failure;
 use crate::cli::adapter::direct::blocked;
+use crate::cli::adapter::member::Member;
 use crate::cli::adapter::protocol::Each;
 use crate::cli::adapter::session::{Session, not_begun};
 use crate::db::{self, Access, Doing, Sql};
@@ -24,6 +25,7 @@ impl Session<'_> {
         for stored in all {
             attempts.wait_for(&stored.id())?;
             if !conn.has("read the framework's history", &stored.recorded_if, [])? {
+                self.sources.restore(&conn, &stored.sources);
                 self.stored_loops.push(stored);
             } else if !has_stop {
                 attempts.forget(&stored.id())?;
@@ -92,6 +94,19 @@ impl Session<'_> {
         Ok(stored)
     }
 
+    /// Lets the command that continues a staged `member` see what was written since the earlier migrations.
+    pub(in crate::cli::adapter) fn keep_sources(&mut self, member: &Member) -> Result<(), Failure> {
+        self.release()?;
+        self.sources.watch(&self.attempts().reader()?);
+        let record = Stored {
+            migration: member.name.clone(),
+            recorded_if: member.request.recorded_if.clone(),
+            sources: self.sources.saved(),
+            ..Stored::default()
+        };
+        record.insert(&db::open(&self.context.db, Access::Write)?)
+    }
+
     /// Makes a stop before a loss last until the user ends it. Returns the message, which says how.
     pub(in crate::cli::adapter) fn keep_stop(&mut self) -> Option<String> {
         let Loss { migration, message } = self.sources.take_loss()?;
@@ -112,6 +127,14 @@ impl Session<'_> {
         let conn = db::open(&self.context.db, Access::Write)?;
         wait.map_or(Ok(()), |wait| conn.busy_timeout(wait)).doing("configure the connection")?;
         stop.insert(&conn)?;
+        // The stop takes their place, so that one `forget` ends it.
+        for staged in self.stored_loops.iter().filter(|one| !one.sources.is_empty()) {
+            conn.run(
+                "record a stop",
+                "DELETE FROM _dotfill_migrations WHERE id = ?1",
+                [staged.id()],
+            )?;
+        }
         self.unsaved_stop = None;
         Ok(())
     }

@@ -1,10 +1,10 @@
 //! What a framework's command records of a migration that is not in the framework's history yet: a
-//! loop, the statements before a forgotten loop, or a stop.
+//! loop, the statements before a forgotten loop, the sources of a staged migration, or a stop.
 //!
 //! # Format (version 3)
 //! A row of `_dotfill_migrations` whose text is [`HEADING`] and a [`Stored`] as JSON. A loop also has
 //! one row of `_dotfill_changes` with the counters; `cursor.rs` defines the tables of that change.
-//! Version 2 differs only in those tables. Version 1 has only loops, and no `query`.
+//! Version 2 has other such tables, and no `sources`. Version 1 has only loops, and no `query`.
 
 use std::path::Path;
 
@@ -19,6 +19,7 @@ use crate::db::{self, Access, DbError, Doing, Sql};
 use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
 use crate::migration::Migration;
 use crate::migration::script::MARKER;
+use crate::script::group::SavedSource;
 
 const HEADING: &str = "-- dotfill each ";
 const VERSIONS: [&str; 3] = ["3: ", "2: ", "1: "];
@@ -38,6 +39,9 @@ pub(in crate::cli::adapter) struct Stored {
     /// Why the migration must not run.
     #[serde(default)]
     pub(super) stop: Option<String>,
+    /// What the earlier migrations of a command have read, before it stopped at a stage of this one.
+    #[serde(default)]
+    pub(super) sources: Vec<SavedSource>,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -67,6 +71,7 @@ impl Stored {
         let Self { migration, table, number, .. } = self;
         let kind = match &self.stop {
             Some(_) => "stop",
+            None if !self.sources.is_empty() => "stage",
             None if table.is_empty() => "before each",
             None => "each",
         };
@@ -139,6 +144,11 @@ impl Stored {
         let forget = self.forget_command(db);
         match &self.stop {
             Some(why) => format!("{why}. Then run `{forget}`, and repeat the command"),
+            None if !self.sources.is_empty() => {
+                format!(
+                    "{migration} has stopped at a stage. Apply it with its framework to continue"
+                )
+            }
             None if !self.is_loop() => format!(
                 "{migration} is unfinished, and its changes before `each` have taken effect. Apply it with \
                  its framework to continue after them; if you have undone them, run `{forget}` first"
