@@ -479,6 +479,13 @@ impl<'a> Pace<'a> {
         }
     }
 
+    /// Starts again with small batches, because the next rows cost something else than the last ones.
+    pub(crate) fn forget_speed(&mut self) {
+        self.politeness.forget_speed();
+        (self.row_bytes, self.last_batch) =
+            (ROW_BYTES_FIRST, Work { rows: 1, bytes: ROW_BYTES_FIRST });
+    }
+
     /// A batch of `rows` rows was not written, because it would have been too large.
     pub(crate) fn was_too_much(&mut self, rows: u64) {
         self.politeness.was_too_much(rows);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::clocks;
 use super::prepare::Prepared;
 use super::read_ahead::ReadAhead;
 use super::verify::Findings;
@@ -83,7 +84,8 @@ pub(super) fn fill_all(
 ) -> Result<Vec<Findings>> {
     let (subjects, mut changes): (Vec<_>, Vec<_>) =
         group.iter().map(|ready| (ready.subject.clone(), ready.change.clone())).unzip();
-    let filled = fill_with_restarts(job, &subjects, &mut changes, ahead);
+    let filled = clocks::write_before_fill(job, &subjects, &changes)
+        .and_then(|subjects| fill_with_restarts(job, &subjects, &mut changes, ahead));
     group.iter_mut().zip(changes).for_each(|(ready, change)| ready.change = change);
     if matches!(filled, Ok(_) | Err(RunError::Stopped(_))) {
         save(job, group, filled.is_ok())?;

@@ -9,6 +9,7 @@
 pub(crate) mod application;
 pub(crate) mod change;
 pub(crate) mod check;
+pub(crate) mod clocks;
 pub(crate) mod drain;
 pub(crate) mod fill;
 pub(crate) mod gone;

@@ -4,7 +4,7 @@ use super::change::Ready;
 use super::drain::drain;
 use super::prepare::Prepared;
 use super::seed::seed;
-use super::{index, tracking};
+use super::{clocks, index, tracking};
 use crate::db::{Splitter, Table};
 use crate::derived::kind::column::Target;
 use crate::derived::kind::rows::Then;
@@ -48,7 +48,11 @@ pub fn take_back(job: &mut DerivedJob<'_>, index: usize, cleared: &mut Cleared) 
                 subject.as_set().map_or(Ok(()), |set| set.update_view(conn, ViewStage::Filling))
             })?;
         }
+        let subject = &clocks::with_clock_pass(subject);
         job.with_schema_retry(subject, |job| clear(job, subject, change, &mut cleared.removed))?;
+        if let Some(column) = subject.as_column() {
+            job.with_schema_retry(subject, |job| clocks::give_back(job, column))?;
+        }
     }
     cleared.kept.extend(remove(job, ready)?);
     Ok(())

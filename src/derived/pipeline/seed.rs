@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::prepare::Prepared;
 use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
 use crate::db::{Splitter, Table};
 use crate::derived::kind::column::seed::Seeder;
 use crate::derived::pipeline::DerivedJob;
@@ -67,15 +68,11 @@ fn seed_clock(
     cr: &CrTable,
     change: &mut ChangeRow,
 ) -> Result<()> {
-    const SLICE_KEYS: i64 = 4000;
     let end = Seeder::clock_end(job.conn(), cr)?;
     job.pace.stage(Stage::Scanning, 0, end.unsigned_abs());
     let (readers, threads) = (Arc::clone(&job.pace.readers), job.threads());
-    let cut: Cut<'_, (i64, i64)> = &|hand_out| {
-        let mut after = -1;
-        while after < end && hand_out((after, after.saturating_add(SLICE_KEYS).min(end))) {
-            after = after.saturating_add(SLICE_KEYS);
-        }
+    let cut: Cut<'_, KeySlice> = &|hand_out| {
+        slices((-1, end)).all(hand_out);
         Ok(())
     };
     // Our triggers note what is written after a slice was read.

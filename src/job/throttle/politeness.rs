@@ -141,6 +141,11 @@ impl Politeness {
         fitting.min(self.ceiling).clamp(floor, self.batch_rows_max)
     }
 
+    /// Forgets how fast the last batches were.
+    pub(crate) fn forget_speed(&mut self) {
+        (self.rate, self.ceiling) = (None, BATCH_ROWS_FIRST);
+    }
+
     /// Takes what a row weighs, as the last batches had it.
     pub fn weighed(&mut self, row_bytes: u64) {
         let light = (BATCH_BYTES_MIN / row_bytes.max(1)).clamp(1, BATCH_ROWS_MIN);

@@ -21,6 +21,7 @@ pub(crate) mod column;
 pub(crate) mod damage;
 pub(crate) mod follow;
 pub(crate) mod functions;
+pub(crate) mod numbers;
 pub(crate) mod publication;
 pub(crate) mod publisher;
 pub(crate) mod record;
@@ -90,6 +91,16 @@ pub struct CrTable {
     pub published: bool,
     /// Whether each site numbers its own versions, as since 0.17.
     pub(crate) has_site_versions: bool,
+    pub(crate) clock_writes: ClockWrites,
+}
+
+/// When the clock rows of a range of derived cells are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClockWrites {
+    /// In the transaction that writes the cells.
+    WithCells,
+    /// In a pass over the clock table.
+    InPass,
 }
 
 impl CrTable {
@@ -120,6 +131,7 @@ impl CrTable {
             alter_stamps: false,
             published: false,
             has_site_versions: false,
+            clock_writes: ClockWrites::WithCells,
         }
     }
 
@@ -141,13 +153,6 @@ impl CrTable {
             format!("(SELECT __crsql_key, {key} AS _dotfill_key FROM {keys}) CROSS JOIN"),
             format!("{own}.{key} = +_dotfill_key AND +_dotfill_key IS +{own}.{key}"),
         ))
-    }
-
-    /// What follows `FROM` to select `__crsql_key` of the integers in a range, those of deleted rows included. Only for
-    /// integer keys.
-    pub(crate) fn integer_keys(&self, table: &Table, range: &Range) -> Option<String> {
-        let (key, keys) = self.keys_within(table, range)?;
-        Some(format!("{keys} AND +{key} = CAST({key} AS INTEGER)"))
     }
 
     /// The column of an integer key, and the rows of the pks table that are within a range.

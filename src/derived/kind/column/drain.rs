@@ -14,7 +14,7 @@ use super::arrival::Found;
 use super::clock::ClockSql;
 use super::owner::{Cell, Claim};
 use super::write::row_failed;
-use crate::db::crdt::crsqlite::Publisher;
+use crate::db::crdt::crsqlite::{ClockWrites, Publisher};
 use crate::db::quote::ident;
 use crate::db::{Datum, DbError, Position, Sql, encoded};
 use crate::derived::kind::Drain;
@@ -115,13 +115,26 @@ impl<'a> Cells<'a> {
                         clock.give_back(conn, key)?;
                     }
                 }
-                (owner, Then::Leave) => drained.null_clocks |= owner == Cell::Inserted,
+                (owner, Then::Leave) => {
+                    drained.null_clocks |= owner == Cell::Inserted;
+                    self.prepare_for_fill(conn, key)?;
+                }
             }
         }
         if let (Some(reship), Then::Derive, true) = (&batch.reship, batch.then, is_ours) {
             reship.add(conn, key)?;
         }
         Ok(())
+    }
+
+    /// Writes the clock row of a cell that is left to a fill, if the pass over the clock table may have missed it.
+    fn prepare_for_fill(&self, conn: &Connection, key: &[Datum]) -> Result<(), DbError> {
+        match self.clock.as_ref().zip(self.target.derived_in()) {
+            Some((clock, cr)) if cr.clock_writes == ClockWrites::InPass => {
+                clock.keep_managed(conn, key)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// No row has the key. In a plain table it may have got another one, as a waiting note tells: until then its claim is

@@ -4,6 +4,7 @@ pub(crate) mod added;
 pub(crate) mod apply;
 mod arrival;
 pub(crate) mod clock;
+pub(crate) mod clock_step;
 pub(crate) mod cost;
 pub(crate) mod deltas;
 pub(crate) mod drain;

@@ -43,7 +43,7 @@ use crate::db::marker::{RULE, RULE_FORMAT};
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{DbError, Sql};
 use crate::job::publication::{has_rule_ended, is_derived_column, record_upgrade};
-use crate::job::state::{ChangeRow, Phase, RULE_TRIGGERS, Strategy, is_noted};
+use crate::job::state::{ChangeRow, Phase, RULE_TRIGGERS, is_noted};
 use crate::job::track::{self, Triggers};
 
 /// The condition that the application makes the write on this replica.
@@ -78,7 +78,7 @@ impl Target {
     /// Returns the rule's triggers. Only a column that is derived in a table of cr-sqlite has any.
     pub(crate) fn rule_triggers(&self, stage: &Stage) -> Triggers {
         let mut triggers = Triggers::new(format!("_dotfill_{}_", self.n));
-        let Some(cr) = self.ruled_table() else { return triggers };
+        let Some(cr) = self.derived_in() else { return triggers };
 
         let rule = Rule { target: self, cr };
         match stage {
@@ -112,7 +112,7 @@ impl Target {
     /// Creates the rule's triggers for the stored state of the change, and drops those of another
     /// state or of an earlier release. The caller holds a write transaction.
     pub(crate) fn install_rule(&self, conn: &Connection) -> Result<(), DbError> {
-        if self.ruled_table().is_none() {
+        if self.derived_in().is_none() {
             return Ok(());
         }
         crate::db::marker::check_triggers(conn)?;
@@ -123,10 +123,6 @@ impl Target {
         let wanted = self.rule_triggers(&stage);
         track::drop_named(conn, surplus(conn, self.n, &wanted)?)?;
         wanted.create(conn)
-    }
-
-    fn ruled_table(&self) -> Option<&CrTable> {
-        self.layout.crsqlite().filter(|_| self.strategy == Strategy::Derive)
     }
 }
 

@@ -220,34 +220,6 @@ impl<'a> FillSql<'a> {
         cr.lower(&self.target.column, &key, &self.managed_rows(filter, &is_empty))
     }
 
-    /// As [`Self::keep_managed`], as a [`Self::first_try`].
-    pub(super) fn add_managed(&self, cr: &CrTable, filter: Filter) -> String {
-        let insert = |key: &str, rows: &str| cr.add_managed(&self.target.column, key, rows);
-        self.first_try(cr, &self.filled_rows(filter), insert)
-    }
-
-    /// Counts the managed cells of the range that are filled.
-    pub(super) fn count_filled(&self, filter: Filter) -> String {
-        format!("SELECT count(*) FROM {}", self.filled_rows(filter))
-    }
-
-    /// As [`Self::add_managed`], for every integer key of the range. It does not read the table.
-    pub(super) fn add_all_managed(&self, cr: &CrTable) -> Option<String> {
-        let keys = cr.integer_keys(&self.target.table, self.range)?;
-        Some(or_fail(&cr.add_managed(&self.target.column, "__crsql_key", &keys)))
-    }
-
-    /// The quickest form of an `insert` of clock rows for `rows`, given the SQL of their key number and their `FROM`
-    /// clause. It stops at a cell that has a clock row, and stops at or omits a row without a key number. What it has
-    /// written until then stays, which spares it a statement journal.
-    fn first_try(&self, cr: &CrTable, rows: &str, insert: impl Fn(&str, &str) -> String) -> String {
-        let table = &self.target.table;
-        or_fail(&match cr.keys_beside(table, self.range) {
-            Some((keys, joined)) => insert("__crsql_key", &format!("{keys} {rows} AND {joined}")),
-            None => insert(&cr.key_of_row(table), rows),
-        })
-    }
-
     fn filled_rows(&self, filter: Filter) -> String {
         let held = format!(" AND NOT ({})", self.target.is_unwritten(&self.target.column_sql()));
         self.managed_rows(filter, &held)
@@ -277,10 +249,16 @@ impl<'a> FillSql<'a> {
                site_id = excluded.site_id, seq = excluded.seq, ts = excluded.ts"
     }
 
-    /// As [`Self::publish`], as a [`Self::first_try`].
+    /// The quickest form of [`Self::publish`]. It stops at a cell that has a clock row, and stops at or omits a row
+    /// without a key number. What it has written until then stays, which spares it a statement journal.
     pub(super) fn publish_new(&self, cr: &CrTable, filter: Filter) -> String {
-        let insert = |key: &str, rows: &str| self.add_records(cr, key, rows);
-        self.first_try(cr, &self.unpublished_rows(filter), insert)
+        let (table, rows) = (&self.target.table, self.unpublished_rows(filter));
+        or_fail(&match cr.keys_beside(table, self.range) {
+            Some((keys, joined)) => {
+                self.add_records(cr, "__crsql_key", &format!("{keys} {rows} AND {joined}"))
+            }
+            None => self.add_records(cr, &cr.key_of_row(table), &rows),
+        })
     }
 
     fn unpublished_rows(&self, filter: Filter) -> String {
@@ -300,8 +278,12 @@ impl<'a> FillSql<'a> {
     }
 }
 
-fn or_fail(insert: &str) -> String {
-    insert.replacen("INSERT", "INSERT OR FAIL", 1)
+/// Lets an `INSERT` or `UPDATE` keep what it has written when it fails. It then needs no statement journal.
+pub(super) fn or_fail(sql: &str) -> String {
+    match sql.split_once(' ') {
+        Some((verb @ ("INSERT" | "UPDATE"), rest)) => format!("{verb} OR FAIL {rest}"),
+        _ => sql.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use super::drain::Cells;
 use super::owner::Filter;
 use super::seed::Seeder;
 use super::sql::FillSql;
-use crate::db::crdt::crsqlite::{CrTable, Publisher};
+use crate::db::crdt::crsqlite::{ClockWrites, CrTable, Publisher};
 use crate::db::feed::PackedRows;
 use crate::db::keys::side_keys;
 use crate::db::quote::list;
@@ -82,7 +82,7 @@ impl Write for Target {
     fn clear(&self, conn: &Connection, range: &Range) -> Result<u64> {
         let (what, sql) = ("empty the cells that dotfill filled", FillSql::new(self, range));
         let cells = range.run(conn, what, &sql.clear())?;
-        if let Some(cr) = self.layout.crsqlite().filter(|_| self.strategy == Strategy::Derive) {
+        if let Some(cr) = self.derived_in().filter(|cr| cr.clock_writes == ClockWrites::WithCells) {
             for statement in sql.give_back(cr) {
                 range.run(conn, what, &statement)?;
             }
@@ -170,42 +170,18 @@ impl Batch<'_> {
             && self.conn.has(what, &cr.without_key(table, range), bounds)?)
     }
 
-    /// Has what was filled stay managed, if clock rows tell of it.
+    /// Has what was filled stay managed, if clock rows tell of it and no pass has written them.
     pub(super) fn keep_managed(&self, range: &Range, filter: Filter) -> Result<(), DbError> {
-        let keeps = |cr: &&CrTable| cr.alter_stamps || self.change.null_clocks;
+        let keeps = |cr: &&CrTable| {
+            cr.clock_writes == ClockWrites::WithCells
+                && (cr.alter_stamps || self.change.null_clocks)
+        };
         let Some(cr) = self.target.layout.crsqlite().filter(keeps) else { return Ok(()) };
-        if !self.change.null_clocks && self.keep_all_managed(cr, range, filter)? {
-            return Ok(());
-        }
         let sql = FillSql::new(self.target, range);
         if self.change.null_clocks {
             self.run(range, &sql.lower_empty(cr, filter), &[])?;
         }
-        let insert = cr.alter_stamps.then(|| sql.add_managed(cr, filter));
-        self.write_clocks(cr, range, (insert, &sql.keep_managed(cr, filter)), &[]).map(drop)
-    }
-
-    /// Adds the clock rows of a range in which every integer is the key of a filled cell, without looking each row up.
-    /// Returns false if the range is another one, or if clock rows are still missing.
-    fn keep_all_managed(
-        &self,
-        cr: &CrTable,
-        range: &Range,
-        filter: Filter,
-    ) -> Result<bool, DbError> {
-        let sql = FillSql::new(self.target, range);
-        let integers = range.integers().map(|(after, through)| through.abs_diff(after));
-        let Some(insert) = sql.add_all_managed(cr).filter(|_| integers == Some(range.rows)) else {
-            return Ok(false);
-        };
-        let (what, bounds) = ("count filled cells", params_from_iter(range.parameters()));
-        if self.conn.value::<u64>(what, &sql.count_filled(filter), bounds)? != range.rows {
-            return Ok(false);
-        }
-        match self.run(range, &insert, &[]) {
-            Err(error) if error.is_row_error() && !self.is_over() => Ok(false),
-            written => Ok(written? == range.rows),
-        }
+        self.write_clocks(cr, range, (None, &sql.keep_managed(cr, filter)), &[]).map(drop)
     }
 
     /// The statements of a batch. One that fails has changed nothing; those before it are undone

@@ -37,8 +37,6 @@ fn statements_over_a_range_seek() {
                     // Without a bound, the keys are walked from their beginning to their end.
                     if range.after.is_some() || !range.is_open() {
                         place.assert_seeks(&sql.publish_new(cr, filter));
-                        place.assert_seeks(&sql.add_managed(cr, filter));
-                        sql.add_all_managed(cr).inspect(|all| place.assert_seeks(all));
                     }
                     place.assert_seeks(&cr.without_key(&place.target.table, range));
                     place.assert_seeks(&cr.create_keys(&place.target.table, range));

@@ -1,0 +1,171 @@
+//! Writes the clock rows of derived columns in a pass of their own, in the order of the clock table.
+//!
+//! That order is the arrival of the keys. If each batch of rows wrote its own clock rows, a table
+//! with another order would cost a page of the clock table for nearly every row.
+//!
+//! # Invariants
+//! - A cell never holds a derived value without its clock row, which `crsql_commit_alter` would
+//!   stamp. So the pass precedes a fill, and follows a rollback.
+//! - A row that is written during or after the pass is noted, and the drain writes its clock row.
+//! - The pass stores no checkpoint. When it is repeated, it writes only what is missing.
+
+use std::sync::Arc;
+
+use rusqlite::params_from_iter;
+
+use super::DerivedJob;
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::numbers::{KeySlice, SLICE_KEYS, slices};
+use crate::db::{Range, Splitter, Sql, Table};
+use crate::derived::kind::Subject;
+use crate::derived::kind::column::Target;
+use crate::derived::kind::column::clock_step::ClockStep;
+use crate::job::Job;
+use crate::job::error::Result;
+use crate::job::monitor::Stage;
+use crate::job::ordered::{Cut, ordered};
+use crate::job::state::ChangeRow;
+
+/// So many clock rows count as one row for `--rows-per-second`.
+const CELLS_PER_ROW: u64 = 8;
+
+/// A key number, and the place of the step that it needs.
+type Cell = (i64, usize);
+
+/// Writes the clock rows that the fill of these changes of one table needs; their ownership must be
+/// seeded. Returns the subjects to fill and drain with, which write no clock rows for a range.
+pub(crate) fn write_before_fill(
+    job: &mut DerivedJob<'_>,
+    subjects: &[Subject],
+    changes: &[ChangeRow],
+) -> Result<Vec<Subject>> {
+    let columns = subjects.iter().zip(changes).filter_map(|(it, at)| Some((it.as_column()?, at)));
+    let steps: Vec<_> = columns.flat_map(|(column, at)| column.steps_before_fill(at)).collect();
+    let cr = subjects.iter().find_map(|subject| subject.as_column()?.derived_in());
+    if let Some(cr) = cr.filter(|_| !steps.is_empty()) {
+        job.with_schema_retry(&subjects[0], |job| {
+            let end = cr.last_number(job.conn())?;
+            let alive = pass(job, cr, &steps, (0, end))?;
+            if cr.alter_stamps && number_keys(job, cr, subjects[0].table(), alive)? {
+                let added = (end, cr.last_number(job.conn())?);
+                pass(job, cr, &steps, added)?;
+            }
+            Ok(())
+        })?;
+    }
+    Ok(subjects.iter().map(with_clock_pass).collect())
+}
+
+/// Returns a copy of `subject` whose ranges leave the clock rows to a pass.
+pub(super) fn with_clock_pass(subject: &Subject) -> Subject {
+    subject.as_column().map_or_else(|| subject.clone(), |it| Box::new(it.with_clock_pass()))
+}
+
+/// Gives back the clock rows of a column whose managed cells were all emptied, and those that were
+/// written for a fill which never reached them.
+pub(super) fn give_back(job: &mut Job<'_>, column: &Target) -> Result<()> {
+    let Some((cr, step)) = column.derived_in().zip(column.step_after_clearing()) else {
+        return Ok(());
+    };
+    let end = cr.last_number(job.conn())?;
+    pass(job, cr, &[step], (0, end)).map(drop)
+}
+
+/// Takes `steps` for these key numbers. Returns how many of them belong to rows that exist.
+fn pass(job: &mut Job<'_>, cr: &CrTable, steps: &[ClockStep], keys: KeySlice) -> Result<u64> {
+    job.pace.stage(Stage::Scanning, 0, keys.1.abs_diff(keys.0));
+    let (readers, threads) = (Arc::clone(&job.pace.readers), job.threads_while_writing());
+    let count = format!("SELECT count(*) FROM {} AND {}", cr.keys_in_slice(), cr.is_alive());
+    let cut: Cut<'_, KeySlice> = &|hand_out| {
+        slices(keys).all(hand_out);
+        Ok(())
+    };
+    let read = |slice: KeySlice| {
+        readers.read(|conn| {
+            let mut cells: Vec<Cell> = Vec::new();
+            for (place, step) in steps.iter().enumerate() {
+                cells.extend(step.find(conn, slice)?.into_iter().map(|key| (key, place)));
+            }
+            cells.sort_unstable();
+            Ok((slice, cells, conn.value::<u64>("count cr-sqlite's keys", &count, slice)?))
+        })
+    };
+
+    job.pace.forget_speed();
+    let alive = std::thread::scope(|scope| {
+        let found = ordered(scope, (threads, 2 * threads), cut, &read)?;
+        job.pace.wal.checkpointer().beside(|| {
+            let (mut batches, mut alive) = (Batches { steps, waiting: Vec::new(), written: 0 }, 0);
+            for read in found {
+                let (slice, cells, count) = read?;
+                batches.waiting.extend(cells);
+                alive += count;
+                batches.write(job, slice.1 == keys.1)?;
+                job.pace.passed(slice.1.abs_diff(slice.0));
+            }
+            Ok(alive)
+        })
+    });
+    job.pace.forget_speed();
+    alive
+}
+
+/// The writer's side of a pass.
+struct Batches<'s> {
+    steps: &'s [ClockStep],
+    waiting: Vec<Cell>,
+    written: u64,
+}
+
+impl Batches<'_> {
+    /// Writes the waiting cells, as far as they fill whole batches or `is_last`.
+    fn write(&mut self, job: &mut Job<'_>, is_last: bool) -> Result<()> {
+        while !(is_last && self.waiting.is_empty()) {
+            let allowed = usize::try_from(job.turn()?).unwrap_or(usize::MAX);
+            if self.waiting.len() < allowed && !is_last {
+                break;
+            }
+            let batch: Vec<Cell> = self.waiting.drain(..allowed.min(self.waiting.len())).collect();
+            let done = job.session.transact(|conn| {
+                for (place, step) in self.steps.iter().enumerate() {
+                    step.write(conn, batch.iter().filter(|it| it.1 == place).map(|it| it.0))?;
+                }
+                Ok(())
+            })?;
+
+            let (cells, charged) = (batch.len() as u64, self.written / CELLS_PER_ROW);
+            self.written += cells;
+            job.pace.after_scan(done, cells, self.written / CELLS_PER_ROW - charged);
+        }
+        Ok(())
+    }
+}
+
+/// Gives a key number to each row that was written without cr-sqlite's triggers, and returns whether
+/// there was one. A large table is searched only if its count of rows differs from the keys `alive`.
+fn number_keys(job: &mut Job<'_>, cr: &CrTable, table: &Table, alive: u64) -> Result<bool> {
+    let (readers, threads) = (Arc::clone(&job.pace.readers), job.threads_beside_writers());
+    let rows = SLICE_KEYS.unsigned_abs();
+    if alive > rows && alive == readers.read_long(|conn| Ok(table.count_rows(conn)?))? {
+        return Ok(false);
+    }
+    let cut: Cut<'_, Range> = &|to| readers.split(Splitter::new(table, rows, None), to).map(drop);
+    let read = |range: Range| {
+        let (what, sql) = ("look for rows without a key number", cr.without_key(table, &range));
+        let has_one = readers
+            .read(|conn| Ok(conn.has(what, &sql, params_from_iter(range.parameters()))?))?;
+        Ok(has_one.then_some(range))
+    };
+    std::thread::scope(|scope| {
+        let mut has_numbered = false;
+        for range in ordered(scope, (threads, 2 * threads), cut, &read)? {
+            job.turn()?;
+            let Some(range) = range? else { continue };
+            let sql = cr.create_keys(table, &range);
+            let done = job.session.transact(|conn| Ok(range.run(conn, "number keys", &sql)?))?;
+            job.pace.after_transaction(done, 0);
+            has_numbered = true;
+        }
+        Ok(has_numbered)
+    })
+}
