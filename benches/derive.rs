@@ -1,4 +1,6 @@
-//! `--derive` on a table of cr-sqlite, from the SQL text to the verified result, by threads.
+//! `--derive` on a table of cr-sqlite, from the SQL text to the verified result, and then `publish`, by threads.
+//!
+//! The second needs the extension: `CRSQLITE=$(tools/crsqlite) cargo bench --bench derive`.
 
 mod common;
 
@@ -6,7 +8,7 @@ use std::path::PathBuf;
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use dotfill::Migration;
-use dotfill::engine::{RunOptions, run};
+use dotfill::engine::{RunOptions, publish, run};
 use dotfill::monitor::Quiet;
 
 fn by_threads(c: &mut Criterion) {
@@ -37,5 +39,37 @@ fn by_threads(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, by_threads);
+fn publishing(c: &mut Criterion) {
+    let sql = format!(
+        "ALTER TABLE machines ADD owner TEXT; UPDATE machines SET owner = {}",
+        common::VALUE
+    );
+    let closed = std::cell::LazyCell::new(|| {
+        let fixture = common::crsqlite();
+        let file = Migration::parse(&sql, "owner.sql".as_ref()).expect("a file");
+        let migration = dotfill::derive(&fixture.db, &file).expect("a translation");
+        let options = RunOptions { close: true, ..RunOptions::default() };
+        common::complete(&fixture.db, &migration, &options);
+        (fixture, migration)
+    });
+    let mut group = c.benchmark_group("publish, by threads");
+    group.sample_size(10).throughput(Throughput::Elements(common::ROWS));
+
+    for threads in common::THREADS {
+        group.bench_function(BenchmarkId::from_parameter(threads), |b| {
+            let (fixture, migration) = &*closed;
+            let mut options = RunOptions::default();
+            options.tuning.threads = threads;
+            options.crsqlite = Some(std::env::var_os("CRSQLITE").expect("CRSQLITE is set").into());
+            let send = |db: PathBuf| {
+                let report = publish(&db, migration, &options, &Quiet).expect("a publication");
+                assert_eq!(report.change_records_written, common::ROWS);
+            };
+            b.iter_batched(|| common::copy(fixture), send, BatchSize::PerIteration);
+        });
+    }
+    group.finish();
+}
+
+criterion_group!(benches, by_threads, publishing);
 criterion_main!(benches);

@@ -48,17 +48,23 @@ fn plan_derived(
     let replicas = context.args.replicas();
     let exact = context.args.plan().is_some_and(|plan| plan.exact);
     let options = PlanOptions { replicas, exact, ..PlanOptions::default() };
-    let (mut plan, records) = plan::plan_with_publication(&context.db, migration, &options)?;
-    let publication = records.map(|records| publish::Estimate::new(records, replicas));
+    let (mut plan, cost) = plan::plan_with_publication(&context.db, migration, &options)?;
+    let publication = cost.map(|cost| publish::Estimate::new(context, cost)).transpose()?;
     if run.user_triggers_skipped {
         plan.changes.iter_mut().for_each(|change| change.triggers.clear());
     }
     let is_fleet = replicas > 1 && plan.changes.iter().any(|change| change.replicated);
     let fleet_reports = is_fleet.then(|| Traffic::estimate(migration, replicas));
-    let about = PlanForFleet { plan: &plan, fleet_reports, publication };
+    let about = PlanForFleet {
+        plan: &plan,
+        bytes_written: plan.bytes_written(),
+        fleet_reports,
+        publication,
+    };
     context.tell(&Ending::done(&plan.migration), &about, || {
         render(&plan)
             + &online_indexes(&plan, run)
+            + &written(&plan)
             + &publication.map(publish::Estimate::render).unwrap_or_default()
             + &fleet_reports.map(traffic).unwrap_or_default()
     })
@@ -69,10 +75,18 @@ fn plan_derived(
 struct PlanForFleet<'p> {
     #[serde(flatten)]
     plan: &'p Plan,
+    bytes_written: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     fleet_reports: Option<Traffic>,
     #[serde(skip_serializing_if = "Option::is_none")]
     publication: Option<publish::Estimate>,
+}
+
+/// What the run writes, if it is part of a fleet's pipeline.
+fn written(plan: &Plan) -> String {
+    let is_shown = plan.changes.iter().any(|change| change.replicated);
+    let line = format!("writes about {} on each replica", units::bytes(plan.bytes_written()));
+    section("`dotfill run`:", is_shown.then_some(line).as_slice())
 }
 
 /// What controlling the migration with `dotfill fleet` adds to its cost.

@@ -8,8 +8,8 @@ use super::{Context, Failure, output, units};
 use crate::api::engine::{self, PublishReport};
 use crate::api::inspect::doctor::shell::word;
 use crate::db::DbError;
-use crate::db::crdt::crsqlite::record::Records;
 use crate::db::crdt::{environment, reader};
+use crate::derived::plan::{PublicationCost, bytes_written, wire_bytes};
 use crate::job::known::check_same;
 use crate::job::publication::{self, Unfinished, derived_columns};
 use crate::job::state::{MigrationRow, Phase};
@@ -77,7 +77,7 @@ pub(super) fn can_publish(context: &Context, id: &str) -> bool {
 /// Returns the warning for forgetting a migration in the middle of its publication. `forget` itself
 /// reports a database that cannot be read.
 pub(super) fn warning_before_forget(context: &Context, id: &str) -> Option<String> {
-    let unfinished = reader(&context.db).and_then(|conn| Unfinished::find(&conn, id)).ok()??;
+    let unfinished = reader(&context.db).and_then(|conn| Unfinished::search(&conn, id)).ok()??;
     Some(format!(
         "{unfinished}; nothing protects users' writes or the sources on this replica now, \
          until you run the file again"
@@ -122,15 +122,22 @@ pub(super) struct Estimate {
     wire_bytes_per_replica: u64,
     /// The sum over all replicas but the publisher.
     wire_bytes: u64,
+    /// What the publisher writes to its database and its WAL.
+    bytes_written: u64,
 }
 
 impl Estimate {
-    pub fn new(records: Records, replicas: u64) -> Self {
-        Self {
-            change_records: records.count,
-            wire_bytes_per_replica: records.bytes,
-            wire_bytes: records.bytes.saturating_mul(replicas.saturating_sub(1)),
-        }
+    pub fn new(context: &Context, cost: PublicationCost) -> Result<Self, DbError> {
+        let is_relayed = environment(&reader(&context.db)?)?.corrosion;
+        let sent = |replicas| wire_bytes(cost.records.bytes, replicas, is_relayed);
+        let replicas = context.args.replicas();
+        let receivers = replicas.saturating_sub(1).max(1);
+        Ok(Self {
+            change_records: cost.records.count,
+            wire_bytes_per_replica: sent(receivers + 1) / receivers,
+            wire_bytes: sent(replicas),
+            bytes_written: bytes_written(cost.wal_bytes),
+        })
     }
 
     pub fn render(self) -> String {
@@ -143,7 +150,8 @@ impl Estimate {
             units::count(self.change_records),
             units::bytes(self.wire_bytes_per_replica),
         );
-        output::section("`dotfill publish`, which is optional after `close`:", &[line])
+        let written = format!("writes about {} on the publisher", units::bytes(self.bytes_written));
+        output::section("`dotfill publish`, which is optional after `close`:", &[line, written])
     }
 }
 
@@ -157,11 +165,17 @@ pub(super) fn plan_closed(
     let conn = reader(&context.db)?;
     let row = MigrationRow::read(&conn, id)?.filter(|row| row.phase == Phase::Closed);
     let Some(row) = row.filter(|_| !context.flags().dry_run) else { return Ok(None) };
-    let Some(survey) = publication::survey(&conn, id)? else { return Ok(None) };
+    let columns = publication::closed_columns(&conn, id)?;
+    if columns.is_empty() {
+        return Ok(None);
+    }
 
     check_same(&row, migration)?;
-    let replicas = context.args.replicas();
-    let estimate = Estimate::new(survey.pending, replicas);
+    let mut cost = PublicationCost::default();
+    for column in &columns {
+        cost += PublicationCost::of_closed(&conn, column)?;
+    }
+    let (replicas, estimate) = (context.args.replicas(), Estimate::new(context, cost)?);
     let database = context.db.display().to_string();
     let about = json!({ "database": database, "replicas": replicas, "publication": estimate });
     let text = || format!("{id} on {database}: closed\n{}", estimate.render());

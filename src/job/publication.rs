@@ -110,7 +110,8 @@ pub(crate) fn survey(conn: &Connection, id: &str) -> Result<Option<Survey>, DbEr
     Ok(all)
 }
 
-fn closed_columns(conn: &Connection, id: &str) -> Result<Vec<Publication>, DbError> {
+/// Returns the [`columns`] of a migration that is closed and can be published.
+pub(crate) fn closed_columns(conn: &Connection, id: &str) -> Result<Vec<Publication>, DbError> {
     let can_publish =
         environment(conn)?.site_versions && Phase::of(conn, id)? == Some(Phase::Closed);
     if can_publish { columns(conn, id) } else { Ok(Vec::new()) }
@@ -134,6 +135,15 @@ impl Unfinished {
         }
         let survey = if is_suspected { survey(conn, id)? } else { None };
         Ok(survey.as_ref().and_then(Self::of))
+    }
+
+    /// As [`Self::find`], but always reads every row. It also finds a publication whose first
+    /// records are old, and rows that have arrived without their value after its end.
+    #[cfg(feature = "cli")]
+    pub fn search(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
+        let Some(survey) = survey(conn, id)? else { return Ok(None) };
+        let has_begun = survey.published > 0 || has_begun(conn, id)?;
+        Ok(Self::of(&survey).filter(|_| has_begun))
     }
 
     pub fn of(survey: &Survey) -> Option<Self> {

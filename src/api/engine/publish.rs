@@ -14,8 +14,10 @@ use serde::Serialize;
 
 use self::route::Route;
 use self::scan::{Pending, find_pending};
+use crate::db::Sql;
 use crate::db::cluster::Milestone;
-use crate::db::crdt::crsqlite::publication::{Publication, Survey};
+use crate::db::crdt::crsqlite::numbers::json_array;
+use crate::db::crdt::crsqlite::publication::{CellSet, Publication, Survey};
 use crate::db::crdt::crsqlite::record::Records;
 use crate::derived::commands::others;
 use crate::derived::pipeline::rule;
@@ -147,9 +149,11 @@ struct Publisher<'p, 'a> {
 impl Publisher<'_, '_> {
     fn run(&mut self, columns: &[Publication]) -> Result<()> {
         rule::restore_for(self.job)?;
+        let mut sent: Vec<CellSet> = columns.iter().map(|_| CellSet::default()).collect();
         for pass in 0..PASSES_MAX {
             let data_version = self.job.session.data_version()?;
-            let pending = self.scan(columns)?;
+            let schema_version = self.job.conn().setting("schema_version")?;
+            let pending = self.scan(columns, &sent)?;
             if self.survey.pending.count == 0 {
                 return self.finish();
             }
@@ -158,9 +162,13 @@ impl Publisher<'_, '_> {
             }
 
             self.job.pace.stage(Stage::Exporting, self.sent.count, self.total);
-            for (column, pending) in columns.iter().zip(pending) {
-                self.send(column, pending)?;
-            }
+            self.job.pace.wal.checkpointer().beside(|| {
+                for ((column, pending), sent) in columns.iter().zip(&pending).zip(&mut sent) {
+                    self.send(column, pending, schema_version)?;
+                    sent.extend(pending.cells.iter());
+                }
+                Ok(())
+            })?;
             // Unless somebody else has written meanwhile, the scan still describes the other cells.
             let is_unchanged = self.job.session.data_version()? == data_version;
             if is_unchanged && self.sent.count == self.total && self.survey.weak == 0 {
@@ -176,8 +184,8 @@ impl Publisher<'_, '_> {
         })
     }
 
-    fn scan(&mut self, columns: &[Publication]) -> Result<Vec<Pending>> {
-        let pending = columns.iter().map(|column| find_pending(self.job, column));
+    fn scan(&mut self, columns: &[Publication], sent: &[CellSet]) -> Result<Vec<Pending>> {
+        let pending = columns.iter().zip(sent).map(|(it, sent)| find_pending(self.job, it, sent));
         let pending = pending.collect::<Result<Vec<_>>>()?;
         self.survey = Survey::default();
         for column in &pending {
@@ -238,7 +246,7 @@ impl Publisher<'_, '_> {
 
     /// Publishes the pending cells of one column. Rows that get their key number now are left to
     /// the next pass.
-    fn send(&mut self, column: &Publication, mut pending: Pending) -> Result<()> {
+    fn send(&mut self, column: &Publication, pending: &Pending, schema_version: i64) -> Result<()> {
         for range in &pending.unnumbered {
             let sql = column.cr.create_keys(&column.table, range);
             self.job.turn()?;
@@ -246,9 +254,13 @@ impl Publisher<'_, '_> {
         }
 
         let mut left = pending.survey.pending;
-        while !pending.keys.is_empty() {
-            let keys = pending.keys.take_lowest(self.route.wait_for_turn(self.job)?);
-            let done = self.route.execute(self.job, &column.statement(&keys))?;
+        let mut cells = pending.cells.iter().map(|cell| cell.0).peekable();
+        while cells.peek().is_some() {
+            let allowed =
+                usize::try_from(self.route.wait_for_turn(self.job)?).unwrap_or(usize::MAX);
+            let batch: Vec<i64> = cells.by_ref().take(allowed).collect();
+            let rows = batch.len() as u64;
+            let done = self.route.publish(self.job, column, &json_array(batch), schema_version)?;
             // A cell that a user has just written gets no record.
             let count = done.value.min(left.count);
             let bytes = left.bytes.saturating_mul(count) / left.count.max(1);
@@ -256,7 +268,7 @@ impl Publisher<'_, '_> {
             self.sent += Records { count, bytes };
 
             let pace = &mut self.job.pace;
-            pace.after_batch(done, keys.len() as u64, bytes);
+            pace.after_batch(done, rows, bytes);
             pace.passed(count);
             pace.end_after_stage(self.sent.count, self.total);
         }

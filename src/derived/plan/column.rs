@@ -6,6 +6,7 @@ use rusqlite::Connection;
 use super::cells::scaled;
 use super::cost::{Scale, Trial};
 use super::estimate::{BATCH_ROWS, free_bytes};
+use super::publication::PublicationCost;
 use super::scratch::{Scratch, copy_rows};
 use super::{Cells, ChangePlan, Cost, PlanOptions, Way, advice, preview};
 use crate::db::crdt::Layout;
@@ -16,7 +17,7 @@ use crate::db::quote::shown;
 use crate::db::{Doing, Splitter, used_bytes};
 use crate::derived::kind::Write;
 use crate::derived::kind::column::Target;
-use crate::derived::kind::column::notes::{note_schema, refused_schema};
+use crate::derived::kind::column::notes::{note_indexes, note_schema, refused_schema};
 use crate::derived::kind::column::resolve::Resolved;
 use crate::derived::kind::column::rule::Stage;
 use crate::derived::kind::column::seed::Seeder;
@@ -32,10 +33,10 @@ pub(super) fn plan_column(
     change: &ColumnChange,
     resolved: Resolved,
     options: &PlanOptions,
-) -> Result<(ChangePlan, Option<Records>)> {
+) -> Result<(ChangePlan, Option<PublicationCost>)> {
     let (target, column_exists) = (&resolved.target, resolved.column_exists);
     let rows = target.table.count_rows(conn)?;
-    let sample = Sample::take(conn, migration, &resolved, rows, options.sample_rows_max)?;
+    let sample = Sample::take(conn, migration, &resolved, rows, options)?;
     let replicated = matches!(target.layout, Layout::CrSqlite(_));
     let mut trials = [Trial::default(), Trial::default(), Trial::default()];
     if !sample.is_generated {
@@ -62,6 +63,7 @@ pub(super) fn plan_column(
         records: cells.with_value,
         replicated,
         replicas: options.replicas.max(1),
+        is_relayed: resolved.environment.corrosion,
         state_bytes: sample.state_bytes + scaled(sample.seed_bytes, rows, sample.rows),
         free_bytes: free_bytes(conn)?,
         accumulates: false,
@@ -96,12 +98,8 @@ pub(super) fn plan_column(
     } else {
         preview::examples(&sample.scratch.conn, target)?
     };
-    let can_publish =
-        replicated && target.strategy == Strategy::Derive && resolved.environment.site_versions;
-    let publication = can_publish.then(|| Records {
-        count: scaled(derive.unpublished.count, rows, sample.rows),
-        bytes: scaled(derive.unpublished.bytes, rows, sample.rows),
-    });
+    let can_publish = target.derived_in().is_some() && resolved.environment.site_versions;
+    let publication = can_publish.then(|| derive.publication.of_sample(sample.rows, rows));
     let plan = ChangePlan {
         examples,
         table: target.table.name.clone(),
@@ -142,6 +140,7 @@ struct Sample {
     state_bytes: u64,
     /// Bytes that noting the cells of users took in the sample.
     seed_bytes: u64,
+    records_per_transaction: u64,
 }
 
 impl Sample {
@@ -150,7 +149,7 @@ impl Sample {
         migration: &str,
         resolved: &Resolved,
         of: u64,
-        most: u64,
+        options: &PlanOptions,
     ) -> Result<Self> {
         let Resolved { target, column_exists, .. } = resolved;
         let (what, table) = ("prepare the plan's sample", &target.table);
@@ -163,7 +162,7 @@ impl Sample {
             tables.extend(its.into_iter().chain(sites.map(str::to_owned)));
         }
         scratch.imitate(conn, &tables)?;
-        let rows = scratch.sample(conn, (table, cr), of, most)?;
+        let rows = scratch.sample(conn, (table, cr), of, options.sample_rows_max)?;
         let own = &scratch.conn;
         if let Some(CrTable { clock, .. }) = cr {
             let has_versions = resolved.environment.site_versions;
@@ -230,6 +229,7 @@ impl Sample {
             cells,
             state_bytes,
             seed_bytes,
+            records_per_transaction: options.records_per_transaction,
         })
     }
 
@@ -237,11 +237,17 @@ impl Sample {
     fn fill(&self, target: &Target, rows: u64) -> Result<Trial> {
         let mut copy = self.scratch.copy("trial")?;
         let [strict, skipping] =
-            [false, true].map(|skip_errors| Target { skip_errors, ..target.clone() });
+            [false, true].map(|skip_errors| Target { skip_errors, ..target.with_clock_pass() });
         copy.conn.execute_batch(&refused_schema(&skipping)).doing("prepare the plan's sample")?;
+        if self.change.null_clocks {
+            copy.conn.execute_batch(&note_indexes(target)).doing("prepare the plan's sample")?;
+        }
         let is_published = target.strategy == Strategy::Replicate;
         let first = if is_published { Some(self.publisher(&copy.conn, rows)?) } else { None };
         let ((written, failure), measured) = copy.measure(|conn| {
+            for step in target.steps_before_fill(&self.change) {
+                step.write(conn, step.find(conn, (i64::MIN, i64::MAX))?)?;
+            }
             let (mut written, mut failure) = (0, None);
             let mut splitter = Splitter::new(&target.table, rows.min(self.rows.max(1)), None);
             while let Some(range) = splitter.next_range(conn)? {
@@ -282,12 +288,13 @@ impl Sample {
             )?,
             None => Records::default(),
         };
-        let unpublished = if target.layout.is_plain() || is_published {
-            Records::default()
+        let publication = if target.derived_in().is_some() {
+            let column = Publication::new(target.table.clone(), &target.column);
+            PublicationCost::measure(&mut copy, &column, self.records_per_transaction)?
         } else {
-            Publication::new(target.table.clone(), &target.column).survey(&copy.conn)?.pending
+            PublicationCost::default()
         };
-        Ok(Trial { measured, written, records, unpublished, failure })
+        Ok(Trial { measured, written, records, publication, failure })
     }
 
     /// Makes the publisher, at a version as large as the middle of the whole job's.

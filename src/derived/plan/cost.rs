@@ -4,14 +4,15 @@
 //! Change records, disk bytes and wire bytes are sums over all replicas; WAL bytes and seconds are
 //! those of one. Disk bytes are what database files grow by, beyond their free pages and after
 //! checkpoints. Wire bytes are the payload of change records (`crdt/crsqlite/record.rs`) times the replicas
-//! that have yet to receive each, or for `derive` one digest per replica that is compared with the
-//! first. Seconds are those of the sample, times the rows: other machines, cold files and a busy
+//! that have yet to receive each, with Corrosion's relays ([`wire_bytes`]), or for `derive` one digest per replica that is
+//! compared with the first. Seconds are those of the sample, times the rows: other machines, cold files and a busy
 //! application take longer.
 
 use serde::Serialize;
 
 use super::Estimate;
 use super::cells::scaled;
+use super::publication::PublicationCost;
 use super::scratch::Measured;
 use crate::db::crdt::crsqlite::record::Records;
 use crate::job::state::Strategy;
@@ -23,6 +24,26 @@ pub const DIGEST_BYTES_MAX: u64 = 16 << 10;
 /// cr-sqlite's own triggers take 1.9 times as long as writing the same rows directly: 0.21 M rows
 /// per second against 0.39 M, at 1 M rows of 115 B.
 const TRIGGER_SLOWDOWN: f64 = 1.9;
+
+/// The bytes of IP packets for 100 bytes of records, each time that a Corrosion agent sends them. Three
+/// agents sent 489 bytes for a record of 101.5 bytes, which each of two received twice.
+const PACKET_PERCENT: u64 = 120;
+/// The most copies of a record that an agent is taken to receive. Larger fleets were not measured.
+const COPIES_MAX: u64 = 19;
+
+/// The bytes that travel when one of `replicas` sends records of `payload` bytes to all others. If
+/// they are `relayed`, as by Corrosion, each receiver gets a copy from every other agent.
+pub(crate) fn wire_bytes(payload: u64, replicas: u64, is_relayed: bool) -> u64 {
+    let receivers = replicas.saturating_sub(1);
+    let percent = if is_relayed { PACKET_PERCENT * receivers.min(COPIES_MAX) } else { 100 };
+    scaled(payload.saturating_mul(receivers), percent, 100)
+}
+
+/// What a job writes in all that adds so much to the WAL: a checkpoint writes each page again.
+#[cfg(feature = "cli")]
+pub(crate) const fn bytes_written(wal_bytes: u64) -> u64 {
+    wal_bytes.saturating_mul(2)
+}
 
 words! {
     /// A way to give a column its values.
@@ -96,8 +117,8 @@ pub(super) struct Trial {
     pub written: u64,
     /// The change records that belong to them.
     pub records: Records,
-    /// The records that `publish` would write afterwards.
-    pub unpublished: Records,
+    /// What `publish` would cost afterwards.
+    pub publication: PublicationCost,
     /// What the first row said whose expression or constraint failed.
     pub failure: Option<String>,
 }
@@ -111,6 +132,8 @@ pub(super) struct Scale {
     pub records: Estimate,
     pub replicated: bool,
     pub replicas: u64,
+    /// Whether Corrosion carries the records.
+    pub is_relayed: bool,
     /// Bytes of our own tables.
     pub state_bytes: u64,
     /// Bytes of the file's free pages, which are used before it grows.
@@ -134,7 +157,7 @@ impl Scale {
         let senders = if self.replicated && ships { senders } else { 0 };
         let record_bytes = scaled(trial.records.bytes, self.records.about, trial.records.count);
         let digests = if self.replicated && way == Way::Derive { DIGEST_BYTES_MAX } else { 0 };
-        let sent = record_bytes.saturating_mul(senders).saturating_add(digests);
+        let sent = wire_bytes(record_bytes.saturating_mul(senders), self.replicas, self.is_relayed);
         let slowdown = if !is_ours && self.replicated { TRIGGER_SLOWDOWN } else { 1.0 };
         Cost {
             way,
@@ -144,7 +167,7 @@ impl Scale {
             change_records_max: self.records.max.saturating_mul(senders),
             disk_bytes: file_bytes.saturating_mul(self.replicas),
             file_bytes,
-            wire_bytes: sent.saturating_mul(self.replicas - 1),
+            wire_bytes: sent.saturating_add(wire_bytes(digests, self.replicas, false)),
             wal_bytes,
             wal_peak_bytes: if is_ours {
                 wal_bytes.min(Tuning::default().wal_bytes_max)

@@ -7,9 +7,9 @@ use serde::Serialize;
 
 use super::column::plan_column;
 use super::index::plan_index;
+use super::publication::PublicationCost;
 use super::set::plan_set;
 use super::{Cells, Cost, Example, IndexPlan, SetPlan, application};
-use crate::db::crdt::crsqlite::record::Records;
 use crate::db::crdt::reader;
 use crate::db::{DbError, Sql};
 use crate::derived::kind::column::resolve::resolve_column;
@@ -126,6 +126,16 @@ impl Plan {
         let indexes = self.indexes.iter().map(|index| index.cost.file_bytes);
         chosen.chain(indexes).fold(0, u64::saturating_add)
     }
+
+    /// Bytes that the run will write to the WAL, the database and temporary files, without a writer beside it.
+    #[cfg(feature = "cli")]
+    pub(crate) fn bytes_written(&self) -> u64 {
+        use super::cost::bytes_written;
+        let chosen = self.changes.iter().filter_map(ChangePlan::chosen);
+        let indexes =
+            self.indexes.iter().map(|it| bytes_written(it.cost.wal_bytes) + it.cost.temp_bytes);
+        chosen.map(|cost| bytes_written(cost.wal_bytes)).chain(indexes).fold(0, u64::saturating_add)
+    }
 }
 
 /// Bytes by which the file at `path` will grow when `migration` runs; the WAL comes on top.
@@ -138,12 +148,12 @@ pub fn plan(path: &Path, migration: &Migration, options: &PlanOptions) -> Result
     Ok(plan_with_publication(path, migration, options)?.0)
 }
 
-/// As [`plan`], with the records that `publish` would write afterwards, if it applies.
+/// As [`plan`], with what `publish` would cost afterwards, if it applies.
 pub(crate) fn plan_with_publication(
     path: &Path,
     migration: &Migration,
     options: &PlanOptions,
-) -> Result<(Plan, Option<Records>)> {
+) -> Result<(Plan, Option<PublicationCost>)> {
     crate::db::unlocked::repeat_if_changed(path, || plan_once(path, migration, options))
 }
 
@@ -151,8 +161,8 @@ fn plan_once(
     path: &Path,
     migration: &Migration,
     options: &PlanOptions,
-) -> Result<(Plan, Option<Records>)> {
-    let mut publication: Option<Records> = None;
+) -> Result<(Plan, Option<PublicationCost>)> {
+    let mut publication: Option<PublicationCost> = None;
     let mut conn = reader(path)?;
     let (mut changes, mut indexes) = (Vec::new(), Vec::new());
     for (n, change) in migration.changes.iter().enumerate() {
@@ -161,10 +171,10 @@ fn plan_once(
                 let resolved = resolve_column(&mut conn, At(migration, n), change, Origin::Rows)?
                     .before_others();
                 let id = migration.id.as_str();
-                let (column, records) = plan_column(&conn, id, change, resolved, options)?;
+                let (column, cost) = plan_column(&conn, id, change, resolved, options)?;
                 changes.push(column);
-                if let Some(records) = records {
-                    *publication.get_or_insert_default() += records;
+                if let Some(cost) = cost {
+                    *publication.get_or_insert_default() += cost;
                 }
             }
             Change::OrSet(change) => {

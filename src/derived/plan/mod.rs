@@ -9,6 +9,7 @@ mod cost;
 mod estimate;
 mod index;
 mod preview;
+mod publication;
 mod schema;
 mod schema_of_sql;
 mod scratch;
@@ -17,11 +18,15 @@ mod set;
 pub use crate::derived::kind::column::triggers::UserTrigger;
 pub use cells::{Cells, Estimate};
 pub use cost::{Cost, DIGEST_BYTES_MAX, Way};
-#[cfg(feature = "cli")]
-pub(crate) use estimate::plan_with_publication;
 pub use estimate::{ChangePlan, Plan, PlanOptions, plan, predicted_growth};
 pub(crate) use index::rough_build_cost;
 pub use index::{BuildCost, IndexPlan, build_cost};
 pub use preview::Example;
 pub use schema::{SchemaStatement, schema};
 pub use set::SetPlan;
+#[cfg(feature = "cli")]
+pub(crate) use {
+    cost::{bytes_written, wire_bytes},
+    estimate::plan_with_publication,
+    publication::PublicationCost,
+};

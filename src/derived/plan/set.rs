@@ -19,6 +19,7 @@ use super::estimate::free_bytes;
 use super::scratch::{Scratch, stretches};
 use super::{Cells, ChangePlan, Cost, Estimate, PlanOptions, Way};
 use crate::db::crdt::crsqlite::record::{FIXED_BYTES, Records, packed_bytes};
+use crate::db::crdt::environment;
 use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, used_bytes};
 use crate::derived::kind::Kind;
@@ -103,6 +104,7 @@ pub(super) fn plan_set(
         records: to_write,
         replicated,
         replicas: options.replicas.max(1),
+        is_relayed: environment(conn)?.corrosion,
         state_bytes,
         free_bytes: free_bytes(conn)?,
         accumulates: true,

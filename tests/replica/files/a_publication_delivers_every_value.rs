@@ -129,6 +129,58 @@ fn an_unfinished_one_is_visible_until_any_replica_has_completed_it() {
 }
 
 #[test]
+fn an_unfinished_one_is_visible_wherever_its_values_lie() {
+    let scene = Scene::new(2, 8300, &OWNER.replace("|| n", "|| n WHERE n > 8290"));
+    scene.close_everywhere();
+    let half = ["--stage", "50", "--records-per-transaction", "1"];
+    scene.with_extension("publish", 0, &half).expect_code(4);
+    let receiver = scene.replica(1);
+    Records::of(&scene.replica(0)).of_column("owner").for_each(|record| apply(&receiver, record));
+
+    let status = scene.command("status", 1, &[]).expect_code(0).json;
+    assert_eq!(status["migrations"][0]["unfinished_publication"]["rows_left"], 5);
+    scene.command("forget", 1, &[]).expect_code(0).expect_words(&["unfinished"]);
+}
+
+#[test]
+fn forget_warns_of_a_row_that_has_come_without_its_value_after_the_end() {
+    let scene = Scene::new(2, 2, OWNER);
+    scene.derive_everywhere();
+    scene.on(1, "INSERT INTO t (id, n) VALUES (3, 3)");
+    scene.close_everywhere();
+    scene.with_extension("publish", 0, &[]).expect_complete();
+    scene.replicate();
+    scene.command("forget", 0, &[]).expect_code(0).expect_words(&["lacks 1 of the values"]);
+}
+
+#[test]
+fn a_batch_sends_nothing_for_cells_that_have_changed_since_the_survey() {
+    let scene = Scene::new(2, 8, &OWNER.replace("|| n", "|| id"));
+    scene.close_everywhere();
+    scene.on(1, "DELETE FROM t WHERE id = 8; INSERT INTO t VALUES (8, 'new', 8, 'bob')");
+
+    let until_written = "SELECT count(*) = 8 AND EXISTS (SELECT 1 FROM t__crsql_clock \
+                         WHERE col_name = 'owner' AND db_version > 0) FROM t";
+    let library = extension().to_str().unwrap();
+    let flags = ["--crsqlite", library, "--rows-per-second", "2", "--pause-when", until_written];
+    let running = scene.start("publish", 0, &flags);
+    eventually("the first record", || scene.replica(0).count(RECORDS) > 0);
+    let publisher = scene.replica(0);
+    publisher.run("BEGIN IMMEDIATE", []);
+    publisher.run("UPDATE t SET owner = NULL WHERE id = 5", []);
+    publisher.run("DELETE FROM t WHERE id = 6", []);
+    publisher.run("REPLACE INTO t (id, n) VALUES (7, 7)", []);
+    let records = Records::of(&scene.replica(1));
+    records.of_column("config").for_each(|record| apply(&publisher, record));
+    publisher.run("COMMIT", []);
+    running.end().expect_code(2).expect_words(&["row (8)"]);
+
+    records.changes.iter().for_each(|record| apply(&publisher, record));
+    scene.replicate();
+    scene.assert_everywhere(OWNERS, "'o1' 'o2' 'o3' 'o4' NULL NULL 'bob'");
+}
+
+#[test]
 fn a_joining_replica_that_has_run_the_file_keeps_its_users_writes() {
     join_during_a_publication(&["--derive"]);
     join_during_a_publication(&["--derive", "--close"]);

@@ -24,7 +24,9 @@ fn as_plan_says_and_once_although_it_is_killed_and_continued_elsewhere() {
     assert!(told.find("dotfill publish").is_some_and(|at| Some(at) < told.find("dotfill forget")));
     scene.command("close", 1, &[]).expect_complete();
     let counted = scene.command("plan", 0, &["--replicas", "3"]).expect_code(0).json;
-    assert_eq!(estimate["publication"], counted["publication"]);
+    for key in ["change_records", "wire_bytes", "wire_bytes_per_replica"] {
+        assert_eq!(estimate["publication"][key], counted["publication"][key]);
+    }
     assert_eq!(counted["publication"]["change_records"], 9_999, "row 5 derives NULL");
 
     let library = extension().to_str().unwrap();

@@ -4,6 +4,7 @@ mod a_file_is_derived;
 mod a_file_says_that_it_is_derived;
 mod a_finished_migration_fails_no_statement;
 mod a_publication_delivers_every_value;
+mod clock_rows_are_written_in_order;
 mod derived_values_are_published;
 mod half_a_row_waits;
 mod later_versions_are_refused;

@@ -2,9 +2,11 @@
 
 use std::time::Instant;
 
-use crate::db::Doing;
 use crate::db::cluster::{Agent, agent_of};
+use crate::db::crdt::crsqlite::publication::{Publication, Recheck};
 use crate::db::crdt::environment;
+use crate::db::quote::text;
+use crate::db::{Doing, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::session::Committed;
 use crate::job::state::lease::Fence;
@@ -31,6 +33,8 @@ impl Route {
             let problem = "its records are written by cr-sqlite's extension";
             return Err(RunError::refused(id, problem, "name that with --crsqlite PATH"));
         }
+        // Each batch has a statement journal, which would otherwise spill into a file.
+        job.conn.execute_batch("PRAGMA temp_store = MEMORY").doing("configure the connection")?;
         Ok(Self::Extension)
     }
 
@@ -45,13 +49,26 @@ impl Route {
         Ok(rows.min(job.pace.tuning().records_per_transaction).max(1))
     }
 
-    /// Executes one statement in a transaction of its own. Its value is the number of changed rows.
-    pub fn execute(&self, job: &mut Job<'_>, sql: &str) -> Result<Committed<u64>> {
+    /// Publishes a JSON array of `cells` in a transaction of its own, whose value is the number of
+    /// records. They were surveyed at this `schema_version`.
+    pub fn publish(
+        &self,
+        job: &mut Job<'_>,
+        column: &Publication,
+        cells: &str,
+        schema_version: i64,
+    ) -> Result<Committed<u64>> {
         let agent = match self {
             Self::Agent(agent) => agent,
             Self::Extension => {
                 return job.session.transact_again(|conn| {
-                    Ok(conn.execute(sql, []).doing("publish derived values")? as u64)
+                    let is_altered = conn.setting::<i64>("schema_version")? != schema_version;
+                    let recheck = if is_altered { Recheck::Rows } else { Recheck::ClockFirst };
+                    Ok(conn.run(
+                        "publish derived values",
+                        &column.statement("?1", recheck),
+                        [cells],
+                    )?)
                 });
             }
         };
@@ -61,7 +78,7 @@ impl Route {
             return Err(RunError::Replaced);
         }
         let began = Instant::now();
-        let value = agent.execute_counting(&[sql.to_owned()])?;
+        let value = agent.execute_counting(&[column.statement(&text(cells), Recheck::Rows)])?;
         Ok(Committed {
             value,
             hold: began.elapsed(),

@@ -2,7 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::db::crdt::crsqlite::publication::{KeySet, Publication, RANGE_ROWS, Survey};
+use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
+use crate::db::crdt::crsqlite::publication::{
+    CellSet, PendingCell, Publication, RANGE_ROWS, Survey,
+};
 use crate::db::{Range, Splitter};
 use crate::job::Job;
 use crate::job::error::{Result, RunError, Stop};
@@ -12,30 +15,51 @@ use crate::job::ordered::{Cut, ordered};
 #[derive(Default)]
 pub(super) struct Pending {
     pub survey: Survey,
-    pub keys: KeySet,
+    pub cells: CellSet,
     /// The ranges with a value whose row has no key number yet.
     pub unnumbered: Vec<Range>,
 }
 
-/// Reads every row of one column once.
-pub(super) fn find_pending(job: &Job<'_>, column: &Publication) -> Result<Pending> {
-    let readers = &*job.pace.readers;
+/// A survey of some rows with its pending cells, and their range if they were read by one.
+type Found = ((Survey, Vec<Option<PendingCell>>), Option<Range>);
+
+/// Surveys one column, of which this job has `sent` some cells. If those are most of the table, it
+/// reads only the other rows.
+pub(super) fn find_pending(job: &Job<'_>, column: &Publication, sent: &CellSet) -> Result<Pending> {
+    let (readers, last) = (&*job.pace.readers, column.cr.last_number(job.conn())?);
+    if sent.count() > last.unsigned_abs() / 2 {
+        let cut: Cut<'_, KeySlice> = &|hand_out| {
+            slices((0, last)).all(hand_out);
+            Ok(())
+        };
+        return collect(job, cut, &|slice| {
+            readers.read(|conn| Ok((column.survey_again(conn, slice, sent)?, None)))
+        });
+    }
     let cut: Cut<'_, Range> = &|hand_out| {
         readers.split(Splitter::new(&column.table, RANGE_ROWS, None), hand_out).map(drop)
     };
-    let read = |range: Range| readers.read(|conn| Ok((column.survey_range(conn, &range)?, range)));
-    let threads = job.threads_beside_writers();
+    collect(job, cut, &|range: Range| {
+        readers.read(|conn| Ok((column.survey_range(conn, &range)?, Some(range))))
+    })
+}
 
+fn collect<I: Send>(
+    job: &Job<'_>,
+    cut: Cut<'_, I>,
+    read: &(dyn Fn(I) -> Result<Found> + Sync),
+) -> Result<Pending> {
+    let threads = job.threads_beside_writers();
     std::thread::scope(|scope| {
         let mut pending = Pending::default();
-        for found in ordered(scope, (threads, 2 * threads), cut, &read)? {
-            let ((survey, keys), range) = found?;
+        for found in ordered(scope, (threads, 2 * threads), cut, read)? {
+            let ((survey, cells), range) = found?;
             if job.options.cancel.load(Ordering::Relaxed) {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
             pending.survey += survey;
-            pending.unnumbered.extend(keys.contains(&None).then_some(range));
-            keys.into_iter().flatten().for_each(|key| pending.keys.insert(key));
+            pending.unnumbered.extend(range.filter(|_| cells.contains(&None)));
+            pending.cells.extend(cells.into_iter().flatten());
         }
         Ok(pending)
     })

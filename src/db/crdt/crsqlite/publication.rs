@@ -15,10 +15,10 @@ mod survey;
 
 use super::CrTable;
 use crate::db::keys::same;
-use crate::db::quote::{ident, list, text};
+use crate::db::quote::{ident, text};
 use crate::db::{Affinity, Datum, Table, default_value};
 
-pub(crate) use self::keys::KeySet;
+pub(crate) use self::keys::{CellSet, PendingCell};
 pub(crate) use self::survey::{RANGE_ROWS, Survey};
 
 /// The `db_version` of a clock row whose cell still holds the value of a deleted row with its key.
@@ -33,6 +33,16 @@ fn affinity_and_default(table: &Table, column: &str) -> (Affinity, Option<Datum>
     let column = table.column(column);
     let affinity = Affinity::of(column.map_or("", |it| &it.type_name), table.strict);
     (affinity, default_value(affinity, column.and_then(|it| it.default.as_deref())))
+}
+
+/// How a batch makes sure that its cells still hold what the survey has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Recheck {
+    /// It reads each row.
+    Rows,
+    /// It reads only rows that were ever deleted, or whose cell has a version or a record. Every
+    /// write and every merge of a cell leaves one of those marks, unless it is part of an alter.
+    ClockFirst,
 }
 
 /// The statements for one column.
@@ -86,35 +96,61 @@ impl Publication {
         )
     }
 
-    /// Returns the statement that publishes the cells with these key numbers, in one version of the
-    /// local site. It needs cr-sqlite's functions. It checks each cell again, because the row may
-    /// have been deleted, replaced, written or published since the numbers were read.
+    /// Returns the statement that publishes some cells, in one version of the local site. `cells` is
+    /// SQL for a JSON array of [`PendingCell`]s. The statement needs cr-sqlite's functions. It checks
+    /// each cell again, because the row may have been deleted, replaced, written or published since
+    /// the survey.
     ///
     /// Like a merge, it replaces clock rows and does not advance cr-sqlite's `seq`. The triggers of
     /// a closed column therefore do not take it for a user's write, even in an agent's connection.
-    pub fn statement(&self, keys: &[i64]) -> String {
+    pub fn statement(&self, cells: &str, recheck: Recheck) -> String {
+        let (clock, column) = (&self.cr.clock, text(&self.column));
+        let number = "(_dotfill_cell.value >> 1)";
+        let is_untouched = match recheck {
+            Recheck::Rows => "0".to_owned(),
+            Recheck::ClockFirst => format!(
+                "({clock}.key IS NULL OR {clock}.col_version = 0 AND {clock}.db_version = 0) \
+                 AND NOT EXISTS (SELECT 1 FROM {clock} AS life WHERE life.key = {number} \
+                 AND life.col_name = '-1' AND life.col_version > 1)"
+            ),
+        };
+        // The limit keeps `SQLite` from computing the version twice.
+        format!(
+            "INSERT OR REPLACE INTO {clock} (key, col_name, col_version, db_version, site_id, seq, ts) \
+             SELECT number, {column}, version, (SELECT crsql_next_db_version()), 0, \
+             row_number() OVER () - 1, (SELECT crsql_get_ts()) FROM (SELECT {number} AS number, \
+             CASE WHEN {is_untouched} THEN 1 + (_dotfill_cell.value & 1) ELSE {} END AS version \
+             FROM json_each({cells}) AS _dotfill_cell LEFT JOIN {clock} \
+             ON {clock}.key = {number} AND {clock}.col_name = {column} LIMIT -1) \
+             WHERE version IS NOT NULL",
+            self.version_by_row(number),
+        )
+    }
+
+    /// The version of the record for the key `number`, whose clock row is in scope; NULL if it gets
+    /// no record.
+    fn version_by_row(&self, number: &str) -> String {
         let CrTable { clock, pks, .. } = &self.cr;
-        let (table, column) = (self.table.sql(), text(&self.column));
-        let stored = self.table.keys_of(pks);
-        // The table's collation may take the key of a deleted row for that of another one.
-        let is_exact = same(&stored, &self.table.keys_of(&format!("+{table}")));
         let wins_tie = self.wins_tie();
         let is_repeated =
             if self.repeats { &format!("{clock}.col_version = 1 AND NOT {wins_tie}") } else { "0" };
         format!(
-            "INSERT OR REPLACE INTO {clock} (key, col_name, col_version, db_version, site_id, seq, ts) \
-             SELECT {pks}.__crsql_key, {column}, \
-             max(coalesce({clock}.col_version, 0), iif({wins_tie}, 1, 2)), \
-             (SELECT crsql_next_db_version()), 0, row_number() OVER () - 1, (SELECT crsql_get_ts()) \
-             FROM {pks} CROSS JOIN {table} ON {} AND {is_exact} \
-             LEFT JOIN {clock} ON {clock}.key = {pks}.__crsql_key AND {clock}.col_name = {column} \
-             WHERE {pks}.__crsql_key IN ({}) AND NOT {} AND {clock}.db_version IS NOT {OUTDATED} \
-             AND ({clock}.key IS NULL OR {} OR {is_repeated})",
-            self.table.has_key_of(&table, &stored),
-            list(keys.iter().map(i64::to_string)),
+            "(SELECT max(coalesce({clock}.col_version, 0), iif({wins_tie}, 1, 2)) \
+             FROM {pks} CROSS JOIN {} ON {} WHERE {pks}.__crsql_key = {number} AND NOT {} \
+             AND {clock}.db_version IS NOT {OUTDATED} AND ({clock}.key IS NULL OR {} OR {is_repeated}))",
+            self.table.sql(),
+            self.has_key(&self.table.keys_of(pks)),
             self.holds_default(),
             self.is_unrecorded(),
         )
+    }
+
+    /// The condition that the table's row has exactly the `stored` key. The table's collation alone
+    /// may take the key of a deleted row for that of another one.
+    fn has_key(&self, stored: &[String]) -> String {
+        let table = self.table.sql();
+        let is_exact = same(stored, &self.table.keys_of(&format!("+{table}")));
+        format!("{} AND {is_exact}", self.table.has_key_of(&table, stored))
     }
 
     /// The condition that a clock row is no record of a value. A user's insert has a version but no

@@ -1,35 +1,50 @@
-//! A set of cr-sqlite's key numbers, which yields them in the order of the clock table.
+//! A set of cells to publish, which yields them in the order of the clock table.
 
 use std::collections::BTreeMap;
 
 const WORD_BITS: i64 = 64;
 
-/// A bitmap without its empty words. Key numbers are dense, so a row takes about half a byte.
+/// A key number times two, plus one if its record needs version 2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PendingCell(pub i64);
+
+impl PendingCell {
+    pub fn new(key: i64, is_raised: bool) -> Self {
+        Self(key << 1 | i64::from(is_raised))
+    }
+
+    /// Its word of a [`CellSet`], and its bit there.
+    fn place(self) -> (i64, u64) {
+        (self.0.div_euclid(WORD_BITS), 1 << self.0.rem_euclid(WORD_BITS))
+    }
+}
+
+/// A bitmap without its empty words. Key numbers are dense, so a row takes about a byte.
 #[derive(Debug, Default)]
-pub(crate) struct KeySet(BTreeMap<i64, u64>);
+pub(crate) struct CellSet(BTreeMap<i64, u64>);
 
-impl KeySet {
-    pub fn insert(&mut self, key: i64) {
-        *self.0.entry(key.div_euclid(WORD_BITS)).or_default() |= 1 << key.rem_euclid(WORD_BITS);
+impl CellSet {
+    pub fn contains(&self, cell: PendingCell) -> bool {
+        let (word, bit) = cell.place();
+        self.0.get(&word).is_some_and(|bits| bits & bit != 0)
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub fn count(&self) -> u64 {
+        self.0.values().map(|bits| u64::from(bits.count_ones())).sum()
     }
 
-    /// Removes and returns the lowest numbers, at most `count` of them.
-    pub fn take_lowest(&mut self, count: u64) -> Vec<i64> {
-        (0..count).map_while(|_| self.pop_lowest()).collect()
+    pub fn iter(&self) -> impl Iterator<Item = PendingCell> {
+        self.0.iter().flat_map(|(word, bits)| {
+            let present = (0..WORD_BITS).filter(move |bit| bits >> bit & 1 == 1);
+            present.map(move |bit| PendingCell(word * WORD_BITS + bit))
+        })
     }
+}
 
-    fn pop_lowest(&mut self) -> Option<i64> {
-        let mut word = self.0.first_entry()?;
-        let bit = word.get().trailing_zeros();
-        let key = word.key() * WORD_BITS + i64::from(bit);
-        *word.get_mut() &= !(1 << bit);
-        if *word.get() == 0 {
-            word.remove();
+impl Extend<PendingCell> for CellSet {
+    fn extend<I: IntoIterator<Item = PendingCell>>(&mut self, cells: I) {
+        for (word, bit) in cells.into_iter().map(PendingCell::place) {
+            *self.0.entry(word).or_default() |= bit;
         }
-        Some(key)
     }
 }

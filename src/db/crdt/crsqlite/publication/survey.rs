@@ -3,10 +3,11 @@
 use std::ops::AddAssign;
 
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Row, params_from_iter};
+use rusqlite::{Connection, Params, Row, params_from_iter};
 
-use super::{OUTDATED, Publication};
+use super::{CellSet, OUTDATED, PendingCell, Publication};
 use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::numbers::{KeySlice, json_array};
 use crate::db::crdt::crsqlite::record::{Records, measure};
 use crate::db::keys::{row_keys, same};
 use crate::db::quote::{list, shown, text};
@@ -159,8 +160,8 @@ impl Clock {
     }
 }
 
-/// The key numbers of pending cells; `None` for a row that cr-sqlite has never seen.
-type PendingKeys = Vec<Option<i64>>;
+/// The pending cells; `None` for a row that cr-sqlite has never seen.
+type PendingKeys = Vec<Option<PendingCell>>;
 
 impl Publication {
     /// Surveys every row.
@@ -173,10 +174,103 @@ impl Publication {
         Ok(survey)
     }
 
-    /// Whether the table's first range has published values.
+    /// Whether the table's first range or the newest records of any site have published values.
     pub fn looks_begun(&self, conn: &Connection) -> Result<bool, DbError> {
-        let first = Splitter::new(&self.table, RANGE_ROWS, None).next_range(conn)?;
-        first.map_or(Ok(false), |range| Ok(self.survey_range(conn, &range)?.0.published > 0))
+        if let Some(first) = Splitter::new(&self.table, RANGE_ROWS, None).next_range(conn)?
+            && self.survey_range(conn, &first)?.0.published > 0
+        {
+            return Ok(true);
+        }
+        let what = "look for published values";
+        let sites: Vec<i64> =
+            conn.all(what, "SELECT ordinal FROM crsql_site_id", [], |row| row.get(0))?;
+        let newest = format!(
+            "SELECT key FROM (SELECT key, col_name FROM {} WHERE site_id = ?1 AND db_version > 0 \
+             ORDER BY db_version DESC LIMIT ?2) WHERE col_name = ?3",
+            self.cr.clock
+        );
+        let records = RANGE_ROWS.div_ceil(sites.len().max(1) as u64);
+        for site in sites {
+            let keys = conn.all(what, &newest, (site, records, &self.column), |row| row.get(0))?;
+            if self.survey_keys(conn, &keys)?.0.published > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Surveys a slice of key numbers after the cells in `sent` were published. It reads the rows
+    /// only of those that no longer have exactly that record, and of the other keys.
+    pub fn survey_again(
+        &self,
+        conn: &Connection,
+        slice: KeySlice,
+        sent: &CellSet,
+    ) -> Result<(Survey, PendingKeys), DbError> {
+        let CrTable { clock, pks, .. } = &self.cr;
+        let version = |condition: &str| {
+            format!(
+                "(SELECT col_version FROM {clock} WHERE key = {pks}.__crsql_key AND {condition})"
+            )
+        };
+        let sql = format!(
+            "SELECT __crsql_key, coalesce({}, 1), {} FROM {}",
+            version("col_name = '-1'"),
+            version(&format!(
+                "col_name = {} AND site_id = 0 AND db_version > 0",
+                text(&self.column)
+            )),
+            self.cr.keys_in_slice(),
+        );
+        let keys: Vec<(i64, i64, Option<i64>)> =
+            conn.all("look for unpublished values", &sql, slice, |row| row.try_into())?;
+
+        let (mut published, mut others) = (0, Vec::new());
+        for (key, causal_length, version) in keys {
+            match (causal_length, version) {
+                (1, Some(version @ (1 | 2)))
+                    if sent.contains(PendingCell::new(key, version == 2)) =>
+                {
+                    published += 1;
+                }
+                _ if causal_length % 2 == 1 => others.push(key),
+                _ => {}
+            }
+        }
+        let (mut survey, pending) = self.survey_keys(conn, &others)?;
+        survey.published += published;
+        Ok((survey, pending))
+    }
+
+    /// Surveys the rows with these key numbers. A row whose expression fails derives no value.
+    fn survey_keys(
+        &self,
+        conn: &Connection,
+        keys: &[i64],
+    ) -> Result<(Survey, PendingKeys), DbError> {
+        let names: Vec<String> =
+            (0..self.table.key.len()).map(|i| format!("_dotfill_key_{i}")).collect();
+        let stored = self.table.keys().into_iter().zip(&names);
+        let rows = format!(
+            "(SELECT {} FROM {}) CROSS JOIN {} WHERE {}",
+            list(stored.map(|(key, name)| format!("{key} AS {name}"))),
+            self.cr.keys_in_array(),
+            self.table.sql(),
+            self.has_key(&names),
+        );
+        let read = |differs| self.read(conn, (&rows, [json_array(keys.iter().copied())]), differs);
+        match read(&self.differs) {
+            Err(error) if error.is_row_error() && keys.len() < 2 => read("0"),
+            Err(error) if error.is_row_error() => {
+                let (first, rest) = keys.split_at(keys.len() / 2);
+                let (mut all, rest) =
+                    (self.survey_keys(conn, first)?, self.survey_keys(conn, rest)?);
+                all.0 += rest.0;
+                all.1.extend(rest.1);
+                Ok(all)
+            }
+            read => read,
+        }
     }
 
     /// Surveys one range. A row whose expression fails derives no value.
@@ -207,18 +301,26 @@ impl Publication {
         range: &Range,
         differs: &str,
     ) -> Result<(Survey, PendingKeys), DbError> {
+        self.read(conn, (&self.table.rows(range), params_from_iter(range.parameters())), differs)
+    }
+
+    /// Surveys the rows that the text after `FROM` selects with these parameters.
+    fn read(
+        &self,
+        conn: &Connection,
+        (rows, parameters): (&str, impl Params),
+        differs: &str,
+    ) -> Result<(Survey, PendingKeys), DbError> {
         let sql = format!(
-            "SELECT {TIMESTAMP_BYTES}, {}, {}, {}, {}, {}, {differs} FROM {}",
+            "SELECT {TIMESTAMP_BYTES}, {}, {}, {}, {}, {}, {differs} FROM {rows}",
             self.cell(),
             list(row_keys(&self.table)),
             self.key_and_clock(),
             self.holds_default(),
             self.wins_tie(),
-            self.table.rows(range),
         );
         let (mut survey, mut keys) = (Survey::default(), Vec::new());
-        let bounds = params_from_iter(range.parameters());
-        conn.all("look for unpublished values", &sql, bounds, |row| {
+        conn.all("look for unpublished values", &sql, parameters, |row| {
             self.count_cell(row, &mut survey, &mut keys)
         })?;
         Ok((survey, keys))
@@ -257,7 +359,7 @@ impl Publication {
         )
     }
 
-    /// Counts one row of [`Self::read_range`].
+    /// Counts one row of [`Self::read`].
     fn count_cell(
         &self,
         row: &Row<'_>,
@@ -298,7 +400,7 @@ impl Publication {
             survey.pending += Records { count: 1, bytes: measure(row, &self.table, &self.column)? };
             survey.raised += u64::from(!wins_tie);
             survey.stale += u64::from(differs);
-            keys.push(key);
+            keys.push(key.map(|key| PendingCell::new(key, !wins_tie)));
         }
         Ok(())
     }
