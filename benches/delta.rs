@@ -1,14 +1,18 @@
-//! Encoding and decoding blocks of a delta: integer and ULID keys, values like `u12345678-42`.
+//! Encoding and decoding blocks of a delta: integer and ULID keys, values like `u12345678-42`. And the sort
+//! of its rows into the receiver's order, by the number of threads.
 
 use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use dotfill::engine::{Deltas, Destination, ExportOptions, RunOptions, apply, export};
 use dotfill::migration::MigrationId;
+use dotfill::monitor::Quiet;
 use dotfill::segment::{
     ChainHeader, ChainWriter, Item, KeyShape, Rows, Scope, Segment, Shape, encode_block,
 };
 use rusqlite::types::ValueRef;
 
+mod common;
 #[path = "../tests/deltas/memory.rs"]
 mod memory;
 
@@ -131,5 +135,35 @@ fn delta(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, delta);
+/// An apply that stops after its first batch has looked up and sorted all rows, and written next to none.
+fn sort(c: &mut Criterion) {
+    let (source, migration) = (common::plain(), common::migration("derive", "upper(app)"));
+    let random_keys = "ALTER TABLE machines RENAME TO numbered;
+        CREATE TABLE machines (id TEXT NOT NULL PRIMARY KEY, app TEXT, note TEXT);
+        INSERT INTO machines SELECT printf('%08x', id * 2654435761 % 4294967296), app, note
+        FROM numbered";
+    let conn = rusqlite::Connection::open(&source.db).expect("the database");
+    conn.execute_batch(random_keys).expect("a table");
+    drop(conn);
+    let (receiver, deltas) = (common::copy(&source), source.folder.path().join("deltas"));
+    common::complete(&source.db, &migration, &RunOptions::default());
+    let folder = Destination::Folder(deltas.clone());
+    export(&source.db, &migration, folder, &ExportOptions::default(), &Quiet).expect("deltas");
+
+    let mut group = c.benchmark_group("sort deltas");
+    group.throughput(Throughput::Elements(common::ROWS)).sample_size(10);
+    for threads in common::THREADS {
+        let mut options = RunOptions::default();
+        (options.tuning.threads, options.tuning.stage_percent) = (threads, Some(0.001));
+        group.bench_function(format!("{threads} threads"), |b| {
+            b.iter(|| {
+                let report = apply(&receiver, Deltas::Folder(deltas.clone()), &options, &Quiet);
+                assert!((1..1000).contains(&report.expect("an apply").rows));
+            });
+        });
+    }
+    group.finish();
+}
+
+criterion_group!(benches, delta, sort);
 criterion_main!(benches);

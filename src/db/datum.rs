@@ -80,6 +80,16 @@ pub fn decode(bytes: &[u8]) -> Option<(ValueRef<'_>, &[u8])> {
     }
 }
 
+/// Reads back values that [`encode`] has written one after another.
+#[inline]
+pub fn decode_all(mut bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
+    std::iter::from_fn(move || {
+        let value;
+        (value, bytes) = decode(bytes)?;
+        Some(value)
+    })
+}
+
 /// Several values in the encoding of [`encode`]: equal exactly if the stored values are.
 pub fn encoded(values: &[Datum]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(32);

@@ -75,6 +75,34 @@ impl PackedRows {
         self.spans.iter().map(row)
     }
 
+    /// Row number `at`.
+    #[inline]
+    pub fn get(&self, at: usize) -> PackedRow<'_> {
+        let span = &self.spans[at];
+        PackedRow { key: self.key(span), value: value_at(&self.bytes, span.value) }
+    }
+
+    /// The rows with these numbers.
+    pub fn pick(&self, numbers: impl Iterator<Item = usize>) -> Self {
+        Self { bytes: Arc::clone(&self.bytes), spans: numbers.map(|at| self.spans[at]).collect() }
+    }
+
+    /// Returns a function that finds the number of the row with an encoded key. The order of the rows is fastest.
+    pub fn finder(&self) -> impl FnMut(&[u8]) -> Option<usize> {
+        let (mut last, mut by_key) = (0, None);
+        move |key| self.find(key, &mut last, &mut by_key)
+    }
+
+    /// Looks next to the row that was found `last`, and else in `by_key`, which it builds.
+    fn find(&self, key: &[u8], last: &mut usize, by_key: &mut Option<ByKey>) -> Option<usize> {
+        let is_at = |at: &usize| self.spans.get(*at).is_some_and(|span| self.key(span) == key);
+        *last = [*last + 1, *last, 0].into_iter().find(is_at).or_else(|| {
+            let index = || self.iter().map(|row| row.key.into()).zip(0..).collect();
+            by_key.get_or_insert_with(index).get(key).copied()
+        })?;
+        Some(*last)
+    }
+
     /// Removes and returns the rows from number `at` on.
     pub fn split_off(&mut self, at: usize) -> Self {
         Self { bytes: Arc::clone(&self.bytes), spans: self.spans.split_off(at) }
@@ -105,6 +133,8 @@ impl PackedRows {
     }
 }
 
+type ByKey = HashMap<Box<[u8]>, usize>;
+
 fn value_at(bytes: &[u8], at: usize) -> ValueRef<'_> {
     bytes.get(at..).and_then(decode).map_or(ValueRef::Null, |(value, _)| value)
 }
@@ -120,7 +150,7 @@ struct Feed {
     /// The row that each of the two functions found last. `SQLite` may test all rows before it sets the first.
     cursors: [usize; 2],
     /// Row numbers by key, built when a key is first asked for out of order.
-    by_key: Option<HashMap<Box<[u8]>, usize>>,
+    by_key: Option<ByKey>,
     key: Vec<u8>,
 }
 
@@ -129,14 +159,7 @@ impl Feed {
         let Self { rows, cursors, by_key, key } = self;
         key.clear();
         (0..arguments.len()).for_each(|i| encode(arguments.get_raw(i), key));
-        let is_at = |at: &usize| rows.spans.get(*at).is_some_and(|span| rows.key(span) == *key);
-        let last = cursors[cursor];
-        let found = [last + 1, last, 0].into_iter().find(is_at).or_else(|| {
-            let index = || rows.iter().map(|row| row.key.into()).zip(0..).collect();
-            by_key.get_or_insert_with(index).get(&key[..]).copied()
-        })?;
-        cursors[cursor] = found;
-        rows.spans.get(found).copied()
+        rows.find(key, &mut cursors[cursor], by_key).map(|found| rows.spans[found])
     }
 }
 

@@ -27,6 +27,7 @@ pub(crate) mod reship;
 pub(crate) mod resolve;
 pub(crate) mod rows;
 pub(crate) mod set;
+pub(crate) mod sorted;
 mod trigger;
 
 use std::fmt::Debug;
@@ -38,6 +39,7 @@ use self::contents::Held;
 use self::deltas::{Applied, AppliedCount, Exported, ForRow, Ownership, Receiving};
 use self::rows::{Derived, Drained, DrainedKeys, Flaws, Input, ScanOptions, Then, Visit};
 use self::set::SetTarget;
+use self::sorted::StoreSorted;
 use crate::db::{Datum, DbError, Pick, Position, Range, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -235,7 +237,7 @@ pub trait Drain {
 }
 
 /// Exporting and applying values as deltas. Optional: see [`Kind::ship`].
-pub trait Ship {
+pub trait Ship: StoreSorted {
     /// Returns the copy that exports the change in `phase`, and how it tells managed values from users'.
     fn for_export(&self, phase: Phase, is_noted: bool, derives: bool) -> (Subject, Ownership);
     /// The statement that selects the rows of a range, or of one key. Valid for the current snapshot.
@@ -251,7 +253,7 @@ pub trait Ship {
         rows: rusqlite::Rows<'_>,
         found: &mut Exported,
     ) -> rusqlite::Result<Option<Position>>;
-    /// Returns the function that writes a shipped value. It yields `None` for a row that does not exist here.
+    /// Returns the function that writes a shipped value by its key. It yields `None` for a row that does not exist here.
     fn applier<'c>(
         &'c self,
         to: Receiving<'c>,

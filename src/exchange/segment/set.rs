@@ -33,6 +33,11 @@ pub(crate) fn join_life(element: Datum, life: Life) -> Datum {
     Datum::Blob([LATER_LIFE, &life.0.to_be_bytes(), &encoded(&[element])].concat())
 }
 
+/// Whether [`split_life`] may find a life in an element of a set value.
+pub(crate) fn is_of_later_life(shipped: ValueRef<'_>) -> bool {
+    matches!(shipped, ValueRef::Blob(bytes) if bytes.starts_with(LATER_LIFE))
+}
+
 /// Reverses [`join_life`].
 pub(crate) fn split_life(shipped: Datum) -> (Datum, Life) {
     let split = || {

@@ -7,6 +7,7 @@ use rusqlite::types::ValueRef;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::layout::{Collation, Field};
+pub(super) use crate::db::decode_all as values;
 use crate::db::{self, Datum, DbError, Sql, record};
 
 /// How entries are encoded while they are sorted.
@@ -226,15 +227,6 @@ fn push_bytes(tag: u8, bytes: &[u8], key: &mut Vec<u8>) {
         key.extend_from_slice(bytes);
     }
     key.extend_from_slice(&[0, 0]);
-}
-
-/// The values of one entry, or of several in a row.
-pub(super) fn values(mut entries: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
-    std::iter::from_fn(move || {
-        let value;
-        (value, entries) = db::decode(entries)?;
-        Some(value)
-    })
 }
 
 pub(super) fn has_null(entry: &[u8]) -> bool {

@@ -26,6 +26,7 @@ mod existing;
 mod feed;
 mod free;
 mod holder;
+pub(crate) mod keyed;
 mod late_nulls;
 mod layout;
 mod load;

@@ -1,6 +1,5 @@
 //! `apply`: a chain of delta segments, written into a replica that derives nothing, or lacks some
-//! of what it derives. One thread decodes, one writes at the job's pace, one verifies from the data what was
-//! written before.
+//! of what it derives. This file has the phases of the job; [`store`] has the threads through which the rows go.
 //!
 //! # Invariants
 //! A chain is always applied from its start: what is right already is not written again, so a call that was
@@ -9,22 +8,22 @@
 mod chain;
 mod report;
 pub(crate) mod rows;
+mod sort;
+mod store;
 
 use std::io::Read;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rusqlite::Connection;
 
-use self::chain::{AgainKeys, Batch, Fed, Feed, check_shapes, migration, open, pick};
-use self::rows::{Applier, ShippedProof};
+use self::chain::{AgainKeys, Feed, check_shapes, migration, open};
+use self::rows::{Applier, Batch, Chunk, Shortcuts};
 use super::{fed, shapes};
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::threads;
 use crate::db::{Datum, Doing};
-use crate::derived::kind::deltas::{AppliedCount, Overwrite, key, refused_value};
+use crate::derived::kind::deltas::{Overwrite, key};
 use crate::derived::kind::orphans::orphan_schema;
 use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
 use crate::derived::pipeline::DerivedJob;
@@ -33,7 +32,7 @@ use crate::derived::pipeline::change::Ready;
 use crate::derived::pipeline::check::{Applying, Purpose};
 use crate::derived::pipeline::prepare::{Prepared, prepare};
 use crate::derived::pipeline::{index, seed, tracking};
-use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, DeltaError, Rows, Scope};
+use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, Scope};
 use crate::job::error::{Result, RunError, split_stop};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::options::RunOptions;
@@ -46,8 +45,6 @@ use crate::replica::epoch::chain::{ChainEpoch, LIVES};
 
 pub use report::ApplyReport;
 
-/// Rounds of writing again what a proof found missing.
-const ROUNDS: u32 = 5;
 /// Remembered rows that one transaction looks at, at most.
 const ORPHAN_ROWS: u64 = 2000;
 /// Keys of adds without an object that one transaction looks at.
@@ -112,6 +109,7 @@ enum Replica {
 struct Change {
     ready: Prepared,
     applier: Arc<Applier>,
+    shortcuts: Shortcuts,
     /// Whether values of it are in the chain.
     is_shipped: bool,
 }
@@ -124,8 +122,6 @@ struct Apply<'r, 'a> {
     replica: Replica,
     /// The row that says what was applied; none of a chain that holds only some rows.
     applied: Option<AppliedRow>,
-    /// Written, and not verified yet.
-    unverified: Option<Batch>,
     end: ChainStats,
     /// True while everything that is there was applied and found, up to a manifest.
     is_idle: bool,
@@ -171,7 +167,8 @@ impl<'r, 'a> Apply<'r, 'a> {
             }
             let cr = CrTable::find(job.conn(), ready.subject.table())?;
             let applier = Applier::new(&ready.subject, &migration, overwrite, cr.as_ref());
-            changes.push(Change { ready, applier: Arc::new(applier), is_shipped });
+            let (applier, shortcuts) = (Arc::new(applier), Shortcuts::default());
+            changes.push(Change { ready, applier, shortcuts, is_shipped });
         }
         let report = ApplyReport::new(&migration, known.map(|stats| stats.rows.iter().sum()));
         let (ordinal, digest, rows_done, whole) = (0, Vec::new(), 0, false);
@@ -191,7 +188,6 @@ impl<'r, 'a> Apply<'r, 'a> {
             changes,
             replica,
             applied,
-            unverified: None,
             end: ChainStats::default(),
             is_idle: false,
             data_version: None,
@@ -206,7 +202,6 @@ impl<'r, 'a> Apply<'r, 'a> {
         }
         match done {
             Err(stop) => {
-                self.verify_last()?;
                 if self.is_idle {
                     // One that follows is only ever stopped; what it has done is done.
                     self.complete()?;
@@ -225,7 +220,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         self.begin_changes()?;
         self.job.pace.stage(Stage::Applying, 0, self.report.rows_total.unwrap_or(0));
         let feed = Feed::start(chain, again, self.job.options.follow)?;
-        self.job.pace.wal.checkpointer().beside(|| self.feed(feed))?;
+        self.job.pace.wal.checkpointer().beside(|| self.store_chain(&feed))?;
         self.fill_orphans()?;
         self.derive_noted()?;
         self.clear_strays()?;
@@ -265,151 +260,9 @@ impl<'r, 'a> Apply<'r, 'a> {
         Ok(())
     }
 
-    /// Writes and verifies the whole chain, as far as it goes.
-    fn feed(&mut self, mut feed: Feed) -> Result<()> {
-        loop {
-            let rows = self.job.turn()?;
-            match feed.next(rows)? {
-                Fed::Batch(batch) => {
-                    if std::mem::take(&mut self.is_idle) {
-                        self.mark(Phase::Applying)?;
-                    }
-                    self.batch(batch)?;
-                }
-                Fed::Waiting => {
-                    self.job.idle(REST)?;
-                }
-                Fed::Idle(end) => {
-                    self.verify_last()?;
-                    self.ended(end);
-                    self.follow()?;
-                }
-                Fed::End(end) => {
-                    self.ended(end);
-                    return self.verify_last();
-                }
-            }
-        }
-    }
-
     fn ended(&mut self, end: ChainStats) {
         self.report.end(&end);
         self.end = end;
-    }
-
-    /// Writes a batch while the one before is verified.
-    fn batch(&mut self, mut batch: Batch) -> Result<()> {
-        // The chain counts the indexes of the file too.
-        let is_meant = |change: &Change| change.ready.change.position == batch.change;
-        batch.change = self.changes.iter().position(is_meant).ok_or_else(|| {
-            DeltaError::Shape(format!("change {} is an index, and has no rows", batch.change))
-        })?;
-        if batch.is_again {
-            // Its rows may be the same.
-            self.verify_last()?;
-        }
-        let rows = batch.range.len() as u64 + batch.passed;
-        self.report.rows += rows;
-        if self.replica == Replica::Fed {
-            self.changes[batch.change].ready.change.counters.rows_passed += rows;
-        }
-        let before = self.unverified.take();
-        let proof = std::thread::scope(|scope| {
-            let verifying = before.as_ref().map(|before| {
-                let applier = Arc::clone(&self.changes[before.change].applier);
-                let readers = Arc::clone(&self.job.pace.readers);
-                threads::spawn(scope, move || {
-                    readers.read(|conn| applier.verify(conn, &before.rows, before.range.clone()))
-                })
-            });
-            let verifying = verifying.transpose()?;
-            let written = self.write(batch.change, &batch.rows, batch.range.clone());
-            let proof = verifying.map(|verifying| {
-                verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })
-            });
-            written?;
-            proof.transpose()?.transpose()
-        })?;
-        self.job.pace.passed(rows);
-        self.unverified = Some(batch);
-        if let (Some(before), Some(proof)) = (before, proof) {
-            self.judge(before, proof)?;
-        }
-        self.stage_is_done();
-        Ok(())
-    }
-
-    /// Ends the job where the part of the rows that was asked for is done.
-    fn stage_is_done(&mut self) {
-        if let Some(total) = self.report.rows_total {
-            self.job.pace.end_after_stage(self.report.rows, total.max(1));
-        }
-    }
-
-    /// Writes rows in one transaction; in halves where the database refuses one of them without saying
-    /// which.
-    fn write(&mut self, index: usize, rows: &Rows, range: Range<usize>) -> Result<AppliedCount> {
-        if range.is_empty() {
-            return Ok(AppliedCount::default());
-        }
-        loop {
-            let Change { ready, applier, .. } = &mut self.changes[index];
-            match applier.write(&mut self.job.session, rows, &range, &mut ready.change) {
-                Ok(done) => {
-                    let values = done.value.map_or(0, |count| count.values);
-                    let bytes = values * ready.subject.value_bytes();
-                    let most = values.max(range.len() as u64);
-                    if let Some(count) = self.job.pace.after_batch(done, most, bytes) {
-                        self.report.wrote(&count);
-                        return Ok(count);
-                    }
-                    // Others have noted more than one transaction settles.
-                    self.job.turn()?;
-                }
-                Err(RunError::SchemaChanged) => _ = self.job.reload_schema(&ready.subject)?,
-                Err(RunError::TakenBack { message }) if range.len() == 1 => {
-                    return Err(refused_value(ready.subject.table(), rows, range.start, message));
-                }
-                Err(RunError::TakenBack { .. }) => {
-                    let middle = range.start + range.len() / 2;
-                    let mut count = self.write(index, rows, range.start..middle)?;
-                    count += self.write(index, rows, middle..range.end)?;
-                    return Ok(count);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Verifies what was written last.
-    fn verify_last(&mut self) -> Result<()> {
-        let Some(batch) = self.unverified.take() else { return Ok(()) };
-        let applier = &self.changes[batch.change].applier;
-        let proof = applier.verify(self.job.conn(), &batch.rows, batch.range.clone())?;
-        self.judge(batch, proof)
-    }
-
-    /// Counts what a proof found, and writes again what it missed, until nothing is missing.
-    fn judge(&mut self, batch: Batch, mut proof: ShippedProof) -> Result<()> {
-        let mut rows = batch.rows;
-        for _ in 0..ROUNDS {
-            self.report.verified(&proof);
-            if proof.wrong.is_empty() {
-                return Ok(());
-            }
-            rows = Arc::new(pick(&rows, &proof.wrong));
-            self.write(batch.change, &rows, 0..rows.len())?;
-            proof =
-                self.changes[batch.change].applier.verify(self.job.conn(), &rows, 0..rows.len())?;
-        }
-        let Some(first) = proof.wrong.first() else { return Ok(()) };
-        let example = key(&rows, *first).iter().map(Datum::to_string).collect::<Vec<_>>();
-        Err(RunError::StillDiffers {
-            table: self.changes[batch.change].ready.subject.table().name.clone(),
-            rows: proof.wrong.len() as u64,
-            example: example.join(", "),
-            rounds: ROUNDS,
-        })
     }
 
     /// Writes remembered values whose row has arrived since.
@@ -422,7 +275,8 @@ impl<'r, 'a> Apply<'r, 'a> {
                 let rows = applier.orphans(conn, after.as_deref(), ORPHAN_ROWS)?;
                 let Some(last) = rows.len().checked_sub(1) else { break };
                 after = Some(key(&rows, last));
-                self.report.rows_deleted += self.write(index, &rows, 0..rows.len())?.deleted;
+                let batch = Batch::all_of(Chunk::by_key(index, rows));
+                self.report.rows_deleted += self.write(&batch)?.deleted;
             }
         }
         Ok(())
@@ -516,6 +370,7 @@ impl<'r, 'a> Apply<'r, 'a> {
             if self.replica != Replica::Derives {
                 // A stop is heard before the next batch.
                 fed::settle(self.job, &mut change.ready)?;
+                change.shortcuts.set_clocks_prepared(None);
             }
             arrived |= change.applier.has_arrived(self.job.conn())?;
         }

@@ -9,6 +9,7 @@ mod a_kill_while_deltas_are_shipped_is_resumed;
 mod apply_follows_a_chain_that_grows;
 mod claims_follow_the_rows;
 mod deltas_are_shipped_while_a_run_fills;
+mod deltas_are_stored_in_the_receivers_order;
 mod deltas_meet_users_and_missing_rows;
 mod deltas_of_several_changes_and_beside_triggers;
 mod digests_are_those_of_an_independent_implementation;

@@ -10,7 +10,6 @@ use super::clock::ClockSql;
 use super::notes::{add_key, note_indexes, note_schema, source_trigger};
 use super::owner::Filter;
 use crate::db::crdt::Layout;
-use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::row_keys;
 use crate::db::quote::list;
 use crate::db::{DbError, Doing, Pick, Position, Sql, expr, is_row_error};
@@ -82,9 +81,7 @@ impl Ship for Target {
         let note = (overwrite == Overwrite::Missing).then(|| sql.note_differing());
         // A row without a value stays known as refused if it was derived.
         let refuse = self.skip_errors.then(|| add_key(self, &self.refused_table()));
-        // Others' clock rows make the cell theirs, unless ours is kept.
-        let keeps = |cr: &&CrTable| cr.alter_stamps || change.null_clocks;
-        let clock = self.layout.crsqlite().filter(keeps).map(|cr| ClockSql::new(cr, self));
+        let clock = self.kept_clocks(change).map(|cr| ClockSql::new(cr, self));
         Ok(Box::new(move |rows, i| {
             bind(&mut update, rows, i)?;
             let written = match update.raw_execute() {
@@ -107,7 +104,7 @@ impl Ship for Target {
                 clock.keep_managed(conn, &key(rows, i))?;
             }
             if let Some(refuse) = &refuse
-                && self.is_empty_value(&rows.value(i).into())
+                && self.is_empty_shipped(rows.value(i))
             {
                 let what = "remember a row that was skipped";
                 conn.run(what, refuse, params_from_iter(key(rows, i)))?;

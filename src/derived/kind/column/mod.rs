@@ -18,6 +18,7 @@ pub(crate) mod resolve;
 pub(crate) mod rule;
 pub(crate) mod schema;
 pub(crate) mod seed;
+mod sorted;
 pub(crate) mod sql;
 pub(crate) mod strategy;
 pub(crate) mod together;

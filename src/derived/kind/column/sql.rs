@@ -67,7 +67,7 @@ impl<'a> FillSql<'a> {
         self.store(&format!("?{}", scan.terms.len() + 1), &scan.is_at(), filter)
     }
 
-    fn store(&self, value: &str, rows: &str, filter: Filter) -> String {
+    pub(super) fn store(&self, value: &str, rows: &str, filter: Filter) -> String {
         let target = self.target;
         let (empty, differs) = (target.is_empty(&target.column_sql()), target.differs_from(value));
         let open = match &target.default {

@@ -31,6 +31,7 @@ pub(crate) mod plans;
 pub(crate) mod read;
 pub(crate) mod resolve;
 pub(crate) mod schema;
+mod sorted;
 pub(crate) mod sql;
 pub(crate) mod tables;
 pub(crate) mod verify;

@@ -7,21 +7,26 @@
 
 use std::collections::HashSet;
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::SetTarget;
 use super::elements::Element;
-use super::read::{Add, DERIVED_BYTES_MAX, encoded_adds};
+use super::read::DERIVED_BYTES_MAX;
 use super::sql::SetStore;
+use crate::db::feed::PackedRows;
 use crate::db::quote::ident;
-use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, encoded};
+use crate::db::{
+    Datum, DbError, Doing, Lending, Pick, Position, Range, Sql, decode, decode_all, encoded,
+};
 use crate::derived::kind::reship::Reship;
 use crate::derived::kind::rows::{Drained, DrainedKeys, Input, Then, is_drained};
 use crate::derived::kind::{Drain, Kind, Write};
 use crate::exchange::digest::dot::Dot;
 use crate::job::error::Result;
 use crate::job::state::{ChangeRow, Counters};
+
+const APPEND: &str = "append adds";
 
 /// How the adds of ours of an object differ from those that it should have.
 #[derive(Debug, Default, PartialEq)]
@@ -39,7 +44,6 @@ impl SetStore<'_> {
         input: &Input,
         drained: &DrainedKeys,
     ) -> Result<Counters> {
-        let what = "append adds";
         let now;
         let (rows, epoch, rows_skipped) = match input {
             Input::Derived(batch) => (&batch.rows, batch.epoch, batch.skipped),
@@ -49,58 +53,77 @@ impl SetStore<'_> {
                 (&now.rows, u64::MAX, now.flaws.skipped())
             }
         };
-        let current = rows.iter().filter(|row| !is_drained(drained, row.key, epoch));
-        let objects: Vec<_> = current
-            .filter_map(|row| Some((Position::decode(row.key)?, row.value.as_blob().ok()?)))
-            .collect();
-        let mut adds = Vec::new();
-        for (key, value) in &objects {
-            adds.extend(encoded_adds(value).map(|add| (&key.0[..], add)));
-        }
-        let rows_written = self.insert(conn, &adds).doing(what)?;
-        self.target.note_derived(conn, Pick::Range(input.range()))?;
-        if conn.has(what, &format!("SELECT 1 FROM {}", ident(&self.target.removes)), [])? {
-            objects.iter().try_for_each(|(key, _)| self.remove_superseded(conn, &key.0))?;
-        }
-        conn.run(what, &self.set_frontier, params_from_iter(&input.range().through.0))?;
+        let (range, current) = (input.range(), rows.filter(|key| !is_drained(drained, key, epoch)));
+        let rows_written = self.append_rows(conn, range, &current)?;
+        conn.run(APPEND, &self.set_frontier, params_from_iter(&range.through.0))?;
         Ok(Counters { rows_written, rows_skipped, ..Counters::default() })
     }
 
-    /// Inserts adds, each with the key of its object; how many were new. Clock rows are looked at only if there are any.
-    fn insert(&self, conn: &Connection, adds: &[(&[Datum], Add<'_>)]) -> rusqlite::Result<u64> {
-        let run = |sql: &str, at_once: usize, adds: &[(&[Datum], Add<'_>)]| {
-            if adds.is_empty() {
-                return Ok(0);
+    /// Inserts the encoded adds of objects that lie in `range`. Returns how many were new.
+    pub(super) fn append_rows(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        rows: &PackedRows,
+    ) -> Result<u64, DbError> {
+        let mut values = Vec::new();
+        for row in rows.iter() {
+            let mut adds = row.value.as_blob().unwrap_or_default();
+            while let Some((element, rest)) = decode(adds) {
+                let dot;
+                (dot, adds) = rest.split_at(size_of::<Dot>());
+                values.extend(decode_all(row.key));
+                values.extend([element, ValueRef::Blob(dot)]);
             }
-            let (mut insert, mut written) = (conn.prepare_cached(sql)?, 0);
-            for some in adds.chunks(at_once) {
-                let mut at = 0;
-                let mut bind = |value| {
-                    at += 1;
-                    insert.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))
-                };
-                for (key, (element, dot)) in some {
-                    for value in *key {
-                        bind(value.as_ref())?;
-                    }
-                    bind(*element)?;
-                    bind(ValueRef::Blob(&dot.0))?;
-                }
-                written += insert.raw_execute()? as u64;
-            }
-            Ok(written)
-        };
-        if let Some(any) = &self.any_key
-            && !adds.is_empty()
-            && conn.prepare_cached(any)?.exists([])?
-        {
-            return run(&self.insert_unless_clocked, 1, adds);
         }
-        let (mut rest, mut written) = (adds, 0);
-        for (at_once, sql) in &self.inserts {
-            let most;
-            (most, rest) = rest.split_at(rest.len() - rest.len() % at_once);
-            written += run(sql, *at_once, most)?;
+        let written = self.insert(conn, Pick::Range(range), &values)?;
+        if self.may_supersede(conn)? {
+            let mut keys = rows.iter().filter_map(|row| Position::decode(row.key));
+            keys.try_for_each(|key| self.remove_superseded(conn, &key.0))?;
+        }
+        Ok(written)
+    }
+
+    /// Whether [`Self::remove_superseded`] may find anything.
+    pub(super) fn may_supersede(&self, conn: &Connection) -> Result<bool, DbError> {
+        let any = || format!("SELECT 1 FROM {}", ident(&self.target.removes));
+        Ok(!self.target.is_replicated() && conn.has(APPEND, &any(), [])?)
+    }
+
+    /// Whether an add of these objects may have a clock row.
+    pub(super) fn has_clocks(&self, conn: &Connection, pick: Pick<'_>) -> Result<bool, DbError> {
+        let Some(cr) = self.target.layout.crsqlite() else { return Ok(false) };
+        let sql = format!("SELECT 1 FROM {} WHERE {}", cr.pks, self.target.table.is_picked(pick));
+        conn.has(APPEND, &sql, params_from_iter(pick.parameters()))
+    }
+
+    /// Inserts adds of some objects, and returns how many were new. `values` are the key, the element and the dot of each.
+    fn insert(
+        &self,
+        conn: &Connection,
+        objects: Pick<'_>,
+        mut values: &[ValueRef<'_>],
+    ) -> Result<u64, DbError> {
+        let guarded;
+        let statements = if !values.is_empty() && self.has_clocks(conn, objects)? {
+            guarded = [(1, self.insert_unless_clocked.clone())];
+            &guarded[..]
+        } else {
+            &self.inserts[..]
+        };
+        let mut written = 0;
+        for (at_once, sql) in statements {
+            let parameters = at_once * (self.target.table.key.len() + 2);
+            let runs = values.chunks_exact(parameters);
+            values = runs.remainder();
+            if runs.len() == 0 {
+                continue;
+            }
+            let mut insert = Lending::new(conn, sql, *at_once > 3).doing(APPEND)?;
+            for run in runs {
+                insert.run(run.iter().copied()).doing(APPEND)?;
+                written += conn.changes();
+            }
         }
         Ok(written)
     }
@@ -182,10 +205,12 @@ impl SetStore<'_> {
         for (element, dot) in &difference.surplus {
             self.delete(conn, key, element, *dot)?;
         }
-        let missing =
-            difference.missing.iter().map(|(element, dot)| (key, (element.as_ref(), *dot)));
-        let written = self.insert(conn, &missing.collect::<Vec<_>>()).doing("write an add")?;
-        self.target.note_derived(conn, Pick::One(key))?;
+        let mut values = Vec::new();
+        for (element, dot) in &difference.missing {
+            values.extend(key.iter().chain([element]).map(Datum::as_ref));
+            values.push(ValueRef::Blob(&dot.0));
+        }
+        let written = self.insert(conn, Pick::One(key), &values)?;
         self.remove_superseded(conn, key)?;
         Ok(written)
     }

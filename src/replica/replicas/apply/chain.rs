@@ -1,11 +1,9 @@
 //! A chain as `apply` reads it: what is checked before anything is written, then its rows, decoded ahead of
-//! the writer and handed out in batches of the size that it asks for.
+//! the writer and handed out in blocks.
 
 use std::collections::HashSet;
 use std::io::Read;
-use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -21,13 +19,16 @@ use crate::exchange::segment::{
     ChainHeader, ChainReader, ChainStats, Coming, DeltaError, Fault, Item, Rows, Segment,
 };
 use crate::job::error::{Result, RunError};
+use crate::job::ordered::HandOut;
 use crate::migration::{Change, Migration};
 use crate::replica::replicas::shapes::{is_shipped, misfit, shape_of};
 
 /// How often a signal is looked for while a stream has not begun.
 const LOOK: Duration = Duration::from_millis(5);
 /// Blocks that are decoded ahead of the writer.
-const AHEAD: usize = 2;
+const AHEAD: usize = 1;
+/// A block takes one place in the queue of the workers, and a further one for each so many bytes.
+const PLACE_BYTES: usize = 2 << 20;
 /// How long the writer waits for a block before it looks after its lease and for signals.
 const WAIT: Duration = Duration::from_millis(50);
 /// How often a chain that is followed is looked at for more.
@@ -163,33 +164,48 @@ pub(crate) fn pick(rows: &Rows, numbers: &[usize]) -> Rows {
     some
 }
 
-/// Rows of one change that are written together.
-#[derive(Clone)]
-pub(crate) struct Batch {
+/// Rows of one change, in the order of the chain.
+pub(crate) struct Block {
+    /// The position of the change in its file.
     pub change: usize,
-    pub rows: Arc<Rows>,
-    pub range: Range<usize>,
-    /// Rows of the chain before it that are not written, because they come again.
+    pub rows: Rows,
+    /// The rows of the chain before it.
+    pub serial: u64,
+    /// Rows of it that are left out, because they come again.
     pub passed: u64,
     /// Whether its rows may have come before.
     pub is_again: bool,
 }
 
 /// What comes next.
-pub(crate) enum Fed {
-    Batch(Batch),
+pub(crate) enum Fed<B> {
+    Block(B),
     /// Nothing has come for a while.
     Waiting,
+    /// The chain is complete up to here.
+    Manifest,
     /// Everything that is there has been fed, and more may come: the chain is followed.
     Idle(ChainStats),
     /// Nothing further.
     End(ChainStats),
 }
 
-/// Batches of a chain, in order.
+impl Fed<Block> {
+    /// Converts the block, if this is one.
+    pub(crate) fn map<B>(self, convert: impl FnOnce(Block) -> Result<B>) -> Result<Fed<B>> {
+        Ok(match self {
+            Self::Block(block) => Fed::Block(convert(block)?),
+            Self::Waiting => Fed::Waiting,
+            Self::Manifest => Fed::Manifest,
+            Self::Idle(end) => Fed::Idle(end),
+            Self::End(end) => Fed::End(end),
+        })
+    }
+}
+
+/// The blocks of a chain, in order.
 pub(crate) struct Feed {
-    blocks: Receiver<Result<Fed>>,
-    rest: Option<Batch>,
+    blocks: Receiver<Result<Fed<Block>>>,
 }
 
 impl Feed {
@@ -209,29 +225,27 @@ impl Feed {
                 let _ = send.send(Err(error));
             }
         })?;
-        Ok(Self { blocks, rest: None })
+        Ok(Self { blocks })
     }
 
-    /// The next batch of at most `rows` rows.
-    pub(crate) fn next(&mut self, rows: u64) -> Result<Fed> {
-        let mut batch = match self.rest.take() {
-            Some(rest) => rest,
-            None => match self.blocks.recv_timeout(WAIT) {
-                Ok(Ok(Fed::Batch(block))) => block,
-                Ok(other) => return other,
-                Err(RecvTimeoutError::Timeout) => return Ok(Fed::Waiting),
+    /// Hands out what comes, until the chain ends or nobody wants more.
+    pub(crate) fn hand_out(&self, hand_out: HandOut<'_, Fed<Block>>) -> Result<()> {
+        loop {
+            let fed = match self.blocks.recv_timeout(WAIT) {
+                Ok(fed) => fed?,
+                Err(RecvTimeoutError::Timeout) => Fed::Waiting,
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err(RunError::Panicked { doing: "reading deltas" });
                 }
-            },
-        };
-        let rows = usize::try_from(rows).unwrap_or(usize::MAX).max(1);
-        let Range { start, end } = batch.range;
-        if end - start > rows {
-            self.rest = Some(Batch { range: start + rows..end, passed: 0, ..batch.clone() });
-            batch.range = start..start + rows;
+            };
+            let is_end = matches!(fed, Fed::End(_));
+            let bytes = if let Fed::Block(block) = &fed { block.rows.byte_size() } else { 0 };
+            let is_wanted =
+                hand_out(fed) && (0..bytes / PLACE_BYTES).all(|_| hand_out(Fed::Waiting));
+            if is_end || !is_wanted {
+                return Ok(());
+            }
         }
-        Ok(Fed::Batch(batch))
     }
 }
 
@@ -240,12 +254,13 @@ fn decode(
     mut chain: ChainReader,
     again: &AgainKeys,
     follow: bool,
-    blocks: &Sender<Result<Fed>>,
+    blocks: &Sender<Result<Fed<Block>>>,
 ) -> Result<()> {
-    let header = chain.header().clone();
+    let (header, mut serial) = (chain.header().clone(), 0);
     loop {
         let segment = match chain.next_item()? {
             Some(Item::Segment(segment)) => segment,
+            Some(Item::Manifest) if blocks.send(Ok(Fed::Manifest)).is_err() => return Ok(()),
             Some(Item::Manifest) => continue,
             None => {
                 let read = chain.stats().clone();
@@ -263,8 +278,10 @@ fn decode(
             return Err(DeltaError::File { file, offset: 0, fault, problem }.into());
         };
         for i in 0..segment.blocks() {
-            let batch = block(&segment, i, coming == Coming::Again, &header, again)?;
-            if blocks.send(Ok(Fed::Batch(batch))).is_err() {
+            let block =
+                Block { serial, ..block(&segment, i, coming == Coming::Again, &header, again)? };
+            serial += block.rows.len() as u64;
+            if blocks.send(Ok(Fed::Block(block))).is_err() {
                 return Ok(());
             }
         }
@@ -278,7 +295,7 @@ fn block(
     is_again: bool,
     header: &ChainHeader,
     again: &AgainKeys,
-) -> Result<Batch> {
+) -> Result<Block> {
     let mut rows = segment.decode(i, header)?;
     let read = rows.len();
     if is_again || again.0.is_some() {
@@ -292,6 +309,6 @@ fn block(
         last.reverse();
         rows = pick(&rows, &last);
     }
-    let (range, passed) = (0..rows.len(), (read - rows.len()) as u64);
-    Ok(Batch { change: segment.change, rows: Arc::new(rows), range, passed, is_again })
+    let passed = (read - rows.len()) as u64;
+    Ok(Block { change: segment.change, rows, serial: 0, passed, is_again })
 }
