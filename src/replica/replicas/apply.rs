@@ -22,7 +22,8 @@ use self::chain::{AgainKeys, Feed, check_shapes, migration, open};
 use self::rows::{Applier, Batch, Chunk, Shortcuts};
 use super::{fed, shapes};
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::{Datum, Doing};
+use crate::db::quote::ident;
+use crate::db::{Datum, Doing, Sql};
 use crate::derived::kind::deltas::{Overwrite, key};
 use crate::derived::kind::orphans::orphan_schema;
 use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
@@ -218,12 +219,16 @@ impl<'r, 'a> Apply<'r, 'a> {
 
     fn all(&mut self, chain: ChainReader, again: AgainKeys) -> Result<()> {
         self.begin_changes()?;
+        let (version, had_adds) = (self.job.session.data_version()?, self.has_adds()?);
         self.job.pace.stage(Stage::Applying, 0, self.report.rows_total.unwrap_or(0));
         let feed = Feed::start(chain, again, self.job.options.follow)?;
         self.job.pace.wal.checkpointer().beside(|| self.store_chain(&feed))?;
         self.fill_orphans()?;
         self.derive_noted()?;
-        self.clear_strays()?;
+        // This job has written adds only for objects that were here.
+        if had_adds || self.job.session.data_version()? != version {
+            self.clear_strays()?;
+        }
         if self.end.is_whole { self.build_indexes() } else { Ok(()) }
     }
 
@@ -306,6 +311,18 @@ impl<'r, 'a> Apply<'r, 'a> {
             left?;
         }
         Ok(())
+    }
+
+    /// Whether any set that is shipped has an add.
+    fn has_adds(&self) -> Result<bool> {
+        let shipped = self.changes.iter().filter(|change| change.is_shipped);
+        for adds in shipped.filter_map(|change| change.ready.subject.store()) {
+            let any = format!("SELECT 1 FROM {}", ident(adds));
+            if self.job.conn().has("look for adds", &any, [])? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Deletes the adds of ours of objects that are not here any more: no chain tells of them.

@@ -1,4 +1,4 @@
-//! The SQL of applying deltas: each row is found by its key and written, remembered, or told whose it is. Pure text;
+//! The SQL for the shipped rows that a range leaves over ([`super::sorted`]): each is found by its key. Pure text;
 //! the query plan of each is tested: none scans.
 
 use super::Target;
