@@ -143,11 +143,11 @@ impl Target {
     /// Adds the clock rows that are missing, with the same parameter. A deleted row keeps its key number, and gets none.
     fn add_missing_sql(&self, cr: &CrTable) -> String {
         let rows = format!(
-            "json_each(?1) AS numbers WHERE NOT EXISTS (SELECT 1 FROM {} AS c \
-             WHERE c.key = numbers.value AND c.col_name = '-1' AND c.col_version % 2 = 0)",
+            "json_each(?1) WHERE NOT EXISTS (SELECT 1 FROM {} AS c \
+             WHERE c.key = value AND c.col_name = '-1' AND c.col_version % 2 = 0)",
             cr.clock
         );
-        let insert = cr.add_managed(&self.column, "numbers.value", &rows);
+        let insert = cr.add_managed(&self.column, "value", &rows);
         insert.replacen("INSERT", "INSERT OR IGNORE", 1)
     }
 }
