@@ -2,14 +2,15 @@
 //!
 //! The freelist is a chain of *trunks*: free pages that list other free pages. Without
 //! `auto_vacuum`, `SQLite` uses it as a stack, and empties a trunk before it touches the next one.
-//! So the copy is still valid below the first trunk that is unchanged, which the header's count of
-//! free pages confirms. In addition, a trunk is read again before any page of it is used.
+//! So a snapshot takes the copy for valid below the first trunk that is unchanged, if the header's count
+//! of free pages agrees. A trunk can be emptied and filled again, so a write transaction also reads each
+//! trunk that the WAL shows to be written since the previous one.
 
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::access::{Header, Pages};
 use super::format;
-use crate::db::DbError;
+use crate::db::{DbError, WalMark};
 
 /// A trunk with fewer pages could be emptied and then filled with the same ones by chance.
 const WITNESS_PAGES_MIN: usize = 32;
@@ -51,9 +52,13 @@ impl Trunk {
         self.digest.is_some()
     }
 
+    fn is_current(&self, pages: &Pages<'_>) -> Result<bool, DbError> {
+        Ok(pages.exists(self.page) && self.digest == Some(xxh3_128(&pages.read(self.page)?)))
+    }
+
     /// Fails unless the file still has this trunk.
     pub fn confirm(&self, pages: &Pages<'_>) -> Result<(), DbError> {
-        if self.digest == Some(xxh3_128(&pages.read(self.page)?)) {
+        if self.is_current(pages)? {
             return Ok(());
         }
         Err(pages.refusal("another program has rearranged its free pages", "repeat the command"))
@@ -99,9 +104,31 @@ impl Trunk {
 pub(crate) struct Freelist {
     /// The top of the stack comes first.
     pub trunks: Vec<Trunk>,
+    /// When the copy was last known to be exact.
+    exact_at: Option<WalMark>,
 }
 
 impl Freelist {
+    /// Makes the copy exact, whatever others have done. The caller holds the write lock.
+    pub fn refresh_exactly(&mut self, pages: &Pages<'_>) -> Result<(), DbError> {
+        let mut written = self.exact_at.take().and_then(|mark| mark.pages_written(pages.conn));
+        written.iter_mut().for_each(|written| written.sort_unstable());
+        let may_differ = |trunk: &&Trunk| {
+            written.as_ref().is_none_or(|all| all.binary_search(&trunk.page).is_ok())
+        };
+        self.refresh(pages)?;
+        let mut is_exact = true;
+        for trunk in self.trunks.iter().filter(may_differ) {
+            is_exact = is_exact && trunk.is_current(pages)?;
+        }
+        if !is_exact {
+            self.trunks.clear();
+            self.refresh(pages)?;
+        }
+        self.exact_at = Some(WalMark::take(pages.conn));
+        Ok(())
+    }
+
     /// Reads the trunks that others have changed since the last call.
     pub fn refresh(&mut self, pages: &Pages<'_>) -> Result<(), DbError> {
         let wrong_count = || pages.damaged(1, "has a wrong number of free pages");

@@ -349,3 +349,38 @@ fn auto_vacuum_is_an_obstacle_and_a_rollback_journal_is_refused_when_placing() {
     scene.sql("ROLLBACK; PRAGMA auto_vacuum = FULL; VACUUM");
     assert_eq!(obstacle(&scene.conn).expect("an answer"), Some("the database has auto_vacuum"));
 }
+
+/// The application can take the pages of several trunks, and free them so that only the first trunk is as it was.
+#[test]
+fn a_write_transaction_notices_a_changed_trunk_below_an_unchanged_one() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("a.db");
+    let create = "PRAGMA page_size = 512; PRAGMA journal_mode = WAL; CREATE TABLE t (a);
+                  INSERT INTO t VALUES (zeroblob(220000)); DELETE FROM t";
+    Connection::open(&path).and_then(|conn| conn.execute_batch(create)).expect("free pages");
+    let conn = db::open(&path, Access::Write).expect("a database");
+    let transact = |work: &mut dyn FnMut(&Pages<'_>)| {
+        conn.execute_batch("BEGIN IMMEDIATE").expect("the lock");
+        work(&Pages::open(&conn, Purpose::Shrinking).expect("pages"));
+        conn.execute_batch("COMMIT").expect("a commit");
+    };
+    let mut list = freelist::Freelist::default();
+    let mut refresh = || -> Vec<u32> {
+        transact(&mut |pages| list.refresh_exactly(pages).expect("a freelist"));
+        list.trunks.iter().map(|trunk| trunk.page).collect()
+    };
+    let mut expected = refresh();
+    assert_eq!(expected.len(), 4);
+
+    expected.swap(2, 3);
+    let links = [(expected[1], expected[2]), (expected[2], expected[3]), (expected[3], 0)];
+    transact(&mut |pages| {
+        for (page, next) in links {
+            let mut bytes = pages.read(page).expect("a trunk");
+            access::write_u32(&mut bytes, 0, next);
+            pages.write(page, bytes).expect("a trunk");
+        }
+    });
+    assert_eq!(conn.setting::<String>("integrity_check").expect("a verdict"), "ok");
+    assert_eq!(refresh(), expected);
+}

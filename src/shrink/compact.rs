@@ -277,6 +277,7 @@ impl<'c, 'a> Compactor<'c, 'a> {
             let done = session.transact(|conn| {
                 let pages = Pages::open(conn, Purpose::Shrinking)?;
                 layout.refresh(&pages, has_company)?;
+                layout.freelist.refresh_exactly(&pages)?;
                 let mut edit = Edit::new(&pages, &mut layout.freelist, layout.target);
                 Ok((work(&mut edit, limit)?, edit.finish()?))
             });
