@@ -43,7 +43,7 @@ pub(crate) use self::place::Placing;
 pub use self::place::place;
 pub(crate) use self::prune::Pruning;
 pub(crate) use self::reader::{PageReader, pages_of, temporary_pages_of};
-pub(crate) use self::walk::{walk, walk_around};
+pub(crate) use self::walk::{walk, walk_around, walk_some};
 use crate::db::raw_pages::RawPages;
 use crate::db::{DbError, Sql, reserved};
 

@@ -15,6 +15,8 @@ const INVALID: &str = "is not a valid b-tree page";
 type Visit<'v> = &'v mut dyn FnMut(i64, &[u8]) -> Result<(), DbError>;
 /// Tells whether a record comes before the wanted ones, among them, or after them.
 type Locate<'l> = &'l mut dyn FnMut(&[u8]) -> Ordering;
+/// Tells by the start of the divider after a leaf whether that leaf is left out.
+type Skip<'s> = &'s mut dyn FnMut(&[u8]) -> bool;
 
 /// Shows `visit` the rowid and the whole record of each row in `rowids`, and reads only the pages
 /// that these need. A tree without rowids is read whole, and each rowid is 0.
@@ -44,6 +46,19 @@ pub(crate) fn walk_around(
     Walk { locate: Some(locate), has_rowids: Some(false), ..walk }.visit_root(root)
 }
 
+/// Walks a tree without rowids, except for the leaves that `skip` names. The first leaf is always read, as is the last
+/// child of each page.
+pub(crate) fn walk_some(
+    source: &mut dyn PageSource,
+    format: Format,
+    root: u32,
+    skip: Skip<'_>,
+    visit: Visit<'_>,
+) -> Result<(), DbError> {
+    let walk = Walk::new(source, format, visit);
+    Walk { skip: Some(skip), has_rowids: Some(false), ..walk }.visit_root(root)
+}
+
 /// The rowids that the dividers above a page allow.
 #[derive(Clone, Copy)]
 struct Bounds {
@@ -67,6 +82,7 @@ struct Walk<'w> {
     format: Format,
     rowids: RangeInclusive<i64>,
     locate: Option<Locate<'w>>,
+    skip: Option<Skip<'w>>,
     visit: Visit<'w>,
     /// Buffers for a page that are not in use.
     buffers: Vec<Vec<u8>>,
@@ -85,6 +101,7 @@ impl<'w> Walk<'w> {
             format,
             rowids: i64::MIN..=i64::MAX,
             locate: None,
+            skip: None,
             visit,
             buffers: Vec::new(),
             record: Vec::new(),
@@ -135,7 +152,7 @@ impl<'w> Walk<'w> {
             let cell = shape.cell(page, offset, page.len()).ok_or_else(invalid)?;
             if !shape.has_rowids {
                 let divider = (!shape.is_leaf).then(|| self.locate(page, &cell)).transpose()?;
-                if divider.is_some_and(Ordering::is_ge) {
+                if divider.is_some_and(Ordering::is_ge) && !self.skips_child(page, &cell, depth) {
                     self.visit_page(cell.child, depth + 1, bounds)?;
                 }
                 self.visit_record(page, &cell)?;
@@ -185,6 +202,11 @@ impl<'w> Walk<'w> {
         let is_wanted =
             bounds.through >= *self.rowids.start() && bounds.after < Some(*self.rowids.end());
         if is_wanted { self.visit_page(child, depth + 1, bounds) } else { Ok(()) }
+    }
+
+    fn skips_child(&mut self, page: &[u8], cell: &Cell, depth: usize) -> bool {
+        let has_leaves = self.leaf_depth == Some(depth + 1);
+        has_leaves && self.skip.as_mut().is_some_and(|skip| skip(&page[cell.local.clone()]))
     }
 
     fn locate(&mut self, page: &[u8], cell: &Cell) -> Result<Ordering, DbError> {

@@ -39,6 +39,9 @@ pub(crate) fn judge_existing(
     job: &mut Job<'_>,
     indexes: &[(&str, NewIndex)],
 ) -> Result<Vec<Judgement>> {
+    if indexes.is_empty() {
+        return Ok(Vec::new());
+    }
     let mut tasks = Vec::new();
     for (at, (name, twin)) in indexes.iter().enumerate() {
         tasks.push((at, define_existing(job, name, twin)?));
@@ -52,7 +55,9 @@ pub(crate) fn judge_existing(
         let (name, twin) = &indexes[*at];
         let findings = index.as_ref().map(|index| take_sample(conn, name, index, reads_pages));
         let findings = findings.transpose()?;
-        let may_round = findings.is_none_or(|findings| findings.has_large_reals);
+        // The index of another table does not show what this one stores.
+        let may_round = findings.is_none_or(|findings| findings.has_large_reals)
+            || !Object::existing(conn, name)?.table.eq_ignore_ascii_case(&twin.table);
         let judgement = match findings {
             _ if may_round && indexes_rounded_integer(conn, name, &twin.table)? => {
                 Judgement::HasRoundedInteger
@@ -81,7 +86,8 @@ fn take_sample(
     let mut sample = Sample::new(conn, index, &imposter);
     if reads_pages {
         let (mut source, format) = (pages::pages_of(conn)?, Format::of(conn)?);
-        pages::walk(&mut source, format, stored.root(), i64::MIN..=i64::MAX, &mut |_, record| {
+        let mut skip = sample.skip_leaves();
+        pages::walk_some(&mut source, format, stored.root(), &mut skip, &mut |_, record| {
             sample.offer_record(record);
             Ok(())
         })?;

@@ -9,12 +9,15 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::definition::Definition;
 use super::entry;
-use crate::db::{DbError, record};
+use crate::db::{DbError, KeyKind, record};
 
 /// The greatest distance between two sampled entries of one class.
 const DISTANCE_MAX: u64 = 4096;
 /// Up to there, the distance is this share of the entries so far.
 const DISTANCE_DIVISOR: u64 = 8;
+/// Of the leaves whose class the order shows, so many are all read, and then one in `LEAF_STRIDE`.
+const FIRST_LEAVES: u64 = 64;
+const LEAF_STRIDE: u64 = 16;
 const CLASSES: usize = 16;
 /// The class of numbers that a REAL may round. It is also the serial type of an integer of eight bytes.
 const LARGE: usize = 6;
@@ -72,6 +75,24 @@ impl<'s> Sample<'s> {
         self.distance_max = 1;
     }
 
+    /// Returns the test by which [`crate::pages::walk_some`] leaves out leaves that lie between two dividers of one class.
+    /// Only an index of one term and a rowid is ordered by its classes, and any entry of a REAL column may be rounded.
+    pub fn skip_leaves(&mut self) -> impl FnMut(&[u8]) -> bool + use<> {
+        let Definition { layout, table, reals, .. } = self.index;
+        let may_skip =
+            layout.fields == 2 && table.key_kind != KeyKind::WithoutRowid && !reals.contains(&true);
+        if may_skip {
+            self.distance_max = DISTANCE_MAX / LEAF_STRIDE;
+        }
+        let (mut previous, mut uniform) = (None, 0);
+        move |divider| {
+            let class = record::serial_types(divider).next().map(classify_serial_type);
+            let is_uniform = std::mem::replace(&mut previous, class) == class && class.is_some();
+            uniform += u64::from(is_uniform);
+            may_skip && is_uniform && uniform > FIRST_LEAVES && uniform % LEAF_STRIDE != 0
+        }
+    }
+
     #[inline]
     pub fn offer(&mut self, entry: &[u8]) {
         let is_new_pair = self.note_deciding_bytes(entry) == Some(true);
@@ -88,8 +109,7 @@ impl<'s> Sample<'s> {
     /// As [`Self::offer`], for a record that `SQLite` has sorted. Its classes are the serial types, without lengths.
     #[inline]
     pub fn offer_record(&mut self, stored: &[u8]) {
-        let class = |kind: u64| usize::try_from(kind.min(12 + kind % 2)).unwrap_or(0);
-        if self.count_classes(record::serial_types(stored).map(class)) {
+        if self.count_classes(record::serial_types(stored).map(classify_serial_type)) {
             self.search_row(self.index.read_held(stored, &mut Vec::new()));
         }
     }
@@ -150,6 +170,11 @@ impl<'s> Sample<'s> {
         let found = index.first(conn, search, values)?;
         Ok(found.is_some_and(|found| index.key_values(&found).eq(index.key_values(entry))))
     }
+}
+
+#[inline]
+fn classify_serial_type(kind: u64) -> usize {
+    usize::try_from(kind.min(12 + kind % 2)).unwrap_or(0)
 }
 
 /// Separates the values for which a comparison takes different code.

@@ -14,7 +14,9 @@ use rusqlite::Connection;
 use super::{Patch, WHAT};
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Splitter, Sql, Table};
-use crate::job::btree;
+use crate::job::Job;
+use crate::job::btree::twin::Index;
+use crate::job::btree::{self, Judgement};
 use crate::job::error::Result;
 use crate::script::reversible::down::Down;
 use crate::script::reversible::intact::CarriedTable;
@@ -24,6 +26,7 @@ use crate::script::reversible::schema::was_renumbered;
 use crate::script::reversible::scratch::loaded_columns;
 use crate::script::reversible::{Kept, Names};
 use crate::script::runner::Runner;
+use crate::script::statement::ledger::way_back::Patched;
 
 /// The former rows that one transaction searches for patched ones.
 const RANGE_ROWS: u64 = 2000;
@@ -84,7 +87,26 @@ impl Patch {
             pair.log.table.sql(),
             trigger.tables.mismatches
         );
-        Ok(runner.job.conn().value(WHAT, &fits, [])?)
+        Ok(runner.job.conn().value(WHAT, &fits, [])?
+            && self.passes_searches(runner.job, &pair.log.table.name)?)
+    }
+
+    /// Lets `SQLite` search for the former rows through each index that they take over from the table `present`.
+    fn passes_searches(&self, job: &mut Job<'_>, present: &str) -> Result<bool> {
+        let Patched { rows, present_indexes, .. } = &self.stored;
+        let mut indexes = Index::of_table(job.conn(), present)?;
+        indexes.retain(|index| present_indexes.values().any(|name| *name == index.name));
+        let twins = indexes.iter().map(|one| (one.name.as_str(), one.twin("_dotfill_same", rows)));
+        let judgements = btree::judge_existing(job, &twins.collect::<Vec<_>>())?;
+        for (index, judgement) in indexes.iter().zip(judgements) {
+            // Any other index may be right for the application, and building it here would then damage it.
+            if judgement == Judgement::HasRoundedInteger
+                || judgement == Judgement::MissesRows && index.is_same_everywhere(job.conn())?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 
