@@ -244,6 +244,11 @@ impl Table {
         }
     }
 
+    /// Whether only its hidden rowid tells its rows apart.
+    pub(crate) fn is_keyless(&self) -> bool {
+        self.column(&self.key[0].name).is_none()
+    }
+
     /// The column called `name`, whatever its ASCII case.
     pub fn column(&self, name: &str) -> Option<&Column> {
         self.columns.iter().find(|c| c.name.eq_ignore_ascii_case(name))

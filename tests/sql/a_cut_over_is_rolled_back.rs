@@ -96,18 +96,20 @@ fn rows_that_may_have_been_renumbered_are_refused() {
 }
 
 #[test]
-fn a_vacuum_during_the_rollback_stops_it() {
+fn a_vacuum_during_the_rollback_does_not_stop_it() {
     let schema =
         "CREATE TABLE u (id, n); $N INSERT INTO u SELECT i, i FROM n; DELETE FROM u WHERE id = 5";
-    let (scene, _) = switched(schema, "UPDATE u SET n = -1");
+    let (scene, before) = switched(schema, "UPDATE u SET n = -1");
+    let mut has_run = false;
     let monitor = AfterCommit(parking_lot::Mutex::new(|| {
-        if scene.read("SELECT max(rowid) = 120 AND max(n) > 0 FROM u") == "1" {
+        if !has_run && scene.read("SELECT max(n) > 0 FROM u") == "1" {
             scene.write("VACUUM");
+            has_run = true;
         }
     }));
-    let done = engine::rollback(&scene.db, &scene.migration(), &scene.options, &monitor);
-    assert!(done.expect_err("a refusal").to_string().contains("may have renumbered"));
-    assert_eq!(scene.read("SELECT count(*) FROM u WHERE n NOT IN (id, -1)"), "0");
+    engine::rollback(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+    assert!(has_run);
+    assert_same(&contents(&scene.db), &before, &schema);
 }
 
 const CELLS: &str = "CREATE TABLE u (id INTEGER PRIMARY KEY, a TEXT, b TEXT);
@@ -431,11 +433,19 @@ fn new_rows_stay_and_are_listed_with_and_without_a_copy() {
 }
 
 #[test]
-fn renumbered_rows_block_the_rollback_with_and_without_a_copy() {
+fn renumbered_rows_are_found_with_a_copy_and_block_the_rollback_without_one() {
     for rows in [50, 500, 5000] {
         let scene = demoted("INT", rows);
         scene.write("DELETE FROM v WHERE id = 1; VACUUM");
         let before = contents(&scene.db);
+        if scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill*_wrote0'")
+            == "1"
+        {
+            scene.rollback();
+            let admins = scene.read("SELECT id FROM u WHERE role = 'admin'");
+            assert_eq!(admins, format!("10,20,{rows}"));
+            continue;
+        }
         assert!(matches!(scene.try_rollback(), Err(engine::RunError::Blocked { .. })), "{rows}");
         assert_same(&contents(&scene.db), &before, &rows);
     }

@@ -159,6 +159,91 @@ fn a_vacuum_before_the_switch_leaves_the_rollback_of_a_table_without_a_key() {
     assert_eq!(application.ask(ROWS), before);
 }
 
+const KEYLESS: &str = "CREATE TABLE t AS WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 700)
+    SELECT n, n % 5 AS kind, 'note' AS note FROM c;
+    DELETE FROM t WHERE n % 7 = 0;";
+
+#[test]
+fn a_vacuum_at_any_commit_leaves_the_rollback_of_a_table_without_a_key() {
+    let sql = "UPDATE t SET kind = -1; DELETE FROM t WHERE n % 4 = 0; INSERT INTO t SELECT n + 1000, 0, note FROM t WHERE n < 300";
+    let mut scene = Scene::new("", sql);
+    scene.options = engine::RunOptions::default();
+    (scene.options.sql.atomic, scene.options.tuning.hold_ms) = (true, 200);
+    let mut application = Older::open(&scene.db);
+    let backup = scene.folder.path().join("before.db").display().to_string();
+    let before = application.ask(&format!("{KEYLESS}\n.backup {backup}\n{ROWS}"));
+    let rows = [before, application.ask(&format!("{sql}; {ROWS}"))];
+    for at in (0..).step_by(if is_long_run() { 1 } else { 3 }) {
+        application.ask(&format!(".restore {backup}\nSELECT 1"));
+        if !migrate_with_upkeep(&scene, &mut application, (at, "VACUUM; SELECT 1"), &rows) {
+            break;
+        }
+        assert_eq!(application.ask("SELECT count(*) FROM pragma_index_list('t')"), "0");
+    }
+}
+
+/// The rollback of a twin database, which has the same writes and no `VACUUM`, gives the expected rows.
+#[test]
+fn a_vacuum_among_random_writes_changes_no_result_of_the_rollback() {
+    const ALL: &str = "SELECT group_concat(line) FROM (SELECT n || ' ' || kind || ' ' || note AS line FROM t ORDER BY 1)";
+    let (seeds, mut refusals) = (seed_count(12), 0);
+    for seed in 0..seeds {
+        let mut dice = Dice(seed);
+        let sql = dice.pick(&[
+            "UPDATE t SET kind = 0",
+            "UPDATE t SET kind = n * 10 WHERE n % 3; DELETE FROM t WHERE n % 10 = 1",
+            "INSERT INTO t SELECT -n, kind, 'copy' FROM t",
+            "DELETE FROM t WHERE kind = 2",
+        ]);
+        let mut writes: Vec<String> = (0..dice.below(6))
+            .map(|at| {
+                let (n, new) = (1 + dice.below(690), 1000 + at);
+                match dice.below(4) {
+                    0 => format!("DELETE FROM t WHERE n = {n};"),
+                    1 => format!("INSERT INTO t VALUES ({new}, 0, 'new');"),
+                    2 => format!("UPDATE t SET note = 'mine' WHERE n BETWEEN {n} AND {n} + 2;"),
+                    _ => format!("UPDATE t SET kind = 77 WHERE n = {n};"),
+                }
+            })
+            .collect();
+        let switch = |writes: &[String]| {
+            let mut scene = Scene::new(KEYLESS, sql);
+            scene.options = engine::RunOptions::default();
+            scene.options.sql.atomic = true;
+            scene.run();
+            scene.write(&writes.concat());
+            scene
+        };
+        let twin = switch(&writes);
+        let at = usize::try_from(dice.below(writes.len() as u64 + 1)).unwrap();
+        writes.insert(at, "VACUUM;".to_owned());
+        let scene = switch(&writes);
+        let after = scene.read(ALL);
+        if let Ok(report) = scene.try_rollback() {
+            assert_eq!(report.kept.len(), twin.rollback().kept.len(), "{sql}; {writes:?}");
+            assert_eq!(scene.read(ALL), twin.read(ALL), "{sql}; {writes:?}");
+        } else {
+            assert_eq!(scene.read(ALL), after, "{sql}; {writes:?}");
+            refusals += 1;
+        }
+    }
+    assert!(refusals * 6 <= seeds, "{refusals} of {seeds}");
+}
+
+#[test]
+fn a_vacuum_stops_the_rollback_if_one_of_several_equal_rows_is_gone() {
+    let mut scene = Scene::new(KEYLESS, "UPDATE t SET n = 0");
+    scene.options.sql.atomic = true;
+    scene.run();
+    scene.write("DELETE FROM t WHERE rowid = 3; VACUUM");
+    let error = scene.try_rollback().unwrap_err().to_string();
+    assert!(error.contains("which row is which"), "{error}");
+    assert_eq!(
+        scene.read("SELECT max(n) + (SELECT count(*) FROM pragma_index_list('t')) FROM t"),
+        "0"
+    );
+}
+
 #[test]
 fn a_first_null_just_before_a_large_index_is_dropped_leaves_every_commit_sound() {
     for at in 1..6 {

@@ -61,8 +61,10 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     for name in Objects::virtual_tables(runner.job.conn()).prefixed(&prefix).names()? {
         runner.job.session.transact(|conn| Ok(search_index::drop_copy(conn, &name)?))?;
     }
-    for name in helper_indexes(runner.job.conn(), &prefix)? {
-        btree::drop_index(runner.job, &name)?;
+    let anchor = runner.ledger.anchor_prefix();
+    let helpers = helper_indexes(runner.job.conn(), &prefix)?;
+    for name in helpers.iter().filter(|name| !name.starts_with(&anchor)) {
+        btree::drop_index(runner.job, name)?;
     }
     for name in Objects::tables(runner.job.conn())
         .prefixed(&prefix)

@@ -9,7 +9,7 @@ use super::flow::{Direction, Flow};
 use super::log::Log;
 use super::loss::Loss;
 use super::references::Enforcement;
-use super::schema::{self, definitions, is_keyless, is_ordinary_table, is_virtual};
+use super::schema::{self, definitions, is_ordinary_table, is_virtual};
 use super::{Names, blocked, is_same, kept_of};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
@@ -291,7 +291,7 @@ impl Pairing<'_> {
 
     /// How many of `columns` are declared.
     pub fn declared(&self) -> usize {
-        self.columns.len() - usize::from(is_keyless(&self.table))
+        self.columns.len() - usize::from(self.table.is_keyless())
     }
 
     /// The names of its rowid and of that of `source`, if both are hidden.

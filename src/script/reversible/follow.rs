@@ -11,7 +11,6 @@ use super::down::{Down, Pairing};
 use super::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
 use super::loss::{Loss, MADE, Match};
 use super::references::Reference;
-use super::schema::is_keyless;
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{self, Affinity};
 
@@ -282,7 +281,7 @@ fn guard(log: &Log, pairing: &Pairing<'_>, loss: &Loss, stops: &Stops<'_>) -> St
         return stops.add(Stop::Row, &why, &format!("NEW.op <> {INSERT}"));
     }
     if loss.cells.is_some()
-        && is_keyless(&pairing.table)
+        && pairing.table.is_keyless()
         && log.table.key_kind == db::KeyKind::Rowid
     {
         let [freed, taken] = [Side::Old, Side::New]

@@ -9,7 +9,7 @@ use super::loss::{Loss, Match, declaration, differs};
 use super::patch::Patch;
 use super::references::Reference;
 use super::rewind::rewind;
-use super::schema::{is_keyless, was_renumbered};
+use super::schema::was_renumbered;
 use super::scratch::{Scratch, WHAT, loaded_columns};
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, KeyKind, Sql};
@@ -28,7 +28,7 @@ pub(super) fn compare(
         let Some(pair) = CarriedTable::of(down, &down.old[at]) else { continue };
         // The loss has the references that no foreign key action has reached.
         if references.iter().any(|one| one.child == at && one.is_unenforced)
-            || was_renumbered && is_keyless(&pair.pairing.table)
+            || was_renumbered && pair.pairing.table.is_keyless()
         {
             continue;
         }
@@ -65,7 +65,7 @@ impl<'c> CarriedTable<'c> {
         let (log, successor) = (&new.log, new.successor.as_ref()?);
         let column = |(at, cell): (usize, &Option<String>)| {
             if at == pairing.declared() {
-                return is_keyless(&log.table).then(|| log.key[0]);
+                return log.table.is_keyless().then(|| log.key[0]);
             }
             log.position(successor.origin(cell.as_ref()?)?)
         };

@@ -24,7 +24,6 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::Names;
-use super::schema::is_keyless;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{Affinity, DbError, Doing, KeyKind, ROWID, Table};
@@ -98,7 +97,7 @@ impl Log {
 
     /// The stored columns of a table, and its rowid if it has no key.
     pub fn columns_of(table: &Table) -> Vec<String> {
-        let rowid = is_keyless(table).then(|| table.key[0].name.clone());
+        let rowid = table.is_keyless().then(|| table.key[0].name.clone());
         table.stored_columns().map(|column| column.name.clone()).chain(rowid).collect()
     }
 
@@ -113,7 +112,7 @@ impl Log {
 
     /// The quoted names of what an entry records: [`Self::columns`], and the hidden rowid of a table that has a key.
     pub fn recorded(&self) -> Vec<String> {
-        let has_both = self.table.key_kind == KeyKind::Rowid && !is_keyless(&self.table);
+        let has_both = self.table.key_kind == KeyKind::Rowid && !self.table.is_keyless();
         let rowid = has_both.then(|| self.table.scan.columns());
         self.columns.iter().map(|name| ident(name)).chain(rowid).collect()
     }

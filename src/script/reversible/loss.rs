@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::down::{Down, Pairing};
 use super::references::Reference;
-use super::schema::is_keyless;
 use super::scratch::{Scratch, WHAT};
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, Affinity, DbError, KeyKind, Sql, Table};
@@ -107,7 +106,7 @@ impl Comparison<'_> {
             return Ok(pairing.known_loss.clone().unwrap_or_default());
         }
         // Rowids that the file has changed would pair the wrong rows.
-        let is_renumbered = is_keyless(&pairing.table)
+        let is_renumbered = pairing.table.is_keyless()
             && pairing.old.may_move_rows
             && !self.references.iter().any(|one| one.child == self.number && one.is_unenforced);
         match &pairing.source {
@@ -128,7 +127,7 @@ impl Comparison<'_> {
         let key: Option<Vec<&String>> =
             pairing.key().iter().map(|at| pairing.cells[*at].as_ref()).collect();
         let Some(key) = key else { return Ok(false) };
-        if is_keyless(&pairing.table) {
+        if pairing.table.is_keyless() {
             let is_refilled = pairing.carrier.is_none_or(|at| self.down.new[at].is_filled);
             return Ok(!is_refilled && !self.was_renumbered);
         }
@@ -253,7 +252,7 @@ impl Comparison<'_> {
         }
         // In a rebuilt table without a key, a copied cell differs only if its rowid has changed.
         let is_shifted = |at: &usize| {
-            is_keyless(&pairing.table)
+            pairing.table.is_keyless()
                 && pairing.old.successor.is_none()
                 && pairing.carried_in_heir(self.down, &pairing.columns[*at]).is_some()
         };

@@ -2,7 +2,6 @@
 
 use super::blocked;
 use super::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
-use super::schema::is_keyless;
 use super::scratch::{Scratch, WHAT};
 use crate::db::quote::{all, list};
 use crate::db::{KeyKind, Sql};
@@ -18,7 +17,7 @@ pub(super) fn rewind(scratch: &Scratch<'_>, log: &Log, was_renumbered: bool) -> 
     let lacks_key = format!(
         "SELECT 1 FROM live.{} WHERE {} OR op <> {INSERT} AND {} OR op <> {DELETE} AND {}",
         log.name,
-        u8::from(is_keyless(&log.table)),
+        u8::from(log.table.is_keyless()),
         log.has_null_key("", Side::Old),
         log.has_null_key("", Side::New)
     );
@@ -30,7 +29,7 @@ pub(super) fn rewind(scratch: &Scratch<'_>, log: &Log, was_renumbered: bool) -> 
     }
     // A former table without a key is paired with these rows by their rowids.
     let new = scratch.down.logged(&log.table.name);
-    let is_paired = scratch.down.old.iter().any(|old| old.carrier == new && is_keyless(&old.table));
+    let is_paired = scratch.down.old.iter().any(|old| old.carrier == new && old.table.is_keyless());
     let by_rowid = by_rowid || is_paired && log.table.key_kind == KeyKind::Rowid && !was_renumbered;
     match scratch.execute(&Rewinder { log, by_rowid }.statements()) {
         Err(error) if error.is_row_error() => refuse(

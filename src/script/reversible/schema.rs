@@ -67,11 +67,6 @@ pub(super) fn with_tables(definitions: &[Definition]) -> Result<Connection, DbEr
     Ok(conn)
 }
 
-/// Whether only its hidden rowid tells the rows of a table apart.
-pub(super) fn is_keyless(table: &Table) -> bool {
-    table.column(&table.key[0].name).is_none()
-}
-
 impl Successor {
     /// A table that no statement has changed yet.
     pub(super) fn of(table: &Table) -> Self {

@@ -10,7 +10,7 @@ use super::is_same;
 use super::loss::{Loss, MADE, Match, ORPHANED};
 use super::redefine::Redefinitions;
 use super::references::Reference;
-use super::schema::{definitions, is_keyless};
+use super::schema::definitions;
 use crate::db::application::Definition;
 use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, Table};
@@ -262,7 +262,7 @@ fn merge(pairing: &Pairing<'_>, loss: &Loss, references: &[&Reference], source: 
     let mut values: Vec<String> = (0..columns.len()).map(value).collect();
     // Rows that keep their rowids are copied range by range.
     let keeps_rowids =
-        pairing.carrier.is_some() && (is_keyless(&pairing.table) || loss.rows.is_none());
+        pairing.carrier.is_some() && (pairing.table.is_keyless() || loss.rows.is_none());
     if let Some([old, new]) = pairing.hidden_rowids().filter(|_| keeps_rowids) {
         columns.push(old);
         values.push(format!("d.{new}"));

@@ -7,6 +7,7 @@ mod moved;
 mod replaced;
 mod replay;
 mod restore;
+mod rowids;
 
 use rusqlite::Connection;
 
@@ -40,8 +41,18 @@ fn shapes(
         "SELECT min(id) FROM {} WHERE kind = 'rows' GROUP BY position, iif(position < 0, id, 0)",
         ledger.table("undo")
     );
+    shapes_in(conn, ledger, renames, &firsts)
+}
+
+/// The same for the records whose ids a `query` selects.
+fn shapes_in(
+    conn: &Connection,
+    ledger: &Ledger,
+    renames: &[(i64, Rename)],
+    query: &str,
+) -> Result<Vec<Shape>, DbError> {
     let mut shapes = Vec::new();
-    for id in conn.all("read the undo log", &firsts, [], |row| row.get(0))? {
+    for id in conn.all("read the undo log", query, [], |row| row.get(0))? {
         let block = ledger.record(conn, id)?.and_then(|record| Block::decode(&record.data?));
         let Some(mut block) = block else { continue };
         // A kept record has the present names.
@@ -62,6 +73,15 @@ pub(crate) fn rollback_obstacle(
     conn: &Connection,
     ledger: &Ledger,
 ) -> Result<Option<String>, DbError> {
+    find_obstacle(conn, ledger, &[])
+}
+
+/// The same for a rollback that will find the rows of the tables `realigned` again.
+fn find_obstacle(
+    conn: &Connection,
+    ledger: &Ledger,
+    realigned: &[String],
+) -> Result<Option<String>, DbError> {
     if let Some(line) = ledger.dropped_at {
         return Ok(Some(format!(
             "its statement in line {line} has dropped a table or a column, or edited sqlite_schema"
@@ -74,17 +94,20 @@ pub(crate) fn rollback_obstacle(
         return Ok(Some(format!("table {table} was dropped")));
     }
     why_renumbered(conn, ledger)?.map_or_else(
-        || crate::script::cutover::rollback_obstacle(conn, ledger),
+        || crate::script::cutover::rollback_obstacle(conn, ledger, realigned),
         |why| Ok(Some(why)),
     )
 }
 
+/// The renamings that the file has done, each with the id of its record.
+fn list_renames(conn: &Connection, ledger: &Ledger) -> Result<Vec<(i64, Rename)>, DbError> {
+    let inverses = Inverse::all(conn, ledger)?.into_iter().rev();
+    Ok(inverses.filter_map(|(id, inverse)| Some((id, inverse.undone_rename()?))).collect())
+}
+
 /// Why the rowids in the undo log no longer tell which row is which.
 fn why_renumbered(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
-    let mut tables = Tables::default();
-    let inverses = Inverse::all(conn, ledger)?.into_iter().rev();
-    let renames: Vec<_> =
-        inverses.filter_map(|(id, inverse)| Some((id, inverse.undone_rename()?))).collect();
+    let (mut tables, renames) = (Tables::default(), list_renames(conn, ledger)?);
     for shape in shapes(conn, ledger, &renames)?.iter().filter(|shape| shape.verb != Verb::Delete) {
         if let Some(table) = tables.fitting(conn, shape)?
             && ledger.was_renumbered(conn, &table)?
@@ -102,7 +125,12 @@ fn why_renumbered(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, 
 fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledger>) -> Result<()> {
     let why = match (phase, ledger) {
         (Some(Phase::Closed), _) => Some("it is closed".to_owned()),
-        (_, Some(ledger)) => rollback_obstacle(conn, ledger)?,
+        (_, Some(ledger)) => match rollback_obstacle(conn, ledger)? {
+            Some(_) if ledger.can_roll_back() && ledger.missing_table(conn)?.is_none() => {
+                find_obstacle(conn, ledger, &rowids::list_realignable(conn, ledger)?)?
+            }
+            why => why,
+        },
         (_, None) => {
             (!ChangeRow::of(conn, id)?.is_empty()).then(|| "its undo log was dropped".to_owned())
         }
@@ -156,35 +184,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     crate::script::statement::history::check_roll_back(job)?;
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
-        let is_replicated = ChangeRow::of(runner.job.conn(), id)?
-            .iter()
-            .any(|change| change.counters.change_records_written > 0);
-        look_at_later_writes(&mut runner, phase)?;
-        // Where keys have moved, the replay completes the log in its one transaction, which cannot be replicated.
-        if runner.ledger.cutover.is_some()
-            && (is_replicated || Moved::all(runner.job.conn(), id, &runner.ledger)?.is_empty())
-        {
-            runner.retry_on_schema_change(crate::script::cutover::complete_log)?;
-            check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
-        }
-        // Refused before the first write if it cannot be replicated.
-        runner.route(is_replicated)?;
-        let mut is_retry = false;
-        let done = runner.retry_on_schema_change(|runner| {
-            // The change of the schema may have been a `VACUUM`.
-            if std::mem::replace(&mut is_retry, true) {
-                check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
-            }
-            replay::undo_all(runner, &mut cleared.removed)
-        });
-        if let Err(error @ RunError::Blocked { .. }) = &done {
-            runner.transact(|conn, ledger| {
-                ledger.is_blocked = Phase::of(conn, id)? == Some(Phase::RollingBack);
-                Ok(state::event(conn, id, "blocked", &error.to_string())?)
-            })?;
-        }
-        done?;
-        crate::script::cutover::discard(&mut runner)?;
+        rowids::with_anchors(&mut runner, |runner| replay_log(runner, phase, cleared))?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }
     crate::script::runner::replicated::release(job)?;
@@ -200,6 +200,44 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
         Ok(state::event(conn, id, "rolled-back", &detail)?)
     })?;
     Ok(())
+}
+
+/// Completes the undo log of a file that was in this `phase`, and replays it.
+fn replay_log(
+    runner: &mut Runner<'_, '_>,
+    phase: Option<Phase>,
+    cleared: &mut Cleared,
+) -> Result<()> {
+    let id = runner.job.id();
+    let is_replicated = ChangeRow::of(runner.job.conn(), id)?
+        .iter()
+        .any(|change| change.counters.change_records_written > 0);
+    look_at_later_writes(runner, phase)?;
+    // Where keys have moved, the replay completes the log in its one transaction, which cannot be replicated.
+    if runner.ledger.cutover.is_some()
+        && (is_replicated || Moved::all(runner.job.conn(), id, &runner.ledger)?.is_empty())
+    {
+        runner.retry_on_schema_change(crate::script::cutover::complete_log)?;
+        check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
+    }
+    // Refused before the first write if it cannot be replicated.
+    runner.route(is_replicated)?;
+    let mut is_retry = false;
+    let done = runner.retry_on_schema_change(|runner| {
+        // The change of the schema may have been a `VACUUM`.
+        if std::mem::replace(&mut is_retry, true) {
+            check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
+        }
+        replay::undo_all(runner, &mut cleared.removed)
+    });
+    if let Err(error @ RunError::Blocked { .. }) = &done {
+        runner.transact(|conn, ledger| {
+            ledger.is_blocked = Phase::of(conn, id)? == Some(Phase::RollingBack);
+            Ok(state::event(conn, id, "blocked", &error.to_string())?)
+        })?;
+    }
+    done?;
+    crate::script::cutover::discard(runner)
 }
 
 /// Completes the rollback of a reversible file after it has switched back: frees what was kept, and reports what is lost.
@@ -254,6 +292,7 @@ fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Resul
 pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     crate::script::reversible::release(runner)?;
     crate::script::cutover::discard(runner)?;
+    rowids::release(runner)?;
     runner.empty_in_batches(&runner.ledger.table("undo"))?;
     runner.transact(|_, ledger| {
         ledger.verified = 0;

@@ -21,6 +21,7 @@
 //! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], and is written only with it.
 //! Version 6 does the same for [`Current::picks`]. Earlier versions are read as they are.
 
+pub(crate) mod anchors;
 pub(crate) mod cutover;
 mod digests;
 pub(crate) mod forms;
@@ -497,7 +498,8 @@ impl Ledger {
         if table.key_kind != KeyKind::Rowid {
             return Ok(false);
         }
-        self.were_rowids_renumbered(conn, table.column(&table.key[0].name).is_some())
+        let has_index = !table.is_keyless() || self.anchors(conn).on_table(&table.name).exists()?;
+        self.were_rowids_renumbered(conn, has_index)
     }
 
     /// The same of any table with a hidden rowid that has an index, or that has none.

@@ -23,6 +23,7 @@ mod keys;
 mod moved;
 mod order;
 mod records;
+mod renumbering;
 mod since;
 
 use rusqlite::Connection;
@@ -30,6 +31,7 @@ use rusqlite::Connection;
 pub(crate) use self::cells::Updates;
 pub(crate) use self::fingerprints::Fingerprints;
 pub(crate) use self::moved::Moved;
+pub(crate) use self::renumbering::{list_renumbered, realign};
 pub(crate) use self::since::{
     INSERTED, check_rows_are_known, copied_tables, has_written_copies, list_inserted,
 };
@@ -107,6 +109,7 @@ impl Undo {
                     moves_rows: since::may_move_rows(plan, copy),
                     // Earlier records need the former rowids back.
                     key: if first == 0 { plan.unchanged_key(copy) } else { Vec::new() },
+                    renumbering: None,
                 });
             }
         }
@@ -142,7 +145,9 @@ impl Undo {
     pub(super) fn tables(&self) -> Vec<&str> {
         self.passes
             .iter()
-            .flat_map(|pass| pass.former.iter().chain([&pass.fingerprints]))
+            .flat_map(|pass| {
+                pass.former.iter().chain([&pass.fingerprints]).chain(&pass.renumbering)
+            })
             .map(String::as_str)
             .collect()
     }
@@ -233,10 +238,12 @@ impl Next {
     }
 }
 
-/// Why the switch of a file can no longer be rolled back, if its former rows are the cause.
+/// Why the switch of a file can no longer be rolled back, if its former rows are the cause. The rows of the tables
+/// `realigned` will be found again.
 pub(crate) fn rollback_obstacle(
     conn: &Connection,
     ledger: &Ledger,
+    realigned: &[String],
 ) -> Result<Option<String>, DbError> {
     if let Some(table) = &ledger.moved_parent {
         return Ok(Some(format!(
@@ -246,18 +253,26 @@ pub(crate) fn rollback_obstacle(
     }
     let undo = ledger.cutover.iter().filter_map(|state| state.undo.as_ref());
     undo.flat_map(|undo| &undo.passes)
-        .find_map(|pass| why_lost(conn, ledger, pass).transpose())
+        .find_map(|pass| {
+            let is_realigned = realigned.contains(&pass.shape.table);
+            if is_realigned { why_dropped(conn, pass) } else { why_lost(conn, ledger, pass) }
+                .transpose()
+        })
         .transpose()
 }
 
 /// Why the former rows of a pass cannot be matched with those of its table.
 fn why_lost(conn: &Connection, ledger: &Ledger, pass: &Pass) -> Result<Option<String>, DbError> {
+    why_dropped(conn, pass)?.map_or_else(|| why_renumbered(conn, ledger, pass), |why| Ok(Some(why)))
+}
+
+fn why_dropped(conn: &Connection, pass: &Pass) -> Result<Option<String>, DbError> {
     for table in pass.former.iter().chain([&pass.fingerprints]) {
         if !db::has_table(conn, table)? {
             return Ok(Some(format!("table {table} was dropped")));
         }
     }
-    why_renumbered(conn, ledger, pass)
+    Ok(None)
 }
 
 /// Why the hidden rowids of a pass no longer tell which row is which.
@@ -266,28 +281,48 @@ fn why_renumbered(
     ledger: &Ledger,
     pass: &Pass,
 ) -> Result<Option<String>, DbError> {
+    let is_anchored = ledger.anchors(conn).on_table(&pass.shape.table).exists()?;
+    Ok(is_renumbered(conn, ledger, pass, is_anchored)?
+        .then(|| describe_renumbering(&pass.shape.table)))
+}
+
+fn describe_renumbering(table: &str) -> String {
+    format!("a VACUUM or a restored dump may have renumbered the rows of {}", ident(table))
+}
+
+/// Whether the table of a pass, or its former rows, may have got other rowids.
+fn is_renumbered(
+    conn: &Connection,
+    ledger: &Ledger,
+    pass: &Pass,
+    is_anchored: bool,
+) -> Result<bool, DbError> {
     let Shape { table: name, columns, guards, .. } = &pass.shape;
-    // Whether each table with a hidden rowid has had an index ever since the switch.
-    let mut indexed = Vec::new();
-    if let Some(table) =
-        Table::read_to_index(conn, name).ok().filter(|table| table.key_kind == KeyKind::Rowid)
-    {
-        // The shape names the key that the table had at the switch. Another key may have been added after a `VACUUM`.
-        let is_named = |name: &String| columns.contains(name) || guards.contains(name);
-        indexed.push(table.key.iter().all(|key| is_named(&key.name)));
-        if let Some(former) = &pass.former {
-            indexed.push(Object::of_table(conn, former)?.len() > 1);
-        }
+    let table = Table::read_to_index(conn, name).ok();
+    let Some(table) = table.filter(|table| table.key_kind == KeyKind::Rowid) else {
+        return Ok(false);
+    };
+    // The shape names the key that the table had at the switch. Another key may have been added after a `VACUUM`.
+    let is_named = |name: &String| columns.contains(name) || guards.contains(name);
+    let has_index = is_anchored || table.key.iter().all(|key| is_named(&key.name));
+    if ledger.were_rowids_renumbered(conn, has_index)? {
+        return Ok(true);
     }
-    for has_index in indexed {
-        if ledger.were_rowids_renumbered(conn, has_index)? {
-            let name = ident(name);
-            return Ok(Some(format!(
-                "a VACUUM or a restored dump may have renumbered the rows of {name}"
-            )));
-        }
-    }
-    Ok(None)
+    let Some(former) = &pass.former else { return Ok(false) };
+    ledger.were_rowids_renumbered(conn, Object::of_table(conn, former)?.len() > 1)
+}
+
+fn advise_on_loss(id: &str) -> String {
+    format!(
+        "restore a backup, or end it with `dotfill forget {id} --db FILE`, which keeps the rows as they are"
+    )
+}
+
+/// The error for a renumbered `table`. `more` continues its cause.
+fn refuse_renumbered(id: &str, table: &str, more: &str) -> RunError {
+    let (why, remedy) = (describe_renumbering(table), advise_on_loss(id));
+    let problem = format!("it cannot be rolled back: {why}{more}; {remedy}");
+    RunError::Blocked { at: format!("migration {id}"), problem }
 }
 
 /// Stops a rollback that cannot tell which row is which, because hidden rowids may have changed.
@@ -301,19 +336,12 @@ pub(crate) fn check_rowids(conn: &Connection, id: &str, ledger: &Ledger) -> Resu
 }
 
 fn check_usable(conn: &Connection, id: &str, ledger: &Ledger, pass: &Pass) -> Result<()> {
-    if let Some(why) = why_lost(conn, ledger, pass)? {
-        let remedy = format!(
-            "restore a backup, or end it with `dotfill forget {id} --db FILE`, which keeps the rows as they are"
-        );
+    if let Some(why) = why_dropped(conn, pass)? {
         let problem = format!("it cannot be rolled back: {why}");
-        return Err(if why_renumbered(conn, ledger, pass)? == Some(why) {
-            RunError::Blocked {
-                at: format!("migration {id}"),
-                problem: format!("{problem}; {remedy}"),
-            }
-        } else {
-            RunError::refused(id, problem, remedy)
-        });
+        return Err(RunError::refused(id, problem, advise_on_loss(id)));
+    }
+    if why_renumbered(conn, ledger, pass)?.is_some() {
+        return Err(refuse_renumbered(id, &pass.shape.table, ""));
     }
     let name = &pass.shape.table;
     let has_columns =

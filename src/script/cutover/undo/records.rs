@@ -8,6 +8,7 @@ use super::cells::Updates;
 use super::emptied::{Emptied, Stored};
 use super::fingerprints::{number, of_number};
 use super::keys::{Place, is_as_stored};
+use super::renumbering::Renumbering;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Position, Range, Splitter, Table};
 use crate::script::cutover::state::Pass;
@@ -52,9 +53,7 @@ impl Pass {
         names.extend(emptied.iter().flat_map(Emptied::names).cloned());
         let found = self.read(conn, &prints, (former.as_ref(), &origins), &range)?;
         let uses = count_uses(&found, walked.scan.terms.len() + 1);
-        let places =
-            former.as_ref().map(|former| self.places(conn, [&table, &prints, former], &range));
-        let places = places.transpose()?.unwrap_or_default();
+        let place_of = self.locate(conn, [&table, &prints], former.as_ref(), &range)?;
         for row in found.iter() {
             let (key, rest) = rows::split(row, walked.scan.terms.len());
             let (numbers, values) = rows::split(rest, 2);
@@ -65,8 +64,7 @@ impl Pass {
             let old = self.with_defaults(values, &defaults);
             let (key, own) =
                 (Key::at(&rows::position(key)), rows::split(&old, self.shape.guards.len()).1);
-            let place =
-                if let Key::Integer(rowid) = key { places.get(&rowid).copied() } else { None };
+            let place = if let Key::Integer(rowid) = key { place_of(rowid) } else { None };
             let key = place.map_or(key, Place::key);
             let changed =
                 updated.filter(|_| matches!(place, None | Some(Place::Same(_)))).and_then(|_| {
@@ -104,6 +102,22 @@ impl Pass {
             }
         }
         Ok(Some((block, range.through)))
+    }
+
+    /// Returns a function that gives the place of a row of `range`, unless it is under its former rowid.
+    fn locate(
+        &self,
+        conn: &Connection,
+        [table, prints]: [&Table; 2],
+        former: Option<&Table>,
+        range: &Range,
+    ) -> Result<impl Fn(i64) -> Option<Place> + use<>, DbError> {
+        let places = former.map(|former| self.places(conn, [table, prints, former], range));
+        let places = places.transpose()?.unwrap_or_default();
+        // A deleted row gets a new rowid if its own is taken.
+        let moved = self.renumbering.as_ref().filter(|_| self.shape.verb != Verb::Delete);
+        let moved = moved.map(|name| Renumbering::read(conn, name, range)).transpose()?;
+        Ok(move |rowid| moved.as_ref().map(|all| all.place(rowid)).or(places.get(&rowid).copied()))
     }
 
     /// The former `values` of a row, in which each column that the file has added has its default.

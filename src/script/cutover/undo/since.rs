@@ -7,6 +7,7 @@ use super::cells::Updates;
 use super::fingerprints::number;
 use super::keys::Place;
 use super::moved::undo_of;
+use super::renumbering::Renumbering;
 use super::{Moved, WHAT, check_usable};
 use crate::db::quote::{all, ident, shown};
 use crate::db::{self, DbError, Position, Splitter, Sql, Table};
@@ -121,7 +122,7 @@ pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
             (Table::read_to_index(conn, name)?, Table::read_to_index(conn, &pass.fingerprints)?);
         let displaced = Displaced::find(conn, pass, &table, &prints)?;
         list(runner, &table, None, |conn, range| {
-            inserted_keys(conn, &table, &prints, range, &displaced)
+            inserted_keys(conn, pass, [&table, &prints], range, &displaced)
         })?;
     }
     for end in runner.ledger.table_ends.clone() {
@@ -212,18 +213,21 @@ impl Displaced {
 /// The declared keys of the rows in a range of `table` that the switch has not stored.
 fn inserted_keys(
     conn: &Connection,
-    table: &Table,
-    prints: &Table,
+    pass: &Pass,
+    [table, prints]: [&Table; 2],
     range: &db::Range,
     displaced: &Displaced,
 ) -> Result<Vec<Position>, DbError> {
     let pairs = prints.scan.terms.iter().zip(&table.scan.terms);
     let same = all(pairs.map(|(old, new)| format!("f.{} = t.{}{}", old.sql, new.sql, new.collate)));
     let scan = table.scan.qualified("t");
+    let is_stored = match &pass.renumbering {
+        Some(name) => Renumbering::is_stored_sql(name, &scan.terms[0].sql),
+        None => format!("EXISTS (SELECT 1 FROM {} AS f WHERE {same})", prints.sql()),
+    };
     let sql = format!(
-        "SELECT {}, EXISTS (SELECT 1 FROM {} AS f WHERE {same}), {} FROM {} AS t WHERE {}",
+        "SELECT {}, {is_stored}, {} FROM {} AS t WHERE {}",
         scan.terms[0].sql,
-        prints.sql(),
         db::quote::list(table.keys_of("t")),
         table.sql(),
         scan.within(range)

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::db::{self, Access, DbError, Sql, Table};
 use crate::job::error::Result;
+use crate::script::runner::log::block::find_vacated_rowid;
 use crate::script::statement::key::Key;
 use crate::script::statement::ledger::Ledger;
 
@@ -51,6 +52,9 @@ pub(crate) fn shown(
     table: Option<&Table>,
     key: &Key,
 ) -> Result<String, DbError> {
+    if let Some(rowid) = table.and_then(|table| find_vacated_rowid(table, key)) {
+        return Ok(rowid.to_string());
+    }
     let position = key.position();
     Ok(table.map_or(Ok(position.clone()), |table| position.key(conn, table))?.to_string())
 }

@@ -63,6 +63,12 @@ pub(crate) fn vacant_key(rowid: i64) -> Key {
     Key::Integer(i64::MIN + VACANT_ROWIDS + rowid.rem_euclid(VACANT_ROWIDS))
 }
 
+/// The rowid for which a vacant `key` of a table without a key stands.
+pub(crate) fn find_vacated_rowid(table: &Table, key: &Key) -> Option<i64> {
+    let Key::Integer(vacant) = key else { return None };
+    (table.is_keyless() && is_vacant(table, key)).then(|| vacant.rem_euclid(VACANT_ROWIDS))
+}
+
 pub(crate) fn is_vacant(table: &Table, key: &Key) -> bool {
     table.key_kind == db::KeyKind::Rowid
         && matches!(key, Key::Integer(rowid) if vacant_key(*rowid) == *key)

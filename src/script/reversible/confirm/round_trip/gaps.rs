@@ -9,7 +9,6 @@ use crate::script::reversible::flow::{Rows, Value};
 use crate::script::reversible::follow::{Stop, key_text};
 use crate::script::reversible::log::{DELETE, Side, UPDATE};
 use crate::script::reversible::meaning::Meaning;
-use crate::script::reversible::schema::is_keyless;
 
 impl<'r> RoundTrip<'r> {
     /// The columns that the file computes in a way that dotfill does not know.
@@ -70,7 +69,7 @@ impl<'r> RoundTrip<'r> {
         columns: &[(usize, &String)],
     ) -> Result<(), DbError> {
         let rows = pairing.source.as_ref().map(|source| self.down.back_flow.rows(&source.name));
-        if rows != Some(Rows::Distinct) || !is_keyless(&pairing.table) {
+        if rows != Some(Rows::Distinct) || !pairing.table.is_keyless() {
             return Ok(());
         }
         let log = self.written.log;

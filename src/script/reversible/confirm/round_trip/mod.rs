@@ -17,7 +17,6 @@ use crate::script::reversible::follow::{Stop, key_text};
 use crate::script::reversible::log::{DELETE, INSERT};
 use crate::script::reversible::loss::ORPHANED;
 use crate::script::reversible::meaning::Meaning;
-use crate::script::reversible::schema::is_keyless;
 
 /// Compares the written rows of all `tables`. `trial` has just gone back.
 pub(super) fn run(trial: &mut Trial<'_>, tables: &[&RoundTrip<'_>]) -> Result<()> {
@@ -247,7 +246,7 @@ impl<'r> RoundTrip<'r> {
     fn note_duplicates(&self, trial: &Trial<'_>) -> Result<(), DbError> {
         let Some((number, pairing)) = self.down.predecessor(self.new) else { return Ok(()) };
         let (log, rows) = (self.written.log, self.down.names.work(&format!("rows{number}")));
-        if !is_keyless(&pairing.table) || !db::has_table(trial.live, &rows)? {
+        if !pairing.table.is_keyless() || !db::has_table(trial.live, &rows)? {
             return Ok(());
         }
 
