@@ -13,7 +13,7 @@ use super::pool::Pool;
 use super::protocol::Signature;
 use super::worker::Provider;
 use super::{Function, FunctionError, Functions, Registry};
-use crate::db::{self, Datum, Doing};
+use crate::db::{self, Datum, DbError, Doing, Sql};
 
 const WORKERS_MAX: usize = 1024;
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
@@ -99,6 +99,7 @@ impl Builder {
         }
         let scratch = crate::db::open_in_memory().doing("open a database in memory")?;
         db::math::register(&scratch)?;
+        let own = list_replaced_functions(&scratch)?;
         for library in self.extensions {
             // The system's loader would not look for a bare name in the working directory.
             let found = library.canonicalize().or_else(|_| std::path::absolute(&library))?;
@@ -117,6 +118,8 @@ impl Builder {
             }
             registry.extensions.push((found, replaced));
         }
+        registry.replaced_functions = list_replaced_functions(&scratch)?;
+        registry.replaced_functions.retain(|name| !own.contains(name));
         for source in self.sources {
             let stop = || self.cancel.load(Ordering::Relaxed);
             let (first, mut signatures) = source.start(true, timeout, &stop)?;
@@ -152,6 +155,12 @@ impl Builder {
             (workers, _) => wrong("--workers", format!("{workers} is more than {WORKERS_MAX}")),
         }
     }
+}
+
+fn list_replaced_functions(conn: &Connection) -> Result<Vec<String>, DbError> {
+    let sql =
+        "SELECT name FROM pragma_function_list GROUP BY name HAVING min(builtin) < max(builtin)";
+    conn.all("list the functions of extensions", sql, [], |row| row.get(0))
 }
 
 fn is_built_in(conn: &Connection, name: &str) -> bool {

@@ -93,6 +93,8 @@ struct Registry {
     by_name: HashMap<String, usize>,
     /// Each library, with the built-in collations that it replaces.
     extensions: Vec<(PathBuf, Vec<&'static str>)>,
+    /// The built-in functions that any of them replaces.
+    replaced_functions: Vec<String>,
 }
 
 struct Function {
@@ -144,6 +146,10 @@ impl Functions {
 
     pub(crate) fn replaces_collations(&self) -> bool {
         self.0.extensions.iter().any(|(_, replaced)| !replaced.is_empty())
+    }
+
+    pub(crate) fn replaced_functions(&self) -> &[String] {
+        &self.0.replaced_functions
     }
 
     fn load_libraries(&self, conn: &Connection, loads_all: bool) -> Result<(), DbError> {

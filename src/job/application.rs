@@ -1,14 +1,18 @@
 //! What a migration may do to an application that has another `SQLite` than dotfill, and the warning
 //! about Litestream. Every engine, and `plan`, asks before the first write.
 
+use std::cell::OnceCell;
+
 use rusqlite::Connection;
 
+use super::letter_case::LetterCase;
 use super::options::RunOptions;
 use crate::compat::Release;
 use crate::db::application::entries::{Cause, Written, differing};
 use crate::db::application::syntax::unreadable;
 use crate::db::application::values::Values;
 use crate::db::application::{self, Definition};
+use crate::db::quote::ident;
 use crate::db::{DbError, SqliteVersion, has_table};
 
 /// The version that warnings assume if the application's is unknown: that of Debian 12.
@@ -31,6 +35,15 @@ pub(crate) fn only_warns(options: &RunOptions) -> bool {
     options.sql.ignore_sqlite_version || Release::Third.is_selected()
 }
 
+impl super::Job<'_> {
+    /// Fails a write that gives a BLOB to the `LIKE` or `GLOB` of an index, also of one among the `expected` definitions.
+    pub(crate) fn guard_matching(&mut self, expected: &[Definition]) {
+        if !only_warns(self.options) {
+            self.session.guard_matching(expected);
+        }
+    }
+}
+
 /// The warning for a database that Litestream replicates.
 pub(crate) fn litestream_warning(conn: &Connection) -> Result<Option<String>, DbError> {
     Ok(has_table(conn, "_litestream_seq")?.then(|| LITESTREAM.to_owned()))
@@ -43,6 +56,8 @@ pub(crate) struct Mismatch {
     pub remedy: String,
     /// False if it is only a warning.
     pub is_refused: bool,
+    /// Whether it concerns only a rare build, of which the database shows no sign.
+    pub is_unlikely: bool,
 }
 
 /// The application of one database, as a migration with these options has to treat it.
@@ -50,13 +65,21 @@ pub(crate) struct Application<'c> {
     conn: &'c Connection,
     version: Option<SqliteVersion>,
     proceeds: bool,
+    /// Whether the migration restores definitions that have worked for the application before.
+    restores: bool,
+    letter_case: OnceCell<LetterCase>,
 }
 
 impl<'c> Application<'c> {
     pub(crate) fn of(conn: &'c Connection, options: &RunOptions) -> Result<Self, DbError> {
         let version = sqlite_version(conn, options)?;
         let proceeds = only_warns(options);
-        Ok(Self { conn, version, proceeds })
+        Ok(Self { conn, version, proceeds, restores: false, letter_case: OnceCell::new() })
+    }
+
+    /// The same for a rollback, which only stored values can stop.
+    pub(crate) fn restoring(self) -> Self {
+        Self { restores: true, ..self }
     }
 
     /// The new and changed definitions that the application cannot read.
@@ -90,22 +113,47 @@ impl<'c> Application<'c> {
         schema: &[Definition],
         written: &Written,
     ) -> Result<Vec<Mismatch>, DbError> {
-        let found = differing(values, schema, written)?;
         let harm = "it could miss rows, and fail with \"database disk image is malformed\" \
                     until it runs REINDEX";
-        let described = found.into_iter().map(|(index, cause)| {
-            let (problem, remedy) = describe(&index, &cause);
-            if !matches!(cause, Cause::MatchedBlob(_)) {
-                return self.mismatch(&problem, harm, remedy);
+        let mut found = Vec::new();
+        for (index, cause) in differing(values, schema, written)? {
+            let Some(mut mismatch) = self.warn_of(&index, &cause)? else { continue };
+            if let Cause::Computation(_) | Cause::Default(_) = cause {
+                let may_refuse = !self.restores || matches!(cause, Cause::Default(_));
+                mismatch =
+                    self.judge_by_version(&mismatch.problem, harm, &mismatch.remedy, may_refuse);
+            } else {
+                mismatch.problem += &[". If the application has such a build, ", harm].concat();
+                mismatch.is_refused = !self.proceeds && !mismatch.is_unlikely;
+                if mismatch.is_refused {
+                    mismatch.remedy += "; --ignore-sqlite-version proceeds anyway";
+                }
             }
-            let flag = if self.proceeds { "" } else { "; --ignore-sqlite-version proceeds anyway" };
-            Mismatch {
-                problem: format!("{problem}. If the application has such a build, {harm}"),
-                remedy: format!("{remedy}{flag}"),
-                is_refused: !self.proceeds,
+            found.push(mismatch);
+        }
+        Ok(found)
+    }
+
+    /// The warning for a `subject` that depends on `cause`; `None` if the database shows that the application agrees with us.
+    pub(crate) fn warn_of(
+        &self,
+        subject: &str,
+        cause: &Cause,
+    ) -> Result<Option<Mismatch>, DbError> {
+        let mut warning = Mismatch::warn_of(subject, cause);
+        if !matches!(cause, Cause::Letters(_)) {
+            return Ok(Some(warning));
+        }
+        let known = self.letter_case.get().cloned();
+        let known = known.map_or_else(|| LetterCase::read(self.conn), Ok)?;
+        match self.letter_case.get_or_init(|| known) {
+            LetterCase::Kept => return Ok(None),
+            LetterCase::Unknown => warning.is_unlikely = true,
+            LetterCase::Converted(index) => {
+                warning.problem += &[", as the entries of index ", &ident(index), " show"].concat();
             }
-        });
-        Ok(described.collect())
+        }
+        Ok(Some(warning))
     }
 
     /// The version to judge by.
@@ -114,16 +162,26 @@ impl<'c> Application<'c> {
     }
 
     pub(crate) fn mismatch(&self, problem: &str, harm: &str, remedy: &str) -> Mismatch {
+        self.judge_by_version(problem, harm, remedy, !self.restores)
+    }
+
+    fn judge_by_version(
+        &self,
+        problem: &str,
+        harm: &str,
+        remedy: &str,
+        may_refuse: bool,
+    ) -> Mismatch {
         let problem = match self.version {
             Some(version) => format!("{problem}. The application has SQLite {version}: {harm}"),
             None => format!("{problem}. If the application has an older SQLite, {harm}"),
         };
         let mut remedy = format!("{remedy}; --sqlite-version states the application's version");
-        let is_refused = self.version.is_some() && !self.proceeds;
+        let is_refused = may_refuse && self.version.is_some() && !self.proceeds;
         if is_refused {
             remedy += ", and --ignore-sqlite-version proceeds anyway";
         }
-        Mismatch { problem, remedy, is_refused }
+        Mismatch { problem, remedy, is_refused, is_unlikely: false }
     }
 }
 
@@ -152,6 +210,20 @@ fn describe(subject: &str, cause: &Cause) -> (String, &'static str) {
             "write CAST(.. AS TEXT) around the operand, which means the same in every build, or have the application \
              store those values as text first",
         ),
+        Cause::Letters(what) => (
+            format!(
+                "{subject} uses {what} with letters beyond ASCII. dotfill's SQLite knows only the case of ASCII letters, \
+                 while builds with ENABLE_ICU know that of all"
+            ),
+            "if the application's SQLite gives 1 for lower('\u{c9}') = '\u{e9}', pass its ICU extension to a SQL file with \
+             --load-extension PATH",
+        ),
+        Cause::Replaced(what) => (
+            format!(
+                "{subject} uses {what}, which an extension replaces, but a TOML file runs with the built-in one"
+            ),
+            "write this change as a SQL file",
+        ),
     }
 }
 
@@ -159,7 +231,11 @@ impl Mismatch {
     /// The warning for a statement whose result depends on `cause`, through `subject`.
     pub(crate) fn warn_of(subject: &str, cause: &Cause) -> Self {
         let (problem, remedy) = describe(subject, cause);
-        Self { problem, remedy: remedy.to_owned(), is_refused: false }
+        Self::warning(problem, remedy)
+    }
+
+    pub(crate) fn warning(problem: String, remedy: &str) -> Self {
+        Self { problem, remedy: remedy.to_owned(), is_refused: false, is_unlikely: false }
     }
 
     pub(crate) fn message(&self) -> String {

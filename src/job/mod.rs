@@ -20,6 +20,7 @@ pub(crate) mod gap;
 pub(crate) mod journal;
 pub(crate) mod known;
 pub(crate) mod lasting;
+pub(crate) mod letter_case;
 #[doc(hidden)]
 pub mod monitor;
 pub(crate) mod options;

@@ -14,6 +14,8 @@ use super::budget::TransactionBudget;
 use super::firing::Firing;
 use super::gap::Waiters;
 use super::throttle::SystemClock;
+use crate::db::application::Definition;
+use crate::db::application::matching::MatchGuard;
 use crate::db::cluster::AgentStart;
 use crate::db::crdt::crsqlite;
 use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
@@ -71,6 +73,7 @@ pub struct Session<'a> {
     data_version: i64,
     waiters: Waiters,
     firing: Firing,
+    matching: Option<MatchGuard>,
     /// The number of the column change that the next transaction writes, if it writes only that.
     writes_only: Option<i64>,
     throttle: Option<String>,
@@ -191,6 +194,7 @@ impl<'a> Session<'a> {
     ) -> Result<Self, DbError> {
         let mut session = Self {
             firing: Firing::new(&conn)?,
+            matching: None,
             writes_only: None,
             conn,
             lease: None,
@@ -239,6 +243,11 @@ impl<'a> Session<'a> {
     /// On a connection that skips triggers, fires those of all migrations but SQL file number `file`.
     pub fn fire_only_other_migrations(&mut self, file: i64) {
         self.firing.fire_only_other_migrations(file);
+    }
+
+    /// Guards the indexes with `LIKE` or `GLOB` from the next transaction on, until the connection is replaced.
+    pub(crate) fn guard_matching(&mut self, expected: &[Definition]) {
+        self.matching.get_or_insert_default().expect(expected);
     }
 
     /// The connection, for reading.
@@ -361,6 +370,9 @@ impl<'a> Session<'a> {
         let lease = self.lease.as_ref();
         let migration = lease.map_or("", Lease::migration);
         self.firing.prepare(&self.conn, self.schema_version, migration)?;
+        if let Some(matching) = &mut self.matching {
+            matching.prepare(&self.conn, self.schema_version)?;
+        }
         let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
         let before = written.now();

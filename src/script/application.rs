@@ -1,10 +1,14 @@
 //! Judges a SQL file against the application's `SQLite`, by its statements and by the schema before
 //! and after it. The way in which the file runs only adds the tables that it copies.
 
+mod late_blobs;
 mod results;
+mod rollback;
 
 use rusqlite::Connection;
 
+pub(super) use self::late_blobs::watch_late_blobs;
+pub(super) use self::rollback::check_rollback;
 use super::way::{Decision, Way};
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
@@ -17,6 +21,7 @@ use crate::db::{DbError, Sql, SqliteVersion};
 use crate::job::application::{Application, Mismatch};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
+use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
 use crate::script::statement::analyse::rehearse::{Step, place, refused};
@@ -47,7 +52,10 @@ pub(super) fn check(
             return Err(refused(migration, &step.statement, refusal));
         }
     }
-    let application = Application::of(live, options)?;
+    let mut application = Application::of(live, options)?;
+    if crate::script::reversible::is_way_back(&migration.text) {
+        application = application.restoring();
+    }
     let schema: Vec<&Definition> =
         before.iter().chain(after.iter().filter(|one| !before.contains(one))).collect();
     let values = Values::new(
@@ -55,7 +63,8 @@ pub(super) fn check(
         application.assumed_version(),
         steps.iter().map(|step| step.statement.text.as_str()).collect(),
         schema.clone(),
-    );
+    )
+    .using_replaced(options.functions.replaced_functions());
     let mut found: Vec<(usize, Mismatch)> = Vec::new();
     for (definition, mismatch) in application.unreadable(before, &after)? {
         found.push((author(steps, definition), mismatch));
@@ -75,17 +84,15 @@ pub(super) fn check(
         }
     }
     found.extend(quoted_json(&application, before.iter().chain(&after), steps));
-    found.extend(results::find_differing(&values, &schema, steps)?);
+    found.extend(results::find_differing(&application, &values, &schema, steps)?);
     for (at, mismatch) in found {
         let Some(step) = steps.get_mut(at) else { continue };
         if mismatch.is_refused {
             return Err(refused(migration, &step.statement, Refusal(mismatch.message())));
         }
-        step.warnings.push(Concern::ApplicationSqlite.warning(
-            step.statement.line,
-            mismatch.problem,
-            mismatch.remedy,
-        ));
+        let concern =
+            if mismatch.is_unlikely { Concern::LetterCase } else { Concern::ApplicationSqlite };
+        step.warnings.push(concern.warning(step.statement.line, mismatch.problem, mismatch.remedy));
     }
     Ok(())
 }
@@ -127,7 +134,7 @@ fn quoted_json<'d>(
         }
         let Mismatch { problem, .. } =
             application.mismatch(&problem, "it may nest that value instead", remedy);
-        Some((at, Mismatch { problem, remedy: remedy.to_owned(), is_refused: false }))
+        Some((at, Mismatch::warning(problem, remedy)))
     };
     let writing =
         steps.iter().enumerate().filter(|(_, step)| step.statement.action == Action::Rows);
@@ -136,16 +143,23 @@ fn quoted_json<'d>(
 
 /// The warnings of all steps, each with its place in the file.
 pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<String> {
+    let allowed = crate::script::statement::warning::allowed(migration);
+    let letter_case = Concern::LetterCase.as_str();
+    let is_due =
+        |warning: &&Warning| warning.name != letter_case || !allowed.contains(&letter_case);
     let placed = |step: &Step| {
         let place = place(migration, &step.statement);
-        let shown = |warning: &crate::job::report::planned::Warning| match &warning.name {
+        let shown = |warning: &Warning| match &warning.name {
             // These may be intended, so it gives the name by which a file allows them.
-            name if name.starts_with("replicated-") || name.starts_with("lost-") => {
+            name if name.starts_with("replicated-")
+                || name.starts_with("lost-")
+                || name == letter_case =>
+            {
                 format!("{place}: warning {name}: {warning}")
             }
             _ => format!("{place}: {warning}"),
         };
-        step.warnings.iter().map(shown).collect::<Vec<_>>()
+        step.warnings.iter().filter(is_due).map(shown).collect::<Vec<_>>()
     };
     steps.iter().flat_map(placed).collect()
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+use super::application::watch_late_blobs;
 use super::check::{Checked, check, continued, starts_afresh};
 use super::in_place::{batches, follow, overtaken, rebuild};
 use super::in_place::{plain, purge, virtual_rows};
@@ -13,6 +14,7 @@ use super::plan::warning_if_wasteful;
 use super::runner::Runner;
 use super::way::{self, Decision, Fallback, Occasion, Pending};
 use super::{cutover, end};
+use crate::db::application::Definition;
 use crate::db::{self, DbError, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -41,6 +43,7 @@ impl Runner<'_, '_> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
         let mut steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
+        self.job.guard_matching(&Definition::all(&scratch)?);
         check_intact(self.job.conn(), migration, ledger)?;
         crate::script::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
         let (conn, options) = (self.job.conn(), self.job.options);
@@ -61,7 +64,7 @@ impl Runner<'_, '_> {
             cutover::complete_log(self)?;
         }
         btree::finish_drops(self.job)?;
-        self.carry_out(&steps, decision)?;
+        watch_late_blobs(self, &steps, decision, |runner, way| runner.carry_out(&steps, way))?;
         crate::job::earlier::rebuilds::discard(self.job)?;
         btree::abandon(self.job)?;
         self.record_proof()

@@ -12,10 +12,14 @@ const DROP: &str = "ALTER TABLE t DROP COLUMN old;";
 
 /// Compiles `collation.c` to `library`.
 pub fn compile_collation(library: &Path, name: &str, hides: bool) {
+    let flags = [format!("-DNAME=\"{name}\""), format!("-DHIDES={}", u8::from(hides))];
+    compile_extension("collation.c", library, &flags);
+}
+
+pub fn compile_extension(source: &str, library: &Path, flags: &[String]) {
     let mut compiler = Command::new(std::env::var_os("CC").unwrap_or_else(|| "cc".into()));
-    compiler.args([format!("-DNAME=\"{name}\""), format!("-DHIDES={}", u8::from(hides))]);
-    compiler.args(["-shared", "-fPIC", "-o"]).arg(library);
-    compiler.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sql/collation.c"));
+    compiler.args(flags).args(["-shared", "-fPIC", "-o"]).arg(library);
+    compiler.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sql").join(source));
     assert!(compiler.status().expect("a C compiler").success(), "it needs libsqlite3-dev");
 }
 
@@ -90,6 +94,19 @@ fn an_index_that_is_out_of_order_is_not_taken_over() {
 }
 
 #[test]
+fn one_wrong_entry_of_its_own_class_is_found_among_many_leaves() {
+    let program = Program::new(
+        "PRAGMA page_size = 512; CREATE TABLE t (id INTEGER PRIMARY KEY, n, wrong, old);
+         INSERT INTO t SELECT value, iif(value > 5000, 'text ' || value, value), NULL, 1 FROM generate_series(1, 9000);
+         UPDATE t SET wrong = iif(id = 77, 1 << 40, n); CREATE INDEX i ON t (wrong);
+         PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = 'CREATE INDEX i ON t (n)' WHERE name = 'i'",
+    );
+    program.write("m.sql", DROP);
+    program.ends(0, "run m.sql --atomic");
+    assert_eq!(program.ask("PRAGMA integrity_check"), "ok");
+}
+
+#[test]
 fn prove_finds_one_missing_entry() {
     let program = with_damaged_index("(n) WHERE n <> 3333");
     program.ends(6, "run m.sql --atomic --prove").says(&["integrity check", "index i"]);
@@ -117,6 +134,20 @@ fn one_integer_that_no_real_equals_keeps_its_entry() {
         program.ends(0, &format!("run m.sql {flags}"));
         assert_eq!(program.ask("PRAGMA integrity_check; DELETE FROM t WHERE id"), "ok", "{sql}");
     }
+}
+
+#[test]
+fn former_rows_take_over_no_index_that_does_not_fit_them() {
+    let rounded = format!(
+        "{PEOPLE} ALTER TABLE t ADD r BLOB; UPDATE t SET r = iif(id = 3333, 9007199254740993, id);
+         PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = replace(sql, 'BLOB', 'REAL');
+         PRAGMA writable_schema = RESET; CREATE INDEX i ON t (r)"
+    );
+    let program = Program::new(&rounded);
+    program.write("m.sql", DROP);
+    program.ends(0, "run m.sql --reversible --no-pages");
+    program.ends(0, "rollback m.sql");
+    assert_eq!(program.ask("PRAGMA integrity_check; DELETE FROM t WHERE old"), "ok");
 }
 
 #[test]

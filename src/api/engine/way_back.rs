@@ -86,14 +86,9 @@ fn run_back(job: &Job<'_>, migration: &Migration, options: &RunOptions) -> Resul
     Err(RunError::Stopped(Stop::Stage(report.reason.unwrap_or_default())))
 }
 
-/// The options of the migration that goes back. The definitions that it restores have worked for the application before.
+/// The options of the migration that goes back.
 fn own_options(options: &RunOptions) -> RunOptions {
-    let sql = SqlOptions {
-        atomic: true,
-        run_again: true,
-        ignore_sqlite_version: true,
-        ..options.sql.for_toml_files()
-    };
+    let sql = SqlOptions { atomic: true, run_again: true, ..options.sql.for_toml_files() };
     RunOptions { sql, close: false, follow: false, user_triggers_skipped: false, ..options.clone() }
 }
 

@@ -238,6 +238,9 @@ pub struct Rollback {
     pub one_group: bool,
     #[command(flatten)]
     pub way_back: WayBack,
+    /// Only warn of syntax that it cannot read, or an index that it computes differently
+    #[arg(long, id = "ignore-sqlite-version", help_heading = "The application's SQLite")]
+    pub ignore_sqlite_version: bool,
     #[command(flatten)]
     pub code: UserCode,
     #[command(flatten)]

@@ -177,5 +177,6 @@ fn of_rollback(args: &Rollback) -> Run {
     shared.ways.prepare = args.way_back.prepare;
     shared.ways.max_lock = args.way_back.max_lock;
     shared.waivers.drop_anyway = args.way_back.drop_anyway;
+    shared.application.ignore_sqlite_version = args.ignore_sqlite_version;
     shared
 }

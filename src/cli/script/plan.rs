@@ -68,8 +68,13 @@ pub(in crate::cli) fn tell_plan(context: &Context, plan: &ScriptPlan) -> Result<
 fn denied(context: &Context, plan: &ScriptPlan) -> Option<String> {
     let denied = &context.args.plan()?.deny;
     // An upgrade must not fail a check that passed, so `all` leaves out the later warnings.
-    let later = [Concern::ReplicatedWrite, Concern::ReplicatedUnique, Concern::AssumedForeignKeys]
-        .map(Concern::as_str);
+    let later = [
+        Concern::ReplicatedWrite,
+        Concern::ReplicatedUnique,
+        Concern::AssumedForeignKeys,
+        Concern::LetterCase,
+    ]
+    .map(Concern::as_str);
     let is_new = |name: &str| {
         later.contains(&name)
             || name == Concern::MixedValues.as_str() && Release::Fourth.is_selected()

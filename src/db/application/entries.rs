@@ -14,7 +14,7 @@ use crate::db::quote::ident;
 use crate::db::sql_tokens::{Token, items, spelling, tokens};
 use crate::db::{Affinity, DbError};
 
-const PROBED_ROWS: u32 = 50_000;
+pub(super) const PROBED_ROWS: u32 = 50_000;
 
 /// Functions that never turn a number into text. The math functions are those of the C library.
 const EXACT: &str = "abs coalesce if ifnull iif likelihood likely max min nullif sign typeof \
@@ -40,6 +40,10 @@ pub(crate) enum Cause {
     Computation(String),
     Default(String),
     MatchedBlob(String),
+    /// A function that gets letters beyond ASCII.
+    Letters(String),
+    /// A function that an extension replaces in the application only.
+    Replaced(String),
 }
 
 /// The indexes of `schema` for which `written` stores entries that the application may compute
@@ -142,17 +146,29 @@ impl<'t> Table<'t> {
         let computed = columns
             .iter()
             .filter_map(|column| column.generated().filter(|(_, is_stored)| !is_stored));
-        for expression in terms.iter().copied().chain([filter]).chain(computed.map(|(sql, _)| sql))
-        {
+        let evaluated = terms.iter().copied().chain([filter]).chain(computed.map(|(sql, _)| sql));
+        let mut letters = None;
+        for expression in evaluated {
             if let Some(blob) = self.values.find_matched_blob(expression, self.name)? {
                 return Ok(Some(Cause::MatchedBlob(blob)));
             }
+            if let Some(name) = self.find_lacking_function(expression) {
+                return Ok(Some(Cause::Replaced(format!("{name}()"))));
+            }
+            if letters.is_none() {
+                letters = self.values.find_folded_letter(expression, self.name)?;
+            }
         }
-        Ok(if has_other_version {
-            self.find_computation(terms)?.map(Cause::Computation)
-        } else {
-            None
-        })
+        let computation = if has_other_version { self.find_computation(terms)? } else { None };
+        Ok(computation.map(Cause::Computation).or(letters.map(Cause::Letters)))
+    }
+
+    fn find_lacking_function(&self, expression: &[Token]) -> Option<&String> {
+        let is_called = |name: &&String| {
+            calls(expression).any(|(called, _)| called == *name)
+                || is_in("like glob", name) && expression.iter().any(|(word, _)| word == *name)
+        };
+        self.values.replaced.iter().filter(|_| self.values.lacks_extensions).find(is_called)
     }
 
     /// What versions may compute differently in these terms.

@@ -32,6 +32,9 @@ const NEVER_BLOB: &str = "char concat concat_ws count date datetime format group
 pub(crate) struct Values<'v> {
     pub(super) live: &'v Connection,
     pub(super) application: SqliteVersion,
+    /// The built-in functions that the user's extensions replace, and whether the migration runs without those.
+    pub(super) replaced: &'v [String],
+    pub(super) lacks_extensions: bool,
     statements: Vec<&'v str>,
     schema: Vec<&'v Definition>,
     origins: OnceCell<Origins>,
@@ -50,6 +53,8 @@ impl<'v> Values<'v> {
         Self {
             live,
             application,
+            replaced: &[],
+            lacks_extensions: false,
             statements,
             schema,
             origins: OnceCell::new(),
@@ -57,14 +62,24 @@ impl<'v> Values<'v> {
         }
     }
 
-    fn origins(&self) -> &Origins {
+    /// The same for a migration that runs with extensions which replace these functions.
+    pub fn using_replaced(self, replaced: &'v [String]) -> Self {
+        Self { replaced, ..self }
+    }
+
+    /// The same if only the application has those extensions.
+    pub fn lacking_replaced(self, replaced: &'v [String]) -> Self {
+        Self { replaced, lacks_extensions: true, ..self }
+    }
+
+    pub(super) fn origins(&self) -> &Origins {
         self.origins.get_or_init(|| Origins::new(self.statements.iter().copied(), &self.schema))
     }
 
     /// Describes a `LIKE` or `GLOB` in `sql` that may get a BLOB from `table`, or from a table that `sql` names.
     pub fn find_matched_blob(&self, sql: &[Token], table: &str) -> Result<Option<String>, DbError> {
         let (table, names) = (as_token(table), OnceCell::new());
-        for Matching { operator, operands, test } in list_matchings(sql) {
+        for Matching { operator, operands, test, .. } in list_matchings(sql) {
             let names: &Names<'_> =
                 names.get_or_init(|| list_names(sql).chain([table.as_str()]).collect());
             // Statements that differ only in their literals share this first search.
@@ -182,20 +197,20 @@ impl<'v> Values<'v> {
     }
 
     /// The stored tables among these tokens.
-    fn find_tables(&self, names: &Names<'_>) -> Result<Vec<String>, DbError> {
+    pub(super) fn find_tables(&self, names: &Names<'_>) -> Result<Vec<String>, DbError> {
         let mut tables = Objects::tables(self.live).stored().names()?;
         tables.retain(|table| names.contains(as_token(table).as_str()));
         Ok(tables)
     }
 
     /// The stored column of `table` that `token` names.
-    fn find_column(&self, table: &str, token: &str) -> Result<Option<String>, DbError> {
+    pub(super) fn find_column(&self, table: &str, token: &str) -> Result<Option<String>, DbError> {
         let sql = "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden <> 2";
         let columns: Vec<String> = self.live.all(WHAT, sql, [table], |row| row.get(0))?;
         Ok(columns.into_iter().find(|column| as_token(column) == token))
     }
 
-    fn search_once(
+    pub(super) fn search_once(
         &self,
         key: &str,
         search: impl FnOnce() -> Result<bool, DbError>,
@@ -212,15 +227,17 @@ impl<'v> Values<'v> {
 }
 
 /// One `LIKE` or `GLOB`.
-struct Matching<'s> {
-    operator: String,
+pub(super) struct Matching<'s> {
+    pub operator: String,
     /// In a call of the function, the second has both arguments.
-    operands: [&'s [Token]; 2],
+    pub operands: [&'s [Token]; 2],
+    /// The text of its pattern, if that is a literal.
+    pub pattern: Option<String>,
     /// What the text of a BLOB must pass to matter. All builds agree about one that does not match.
     test: String,
 }
 
-fn list_matchings(sql: &[Token]) -> impl Iterator<Item = Matching<'_>> {
+pub(super) fn list_matchings(sql: &[Token]) -> impl Iterator<Item = Matching<'_>> {
     let places = (0..sql.len()).filter(move |at| matches!(word(sql, *at), "like" | "glob"));
     places.map(move |at| {
         let start = at - usize::from(word(sql, at.wrapping_sub(1)) == "not");
@@ -232,38 +249,69 @@ fn list_matchings(sql: &[Token]) -> impl Iterator<Item = Matching<'_>> {
             }
             _ => "NOT NULL".to_owned(),
         };
-        Matching { operator, operands, test }
+        let pattern = match operands[1] {
+            [(literal, _)] => Some(literal),
+            [(open, _), (literal, _), (comma, _), ..] if open == "(" && comma == "," => {
+                Some(literal)
+            }
+            _ => None,
+        };
+        let pattern = pattern.and_then(|literal| literal.strip_prefix('\'')?.strip_suffix('\''));
+        Matching { operator, operands, pattern: pattern.map(|text| text.replace("''", "'")), test }
     })
 }
 
 /// BLOBs sort last, so an index on the column can answer this condition.
-fn is_blob_sql(column: &str, test: &str) -> String {
+pub(crate) fn is_blob_sql(column: &str, test: &str) -> String {
     format!("{column} COLLATE BINARY >= x'' AND CAST({column} AS TEXT) {test}")
 }
 
-/// The conditions under which a row of `table` gives a BLOB to a `LIKE` or `GLOB` of an index, also through
-/// a virtual column. `create` and `index` are their statements.
-pub(crate) fn list_blob_conditions(table: &Table, create: &str, index: &str) -> Vec<String> {
-    let (create, index) = (tokens(create), tokens(index));
-    let mut unread = Column::all(&create);
-    let mut pending: Vec<&[Token]> = vec![index.as_slice()];
-    let mut conditions = Vec::new();
-    while let Some(sql) = pending.pop() {
+/// `sql`, and the expressions of the virtual columns that it reads. `create` has the definition of their table.
+pub(crate) fn list_evaluated<'s>(create: &'s [Token], sql: &'s [Token]) -> Vec<&'s [Token]> {
+    let (mut unread, mut evaluated) = (Column::all(create), vec![sql]);
+    let mut next = 0;
+    while let Some(&sql) = evaluated.get(next) {
         let is_read =
             |column: &mut Column<'_>| list_names(sql).any(|name| column.name() == Some(name));
         for column in unread.extract_if(.., is_read) {
             if let Some((expression, false)) = column.generated() {
-                pending.push(expression);
+                evaluated.push(expression);
             }
         }
-        for Matching { operands, test, .. } in list_matchings(sql) {
-            for name in operands.into_iter().filter_map(find_passed_names).flatten() {
-                let column = table.columns.iter().find(|column| as_token(&column.name) == name);
-                conditions.extend(column.map(|column| is_blob_sql(&ident(&column.name), &test)));
-            }
+        next += 1;
+    }
+    evaluated
+}
+
+/// The columns of `table` that may give a BLOB to a `LIKE` or `GLOB` of `sql`, each with the test that its text must pass
+/// to matter. `create` is the table's statement.
+pub(crate) fn list_blob_tests(table: &Table, create: &str, sql: &str) -> Vec<(String, String)> {
+    let (create, sql) = (tokens(create), tokens(sql));
+    let mut tests = Vec::new();
+    for Matching { operands, test, .. } in
+        list_evaluated(&create, &sql).into_iter().flat_map(list_matchings)
+    {
+        for name in operands.into_iter().filter_map(find_passed_names).flatten() {
+            let column = table.columns.iter().find(|column| as_token(&column.name) == name);
+            tests.extend(column.map(|column| (column.name.clone(), test.clone())));
         }
     }
-    conditions
+    tests
+}
+
+/// The function and the literal pattern of each `LIKE` or `GLOB` of an `index` that may get a BLOB.
+pub(super) fn list_matched_patterns(
+    create: &str,
+    index: &str,
+) -> Vec<(&'static str, Option<String>)> {
+    let (create, index) = (tokens(create), tokens(index));
+    let may_be_blob =
+        |operand: &&[Token]| find_passed_names(operand).is_none_or(|names| !names.is_empty());
+    let matchings = list_evaluated(&create, &index).into_iter().flat_map(list_matchings);
+    matchings
+        .filter(|one| one.operands.iter().any(may_be_blob))
+        .map(|one| (if one.operator == "LIKE" { "like" } else { "glob" }, one.pattern))
+        .collect()
 }
 
 /// The names whose BLOB may be the value of `expression`; `None` if it may make a BLOB itself.

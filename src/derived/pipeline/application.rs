@@ -46,7 +46,8 @@ pub(crate) fn check(
             application.assumed_version(),
             statements.iter().map(String::as_str).collect(),
             schema.iter().collect(),
-        );
+        )
+        .lacking_replaced(options.functions.replaced_functions());
         for written in &written {
             found.extend(application.unsound_indexes(&values, &schema, written)?);
         }
@@ -66,6 +67,18 @@ pub(crate) fn check(
         }
     }
     Ok(warnings)
+}
+
+/// The schema with the columns and indexes that `resolved` adds.
+pub(crate) fn read_final_schema(
+    conn: &Connection,
+    resolved: &[ResolvedChange],
+) -> Result<Vec<Definition>> {
+    let mut schema = Definition::all(conn)?;
+    for change in resolved {
+        apply(&mut schema, change);
+    }
+    Ok(schema)
 }
 
 /// The SQL that would add and fill the column of `target`.

@@ -9,6 +9,7 @@ use super::order::Order;
 use super::verify::again::Touched;
 use super::{application, rule, tracking, user_triggers};
 use crate::db::DbError;
+use crate::db::application::Definition;
 use crate::derived::kind::Subject;
 use crate::derived::kind::resolve::ResolvedChange;
 use crate::job::claim::Claiming;
@@ -27,6 +28,8 @@ pub(crate) struct Planned<'a> {
     /// The phase of a migration that it begins.
     phase: Phase,
     warnings: Vec<String>,
+    /// The schema that it leaves, if it writes values or builds indexes.
+    final_schema: Option<Vec<Definition>>,
 }
 
 /// A [`Job`] with the changes that it works on.
@@ -66,13 +69,14 @@ impl<'a> Planned<'a> {
             check_agent_has_schema(&job.conn, job.migration, &resolved)?;
         }
         let phase = if let Purpose::Apply(_) = purpose { Phase::Applying } else { Phase::Filling };
-        let warnings = match purpose {
-            Purpose::Derive | Purpose::Apply(_) => {
-                application::check(&job.conn, job.migration, &resolved, job.options)?
-            }
-            Purpose::Tend | Purpose::RollBack => Vec::new(),
+        let (warnings, final_schema) = match purpose {
+            Purpose::Derive | Purpose::Apply(_) => (
+                application::check(&job.conn, job.migration, &resolved, job.options)?,
+                Some(application::read_final_schema(&job.conn, &resolved)?),
+            ),
+            Purpose::Tend | Purpose::RollBack => (Vec::new(), None),
         };
-        Ok(Self { job, resolved, order, phase, warnings })
+        Ok(Self { job, resolved, order, phase, warnings, final_schema })
     }
 
     /// Takes the lease, unless its holder is running.
@@ -83,9 +87,12 @@ impl<'a> Planned<'a> {
 
     /// Takes the lease in the given way.
     pub fn claim(self, claiming: Claiming, monitor: &'a dyn Monitor) -> Result<DerivedJob<'a>> {
-        let Self { job, resolved, order, phase, warnings } = self;
+        let Self { job, resolved, order, phase, warnings, final_schema } = self;
         let start = Start { phase, fires_own_triggers: order.fires_triggers };
         let mut job = job.claim(claiming, start, monitor)?;
+        if let Some(schema) = final_schema {
+            job.guard_matching(&schema);
+        }
         if let Err(error) = rule::restore_for(&mut job) {
             return job.end(Err(error));
         }

@@ -4,8 +4,9 @@
 use rusqlite::{Connection, params_from_iter};
 
 use super::NewIndex;
-use crate::db::application::values::list_blob_conditions;
-use crate::db::quote::{chain, shown};
+use crate::db::application::matching::MATCHED_BLOB;
+use crate::db::application::values::{is_blob_sql, list_blob_tests};
+use crate::db::quote::{chain, ident, shown};
 use crate::db::{self, DbError, Position, Sql, Table};
 use crate::job::Job;
 use crate::job::application::only_warns;
@@ -29,10 +30,11 @@ impl BlobGuard {
             table => table?,
         };
         let create = db::definition(job.conn(), "table", &table.name)?.unwrap_or_default();
-        let conditions = list_blob_conditions(&table, &create, &index.sql);
-        if conditions.is_empty() || only_warns(job.options) {
+        let tests = list_blob_tests(&table, &create, &index.sql);
+        if tests.is_empty() || only_warns(job.options) {
             return Ok(None);
         }
+        let conditions = tests.iter().map(|(column, test)| is_blob_sql(&ident(column), test));
         let (key, any) = (table.scan.columns(), chain(conditions, " OR "));
         let select = format!("SELECT {key} FROM {} WHERE ({any})", table.sql());
         Ok(Some(Self { index: index.name.clone(), table, select }))
@@ -52,9 +54,7 @@ impl BlobGuard {
         };
         let Some(found) = found else { return Ok(()) };
         let problem = format!(
-            "row ({}) gives LIKE or GLOB a BLOB, which never matches in builds with LIKE_DOESNT_MATCH_BLOBS, so the \
-             application could find the index corrupt; roll the migration back, and write CAST(.. AS TEXT) around the \
-             operand or store the value as text; --ignore-sqlite-version proceeds anyway",
+            "row ({}) gives LIKE or GLOB {MATCHED_BLOB}",
             shown(&Position(found).key(conn, &self.table)?.to_string())
         );
         Err(RunError::Index { index: self.index.clone(), table: self.table.name.clone(), problem })

@@ -6,6 +6,7 @@ use rusqlite::{Connection, Params, params_from_iter};
 use super::entry::{self, Encoding, Form};
 use super::layout::Layout;
 use super::{BlobGuard, NewIndex};
+use crate::db::application::matching::GUARD_FLAG;
 use crate::db::application::settings::{real_digits, set_real_digits};
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::record::{self, RecordReader};
@@ -421,9 +422,10 @@ fn calls_replaced_function<'t>(
     conn: &Connection,
     mut parts: impl Iterator<Item = &'t [Token]>,
 ) -> Result<bool, DbError> {
-    let sql = "SELECT name FROM pragma_function_list WHERE name NOT GLOB 'current_*' GROUP BY name \
-               HAVING min(builtin) < max(builtin) UNION SELECT 'log'";
-    let replaced: Vec<String> = conn.all(WHAT, sql, [], |row| row.get(0))?;
+    let sql = "SELECT name FROM pragma_function_list WHERE name NOT GLOB 'current_*' \
+               AND NOT (name IN ('like', 'glob') AND flags & ?1) \
+               GROUP BY name HAVING min(builtin) < max(builtin) UNION SELECT 'log'";
+    let replaced: Vec<String> = conn.all(WHAT, sql, [GUARD_FLAG.bits()], |row| row.get(0))?;
     let is_call = |pair: &[Token]| {
         replaced.contains(&pair[0].0)
             && (pair[1].0 == "(" || matches!(&*pair[0].0, "like" | "glob"))

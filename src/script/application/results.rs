@@ -7,13 +7,14 @@ use crate::db::application::Definition;
 use crate::db::application::entries::Cause;
 use crate::db::application::values::Values;
 use crate::db::sql_tokens::{Token, tokens};
-use crate::job::application::Mismatch;
+use crate::job::application::{Application, Mismatch};
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::script::statement::analyse::rehearse::Step;
 
 /// Returns each warning with the position of its step. A definition is warned of only once.
 /// `schema` has the definitions before and after them.
 pub(super) fn find_differing(
+    application: &Application<'_>,
     values: &Values<'_>,
     schema: &[&Definition],
     steps: &[Step],
@@ -26,10 +27,13 @@ pub(super) fn find_differing(
         let texts: Vec<_> = std::iter::once(own).chain(texts).collect();
         let mut warnings = Vec::new();
         for (title, table, sql) in &texts {
-            let blob = values.find_matched_blob(sql, table)?;
-            match blob.map(|blob| Mismatch::warn_of(title, &Cause::MatchedBlob(blob))) {
-                Some(own) if table.is_empty() => found.push((at, own)),
-                of_definition => warnings.extend(of_definition),
+            let blob = values.find_matched_blob(sql, table)?.map(Cause::MatchedBlob);
+            let letters = values.find_folded_letter(sql, table)?.map(Cause::Letters);
+            for cause in blob.iter().chain(&letters) {
+                match application.warn_of(title, cause)? {
+                    Some(own) if table.is_empty() => found.push((at, own)),
+                    of_definition => warnings.extend(of_definition),
+                }
             }
             if sql.get(1).is_some_and(|(kind, _)| kind == "table") {
                 let default = values.find_unstable_default(table, sql)?;
@@ -40,13 +44,10 @@ pub(super) fn find_differing(
         if texts.iter().any(|(.., sql)| is_fts4(sql))
             && texts.iter().any(|(.., sql)| has_query_operator(sql))
         {
-            warnings.push(Mismatch {
-                problem: "this statement may search an FTS3 or FTS4 table with operators, which mean something else in builds \
-                          without ENABLE_FTS3_PARENTHESIS"
-                    .to_owned(),
-                remedy: "check that the application's `PRAGMA compile_options` lists it, or search for plain words".to_owned(),
-                is_refused: false,
-            });
+            let problem = "this statement may search an FTS3 or FTS4 table with operators, which mean something else in \
+                           builds without ENABLE_FTS3_PARENTHESIS";
+            let remedy = "check that the application's `PRAGMA compile_options` lists it, or search for plain words";
+            warnings.push(Mismatch::warning(problem.to_owned(), remedy));
         }
         for warning in warnings {
             if found.iter().all(|(_, known)| *known != warning) {

@@ -184,6 +184,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     crate::script::statement::history::check_roll_back(job)?;
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
+        crate::script::application::check_rollback(&mut runner)?;
         rowids::with_anchors(&mut runner, |runner| replay_log(runner, phase, cleared))?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }

@@ -48,6 +48,8 @@ words! {
         ConcurrentWrite = "concurrent-write",
         /// The application's `SQLite` may not be able to use the result.
         ApplicationSqlite = "application-sqlite",
+        /// The result differs if the application's `SQLite` has ICU.
+        LetterCase = "letter-case",
         /// A block comment lasts to the end of the file.
         UnclosedComment = "unclosed-comment",
         /// A write to a replicated table can overwrite or miss those of other replicas.

@@ -1,0 +1,57 @@
+//! Judges the indexes that the undo log of a file creates again, as [`super::check`] judges those of a file.
+
+use crate::db::application::Definition;
+use crate::db::application::entries::Written;
+use crate::db::application::values::Values;
+use crate::job::application::Application;
+use crate::job::error::{Result, RunError};
+use crate::script::runner::Runner;
+use crate::script::runner::log::schema_undo::Inverse;
+use crate::text::tokens::Tokens;
+
+/// Refuses or warns before the rollback writes. It also guards the rows that it restores.
+pub(in crate::script) fn check_rollback(runner: &mut Runner<'_, '_>) -> Result<()> {
+    let (conn, options) = (runner.job.conn(), runner.job.options);
+    let inverses = Inverse::all(conn, &runner.ledger)?;
+    let statements = inverses.iter().flat_map(|(_, inverse)| match inverse {
+        Inverse::Execute(statements) => &statements[..],
+        _ => &[],
+    });
+    let mut indexes: Vec<Definition> = statements.filter_map(|sql| read_index(sql)).collect();
+    let mut schema = if indexes.is_empty() { Vec::new() } else { Definition::all(conn)? };
+    // The rollback leaves an index that the application has created again.
+    indexes.retain(|index| schema.iter().all(|one| one.sql != index.sql));
+    schema.retain(|one| one.kind != "index");
+    schema.extend(indexes.iter().cloned());
+
+    let application = Application::of(conn, options)?.restoring();
+    let values =
+        Values::new(conn, application.assumed_version(), Vec::new(), schema.iter().collect())
+            .using_replaced(options.functions.replaced_functions());
+    for Definition { name, table, sql, .. } in &indexes {
+        let built =
+            Written { table: table.clone(), index: Some(name.clone()), ..Written::default() };
+        for mismatch in application.unsound_indexes(&values, &schema, &built)? {
+            if mismatch.is_refused {
+                let problem = format!("it is not rolled back: {}", mismatch.problem);
+                let remedy = format!(
+                    "have the application run `{sql}`, and repeat the command; --ignore-sqlite-version proceeds anyway"
+                );
+                return Err(RunError::refused(runner.job.id(), problem, remedy));
+            }
+            let warning =
+                format!("{}; have the application run REINDEX afterwards", mismatch.problem);
+            runner.job.monitor.warn(&warning);
+        }
+    }
+    runner.job.guard_matching(&schema);
+    Ok(())
+}
+
+/// `sql` is a statement as `sqlite_schema` stores it. Returns `None` unless it creates an index.
+fn read_index(sql: &str) -> Option<Definition> {
+    let tokens = Tokens::new(sql).ok().filter(|tokens| tokens.is(0, "create"))?;
+    let at = (1..=2).find(|at| tokens.is(*at, "index"))?;
+    let (name, table) = (tokens.name(at + 1), tokens.name(at + 3));
+    Some(Definition { kind: "index".to_owned(), name, table, sql: sql.to_owned() })
+}
