@@ -13,6 +13,7 @@ use super::WHAT;
 use super::fingerprints::number;
 use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, Table};
+use crate::script::cutover::state::Pass;
 use crate::script::cutover::tables::rows;
 use crate::script::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
 use crate::script::runner::log::emptied::Defaults;
@@ -56,7 +57,7 @@ impl<'t> Emptied<'t> {
         conn: &Connection,
         block: &Block,
         table: &'t Table,
-        (former, fingerprints): (&Table, &'t str),
+        (former, pass): (&Table, &'t Pass),
         later: &LaterUpdates,
     ) -> Result<Option<Self>, DbError> {
         let plain = block.shapes[0].clone();
@@ -93,8 +94,9 @@ impl<'t> Emptied<'t> {
             others,
             defaults,
             empties,
-            fingerprints,
-            reuse: OnceCell::new(),
+            fingerprints: &pass.fingerprints,
+            // The pairing after a `VACUUM` has told the new rows already, and the fingerprints have other rowids.
+            reuse: pass.renumbering.as_ref().map_or_else(OnceCell::new, |_| Reuse::NONE.into()),
         }))
     }
 

@@ -42,7 +42,7 @@ impl Pass {
         let mut block = Block { shapes: vec![self.shape.clone()], ..Block::default() };
         let updated = former.as_ref().filter(|_| self.shape.verb == Verb::Update);
         let emptied = updated
-            .map(|former| Emptied::new(conn, &block, &table, (former, &self.fingerprints), later))
+            .map(|former| Emptied::new(conn, &block, &table, (former, self), later))
             .transpose()?
             .flatten();
         block.shapes.extend(emptied.iter().map(Emptied::shape));
