@@ -105,7 +105,8 @@ impl SetStore<'_> {
         mut values: &[ValueRef<'_>],
     ) -> Result<u64, DbError> {
         let guarded;
-        let statements = if !values.is_empty() && self.has_clocks(conn, objects)? {
+        let has_clocks = !values.is_empty() && self.has_clocks(conn, objects)?;
+        let statements = if has_clocks {
             guarded = [(1, self.insert_unless_clocked.clone())];
             &guarded[..]
         } else {
@@ -124,6 +125,9 @@ impl SetStore<'_> {
                 insert.run(run.iter().copied()).doing(APPEND)?;
                 written += conn.changes();
             }
+        }
+        if has_clocks {
+            self.target.note_derived(conn, objects)?;
         }
         Ok(written)
     }
