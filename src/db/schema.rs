@@ -31,6 +31,11 @@ pub(crate) fn other_table_condition(table: &str) -> String {
     )
 }
 
+/// The SQL condition that no object has this name. It is for triggers, so every version of `SQLite` must know its table.
+pub(crate) fn absence_condition(name: &str) -> String {
+    format!("NOT EXISTS (SELECT 1 FROM sqlite_master WHERE name = {})", text(name))
+}
+
 /// Has `SQLite` parse the schema after an edit. Fails if a definition is malformed.
 pub(crate) fn parse(conn: &Connection) -> rusqlite::Result<()> {
     conn.execute_batch("SELECT 1 FROM main.sqlite_schema LIMIT 0")

@@ -3,12 +3,10 @@
 
 mod late_blobs;
 mod results;
-mod rollback;
 
 use rusqlite::Connection;
 
 pub(super) use self::late_blobs::watch_late_blobs;
-pub(super) use self::rollback::check_rollback;
 use super::way::{Decision, Way};
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;

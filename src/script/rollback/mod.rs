@@ -3,6 +3,7 @@
 mod copies;
 mod dependents;
 mod guard;
+mod indexes;
 mod moved;
 mod replaced;
 mod replay;
@@ -184,7 +185,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     crate::script::statement::history::check_roll_back(job)?;
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
-        crate::script::application::check_rollback(&mut runner)?;
+        indexes::check(&mut runner)?;
         rowids::with_anchors(&mut runner, |runner| replay_log(runner, phase, cleared))?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }

@@ -15,7 +15,8 @@ use super::view::ViewStage;
 use crate::db::DbError;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
-use crate::db::quote::{ident, list, text};
+use crate::db::quote::{ident, list};
+use crate::db::schema::absence_condition;
 use crate::derived::kind::Kind;
 use crate::job::lasting::{LIFE, RESTORED};
 use crate::job::track::{self, Triggers};
@@ -119,10 +120,7 @@ impl SetTarget {
 
     /// Counts lives and marks adds once the triggers on the clock tables are gone.
     fn count_without_clocks(&self, triggers: &mut Triggers) {
-        let lacks = |trigger: &str| {
-            let name = text(&self.names().trigger(trigger));
-            format!("NOT EXISTS (SELECT 1 FROM sqlite_master WHERE name = {name})")
-        };
+        let lacks = |trigger: &str| absence_condition(&self.names().trigger(trigger));
         let (mark, is_needed) = self.needed_mark("NEW");
         let body = format!("  INSERT INTO {} (dot) VALUES ({mark});\n", ident(&self.removes));
         for (name, event) in [("plain_add", "AFTER INSERT"), ("plain_move", "AFTER UPDATE")] {

@@ -1,4 +1,4 @@
-//! Judges the indexes that the undo log of a file creates again, as [`super::check`] judges those of a file.
+//! Judges the indexes that the undo log of a file creates again, as `run` judges those of a file.
 
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
@@ -10,7 +10,7 @@ use crate::script::runner::log::schema_undo::Inverse;
 use crate::text::tokens::Tokens;
 
 /// Refuses or warns before the rollback writes. It also guards the rows that it restores.
-pub(in crate::script) fn check_rollback(runner: &mut Runner<'_, '_>) -> Result<()> {
+pub(super) fn check(runner: &mut Runner<'_, '_>) -> Result<()> {
     let (conn, options) = (runner.job.conn(), runner.job.options);
     let inverses = Inverse::all(conn, &runner.ledger)?;
     let statements = inverses.iter().flat_map(|(_, inverse)| match inverse {
