@@ -8,7 +8,6 @@
 
 use std::process::Command;
 
-use crate::common::is_long_run;
 use crate::page::{Reader, blocks};
 use crate::printed::is_as_shown;
 
@@ -72,9 +71,6 @@ fn first_break(text: &str) -> Option<(String, String)> {
 }
 
 fn play(commit: &str) {
-    if !is_long_run() {
-        return;
-    }
     let word = std::env::var("DOTFILL_TEST_PAGE").unwrap_or_default();
     let paths = git(&["ls-tree", "-r", "--name-only", commit, "README.md", "src/guide"]);
     let mut breaks = Vec::new();
