@@ -27,7 +27,7 @@ use crate::job::ordered::{Cut, ordered};
 use crate::job::state::ChangeRow;
 
 /// So many clock rows count as one row for `--rows-per-second`.
-const CELLS_PER_ROW: u64 = 8;
+pub(crate) const CELLS_PER_ROW: u64 = 8;
 
 /// A key number, and the place of the step that it needs.
 type Cell = (i64, usize);

@@ -11,6 +11,7 @@ use super::Target;
 use super::owner::Filter;
 use super::sql::FillSql;
 use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::numbers::json_array;
 use crate::db::feed::PackedRows;
 use crate::db::quote::list;
 use crate::db::{self, Datum, DbError, Pick, Range, Sql};
@@ -95,7 +96,7 @@ impl Target {
         numbers: &[i64],
     ) -> Result<u64, DbError> {
         let Some(cr) = self.layout.crsqlite() else { return Ok(0) };
-        let numbers = serde_json::Value::from(numbers).to_string();
+        let numbers = json_array(numbers.iter().copied());
         let run = |is_needed: bool, sql: String| {
             if is_needed { conn.run("prepare clock rows", &sql, [&numbers]) } else { Ok(0) }
         };

@@ -21,6 +21,7 @@ use super::sort::{Group, Located, Locator, Sorted, spill_bytes_max};
 use super::{Apply, Change, REST, Replica};
 use crate::db::{Position, scratch};
 use crate::derived::kind::deltas::{AppliedCount, key, refused_value};
+use crate::derived::pipeline::clocks::CELLS_PER_ROW;
 use crate::derived::pipeline::prepare::Prepared;
 use crate::exchange::segment::DeltaError;
 use crate::job::error::{Result, RunError};
@@ -39,8 +40,6 @@ const HEAVY_BYTES: usize = 4 << 20;
 /// may write every page.
 const SILENCE_FIRST: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// In a pass of their own, so many clock rows count as one row for `--rows-per-second`. They write about as much.
-const CLOCK_ROWS_PER_ROW: u64 = 4;
 
 /// The writer of one chain.
 struct Store<'s, 'r, 'a> {
@@ -175,7 +174,7 @@ impl Apply<'_, '_> {
                 }
                 done => {
                     let done = done?;
-                    let (counted, pages) = (done.value.div_ceil(CLOCK_ROWS_PER_ROW), done.pages);
+                    let (counted, pages) = (done.value.div_ceil(CELLS_PER_ROW), done.pages);
                     self.job.pace.after_scan(done, batch.len() as u64, counted);
                     self.job.pace.wal.expect_batch(pages);
                     self.job.pace.passed(0);
@@ -330,14 +329,17 @@ impl Store<'_, '_, '_> {
         let schema = sorted.schema.filter(|_| !(is_limited && sorted.is_clock_order));
         let Some(schema) = schema else { return Ok(None) };
         let cut: Cut<'_, Vec<i64>> = &|hand_out| sorted.cut_numbers(hand_out);
-        std::thread::scope(|scope| {
+        self.apply.job.pace.forget_speed();
+        let prepared = std::thread::scope(|scope| {
             for numbers in ordered(scope, (0, 2), cut, &Ok)? {
                 if !self.apply.write_clocks(sorted.change, &numbers?, schema)? {
                     return Ok(None);
                 }
             }
             Ok(Some(schema))
-        })
+        });
+        self.apply.job.pace.forget_speed();
+        prepared
     }
 
     /// Writes a chunk at the job's pace, and hands what is written to the verifiers.
