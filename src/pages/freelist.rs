@@ -112,7 +112,9 @@ impl Freelist {
     /// Makes the copy exact, whatever others have done. The caller holds the write lock.
     pub fn refresh_exactly(&mut self, pages: &Pages<'_>) -> Result<(), DbError> {
         let mut written = self.exact_at.take().and_then(|mark| mark.pages_written(pages.conn));
-        written.iter_mut().for_each(|written| written.sort_unstable());
+        if let Some(written) = &mut written {
+            written.sort_unstable();
+        }
         let may_differ = |trunk: &&Trunk| {
             written.as_ref().is_none_or(|all| all.binary_search(&trunk.page).is_ok())
         };

@@ -198,7 +198,7 @@ impl Cursor {
             let table = Table::read_to_index(conn, &trigger.table)?;
             sql.extend((table.name == self.table.name).then(|| notes.add(Fact::Shared)));
             if trigger.name.ends_with("INSERT") {
-                let columns = Vec::from_iter(table.columns.iter().map(|one| one.name.clone()));
+                let columns: Vec<_> = table.columns.iter().map(|one| one.name.clone()).collect();
                 sql.extend(notes.watch_lookup(&table, &columns).into_iter().map(|(_, sql)| sql));
             }
         }

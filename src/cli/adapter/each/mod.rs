@@ -331,7 +331,7 @@ impl Session<'_> {
             unnoted.clear();
         }
         let note = |table: &String, cause| notes.miss(&quote::text(table), "NULL", cause);
-        let mut missed = Vec::from_iter(unnoted.iter().map(|table| note(table, Miss::LookedUp)));
+        let mut missed: Vec<_> = unnoted.iter().map(|table| note(table, Miss::LookedUp)).collect();
         let change = &open.cursor.change;
         if change.filled
             && change.counters.rows_passed > 0

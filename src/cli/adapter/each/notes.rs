@@ -72,7 +72,8 @@ pub(super) fn key_text(table: &Table, row: &str) -> String {
 }
 
 pub(super) fn quoted(values: Vec<String>) -> String {
-    Vec::from_iter(values.into_iter().map(|value| format!("quote({value})"))).join(" || ',' || ")
+    let quoted: Vec<_> = values.into_iter().map(|value| format!("quote({value})")).collect();
+    quoted.join(" || ',' || ")
 }
 
 pub(super) fn name_text(table: &Table) -> String {
@@ -177,8 +178,8 @@ impl Notes {
             self.trigger((table, "look_insert", false), "INSERT", "", &note("NEW")),
             self.trigger((table, "look_delete", false), "DELETE", "", &note("OLD")),
         ];
-        let columns = Vec::from_iter(columns.iter().filter_map(|name| table.column(name)));
-        let columns = Vec::from_iter(columns.into_iter().map(|column| column.name.clone()));
+        let columns = columns.iter().filter_map(|name| table.column(name));
+        let columns: Vec<_> = columns.map(|column| column.name.clone()).collect();
         if !columns.is_empty() {
             let event = table.update_of(&columns);
             let suffix =
@@ -224,7 +225,7 @@ impl Notes {
         let cells = table.stored_columns().map(|column| &column.name).chain(rowid);
         let cells = cells.map(|one| format!("'delete', {}, OLD.{}, NULL", text(one), ident(one)));
         let deleted =
-            Vec::from_iter(cells.map(|cell| entry(&old_key, cell)).chain([shared.clone()]));
+            cells.map(|cell| entry(&old_key, cell)).chain([shared.clone()]).collect::<Vec<_>>();
         let inserted = [entry(&new_key, "'insert', NULL, NULL, NULL".to_owned()), shared];
         let of_row = format!("row_key = {old_key} AND table_name = {name} AND event <> 'delete'");
         let forgets = format!("DELETE FROM {former} WHERE {of_row}");
@@ -276,6 +277,10 @@ impl Notes {
         let forget = format!(
             "DELETE FROM {former} WHERE changes() = 0 AND row_key IN (SELECT {key} FROM {sql} WHERE {rows})"
         );
-        Vec::from_iter((!columns.is_empty()).then_some(update).into_iter().chain([note, forget]))
+        (!columns.is_empty())
+            .then_some(update)
+            .into_iter()
+            .chain([note, forget])
+            .collect::<Vec<_>>()
     }
 }

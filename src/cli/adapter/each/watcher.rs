@@ -94,7 +94,7 @@ impl Watcher {
         let tables: Tables = columns.iter().map(|name| name.table.clone()).collect();
         for table in &tables & &self.live {
             let own = columns.iter().filter(|name| name.table == table);
-            let own = Vec::from_iter(own.map(|name| name.column.clone()));
+            let own: Vec<_> = own.map(|name| name.column.clone()).collect();
             self.create(cursor.notes.watch_lookup(&Table::read_to_index(conn, &table)?, &own));
         }
         Ok(())

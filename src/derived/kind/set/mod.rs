@@ -80,6 +80,7 @@ impl OldForm {
 
 /// One set of every row of a table.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct SetTarget {
     /// The number of the change in this database; names its side tables.
     pub n: i64,

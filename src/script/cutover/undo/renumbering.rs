@@ -220,8 +220,12 @@ impl Pairing {
                 self.runs.sort_unstable_by_key(|run| run.first);
                 return Ok(());
             }
-            old.into_iter().for_each(|row| self.offer(0, row));
-            new.into_iter().for_each(|row| self.offer(1, row));
+            for row in old {
+                self.offer(0, row);
+            }
+            for row in new {
+                self.offer(1, row);
+            }
         }
     }
 
@@ -279,13 +283,15 @@ impl Pairing {
                 continue;
             }
             let mut by_written = HashMap::<_, Vec<&Row>>::new();
-            new.iter().for_each(|row| by_written.entry(row.written).or_default().push(row));
+            for row in new {
+                by_written.entry(row.written).or_default().push(row);
+            }
             for row in old {
                 match by_written.get(&row.written).map(Vec::as_slice) {
                     // It is deleted, or has none of the file's values to lose.
                     None => {}
                     Some(&[new]) if uses.written[&row.written] == 1 => {
-                        changed.push(pair((row, new)))
+                        changed.push(pair((row, new)));
                     }
                     Some(_) => return None,
                 }
