@@ -220,10 +220,10 @@ impl Pairing {
                 self.runs.sort_unstable_by_key(|run| run.first);
                 return Ok(());
             }
-            for row in old {
+            if let Some(row) = old {
                 self.offer(0, row);
             }
-            for row in new {
+            if let Some(row) = new {
                 self.offer(1, row);
             }
         }
