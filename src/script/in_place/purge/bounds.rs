@@ -109,7 +109,7 @@ fn selects_same_rows(earlier: &Batched, delete: &Batched) -> bool {
         return false;
     };
     // Every DELETE reads the keys of its rows.
-    let is_cell = |name: &&String| own.column(name).is_some() && !own.keys().contains(name);
+    let is_cell = |name: &&String| own.column(name).is_some_and(|one| one.key_position == 0);
     let cells = delete.own_reads.iter().filter(is_cell).cloned();
     reads.entry(own.name.clone()).or_default().extend(cells);
     let is_read = |(table, columns): (&String, &BTreeSet<String>)| {
