@@ -37,14 +37,20 @@ pub(crate) struct ReplaceTrigger {
 impl Collisions {
     /// Reads every unique constraint of `table`, including its key and its rowid.
     pub(crate) fn all(conn: &Connection, table: &Table) -> Result<Self, DbError> {
-        Self::read(conn, table, None)
+        Ok(Self::of(table, unique_indexes(conn, table)?, None))
     }
 
     /// Reads the unique constraints other than the key. That is enough when only keys are
     /// recorded: a row that is replaced through its key has the same key as the new row.
     pub(crate) fn besides_key(conn: &Connection, table: &Table) -> Result<Self, DbError> {
-        let key: Vec<String> = table.key.iter().map(|key| key.name.clone()).collect();
-        Self::besides(conn, table, &key)
+        Self::besides(conn, table, &key_names(table))
+    }
+
+    /// As [`Self::besides_key`], for the constraints in the table's own definition. Their columns cannot be dropped.
+    pub(crate) fn declared_besides_key(conn: &Connection, table: &Table) -> Result<Self, DbError> {
+        let mut indexes = unique_indexes(conn, table)?;
+        indexes.retain(|index| index.is_declared);
+        Ok(Self::of(table, indexes, Some(&key_names(table))))
     }
 
     /// Reads the unique constraints under which a colliding row can differ from the new row in
@@ -54,10 +60,10 @@ impl Collisions {
         table: &Table,
         columns: &[String],
     ) -> Result<Self, DbError> {
-        Self::read(conn, table, Some(columns))
+        Ok(Self::of(table, unique_indexes(conn, table)?, Some(columns)))
     }
 
-    fn read(conn: &Connection, table: &Table, besides: Option<&[String]>) -> Result<Self, DbError> {
+    fn of(table: &Table, indexes: Vec<UniqueIndex>, besides: Option<&[String]>) -> Self {
         let mut found = Self::default();
         let (rowid, key) = (&table.scan.terms[0].sql, &table.key[0].name);
         match table.key_kind {
@@ -71,12 +77,12 @@ impl Collisions {
             }
             _ => {}
         }
-        for index in unique_indexes(conn, table)? {
+        for index in indexes {
             if !besides.is_some_and(|columns| index.fixes(table, columns)) {
                 found.add(table, &index);
             }
         }
-        Ok(found)
+        found
     }
 
     /// The columns that the constraints read.
@@ -157,6 +163,10 @@ impl Collisions {
     }
 }
 
+fn key_names(table: &Table) -> Vec<String> {
+    table.key.iter().map(|key| key.name.clone()).collect()
+}
+
 /// The quoted name that a subquery gives its copy of a column. `SQLite` renames a result column called `true` or `false`.
 pub(crate) fn stand_in(column: &str) -> String {
     let is_keyword = ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(column));
@@ -205,6 +215,8 @@ struct UniqueIndex {
     filter: Option<String>,
     /// The columns that terms and filter name.
     reads: Vec<String>,
+    /// Whether it belongs to a constraint in the table's definition.
+    is_declared: bool,
 }
 
 impl UniqueIndex {
@@ -262,7 +274,7 @@ fn unique_indexes(conn: &Connection, table: &Table) -> Result<Vec<UniqueIndex>, 
                 reads.push(name.clone());
             }
         }
-        Ok(UniqueIndex { terms, filter, reads })
+        Ok(UniqueIndex { terms, filter, reads, is_declared: create.is_empty() })
     };
     names.iter().map(read).collect()
 }

@@ -52,9 +52,10 @@ impl Runner<'_, '_> {
         if matches!(decision, Decision::InPlace { .. }) {
             virtual_rows::mark(conn, ledger, &mut steps, options)?;
         }
-        let is_cut_over = matches!(decision, Decision::CutOver { .. });
-        for warning in describe_deleted_sets(conn, &steps, is_cut_over, ledger.keeps_undo)? {
-            self.job.monitor.warn(&warning);
+        if ledger.keeps_undo {
+            for warning in describe_deleted_sets(conn, &steps)? {
+                self.job.monitor.warn(&warning);
+            }
         }
         self.note_way(&steps, &decision);
         if steps.is_empty() || self.ledger.cutover.as_ref().is_some_and(cutover::State::is_open) {

@@ -23,6 +23,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::Action;
+use crate::script::runner::log::sets::find_ended_sets;
 use crate::script::runner::replicated;
 use crate::script::statement::analyse::Refusal;
 use crate::script::statement::analyse::counts;
@@ -218,6 +219,19 @@ impl Pending<'_> {
         };
         if let Some((step, why)) = self.obstacle(&survey) {
             return lock(step, &why);
+        }
+        for (at, step) in steps.iter().enumerate() {
+            let is_copied = |table: &&String| {
+                survey.computes(at)
+                    || survey.replaced_tables().iter().any(|name| name.eq_ignore_ascii_case(table))
+            };
+            if let Some(table) = find_ended_sets(conn, step)?.into_iter().find(is_copied) {
+                let table = ident(table);
+                return lock(
+                    step,
+                    &format!("a copy of {table} cannot end the sets of deleted rows"),
+                );
+            }
         }
         if let Some(why) = survey.why_not_now(conn, ledger)? {
             // The locked way needs as much disk, for its WAL.

@@ -1,9 +1,10 @@
 //! SQL files and `crsql_as_table` work on a database with a set, and leave the set right.
 
+use dotfill::state::Mode;
 use rusqlite::Connection;
 
-use crate::common::{Output, Replica, dotfill, extension, merge, plain_db};
-use crate::epoch::plain::Plain;
+use crate::common::{Output, PlainDb, Replica, dotfill, extension, merge, plain_db};
+use crate::epoch::plain::{Plain, STEPS};
 use crate::epoch::scenario::{PROJECTS, Scene, add, remove, shown, tags, with_one_project};
 
 const RECREATE: &str =
@@ -160,4 +161,121 @@ fn doctor_repairs_a_forgotten_set_that_has_lost_a_table() {
     let repair = ["-c", finding["next"].as_str().unwrap()];
     assert!(std::process::Command::new("sh").args(repair).status().unwrap().success());
     assert_eq!(shown_after(&a.connect(), ADD), "px");
+}
+
+/// A plain table whose names are unique, with one object that shows `p`.
+fn with_unique_names(constraint: &str) -> (PlainDb, Plain) {
+    let db = plain_db(&format!(
+        r#"CREATE TABLE projects (id TEXT NOT NULL PRIMARY KEY, tags TEXT, name TEXT{constraint};
+           INSERT INTO projects VALUES ('P1', '["p"]', 'one')"#
+    ));
+    let job = Plain::new(db.db(), &tags("reject"));
+    job.run();
+    (db, job)
+}
+
+fn finish_plain(db: &str) {
+    for command in ["close", "forget"] {
+        dotfill(&[command, "tags-or-set", "--db", db]).expect_code(0);
+    }
+}
+
+/// Gives `P1` an add, and checks that only the statements that remove `P1` end it.
+#[track_caller]
+fn assert_replace_ends_the_set(conn: &Connection, stage: &str) {
+    let again = "DELETE FROM projects; INSERT INTO projects (id, name) VALUES ('P1', 'one');";
+    for pragma in ["PRAGMA recursive_triggers = ON;", "PRAGMA recursive_triggers = OFF;"] {
+        for (write, want) in [
+            ("REPLACE INTO projects (id, name) VALUES ('P1', 'one');", "x"),
+            ("INSERT OR IGNORE INTO projects (id, name) VALUES ('P2', 'one');", "x"),
+            ("REPLACE INTO projects (id, name) VALUES ('P2', 'one') ON CONFLICT DO NOTHING;", "x"),
+            ("REPLACE INTO projects (id, name) VALUES ('P2', 'one');", ""),
+            (
+                "INSERT INTO projects (id) VALUES ('P2'); \
+                 UPDATE OR REPLACE projects SET name = 'one' WHERE id = 'P2';",
+                "",
+            ),
+        ] {
+            let sql = format!(
+                "{pragma} {again} {ADD} {write} INSERT OR IGNORE INTO projects (id) VALUES ('P1')"
+            );
+            assert_eq!(shown_after(conn, &sql), want, "{stage}: {pragma} {write}");
+        }
+    }
+    assert_eq!(shown_after(conn, again), "");
+}
+
+#[test]
+fn a_replace_through_another_unique_key_ends_a_plain_set() {
+    for (constraint, steps) in
+        [(" UNIQUE)", 1), (" UNIQUE)", 4), ("); CREATE UNIQUE INDEX names ON projects (name)", 4)]
+    {
+        let (db, job) = with_unique_names(constraint);
+        for mode in STEPS.into_iter().take(steps) {
+            assert_replace_ends_the_set(&db, &format!("before {mode}"));
+            job.run();
+            if mode == Mode::CompactOld {
+                job.compact();
+            } else {
+                job.advance(mode);
+            }
+        }
+        finish_plain(db.db());
+        if constraint.contains("INDEX") {
+            db.execute_batch("DROP INDEX names; ALTER TABLE projects DROP COLUMN name").unwrap();
+        } else {
+            assert_replace_ends_the_set(&db, "forgotten");
+        }
+        dotfill(&["doctor", "--db", db.db()]).expect_code(0);
+    }
+}
+
+#[test]
+fn a_rebuilt_plain_table_watches_the_constraints_that_it_has_now() {
+    let (db, _) = with_unique_names(" UNIQUE)");
+    finish_plain(db.db());
+    let rebuild = |columns: &str, copied: &str| {
+        format!(
+            "PRAGMA legacy_alter_table = ON;
+             CREATE TABLE rebuilt (id TEXT NOT NULL PRIMARY KEY, {columns});
+             INSERT INTO rebuilt SELECT id, {copied} FROM projects;
+             DROP TABLE projects;
+             ALTER TABLE rebuilt RENAME TO projects;"
+        )
+    };
+    on_file("run", db.db(), ("keep", &rebuild("name TEXT UNIQUE", "name")), &[]);
+    assert_replace_ends_the_set(&db, "rebuilt");
+    on_file("run", db.db(), ("drop", &rebuild("title TEXT", "name")), &[]);
+    assert_eq!(shown_after(&db, &format!("{RECREATE} {ADD}")), "x");
+}
+
+#[test]
+fn every_way_of_a_file_ends_a_plain_set_and_its_rollback_restores_it() {
+    let delete = "DELETE FROM projects WHERE name = 'one' OR name GLOB 'other*';";
+    let replace = "REPLACE INTO projects (id, name) SELECT id || '+', name FROM projects;";
+    let others = "WITH RECURSIVE n(i) AS (SELECT 2 UNION ALL SELECT i + 1 FROM n WHERE i < 3000)
+        INSERT INTO projects (id, name) SELECT 'P' || i, 'other' || i FROM n";
+    for is_compacted in [false, true] {
+        let (db, job) = with_unique_names(" UNIQUE)");
+        if is_compacted {
+            job.close_epoch();
+            job.compact();
+        }
+        finish_plain(db.db());
+        db.execute_batch(others).unwrap();
+        for (n, (sql, way)) in [delete, replace]
+            .into_iter()
+            .flat_map(|sql| [(sql, "--in-place"), (sql, "--atomic")])
+            .enumerate()
+        {
+            let (name, flags) =
+                (format!("file{n}"), [way, "--batch-rows-max", "100", "--max-lock", "60s"]);
+            on_file("run", db.db(), (&name, sql), &flags);
+            let probe = "BEGIN; INSERT INTO projects (id) VALUES ('P1')";
+            assert_eq!(shown_after(&db, probe), "", "{sql} {way}");
+            db.execute_batch("ROLLBACK").unwrap();
+            on_file("rollback", db.db(), (&name, sql), &[]);
+            assert_eq!(shown_after(&db, ""), "p", "{sql} {way}");
+        }
+    }
 }

@@ -353,7 +353,8 @@ impl Case<'_, '_> {
             self.ok(what, detail);
             return Ok(());
         }
-        let triggers = target.as_guarded(conn, &self.change.migration)?.lasting_triggers(stage);
+        let triggers =
+            target.as_guarded(conn, &self.change.migration)?.lasting_triggers(conn, stage)?;
         let lost = triggers.lost(conn)?.join(", ");
         if !lost.is_empty() {
             self.wrong(what, format!("{lost} lost: their sets may be wrong"), next);

@@ -11,6 +11,7 @@ use super::SetTarget;
 use super::clocks::{COPIES_LIVES, COPIES_RECORDS};
 use super::epoch::{IS_NOT_MERGING, moved};
 use super::lives::mark_sql;
+use super::plain::ENDS_REPLACED;
 use super::view::ViewStage;
 use crate::db::DbError;
 use crate::db::crdt::crsqlite::CrTable;
@@ -23,7 +24,11 @@ use crate::job::track::{self, Triggers};
 
 impl SetTarget {
     /// Returns the triggers that belong to the view at `stage`.
-    pub(crate) fn lasting_triggers(&self, stage: ViewStage) -> Triggers {
+    pub(crate) fn lasting_triggers(
+        &self,
+        conn: &Connection,
+        stage: ViewStage,
+    ) -> Result<Triggers, DbError> {
         let mut triggers = Triggers::new(self.names().trigger(""));
         if self.is_replicated() {
             self.follow_clocks(&mut triggers);
@@ -36,9 +41,11 @@ impl SetTarget {
         }
         if self.has_clock_copy {
             self.count_without_clocks(&mut triggers);
+        } else if !self.is_replicated() {
+            self.end_replaced_sets(conn, &mut triggers, stage)?;
         }
         if stage != ViewStage::Alone {
-            return triggers;
+            return Ok(triggers);
         }
         if self.has_clock_copy {
             self.restore_sets(&mut triggers);
@@ -50,7 +57,7 @@ impl SetTarget {
             let local = if self.is_replicated() { "" } else { IS_NOT_MERGING };
             self.refuse_new_key(&mut triggers, &[local], "");
         }
-        triggers
+        Ok(triggers)
     }
 
     /// Creates the triggers of `stage`, and drops those of other stages.
@@ -59,9 +66,10 @@ impl SetTarget {
         conn: &Connection,
         stage: ViewStage,
     ) -> Result<(), DbError> {
-        let wanted = self.lasting_triggers(stage);
+        let wanted = self.lasting_triggers(conn, stage)?;
         let stored = track::names(conn, &self.names().trigger(""))?;
         track::drop_named(conn, stored.iter().filter(|name| !wanted.has(name)))?;
+        self.keep_replaced_log(conn, wanted.has(&self.names().trigger(ENDS_REPLACED)))?;
         wanted.create(conn)
     }
 

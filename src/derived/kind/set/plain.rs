@@ -6,6 +6,7 @@
 //!   derived adds among them. It removes the others, and marks them with life 0, so that they supersede nothing.
 //! - Once no list counts any more, the trigger removes all dots itself.
 //! - With `recursive_triggers`, REPLACE fires delete triggers too. They end no set then: see [`detect_replace_sql`].
+//! - A REPLACE through another unique key fires no such trigger, but ends the set: see [`SetTarget::end_replaced_sets`].
 //! - When the application's adds of an element are all removed, dotfill removes the derived one too.
 
 use rusqlite::{Connection, params_from_iter};
@@ -15,15 +16,20 @@ use super::epoch::moved;
 use super::lives::{OtherAdds, mark_sql};
 use super::mode::visible_adds;
 use super::sql::SetStore;
+use super::view::ViewStage;
 use crate::db::keys::{given, same};
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Sql};
+use crate::db::replace::Collisions;
+use crate::db::{Datum, DbError, Doing, Sql, has_table};
 use crate::derived::kind::Kind;
 use crate::job::state::side_table;
 use crate::job::track::{Triggers, declare_log};
 
 /// Continues the condition of a statement that follows [`detect_replace_sql`].
 pub(super) const UNLESS_REPLACED: &str = " AND changes() = 0";
+
+/// The name of the trigger that ends the set of a replaced object, after its prefix.
+pub(super) const ENDS_REPLACED: &str = "replaced";
 
 /// Returns a delete trigger's statement that overwrites the last note in `log` if a REPLACE has fired the trigger, and
 /// changes no row otherwise: only then does `SQLite` override its conflict clause.
@@ -62,27 +68,76 @@ impl SetTarget {
         format!("  INSERT INTO {removes} (dot) SELECT DISTINCT a.dot {adds}{and};\n")
     }
 
+    /// Returns what follows a verb for the adds of the object `OLD`.
+    fn old_adds_sql(&self) -> String {
+        format!("FROM {} WHERE {}", ident(&self.adds), same(&self.keys(), &self.keys_of("OLD")))
+    }
+
+    /// As [`Self::hide_adds_sql`], for a statement that ends the set without the help of a job.
+    fn end_adds_sql(&self, and: &str) -> String {
+        if self.is_followed() {
+            // Other replicas may derive the same dots for a recreated object, so they must not be removed.
+            format!("  DELETE {}{and};\n", self.old_adds_sql())
+        } else {
+            self.remove_adds_sql(and)
+        }
+    }
+
     /// Adds the triggers that end the set of a deleted object once its migration has finished.
     pub(super) fn end_sets(&self, triggers: &mut Triggers) {
         let (table, adds) = (self.table.sql(), ident(&self.adds));
-        let of_object = format!("FROM {adds} WHERE {}", same(&self.keys(), &self.keys_of("OLD")));
+        if !self.is_followed() {
+            let event = format!("AFTER {}", self.table.update_of_key());
+            let end = self.end_adds_sql("");
+            triggers.add("rekeyed", &event, &table, &[&moved(&self.keys())], &end);
+        }
         // No log is left to detect a REPLACE with, so it overwrites an add with itself.
-        let detect = format!("  INSERT OR IGNORE INTO {adds} SELECT * {of_object} LIMIT 1;\n");
-        let end = if self.is_followed() {
-            // Other replicas may derive the same dots for a recreated object, so they must not be removed.
-            format!("  DELETE {of_object}{UNLESS_REPLACED};\n")
+        let detect =
+            format!("  INSERT OR IGNORE INTO {adds} SELECT * {} LIMIT 1;\n", self.old_adds_sql());
+        let body = detect + &self.end_adds_sql(UNLESS_REPLACED);
+        triggers.add("gone", "AFTER DELETE", &table, &[], &body);
+    }
+
+    /// Adds the triggers that end the set of an object which a REPLACE removes through another unique key.
+    ///
+    /// They name the columns of that key, which `SQLite` then refuses to drop. A finished set therefore watches only the
+    /// table's own constraints, whose columns cannot be dropped anyway.
+    pub(super) fn end_replaced_sets(
+        &self,
+        conn: &Connection,
+        triggers: &mut Triggers,
+        stage: ViewStage,
+    ) -> Result<(), DbError> {
+        let collisions = if stage == ViewStage::Alone {
+            Collisions::declared_besides_key(conn, &self.table)?
         } else {
-            let (event, end) = (self.table.update_of_key(), self.remove_adds_sql(""));
-            triggers.add(
-                "rekeyed",
-                &format!("AFTER {event}"),
-                &table,
-                &[&moved(&self.keys())],
-                &end,
-            );
-            self.remove_adds_sql(UNLESS_REPLACED)
+            Collisions::besides_key(conn, &self.table)?
         };
-        triggers.add("gone", "AFTER DELETE", &table, &[], &(detect + &end));
+        if collisions != Collisions::default() {
+            let end = if stage != ViewStage::Alone && self.is_followed() {
+                self.hide_adds_sql("")
+            } else {
+                self.end_adds_sql("")
+            };
+            triggers.append(self.names().watch_replace(&self.table, &collisions));
+            triggers.add(ENDS_REPLACED, "AFTER UPDATE", &self.names().replaced(), &[], &end);
+        }
+        Ok(())
+    }
+
+    /// Creates the log of those triggers, or drops it.
+    pub(super) fn keep_replaced_log(
+        &self,
+        conn: &Connection,
+        is_needed: bool,
+    ) -> Result<(), DbError> {
+        let log = self.names().replaced();
+        let sql = match (has_table(conn, &log)?, is_needed) {
+            (false, true) => declare_log(&log, &list(self.keys())),
+            (true, false) => format!("DROP TABLE {log}"),
+            _ => return Ok(()),
+        };
+        conn.execute_batch(&sql).doing("prepare the log of replaced objects")
     }
 }
 

@@ -214,7 +214,7 @@ impl SetTarget {
         let (stored, set) = (definition(conn, "view", &self.view)?, self.as_upgraded(conn)?);
         let reads = |table: &str| stored.as_ref().is_some_and(|sql| sql.contains(table));
         Ok(is_earlier_view(conn, &self.view)?
-            || !set.lasting_triggers(stage).lost(conn)?.is_empty()
+            || !set.lasting_triggers(conn, stage)?.lost(conn)?.is_empty()
             || reads(&self.names().lives()) && !set.has_clock_copy
             || reads("__crsql_clock\"") && (set.has_clock_copy || !set.is_replicated()))
     }

@@ -78,7 +78,8 @@ pub fn view_schema_drop(target: &SetTarget) -> String {
 pub(super) fn drop_view(conn: &Connection, view: &str) -> Result<(), DbError> {
     track::drop_all(conn, &SetNames::of(view).trigger(""))?;
     drop_copy(conn, view)?;
-    conn.execute_batch(&format!("DROP VIEW IF EXISTS {}", ident(view)))
+    let log = SetNames::of(view).replaced();
+    conn.execute_batch(&format!("DROP TABLE IF EXISTS {log}; DROP VIEW IF EXISTS {}", ident(view)))
         .doing("drop the view of a set")
 }
 

@@ -102,6 +102,8 @@ pub(crate) struct Capture {
     /// By the number of their shape.
     side_effects: HashMap<usize, SideEffect>,
     tables: Tables,
+    /// The tables in which a write may replace rows.
+    colliding: Vec<String>,
     /// The columns that need no [likeness](super::likeness).
     pub added_columns: Vec<AddedColumn>,
     /// By the number of their shape, once it is used.
@@ -154,6 +156,7 @@ impl Capture {
                 add(event, capture.call(&table, Verb::Update, (set, guards), ["NEW.", "OLD."]));
             }
             if colliding.iter().any(|colliding| colliding.eq_ignore_ascii_case(name)) {
+                capture.colliding.push(name.clone());
                 let call = capture.call(&table, Verb::Delete, (stored, Vec::new()), ["", ""]);
                 let found = Collisions::all(conn, &table)?.triggers(&table, "", &call);
                 triggers.extend(

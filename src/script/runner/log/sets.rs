@@ -11,7 +11,7 @@ use rusqlite::{Connection, params_from_iter};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, Position, Sql, Table};
-use crate::job::lasting::{LASTING, LIFE, RESTORED, SetNames, set_views};
+use crate::job::lasting::{LASTING, LIFE, RESTORED, SetNames, WATCH, set_views};
 use crate::script::statement::analyse::rehearse::Step;
 
 /// Returns the definitions of the triggers that end a finished set when a row of `objects` is deleted.
@@ -72,28 +72,37 @@ pub(crate) fn describe_lost_sets(
     }))
 }
 
-/// Returns the warnings about the sets of the objects that `steps` delete.
+/// Returns the tables from which `step` can delete rows.
+fn shrunk_tables(step: &Step) -> impl Iterator<Item = &String> {
+    let effects = step.effects().into_iter();
+    let writes = effects.flat_map(|one| one.direct.iter().chain(one.triggers.values().flatten()));
+    writes.filter(|(_, writes)| writes.deletes).map(|(table, _)| table)
+}
+
+/// Returns the tables in which `step` can end a finished set. Only a statement on the table itself fires that trigger.
+pub(crate) fn find_ended_sets<'s>(
+    conn: &Connection,
+    step: &'s Step,
+) -> Result<Vec<&'s String>, DbError> {
+    let mut tables: Vec<_> = shrunk_tables(step).collect();
+    if let Some(batched) = step.batched().filter(|one| one.may_replace()) {
+        let table = &batched.clauses.table;
+        let watchers = Objects::triggers(conn).on_table(table);
+        tables
+            .extend(watchers.matching(&format!("{LASTING}*_{WATCH}*")).exists()?.then_some(table));
+    }
+    let mut found = Vec::new();
+    for table in tables {
+        found.extend(read_set_endings(conn, table)?.first().map(|_| table));
+    }
+    Ok(found)
+}
+
+/// Returns the warnings about the sets that a rollback of `steps` would not restore.
 pub(crate) fn describe_deleted_sets(
     conn: &Connection,
     steps: &[Step],
-    is_cut_over: bool,
-    keeps_undo: bool,
 ) -> Result<Vec<String>, DbError> {
-    let effects = steps.iter().filter_map(Step::effects);
-    let writes = effects.flat_map(|one| one.direct.iter().chain(one.triggers.values().flatten()));
-    let tables: BTreeSet<&String> =
-        writes.filter(|(_, writes)| writes.deletes).map(|(table, _)| table).collect();
-    let mut warnings = Vec::new();
-    for table in tables {
-        if is_cut_over && !read_set_endings(conn, table)?.is_empty() {
-            warnings.push(format!(
-                "a cut-over does not end the sets of the rows that it deletes from {}: delete their \
-                 adds too, or a new row with the same key inherits them",
-                ident(table)
-            ));
-        } else if keeps_undo {
-            warnings.extend(describe_lost_sets(conn, table)?);
-        }
-    }
-    Ok(warnings)
+    let tables: BTreeSet<&String> = steps.iter().flat_map(shrunk_tables).collect();
+    tables.into_iter().filter_map(|table| describe_lost_sets(conn, table).transpose()).collect()
 }

@@ -54,7 +54,7 @@ impl Capture {
             {
                 self.add_table(conn, &table, writes, recorded.get(name))?;
             }
-            if writes.deletes {
+            if writes.deletes || self.colliding.contains(name) {
                 self.add_ended_sets(conn, name, &all)?;
             }
         }
