@@ -51,8 +51,8 @@ const SHARED: &str = "application applied btrees changes events fleet history in
     stood upgrading";
 
 /// The tables that are named `_dotfill_KIND_N` or `_dotfill_KIND_N_M`.
-const NUMBERED: &str = "answers changed cohort dirty disagree ended former frontier ignored indexed_rowids left mapped \
-    marks missed notes oldwrite parents pending pins refused reship retired rowids shadow staged touched undo \
+const NUMBERED: &str = "answers changed cohort dirty disagree ended former frontier ignored indexed_rowids left listed \
+    mapped marks missed notes oldwrite parents pending pins refused reship retired rowids shadow staged touched undo \
     user witness";
 
 /// The tables and triggers whose names begin with `_dotfill_KIND_N`.

@@ -34,7 +34,7 @@
 //!   a closed epoch were decided, and how. Beside it, while a set is between its modes:
 //!   `_dotfill_oldwrite_<n>` (such writes, pending), `_dotfill_cohort_<n>` (objects whose epoch is
 //!   closed before that of the others), `_dotfill_merging` (see `kind/set/epoch.rs`),
-//!   `_dotfill_touched_<n>` and `_dotfill_disagree_<n>` (there too). Once a closed epoch
+//!   `_dotfill_touched_<n>` and `_dotfill_disagree_<n>` (there too), and `_dotfill_listed_<n>` (`kind/set/listed.rs`). Once a closed epoch
 //!   has ended, the triggers `_dotfill_kept_<id>_<position>_*` stay, also when the migration is
 //!   forgotten, and with them `_dotfill_merging`, if they look at it (there too).
 //! - `_dotfill_modes`: where a migration of sets stands ([`ModeRow`]); one without a row is in

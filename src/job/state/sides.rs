@@ -67,7 +67,7 @@ pub fn orphans(conn: &Connection, n: i64) -> Result<u64, DbError> {
 /// exist. The [`RULE_TRIGGERS`] stay.
 pub fn note_schema_drop(n: i64) -> String {
     trigger_names(n).map(|name| format!("DROP TRIGGER IF EXISTS {name};\n")).concat()
-        + &["dirty", "user", "frontier", "ended"].map(|what| side_drop(what, n)).concat()
+        + &["dirty", "user", "frontier", "ended", "listed"].map(|what| side_drop(what, n)).concat()
 }
 
 /// The statements that drop everything that dotfill has beside the table of change `n`, whether or not it exists.

@@ -23,15 +23,16 @@
 
 use std::collections::HashMap;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::records::Records;
 use crate::db::crdt::environment;
+use crate::db::keys::given;
 use crate::db::quote::{ident, list};
 use crate::db::{
-    Datum, DbError, Doing, Position, Sql, encode, encoded, has_table, rows_of, to_json,
+    Datum, DbError, Doing, Position, Sql, cells, encode, encoded, has_table, rows_of, to_json,
 };
 use crate::derived::kind::Kind;
 use crate::derived::kind::reship::Reship;
@@ -118,6 +119,8 @@ pub(super) enum Take {
     Counted,
     /// The rest, by `old_writes`.
     Rest,
+    /// No notes, but the translated elements that the frozen list lacks: they are removed.
+    Dropped,
     /// No notes, but the marks that the upgrade of an earlier release's set wrote: they are published.
     Marks,
 }
@@ -129,6 +132,7 @@ impl Take {
             Self::Shipped => "written = 2",
             Self::Counted => "counts",
             Self::Rest => "true",
+            Self::Dropped => return format!("{} WHERE is_dropped", set.side("listed")),
             Self::Marks => {
                 let removes = &set.target.removes;
                 let clocks = clock_rows(removes, &["dot".to_owned()], &["r.dot".to_owned()]);
@@ -145,6 +149,7 @@ impl Take {
     pub fn left(self, conn: &Connection, set: &EpochSet) -> Result<u64, DbError> {
         let may_exist = match self {
             Self::Marks => set.target.is_replicated() && environment(conn)?.site_versions,
+            Self::Dropped => has_table(conn, &set.side("listed"))?,
             Self::Shipped | Self::Counted | Self::Rest => has_table(conn, &set.side("oldwrite"))?,
         };
         if !may_exist {
@@ -157,8 +162,10 @@ impl Take {
     /// Decides at most `limit` notes. The caller holds a write transaction, in which triggers do
     /// not fire. Ends before a note that would have to publish something that is only owed.
     pub fn decide(self, conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settled> {
-        if self == Self::Marks {
-            return publish_marks(conn, set, limit);
+        match self {
+            Self::Marks => return publish_marks(conn, set, limit),
+            Self::Dropped => return remove_dropped(conn, set, limit),
+            Self::Shipped | Self::Counted | Self::Rest => {}
         }
         let (what, target) = ("decide an old write", &set.target);
         let notes = format!(
@@ -203,6 +210,28 @@ fn publish_marks(conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settle
         records.remove(mark)?;
     }
     Ok(Settled { notes: records.count, elements: 0, records: records.count, owed: records.owed })
+}
+
+/// Removes the translated elements that old clients have dropped, unless a later list has them again.
+fn remove_dropped(conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settled> {
+    let (what, sides) = ("remove a translated element", set.target.side_keys());
+    let (from, columns) = (Take::Dropped.notes(set), list(sides.clone()));
+    let read = format!("SELECT {columns}, dot, element FROM {from} LIMIT ?1");
+    let is_add = given(sides.into_iter().chain(["dot".to_owned()]));
+    let forget = format!("DELETE FROM {from} AND {is_add}");
+    let (store, mut records, mut notes) = (SetStore::new(&set.target), Records::new(conn, set)?, 0);
+    let rows: Vec<Vec<Datum>> = conn.all(what, &read, [limit], cells)?;
+    for row in &rows {
+        let [key @ .., dot, element] = &row[..] else { continue };
+        let owed = records.owed.len();
+        if !store.is_listed(conn, key, element)? {
+            records.remove(dot.clone())?;
+        }
+        if records.owed.len() == owed {
+            notes += conn.run(what, &forget, params_from_iter(key.iter().chain([dot])))?;
+        }
+    }
+    Ok(Settled { notes, elements: 0, records: records.count, owed: records.owed })
 }
 
 /// One note.

@@ -36,6 +36,7 @@ use super::{Ack, TRIES, disagreements, old_writes_of, sets_in};
 use crate::db::cluster::{Cluster, agent_of};
 use crate::db::{DbError, Sql, has_table, rows_of};
 use crate::derived::kind::set::mode::EpochSet;
+use crate::derived::kind::set::sql::SetStore;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::state::{self, ClosedObjects, CohortRule, FleetRow, Mode, ModeRow};
@@ -113,6 +114,9 @@ pub(super) fn settle(
     }
     for set in sets.iter() {
         if !set.mode.is_closing {
+            if set.target.closed == ClosedObjects::All {
+                all += take(job, from_ref(set), Take::Dropped)?;
+            }
             let decided = take(job, from_ref(set), Take::Rest)?;
             let Settled { elements, records, .. } = decided;
             if elements > 0 {
@@ -181,6 +185,21 @@ pub(super) fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<
         }
     }
     Ok(all)
+}
+
+/// Remembers the translated elements that are in their lists, because old clients will be able to remove them.
+pub(super) fn note_translated(job: &mut Job<'_>, sets: &[EpochSet]) -> Result<()> {
+    for set in sets.iter().filter(|set| set.old_writes == OldWrites::Translate) {
+        let (store, mut after) = (SetStore::new(&set.target), 0);
+        while let Some(adds) = store.find_translated(job.conn(), &mut after, OBJECTS_MAX)? {
+            if !adds.is_empty() {
+                job.turn()?;
+                job.session.transact_again(|conn| Ok(store.store_listed(conn, &adds)?))?;
+                job.session.accept_schema()?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Repeats a transaction until it has taken so many notes, or can take no more.

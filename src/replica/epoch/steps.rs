@@ -17,7 +17,7 @@ use super::compact::{Keeper, check_export, compact};
 use super::fleet::{Meeting, Reports, absolute};
 use super::gate::{Facts, Gate, Others, back, called, forward};
 use super::old_writes::old_values_of;
-use super::settle::{enter, event, settle, tell};
+use super::settle::{enter, event, note_translated, settle, tell};
 use super::wording::{counted, object_count};
 use super::{Ack, Compaction, Condition, TRIES, check_has_sets, sets_in};
 use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
@@ -560,6 +560,9 @@ impl<'r, 'a> Walk<'r, 'a> {
             event(self.job, "gate", &format!("to {}: {found}{}", to.mode, failed.concat()))?;
             if !failed.is_empty() {
                 return Ok(None);
+            }
+            if is_back && self.row.mode == Mode::ReadNewWriteNew {
+                note_translated(self.job, &self.sets)?;
             }
             if self.enter(to, is_back, fleet)? {
                 return Ok(Some(facts));

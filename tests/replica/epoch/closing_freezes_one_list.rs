@@ -88,3 +88,32 @@ fn the_epoch_closes_again_after_one_replica_went_back() {
     scene.settle(a, b);
     scene.compact(&[a, b]);
 }
+
+#[test]
+fn after_a_step_back_an_old_client_can_remove_a_translated_element() {
+    for (lists, want) in [
+        (&[r#"["p","q"]"#][..], &["p", "q"][..]),
+        (&[r#"["p"]"#, r#"["p","x"]"#], &["p", "x"]),
+        (&[], &["p", "q", "x"]),
+    ] {
+        let [a, b, laptop] = &with_one_project();
+        let scene = Scene::new(&tags("translate"), &[a, b]);
+        scene.close_epoch(&[a, b]);
+        laptop.run(APPEND_X, []);
+        merge(laptop, a);
+        scene.run(a);
+        scene.settle(a, b);
+        scene.command("rollback", b, &["--to", "read-new-write-both"]).expect_code(0);
+        for list in lists {
+            b.run("UPDATE projects SET tags = ?1", [list]);
+            scene.run(b);
+        }
+        scene.settle(a, b);
+        scene.ack(a);
+        scene.ack(b);
+        scene.advance(b, NEW, &[]).expect_code(0);
+        scene.settle(a, b);
+        scene.settle(a, b);
+        assert_eq!([shown(a, "P1"), shown(b, "P1")], [want; 2]);
+    }
+}

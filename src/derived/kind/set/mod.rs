@@ -22,6 +22,7 @@ pub(crate) mod earlier;
 pub(crate) mod elements;
 pub(crate) mod epoch;
 pub(crate) mod lasting;
+mod listed;
 pub(crate) mod lives;
 pub(crate) mod mode;
 pub(crate) mod notes;

@@ -1,5 +1,7 @@
 //! The statements over objects and their adds. The query plan of each is tested: none scans.
 
+use std::sync::OnceLock;
+
 use super::lives::IS_MARK;
 use super::{OldForm, SetTarget};
 use crate::db::crdt::crsqlite::CrTable;
@@ -43,6 +45,8 @@ pub struct SetStore<'t> {
     pub is_noted: String,
     /// Remembers the last key that the fill has passed.
     pub set_frontier: String,
+    /// Whether the table of [`super::listed`] exists, once that was needed.
+    pub(super) has_listed: OnceLock<bool>,
 }
 
 impl<'t> SetStore<'t> {
@@ -66,6 +70,7 @@ impl<'t> SetStore<'t> {
         };
         Self {
             target,
+            has_listed: OnceLock::new(),
             source: target.sources_sql(Pick::One(&[])),
             adds: target.adds_sql(Pick::One(&[])),
             inserts: [many, 3, 2, 1].map(|rows| (rows, insert(rows))),

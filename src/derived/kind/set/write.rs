@@ -165,6 +165,7 @@ impl SetStore<'_> {
         key: &[Datum],
         list: Vec<Datum>,
     ) -> Result<u64, DbError> {
+        self.note_dropped(conn, key, &list)?;
         self.set(conn, key, &self.difference(conn, key, self.with_dots(conn, key, list)?)?)
     }
 
