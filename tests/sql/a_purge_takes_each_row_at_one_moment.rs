@@ -485,3 +485,49 @@ fn a_cut_over_keeps_its_copies_while_old_rows_pass_the_cutoff_and_new_ones_arriv
         assert_eq!(scene.read("SELECT n + (SELECT count(*) FROM mails) FROM usage"), "91");
     }
 }
+
+#[test]
+fn a_roll_up_switches_beside_a_steady_writer_of_rows_that_it_leaves_out() {
+    for cutoff in ["sent < 500", "sent < unixepoch('now')", "date(sent, 'unixepoch') < date()"] {
+        // A write of a selected row would have the only group computed again, which ends the cut-over.
+        let total = "INSERT INTO usage SELECT 0, count(*), sum(size) FROM mails WHERE @;";
+        let sql = [total, DELETE].concat().replace('@', cutoff);
+        let mut scene = Scene::new(&(schema(5000, "") + "UPDATE mails SET sent = 1"), &sql);
+        (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 20_000);
+        let mut written = 0;
+        let monitor = AfterCommit(Mutex::new(|| {
+            scene.write("INSERT INTO mails VALUES (NULL, 1, 9e10, 1)");
+            written += 1;
+        }));
+        let report = engine::run(&scene.db, &scene.migration(), &scene.options, &monitor);
+        assert_eq!(report.expect(&sql).script.unwrap().way.as_deref(), Some("cut-over"), "{sql}");
+        let counts = scene.read("SELECT n FROM usage UNION ALL SELECT count(*) FROM mails");
+        assert_eq!(counts, format!("5000,{written}"), "{sql}");
+    }
+}
+
+#[test]
+fn a_roll_up_misses_no_write_that_changes_it() {
+    let by_box = "INSERT INTO usage SELECT box, count(*), sum(size) FROM";
+    for sql in [
+        "# mails WHERE sent < 500 GROUP BY box",
+        "# mails WHERE rowid < 5 AND \"rowid\" > 1 GROUP BY box",
+        "# mails AS m JOIN boxes b ON b.id = box WHERE \"is_trash\" AND m.size >= 0 GROUP BY box",
+        "# mails WHERE size < 0 OR sent > (SELECT avg(sent) FROM mails) GROUP BY box",
+        "# mails WHERE sent > 500 AND sent < (SELECT 900 + max(sent) - min(sent) - 1008 FROM mails) GROUP BY box",
+        "UPDATE mails SET sent = -sent; # mails WHERE sent < 0 GROUP BY box",
+        "# mails WHERE sent < 9 GROUP BY box; INSERT INTO usage SELECT -id, 0, size FROM mails",
+        "PRAGMA case_sensitive_like = 1; # mails WHERE 'a' || size NOT LIKE 'A%' GROUP BY box",
+        "INSERT INTO usage SELECT box AS b, count(*), sum(size) FROM mails WHERE \"b\" < 9 GROUP BY b",
+    ] {
+        // Row 3 has 158 in `sent`.
+        for write in ["sent = 5000", "size = 77"] {
+            let sql = sql.replace('#', by_box) + "; DELETE FROM mails WHERE size = 8";
+            let schema = schema(200, "")
+                + "UPDATE mails SET box = id % 4; DELETE FROM boxes WHERE id = 3;
+                INSERT INTO boxes VALUES (3, 1)";
+            Scene::new(&schema, &sql)
+                .switches_after(&format!("UPDATE mails SET {write} WHERE id = 3"));
+        }
+    }
+}

@@ -93,6 +93,7 @@ impl Plan {
                 flow,
                 inheritance: Inheritance::default(),
                 kept: None,
+                roll_up: None,
                 why_whole,
             });
         }

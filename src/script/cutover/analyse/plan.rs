@@ -24,6 +24,7 @@ use crate::script::cutover::special::few_changes::{self, Narrowed};
 use crate::script::cutover::special::indexed_writes::IndexedWrites;
 use crate::script::cutover::special::inherited_indexes::Inheritance;
 use crate::script::cutover::special::kept_records::{self, KeptRecords};
+use crate::script::cutover::special::roll_ups::RollUp;
 use crate::script::cutover::special::row_counts::CountQuery;
 use crate::script::cutover::tables::storage::Storage;
 use crate::script::lineage::index_types::{CopyId, ObjectId, SourceId, StepId};
@@ -54,6 +55,7 @@ pub(crate) struct CopyPlan {
     pub(crate) inheritance: Inheritance,
     /// Set if it stays empty, because its table keeps its records.
     pub(crate) kept: Option<KeptRecords>,
+    pub(crate) roll_up: Option<RollUp>,
     /// Why it cannot catch up row by row, if it cannot: the step, and the reason.
     pub why_whole: Option<(StepId, &'static str)>,
 }
@@ -266,6 +268,7 @@ impl Plan {
         for at in plan.copies.keys() {
             plan.copies[at].inheritance =
                 Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
+            plan.copies[at].roll_up = RollUp::of(&plan, &plan.copies[at], input.steps);
         }
         plan.unused = super::unused::columns(&plan);
         if assigned_ids::depend_on_query_plan(&plan) {
@@ -376,6 +379,9 @@ impl Plan {
             let named = (0..source.columns.len())
                 .filter(|column| words.contains(&source.column_sql(*column).as_str()));
             tracked.entry(at).or_default().extend(named);
+        }
+        for roll_up in self.copies.iter().filter_map(|copy| copy.roll_up.as_ref()) {
+            tracked.entry(roll_up.source).and_modify(|columns| columns.extend(&roll_up.columns));
         }
         tracked
     }

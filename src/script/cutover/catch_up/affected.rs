@@ -20,6 +20,8 @@ pub(super) struct Affected<'t> {
     pub images: Vec<Images<'t>>,
     pub spent: Vec<SpentRange>,
     pub dirty: TiVec<CopyId, Dirty>,
+    /// See [`cutoffs::spare_written_rows`].
+    are_spared: bool,
 }
 
 impl<'t> Affected<'t> {
@@ -30,7 +32,7 @@ impl<'t> Affected<'t> {
         tables: &CutoverTables<'_>,
         limit: &SliceLimit,
     ) -> Result<()> {
-        if cutoffs::spare_written_rows(slices, &self.images, limit)? {
+        if self.are_spared {
             return Ok(());
         }
         instant::check_switch(slices.file(), &self.images)?;
@@ -53,8 +55,17 @@ impl<'t> Affected<'t> {
                 utf16::check_keys(slices.file(), conn, log, utf16::Keys::Logged)?;
                 images.extend(log.first_images(conn, images_max)?);
             }
+            let are_spared = cutoffs::spare_written_rows(conn, slices, &images)?;
             for copy in &plan.copies {
-                dirty.push(write_log::dirty(conn, &plan.sources, &copy.flow, &images)?);
+                let mut logs = images.clone();
+                // Otherwise a row that the file's instant leaves out may matter at the present time.
+                if let Some(roll_up) = copy.roll_up.as_ref().filter(|_| are_spared)
+                    && let Some(at) = logs.iter().position(|one| one.log.number == roll_up.source)
+                    && roll_up.ignores(conn, logs[at])?
+                {
+                    logs.remove(at);
+                }
+                dirty.push(write_log::dirty(conn, &plan.sources, &copy.flow, &logs)?);
             }
             let spent = ids.spent.mark_dirty(conn, &mut dirty)?;
             // Copies that can only be computed whole may share random values, so they are always computed together.
@@ -62,7 +73,7 @@ impl<'t> Affected<'t> {
             if whole().any(|at| matches!(dirty[at], Dirty::All)) {
                 whole().for_each(|at| dirty[at] = Dirty::All);
             }
-            Ok(Self { images, spent, dirty })
+            Ok(Self { images, spent, dirty, are_spared })
         })
     }
 }

@@ -3,12 +3,13 @@
 //! Old rows keep passing such a cutoff, so a group computed at the present time always differs from the one at the file's
 //! instant. That loses nothing, since those rows wait for the next run. Only the rows that the application has written count.
 
+use rusqlite::Connection;
+
 use crate::db::Sql;
 use crate::db::quote::ident;
 use crate::job::error::Result;
 use crate::migration::script::{Ddl, ParsedSql};
 use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::input::SliceLimit;
 use crate::script::cutover::special::instant;
 use crate::script::cutover::tables::write_log::Images;
 use crate::script::statement::analyse::Verb;
@@ -29,43 +30,43 @@ struct Cutoff {
 
 /// Whether the file's instant is known to lose nothing of the rows that have these `images`.
 pub(crate) fn spare_written_rows(
+    conn: &Connection,
     slices: &SliceRunner<'_>,
     images: &[Images<'_>],
-    limit: &SliceLimit,
 ) -> Result<bool> {
     let steps = slices.file().steps;
-    let Some(cutoffs) = instant::is_compared(steps).then(|| find_all(steps)).flatten() else {
-        return Ok(false);
-    };
+    if !instant::is_compared(steps) {
+        return Ok(true);
+    }
+    let Some(cutoffs) = find_all(steps) else { return Ok(false) };
     let now = read_clock(0);
-    slices.read_within(limit, |conn| {
-        for cutoff @ Cutoff { table, alias, term } in &cutoffs {
-            let [stored, present] = [&slices.equipment.now, &now]
-                .map(|instant| format!("iif({}, 1, 0)", with_literal_instant(term, instant)));
-            let differs = if cutoff.keeps_other_rows(steps) { ">" } else { "<>" };
-            let source = format!("main.{} AS {}", ident(table), ident(alias));
-            // A term that needs another table, or an outer row, does not compile.
-            let mut sources = slices.plan.sources.iter();
-            let is_logged = sources.any(|one| one.table.name.eq_ignore_ascii_case(table));
-            if !is_logged || conn.prepare(&format!("SELECT {stored} FROM {source}")).is_err() {
-                return Ok(false);
-            }
-            let is_own = |one: &&Images<'_>| one.log.source.table.name.eq_ignore_ascii_case(table);
-            for Images { log, last } in images.iter().filter(is_own) {
-                let (key, written) = (log.source.table.scan.columns(), log.keys_sql(*last));
-                let sql = format!(
-                    "SELECT 1 FROM {source} WHERE ({key}) IN ({written}) AND {stored} {differs} {present}"
-                );
-                match conn.has("compare written rows with the present time", &sql, []) {
-                    Ok(false) => {}
-                    // The slices report a row that fails.
-                    Err(error) if !error.is_row_error() => return Err(error.into()),
-                    _ => return Ok(false),
-                }
+    for cutoff @ Cutoff { table, alias, term } in &cutoffs {
+        let [stored, present] = [&slices.equipment.now, &now]
+            .map(|instant| format!("iif({}, 1, 0)", with_literal_instant(term, instant)));
+        let differs = if cutoff.keeps_other_rows(steps) { ">" } else { "<>" };
+        let source = format!("main.{} AS {}", ident(table), ident(alias));
+        // A term that needs another table, or an outer row, does not compile.
+        let mut sources = slices.plan.sources.iter();
+        let is_logged = sources.any(|one| one.table.name.eq_ignore_ascii_case(table));
+        if !is_logged || conn.prepare(&format!("SELECT {stored} FROM {source}")).is_err() {
+            return Ok(false);
+        }
+        let is_own = |one: &&Images<'_>| one.log.source.table.name.eq_ignore_ascii_case(table);
+        for one in images.iter().filter(is_own) {
+            let key = one.log.source.table.scan.columns();
+            let sql = format!(
+                "SELECT 1 FROM {source} WHERE ({key}) IN ({}) AND {stored} {differs} {present}",
+                one.select(&key)
+            );
+            match conn.has("compare written rows with the present time", &sql, []) {
+                Ok(false) => {}
+                // The slices report a row that fails.
+                Err(error) if !error.is_row_error() => return Err(error.into()),
+                _ => return Ok(false),
             }
         }
-        Ok(true)
-    })
+    }
+    Ok(true)
 }
 
 impl Cutoff {

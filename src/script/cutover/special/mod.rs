@@ -12,6 +12,7 @@
 //! | [`inherited_indexes`] | a copy takes over an index instead of building it |
 //! | [`instant`] | a statement compares values with `'now'` |
 //! | [`kept_records`] | a rebuild changes no stored value, so its table is only checked |
+//! | [`roll_ups`] | the application writes rows that a roll-up leaves out |
 //! | [`row_counts`] | a statement stores the number of rows of a large table |
 //! | [`search_index`] | the copy is an FTS5 table |
 //! | [`utf16`] | a UTF-16 database has a text that UTF-8 cannot hold |
@@ -28,6 +29,7 @@ pub(super) mod indexed_writes;
 pub(super) mod inherited_indexes;
 pub(super) mod instant;
 pub(super) mod kept_records;
+pub(super) mod roll_ups;
 pub(super) mod row_counts;
 pub(super) mod search_index;
 pub(super) mod utf16;

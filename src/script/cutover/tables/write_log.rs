@@ -42,6 +42,14 @@ pub(crate) struct Images<'l> {
     pub last: i64,
 }
 
+impl Images<'_> {
+    /// The query for these `columns` of them.
+    pub fn select(self, columns: &str) -> String {
+        let SourceLog { name, id, .. } = self.log;
+        format!("SELECT {columns} FROM main.{name} WHERE {id} <= {}", self.last)
+    }
+}
+
 impl<'p> SourceLog<'p> {
     pub fn new(
         number: SourceId,
@@ -127,12 +135,6 @@ impl<'p> SourceLog<'p> {
     pub fn written_rows(&self, conn: &Connection) -> Result<u64, DbError> {
         let (name, key) = (&self.name, self.source.table.scan.columns());
         conn.value(WHAT, &format!("SELECT count(*) FROM (SELECT DISTINCT {key} FROM {name})"), [])
-    }
-
-    /// The query for the keys of its images up to number `last`.
-    pub fn keys_sql(&self, last: i64) -> String {
-        let (name, id, key) = (&self.name, self.id, self.source.table.scan.columns());
-        format!("SELECT {key} FROM main.{name} WHERE {id} <= {last}")
     }
 
     /// Its first `limit` images; `None` if it is empty.

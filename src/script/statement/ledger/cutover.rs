@@ -29,6 +29,7 @@
 //! [`facts`] has the format of the member `sizes`. The hash in `connection/seeded.rs` is part of the
 //! format: a later run must compute the random values that the copies have. `digest` covers the seed
 //! and the driving tables, so copies that were made without a seed, as in versions 1 and 2, begin again.
+//! It also covers the columns of the logs, so a roll-up begins again if its log lacks those of its `WHERE`.
 //!
 //! Version 1 has no `proof`, `open_ids` or `activity`. A run that continues such a cut-over adds the table, takes all ids
 //! for open, and proves the copies. Versions 1 and 2 have no `takes_shortcut`, and continue with their copies.
