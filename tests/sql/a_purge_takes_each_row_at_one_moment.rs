@@ -408,6 +408,9 @@ fn the_next_in_rank_takes_the_place_of_a_kept_row_that_is_deleted() {
         "id IN (SELECT id FROM mails ORDER BY sent DESC LIMIT -1 OFFSET 30)",
         "id IN (SELECT id FROM (SELECT id, rank() OVER (ORDER BY sent DESC) r FROM mails) WHERE r > 30)",
         "sent < (SELECT sent FROM mails ORDER BY sent DESC LIMIT 1 OFFSET 29)",
+        "(SELECT sent FROM mails ORDER BY sent DESC LIMIT 1 OFFSET 29) > sent",
+        "sent < (SELECT min(sent) FROM (SELECT sent FROM mails ORDER BY sent DESC LIMIT 30))",
+        "id IN (SELECT id FROM (SELECT id, sum(2) OVER (ORDER BY sent DESC ROWS UNBOUNDED PRECEDING) s FROM mails) WHERE s > 60)",
         "id > (SELECT id FROM mails ORDER BY id ASC LIMIT 1 OFFSET 29)",
     ];
     let average =

@@ -85,8 +85,9 @@ impl Ranking<'_> {
         let is_key = |sql: &str| ColumnName::parse(sql).is_some_and(|one| one.name == column.name);
         let outer = self.catalog.unwrap_select(&query)?;
         let Some(select) = self.parse_own(&outer.sql()) else {
-            let order = self.parse_window(&outer, if is_negated { "< <=" } else { "> >=" })?;
-            return is_key(&outer.columns).then_some(Cap { order, ignores_inserts });
+            let mut cap = self.parse_window(&outer, if is_negated { "< <=" } else { "> >=" })?;
+            cap.ignores_inserts &= ignores_inserts;
+            return is_key(&outer.columns).then_some(cap);
         };
         let limit = ParsedSql::new(&select.limit);
         if let Some((name, argument)) = parse_call(&select.columns) {
@@ -104,33 +105,48 @@ impl Ranking<'_> {
             .then_some(Cap { order: select.order, ignores_inserts })
     }
 
-    /// The order of the window, if `outer` compares a rank with a number by one of `signs`.
-    fn parse_window(&self, outer: &Select, signs: &str) -> Option<String> {
+    /// `outer` compares a rank or a running sum with a number, by one of `signs`.
+    fn parse_window(&self, outer: &Select, signs: &str) -> Option<Cap> {
         let ([source], [term]) = (&outer.sources[..], &outer.conditions[..]) else { return None };
         let inner = self.parse_own(&self.catalog.query(source)?)?;
         let term = normalize(term, &source.alias);
         let [name, sign, number] = &term[..] else { return None };
         let rank = inner.outputs().into_iter().find(|output| output.name == *name)?;
         let rank = Tokens::new(&rank.expression).ok()?;
-        let window = rank.inside(4);
-        let order = rank.find(window.clone(), "order").unwrap_or(window.end);
-        (rank.is_any(0, "row_number rank dense_rank")
-            && rank.close(4) + 1 == rank.all().end
+        let open = rank.find(rank.all(), "over").filter(|at| *at == rank.close(1) + 1)? + 1;
+        let window = rank.inside(open);
+        let end = rank.find(window.clone(), "rows range groups").unwrap_or(window.end);
+        let order = rank.find(window.start..end, "order").unwrap_or(end);
+        // A new row may lower a sum.
+        let ignores_inserts = rank.is_any(0, "row_number rank dense_rank");
+        ((ignores_inserts || rank.is_any(0, "sum total count"))
+            && rank.close(open) + 1 == rank.all().end
             && signs.split(' ').any(|one| one == sign)
             && number.parse::<u64>().is_ok()
             && [outer, &inner].iter().all(|one| one.group.is_empty() && one.limit.is_empty()))
-        .then(|| rank.text(order..window.end).to_owned())
+        .then(|| Cap { order: rank.text(order..end).to_owned(), ignores_inserts })
     }
 
-    /// `at < (SELECT at .. ORDER BY at DESC LIMIT 1 OFFSET n)`, `at < (SELECT max(at) ..)`, or the reverse.
+    /// `at < (SELECT at .. ORDER BY at DESC LIMIT 1 OFFSET n)`, `at < (SELECT max(at) ..)`,
+    /// `at < (SELECT min(at) FROM (.. ORDER BY at DESC LIMIT n))`, or the reverse.
     fn parse_bound(&self, term: &str) -> Option<Cap> {
         let tokens = Tokens::new(term).ok()?;
         let sign = tokens.find(tokens.all(), "< <= > >=")?;
-        ColumnName::parse(tokens.text(0..sign))?;
-        let select = self.parse_own(final_subquery(&tokens, sign + 1)?)?;
-        // An inserted NULL comes first in ascending order, and can become the bound.
-        let ignores_inserts = tokens.is_any(sign, "< <=");
-        let (direction, extreme) = if ignores_inserts { ("DESC", "max") } else { ("", "min") };
+        let (own, query, less) = if tokens.is_subquery(0) && tokens.close(0) + 1 == sign {
+            (sign + 1..tokens.all().end, tokens.text(tokens.inside(0)), "> >=")
+        } else {
+            (0..sign, final_subquery(&tokens, sign + 1)?, "< <=")
+        };
+        ColumnName::parse(tokens.text(own))?;
+        let keeps_greatest = tokens.is_any(sign, less);
+        let (direction, extreme, last) =
+            if keeps_greatest { ("DESC", "max", "min") } else { ("", "min", "max") };
+        let outer = Select::parse(query)?;
+        let takes_last = parse_call(&outer.columns).is_some_and(|(name, _)| name == last);
+        let kept = outer.sources[0].subquery.as_deref().filter(|_| takes_last);
+        let select = self.parse_own(kept.unwrap_or(query))?;
+        // An inserted NULL comes first in ascending order, and can become the bound. So can any row of a short list.
+        let ignores_inserts = keeps_greatest && kept.is_none();
         let call = parse_call(&select.columns).filter(|(name, _)| name == extreme);
         let column = call.as_ref().map_or(select.columns.as_str(), |(_, argument)| argument);
         let order = format!("ORDER BY {column} {direction}");
