@@ -123,8 +123,8 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
             .iter()
             .map(|what| ("warning", format!("after a rollback, {}", shown(what)))),
     );
-    if script.ran_earlier {
-        lines.extend(how_to_repeat(script, context));
+    if script.ran_earlier && !script.is_reversible {
+        lines.extend(how_to_repeat(script.repeats, context));
     }
     let is_closed = report.phase == "closed";
     match outcome {
@@ -163,14 +163,13 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
 }
 
 /// For a finished purge that was run again, the command that would have deleted more rows.
-fn how_to_repeat(script: &ScriptReport, context: &Context) -> Vec<(&'static str, String)> {
+pub(super) fn how_to_repeat(has_repeated: bool, context: &Context) -> Vec<(&'static str, String)> {
     let is_purge =
         context.migration().is_ok_and(|file| file.script().is_some_and(Script::is_purge));
     let runs_once = context.part.in_folder.is_some()
         || context.part.group.is_some()
-        || context.flags().record.is_some()
-        || script.is_reversible;
-    if runs_once || !(is_purge || script.repeats) {
+        || context.flags().record.is_some();
+    if runs_once || !(is_purge || has_repeated) {
         return Vec::new();
     }
     let command = context.advice().command("run").with("repeat", None).to_string();

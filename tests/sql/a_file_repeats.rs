@@ -163,6 +163,17 @@ fn a_finished_purge_says_how_to_repeat_it() {
 }
 
 #[test]
+fn so_does_one_on_many_databases() {
+    let folder = Folder::with_rows(10);
+    folder.write("m.sql", "DELETE FROM t WHERE a + 0 > 5");
+    folder.shell("cp t.db u.db").expect(0);
+    let hint = "dotfill run m.sql --db '*.db' --repeat";
+    folder.shell("dotfill run m.sql --db '*.db' | grep -c repeat").prints("0");
+    folder.shell("dotfill run m.sql --db '*.db'").expect(0).prints(hint);
+    folder.shell("rm m.files; dotfill run m.sql --db '*.db'").expect(0).prints(hint);
+}
+
+#[test]
 fn what_would_run_only_once_is_refused() {
     let program = program(PURGE);
     for flag in ["--prepare", "--reversible", "--follow", "--derive", "--record SELECT~1"] {

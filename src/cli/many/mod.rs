@@ -109,10 +109,13 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     let id = ids.first().filter(|_| context.part.sequence.is_none());
     let reason = (outcome != Outcome::Done).then_some(headline.as_str());
     let ending = Ending { id: id.map(String::as_str), outcome, reason };
-    let (about, lines) = match verb {
+    let (about, mut lines) = match verb {
         Verb::Plan => tally.estimate(all),
         _ => (tally.json(seconds), tally.lines(verb, journal, seconds)),
     };
+    if verb == Verb::Run && outcome == Outcome::Done && tally.has_run_earlier() {
+        lines.extend(super::script::how_to_repeat(false, context));
+    }
     context.tell(&ending, &about, || {
         let name = Some(context.name()).filter(|name| !name.is_empty());
         let name = ending.id.or(name).map(|name| format!("{name}: ")).unwrap_or_default();

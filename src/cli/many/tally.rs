@@ -53,6 +53,8 @@ pub(super) struct Tally {
     packable_bytes: u64,
     /// The sizes of the shrunk databases, before and after.
     shrunk_bytes: [u64; 2],
+    /// Whether a database has reported a file that was already finished.
+    ran_earlier: bool,
 }
 
 /// A reason that several databases share.
@@ -107,6 +109,7 @@ impl Tally {
         self.planned.extend(steps.chain([about]).flat_map(planned));
         self.free_bytes += about["bytes_free"].as_u64().unwrap_or(0);
         self.packable_bytes += about["bytes_packable"].as_u64().unwrap_or(0);
+        self.ran_earlier |= about["ran_earlier"] == true;
         let shrink = about.get("shrink").unwrap_or(about);
         for (sum, key) in self.shrunk_bytes.iter_mut().zip(["bytes_before", "bytes_after"]) {
             *sum += shrink[key].as_u64().unwrap_or(0);
@@ -125,6 +128,11 @@ impl Tally {
     pub fn is_done(&self, path: &Path) -> bool {
         let state = self.results.get(path).map(|(state, _)| *state);
         matches!(state, Some(State::Unchanged | State::Idle | State::Ended(0)))
+    }
+
+    /// Whether an earlier command had finished any database.
+    pub fn has_run_earlier(&self) -> bool {
+        self.ran_earlier || self.count(State::Unchanged) > 0
     }
 
     pub fn files(&self) -> usize {
@@ -310,7 +318,7 @@ impl Tally {
         let saved =
             |path| ("progress", format!("saved in {path}; a rerun skips finished databases"));
         lines.extend(journal.map(saved));
-        let is_resumable = self.outcome() == Outcome::Stopped
+        let is_resumable = matches!(self.outcome(), Outcome::Stopped | Outcome::OverBudget)
             && matches!(verb, Verb::Run | Verb::Close | Verb::Rollback | Verb::Shrink);
         if is_resumable {
             lines.push(("next", "the same command continues".to_owned()));
