@@ -5,31 +5,15 @@
 //!
 //! If the application writes too much for so long a snapshot, [`check_in_steps`] takes over.
 
-use super::wal::WalGuard;
 use super::walk::Cursor;
 use super::{CHECKING, in_snapshot};
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::upkeep::Upkeep;
 use crate::pages::access::{DEPTH_MAX, Header, Pages};
 use crate::pages::freelist::Freelist;
 
-/// The pages between two reports of progress, and those of one short snapshot.
+/// The pages between two reports of progress, and the most of one short snapshot.
 const STEP_PAGES: u32 = 128;
-
-/// Refuses a damaged file. `on_progress` gets the number of pages that are checked. Returns false
-/// if `guard` has ended the check early.
-pub(super) fn check(
-    pages: &Pages<'_>,
-    guard: &WalGuard,
-    on_progress: &dyn Fn(u32) -> Result<()>,
-) -> Result<bool> {
-    let on_progress =
-        |checked| if guard.is_exceeded() { Err(RunError::TooMuch) } else { on_progress(checked) };
-    match check_all_pages(pages, &on_progress) {
-        Err(RunError::TooMuch) => Ok(false),
-        checked => checked.map(|()| true),
-    }
-}
 
 /// Checks in many short snapshots that the pages in use are well-formed and not free. Pages change
 /// their owners between snapshots, so this cannot find one that has two owners, or none.
@@ -38,29 +22,30 @@ pub(super) fn check_in_steps(job: &mut Upkeep<'_>) -> Result<()> {
     let used = in_snapshot(job.session.conn(), |pages| Ok(pages.header.used_count()))?;
     job.pace.stage(CHECKING, 0, used.into());
     // The application may append pages faster than a slow disk reads them.
-    let mut steps_left = 2 * used.div_ceil(STEP_PAGES);
-    while !cursor.is_at_end && steps_left > 0 {
+    let mut pages_left = 2 * u64::from(used);
+    while !cursor.is_at_end && pages_left > 0 {
         job.before_snapshot()?;
-        in_snapshot(job.session.conn(), |pages| {
+        let count = in_snapshot(job.session.conn(), |pages| {
             freelist.refresh(pages)?;
             let visited = cursor.list_pages(pages, &freelist, STEP_PAGES.into())?;
             let find_free = |list: &Freelist| visited.iter().find(|page| list.contains(**page));
             if find_free(&freelist).is_none() {
-                return Ok(());
+                return Ok(visited.len() as u64);
             }
             // With `auto_vacuum`, or beside another shrink, the copy may be out of date.
             freelist = Freelist::default();
             freelist.refresh(pages)?;
             let damaged = |page: &u32| pages.damaged(*page, "is both in use and free").into();
-            find_free(&freelist).map(damaged).map_or(Ok(()), Err)
+            find_free(&freelist).map(damaged).map_or(Ok(visited.len() as u64), Err)
         })?;
-        job.pace.passed(STEP_PAGES.into());
-        steps_left -= 1;
+        job.pace.passed(count);
+        pages_left = pages_left.saturating_sub(count.max(1));
     }
     Ok(())
 }
 
-fn check_all_pages(pages: &Pages<'_>, on_progress: &dyn Fn(u32) -> Result<()>) -> Result<()> {
+/// Refuses a damaged file. `on_progress` gets the number of pages that are checked.
+pub(super) fn check(pages: &Pages<'_>, on_progress: &dyn Fn(u32) -> Result<()>) -> Result<()> {
     let header = &pages.header;
     let seen = vec![0; header.page_count as usize / 64 + 1];
     let mut census = Census { pages, seen, count: 0, on_progress };

@@ -165,12 +165,12 @@ pub(crate) fn run(
         // Without a WAL, a long read would block writers. Otherwise a refusal should write nothing.
         let checks_first =
             db::is_in_wal_mode(db) || report.bytes_before <= crate::job::journal::SMALL_BYTES_MAX;
-        let checked = checks_first.then(|| check(db, &conn, options, monitor)).transpose()?;
+        let checked = checks_first.then(|| check(db, options, monitor)).transpose()?;
         litestream_warning(&conn)?.inspect(|warning| monitor.warn(warning));
 
         result = Upkeep::run((db, conn), options, monitor, |job| {
             job.pace.relayed = Some(Arc::clone(asked));
-            if !checked.map_or_else(|| check(db, job.session.conn(), options, monitor), Ok)? {
+            if !checked.map_or_else(|| check(db, options, monitor), Ok)? {
                 monitor.warn(CHECKS_IN_STEPS);
                 census::check_in_steps(job)?;
             }
@@ -272,15 +272,9 @@ fn in_snapshot<T>(conn: &Connection, work: impl FnOnce(&Pages<'_>) -> Result<T>)
 
 /// Refuses a file that is damaged, or that this module does not understand. Returns false if the
 /// check has ended early, because the WAL grew too much.
-fn check(
-    db: &Path,
-    conn: &Connection,
-    options: &RunOptions,
-    monitor: &dyn Monitor,
-) -> Result<bool> {
-    let guard = wal::WalGuard::new(db, options.tuning.wal_bytes_max);
-    in_snapshot(conn, |pages| {
-        census::check(pages, &guard, &|checked| {
+fn check(db: &Path, options: &RunOptions, monitor: &dyn Monitor) -> Result<bool> {
+    let checked = wal::WalGuard::new(db, options.tuning.wal_bytes_max).read(true, |pages| {
+        census::check(pages, &|checked| {
             if options.cancel.load(Ordering::Relaxed) {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
@@ -293,7 +287,8 @@ fn check(
             });
             Ok(())
         })
-    })
+    })?;
+    Ok(checked.is_some())
 }
 
 /// Returns a lock that excludes other processes which shrink `db`: they would not treat the

@@ -1,14 +1,13 @@
 //! Estimates what packing would return for each table, and decides which ones are packed.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use rusqlite::Connection;
 use serde::Serialize;
 
+use super::measure;
 use super::wal::WalGuard;
-use super::{in_snapshot, measure};
 use crate::db::DbError;
 use crate::db::schema::{Object, Objects};
 use crate::job::error::Result;
@@ -82,30 +81,35 @@ fn is_ours(name: &str) -> bool {
     name.starts_with("_dotfill")
 }
 
-/// Reads about `sample_leaves` in one snapshot. Fewer are read if the WAL grows too much meanwhile.
-fn sample_tables(conn: &Connection, sample_leaves: usize) -> Result<Vec<TableSpace>> {
+/// Reads about `sample_leaves`. Whenever the WAL grows too much, it goes on with fewer, in a new snapshot.
+fn sample_tables(conn: &Connection, mut sample_leaves: usize) -> Result<Vec<TableSpace>> {
     let db = Path::new(conn.path().unwrap_or_default());
-    let guard = WalGuard::new(db, Tuning::default().wal_bytes_max);
-    let has_ended = Cell::new(false);
-    let must_end = || {
-        has_ended.set(has_ended.get() || sample_leaves >= QUICK_LEAVES && guard.is_exceeded());
-        has_ended.get()
-    };
-    let mut by_name = BTreeMap::<String, TableSpace>::new();
-    in_snapshot(conn, |pages| {
-        for tree in Objects::of(conn).stored().all()?.into_iter().take_while(|_| !has_ended.get()) {
-            let fill = Fill::of(pages, tree.root(), sample_leaves, &must_end)?;
-            let table = by_name.entry(tree.table.to_ascii_lowercase()).or_insert_with(|| {
-                TableSpace { name: tree.table.clone(), ..TableSpace::default() }
-            });
-            table.add(tree, &fill, pages.header.page_bytes);
+    let mut guard = WalGuard::new(db, Tuning::default().wal_bytes_max);
+    let (mut by_name, mut sampled) = (BTreeMap::<String, TableSpace>::new(), BTreeSet::new());
+    loop {
+        // The smallest sample ends only between two trees, so that each snapshot makes progress.
+        let is_complete = guard.read(sample_leaves > 0, |pages| {
+            for tree in Objects::of(pages.conn).stored().all()? {
+                if sampled.contains(&tree.name) {
+                    continue;
+                }
+                let fill = Fill::of(pages, tree.root(), sample_leaves, &|| false)?;
+                sampled.insert(tree.name.clone());
+                let table = by_name.entry(tree.table.to_ascii_lowercase()).or_insert_with(|| {
+                    TableSpace { name: tree.table.clone(), ..TableSpace::default() }
+                });
+                table.add(tree, &fill, pages.header.page_bytes);
+                if guard.is_exceeded() {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        })?;
+        if is_complete == Some(true) {
+            return Ok(by_name.into_values().collect());
         }
-        Ok(())
-    })?;
-    if has_ended.get() {
-        sample_tables(conn, HURRIED_LEAVES)
-    } else {
-        Ok(by_name.into_values().collect())
+        guard.relieve();
+        sample_leaves = if sample_leaves > HURRIED_LEAVES { HURRIED_LEAVES } else { 0 };
     }
 }
 

@@ -3,45 +3,76 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::{POLL, ShrinkReport};
+use super::{POLL, ShrinkReport, in_snapshot};
 use crate::db::free_space::FreeSpace;
-use crate::db::{self, Doing};
+use crate::db::{self, DbError, Doing};
 use crate::job::checkpointer::checkpoint;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::wal::affordable_bytes;
+use crate::pages::access::Pages;
 
 /// With `SQLite`'s defaults, a WAL soon grows to 4 MiB again.
 const LARGE_BYTES: u64 = 5 << 20;
 /// How long the truncation waits for a moment at which nobody uses the WAL.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A guard looks after so many instructions of `SQLite`, which read a few pages. A disk may be slow.
+const INSTRUCTIONS: i32 = 64;
 
-/// Tells a long read when it must end. The WAL cannot restart while a snapshot is open, so each
-/// write of the application makes it longer.
+/// Ends a long read that makes the WAL grow. The WAL cannot restart while a snapshot is open, so
+/// each write of the application makes it longer.
+#[derive(Clone)]
 pub(super) struct WalGuard {
-    wal: PathBuf,
+    db: PathBuf,
     bytes_max: u64,
 }
 
 impl WalGuard {
     /// Lets the WAL grow by `growth_bytes_max` from now on, or by less on a disk that is nearly full.
     pub fn new(db: &Path, growth_bytes_max: u64) -> Self {
-        let wal = db::beside(db, "-wal");
         let growth = growth_bytes_max.min(affordable_bytes(FreeSpace::at(db)));
-        Self { bytes_max: file_bytes(&wal).saturating_add(growth), wal }
+        Self { db: db.to_owned(), bytes_max: wal_bytes(db).saturating_add(growth) }
     }
 
     pub fn is_exceeded(&self) -> bool {
-        file_bytes(&self.wal) > self.bytes_max
+        wal_bytes(&self.db) > self.bytes_max
+    }
+
+    /// Does `work` in one snapshot. `None` if it `may_end` early, and has.
+    pub fn read<T>(
+        &self,
+        may_end: bool,
+        work: impl FnOnce(&Pages<'_>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let (mut conn, guard) = (db::open(&self.db, db::Access::Read)?, self.clone());
+        let must_end = may_end.then_some(move || guard.is_exceeded());
+        conn.progress_handler(INSTRUCTIONS, must_end).doing("watch the WAL")?;
+        match in_snapshot(&conn, work) {
+            Err(RunError::Db(DbError::Sql { .. })) if may_end && self.is_exceeded() => Ok(None),
+            done => done.map(Some),
+        }
+    }
+
+    /// Between two snapshots: lets the WAL restart, so that the next one can use all of its file.
+    pub fn relieve(&mut self) {
+        let copy = || -> Result<()> {
+            let conn = db::open(&self.db, db::Access::Write)?;
+            // The second copy takes what was written during the first.
+            Ok((0..2).try_for_each(|_| checkpoint(&conn, "PASSIVE").map(drop))?)
+        };
+        if let Err(error) = copy() {
+            log::debug!("the application must checkpoint by itself: {error}");
+        }
+        self.bytes_max = wal_bytes(&self.db);
     }
 }
 
-fn file_bytes(path: &Path) -> u64 {
-    path.metadata().map_or(0, |meta| meta.len())
+fn wal_bytes(db: &Path) -> u64 {
+    db::beside(db, "-wal").metadata().map_or(0, |meta| meta.len())
 }
 
 /// The size of the WAL if it is worth truncating, and otherwise 0.
 pub(super) fn excess_bytes(db: &Path) -> u64 {
-    Some(file_bytes(&db::beside(db, "-wal"))).filter(|bytes| *bytes > LARGE_BYTES).unwrap_or(0)
+    Some(wal_bytes(db)).filter(|bytes| *bytes > LARGE_BYTES).unwrap_or(0)
 }
 
 /// Truncates a large WAL unless others keep using it. It had `excess_before` when the shrink began.
@@ -58,6 +89,33 @@ pub(super) fn truncate(db: &Path, excess_before: u64, report: &mut ShrinkReport)
         }
     }
     report.wal_bytes_held = excess_bytes(db);
-    report.wal_bytes_released = excess_before.saturating_sub(file_bytes(&db::beside(db, "-wal")));
+    report.wal_bytes_released = excess_before.saturating_sub(wal_bytes(db));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_ends_within_a_few_pages_once_the_wal_has_grown() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let db = folder.path().join("a.db");
+        let app = rusqlite::Connection::open(&db).expect("a database");
+        app.execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE t (v)").expect("a table");
+
+        let mut reads = 0;
+        let done = WalGuard::new(&db, 0).read(true, |pages| {
+            while reads < 1000 {
+                if reads == 100 {
+                    app.execute_batch("INSERT INTO t VALUES (1)").expect("a write");
+                }
+                pages.read(2)?;
+                reads += 1;
+            }
+            Ok(())
+        });
+        assert!(done.expect("no error").is_none());
+        assert!((100..116).contains(&reads), "{reads}");
+    }
 }

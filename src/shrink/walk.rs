@@ -3,6 +3,8 @@
 //! Each transaction descends from the root again, so a [`Cursor`] is only a hint. If the
 //! application has changed a b-tree, the walk may miss pages, which the next pass finds.
 
+use std::time::{Duration, Instant};
+
 use super::edit::Edit;
 use crate::db::DbError;
 use crate::pages::access::{DEPTH_MAX, Pages, write_u32};
@@ -11,6 +13,8 @@ use crate::pages::freelist::Freelist;
 
 /// Reading so many pages takes about as long as writing one.
 const READS_PER_WRITE: u64 = 8;
+/// On a slow disk a walk ends after this time, because it keeps the WAL from restarting.
+const TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Where a pass continues.
 #[derive(Default)]
@@ -93,6 +97,7 @@ struct Walk<'w, 'e> {
     edit: Option<&'w mut Edit<'e>>,
     target: u32,
     limit: u64,
+    began: Instant,
     read: Vec<u32>,
     writes: u64,
     /// Whether the cursor has moved. The limit applies only then, so every walk makes progress.
@@ -114,6 +119,7 @@ impl<'w, 'e> Walk<'w, 'e> {
             edit,
             target,
             limit,
+            began: Instant::now(),
             read: Vec::new(),
             writes: 0,
             has_advanced: false,
@@ -126,7 +132,7 @@ impl<'w, 'e> Walk<'w, 'e> {
     }
 
     fn is_spent(&self) -> bool {
-        self.has_advanced && self.work() >= self.limit
+        self.has_advanced && (self.work() >= self.limit || self.began.elapsed() >= TIME_MAX)
     }
 
     fn run(mut self) -> Result<Self, DbError> {
