@@ -98,8 +98,9 @@ struct Compactor<'c, 'a> {
 /// Returns the free pages. With a budget, it truncates the file after each part of that, because
 /// moved pages alone return nothing.
 pub(super) fn run(db: &Path, job: &mut Upkeep<'_>, budget_bytes: Option<u64>) -> Result<()> {
-    let round_pages =
-        budget_bytes.map_or(u64::MAX, |bytes| bytes / job.pace.wal.bytes(BUDGET_PER_MOVE));
+    // Packing may have spent a part of it.
+    let left = budget_bytes.map(|all| all.saturating_sub(job.pace.bytes_written()).max(all / 4));
+    let round_pages = left.map_or(u64::MAX, |bytes| bytes / job.pace.wal.bytes(BUDGET_PER_MOVE));
     let mut compactor = Compactor::new(db, job)?;
     let mut round = 0;
     while round < ROUNDS_MAX {

@@ -247,9 +247,11 @@ fn run_stages(
     if tasks.packs && !report.fts_optimized.is_empty() {
         report.tables = survey_tables(db, job.session.conn())?;
     }
-    // Half of what is left of a budget is kept for returning the pages that packing frees.
-    let halfway = budget_bytes.map_or(u64::MAX, |bytes| bytes.midpoint(job.pace.bytes_written()));
-    if !pack::run(job, &report.tables, halfway)? {
+    // Packing gets a third of what is left of a budget. Its checkpoint may then take as much again,
+    // and the rest returns the pages that it has freed.
+    let written = job.pace.bytes_written();
+    let first = budget_bytes.map_or(u64::MAX, |all| written + all.saturating_sub(written) / 3);
+    if !pack::run(job, &report.tables, first)? {
         release(job)?;
         pack::run(job, &report.tables, u64::MAX)?;
     }

@@ -31,11 +31,17 @@ fn size(folder: &Folder, name: &str) -> u64 {
 
 #[test]
 fn every_run_that_spends_its_budget_has_gained() {
-    for deleted in ["id < 15000", "id % 2", "id % 2 OR id < 9000"] {
+    for (deleted, budget) in [
+        ("id < 15000", "2MiB"),
+        ("id % 2", "2MiB"),
+        ("id % 2", "1MiB"),
+        ("id % 2 OR id < 9000", "2MiB"),
+    ] {
+        let shrink = format!("dotfill shrink --db a.db --pack --bytes-written-max {budget}");
         let (folder, app) = database("", &format!("DELETE FROM e WHERE {deleted}"));
         let (rows, first) = (contents(&app), size(&folder, "a.db"));
         let mut sizes = vec![first];
-        while folder.shell("dotfill shrink --db a.db --pack --bytes-written-max 2MiB").code == 7 {
+        while folder.shell(&shrink).code == 7 {
             sizes.push(size(&folder, "a.db"));
             assert!(sizes.is_sorted_by(|before, after| after < before), "{deleted}: {sizes:?}");
         }
