@@ -1,7 +1,8 @@
 //! Writes the clock rows of derived columns in a pass of their own, in the order of the clock table.
 //!
 //! That order is the arrival of the keys. If each batch of rows wrote its own clock rows, a table
-//! with another order would cost a page of the clock table for nearly every row.
+//! with another order would cost a page of the clock table for nearly every row. Even in the
+//! same order, the pass spares the writer a search for each row's key number.
 //!
 //! # Invariants
 //! - A cell never holds a derived value without its clock row, which `crsql_commit_alter` would
@@ -13,9 +14,8 @@ use std::sync::Arc;
 
 use rusqlite::params_from_iter;
 
-use super::DerivedJob;
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::numbers::{KeySlice, SLICE_KEYS, slices};
+use crate::db::crdt::crsqlite::numbers::{KeySlice, MARKS_DELETED, SLICE_KEYS, slices};
 use crate::db::{Range, Splitter, Sql, Table};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
@@ -32,33 +32,46 @@ pub(crate) const CELLS_PER_ROW: u64 = 8;
 /// A key number, and the place of the step that it needs.
 type Cell = (i64, usize);
 
+/// Whether a job does without the pass if both tables have the same order. The pass then saves no
+/// writes, and would precede the first value for long, or write far beyond the job's stage.
+pub(crate) fn may_skip_pass(job: &Job<'_>) -> bool {
+    job.pace.is_staged() || job.pace.tuning().rows_per_second.is_some()
+}
+
 /// Writes the clock rows that the fill of these changes of one table needs; their ownership must be
-/// seeded. Returns the subjects to fill and drain with, which write no clock rows for a range.
+/// seeded. Returns the subjects to fill and drain with, which know what the pass has written.
 pub(crate) fn write_before_fill(
-    job: &mut DerivedJob<'_>,
+    job: &mut Job<'_>,
     subjects: &[Subject],
     changes: &[ChangeRow],
 ) -> Result<Vec<Subject>> {
     let columns = subjects.iter().zip(changes).filter_map(|(it, at)| Some((it.as_column()?, at)));
     let steps: Vec<_> = columns.flat_map(|(column, at)| column.steps_before_fill(at)).collect();
-    let cr = subjects.iter().find_map(|subject| subject.as_column()?.derived_in());
+    let (table, cr) =
+        (subjects[0].table(), subjects.iter().find_map(|it| it.as_column()?.derived_in()));
+    // An earlier call may have sampled.
+    let mut is_sampled = changes[0].checkpoint.is_some();
     if let Some(cr) = cr.filter(|_| !steps.is_empty()) {
-        job.with_schema_retry(&subjects[0], |job| {
-            let end = cr.last_number(job.conn())?;
-            let alive = pass(job, cr, &steps, (0, end))?;
-            if cr.alter_stamps && number_keys(job, cr, subjects[0].table(), alive)? {
-                let added = (end, cr.last_number(job.conn())?);
-                pass(job, cr, &steps, added)?;
-            }
-            Ok(())
-        })?;
+        // Limits from a file or from `tune` are known only after a turn.
+        job.turn()?;
+        if may_skip_pass(job) && cr.has_order_of(job.conn(), table)? {
+            return Ok(subjects.to_vec());
+        }
+        let end = cr.last_number(job.conn())?;
+        let passed = pass(job, cr, &steps, (0, end))?;
+        is_sampled |= passed.is_sampled;
+        if cr.alter_stamps && number_keys(job, cr, table, passed.alive)? {
+            let added = (end, cr.last_number(job.conn())?);
+            is_sampled |= pass(job, cr, &steps, added)?.is_sampled;
+        }
     }
-    Ok(subjects.iter().map(with_clock_pass).collect())
+    Ok(subjects.iter().map(|subject| with_clock_pass(subject, is_sampled)).collect())
 }
 
 /// Returns a copy of `subject` whose ranges leave the clock rows to a pass.
-pub(super) fn with_clock_pass(subject: &Subject) -> Subject {
-    subject.as_column().map_or_else(|| subject.clone(), |it| Box::new(it.with_clock_pass()))
+pub(super) fn with_clock_pass(subject: &Subject, is_sampled: bool) -> Subject {
+    let column = subject.as_column();
+    column.map_or_else(|| subject.clone(), |it| Box::new(it.with_clock_pass(is_sampled)))
 }
 
 /// Gives back the clock rows of a column whose managed cells were all emptied, and those that were
@@ -71,48 +84,68 @@ pub(super) fn give_back(job: &mut Job<'_>, column: &Target) -> Result<()> {
     pass(job, cr, &[step], (0, end)).map(drop)
 }
 
-/// Takes `steps` for these key numbers. Returns how many of them belong to rows that exist.
-fn pass(job: &mut Job<'_>, cr: &CrTable, steps: &[ClockStep], keys: KeySlice) -> Result<u64> {
+/// What a pass has seen.
+#[derive(Default)]
+struct Passed {
+    /// The key numbers whose rows exist.
+    alive: u64,
+    /// Whether a sample has stood for some cells.
+    is_sampled: bool,
+}
+
+/// Takes `steps` for these key numbers.
+fn pass(job: &mut Job<'_>, cr: &CrTable, steps: &[ClockStep], keys: KeySlice) -> Result<Passed> {
     job.pace.stage(Stage::Scanning, 0, keys.1.abs_diff(keys.0));
     let (readers, threads) = (Arc::clone(&job.pace.readers), job.threads_while_writing());
-    let count = format!("SELECT count(*) FROM {} AND {}", cr.keys_in_slice(), cr.is_alive());
+    let count = format!("SELECT count(*) FROM {}", cr.keys_in_slice_without(MARKS_DELETED));
     let cut: Cut<'_, KeySlice> = &|hand_out| {
         slices(keys).all(hand_out);
         Ok(())
     };
     let read = |slice: KeySlice| {
         readers.read(|conn| {
-            let mut cells: Vec<Cell> = Vec::new();
+            let (mut cells, mut passed) = (Vec::<Cell>::new(), Passed::default());
             for (place, step) in steps.iter().enumerate() {
-                cells.extend(step.find(conn, slice)?.into_iter().map(|key| (key, place)));
+                let needed = step.find(conn, slice)?;
+                passed.is_sampled |= needed.is_sampled;
+                passed.alive = passed.alive.max(needed.keys.len() as u64);
+                cells.extend(needed.keys.into_iter().map(|key| (key, place)));
+            }
+            if passed.alive < slice.1.abs_diff(slice.0) {
+                passed.alive = conn.value("count cr-sqlite's keys", &count, slice)?;
             }
             cells.sort_unstable();
-            Ok((slice, cells, conn.value::<u64>("count cr-sqlite's keys", &count, slice)?))
+            Ok((slice, cells, passed))
         })
     };
 
+    let data_version = job.session.data_version()?;
     job.pace.forget_speed();
-    let alive = std::thread::scope(|scope| {
+    let passed = std::thread::scope(|scope| {
         let found = ordered(scope, (threads, 2 * threads), cut, &read)?;
         job.pace.wal.checkpointer().beside(|| {
-            let (mut batches, mut alive) = (Batches { steps, waiting: Vec::new(), written: 0 }, 0);
+            let mut batches = Batches { steps, data_version, waiting: Vec::new(), written: 0 };
+            let mut all = Passed::default();
             for read in found {
-                let (slice, cells, count) = read?;
+                let (slice, cells, passed) = read?;
                 batches.waiting.extend(cells);
-                alive += count;
+                all.alive += passed.alive;
+                all.is_sampled |= passed.is_sampled;
                 batches.write(job, slice.1 == keys.1)?;
                 job.pace.passed(slice.1.abs_diff(slice.0));
             }
-            Ok(alive)
+            Ok(all)
         })
     });
     job.pace.forget_speed();
-    alive
+    passed
 }
 
 /// The writer's side of a pass.
 struct Batches<'s> {
     steps: &'s [ClockStep],
+    /// The connection's data version from before the first read.
+    data_version: i64,
     waiting: Vec<Cell>,
     written: u64,
 }
@@ -127,8 +160,10 @@ impl Batches<'_> {
             }
             let batch: Vec<Cell> = self.waiting.drain(..allowed.min(self.waiting.len())).collect();
             let done = job.session.transact(|conn| {
+                let is_current = conn.setting::<i64>("data_version")? == self.data_version;
                 for (place, step) in self.steps.iter().enumerate() {
-                    step.write(conn, batch.iter().filter(|it| it.1 == place).map(|it| it.0))?;
+                    let keys = batch.iter().filter(|it| it.1 == place).map(|it| it.0);
+                    step.write(conn, keys, is_current)?;
                 }
                 Ok(())
             })?;

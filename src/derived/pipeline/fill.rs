@@ -84,8 +84,7 @@ pub(super) fn fill_all(
 ) -> Result<Vec<Findings>> {
     let (subjects, mut changes): (Vec<_>, Vec<_>) =
         group.iter().map(|ready| (ready.subject.clone(), ready.change.clone())).unzip();
-    let filled = clocks::write_before_fill(job, &subjects, &changes)
-        .and_then(|subjects| fill_with_restarts(job, &subjects, &mut changes, ahead));
+    let filled = fill_with_restarts(job, &subjects, &mut changes, ahead);
     group.iter_mut().zip(changes).for_each(|(ready, change)| ready.change = change);
     if matches!(filled, Ok(_) | Err(RunError::Stopped(_))) {
         save(job, group, filled.is_ok())?;
@@ -127,11 +126,13 @@ fn fill_with_restarts(
     changes: &mut [ChangeRow],
     ahead: Option<&ReadAhead>,
 ) -> Result<(Option<Position>, Vec<Findings>)> {
+    let mut after_pass = None;
     restart::retry(job, |job, is_retry| {
         if is_retry {
             for (subject, change) in subjects.iter().zip(&mut *changes) {
                 if job.reload_schema(subject)? {
-                    change.checkpoint = None;
+                    // The fill returns to empty cells, whose clock rows it has removed.
+                    (change.checkpoint, after_pass) = (None, None);
                 }
             }
         }
@@ -142,9 +143,8 @@ fn fill_with_restarts(
             }
             job.touched.remove(&change.n);
         }
-        job.pace.stage(Stage::Filling, changes[0].counters.rows_passed, changes[0].rows_total);
         let (seen, schema) = (job.session.data_version()?, job.session.schema_version());
-        let findings = run(job, subjects, changes, start.as_ref(), ahead)?;
+        let findings = run(job, (subjects, &mut after_pass), changes, start.as_ref(), ahead)?;
         Ok((start, findings.into_iter().map(|found| Findings { seen, schema, ..found }).collect()))
     })
 }
@@ -158,9 +158,11 @@ fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Positio
 }
 
 /// Fills and verifies the rows after `start`. Every thread has ended on return.
+///
+/// The pass over the clock table runs while the readers derive the first ranges. It is skipped once it has set `after_pass`.
 fn run(
     job: &mut DerivedJob<'_>,
-    subjects: &[Subject],
+    (subjects, after_pass): (&[Subject], &mut Option<Vec<Subject>>),
     changes: &mut [ChangeRow],
     start: Option<&Position>,
     ahead: Option<&ReadAhead>,
@@ -193,9 +195,14 @@ fn run(
         if counter.is_err() {
             count()?;
         }
+        let written = match after_pass {
+            Some(written) => written,
+            None => after_pass.insert(clocks::write_before_fill(job, subjects, changes)?),
+        };
+        job.pace.stage(Stage::Filling, changes[0].counters.rows_passed, changes[0].rows_total);
         let ((), found) = job.pace.wal.checkpointer().beside(|| {
             verifiers.run(&verify, |to_verify| {
-                Writer::new(subjects, shared, changes, inputs, Trailing::new(to_verify)).run(job)
+                Writer::new(written, shared, changes, inputs, Trailing::new(to_verify)).run(job)
             })
         })?;
         if let Ok(counter) = counter {

@@ -48,7 +48,7 @@ pub fn take_back(job: &mut DerivedJob<'_>, index: usize, cleared: &mut Cleared) 
                 subject.as_set().map_or(Ok(()), |set| set.update_view(conn, ViewStage::Filling))
             })?;
         }
-        let subject = &clocks::with_clock_pass(subject);
+        let subject = &clocks::with_clock_pass(subject, false);
         job.with_schema_retry(subject, |job| clear(job, subject, change, &mut cleared.removed))?;
         if let Some(column) = subject.as_column() {
             job.with_schema_retry(subject, |job| clocks::give_back(job, column))?;

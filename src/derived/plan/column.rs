@@ -236,8 +236,8 @@ impl Sample {
     /// Fills a copy as a run does, in batches of `rows`.
     fn fill(&self, target: &Target, rows: u64) -> Result<Trial> {
         let mut copy = self.scratch.copy("trial")?;
-        let [strict, skipping] =
-            [false, true].map(|skip_errors| Target { skip_errors, ..target.with_clock_pass() });
+        let [strict, skipping] = [false, true]
+            .map(|skip_errors| Target { skip_errors, ..target.with_clock_pass(false) });
         copy.conn.execute_batch(&refused_schema(&skipping)).doing("prepare the plan's sample")?;
         if self.change.null_clocks {
             copy.conn.execute_batch(&note_indexes(target)).doing("prepare the plan's sample")?;
@@ -246,7 +246,7 @@ impl Sample {
         let first = if is_published { Some(self.publisher(&copy.conn, rows)?) } else { None };
         let ((written, failure), measured) = copy.measure(|conn| {
             for step in target.steps_before_fill(&self.change) {
-                step.write(conn, step.find(conn, (i64::MIN, i64::MAX))?)?;
+                step.write(conn, step.find(conn, (i64::MIN, i64::MAX))?.keys, true)?;
             }
             let (mut written, mut failure) = (0, None);
             let mut splitter = Splitter::new(&target.table, rows.min(self.rows.max(1)), None);

@@ -102,6 +102,47 @@ fn only_for_cells_that_get_a_value() {
 }
 
 #[test]
+fn also_if_the_sample_misses_the_few_cells_without_one() {
+    // The writer evaluates the first expression, and readers the last.
+    let fills = [
+        ("100", "|| nullif(n, 2) || nullif(n, 3000) || nullif(n, 5999)"),
+        ("50", "|| n WHERE n NOT IN (2, 3000, 5999)"),
+        ("100", "|| length(hex(zeroblob(2000 + n % 2))) WHERE n NOT IN (2, 3000, 5999)"),
+    ];
+    for (stage, fill) in fills {
+        let file = OWNER.replace("|| n", fill);
+        let scene = scene(SHAPES[0], &file);
+        insert_rows(&scene, ROWS);
+        scene.command("run", 0, &[&SMALL_BATCHES[..], &["--derive", "--stage", stage]].concat());
+        scene.derive_everywhere();
+        assert_eq!(scene.replica(0).count(CLOCK_ROWS), ROWS - 3, "{fill}");
+    }
+}
+
+#[test]
+fn with_the_values_of_a_stage_if_the_table_has_about_their_order() {
+    // Each run of rows has rising keys below those of the run before.
+    for (run_rows, has_pass) in [(250, false), (16, false), (4, true)] {
+        let scene = scene(SHAPES[1], OWNER);
+        scene.on(
+            0,
+            &format!(
+                "WITH RECURSIVE c(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM c WHERE i < 249)
+                 INSERT INTO t (id, n) SELECT i % {run_rows} - i / {run_rows} * 1000, i FROM c"
+            ),
+        );
+        let stage = ["--derive", "--batch-rows-max", "20", "--stage", "30"];
+        scene.command("run", 0, &stage).expect_code(4);
+        let filled = scene.replica(0).count("SELECT count(owner) FROM t");
+        assert!(filled < 125);
+        let expected = if has_pass { 250 } else { filled };
+        assert_eq!(scene.replica(0).count(CLOCK_ROWS), expected, "{run_rows}");
+        scene.derive_everywhere();
+        assert_eq!(scene.replica(0).count(CLOCK_ROWS), 250);
+    }
+}
+
+#[test]
 fn before_the_values_and_a_rollback_removes_the_unused_ones() {
     let scene = scene(SHAPES[0], OWNER);
     insert_rows(&scene, ROWS);

@@ -44,8 +44,7 @@ fn as_plan_says_and_once_although_it_is_killed_and_continued_elsewhere() {
     assert_eq!(again.counter("change_records_written"), 0);
 
     let bytes = "SELECT sum(length(\"table\") + length(pk) + length(cid) + length(ts) + 48 \
-                 + ifnull(length(val), 0)) FROM crsql_changes \
-                 WHERE cid = 'owner' AND db_version > 0";
+                 + ifnull(length(val), 0)) FROM crsql_changes WHERE cid = 'owner'";
     let bytes = scene.replica(0).count(bytes);
     assert_eq!(counted["publication"]["wire_bytes_per_replica"], bytes);
     assert_eq!(counted["publication"]["wire_bytes"], 2 * bytes);

@@ -101,6 +101,8 @@ pub(crate) enum ClockWrites {
     WithCells,
     /// In a pass over the clock table.
     InPass,
+    /// In a pass that has also given some empty cells one. The fill removes those.
+    InSampledPass,
 }
 
 impl CrTable {

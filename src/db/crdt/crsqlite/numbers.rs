@@ -5,10 +5,16 @@ use rusqlite::Connection;
 
 use super::CrTable;
 use crate::db::quote::list;
-use crate::db::{DbError, Sql};
+use crate::db::{DbError, Sql, Table};
 
 /// The key numbers that one snapshot reads.
 pub(crate) const SLICE_KEYS: i64 = 4096;
+
+/// The key numbers by which the order of a table is judged.
+const ORDER_SAMPLE: u16 = 256;
+
+/// The condition that a clock row marks its row as deleted. Such a row keeps its key number.
+pub(crate) const MARKS_DELETED: &str = "col_name = '-1' AND col_version % 2 = 0";
 
 /// The key numbers after the first one, up to and including the second.
 pub(crate) type KeySlice = (i64, i64);
@@ -26,7 +32,27 @@ pub(crate) fn json_array(numbers: impl IntoIterator<Item = i64>) -> String {
     format!("[{}]", list(numbers.into_iter().map(|number| number.to_string())))
 }
 
+/// Whether the key numbers of some rows, given in the order of their table, mostly rise.
+pub(crate) fn is_clock_order(numbers: &[i64]) -> bool {
+    numbers.windows(2).filter(|pair| pair[0] > pair[1]).count() <= numbers.len() / 8
+}
+
 impl CrTable {
+    /// Whether `table` is stored in about the order of the clock table, judged by a sample.
+    pub(crate) fn has_order_of(&self, conn: &Connection, table: &Table) -> Result<bool, DbError> {
+        let (pks, name) = (&self.pks, table.sql());
+        let sql = format!(
+            "SELECT {pks}.__crsql_key FROM (SELECT * FROM {}) AS {pks} CROSS JOIN {name} ON {} \
+             ORDER BY {}",
+            self.keys_in_array(),
+            table.has_key_of(&name, &table.keys_of(pks)),
+            table.scan.qualified(&name).order(),
+        );
+        let step = self.last_number(conn)? / i64::from(ORDER_SAMPLE) + 1;
+        let sample = json_array((1..=ORDER_SAMPLE).map(|i| step.saturating_mul(i.into())));
+        Ok(is_clock_order(&conn.all("read cr-sqlite's keys", &sql, [sample], |row| row.get(0))?))
+    }
+
     /// The highest key number; 0 if there is none.
     pub(crate) fn last_number(&self, conn: &Connection) -> Result<i64, DbError> {
         let sql = format!("SELECT coalesce(max(__crsql_key), 0) FROM {}", self.pks);
@@ -49,8 +75,13 @@ impl CrTable {
         format!("EXISTS (SELECT 1 FROM {clock} WHERE key = {pks}.__crsql_key AND {condition})")
     }
 
-    /// The condition, over the table of keys, that a key's row exists. A deleted row keeps its number.
-    pub(crate) fn is_alive(&self) -> String {
-        format!("NOT {}", self.has_clock_row("col_name = '-1' AND col_version % 2 = 0"))
+    /// As [`Self::keys_in_slice`], without the keys that have a clock row with this `condition`. One
+    /// scan of the slice's clock rows costs less than a search for each key.
+    pub(crate) fn keys_in_slice_without(&self, condition: &str) -> String {
+        format!(
+            "{} AND +__crsql_key NOT IN (SELECT key FROM {} WHERE key > ?1 AND key <= ?2 AND ({condition}))",
+            self.keys_in_slice(),
+            self.clock
+        )
     }
 }

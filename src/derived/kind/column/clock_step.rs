@@ -9,7 +9,7 @@ use super::Target;
 use super::sql::or_fail;
 use crate::db::absent::has_compared;
 use crate::db::crdt::Layout;
-use crate::db::crdt::crsqlite::numbers::{KeySlice, json_array};
+use crate::db::crdt::crsqlite::numbers::{KeySlice, MARKS_DELETED, json_array};
 use crate::db::crdt::crsqlite::{ClockWrites, CrTable};
 use crate::db::keys::{same, side_keys};
 use crate::db::quote::text;
@@ -29,11 +29,21 @@ pub(crate) struct ClockStep {
     find: String,
     /// Selects those of an array whose cell gets a value, if the others are to be left out.
     with_value: Option<String>,
-    /// Whether a sample may stand for all cells. A spare clock row on an empty cell does no harm,
-    /// unless the column has a default: a publication then takes it for a withdrawn record.
+    /// Whether a sample may stand for all cells. The fill removes the spare clock rows of empty
+    /// cells. If the column has a default, it could not tell them from withdrawn records.
     may_sample: bool,
     /// Each has the array of key numbers as its parameter.
     writes: Vec<String>,
+    /// Takes the writes back for deleted rows, unless they check that themselves.
+    correction: Option<String>,
+}
+
+/// The key numbers of a slice that need a step.
+#[derive(Debug)]
+pub(crate) struct Needed {
+    pub keys: Vec<i64>,
+    /// Whether some of them may not need it after all.
+    pub is_sampled: bool,
 }
 
 impl Target {
@@ -43,10 +53,12 @@ impl Target {
     }
 
     /// Returns a copy whose fill and rollback leave the clock rows to a pass.
-    pub(crate) fn with_clock_pass(&self) -> Self {
+    pub(crate) fn with_clock_pass(&self, is_sampled: bool) -> Self {
         let mut copy = self.clone();
         if let (Layout::CrSqlite(cr), Strategy::Derive) = (&mut copy.layout, self.strategy) {
-            cr.clock_writes = ClockWrites::InPass;
+            let has_spare_rows = is_sampled && cr.alter_stamps && self.default.is_none();
+            cr.clock_writes =
+                if has_spare_rows { ClockWrites::InSampledPass } else { ClockWrites::InPass };
         }
         copy
     }
@@ -71,11 +83,14 @@ impl Target {
         }))
     }
 
+    /// Its insert does not read the clock table: `SQLite` would first copy the rows to a temporary one.
     fn step_of_adding(&self, cr: &CrTable) -> ClockStep {
-        let has_row = cr.has_clock_row(&format!("col_name = {}", text(&self.column)));
-        let step = ClockStep::new(cr, &format!("NOT {has_row} AND {}", cr.is_alive()), |keys| {
-            vec![cr.add_managed(&self.column, "__crsql_key", keys)]
-        });
+        let (clock, column) = (&cr.clock, text(&self.column));
+        let missing = cr.keys_in_slice_without(&format!("col_name = {column} OR {MARKS_DELETED}"));
+        let insert = cr.add_managed(&self.column, "value", "json_each(?1)");
+        let deleted = format!(
+            "json_each(?1) CROSS JOIN {clock} AS life ON life.key = value WHERE {MARKS_DELETED}"
+        );
 
         let table = self.table.sql();
         let with_value = format!(
@@ -84,7 +99,13 @@ impl Target {
             self.is_unwritten(&format!("+({})", self.derived())),
             self.table.has_key_of(&table, &self.table.keys_of(&cr.pks)),
         );
-        ClockStep { with_value: Some(with_value), may_sample: self.default.is_none(), ..step }
+        ClockStep {
+            find: format!("SELECT __crsql_key FROM {missing}"),
+            with_value: Some(with_value),
+            may_sample: self.default.is_none(),
+            writes: vec![insert.replacen("INSERT", "INSERT OR IGNORE", 1)],
+            correction: Some(cr.remove_managed(&self.column, "value", &deleted)),
+        }
     }
 
     /// The condition, over the table of keys, that a cell is managed and not noted, and that its
@@ -114,31 +135,36 @@ impl ClockStep {
             with_value: None,
             may_sample: false,
             writes: writes.iter().map(|sql| or_fail(sql)).collect(),
+            correction: None,
         }
     }
 
-    /// Returns the key numbers of a slice that need this step.
-    pub fn find(&self, conn: &Connection, slice: KeySlice) -> Result<Vec<i64>, DbError> {
+    pub fn find(&self, conn: &Connection, slice: KeySlice) -> Result<Needed, DbError> {
         let keys: Vec<i64> =
             conn.all("read the clock table", &self.find, slice, |row| row.get(0))?;
-        let Some(sql) = &self.with_value else { return Ok(keys) };
+        let Some(sql) = &self.with_value else { return Ok(Needed { keys, is_sampled: false }) };
         if self.may_sample && keys.len() >= SAMPLED_MIN {
             let sample: Vec<i64> = keys.iter().copied().step_by(SAMPLE_EVERY).collect();
             if select_with_value(conn, sql, &sample)?.len() == sample.len() {
-                return Ok(keys);
+                return Ok(Needed { keys, is_sampled: true });
             }
         }
-        select_with_value(conn, sql, &keys)
+        Ok(Needed { keys: select_with_value(conn, sql, &keys)?, is_sampled: false })
     }
 
-    /// Takes the step for these key numbers, in the caller's transaction.
+    /// Takes the step for these key numbers, in the caller's transaction, and returns how many clock
+    /// rows it wrote. `is_current` says that nobody else has written since their rows were seen.
     pub fn write(
         &self,
         conn: &Connection,
         keys: impl IntoIterator<Item = i64>,
-    ) -> Result<(), DbError> {
+        is_current: bool,
+    ) -> Result<u64, DbError> {
         let keys = json_array(keys);
-        self.writes.iter().try_for_each(|sql| conn.run("write clock rows", sql, [&keys]).map(drop))
+        let run = |sql: &String| conn.run("write clock rows", sql, [&keys]);
+        let written = self.writes.iter().map(run).sum::<Result<u64, _>>()?;
+        self.correction.as_ref().filter(|_| !is_current).map(run).transpose()?;
+        Ok(written)
     }
 }
 
@@ -172,8 +198,10 @@ mod tests {
             steps.extend(place.target.step_after_clearing());
             assert_eq!(steps.len(), 3);
             for step in steps {
-                for sql in step.writes.iter().chain(&step.with_value).chain([&step.find]) {
-                    place.assert_seeks(&sql.replace("(SELECT value FROM json_each(?1))", "(1, 2)"));
+                let reads = step.with_value.iter().chain([&step.find]);
+                for sql in step.writes.iter().chain(&step.correction).chain(reads) {
+                    let sql = sql.replace("(SELECT value FROM json_each(?1))", "(1, 2)");
+                    place.assert_seeks(&sql.replace("json_each(?1)", "(SELECT ?1 AS value)"));
                 }
             }
         }

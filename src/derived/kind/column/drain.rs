@@ -130,7 +130,7 @@ impl<'a> Cells<'a> {
     /// Writes the clock row of a cell that is left to a fill, if the pass over the clock table may have missed it.
     fn prepare_for_fill(&self, conn: &Connection, key: &[Datum]) -> Result<(), DbError> {
         match self.clock.as_ref().zip(self.target.derived_in()) {
-            Some((clock, cr)) if cr.clock_writes == ClockWrites::InPass => {
+            Some((clock, cr)) if cr.clock_writes != ClockWrites::WithCells => {
                 clock.keep_managed(conn, key)
             }
             _ => Ok(()),

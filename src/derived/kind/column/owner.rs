@@ -269,14 +269,15 @@ impl CrTable {
     /// The statements that give back what [`Self::keep_managed`] took, once the cells of some rows are empty again:
     /// clock rows without a record go, others are as their insert left them.
     pub fn give_back(&self, column: &str, key: &str, rows: &str) -> [String; 2] {
-        let (clock, column) = (&self.clock, text(column));
-        let which = format!(
-            "col_name = {column} AND col_version = 0 AND key IN (SELECT {key} FROM {rows})"
-        );
-        [
-            format!("DELETE FROM {clock} WHERE db_version = 0 AND {which}"),
-            format!("UPDATE {clock} SET col_version = 1 WHERE {which}"),
-        ]
+        let which = managed_rows_of(column, key, rows);
+        let restore = format!("UPDATE {} SET col_version = 1 WHERE {which}", self.clock);
+        [self.remove_managed(column, key, rows), restore]
+    }
+
+    /// The statement that deletes those clock rows of some cells that have neither a version nor a record.
+    pub fn remove_managed(&self, column: &str, key: &str, rows: &str) -> String {
+        let which = managed_rows_of(column, key, rows);
+        format!("DELETE FROM {} WHERE db_version = 0 AND {which}", self.clock)
     }
 
     /// The condition, over rows of both tables of cr-sqlite, that the cell is unwritten.
@@ -288,6 +289,11 @@ impl CrTable {
             target.is_unwritten(&target.column_sql())
         )
     }
+}
+
+/// The condition that a clock row has version 0, and belongs to `column` of one of the `rows`.
+fn managed_rows_of(column: &str, key: &str, rows: &str) -> String {
+    format!("col_name = {} AND col_version = 0 AND key IN (SELECT {key} FROM {rows})", text(column))
 }
 
 /// Whose a cell is.

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! A range writes no clock row. If the column [keeps any](Target::kept_clocks), the caller passes only rows for which
-//! [`Target::prepare_clocks`] has run since the application last wrote them.
+//! [`Target::steps_before_fill`] were taken since the application last wrote them.
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
@@ -11,10 +11,9 @@ use super::Target;
 use super::owner::Filter;
 use super::sql::FillSql;
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::numbers::json_array;
 use crate::db::feed::PackedRows;
 use crate::db::quote::list;
-use crate::db::{self, Datum, DbError, Pick, Range, Sql};
+use crate::db::{self, Datum, Pick, Range};
 use crate::derived::kind::deltas::{AppliedCount, Overwrite, Receiving};
 use crate::derived::kind::sorted::{Pack, ROWS_PER_SHIPPED_MAX, StoreSorted};
 use crate::job::error::Result;
@@ -86,24 +85,6 @@ impl Target {
         value == ValueRef::Null || self.default.as_ref().map(Datum::as_ref) == Some(value)
     }
 
-    /// Gives the cells with these key numbers the clock rows that they need once they are filled. Returns how many it wrote.
-    ///
-    /// That must precede the fill: an alter in between would stamp the values as a user's. It changes no cell's owner.
-    pub fn prepare_clocks(
-        &self,
-        conn: &Connection,
-        change: &ChangeRow,
-        numbers: &[i64],
-    ) -> Result<u64, DbError> {
-        let Some(cr) = self.layout.crsqlite() else { return Ok(0) };
-        let numbers = json_array(numbers.iter().copied());
-        let run = |is_needed: bool, sql: String| {
-            if is_needed { conn.run("prepare clock rows", &sql, [&numbers]) } else { Ok(0) }
-        };
-        let lowered = run(change.null_clocks, self.lower_unwritten_sql(cr))?;
-        Ok(lowered + run(cr.alter_stamps, self.add_missing_sql(cr))?)
-    }
-
     /// The columns of a packed key.
     fn packed_key_sql(&self) -> String {
         let rowid = (!self.table.scan.stable).then(|| self.table.scan.columns());
@@ -130,27 +111,6 @@ impl Target {
     fn cells_sql(&self, range: &Range) -> String {
         self.table.select(&list([self.packed_key_sql(), self.column_sql()]), Pick::Range(range))
     }
-
-    /// Lowers the clock rows that inserts have left. The parameter is a JSON array of key numbers.
-    fn lower_unwritten_sql(&self, cr: &CrTable) -> String {
-        let CrTable { clock, pks, .. } = cr;
-        format!(
-            "{} AND col_version <= 1 AND (SELECT {} FROM {pks} WHERE __crsql_key = {clock}.key)",
-            cr.lower(&self.column, "value", "json_each(?1)"),
-            cr.is_unwritten(self)
-        )
-    }
-
-    /// Adds the clock rows that are missing, with the same parameter. A deleted row keeps its key number, and gets none.
-    fn add_missing_sql(&self, cr: &CrTable) -> String {
-        let rows = format!(
-            "json_each(?1) WHERE NOT EXISTS (SELECT 1 FROM {} AS c \
-             WHERE c.key = value AND c.col_name = '-1' AND c.col_version % 2 = 0)",
-            cr.clock
-        );
-        let insert = cr.add_managed(&self.column, "value", &rows);
-        insert.replacen("INSERT", "INSERT OR IGNORE", 1)
-    }
 }
 
 #[cfg(test)]
@@ -159,7 +119,7 @@ mod tests {
     use crate::derived::kind::column::plans::places;
 
     #[test]
-    fn statements_of_ranges_and_of_key_numbers_seek() {
+    fn statements_of_ranges_seek() {
         for place in places() {
             let target = &place.target;
             db::feed::register(&place.conn).expect("the functions");
@@ -169,10 +129,6 @@ mod tests {
             }
             place.assert_seeks(&target.cells_sql(range));
             place.assert_takes_the_first(&target.cells_sql(range));
-            let Some(cr) = place.crsqlite() else { continue };
-            for sql in [target.lower_unwritten_sql(cr), target.add_missing_sql(cr)] {
-                place.assert_seeks(&sql.replace("json_each(?1)", "(SELECT ?1 AS value)"));
-            }
         }
     }
 }

@@ -215,9 +215,19 @@ impl<'a> FillSql<'a> {
 
     /// Lowers the clock rows of the range's managed cells whose derived value is empty.
     pub(super) fn lower_empty(&self, cr: &CrTable, filter: Filter) -> String {
-        let is_empty = format!(" AND {}", self.target.is_unwritten(&self.target.column_sql()));
         let key = cr.key_of_row(&self.target.table);
-        cr.lower(&self.target.column, &key, &self.managed_rows(filter, &is_empty))
+        cr.lower(&self.target.column, &key, &self.empty_rows(filter))
+    }
+
+    /// Deletes the clock rows that a sampled pass has given to those cells.
+    pub(super) fn remove_spare(&self, cr: &CrTable, filter: Filter) -> String {
+        let key = cr.key_of_row(&self.target.table);
+        cr.remove_managed(&self.target.column, &key, &self.empty_rows(filter))
+    }
+
+    fn empty_rows(&self, filter: Filter) -> String {
+        let is_empty = format!(" AND {}", self.target.is_unwritten(&self.target.column_sql()));
+        self.managed_rows(filter, &is_empty)
     }
 
     fn filled_rows(&self, filter: Filter) -> String {

@@ -170,14 +170,17 @@ impl Batch<'_> {
             && self.conn.has(what, &cr.without_key(table, range), bounds)?)
     }
 
-    /// Has what was filled stay managed, if clock rows tell of it and no pass has written them.
+    /// Leaves the clock rows of a range as its cells need them.
     pub(super) fn keep_managed(&self, range: &Range, filter: Filter) -> Result<(), DbError> {
-        let keeps = |cr: &&CrTable| {
-            cr.clock_writes == ClockWrites::WithCells
-                && (cr.alter_stamps || self.change.null_clocks)
-        };
-        let Some(cr) = self.target.layout.crsqlite().filter(keeps) else { return Ok(()) };
+        let Some(cr) = self.target.kept_clocks(self.change) else { return Ok(()) };
         let sql = FillSql::new(self.target, range);
+        match cr.clock_writes {
+            ClockWrites::InSampledPass => {
+                return self.run(range, &sql.remove_spare(cr, filter), &[]).map(drop);
+            }
+            ClockWrites::InPass => return Ok(()),
+            ClockWrites::WithCells => {}
+        }
         if self.change.null_clocks {
             self.run(range, &sql.lower_empty(cr, filter), &[])?;
         }

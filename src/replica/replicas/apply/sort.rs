@@ -11,6 +11,7 @@ use rusqlite::{Connection, Statement};
 
 use super::chain::Block;
 use super::rows::Chunk;
+use crate::db::crdt::crsqlite::numbers::is_clock_order;
 use crate::db::free_space::FreeSpace;
 use crate::db::{self, DbError, Doing, Sql, decode, encode};
 use crate::derived::kind::Subject;
@@ -290,8 +291,8 @@ impl<'f> Group<'f> {
         self.schemas.append(&mut block.schemas);
         self.schemas.dedup();
         block.sample.sort_unstable();
-        let falls = block.sample.windows(2).filter(|pair| pair[0].1 > pair[1].1).count();
-        self.is_clock_order &= falls <= block.sample.len() / 8;
+        let numbers: Vec<i64> = block.sample.iter().map(|(_, number)| *number).collect();
+        self.is_clock_order &= is_clock_order(&numbers);
     }
 
     /// Spills the rows if the memory is full. Returns false if that is not allowed, so that the group has to end.

@@ -21,7 +21,7 @@ use super::sort::{Group, Located, Locator, Sorted, spill_bytes_max};
 use super::{Apply, Change, REST, Replica};
 use crate::db::{Position, scratch};
 use crate::derived::kind::deltas::{AppliedCount, key, refused_value};
-use crate::derived::pipeline::clocks::CELLS_PER_ROW;
+use crate::derived::pipeline::clocks::{CELLS_PER_ROW, may_skip_pass};
 use crate::derived::pipeline::prepare::Prepared;
 use crate::exchange::segment::DeltaError;
 use crate::job::error::{Result, RunError};
@@ -160,6 +160,7 @@ impl Apply<'_, '_> {
     fn write_clocks(&mut self, change: usize, mut numbers: &[i64], schema: i64) -> Result<bool> {
         let Prepared { subject, change } = &self.changes[change].ready;
         let Some(column) = subject.as_column() else { return Ok(false) };
+        let steps = column.steps_before_fill(change);
         while !numbers.is_empty() {
             let rows = usize::try_from(self.job.turn()?).unwrap_or(usize::MAX);
             if self.job.session.schema_version() != schema {
@@ -167,8 +168,11 @@ impl Apply<'_, '_> {
             }
             let batch;
             (batch, numbers) = numbers.split_at(rows.min(numbers.len()));
-            match self.job.session.transact(|conn| Ok(column.prepare_clocks(conn, change, batch)?))
-            {
+            let written = self.job.session.transact(|conn| {
+                let written = steps.iter().map(|it| it.write(conn, batch.iter().copied(), false));
+                Ok(written.sum::<Result<u64, _>>()?)
+            });
+            match written {
                 Err(RunError::SchemaChanged) => {
                     return self.job.reload_schema(subject).map(|_| false);
                 }
@@ -323,10 +327,8 @@ impl Store<'_, '_, '_> {
     /// Writes the clock rows of a group in their own order. Returns the schema version for which that holds, or `None` if
     /// each row has to write its own.
     fn prepare_clocks(&mut self, sorted: &Sorted<'_>) -> Result<Option<i64>> {
-        let pace = &self.apply.job.pace;
-        // A job that is limited by rows would be slowed down by the pass, which saves no writes if the orders agree.
-        let is_limited = pace.is_staged() || pace.tuning().rows_per_second.is_some();
-        let schema = sorted.schema.filter(|_| !(is_limited && sorted.is_clock_order));
+        let is_skipped = may_skip_pass(&self.apply.job) && sorted.is_clock_order;
+        let schema = sorted.schema.filter(|_| !is_skipped);
         let Some(schema) = schema else { return Ok(None) };
         let cut: Cut<'_, Vec<i64>> = &|hand_out| sorted.cut_numbers(hand_out);
         self.apply.job.pace.forget_speed();
