@@ -12,9 +12,8 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use self::route::Route;
+use self::route::{Route, Versions};
 use self::scan::{Pending, find_pending};
-use crate::db::Sql;
 use crate::db::cluster::Milestone;
 use crate::db::crdt::crsqlite::numbers::json_array;
 use crate::db::crdt::crsqlite::publication::{CellSet, Publication, Survey};
@@ -151,8 +150,7 @@ impl Publisher<'_, '_> {
         rule::restore_for(self.job)?;
         let mut sent: Vec<CellSet> = columns.iter().map(|_| CellSet::default()).collect();
         for pass in 0..PASSES_MAX {
-            let data_version = self.job.session.data_version()?;
-            let schema_version = self.job.conn().setting("schema_version")?;
+            let surveyed = Versions::now(self.job.conn())?;
             let pending = self.scan(columns, &sent)?;
             if self.survey.pending.count == 0 {
                 return self.finish();
@@ -164,13 +162,13 @@ impl Publisher<'_, '_> {
             self.job.pace.stage(Stage::Exporting, self.sent.count, self.total);
             self.job.pace.wal.checkpointer().beside(|| {
                 for ((column, pending), sent) in columns.iter().zip(&pending).zip(&mut sent) {
-                    self.send(column, pending, schema_version)?;
+                    self.send(column, pending, surveyed)?;
                     sent.extend(pending.cells.iter());
                 }
                 Ok(())
             })?;
             // Unless somebody else has written meanwhile, the scan still describes the other cells.
-            let is_unchanged = self.job.session.data_version()? == data_version;
+            let is_unchanged = Versions::now(self.job.conn())? == surveyed;
             if is_unchanged && self.sent.count == self.total && self.survey.weak == 0 {
                 self.survey.pending = Records::default();
                 return self.finish();
@@ -246,7 +244,7 @@ impl Publisher<'_, '_> {
 
     /// Publishes the pending cells of one column. Rows that get their key number now are left to
     /// the next pass.
-    fn send(&mut self, column: &Publication, pending: &Pending, schema_version: i64) -> Result<()> {
+    fn send(&mut self, column: &Publication, pending: &Pending, surveyed: Versions) -> Result<()> {
         for range in &pending.unnumbered {
             let sql = column.cr.create_keys(&column.table, range);
             self.job.turn()?;
@@ -260,7 +258,7 @@ impl Publisher<'_, '_> {
                 usize::try_from(self.route.wait_for_turn(self.job)?).unwrap_or(usize::MAX);
             let batch: Vec<i64> = cells.by_ref().take(allowed).collect();
             let rows = batch.len() as u64;
-            let done = self.route.publish(self.job, column, &json_array(batch), schema_version)?;
+            let done = self.route.publish(self.job, column, &json_array(batch), surveyed)?;
             // A cell that a user has just written gets no record.
             let count = done.value.min(left.count);
             let bytes = left.bytes.saturating_mul(count) / left.count.max(1);

@@ -2,15 +2,30 @@
 
 use std::time::Instant;
 
+use rusqlite::Connection;
+
 use crate::db::cluster::{Agent, agent_of};
 use crate::db::crdt::crsqlite::publication::{Publication, Recheck};
 use crate::db::crdt::environment;
 use crate::db::quote::text;
-use crate::db::{Doing, Sql};
+use crate::db::{DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::session::Committed;
 use crate::job::state::lease::Fence;
 use crate::job::{Job, Unclaimed};
+
+/// The versions of the database when a survey began, as the job's connection counts them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Versions {
+    data: i64,
+    schema: i64,
+}
+
+impl Versions {
+    pub fn now(conn: &Connection) -> Result<Self, DbError> {
+        Ok(Self { data: conn.setting("data_version")?, schema: conn.setting("schema_version")? })
+    }
+}
 
 pub(super) enum Route {
     /// The job's connection, which has cr-sqlite's extension.
@@ -50,20 +65,23 @@ impl Route {
     }
 
     /// Publishes a JSON array of `cells` in a transaction of its own, whose value is the number of
-    /// records. They were surveyed at this `schema_version`.
+    /// records. They were surveyed at these versions.
     pub fn publish(
         &self,
         job: &mut Job<'_>,
         column: &Publication,
         cells: &str,
-        schema_version: i64,
+        surveyed: Versions,
     ) -> Result<Committed<u64>> {
         let agent = match self {
             Self::Agent(agent) => agent,
             Self::Extension => {
                 return job.session.transact_again(|conn| {
-                    let is_altered = conn.setting::<i64>("schema_version")? != schema_version;
-                    let recheck = if is_altered { Recheck::Rows } else { Recheck::ClockFirst };
+                    let recheck = match Versions::now(conn)? {
+                        now if now == surveyed => Recheck::Needless,
+                        now if now.schema == surveyed.schema => Recheck::ClockFirst,
+                        _ => Recheck::Rows,
+                    };
                     Ok(conn.run(
                         "publish derived values",
                         &column.statement("?1", recheck),

@@ -1,6 +1,8 @@
 //! Finds the cells that a publication has yet to send, on all threads.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
 use crate::db::crdt::crsqlite::publication::{
@@ -10,6 +12,10 @@ use crate::db::{Range, Splitter};
 use crate::job::Job;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::ordered::{Cut, ordered};
+
+/// How often a scan counts a heartbeat itself. One of the lease's own thread would look like a write of the
+/// application, and every cell would be checked again.
+const BEAT_EVERY: Duration = Duration::from_secs(1);
 
 /// What one column has to send.
 #[derive(Default)]
@@ -25,8 +31,12 @@ type Found = ((Survey, Vec<Option<PendingCell>>), Option<Range>);
 
 /// Surveys one column, of which this job has `sent` some cells. If those are most of the table, it
 /// reads only the other rows.
-pub(super) fn find_pending(job: &Job<'_>, column: &Publication, sent: &CellSet) -> Result<Pending> {
-    let (readers, last) = (&*job.pace.readers, column.cr.last_number(job.conn())?);
+pub(super) fn find_pending(
+    job: &mut Job<'_>,
+    column: &Publication,
+    sent: &CellSet,
+) -> Result<Pending> {
+    let (readers, last) = (&*Arc::clone(&job.pace.readers), column.cr.last_number(job.conn())?);
     if sent.count() > last.unsigned_abs() / 2 {
         let cut: Cut<'_, KeySlice> = &|hand_out| {
             slices((0, last)).all(hand_out);
@@ -45,17 +55,21 @@ pub(super) fn find_pending(job: &Job<'_>, column: &Publication, sent: &CellSet) 
 }
 
 fn collect<I: Send>(
-    job: &Job<'_>,
+    job: &mut Job<'_>,
     cut: Cut<'_, I>,
     read: &(dyn Fn(I) -> Result<Found> + Sync),
 ) -> Result<Pending> {
     let threads = job.threads_beside_writers();
     std::thread::scope(|scope| {
-        let mut pending = Pending::default();
+        let (mut pending, mut beaten) = (Pending::default(), Instant::now());
         for found in ordered(scope, (threads, 2 * threads), cut, read)? {
             let ((survey, cells), range) = found?;
             if job.options.cancel.load(Ordering::Relaxed) {
                 return Err(RunError::Stopped(Stop::Interrupted));
+            }
+            if beaten.elapsed() >= BEAT_EVERY && !job.pace.has_neighbour() {
+                job.session.transact_again(|_| Ok(()))?;
+                beaten = Instant::now();
             }
             pending.survey += survey;
             pending.unnumbered.extend(range.filter(|_| cells.contains(&None)));

@@ -43,6 +43,9 @@ pub(crate) enum Recheck {
     /// It reads only rows that were ever deleted, or whose cell has a version or a record. Every
     /// write and every merge of a cell leaves one of those marks, unless it is part of an alter.
     ClockFirst,
+    /// It reads nothing, because no other connection has committed since the survey began. No
+    /// trigger may fire on this one.
+    Needless,
 }
 
 /// The statements for one column.
@@ -106,7 +109,24 @@ impl Publication {
     pub fn statement(&self, cells: &str, recheck: Recheck) -> String {
         let (clock, column) = (&self.cr.clock, text(&self.column));
         let number = "(_dotfill_cell.value >> 1)";
+        let into =
+            format!("INTO {clock} (key, col_name, col_version, db_version, site_id, seq, ts)");
+        let record = |key: &str, version: &str, seq: &str| {
+            format!(
+                "SELECT {key}, {column}, {version}, (SELECT crsql_next_db_version()), 0, {seq}, \
+                 (SELECT crsql_get_ts())"
+            )
+        };
+        let surveyed = "1 + (_dotfill_cell.value & 1)";
         let is_untouched = match recheck {
+            Recheck::Needless => {
+                return format!(
+                    "INSERT {into} {} FROM json_each({cells}) AS _dotfill_cell WHERE 1 \
+                     ON CONFLICT (key, col_name) DO UPDATE SET (col_version, db_version, site_id, seq, ts) = \
+                     (max(col_version, excluded.col_version), excluded.db_version, 0, excluded.seq, excluded.ts)",
+                    record(number, surveyed, "_dotfill_cell.key"),
+                );
+            }
             Recheck::Rows => "0".to_owned(),
             Recheck::ClockFirst => format!(
                 "({clock}.key IS NULL OR {clock}.col_version = 0 AND {clock}.db_version = 0) \
@@ -116,13 +136,12 @@ impl Publication {
         };
         // The limit keeps `SQLite` from computing the version twice.
         format!(
-            "INSERT OR REPLACE INTO {clock} (key, col_name, col_version, db_version, site_id, seq, ts) \
-             SELECT number, {column}, version, (SELECT crsql_next_db_version()), 0, \
-             row_number() OVER () - 1, (SELECT crsql_get_ts()) FROM (SELECT {number} AS number, \
-             CASE WHEN {is_untouched} THEN 1 + (_dotfill_cell.value & 1) ELSE {} END AS version \
+            "INSERT OR REPLACE {into} {} FROM (SELECT {number} AS number, \
+             CASE WHEN {is_untouched} THEN {surveyed} ELSE {} END AS version \
              FROM json_each({cells}) AS _dotfill_cell LEFT JOIN {clock} \
              ON {clock}.key = {number} AND {clock}.col_name = {column} LIMIT -1) \
              WHERE version IS NOT NULL",
+            record("number", "version", "row_number() OVER () - 1"),
             self.version_by_row(number),
         )
     }
