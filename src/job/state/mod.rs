@@ -121,7 +121,7 @@ pub use schema::{
     tables_in_use,
 };
 pub(crate) use sides::{
-    RULE_TRIGGERS, all_sides_drop, any_dirty, is_followed, is_noted, needs_sources,
+    RULE_TRIGGERS, all_sides_drop, any_dirty, is_followed, is_noted, marked_table, needs_sources,
     note_schema_drop, orphans, rows_dirty, rule_drop, side_drop, side_table,
 };
 

@@ -9,7 +9,7 @@ use crate::db::{DbError, Sql, definition, has_table, rows_of};
 
 /// How the names of the triggers end that keep the rule of ownership in a table of cr-sqlite. The
 /// last two are those of earlier releases.
-pub(crate) const RULE_TRIGGERS: [&str; 9] = [
+pub(crate) const RULE_TRIGGERS: [&str; 10] = [
     "raise_insert",
     "raise_update",
     "reset_replace",
@@ -17,6 +17,7 @@ pub(crate) const RULE_TRIGGERS: [&str; 9] = [
     "reset_moved",
     "carry_move",
     "outdate",
+    "mark_insert",
     "move",
     "reset",
 ];
@@ -77,9 +78,15 @@ pub fn all_sides_drop(n: i64) -> String {
     note_schema_drop(n) + &rule_drop(n) + &tables.concat()
 }
 
-/// The statements that drop the [`RULE_TRIGGERS`] of change `n`, whether or not they exist.
+/// The statements that drop the [`RULE_TRIGGERS`] of change `n` and their table, whether or not they exist.
 pub(crate) fn rule_drop(n: i64) -> String {
     RULE_TRIGGERS.map(|what| format!("DROP TRIGGER IF EXISTS _dotfill_{n}_{what};\n")).concat()
+        + &format!("DROP TABLE IF EXISTS {};\n", marked_table(n))
+}
+
+/// The table by which the [`RULE_TRIGGERS`] of a closed change tell each other that an insert brings a value.
+pub(crate) fn marked_table(n: i64) -> String {
+    side_table("valued", n)
 }
 
 /// The statement that drops one side table, whether or not it exists.

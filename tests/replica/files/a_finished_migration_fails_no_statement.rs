@@ -5,6 +5,7 @@ use crate::common::{Records, Replica, apply};
 
 const TRIGGERS: &str =
     "SELECT count(*) FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill*'";
+const MARKS: &str = "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_valued*'";
 const HIGHEST: &str = "SELECT max(col_version) FROM t__crsql_clock WHERE col_name = 'owner'";
 
 /// Closed replicas whose derived cells have no clock rows, as on Corrosion.
@@ -41,15 +42,35 @@ fn whatever_becomes_of_the_table_or_the_column() {
 }
 
 #[test]
+fn also_without_the_extension_once_the_table_is_plain() {
+    let scene = closed();
+    scene.on(0, "SELECT crsql_as_table('t')");
+    let plain = rusqlite::Connection::open(scene.db(0)).unwrap();
+    let statements = "INSERT INTO t (id, owner) VALUES (20, 'ann'); ALTER TABLE t RENAME TO u;
+         ALTER TABLE u DROP owner; INSERT INTO u (id) VALUES (21); ALTER TABLE u DROP n";
+    plain.execute_batch(statements).unwrap();
+}
+
+#[test]
+fn a_column_that_was_renamed_by_hand_can_be_dropped_after_another_close() {
+    let scene = closed();
+    scene.on(0, &alter("ALTER TABLE t RENAME owner TO team"));
+    scene.command("close", 0, &[]).expect_complete();
+    assert_eq!(scene.replica(0).count(MARKS), 0);
+    scene.on(0, &alter("ALTER TABLE t DROP team"));
+}
+
+#[test]
 fn each_replica_loses_them_with_the_whole_publication() {
     let scene = closed();
     for on in 0..2 {
-        assert_eq!(scene.replica(on).count(TRIGGERS), 4);
+        assert_eq!(scene.replica(on).count(TRIGGERS), 5);
         let report = scene.with_extension("publish", on, &[]).expect_complete();
         assert_eq!(report.json["triggers_removed"], true);
         assert_eq!(scene.replicate(), [8, 0][on]);
         scene.command("close", on, &[]).expect_complete();
         assert_eq!(scene.replica(on).count(TRIGGERS), 0);
+        assert_eq!(scene.replica(on).count(MARKS), 0);
     }
 }
 

@@ -104,6 +104,52 @@ fn an_old_clients_late_row_is_named_and_can_be_derived() {
 }
 
 #[test]
+fn a_users_insert_after_close_beats_an_old_clients_and_its_published_value() {
+    for default in ["NULL", "'unknown'"] {
+        let add = format!("ALTER TABLE t ADD owner TEXT DEFAULT {default}");
+        let file = format!("{add}; UPDATE t SET owner = 'o' || n WHERE owner IS {default}");
+        let scene = Scene::new(2, 1, &file);
+        scene.derive_everywhere();
+        scene.command("close", 1, &[]).expect_complete();
+        scene.on(0, "INSERT INTO t (id, n) VALUES (2, 2)");
+        scene.command("close", 0, &[]).expect_complete();
+        scene.on(0, "INSERT INTO t (id, n) VALUES (3, 3)");
+        scene.with_extension("publish", 0, &[]).expect_complete();
+
+        // The insert that is ignored must not make the next one a user's.
+        scene.on(
+            1,
+            "INSERT INTO t (id, owner) VALUES (2, 'ann'), (3, 'bob');
+             INSERT OR IGNORE INTO t (id, owner) VALUES (1, 'cy'); INSERT INTO t (id) VALUES (4)",
+        );
+        assert_eq!(scene.replica(1).clock("t", 4, "owner").unwrap().col_version, 1);
+        scene.replicate();
+        scene.assert_everywhere(OWNERS, &format!("'o1' 'ann' 'bob' {default}"));
+    }
+}
+
+#[test]
+fn a_users_value_without_a_record_keeps_its_version() {
+    let scene = Scene::new(1, 2, OWNER);
+    scene.close_everywhere();
+    scene.on(0, "UPDATE t__crsql_clock SET col_version = 2 WHERE key = 1 AND col_name = 'owner'");
+    scene.with_extension("publish", 0, &[]).expect_complete();
+    let versions = "SELECT group_concat(col_version) FROM crsql_changes \
+                    WHERE cid = 'owner' AND db_version > 0";
+    scene.assert_everywhere(versions, "2,1");
+}
+
+#[test]
+fn a_users_replace_with_the_default_beats_the_published_value() {
+    let scene = Scene::new(2, 2, OWNER);
+    scene.close_everywhere();
+    scene.with_extension("publish", 0, &[]).expect_complete();
+    scene.on(1, "REPLACE INTO t (id, n, owner) VALUES (2, 2, NULL)");
+    scene.replicate();
+    scene.assert_everywhere(OWNERS, "'o1' NULL");
+}
+
+#[test]
 fn an_unfinished_one_is_visible_until_any_replica_has_completed_it() {
     let scene = Scene::new(3, 4, OWNER);
     scene.close_everywhere();

@@ -9,7 +9,11 @@ use crate::common::{Output, Replica, dotfill, extension, merge};
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/fixtures");
 
 fn stored(name: &str) -> (TempDir, Replica) {
-    let dump = std::fs::read_to_string(format!("{FIXTURES}/2026-12.6/publish-{name}.sql")).unwrap();
+    stored_by("2026-12.6", name)
+}
+
+fn stored_by(release: &str, name: &str) -> (TempDir, Replica) {
+    let dump = std::fs::read_to_string(format!("{FIXTURES}/{release}/publish-{name}.sql")).unwrap();
     let folder = TempDir::new().unwrap();
     let path = folder.path().join("app.db");
     Connection::open(&path).unwrap().execute_batch(&dump).unwrap();
@@ -48,6 +52,24 @@ fn with_new_triggers_and_records_that_beat_the_default() {
         assert_eq!(report.counter("change_records_written"), 6, "{name}");
         assert_eq!(restored_from(&replica), "ann eu-Bob eu-Cy eu-Di eu-Ed eu-Flo eu-Gus");
         doctor().expect_code(0);
+    }
+}
+
+#[test]
+fn and_those_of_the_next_release_keep_their_triggers_and_records() {
+    for (name, left) in [("open", 6), ("closed", 6), ("half", 3), ("done", 0)] {
+        let (_folder, replica) = stored_by("2026-12.7", name);
+        let schema = replica.schema();
+        command(&replica, &[if name == "open" { "run" } else { "close" }, "zone"])
+            .expect_complete();
+        assert_eq!(replica.schema(), schema, "{name}");
+
+        command(&replica, &["close", "zone"]).expect_complete();
+        replica.run("UPDATE people SET zone = 'ann' WHERE id = 1", []);
+        assert_eq!(replica.clock("people", 1, "zone").unwrap().col_version, 3);
+        let report = command(&replica, &["publish", "zone"]).expect_complete();
+        assert_eq!(report.counter("change_records_written"), left, "{name}");
+        assert_eq!(restored_from(&replica), "ann eu-Bob eu-Cy eu-Di eu-Ed eu-Flo eu-Gus");
     }
 }
 

@@ -72,11 +72,9 @@ fn with_any_key_and_conflict_clause_whichever_trigger_fires_first() {
 
         let raised = "SELECT count(*) FROM crsql_changes WHERE cid = 'owner' AND col_version > 1 \
                       AND db_version > 0";
-        // After `close`, the insert of a new row keeps version 1.
-        let wanted = if verb == "run" { 40 } else { 30 };
-        assert_eq!(replica.count(raised), wanted, "{columns} after {verb}");
+        assert_eq!(replica.count(raised), 40, "{columns} after {verb}");
         merge(&replica, &other);
-        assert_eq!(other.count(raised), wanted, "{columns} after {verb}");
+        assert_eq!(other.count(raised), 40, "{columns} after {verb}");
         assert_eq!(other.count("SELECT count(*) FROM t"), 109, "{columns} after {verb}");
     }
 }
@@ -154,9 +152,11 @@ fn any_command_restores_the_triggers_and_forget_removes_them() {
     for (verb, flags, code) in
         [("close", &[][..], 0), ("run", &["--close"], 0), ("publish", &half, 4)]
     {
-        scene.on(0, "DROP TRIGGER _dotfill_1_raise_update");
+        scene.rebuild(0);
+        scene.on(0, "DROP TRIGGER _dotfill_1_raise_update; DROP TABLE _dotfill_valued_1");
         scene.with_extension(verb, 0, flags).expect_code(code);
-        assert_eq!(scene.replica(0).count(triggers), 4, "{verb}");
+        assert_eq!(scene.replica(0).count(triggers), 5, "{verb}");
+        scene.on(0, "REPLACE INTO t (id, owner) VALUES (30, 'cy')");
     }
 
     scene.on(0, &alter("ALTER TABLE t DROP COLUMN n"));

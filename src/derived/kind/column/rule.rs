@@ -12,7 +12,7 @@
 //!    `close` they are those of [`closed`], and a value moves with its row's key.
 //! 5. Every replica derives what it has received before any replica closes.
 //!
-//! # Invariants of the triggers on the application's table
+//! # Invariants of the triggers before `close`
 //! - cr-sqlite's own triggers add 1 to the version and stamp the record. They may fire before or
 //!   after ours; the result is within the rule either way.
 //! - Merges and dotfill's own writes set the sync bit, so no trigger here acts on them.
@@ -41,9 +41,9 @@ use crate::db::crdt::crsqlite::publication::{OUTDATED, user_version};
 use crate::db::keys::{same, side_keys};
 use crate::db::marker::{RULE, RULE_FORMAT};
 use crate::db::quote::{all, ident, list, text};
-use crate::db::{DbError, Sql};
+use crate::db::{DbError, Doing, Sql, has_table};
 use crate::job::publication::{has_rule_ended, is_derived_column, record_upgrade};
-use crate::job::state::{ChangeRow, Phase, RULE_TRIGGERS, is_noted};
+use crate::job::state::{ChangeRow, Phase, RULE_TRIGGERS, is_noted, marked_table};
 use crate::job::track::{self, Triggers};
 
 /// The condition that the application makes the write on this replica.
@@ -93,6 +93,7 @@ impl Target {
             Stage::Closed(change) => {
                 let is_new_replica = change.rows_total + change.counters.rows_written == 0;
                 closed::add_raises(&mut triggers, self, cr, is_new_replica);
+                closed::add_mark(&mut triggers, self);
                 closed::add_carry(&mut triggers, self, cr);
                 if cr.has_site_versions {
                     closed::add_outdating(&mut triggers, self, cr);
@@ -105,8 +106,11 @@ impl Target {
 
     /// Whether [`Self::install_rule`] would change anything.
     pub(crate) fn lacks_rule(&self, conn: &Connection) -> Result<bool, DbError> {
-        let wanted = self.rule_triggers(&Stage::read(conn, self.n)?);
-        Ok(!wanted.lost(conn)?.is_empty() || !surplus(conn, self.n, &wanted)?.is_empty())
+        let stage = Stage::read(conn, self.n)?;
+        let wanted = self.rule_triggers(&stage);
+        Ok(!wanted.lost(conn)?.is_empty()
+            || !surplus(conn, self.n, &wanted)?.is_empty()
+            || self.marked_table_change(conn, &stage)?.is_some())
     }
 
     /// Creates the rule's triggers for the stored state of the change, and drops those of another
@@ -122,7 +126,25 @@ impl Target {
         }
         let wanted = self.rule_triggers(&stage);
         track::drop_named(conn, surplus(conn, self.n, &wanted)?)?;
+        if let Some(sql) = self.marked_table_change(conn, &stage)? {
+            conn.execute_batch(&sql).doing("change dotfill's tables")?;
+        }
         wanted.create(conn)
+    }
+
+    /// The statement that creates or drops the table of [`closed::add_mark`], if `stage` needs that.
+    fn marked_table_change(
+        &self,
+        conn: &Connection,
+        stage: &Stage,
+    ) -> Result<Option<String>, DbError> {
+        let name = marked_table(self.n);
+        let is_wanted = matches!(stage, Stage::Closed(_)) && self.derived_in().is_some();
+        Ok(match (is_wanted, has_table(conn, &name)?) {
+            (true, false) => Some(track::declare_log(&name, "mark INTEGER")),
+            (false, true) => Some(format!("DROP TABLE {name}")),
+            _ => None,
+        })
     }
 }
 
@@ -151,6 +173,16 @@ fn marker() -> String {
     format!("{RULE}{RULE_FORMAT} */\n")
 }
 
+/// The condition that an insert may have come from a client that does not know the column.
+fn is_omitted(target: &Target) -> String {
+    let cell = format!("NEW.{}", target.column_sql());
+    match target.default {
+        Some(_) if target.fill_null => target.is_empty(&cell),
+        Some(_) => target.holds_default(&cell),
+        None => format!("{cell} IS NULL"),
+    }
+}
+
 fn surplus(conn: &Connection, n: i64, wanted: &Triggers) -> Result<Vec<String>, DbError> {
     let mut names = stored_triggers(conn, n)?;
     names.retain(|name| !wanted.has(name));
@@ -174,7 +206,7 @@ impl Rule<'_> {
         );
         let body = format!("{}  {} {raise};\n", self.number_key(), self.upsert_clock("NEW", step));
 
-        let brings_value = format!("NOT ({})", self.is_omitted());
+        let brings_value = format!("NOT ({})", is_omitted(self.target));
         self.add(triggers, "raise_insert", "AFTER INSERT", &brings_value, &body);
         let has_changed = format!("NOT ({})", holds_new_value(&column, "OLD"));
         let event = format!("AFTER UPDATE OF {column}");
@@ -196,7 +228,7 @@ impl Rule<'_> {
             table.has_key_of("stored", &table.keys_of("NEW")),
             is_unwritten("stored"),
         );
-        self.add(triggers, "reset_replace", "BEFORE INSERT", &self.is_omitted(), &lower);
+        self.add(triggers, "reset_replace", "BEFORE INSERT", &is_omitted(self.target), &lower);
 
         let delete = format!(
             "  DELETE FROM {clock} WHERE {} AND (col_version = 0 OR col_version = 1 AND {});\n",
@@ -223,16 +255,6 @@ impl Rule<'_> {
     fn add(&self, triggers: &mut Triggers, name: &str, event: &str, when: &str, body: &str) {
         let table = self.target.table.sql();
         triggers.add(name, event, &table, &[IS_LOCAL, when], &(marker() + body));
-    }
-
-    /// The condition that an insert may have come from a client that does not know the column.
-    fn is_omitted(&self) -> String {
-        let cell = format!("NEW.{}", self.target.column_sql());
-        match self.target.default {
-            Some(_) if self.target.fill_null => self.target.is_empty(&cell),
-            Some(_) => self.target.holds_default(&cell),
-            None => format!("{cell} IS NULL"),
-        }
     }
 
     /// The statement that gives `NEW`'s key a number. It has none if we fire before cr-sqlite.
