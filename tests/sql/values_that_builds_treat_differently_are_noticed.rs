@@ -82,6 +82,24 @@ fn a_first_blob_at_any_commit_leaves_a_sound_file() {
     }
 }
 
+#[test]
+fn like_and_glob_keep_their_results_beside_an_index_that_is_guarded() {
+    let values = "VALUES (NULL), (''), ('a'), ('A'), ('a%'), ('_'), ('%'), ('*'), ('[a-b]'), ('[^a]*'), ('?'), ('\\_'),
+        (char(233)), (char(201)), ('a' || char(0) || 'b'), (1), (1.5), ('1%')";
+    let scene = Scene::new(
+        &format!(
+            "CREATE TABLE t (a, b, found); CREATE INDEX i ON t (a LIKE b, a GLOB b);
+             WITH v(x) AS ({values}) INSERT INTO t SELECT one.x, other.x, 0 FROM v AS one, v AS other"
+        ),
+        "INSERT INTO t SELECT b, a, 1 FROM t;
+         UPDATE t SET found = json_array(a LIKE b, a GLOB b, a LIKE b ESCAPE '\\', a LIKE b ESCAPE '%')",
+    );
+    let wanted = scene.in_one_go().unwrap();
+    scene.run();
+    crate::scene::assert_same(&crate::scene::contents(&scene.db), &wanted, &"");
+    assert_eq!(scene.read("PRAGMA integrity_check"), "ok");
+}
+
 /// Lets the application store a BLOB after one commit, and keeps the warnings.
 struct LateBlob {
     application: Mutex<Older>,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::{Connection, ffi, params_from_iter};
 
 use super::Definition;
 use super::settings::{real_digits, set_real_digits};
@@ -19,6 +19,8 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
 
 const WHAT: &str = "guard the indexes with LIKE or GLOB";
+/// The built-in functions fail for a longer pattern.
+const PATTERN_BYTES_MAX: usize = 50_000;
 
 /// The flag by which `pragma_function_list` tells these functions from those of an extension.
 pub(crate) const GUARD_FLAG: FunctionFlags = FunctionFlags::SQLITE_SUBTYPE;
@@ -79,7 +81,7 @@ impl MatchGuard {
         Ok(())
     }
 
-    /// A private connection computes the result, with the built-in function.
+    /// The C interface matches two texts. For anything else, a private connection calls the built-in function.
     fn register(
         &self,
         conn: &Connection,
@@ -92,6 +94,14 @@ impl MatchGuard {
         let sql = format!("SELECT {function}({})", vec!["?"; arguments].join(", "));
         let watched = Arc::clone(&self.watched);
         let call = move |call: &Context<'_>| {
+            match (call.get_raw(0), call.get_raw(1)) {
+                (ValueRef::Text(pattern), _) if pattern.len() > PATTERN_BYTES_MAX => {}
+                (ValueRef::Text(_), ValueRef::Null) if arguments == 2 => return Ok(None),
+                (ValueRef::Text(pattern), ValueRef::Text(text)) if arguments == 2 => {
+                    return Ok(Some(match_text(function, pattern, text)));
+                }
+                _ => {}
+            }
             let values = (0..arguments).map(|at| ToSqlOutput::Borrowed(call.get_raw(at)));
             let matches: Option<bool> = plain
                 .prepare_cached(&sql)?
@@ -108,6 +118,22 @@ impl MatchGuard {
         let count = if arguments == 2 { 2 } else { 3 };
         conn.create_scalar_function(function, count, flags, call).doing(WHAT)
     }
+}
+
+/// What the built-in `function` gives for a pattern and a text.
+#[expect(unsafe_code, reason = "SQLite matches without a statement through its C interface only")]
+fn match_text(function: &str, pattern: &[u8], text: &[u8]) -> bool {
+    let buffer = [pattern, &[0], text, &[0]].concat();
+    let (pattern, text) = (buffer.as_ptr().cast(), buffer[pattern.len() + 1..].as_ptr().cast());
+    // SAFETY: both point into `buffer`, before a zero byte, and the calls only read up to there.
+    let code = unsafe {
+        if function == "like" {
+            ffi::sqlite3_strlike(pattern, text, 0)
+        } else {
+            ffi::sqlite3_strglob(pattern, text)
+        }
+    };
+    code == 0
 }
 
 fn refuse_watched(all: &[Watched], function: &str, pattern: ValueRef<'_>) -> rusqlite::Result<()> {

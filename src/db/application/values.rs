@@ -283,10 +283,21 @@ pub(crate) fn list_evaluated<'s>(create: &'s [Token], sql: &'s [Token]) -> Vec<&
     evaluated
 }
 
-/// The columns of `table` that may give a BLOB to a `LIKE` or `GLOB` of `sql`, each with the test that its text must pass
-/// to matter. `create` is the table's statement.
-pub(crate) fn list_blob_tests(table: &Table, create: &str, sql: &str) -> Vec<(String, String)> {
-    let (create, sql) = (tokens(create), tokens(sql));
+/// The names of columns that may give a BLOB to a `LIKE` or `GLOB`, each with the test that its text must pass to matter.
+type BlobTests = Vec<(String, String)>;
+
+/// Reads the table `name`, with its columns that `sql` matches. `None` if it has none.
+pub(crate) fn read_blob_tests(
+    conn: &Connection,
+    name: &str,
+    sql: &str,
+) -> Result<Option<(Table, BlobTests)>, DbError> {
+    let table = match Table::read_to_index(conn, name) {
+        Err(DbError::Unusable { .. }) => return Ok(None),
+        table => table?,
+    };
+    let create = crate::db::definition(conn, "table", &table.name)?.unwrap_or_default();
+    let (create, sql) = (tokens(&create), tokens(sql));
     let mut tests = Vec::new();
     for Matching { operands, test, .. } in
         list_evaluated(&create, &sql).into_iter().flat_map(list_matchings)
@@ -296,7 +307,7 @@ pub(crate) fn list_blob_tests(table: &Table, create: &str, sql: &str) -> Vec<(St
             tests.extend(column.map(|column| (column.name.clone(), test.clone())));
         }
     }
-    tests
+    Ok((!tests.is_empty()).then_some((table, tests)))
 }
 
 /// The function and the literal pattern of each `LIKE` or `GLOB` of an `index` that may get a BLOB.

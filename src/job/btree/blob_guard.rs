@@ -5,7 +5,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::NewIndex;
 use crate::db::application::matching::MATCHED_BLOB;
-use crate::db::application::values::{is_blob_sql, list_blob_tests};
+use crate::db::application::values::{is_blob_sql, read_blob_tests};
 use crate::db::quote::{chain, ident, shown};
 use crate::db::{self, DbError, Position, Sql, Table};
 use crate::job::Job;
@@ -25,15 +25,10 @@ pub(crate) struct BlobGuard {
 impl BlobGuard {
     /// Returns `None` if `index` needs no guard, or the options allow such values.
     pub fn read(job: &Job<'_>, index: &NewIndex) -> Result<Option<Self>, DbError> {
-        let table = match Table::read_to_index(job.conn(), &index.table) {
-            Err(DbError::Unusable { .. }) => return Ok(None),
-            table => table?,
-        };
-        let create = db::definition(job.conn(), "table", &table.name)?.unwrap_or_default();
-        let tests = list_blob_tests(&table, &create, &index.sql);
-        if tests.is_empty() || only_warns(job.options) {
+        let tests = read_blob_tests(job.conn(), &index.table, &index.sql)?;
+        let Some((table, tests)) = tests.filter(|_| !only_warns(job.options)) else {
             return Ok(None);
-        }
+        };
         let conditions = tests.iter().map(|(column, test)| is_blob_sql(&ident(column), test));
         let (key, any) = (table.scan.columns(), chain(conditions, " OR "));
         let select = format!("SELECT {key} FROM {} WHERE ({any})", table.sql());

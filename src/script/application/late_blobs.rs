@@ -10,9 +10,9 @@ use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 
 use crate::db::application::entries::Cause;
-use crate::db::application::values::{is_blob_sql, list_blob_tests};
+use crate::db::application::values::{is_blob_sql, read_blob_tests};
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::db::{DbError, Doing, Sql};
 use crate::job::application::Mismatch;
 use crate::job::error::Result;
 use crate::script::runner::Runner;
@@ -68,12 +68,10 @@ fn list_matched<'s>(conn: &Connection, steps: &'s [Step]) -> Result<Matched<'s>,
     let mut matched = Matched::new();
     for step in steps.iter().filter(|step| step.ddl().is_none() && step.sql.has_any("like glob")) {
         for name in step.reads().keys() {
-            let table = match Table::read_to_index(conn, name) {
-                Err(DbError::Unusable { .. }) => continue,
-                table => table?,
+            let Some((table, tests)) = read_blob_tests(conn, name, &step.statement.text)? else {
+                continue;
             };
-            let create = db::definition(conn, "table", &table.name)?.unwrap_or_default();
-            for (column, test) in list_blob_tests(&table, &create, &step.statement.text) {
+            for (column, test) in tests {
                 let entry = matched.entry((table.sql(), ident(&column)));
                 let (_, known) = entry.or_insert_with(|| (step, test.clone()));
                 if *known != test {
