@@ -80,6 +80,12 @@ fn a_former_constraint_stops_it_and_the_former_rows_are_restored() {
 }
 
 #[test]
+fn a_table_whose_columns_are_all_converted_goes_back() {
+    let trip = trip("(k, a, b, c)", "UPDATE t SET k = -k, a = -a, b = lower(b), c = -c");
+    assert!(is_patched(&trip.write("DELETE FROM t WHERE a = -5", "DELETE FROM t WHERE a = 5")));
+}
+
+#[test]
 fn a_prepared_rollback_survives_a_vacuum_and_another_down_file() {
     let writes = "UPDATE t SET k = 'moved' WHERE a = 5; DELETE FROM t WHERE a = 120; INSERT INTO t (k) VALUES (5)";
     let prepared = || trip("(k TEXT PRIMARY KEY, a, b, c)", DROP).both(writes).prepared();

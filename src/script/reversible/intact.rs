@@ -199,7 +199,7 @@ impl<'c> CarriedTable<'c> {
     /// The same for all columns that are not converted.
     pub fn has_same_cells(&self, loss: &Loss) -> String {
         let kept = self.carried().filter(|(old, _)| !loss.converted.contains(old));
-        all(kept.map(|(old, at)| {
+        let cells = kept.map(|(old, at)| {
             if loss.columns.contains(&old) {
                 // The file has changed the types of its values.
                 return self.has_same_cell(old, at);
@@ -207,7 +207,9 @@ impl<'c> CarriedTable<'c> {
             let affinity = self.pairing.table.affinity_of(&self.pairing.columns[old]);
             let present = format!("d.{}", ident(&self.log.columns[at]));
             affinity.identical_sql(&self.pairing.former_cell(old), &present)
-        }))
+        });
+        // The file may convert all columns of a table without a key.
+        all(cells.chain(["1".to_owned()]))
     }
 
     /// The value of former column number `at` in the present row `d`.
