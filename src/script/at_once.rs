@@ -13,6 +13,7 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 
 use super::check::{judge, judge_with_losses};
 use super::locked::statement;
+use super::rollback::rowids;
 use super::way::{Recorded, Way};
 use super::{application, locked, review};
 use crate::db::locks::LockWatch;
@@ -276,8 +277,10 @@ fn complete(
     }
     ledger.create_row(conn, id)?;
     temporary.copy_to_shared(conn, ledger.n)?;
+    let keyless = rowids::list_named_by_rowid(conn, &temporary)?;
     conn.run("move the undo log", &clear, [])?;
     ledger.is_packed = true;
+    rowids::date_indexes(conn, ledger, &keyless)?;
     let reason = "the database is small, and no other program was using it".to_owned();
     ledger.way = Some(Recorded { way: Way::Locked.to_string(), line: None, reason });
     ledger.save(conn)?;

@@ -11,6 +11,7 @@ use super::check::{Checked, check, continued, starts_afresh};
 use super::in_place::{batches, follow, overtaken, rebuild};
 use super::in_place::{plain, purge, virtual_rows};
 use super::plan::warning_if_wasteful;
+use super::rollback::rowids;
 use super::runner::Runner;
 use super::way::{self, Decision, Fallback, Occasion, Pending};
 use super::{cutover, end};
@@ -200,7 +201,9 @@ impl Runner<'_, '_> {
             if ledger.write_logs.is_empty() {
                 crate::script::runner::conflicts::checks::check_is_free(conn, migration, steps)?;
             }
+            rowids::renew_witness(conn, ledger)?;
             ledger.track_writes(conn, &wanted)?;
+            ledger.anchor_written(conn, steps)?;
             for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)
             {
                 unbegun.remove(conn)?;
@@ -232,6 +235,7 @@ impl Runner<'_, '_> {
         let followed =
             if self.ledger.follows { follow::tables(self.job.migration) } else { Vec::new() };
         let (migration, options) = (self.job.migration, self.job.options);
+        let keyless = rowids::list_named_by_rowid(self.job.conn(), &self.ledger)?;
         self.transact(|conn, ledger| {
             crate::script::statement::history::complete(conn, migration, options)?;
             let is_followed =
@@ -241,6 +245,7 @@ impl Runner<'_, '_> {
             ended.iter().try_for_each(|write_log| write_log.remove(conn))?;
             ledger.write_logs = kept;
             ledger.drop_pins(conn)?;
+            rowids::leave(conn, ledger, &keyless)?;
             state::event(
                 conn,
                 id,

@@ -2,7 +2,7 @@
 
 use dotfill::engine;
 
-use crate::scene::{AfterCommit, Contents, Scene, assert_same, contents};
+use crate::scene::{AfterCommit, Contents, Scene, assert_same, contents, has_low_thresholds};
 
 /// The numbers from 1 to 120, as `i` of `n`. A table of so many rows is copied.
 const N: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 120)";
@@ -434,13 +434,11 @@ fn new_rows_stay_and_are_listed_with_and_without_a_copy() {
 
 #[test]
 fn renumbered_rows_are_found_with_a_copy_and_block_the_rollback_without_one() {
-    for rows in [50, 500, 5000] {
+    for (rows, is_copied) in [(50, has_low_thresholds()), (500, true), (5000, false)] {
         let scene = demoted("INT", rows);
         scene.write("DELETE FROM v WHERE id = 1; VACUUM");
         let before = contents(&scene.db);
-        if scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill*_wrote0'")
-            == "1"
-        {
+        if is_copied {
             scene.rollback();
             let admins = scene.read("SELECT id FROM u WHERE role = 'admin'");
             assert_eq!(admins, format!("10,20,{rows}"));

@@ -119,7 +119,9 @@ fn rows_whose_key_is_null_are_told_apart() {
         .both(writes)
         .down("ALTER TABLE t ADD c")
         .stops("('5'): its key was set to NULL");
-    trip(table, DROP).both(writes).both("VACUUM").stops("has no key");
+    trip(table, DROP).both(writes).both("VACUUM").goes_back();
+    let restored_dump = "UPDATE _dotfill_cut_1_back_witness SET rowid = 1";
+    trip(table, DROP).both(writes).write(restored_dump, "").stops("has no key");
     trip(&format!("{table}; INSERT INTO t (a) VALUES (0)"), DROP)
         .both("INSERT INTO t (a) VALUES (-1)")
         .stops("nothing tells which former row");

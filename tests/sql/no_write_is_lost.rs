@@ -82,13 +82,14 @@ fn children_that_were_not_copied_are_not_deleted() {
 }
 
 #[test]
-fn a_vacuum_stops_the_walk_of_a_table_without_a_key() {
+fn a_vacuum_stops_the_walk_of_a_table_that_has_lost_its_anchor() {
     let scene = Scene::new(
         &format!("{HUNDRED} CREATE TABLE bare AS SELECT n FROM t; DELETE FROM bare WHERE n < 20"),
         "UPDATE bare SET n = -n",
     );
     scene.run_part(50.0);
-    scene.write("VACUUM");
+    let anchor = scene.read("SELECT name FROM pragma_index_list('bare')");
+    scene.write(&format!("DROP INDEX {anchor}; VACUUM"));
     let before = scene.read("SELECT sum(n) FROM bare");
     scene.fails(&["VACUUM", "forget"]);
     assert_eq!(scene.read("SELECT sum(n) FROM bare"), before);

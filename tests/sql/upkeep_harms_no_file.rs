@@ -7,10 +7,12 @@ use dotfill::Functions;
 use dotfill::engine::{self, Outcome};
 use parking_lot::Mutex;
 
+use crate::a_reversible_file_goes_back::Trip;
 use crate::common::is_long_run;
 use crate::older::Older;
+use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Scene, seed_count};
+use crate::scene::{AfterCommit, Scene, assert_same, contents, seed_count};
 use crate::sqlite_judges_every_index::compile_collation;
 
 /// It answers before its commit, which then usually falls between dotfill's next look and its transaction.
@@ -179,6 +181,133 @@ fn a_vacuum_at_any_commit_leaves_the_rollback_of_a_table_without_a_key() {
             break;
         }
         assert_eq!(application.ask("SELECT count(*) FROM pragma_index_list('t')"), "0");
+    }
+}
+
+const IS_UNFINISHED: &str =
+    "SELECT count(*) > 0 FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill*'";
+
+#[test]
+fn a_vacuum_at_every_commit_stops_no_run_in_place_and_leaves_its_rollback() {
+    let schema = format!(
+        "{KEYLESS} CREATE TABLE log (n); INSERT INTO log VALUES (1), (2), (3); DELETE FROM log WHERE n = 1;"
+    );
+    for sql in [
+        "UPDATE t SET kind = kind + 10; DELETE FROM t WHERE n % 4 = 0; INSERT INTO log VALUES (4)",
+        "ALTER TABLE t RENAME TO u; UPDATE u SET n = -n; CREATE TABLE v AS SELECT n FROM u; DELETE FROM v WHERE n % 2;
+         UPDATE v SET n = n * 2; CREATE TABLE w (n); INSERT INTO w VALUES (1); UPDATE u SET kind = 0; VACUUM",
+    ] {
+        let mut scene = Scene::new(&schema, sql);
+        (scene.options.sql.in_place, scene.options.tuning.batch_rows_max) = (true, 200);
+        let (before, wanted) = (contents(&scene.db), scene.in_one_go().unwrap());
+        let mut commits = 0;
+        // The run needs some commits after a change of the schema before it writes again.
+        let monitor = AfterCommit(Mutex::new(|| {
+            commits += 1;
+            if commits % 5 == 0 && commits < 100 && scene.read(IS_UNFINISHED) == "1" {
+                scene.write("VACUUM");
+            }
+        }));
+        engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+        assert_same(&contents(&scene.db), &wanted, &sql);
+        let ours = "SELECT name FROM sqlite_schema WHERE tbl_name NOT GLOB '_dotfill*' AND name GLOB '_dotfill*'";
+        assert_eq!(scene.read(ours), "");
+        assert_eq!(scene.rollback().kept, [""; 0]);
+        assert_same(&contents(&scene.db), &before, &sql);
+    }
+}
+
+#[test]
+fn a_vacuum_leaves_the_rollback_of_a_run_that_has_stopped() {
+    let scene = Scene::new(KEYLESS, "UPDATE t SET kind = 0");
+    let before = contents(&scene.db);
+    scene.run_part(50.0);
+    scene.write("VACUUM");
+    scene.rollback();
+    assert_same(&contents(&scene.db), &before, &"");
+    assert_eq!(scene.read("SELECT count(*) FROM pragma_index_list('t')"), "0");
+}
+
+#[test]
+fn a_vacuum_at_any_commit_leaves_the_way_back_of_a_table_without_a_key() {
+    let writes = "DELETE FROM t WHERE n IN (3, 699); UPDATE t SET n = -n WHERE n IN (8, 400); INSERT INTO t (n) VALUES (0)";
+    for up in ["ALTER TABLE t DROP kind", "DELETE FROM t WHERE kind = 2; ALTER TABLE t DROP kind"] {
+        for at in (1..).step_by(if is_long_run() { 1 } else { 11 }) {
+            let trip = Trip::new(KEYLESS, up).both(writes).write("VACUUM", "");
+            let Trip { scene, .. } = &trip.both("DELETE FROM t WHERE n = 5");
+            let mut commits = 0;
+            let monitor = AfterCommit(Mutex::new(|| {
+                commits += 1;
+                if commits == at {
+                    scene.write("VACUUM");
+                }
+            }));
+            engine::rollback(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+            let mirror = contents(&scene.folder.path().join("mirror.db"));
+            assert_same(&contents(&scene.db), &mirror, &format!("{up}: {at}"));
+            if commits < at {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn the_way_back_stops_if_a_table_without_a_key_has_lost_its_anchor() {
+    let trip = Trip::new(KEYLESS, "ALTER TABLE t DROP kind");
+    let anchor = trip.scene.read("SELECT name FROM pragma_index_list('t')");
+    trip.write(&format!("DROP INDEX {anchor}; VACUUM"), "")
+        .stops("lost dotfill's triggers or index");
+}
+
+#[test]
+fn after_a_run_only_an_index_that_has_existed_all_the_time_keeps_the_rowids() {
+    const INDEX: &str = "CREATE INDEX i ON t (kind);";
+    const KEY: &str = "CREATE UNIQUE INDEX k ON t (n);";
+    let rows = "CREATE TABLE t (n NOT NULL, kind); INSERT INTO t VALUES (1, 1), (2, 2), (3, 3), (4, 4); DELETE FROM t WHERE n = 1;";
+    for (index, more, upkeep, is_restored) in [
+        (INDEX, "", "VACUUM; VACUUM".to_owned(), true),
+        (INDEX, "", format!("VACUUM; {KEY}"), true),
+        ("", KEY, "VACUUM".to_owned(), true),
+        (INDEX, "", format!("DROP INDEX i; VACUUM; {INDEX} VACUUM"), false),
+        ("", "", format!("VACUUM; {INDEX}"), false),
+        ("", "", format!("VACUUM; {KEY}"), false),
+    ] {
+        let scene =
+            Scene::new(&format!("{rows} {index}"), &format!("UPDATE t SET kind = 0; {more}"));
+        scene.run();
+        scene.write(&upkeep);
+        assert_eq!(scene.try_rollback().is_ok(), is_restored, "{upkeep}");
+        let wanted = if is_restored { "2,3,4" } else { "0,0,0" };
+        assert_eq!(scene.read("SELECT kind FROM t ORDER BY n"), wanted, "{upkeep}");
+        engine::forget(&scene.db, "m").unwrap();
+        assert_eq!(scene.read("SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill*'"), "");
+    }
+}
+
+#[test]
+fn the_index_of_a_table_without_a_key_also_keeps_the_rollback_of_a_folder() {
+    let program = Program::new(&format!("{KEYLESS} CREATE INDEX i ON t (n)"));
+    let db = program.path("a.db");
+    let before = contents(&db);
+    program.write("m/1.sql", "UPDATE t SET kind = 0");
+    program.ends(0, "run m");
+    program.ask("VACUUM");
+    program.ends(0, "rollback m");
+    assert_same(&contents(&db), &before, &"");
+}
+
+/// Either deletion leaves the same rows under the same rowids, so no record could tell which value is to return.
+#[test]
+fn a_vacuum_after_a_finished_run_can_hide_which_row_is_gone() {
+    for deleted in [1, 2] {
+        let scene =
+            Scene::new("CREATE TABLE t (n); INSERT INTO t VALUES (7), (8)", "UPDATE t SET n = 0");
+        scene.run();
+        scene.write(&format!("DELETE FROM t WHERE rowid = {deleted}; VACUUM"));
+        let error = scene.try_rollback().unwrap_err().to_string();
+        assert!(error.contains("may have renumbered the rows of \"t\""), "{error}");
+        assert_eq!(scene.read("SELECT rowid || ':' || n FROM t"), "1:0");
     }
 }
 

@@ -127,6 +127,7 @@ pub(super) fn prepare_target(
             &|conn| run_to_end(conn, create),
         )?;
         ledger.track_writes(conn, &write_log::wanted(steps))?;
+        ledger.anchor_written(conn, &steps[..1])?;
     }
     if batched.verb == Verb::Insert {
         crate::script::locked::statement::start_counter(conn, &batched.clauses.table)?;

@@ -95,7 +95,8 @@ fn transact(
                     .map_or(Ok(()), |name| large.take_entries(conn, migration.id.as_str(), name))?)
             })
         })?;
-        Ok(ledger.track_writes(conn, wanted)?)
+        ledger.track_writes(conn, wanted)?;
+        Ok(ledger.anchor_written(conn, group)?)
     });
     if done.is_err() && timer.has_run_out() {
         capture::take_events();

@@ -13,6 +13,7 @@ use super::schema::{self, definitions, is_ordinary_table, is_virtual};
 use super::{Names, blocked, is_same, kept_of};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -378,7 +379,11 @@ pub(super) fn intact_logs(conn: &Connection, id: &str, ledger: &Ledger) -> Resul
         let place = |name: &str| {
             crate::job::btree::schema::Object::named(conn, name).map(|one| one.map(|it| it.rowid))
         };
-        if !log.is_intact(conn)? || place(table)? > place(&log.name)? {
+        // A witness with an index does not notice a `VACUUM`.
+        let lacks_anchor = log.table.is_keyless()
+            && !ledger.anchors(conn).on_table(table).exists()?
+            && Objects::indexes(conn).on_table(&Names(ledger.n).kept("witness")).exists()?;
+        if lacks_anchor || !log.is_intact(conn)? || place(table)? > place(&log.name)? {
             return Err(altered(id, table));
         }
         logs.push(log);
@@ -396,7 +401,7 @@ pub(super) fn intact_logs(conn: &Connection, id: &str, ledger: &Ledger) -> Resul
 
 fn altered(id: &str, table: &str) -> crate::job::error::RunError {
     let problem = format!(
-        "table {} was altered, rebuilt or dropped since, or has lost dotfill's triggers, so the application's writes are \
+        "table {} was altered, rebuilt or dropped since, or has lost dotfill's triggers or index, so the application's writes are \
          unknown; undo that change, or `dotfill close {id} --db FILE` and go back with a new file",
         ident(table)
     );

@@ -14,6 +14,7 @@ use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::{Action, Ddl};
 use crate::script::statement::analyse::rehearse::Step;
 use crate::script::statement::ledger::Ledger;
+use crate::script::statement::ledger::anchors::list_keyless;
 use crate::script::statement::ledger::way_back::{Kept, OldTable, Successor, VERSION};
 
 const WHAT: &str = "keep the former tables";
@@ -77,7 +78,7 @@ impl Keeper {
             }
         }
         let kept = Kept {
-            version: VERSION,
+            version: 1,
             bytes,
             before: Vec::new(),
             after: Vec::new(),
@@ -136,7 +137,12 @@ impl Keeper {
         for (number, table) in logged.iter().enumerate() {
             Log::read(conn, names, number, table)?.create(conn)?;
         }
-        db::witness::create(conn, &names.kept("witness"), false)?;
+        let keyless = list_keyless(conn, logged.iter().map(String::as_str))?;
+        if !keyless.is_empty() {
+            ledger.anchor(conn, &keyless)?;
+            kept.version = VERSION;
+        }
+        db::witness::create(conn, &names.kept("witness"), true)?;
         ledger.way_back = Some(Kept { logged, counters_after: counters(conn)?, ..kept });
         Ok(())
     }

@@ -33,7 +33,7 @@ pub(super) fn is_ordinary_table(definition: &Definition) -> bool {
     definition.kind == "table" && !is_virtual(definition)
 }
 
-/// Whether a `VACUUM` or a restored dump may have changed hidden rowids since the switch.
+/// Whether hidden rowids may have changed since the switch: by a restored dump, or by a `VACUUM` if 2026-12.6 has switched.
 pub(super) fn was_renumbered(conn: &Connection, names: Names) -> Result<bool, DbError> {
     db::witness::was_renumbered(conn, &names.kept("witness"))
 }

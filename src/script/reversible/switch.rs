@@ -126,6 +126,7 @@ impl SwitchBack {
             return Err(blocked(&id, problem));
         }
         track::drop_all(conn, &names.trigger(""))?;
+        ledger.drop_anchors(conn)?;
         super::statistics::undo_analysis(conn, names)?;
         rollback.patched.iter().try_for_each(|one| patch::set_indexes_aside(conn, one))?;
         Ok(Some(Self { id, ledger, counters: counters(conn)? }))

@@ -8,7 +8,7 @@ mod moved;
 mod replaced;
 mod replay;
 mod restore;
-mod rowids;
+pub(super) mod rowids;
 
 use rusqlite::Connection;
 
@@ -111,7 +111,7 @@ fn why_renumbered(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, 
     let (mut tables, renames) = (Tables::default(), list_renames(conn, ledger)?);
     for shape in shapes(conn, ledger, &renames)?.iter().filter(|shape| shape.verb != Verb::Delete) {
         if let Some(table) = tables.fitting(conn, shape)?
-            && ledger.was_renumbered(conn, &table)?
+            && rowids::was_renumbered(conn, ledger, shape, &table)?
         {
             let table = table.sql();
             return Ok(Some(format!(
@@ -296,9 +296,9 @@ pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     crate::script::cutover::discard(runner)?;
     rowids::release(runner)?;
     runner.empty_in_batches(&runner.ledger.table("undo"))?;
-    runner.transact(|_, ledger| {
+    runner.transact(|conn, ledger| {
         ledger.verified = 0;
-        Ok(())
+        Ok(ledger.drop_index_date(conn)?)
     })?;
     Ok(())
 }

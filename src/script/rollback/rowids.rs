@@ -1,17 +1,19 @@
 //! Keeps a `VACUUM` from stopping the rollback of a table without a key, whose rows the records name by their rowids.
 //!
-//! The table has an [anchor](crate::script::statement::ledger::anchors) while the rollback runs. If its rows were renumbered
+//! The table has an [anchor](crate::script::statement::ledger::anchors) while the file or its rollback runs. If its rows were renumbered
 //! before, the fingerprints of a cut-over find them again.
 
 use rusqlite::Connection;
 
 use super::{list_renames, shapes, shapes_in, why_renumbered};
-use crate::db::{DbError, witness};
+use crate::db::schema::Objects;
+use crate::db::{DbError, KeyKind, Table, witness};
 use crate::job::error::{Result, RunError};
 use crate::job::state::Phase;
 use crate::script::cutover;
 use crate::script::runner::Runner;
-use crate::script::runner::log::block::Tables;
+use crate::script::runner::log::block::{Shape, Tables};
+use crate::script::runner::log::schema_undo::Inverse;
 use crate::script::statement::ledger::Ledger;
 
 /// The renumbered tables whose rows can be found again, because no undo record has their former rowids yet.
@@ -54,39 +56,112 @@ fn anchor_all(runner: &mut Runner<'_, '_>) -> Result<()> {
     for table in list_realignable(runner.job.conn(), &runner.ledger)? {
         cutover::realign(runner, &table)?;
     }
-    let (conn, ledger) = (runner.job.conn(), &runner.ledger);
-    let mut written = shapes(conn, ledger, &list_renames(conn, ledger)?)?;
-    written.extend(cutover::copied_tables(ledger).cloned());
-    let (mut tables, mut due) = (Tables::default(), Vec::new());
-    for shape in &written {
-        if let Some(table) = tables.fitting(conn, shape)?
-            && table.is_keyless()
-            && !due.contains(&table.name)
-            && !ledger.anchors(conn).on_table(&table.name).exists()?
-            && !ledger.was_renumbered(conn, &table)?
+    let (conn, ledger, mut due) = (runner.job.conn(), &runner.ledger, Vec::new());
+    for table in list_named_by_rowid(conn, ledger)? {
+        if !ledger.anchors(conn).on_table(&table).exists()?
+            && !ledger.were_rowids_renumbered(conn, ledger.has_older_index(conn, &table)?)?
         {
-            due.push(table.name.clone());
+            due.push(table);
         }
     }
     if !due.is_empty() {
-        runner.transact(|conn, ledger| {
-            Ok(due.iter().try_for_each(|table| ledger.anchor(conn, table))?)
-        })?;
+        runner.transact(|conn, ledger| Ok(ledger.anchor(conn, &due)?))?;
     }
     Ok(())
 }
 
-/// Drops the anchors. The next rollback can use the kept records if those have protected them.
+/// The tables whose rows a rollback can find only by their hidden rowids.
+pub(crate) fn list_named_by_rowid(
+    conn: &Connection,
+    ledger: &Ledger,
+) -> Result<Vec<String>, DbError> {
+    let (mut tables, mut found) = (Tables::default(), Vec::new());
+    if !ledger.can_roll_back() {
+        return Ok(found);
+    }
+    let logged = shapes(conn, ledger, &list_renames(conn, ledger)?)?;
+    for shape in logged.iter().chain(cutover::copied_tables(ledger)) {
+        if let Some(table) = tables.fitting(conn, shape)?
+            && table.key_kind == KeyKind::Rowid
+            && (table.is_keyless() || !shape.has_key_of(&table))
+            && !found.contains(&table.name)
+        {
+            found.push(table.name.clone());
+        }
+    }
+    Ok(found)
+}
+
+/// Whether the rowids in the records of this `shape` may name other rows of `table` now.
+pub(super) fn was_renumbered(
+    conn: &Connection,
+    ledger: &Ledger,
+    shape: &Shape,
+    table: &Table,
+) -> Result<bool, DbError> {
+    if table.key_kind != KeyKind::Rowid || table.is_keyless() || shape.has_key_of(table) {
+        return ledger.was_renumbered(conn, table);
+    }
+    // The key is newer than the records. The application may have added it after a `VACUUM`.
+    let indexes = Objects::indexes(conn).on_table(&table.name).names()?;
+    let is_of_file = |(_, inverse): &(i64, Inverse)| matches!(inverse, Inverse::Drop { name, .. } if indexes.contains(name));
+    let has_index = ledger.keeps_rowids(conn, &table.name)?
+        || Inverse::all(conn, ledger)?.iter().any(is_of_file);
+    ledger.were_rowids_renumbered(conn, has_index)
+}
+
+/// Forgets a `VACUUM` that has renumbered no table which the file has written or tracks.
+pub(crate) fn renew_witness(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+    if !ledger.were_rowids_renumbered(conn, false)?
+        || cutover::copied_tables(ledger).next().is_some()
+        || why_renumbered(conn, ledger)?.is_some()
+    {
+        return Ok(());
+    }
+    let mut tables = Tables::default();
+    for write_log in &ledger.write_logs {
+        if let Some(table) = tables.get(conn, &write_log.table)?
+            && ledger.was_renumbered(conn, table)?
+        {
+            return Ok(());
+        }
+    }
+    witness::renew(conn, &ledger.table("rowids"))
+}
+
+/// Drops the anchors, unless the file still has triggers. From then on, only their own indexes protect the `tables`.
+pub(crate) fn leave(conn: &Connection, ledger: &Ledger, tables: &[String]) -> Result<(), DbError> {
+    if !ledger.write_logs.is_empty() || ledger.way_back.is_some() {
+        return Ok(());
+    }
+    if ledger.anchors(conn).exists()? {
+        renew_witness(conn, ledger)?;
+        ledger.drop_anchors(conn)?;
+    }
+    date_indexes(conn, ledger, tables)
+}
+
+/// Lets the indexes that these `tables` have now vouch for their rowids.
+pub(crate) fn date_indexes(
+    conn: &Connection,
+    ledger: &Ledger,
+    tables: &[String],
+) -> Result<(), DbError> {
+    for table in tables {
+        if Objects::indexes(conn).on_table(table).exists()?
+            && !ledger.has_older_index(conn, table)?
+            && !ledger.were_rowids_renumbered(conn, false)?
+        {
+            return ledger.date_indexes(conn);
+        }
+    }
+    Ok(())
+}
+
+/// The same in a transaction of its own, if there are anchors.
 pub(super) fn release(runner: &mut Runner<'_, '_>) -> Result<()> {
     if runner.ledger.anchors(runner.job.conn()).exists()? {
-        runner.transact(|conn, ledger| {
-            if cutover::copied_tables(ledger).next().is_none()
-                && why_renumbered(conn, ledger)?.is_none()
-            {
-                witness::renew(conn, &ledger.table("rowids"))?;
-            }
-            Ok(ledger.drop_anchors(conn)?)
-        })?;
+        runner.transact(|conn, ledger| Ok(leave(conn, ledger, &[])?))?;
     }
     Ok(())
 }

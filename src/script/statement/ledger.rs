@@ -13,13 +13,13 @@
 //!   the blocks of a [`crate::function::Journal`].
 //! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::script::runner::conflicts::left`]).
 //! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`crate::script::runner::conflicts::write_log`]).
-//! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]).
+//! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]). [`anchors`] make it harmless.
 //!
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
 //!
 //! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, `added_columns`, and the
 //! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], and is written only with it.
-//! Version 6 does the same for [`Current::picks`]. Earlier versions are read as they are.
+//! Version 6 does the same for [`Current::picks`], and version 7 for [`cutover::Pass::renumbering`]. Earlier versions are read as they are.
 
 pub(crate) mod anchors;
 pub(crate) mod cutover;
@@ -50,7 +50,9 @@ const VERSION: u32 = 4;
 /// The version while `virtual_rowids` is set. An earlier release would run that statement again from its start.
 const VERSION_WITH_ROWIDS: u32 = 5;
 /// The version while `picks` is set. An earlier release would take those keys for the proposals of one statement.
-const VERSION_MAX: u32 = 6;
+const VERSION_WITH_PICKS: u32 = 6;
+/// The version while a pass has a `renumbering`. An earlier release would forget it, and drop its table.
+const VERSION_MAX: u32 = 7;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -339,6 +341,7 @@ impl Ledger {
     /// Drops its row and its tables, whatever is left of them.
     pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
         if self.is_packed { packed::remove(conn, self.n) } else { self.drop_tables(conn) }?;
+        self.drop_index_date(conn)?;
         let sql = "DELETE FROM _dotfill_scripts WHERE n = ?1";
         conn.run("drop dotfill's tables", sql, [self.n]).map(drop)
     }
@@ -351,7 +354,10 @@ impl Ledger {
 
     pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
         let version = self.virtual_rowids().map_or(self.version, |_| VERSION_WITH_ROWIDS);
-        let version = self.picks().map_or(version, |_| VERSION_MAX);
+        let version = self.picks().map_or(version, |_| VERSION_WITH_PICKS);
+        let mut passes = self.cutover.iter().flat_map(|one| &one.undo).flat_map(|one| &one.passes);
+        let version =
+            passes.find(|pass| pass.renumbering.is_some()).map_or(version, |_| VERSION_MAX);
         let rest = Self { version, done: Digests::default(), ..self.clone() };
         let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
         let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
@@ -498,7 +504,7 @@ impl Ledger {
         if table.key_kind != KeyKind::Rowid {
             return Ok(false);
         }
-        let has_index = !table.is_keyless() || self.anchors(conn).on_table(&table.name).exists()?;
+        let has_index = !table.is_keyless() || self.keeps_rowids(conn, &table.name)?;
         self.were_rowids_renumbered(conn, has_index)
     }
 

@@ -281,7 +281,7 @@ fn why_renumbered(
     ledger: &Ledger,
     pass: &Pass,
 ) -> Result<Option<String>, DbError> {
-    let is_anchored = ledger.anchors(conn).on_table(&pass.shape.table).exists()?;
+    let is_anchored = ledger.keeps_rowids(conn, &pass.shape.table)?;
     Ok(is_renumbered(conn, ledger, pass, is_anchored)?
         .then(|| describe_renumbering(&pass.shape.table)))
 }
@@ -297,14 +297,12 @@ fn is_renumbered(
     pass: &Pass,
     is_anchored: bool,
 ) -> Result<bool, DbError> {
-    let Shape { table: name, columns, guards, .. } = &pass.shape;
-    let table = Table::read_to_index(conn, name).ok();
+    let table = Table::read_to_index(conn, &pass.shape.table).ok();
     let Some(table) = table.filter(|table| table.key_kind == KeyKind::Rowid) else {
         return Ok(false);
     };
     // The shape names the key that the table had at the switch. Another key may have been added after a `VACUUM`.
-    let is_named = |name: &String| columns.contains(name) || guards.contains(name);
-    let has_index = is_anchored || table.key.iter().all(|key| is_named(&key.name));
+    let has_index = is_anchored || pass.shape.has_key_of(&table);
     if ledger.were_rowids_renumbered(conn, has_index)? {
         return Ok(true);
     }

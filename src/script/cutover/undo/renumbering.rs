@@ -93,7 +93,7 @@ pub(crate) fn list_renumbered(conn: &Connection, ledger: &Ledger) -> Result<Vec<
         if !tables.contains(name)
             && pass.key.is_empty()
             && Table::read_to_index(conn, name).is_ok_and(fits)
-            && is_renumbered(conn, ledger, pass, false)?
+            && is_renumbered(conn, ledger, pass, ledger.has_older_index(conn, name)?)?
             && !is_renumbered(conn, ledger, pass, true)?
         {
             tables.push(name.clone());
@@ -137,7 +137,7 @@ pub(crate) fn realign(runner: &mut Runner<'_, '_>, table: &str) -> Result<()> {
         for pass in undo.flat_map(|undo| &mut undo.passes).filter(|one| one.shape.table == table) {
             pass.renumbering = Some(name.clone());
         }
-        Ok(ledger.anchor(conn, table)?)
+        Ok(ledger.anchor(conn, &[table.to_owned()])?)
     })?;
     Ok(())
 }

@@ -124,7 +124,14 @@ impl Ledger {
                 .filter(|write_log| write_log.table.eq_ignore_ascii_case(name));
             write_logs.for_each(|write_log| write_log.is_written |= is_written);
         }
+        self.anchor_keyless(conn, wanted.iter().map(|(name, _)| name.as_str()))?;
         self.write_logs.iter().try_for_each(|write_log| write_log.create_triggers(conn))
+    }
+
+    /// While the file tracks any table, keeps a `VACUUM` from renumbering those that `steps` write.
+    pub fn anchor_written(&self, conn: &Connection, steps: &[Step]) -> Result<(), DbError> {
+        let steps = steps.iter().filter(|_| !self.write_logs.is_empty());
+        self.anchor_keyless(conn, steps.flat_map(Step::written_tables))
     }
 
     /// Removes all write logs.

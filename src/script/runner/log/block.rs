@@ -84,6 +84,11 @@ impl Shape {
         self.columns.iter().any(|column| column.eq_ignore_ascii_case(name))
     }
 
+    /// Whether its fingerprints cover the present key of `table`.
+    pub fn has_key_of(&self, table: &Table) -> bool {
+        table.key.iter().all(|key| self.guards.contains(&key.name) || self.has_column(&key.name))
+    }
+
     /// The values of some columns among the encoded `old` values, if the shape has them all.
     pub fn old_values<'n>(
         &self,

@@ -208,13 +208,17 @@ impl Step {
         }
     }
 
-    /// Whether it may change the rows or the definition of `table`.
-    pub fn changes(&self, table: &str) -> bool {
+    /// The tables whose rows it may write, also through triggers.
+    pub fn written_tables(&self) -> impl Iterator<Item = &str> {
         let effects = self.effects().into_iter();
         let written =
             effects.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()));
-        let mut changed = written.map(|(name, _)| name.as_str());
-        changed.any(|name| name.eq_ignore_ascii_case(table))
+        written.map(|(name, _)| name.as_str())
+    }
+
+    /// Whether it may change the rows or the definition of `table`.
+    pub fn changes(&self, table: &str) -> bool {
+        self.written_tables().any(|name| name.eq_ignore_ascii_case(table))
             || self
                 .ddl()
                 .and_then(Ddl::changed_table)

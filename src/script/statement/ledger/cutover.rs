@@ -24,7 +24,7 @@
 //! | `old<k>` | after the switch, the former rows of a table |
 //! | `wrote<i>` | fingerprints of the rows of a copy, for a rollback |
 //! | `wrote<i>_now` | the rowids that those rows have after a `VACUUM`: see `cutover/undo/renumbering.rs` |
-//! | `anchor<k>` | during a rollback, an empty index of a table without a key: see [`super::anchors`] |
+//! | `anchor<k>` | an empty index of a table without a key: see [`super::anchors`] |
 //!
 //! [`facts`] has the format of the member `sizes`. The hash in `connection/seeded.rs` is part of the
 //! format: a later run must compute the random values that the copies have. `digest` covers the seed
@@ -263,8 +263,7 @@ pub(crate) struct Pass {
     /// The declared key by which rows with hidden rowids are found; empty if their positions identify them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub key: Vec<String>,
-    /// The table that has the present rowids of the rows. It is valid only while their table has an anchor. Earlier
-    /// releases know neither, and refuse the rollback for the `VACUUM`.
+    /// The table that has the present rowids of the rows. It is valid only while their table has an anchor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renumbering: Option<String>,
 }

@@ -1,6 +1,6 @@
 //! What a database keeps of a reversible file, from its switch until it is closed or rolled back.
 //!
-//! # Format (version 1)
+//! # Format (version 2)
 //! [`Kept`] is the member `way_back` of the file's ledger. In the other names, `<cut>` is the prefix of the file's cut-over
 //! ([`super::cutover`]), and `n` is the ledger's number:
 //!
@@ -10,7 +10,10 @@
 //! | `<cut>back_log<i>`, `<cut>back_log<i>_maybe` | the writes to table number `i` of [`Kept::logged`]: see `way_back/log.rs` |
 //! | `_dotfill_back_<n>_log<i>_<event>` | the triggers that record them |
 //! | `<cut>back_sqlite_stat<k>`, `<cut>back_analysed` | the statistics before and after the file's `ANALYZE`: see `way_back/statistics.rs` |
-//! | `<cut>back_witness` | one row with rowid 2, which a `VACUUM` renumbers |
+//! | `<cut>back_witness` | one row with rowid 2, which a restored dump renumbers |
+//! | `<cut>anchor<k>` | an empty index of each logged table without a key: see [`super::anchors`] |
+//!
+//! Version 2 adds the anchors, and is written only with them. Up to 2026-12.6 the witness has no index, so `VACUUM` renumbers it too.
 //!
 //! While a rollback is under way, there are also the following. Only `saved<i>` has values that exist nowhere else.
 //!
@@ -29,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::db::application::Definition;
 
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 2;
 
 /// The version of a rollback's triggers. A rollback with another one is prepared again.
 pub(crate) const RULES: u32 = 3;
