@@ -208,6 +208,22 @@ PURGE_DATABASES = {
     for name, percent in (("first", 10), ("second", 70))
 }
 
+# They keep the rowids of a table without a key. The last one stops a rollback that has just found renumbered rows again.
+SCORES = "CREATE TABLE scores(points); INSERT INTO scores SELECT id FROM people; DELETE FROM scores WHERE points = 2;"
+NEGATE = "run negate.sql --batch-rows-max 2"
+KEYLESS_DATABASES = {
+    "keyless-half": [SCORES, f"run negate.sql --in-place {HALF}"],
+    "keyless-indexed": [SCORES, "CREATE INDEX scores_points ON scores(points);", f"{NEGATE} --in-place"],
+    "keyless-reversible": [SCORES, f"{NEGATE} --reversible"],
+    "keyless-renumbered": [
+        SCORES,
+        f"run negate.sql {PREPARE}",
+        NEGATE,
+        "VACUUM;",
+        "rollback negate.sql --bytes-written-max 60000",
+    ],
+}
+
 TOGETHER = "run mark.sql require.sql --together"
 GROUP_DATABASES = {"group-prepared": [f"{TOGETHER} {PREPARE}", ROW_WRITES], "group-done": [ROW_WRITES, TOGETHER]}
 
@@ -245,7 +261,7 @@ class Scene:
         if line.endswith(";"):
             return self.sql(line).encode()
         done = self.call(line if "--db" in line else f"{line} --db app.db")
-        if done.returncode != (4 if "--stage" in line or "--prepare" in line else 0):
+        if done.returncode != (4 if re.search("--(stage|prepare|bytes-written-max)", line) else 0):
             sys.exit(f"{line}: exit code {done.returncode}\n{done.stdout.decode()}{done.stderr.decode()}")
         return done.stdout
 
@@ -271,6 +287,8 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         databases |= GROUP_DATABASES | PURGE_DATABASES
     if b"--keep-guards" in subprocess.check_output([program, "rollback", "--help"]):
         databases |= OBJECT_DATABASES | LIFE_DATABASES
+    if b"--ignore-sqlite-version" in subprocess.check_output([program, "rollback", "--help"]):
+        databases |= KEYLESS_DATABASES
     if b"publish" in subprocess.check_output([program, "--help"]):
         databases |= PUBLICATION_DATABASES
     for name, steps in databases.items():

@@ -46,6 +46,7 @@ impl Scene {
             "shout.down.sql",
             "spans.sql",
             "notes.sql",
+            "negate.sql",
             "tokens.sql",
             "visitors.sql",
         ] {

@@ -15,6 +15,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
+        _ if name.starts_with("keyless-") => &all[7..],
         "purge-first-half" | "purge-second-half" => &all[6..],
         "virtual-half" | "virtual-rows-half" | "back-typeless" => &all[5..],
         _ if ["back-", "shortcut-", "reused-", "join-"]
@@ -194,6 +195,25 @@ fn a_new_row_under_a_reused_id_is_recognised() {
                 as_before.env("DOTFILL_COMPAT", "2026-12.3").output().unwrap().status.success()
             );
             assert_eq!(scene.rows(admins), "Bob Di Gus", "{name}");
+        });
+    }
+}
+
+#[test]
+fn a_table_without_a_key_is_rolled_back_after_a_vacuum() {
+    let versions =
+        "SELECT state ->> 'version', state ->> '$.way_back.version' FROM _dotfill_scripts";
+    for (name, stored) in [
+        ("keyless-half", "4:-"),
+        ("keyless-indexed", "4:-"),
+        ("keyless-reversible", "4:2"),
+        ("keyless-renumbered", "7:-"),
+    ] {
+        each(name, "negate", |scene| {
+            assert_eq!(scene.rows(versions), stored);
+            scene.sql("DELETE FROM scores WHERE abs(points) = 4; VACUUM");
+            scene.done("rollback negate.sql");
+            assert_eq!(scene.rows("SELECT * FROM scores ORDER BY 1"), "1 3 5 6", "{name}");
         });
     }
 }
