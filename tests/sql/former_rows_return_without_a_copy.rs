@@ -80,6 +80,12 @@ fn a_former_constraint_stops_it_and_the_former_rows_are_restored() {
 }
 
 #[test]
+fn a_table_whose_columns_are_all_converted_goes_back() {
+    let trip = trip("(k, a, b, c)", "UPDATE t SET k = -k, a = -a, b = lower(b), c = -c");
+    assert!(is_patched(&trip.write("DELETE FROM t WHERE a = -5", "DELETE FROM t WHERE a = 5")));
+}
+
+#[test]
 fn a_prepared_rollback_survives_a_vacuum_and_another_down_file() {
     let writes = "UPDATE t SET k = 'moved' WHERE a = 5; DELETE FROM t WHERE a = 120; INSERT INTO t (k) VALUES (5)";
     let prepared = || trip("(k TEXT PRIMARY KEY, a, b, c)", DROP).both(writes).prepared();
@@ -113,7 +119,9 @@ fn rows_whose_key_is_null_are_told_apart() {
         .both(writes)
         .down("ALTER TABLE t ADD c")
         .stops("('5'): its key was set to NULL");
-    trip(table, DROP).both(writes).both("VACUUM").stops("has no key");
+    trip(table, DROP).both(writes).both("VACUUM").goes_back();
+    let restored_dump = "UPDATE _dotfill_cut_1_back_witness SET rowid = 1";
+    trip(table, DROP).both(writes).write(restored_dump, "").stops("has no key");
     trip(&format!("{table}; INSERT INTO t (a) VALUES (0)"), DROP)
         .both("INSERT INTO t (a) VALUES (-1)")
         .stops("nothing tells which former row");
