@@ -31,13 +31,7 @@ pub(crate) struct Fill {
 
 impl Fill {
     /// Samples the b-tree at `root`. All trees of the file together get about `sample_leaves`.
-    /// Once `must_end` returns true, nothing more is read, and the result is meaningless.
-    pub fn of(
-        pages: &Pages<'_>,
-        root: u32,
-        sample_leaves: usize,
-        must_end: &dyn Fn() -> bool,
-    ) -> Result<Self, DbError> {
+    pub fn of(pages: &Pages<'_>, root: u32, sample_leaves: usize) -> Result<Self, DbError> {
         let mut size = 1_usize;
         let mut leaf_depth = 0;
         let mut page = Opened::read(pages, root)?;
@@ -52,7 +46,7 @@ impl Fill {
         let share = size.saturating_mul(sample_leaves) / used;
         // A small tree gets more than its share, since it is reported by itself.
         let leaves = share.clamp(sample_leaves / 128, sample_leaves);
-        Sampler { pages, must_end, leaf_depth, room: leaf_room(pages) }.visit(root, 0, leaves)
+        Sampler { pages, leaf_depth, room: leaf_room(pages) }.visit(root, 0, leaves)
     }
 
     fn add(&mut self, other: &Self, weight: f64) {
@@ -77,7 +71,6 @@ fn cell_sizes(page: &Opened) -> impl Iterator<Item = usize> {
 
 struct Sampler<'p> {
     pages: &'p Pages<'p>,
-    must_end: &'p dyn Fn() -> bool,
     leaf_depth: usize,
     /// The bytes that are left in the packed leaf.
     room: usize,
@@ -118,9 +111,6 @@ impl Sampler<'_> {
         depth: usize,
         leaves: usize,
     ) -> Result<Fill, DbError> {
-        if (self.must_end)() {
-            return Ok(Fill::default());
-        }
         let children = page.children();
         let count = children.len();
         let has_leaves = depth + 1 == self.leaf_depth;

@@ -93,7 +93,7 @@ fn sample_tables(conn: &Connection, mut sample_leaves: usize) -> Result<Vec<Tabl
                 if sampled.contains(&tree.name) {
                     continue;
                 }
-                let fill = Fill::of(pages, tree.root(), sample_leaves, &|| false)?;
+                let fill = Fill::of(pages, tree.root(), sample_leaves)?;
                 sampled.insert(tree.name.clone());
                 let table = by_name.entry(tree.table.to_ascii_lowercase()).or_insert_with(|| {
                     TableSpace { name: tree.table.clone(), ..TableSpace::default() }
