@@ -208,7 +208,7 @@ PURGE_DATABASES = {
     for name, percent in (("first", 10), ("second", 70))
 }
 
-# They keep the rowids of a table without a key. The last one stops a rollback that has just found renumbered rows again.
+# They keep the rowids of a table without a key. The last one stops a rollback that has just found renumbered rows.
 SCORES = "CREATE TABLE scores(points); INSERT INTO scores SELECT id FROM people; DELETE FROM scores WHERE points = 2;"
 NEGATE = "run negate.sql --batch-rows-max 2"
 KEYLESS_DATABASES = {
