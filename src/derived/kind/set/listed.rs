@@ -89,14 +89,11 @@ impl SetStore<'_> {
         key: &[Datum],
         elements: &[Datum],
     ) -> Result<(), DbError> {
-        let has_listed = match self.has_listed.get() {
-            Some(known) => *known,
-            None => {
-                let exists = self.target.is_replicated() && has_table(conn, &self.listed_table())?;
-                *self.has_listed.get_or_init(|| exists)
-            }
-        };
-        if !has_listed {
+        if self.has_listed.get().is_none() {
+            let exists = self.target.is_replicated() && has_table(conn, &self.listed_table())?;
+            self.has_listed.get_or_init(|| exists);
+        }
+        if self.has_listed.get() != Some(&true) {
             return Ok(());
         }
         let (table, of_object) = (self.listed_table(), given(self.target.side_keys()));

@@ -327,7 +327,7 @@ impl Store<'_, '_, '_> {
     /// Writes the clock rows of a group in their own order. Returns the schema version for which that holds, or `None` if
     /// each row has to write its own.
     fn prepare_clocks(&mut self, sorted: &Sorted<'_>) -> Result<Option<i64>> {
-        let is_skipped = may_skip_pass(&self.apply.job) && sorted.is_clock_order;
+        let is_skipped = may_skip_pass(self.apply.job) && sorted.is_clock_order;
         let schema = sorted.schema.filter(|_| !is_skipped);
         let Some(schema) = schema else { return Ok(None) };
         let cut: Cut<'_, Vec<i64>> = &|hand_out| sorted.cut_numbers(hand_out);
