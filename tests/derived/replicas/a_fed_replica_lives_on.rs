@@ -117,7 +117,8 @@ fn it_may_derive_for_itself_from_then_on() {
         assert_eq!(fed.job.run().rows_written, 1);
         fed.assert_derived("id = 60");
         fed.job.close();
-        assert_eq!(objects(&fed.client, "\\_dotfill\\_%\\_1").len(), 0);
+        let kept: &[&str] = if crsqlite { &["_dotfill_valued_1"] } else { &[] };
+        assert_eq!(objects(&fed.client, "\\_dotfill\\_%\\_1"), kept);
     });
 }
 
@@ -131,7 +132,7 @@ fn it_is_closed_without_deriving_and_then_forgotten() {
         fed.job.close();
         assert_eq!(fed.status().phase, Phase::Closed);
         fed.assert_derived("0");
-        assert_eq!(objects(&fed.client, "\\_dotfill\\_1\\_%").len(), if crsqlite { 4 } else { 0 });
+        assert_eq!(objects(&fed.client, "\\_dotfill\\_1\\_%").len(), if crsqlite { 5 } else { 0 });
         engine::forget(&fed.job.db, "m").unwrap();
         assert_eq!(objects(&fed.client, "\\_dotfill\\_%").len(), 0);
         fed.assert_derived("0");

@@ -243,7 +243,7 @@ fn the_rollback_of_a_purge_restores_objects_with_their_sets() {
 }
 
 #[test]
-fn a_cut_over_that_deletes_objects_warns_of_their_sets() {
+fn a_file_that_deletes_objects_and_drops_a_column_ends_their_sets() {
     let (db, job) = compacted(&format!("{PROJECTS}; {ROWS}"), &tags("reject"));
     close(&job).unwrap();
     let file = db.folder().join("trim.sql");
@@ -252,6 +252,12 @@ fn a_cut_over_that_deletes_objects_warns_of_their_sets() {
         "DELETE FROM projects WHERE id > 'P2'; ALTER TABLE projects DROP COLUMN name;",
     )
     .unwrap();
-    let output = dotfill(&["run", file.to_str().unwrap(), "--db", db.db()]).expect_code(0);
-    assert!(output.stderr.contains("a cut-over does not end the sets"), "{}", output.stderr);
+    let shown = |objects: &str| {
+        db.texts(&format!("SELECT element FROM project_tags_visible WHERE {objects} ORDER BY 1"))
+    };
+    let kept = shown("id <= 'P2'");
+    assert!(!kept.is_empty() && !shown("id = 'P3'").is_empty());
+    dotfill(&["run", file.to_str().unwrap(), "--db", db.db(), "--max-lock", "60s"]).expect_code(0);
+    db.execute_batch("INSERT INTO projects (id) VALUES ('P3')").unwrap();
+    assert_eq!(shown("true"), kept);
 }
