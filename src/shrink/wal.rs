@@ -59,9 +59,8 @@ impl WalGuard {
             // The second copy takes what was written during the first.
             Ok((0..2).try_for_each(|_| checkpoint(&conn, "PASSIVE").map(drop))?)
         };
-        if let Err(error) = copy() {
-            log::debug!("the application must checkpoint by itself: {error}");
-        }
+        // If that fails, the application's own checkpoints restart the WAL.
+        drop(copy());
         self.bytes_max = wal_bytes(&self.db);
     }
 }
