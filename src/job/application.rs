@@ -118,8 +118,8 @@ impl<'c> Application<'c> {
         let mut found = Vec::new();
         for (index, cause) in differing(values, schema, written)? {
             let Some(mut mismatch) = self.warn_of(&index, &cause)? else { continue };
-            if let Cause::Computation(_) | Cause::Default(_) = cause {
-                let may_refuse = !self.restores || matches!(cause, Cause::Default(_));
+            if let Cause::Computation(_) | Cause::Default(_) | Cause::Reading(..) = cause {
+                let may_refuse = !self.restores || !matches!(cause, Cause::Computation(_));
                 mismatch =
                     self.judge_by_version(&mismatch.problem, harm, &mismatch.remedy, may_refuse);
             } else {
@@ -159,6 +159,11 @@ impl<'c> Application<'c> {
     /// The version to judge by.
     pub(crate) fn assumed_version(&self) -> SqliteVersion {
         self.version.unwrap_or(ASSUMED)
+    }
+
+    /// The version like which a SQL file computes.
+    pub(crate) fn imitated_version(&self) -> SqliteVersion {
+        application::imitated(self.version)
     }
 
     pub(crate) fn mismatch(&self, problem: &str, harm: &str, remedy: &str) -> Mismatch {
@@ -202,6 +207,13 @@ fn describe(subject: &str, cause: &Cause) -> (String, &'static str) {
             "give a new column a plain default of its own type, such as '0' for text; for an existing one, have the \
              application store the value first, by setting the column to itself in every row",
         ),
+        Cause::Reading(function, reading) => {
+            let (what, remedy) = reading.describe();
+            let problem = format!(
+                "{subject} uses {function} with {what}, which dotfill's SQLite {own} reads differently from older versions"
+            );
+            (problem, remedy)
+        }
         Cause::MatchedBlob(what) => (
             format!(
                 "{subject} uses {what}. dotfill's SQLite reads a BLOB there as text, but it never matches in builds with \

@@ -47,7 +47,7 @@ impl LetterCase {
             let table = Table::read_to_index(conn, &object.table)?;
             let index = Index::read(conn, &table.name, object)?;
             let key: Vec<String> = table.scan.terms.iter().map(|term| term.sql.clone()).collect();
-            let names = folding.names.iter().map(|name| name.trim_matches('"'));
+            let names = folding.names().map(|name| name.trim_matches('"'));
             for column in names.filter_map(|name| table.column(name)) {
                 let rows = folding.find_rows(conn, (&table.name, &column.name), &key, ROWS_MAX)?;
                 let mut misses = 0;

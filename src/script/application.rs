@@ -62,7 +62,7 @@ pub(super) fn check(
         steps.iter().map(|step| step.statement.text.as_str()).collect(),
         schema.clone(),
     )
-    .using_replaced(options.functions.replaced_functions());
+    .for_sql_file(application.imitated_version(), options.functions.replaced_functions());
     let mut found: Vec<(usize, Mismatch)> = Vec::new();
     for (definition, mismatch) in application.unreadable(before, &after)? {
         found.push((author(steps, definition), mismatch));

@@ -86,6 +86,7 @@ mod shim;
 mod sqlite_confirms_each_cut_over;
 mod sqlite_judges_every_index;
 mod statements_end_as_in_one_go;
+mod text_that_versions_read_differently_is_imitated_or_noticed;
 mod the_application_wins;
 mod the_applications_sqlite_is_respected;
 mod the_way_back_is_checked;

@@ -7,6 +7,7 @@
 //! first [`PROBED_ROWS`] rows decide. What [`super::values`] finds depends on all rows.
 
 use super::definition::{Column, built_in_functions, is_in, word};
+use super::readings::Reading;
 use super::values::Values;
 use super::{Definition, SqliteVersion};
 use crate::db::effects::TableWrites;
@@ -40,6 +41,8 @@ pub(crate) enum Cause {
     Computation(String),
     Default(String),
     MatchedBlob(String),
+    /// A function that gets a value which older versions read differently.
+    Reading(String, Reading),
     /// A function that gets letters beyond ASCII.
     Letters(String),
     /// A function that an extension replaces in the application only.
@@ -146,11 +149,21 @@ impl<'t> Table<'t> {
         let computed = columns
             .iter()
             .filter_map(|column| column.generated().filter(|(_, is_stored)| !is_stored));
-        let evaluated = terms.iter().copied().chain([filter]).chain(computed.map(|(sql, _)| sql));
+        // A part of the filter means something else outside it.
+        let is_outside = |term: &&[Token]| term.first().is_none_or(|it| !filter.contains(it));
+        let evaluated = terms
+            .iter()
+            .copied()
+            .filter(is_outside)
+            .chain([filter])
+            .chain(computed.map(|(sql, _)| sql));
         let mut letters = None;
         for expression in evaluated {
             if let Some(blob) = self.values.find_matched_blob(expression, self.name)? {
                 return Ok(Some(Cause::MatchedBlob(blob)));
+            }
+            if let Some((function, what)) = self.values.find_reading(expression, self.name, true)? {
+                return Ok(Some(Cause::Reading(function, what)));
             }
             if let Some(name) = self.find_lacking_function(expression) {
                 return Ok(Some(Cause::Replaced(format!("{name}()"))));

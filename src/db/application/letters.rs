@@ -17,8 +17,7 @@ const WHAT: &str = "look for letters beyond ASCII";
 pub(crate) struct Folding<'s> {
     /// `lower`, `upper` or `like`.
     pub function: &'static str,
-    /// The words and quoted names in its operands.
-    pub names: Vec<&'s str>,
+    operands: Vec<&'s [Token]>,
 }
 
 impl<'s> Folding<'s> {
@@ -26,19 +25,23 @@ impl<'s> Folding<'s> {
         let mut found = Vec::new();
         for at in (0..sql.len()).filter(|at| word(sql, at + 1) == "(") {
             let function = ["lower", "upper"].into_iter().find(|name| *name == word(sql, at));
-            found.extend(function.map(|function| Self {
-                function,
-                names: list_names(take_after(sql, at + 1, "")).collect(),
-            }));
+            found.extend(
+                function
+                    .map(|function| Self { function, operands: vec![take_after(sql, at + 1, "")] }),
+            );
         }
         for matching in list_matchings(sql).filter(|one| one.operator == "LIKE") {
-            let names = matching.operands.into_iter().flat_map(list_names).collect();
-            let like = Self { function: "like", names };
+            let like = Self { function: "like", operands: matching.operands.to_vec() };
             if matching.pattern.is_none_or(|pattern| like.converts(&pattern)) {
                 found.push(like);
             }
         }
         found
+    }
+
+    /// The words and quoted names in its operands.
+    pub fn names(&self) -> impl Iterator<Item = &'s str> {
+        self.operands.iter().copied().flat_map(list_names)
     }
 
     /// Whether ICU would convert a letter of `text` that we leave as it is.
@@ -89,41 +92,23 @@ impl Values<'_> {
         let table = as_token(table);
         let names: Names<'_> = list_names(sql).chain([table.as_str()]).collect();
         for folding in foldings {
-            let Folding { function, names: operands } = &folding;
-            let key = format!("{function} {operands:?} {names:?}");
-            if self.search_once(&key, || self.gives_letter(&folding, names.clone()))? {
-                let is_like = *function == "like";
-                return Ok(Some(if is_like { "LIKE".to_owned() } else { format!("{function}()") }));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Whether a column has such a letter from which an operand may take its value.
-    fn gives_letter<'n>(
-        &'n self,
-        folding: &Folding<'n>,
-        names: Names<'n>,
-    ) -> Result<bool, DbError> {
-        let related = self.origins().find_related(names);
-        let tables = self.find_tables(&related)?;
-        let (mut pending, mut seen) = (folding.names.clone(), Names::new());
-        while let Some(name) = pending.pop() {
-            if !seen.insert(name) {
-                continue;
-            }
-            pending.extend(
-                self.origins().find_assigned(name, &related).into_iter().flat_map(list_names),
-            );
-            for table in &tables {
-                let Some(column) = self.find_column(table, name)? else { continue };
-                let search =
-                    || Ok(!folding.find_rows(self.live, (table, &column), &[], 1)?.is_empty());
-                if self.search_once(&format!("{}\0{table}\0{column}", folding.function), search)? {
-                    return Ok(true);
+            let function = folding.function;
+            let search = |(table, column): (&str, &str), _: &[&[Token]]| {
+                self.search_once(&format!("{function}\0{table}\0{column}"), || {
+                    Ok(!folding.find_rows(self.live, (table, column), &[], 1)?.is_empty())
+                })
+            };
+            for operand in &folding.operands {
+                if self.search_sources(function, operand, &names, search)? {
+                    let is_like = function == "like";
+                    return Ok(Some(if is_like {
+                        "LIKE".to_owned()
+                    } else {
+                        format!("{function}()")
+                    }));
                 }
             }
         }
-        Ok(false)
+        Ok(None)
     }
 }

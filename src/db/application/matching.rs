@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::functions::Context;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ffi, params_from_iter};
 
 use super::Definition;
-use super::settings::{real_digits, set_real_digits};
+use super::settings::{OWN_FUNCTION, real_digits, set_real_digits};
 use super::values::list_matched_patterns;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
@@ -21,9 +21,6 @@ use crate::db::{self, DbError, Doing, Sql};
 const WHAT: &str = "guard the indexes with LIKE or GLOB";
 /// The built-in functions fail for a longer pattern.
 const PATTERN_BYTES_MAX: usize = 50_000;
-
-/// The flag by which `pragma_function_list` tells these functions from those of an extension.
-pub(crate) const GUARD_FLAG: FunctionFlags = FunctionFlags::SQLITE_SUBTYPE;
 
 /// What follows the description of a write that gives such an index a BLOB.
 pub(crate) const MATCHED_BLOB: &str = "a BLOB, which never matches in builds with LIKE_DOESNT_MATCH_BLOBS, so the \
@@ -111,12 +108,8 @@ impl MatchGuard {
             }
             Ok(matches)
         };
-        let flags = FunctionFlags::SQLITE_UTF8
-            | FunctionFlags::SQLITE_DETERMINISTIC
-            | FunctionFlags::SQLITE_INNOCUOUS
-            | GUARD_FLAG;
         let count = if arguments == 2 { 2 } else { 3 };
-        conn.create_scalar_function(function, count, flags, call).doing(WHAT)
+        conn.create_scalar_function(function, count, OWN_FUNCTION, call).doing(WHAT)
     }
 }
 

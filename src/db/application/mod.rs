@@ -2,7 +2,7 @@
 //!
 //! This module finds its version, makes our connections behave like it where `SQLite` allows, and
 //! lists what a migration would store that it cannot read ([`syntax`]) or computes differently
-//! ([`entries`], [`values`], [`letters`]). [`crate::job::application`] decides what is refused.
+//! ([`entries`], [`values`], [`letters`], [`readings`]). [`crate::job::application`] decides what is refused.
 //!
 //! # The version
 //! `SQLite` writes its version into bytes 96 to 99 of the header whenever it writes the first page, so
@@ -15,12 +15,14 @@
 //! therefore also has the digits of a REAL as text. They do not change while a derived change
 //! exists, and are those of our own `SQLite` on cr-sqlite and for the changes of earlier releases.
 
+pub(crate) mod characters;
 mod definition;
 pub(crate) mod entries;
 pub(crate) mod letters;
 pub(crate) mod matching;
 mod origins;
 pub(crate) mod quoted_text;
+pub(crate) mod readings;
 pub(crate) mod settings;
 pub(crate) mod syntax;
 pub(crate) mod values;

@@ -4,9 +4,18 @@
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
 
+use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, ffi};
 
 use crate::db::{DbError, Doing};
+
+/// The flag by which `pragma_function_list` tells our replacement of a built-in function from that of an extension.
+pub(crate) const OWN_FLAG: FunctionFlags = FunctionFlags::SQLITE_SUBTYPE;
+/// All flags of such a replacement.
+pub(super) const OWN_FUNCTION: FunctionFlags = FunctionFlags::SQLITE_UTF8
+    .union(FunctionFlags::SQLITE_DETERMINISTIC)
+    .union(FunctionFlags::SQLITE_INNOCUOUS)
+    .union(OWN_FLAG);
 
 /// A choice that lasts for the life of a connection. [`crate::db::fire_triggers`] respects the first two.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +27,8 @@ pub(crate) enum Choice {
     /// An extension has replaced that collation: see [`crate::db::collations`].
     ReplaceNoCase,
     ReplaceRTrim,
+    /// It has the functions of [`super::characters`].
+    CountLikeOlder,
 }
 
 impl Choice {
@@ -27,6 +38,7 @@ impl Choice {
             Self::ReadQuotedText => c"dotfill.read_quoted_text",
             Self::ReplaceNoCase => c"dotfill.replace_nocase",
             Self::ReplaceRTrim => c"dotfill.replace_rtrim",
+            Self::CountLikeOlder => c"dotfill.count_like_older",
         }
     }
 
@@ -69,7 +81,7 @@ pub(crate) fn real_digits(conn: &Connection) -> Result<u8, DbError> {
     Ok(u8::try_from(digits).unwrap_or(u8::MAX))
 }
 
-fn checked(code: c_int) -> Result<(), DbError> {
+pub(super) fn checked(code: c_int) -> Result<(), DbError> {
     let failure = || Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
     if code == ffi::SQLITE_OK { Ok(()) } else { failure().doing("configure the connection") }
 }

@@ -22,7 +22,7 @@ use crate::db::{Affinity, DbError, Sql, Table};
 const WHAT: &str = "look for values that the application's SQLite treats differently";
 
 /// Tokens that end an operand of `LIKE`.
-const OPERAND_ENDS: &str = ", ; = != and or not is in between like glob escape when then else as select distinct \
+pub(super) const OPERAND_ENDS: &str = ", ; = != and or not is in between like glob escape when then else as select distinct \
     from where on having by set returning order group limit union except intersect join asc desc begin";
 /// Functions that never return a BLOB.
 const NEVER_BLOB: &str = "char concat concat_ws count date datetime format group_concat hex instr json json_extract \
@@ -32,6 +32,8 @@ const NEVER_BLOB: &str = "char concat concat_ws count date datetime format group
 pub(crate) struct Values<'v> {
     pub(super) live: &'v Connection,
     pub(super) application: SqliteVersion,
+    /// The version whose `length()` and `substr()` the migration has.
+    pub(super) imitated: SqliteVersion,
     /// The built-in functions that the user's extensions replace, and whether the migration runs without those.
     pub(super) replaced: &'v [String],
     pub(super) lacks_extensions: bool,
@@ -53,6 +55,7 @@ impl<'v> Values<'v> {
         Self {
             live,
             application,
+            imitated: SqliteVersion::own(),
             replaced: &[],
             lacks_extensions: false,
             statements,
@@ -62,9 +65,9 @@ impl<'v> Values<'v> {
         }
     }
 
-    /// The same for a migration that runs with extensions which replace these functions.
-    pub fn using_replaced(self, replaced: &'v [String]) -> Self {
-        Self { replaced, ..self }
+    /// The same for a SQL file, which computes like the version `imitated`, and runs with extensions that replace these functions.
+    pub fn for_sql_file(self, imitated: SqliteVersion, replaced: &'v [String]) -> Self {
+        Self { imitated, replaced, ..self }
     }
 
     /// The same if only the application has those extensions.
@@ -72,7 +75,7 @@ impl<'v> Values<'v> {
         Self { replaced, lacks_extensions: true, ..self }
     }
 
-    pub(super) fn origins(&self) -> &Origins {
+    fn origins(&self) -> &Origins {
         self.origins.get_or_init(|| Origins::new(self.statements.iter().copied(), &self.schema))
     }
 
@@ -196,15 +199,47 @@ impl<'v> Values<'v> {
         }
     }
 
+    /// Whether `search` succeeds for a stored column from which `expression` may take a value. It gets the table, the column, and
+    /// the expressions that the value passes. `names` has the tables in reach, and `key` tells one kind of search from another.
+    pub(super) fn search_sources(
+        &self,
+        key: &str,
+        expression: &[Token],
+        names: &Names<'_>,
+        search: impl Fn((&str, &str), &[&[Token]]) -> Result<bool, DbError>,
+    ) -> Result<bool, DbError> {
+        // Statements that differ only in their literals share the search.
+        let key = format!("{key} {:?} {names:?}", list_names(expression).collect::<Vec<_>>());
+        self.search_once(&key, || {
+            let related = self.origins().find_related(names.clone());
+            let tables = self.find_tables(&related)?;
+            let (mut pending, mut seen) = (vec![vec![expression]], Names::new());
+            while let Some(passed) = pending.pop() {
+                for name in list_names(passed[passed.len() - 1]).filter(|name| seen.insert(*name)) {
+                    let assigned = self.origins().find_assigned(name, &related).into_iter();
+                    pending.extend(assigned.map(|value| [&passed[..], &[value]].concat()));
+                    for table in &tables {
+                        if let Some(column) = self.find_column(table, name)?
+                            && search((table, &column), &passed)?
+                        {
+                            return Ok(true);
+                        }
+                    }
+                }
+            }
+            Ok(false)
+        })
+    }
+
     /// The stored tables among these tokens.
-    pub(super) fn find_tables(&self, names: &Names<'_>) -> Result<Vec<String>, DbError> {
+    fn find_tables(&self, names: &Names<'_>) -> Result<Vec<String>, DbError> {
         let mut tables = Objects::tables(self.live).stored().names()?;
         tables.retain(|table| names.contains(as_token(table).as_str()));
         Ok(tables)
     }
 
     /// The stored column of `table` that `token` names.
-    pub(super) fn find_column(&self, table: &str, token: &str) -> Result<Option<String>, DbError> {
+    fn find_column(&self, table: &str, token: &str) -> Result<Option<String>, DbError> {
         let sql = "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden <> 2";
         let columns: Vec<String> = self.live.all(WHAT, sql, [table], |row| row.get(0))?;
         Ok(columns.into_iter().find(|column| as_token(column) == token))

@@ -6,8 +6,8 @@ use rusqlite::{Connection, Params, params_from_iter};
 use super::entry::{self, Encoding, Form};
 use super::layout::Layout;
 use super::{BlobGuard, NewIndex};
-use crate::db::application::matching::GUARD_FLAG;
-use crate::db::application::settings::{real_digits, set_real_digits};
+use crate::db::application::characters::count_like_older;
+use crate::db::application::settings::{Choice, OWN_FLAG, real_digits, set_real_digits};
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::record::{self, RecordReader};
 use crate::db::replace::{over_stand_ins, stand_in};
@@ -45,6 +45,8 @@ pub(super) struct Definition {
     row_key: Vec<usize>,
     /// The digits of a REAL as text on the job's connection, which are those of the application.
     real_digits: u8,
+    /// Whether that connection has the `length()` and `substr()` of older versions.
+    counts_like_older: bool,
     /// A build sets it.
     pub guard: Option<BlobGuard>,
 }
@@ -133,6 +135,7 @@ impl Definition {
             filter,
             row_key,
             real_digits: real_digits(conn)?,
+            counts_like_older: Choice::CountLikeOlder.is_made(conn),
             guard: None,
         }))
     }
@@ -141,6 +144,9 @@ impl Definition {
     pub fn equip(&self, conn: &Connection) -> Result<(), DbError> {
         if conn.prepare_cached("SELECT ceil(0)").is_err() {
             db::math::register(conn)?;
+        }
+        if self.counts_like_older {
+            count_like_older(conn)?;
         }
         set_real_digits(conn, self.real_digits)
     }
@@ -423,9 +429,9 @@ fn calls_replaced_function<'t>(
     mut parts: impl Iterator<Item = &'t [Token]>,
 ) -> Result<bool, DbError> {
     let sql = "SELECT name FROM pragma_function_list WHERE name NOT GLOB 'current_*' \
-               AND NOT (name IN ('like', 'glob') AND flags & ?1) \
+               AND NOT (name IN ('like', 'glob', 'length', 'substr', 'substring') AND flags & ?1) \
                GROUP BY name HAVING min(builtin) < max(builtin) UNION SELECT 'log'";
-    let replaced: Vec<String> = conn.all(WHAT, sql, [GUARD_FLAG.bits()], |row| row.get(0))?;
+    let replaced: Vec<String> = conn.all(WHAT, sql, [OWN_FLAG.bits()], |row| row.get(0))?;
     let is_call = |pair: &[Token]| {
         replaced.contains(&pair[0].0)
             && (pair[1].0 == "(" || matches!(&*pair[0].0, "like" | "glob"))

@@ -1,4 +1,4 @@
-//! Warns of statements whose result depends on how the application's `SQLite` was built, or on how it reads a default.
+//! Warns of statements whose result depends on how the application's `SQLite` was built, or on how it reads a stored value.
 
 use std::collections::HashSet;
 
@@ -29,7 +29,9 @@ pub(super) fn find_differing(
         for (title, table, sql) in &texts {
             let blob = values.find_matched_blob(sql, table)?.map(Cause::MatchedBlob);
             let letters = values.find_folded_letter(sql, table)?.map(Cause::Letters);
-            for cause in blob.iter().chain(&letters) {
+            let reading = values.find_reading(sql, table, false)?;
+            let reading = reading.map(|(function, what)| Cause::Reading(function, what));
+            for cause in blob.iter().chain(&letters).chain(&reading) {
                 match application.warn_of(title, cause)? {
                     Some(own) if table.is_empty() => found.push((at, own)),
                     of_definition => warnings.extend(of_definition),

@@ -27,7 +27,7 @@ pub(super) fn check(runner: &mut Runner<'_, '_>) -> Result<()> {
     let application = Application::of(conn, options)?.restoring();
     let values =
         Values::new(conn, application.assumed_version(), Vec::new(), schema.iter().collect())
-            .using_replaced(options.functions.replaced_functions());
+            .for_sql_file(application.imitated_version(), options.functions.replaced_functions());
     for Definition { name, table, sql, .. } in &indexes {
         let built =
             Written { table: table.clone(), index: Some(name.clone()), ..Written::default() };

@@ -7,8 +7,8 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Error};
 
-use crate::db::application::quoted_text;
 use crate::db::application::settings::{Choice, set_real_digits};
+use crate::db::application::{characters, quoted_text};
 use crate::db::quote::list;
 use crate::db::{self, Datum, DbError, Doing, SqliteVersion};
 use crate::function::Functions;
@@ -39,6 +39,9 @@ impl Equipment {
         db::math::register(conn)?;
         db::series::register(conn)?;
         db::math::imitate(conn, sqlite)?;
+        if sqlite < characters::SINCE {
+            characters::count_like_older(conn)?;
+        }
         set_real_digits(conn, sqlite.real_digits())?;
         if self.skips_triggers {
             Choice::SkipTriggers.make(conn)?;

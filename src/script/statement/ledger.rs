@@ -588,7 +588,8 @@ impl Ledger {
     /// A digest of the whole undo log, and its size in bytes.
     pub fn summarise_log(&self, conn: &Connection) -> Result<(String, u64), DbError> {
         let (mut hasher, mut bytes) = (blake3::Hasher::new(), 0);
-        let sql = format!("SELECT hash, length(data) FROM {} ORDER BY id", self.table("undo"));
+        let sql =
+            format!("SELECT hash, octet_length(data) FROM {} ORDER BY id", self.table("undo"));
         db::each_row(conn, ("read the undo log", &sql), [], &mut |row| {
             hasher.update(row.get_ref(0)?.as_bytes().unwrap_or_default());
             bytes += row.get::<_, Option<u64>>(1)?.unwrap_or_default();

@@ -72,7 +72,7 @@ impl Ledger {
         let sql = format!(
             "SELECT NOT EXISTS (SELECT 1 FROM {left} LIMIT 1 OFFSET {ROWS_MAX}) \
              AND NOT EXISTS (SELECT 1 FROM {undo} LIMIT 1 OFFSET {ROWS_MAX}) \
-             AND (SELECT total(length(data)) FROM {undo}) <= {BYTES_MAX}"
+             AND (SELECT total(octet_length(data)) FROM {undo}) <= {BYTES_MAX}"
         );
         conn.value(WHAT, &sql, [])
     }

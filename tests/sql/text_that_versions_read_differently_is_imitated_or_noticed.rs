@@ -1,0 +1,125 @@
+//! The oracle is the `sqlite3` shell on the `PATH`, which is older than 3.42.
+
+use crate::program::Program;
+
+/// Every text of up to four of these bytes, as `a` of table `t`: ASCII, zero, first bytes and continuation bytes.
+const ALL_TEXTS: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, a, found, old);
+    WITH RECURSIVE byte(b) AS (VALUES (x'61'), (x'00'), (x'c3'), (x'e2'), (x'a7'), (x'80')),
+    text(a, n) AS (SELECT '', 0 UNION ALL SELECT a || b, n + 1 FROM text, byte WHERE n < 4)
+    INSERT INTO t (a) SELECT a FROM text;
+    INSERT INTO t (a) VALUES (NULL), (-12), (1.5), (0.1 + 0.2), (x''), (x'00a7a3'), (zeroblob(3));";
+
+#[test]
+fn a_sql_file_counts_characters_as_the_application_does() {
+    let mut parts = vec!["length(a)".to_owned(), "length(lower(a))".to_owned()];
+    for start in ["-9", "-2", "-1", "0", "1", "2", "9", "NULL", "'2'", "1.9"] {
+        parts.push(format!("substring(a, {start})"));
+        parts.extend(["-9", "-1", "0", "2", "NULL"].map(|n| format!("substr(a, {start}, {n})")));
+    }
+    let shown = parts.iter().map(|part| format!("typeof({part}) || hex({part})"));
+    let value = shown.collect::<Vec<_>>().join(" || ");
+    for flag in ["--in-place", "--atomic"] {
+        let program = Program::new(ALL_TEXTS);
+        program.write("m.sql", &format!("UPDATE t SET found = {value}"));
+        let ended = program.ends(0, &format!("run m.sql {flag}"));
+        assert!(!ended.text.contains("UTF-8"), "{ended:?}");
+        let counts = format!("SELECT count(*), sum(found IS NOT {value}) FROM t");
+        assert_eq!(program.ask(&counts), "1562|0", "{flag}");
+    }
+}
+
+#[test]
+fn an_index_over_malformed_text_is_sound() {
+    let index = "CREATE INDEX i ON t (length(a), substr(a, 2, 1));";
+    for (before, sql, flag) in [
+        ("", index, "--in-place"),
+        ("", index, "--online-indexes"),
+        (index, "UPDATE t SET a = 'x' || a", "--in-place"),
+        (index, "UPDATE t SET a = 'x' || a", "--atomic --prove"),
+        (index, "DELETE FROM t WHERE length(a) = 3", "--in-place"),
+        (index, "ALTER TABLE t DROP old", "--reversible"),
+    ] {
+        let program =
+            Program::new(&format!("{ALL_TEXTS} DELETE FROM t WHERE typeof(a) = 'real'; {before}"));
+        program.write("m.sql", sql);
+        for command in [&format!("run m.sql {flag}"), "rollback m.sql"] {
+            program.ends(0, command);
+            assert_eq!(program.ask("PRAGMA integrity_check"), "ok", "{sql} {command}");
+        }
+    }
+}
+
+#[test]
+fn a_toml_file_refuses_an_index_that_counts_stray_bytes() {
+    let toml = "id = 'm'\n[[change]]\nkind = 'index'\ntable = 't'\nname = 'i'\ncolumns = ['id']\nwhere = 'length(a) > 2'";
+    for (value, code) in
+        [("CAST(x'36a7a3' AS TEXT)", 2), ("x'36a7a3'", 0), ("CAST(x'e936a7' AS TEXT)", 0)]
+    {
+        let program = with_value("", value);
+        program.write("m.toml", toml);
+        assert_eq!(program.ends(code, "run m.toml").text.contains("UTF-8"), code == 2);
+        assert_eq!(program.ask("PRAGMA integrity_check"), "ok");
+    }
+}
+
+fn with_value(pragma: &str, value: &str) -> Program {
+    Program::new(&format!(
+        "{pragma} CREATE TABLE t (id INTEGER PRIMARY KEY, a, found); INSERT INTO t (a) VALUES ('1'), ({value})"
+    ))
+}
+
+#[test]
+fn a_value_that_versions_read_differently_is_noticed_and_no_other() {
+    let utf16 = "PRAGMA encoding = 'UTF-16le';";
+    for (pragma, expression, disputed, plain) in [
+        ("", "unicode(a)", "char(65535)", "char(65533)"),
+        ("", "a LIKE '\u{fffd}'", "char(65534)", "'b'"),
+        (utf16, "trim(a)", "CAST(x'ffff' AS TEXT)", "char(233)"),
+        ("", "a ->> 'k'", r#"'{"k":"a\u0000b"}'"#, r#"'{"k":"a\\u0000b"}'"#),
+        ("", "json_extract(a, '$.k')", r#"'{"\u006b":1}'"#, r#"'{"k":"\u006b","\u00e9":1}'"#),
+        ("", "NOT json_valid(a)", "NULL", "'{'"),
+    ] {
+        let index = format!("CREATE INDEX i ON t ({expression})");
+        let update = format!("UPDATE t SET found = {expression}");
+        let program = with_value(pragma, disputed);
+        program.write("m.sql", &index);
+        program.refuses("plan", "m.sql", &["index \"i\"", "reads differently"]);
+        program.write("m.sql", &update);
+        program.ends(0, "run m.sql").says(&["WARN", "reads differently"]);
+        let is_different = format!("SELECT sum(found IS NOT ({expression})) FROM t");
+        assert_eq!(program.ask(&is_different), "1", "premise: {expression}");
+
+        let program = with_value(pragma, plain);
+        program.write("m.sql", &format!("{update}; {index}"));
+        assert!(!program.ends(0, "run m.sql").text.contains("reads differently"), "{expression}");
+        assert_eq!(program.ask(&format!("PRAGMA integrity_check; {is_different}")), "ok\n0");
+    }
+}
+
+#[test]
+fn json_that_the_application_cannot_read_gets_no_index() {
+    let program = with_value("", r#"'{"k":NaN}'"#);
+    program.ask("INSERT INTO t (a) VALUES (NULL)");
+    program.write("m.sql", "CREATE INDEX i ON t (a ->> 'k')");
+    program.refuses("plan", "m.sql", &["JSON5"]);
+    program.ends(0, "plan m.sql --sqlite-version 3.42");
+    program.write(
+        "m.sql",
+        "CREATE INDEX i ON t (iif(json_valid(a), a ->> 'k', 0)) WHERE id > 0 AND json_valid(a)",
+    );
+    program.ends(0, "run m.sql");
+    assert_eq!(program.ask("PRAGMA integrity_check; DELETE FROM t WHERE id"), "ok");
+}
+
+#[test]
+fn an_abbreviated_path_is_noticed_until_the_version_that_reads_it_alike() {
+    let program = with_value("", r#"'{"k":{"l":1}}'"#);
+    for (path, agreeing) in [("'k.l'", "3.45"), ("'0'", "3.47"), ("-1", "3.47")] {
+        program.write("m.sql", &format!("CREATE INDEX i ON t (a ->> {path})"));
+        program.refuses("plan", "m.sql", &["write the whole path"]);
+        program.ends(0, &format!("plan m.sql --sqlite-version {agreeing}"));
+    }
+    program.write("m.sql", "CREATE INDEX i ON t (a ->> '$.k.l', a -> 'k' ->> 0, a ->> '[0]')");
+    program.ends(0, "run m.sql");
+    assert_eq!(program.ask("PRAGMA integrity_check"), "ok");
+}
