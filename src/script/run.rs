@@ -453,6 +453,7 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
             ledger.create(conn, id)?;
             if let Some(rolled_back) = rolled_back {
                 ledger.inherit_kept(conn, &rolled_back)?;
+                rowids::vacate_inherited(conn, &ledger, &rolled_back)?;
                 end::remove_all(conn, &rolled_back)?;
             }
             state::event(

@@ -286,6 +286,23 @@ fn after_a_run_only_an_index_that_has_existed_all_the_time_keeps_the_rowids() {
 }
 
 #[test]
+fn a_value_that_a_rollback_has_kept_returns_to_no_other_row_after_a_vacuum() {
+    for (upkeep, wanted, is_kept) in [("VACUUM", "2,2,5", true), ("SELECT 1", "1,2,5", false)] {
+        let program = Program::new(
+            "CREATE TABLE t (a); INSERT INTO t VALUES (0), (1), (2), (5); DELETE FROM t WHERE a = 0",
+        );
+        program.write("m.sql", "UPDATE t SET a = a + 1");
+        program.ends(0, "run m.sql");
+        program.ask("UPDATE t SET a = 100 WHERE a = 2");
+        program.ends(0, "rollback m.sql").says(&["kept"]);
+        program.ask(&format!("UPDATE t SET a = 2 WHERE a = 100; {upkeep}"));
+        program.ends(0, "run m.sql");
+        assert_eq!(program.ends(0, "rollback m.sql").text.contains("t (2)"), is_kept, "{upkeep}");
+        assert_eq!(program.ask("SELECT group_concat(a) FROM t"), wanted, "{upkeep}");
+    }
+}
+
+#[test]
 fn the_index_of_a_table_without_a_key_also_keeps_the_rollback_of_a_folder() {
     let program = Program::new(&format!("{KEYLESS} CREATE INDEX i ON t (n)"));
     let db = program.path("a.db");

@@ -12,8 +12,9 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::Phase;
 use crate::script::cutover;
 use crate::script::runner::Runner;
-use crate::script::runner::log::block::{Shape, Tables};
+use crate::script::runner::log::block::{Block, Shape, Tables, vacant_key};
 use crate::script::runner::log::schema_undo::Inverse;
+use crate::script::statement::key::Key;
 use crate::script::statement::ledger::Ledger;
 
 /// The renumbered tables whose rows can be found again, because no undo record has their former rowids yet.
@@ -108,6 +109,38 @@ pub(super) fn was_renumbered(
     let has_index = ledger.keeps_rowids(conn, &table.name)?
         || Inverse::all(conn, ledger)?.iter().any(is_of_file);
     ledger.were_rowids_renumbered(conn, has_index)
+}
+
+/// Gives vacant keys to the entries that `ledger` has just inherited from the `earlier` run, if their rows were renumbered in
+/// between. The witness of the new run cannot show that. The old values stay in the log, and return to no other row.
+pub(crate) fn vacate_inherited(
+    conn: &Connection,
+    ledger: &Ledger,
+    earlier: &Ledger,
+) -> Result<(), DbError> {
+    let mut tables = Tables::default();
+    for id in 1..=ledger.last_record(conn)? {
+        let block = ledger.record(conn, id)?.and_then(|record| Block::decode(&record.data?));
+        let Some(mut block) = block else { continue };
+        let mut are_stale = Vec::new();
+        for shape in &block.shapes {
+            let table = tables.fitting(conn, shape)?;
+            are_stale
+                .push(table.map_or(Ok(false), |it| was_renumbered(conn, earlier, shape, &it))?);
+        }
+        if !are_stale.contains(&true) {
+            continue;
+        }
+        for entry in block.entries.iter_mut().filter(|entry| are_stale[entry.shape]) {
+            for key in std::iter::once(&mut entry.key).chain(&mut entry.former_key) {
+                if let Key::Integer(rowid) = *key {
+                    *key = vacant_key(rowid);
+                }
+            }
+        }
+        ledger.replace_record(conn, id, &block.encode(true)?)?;
+    }
+    Ok(())
 }
 
 /// Forgets a `VACUUM` that has renumbered no table which the file has written or tracks.

@@ -96,10 +96,14 @@ impl Ledger {
                 let (Ok(inverse), Some(rename)) = (inverse, &rename) else { continue };
                 serde_json::to_vec(&inverse.renamed(rename)).unwrap_or_default()
             };
-            let sql = format!("UPDATE {log} SET hash = ?2, data = ?3 WHERE id = ?1");
-            conn.run(WHAT, &sql, (id, blake3::hash(&adapted).as_bytes(), &adapted))?;
+            self.replace_record(conn, id, &adapted)?;
         }
         Ok(())
+    }
+
+    pub fn replace_record(&self, conn: &Connection, id: i64, data: &[u8]) -> Result<(), DbError> {
+        let sql = format!("UPDATE {} SET hash = ?2, data = ?3 WHERE id = ?1", self.table("undo"));
+        conn.run(WHAT, &sql, (id, blake3::hash(data).as_bytes(), data)).map(drop)
     }
 }
 
