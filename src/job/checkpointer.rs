@@ -56,12 +56,14 @@ pub(crate) struct Checkpointer {
     /// The pages from which the WAL is so near `--wal-bytes-max` that a restart may hold the write lock.
     urgent_pages: AtomicU64,
     postponement: Mutex<Postponement>,
+    /// Whether the pages wait in the WAL until its restart, as long as no other process has the database open.
+    defers_copies: AtomicBool,
 }
 
 impl Checkpointer {
     pub fn new(db: &Path, readers: Arc<Readers>) -> Self {
         let (kick, kicked) = bounded(1);
-        let (conn, is_running, has_committed) = Default::default();
+        let (conn, is_running, has_committed, defers_copies) = Default::default();
         Self {
             db: db.to_owned(),
             readers,
@@ -70,6 +72,7 @@ impl Checkpointer {
             conn,
             is_running,
             has_committed,
+            defers_copies,
             urgent_pages: AtomicU64::new(u64::MAX),
             postponement: Mutex::default(),
         }
@@ -83,6 +86,11 @@ impl Checkpointer {
     pub fn postpone(&self, pages: u64) {
         let extra = pages.saturating_sub(NEIGHBOUR_PAGES.1);
         self.postponement.lock().extra = Some((extra, Instant::now() + POSTPONES));
+    }
+
+    /// Sets [`Self::defers_copies`], at most until the thread ends.
+    pub fn defer_copies(&self, defers: bool) {
+        self.defers_copies.store(defers, Relaxed);
     }
 
     /// [`NEIGHBOUR_PAGES`], or more while the restart is postponed.
@@ -111,6 +119,7 @@ impl Checkpointer {
         }
         let done = with_helper(|ended| self.run(ended), work);
         self.conn.lock().take().inspect(|conn| keep_checkpoint_lock(conn, false));
+        self.defer_copies(false);
         self.is_running.store(false, Release);
         done
     }
@@ -201,13 +210,21 @@ impl Checkpointer {
         *self.conn.lock() = Some(conn);
         let mut seen = Seen { tried: 0, read_since: None, is_held: false };
         loop {
-            let looked = self.conn.lock().as_ref().map(|conn| {
-                self.look(conn, &locks, &mut seen, is_asked)
-                    .inspect_err(|_| keep_checkpoint_lock(conn, false))
-            });
-            if looked.transpose()? == Some(true) {
-                // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
-                self.syncing(&locks, &mut seen, || db::sync_database(&self.db))?;
+            if self.defers_copies.load(Relaxed) && locks.neighbour().is_none() {
+                // A process that connects meanwhile would otherwise copy all of them at its first commit.
+                self.conn.lock().iter().for_each(|conn| keep_checkpoint_lock(conn, true));
+                if is_asked {
+                    db::sync_beside(&self.db, "-wal")?;
+                }
+            } else {
+                let looked = self.conn.lock().as_ref().map(|conn| {
+                    self.look(conn, &locks, &mut seen, is_asked)
+                        .inspect_err(|_| keep_checkpoint_lock(conn, false))
+                });
+                if looked.transpose()? == Some(true) {
+                    // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
+                    self.syncing(&locks, &mut seen, || db::sync_database(&self.db))?;
+                }
             }
             let Some(next) = wait() else { return Ok(()) };
             is_asked = next;

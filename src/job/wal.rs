@@ -37,6 +37,9 @@ const LAST_BATCH_BYTES: u64 = 1 << 20;
 const PLACED_SHARE: u64 = 3;
 const PLACING_PAGES_MAX: u64 = 4000;
 
+/// Random writes meet the same pages again within one WAL only if the database is at most so many times as large.
+const REPEATING_FACTOR: u64 = 8;
+
 /// The writer's side.
 pub(crate) struct Wal {
     path: PathBuf,
@@ -168,6 +171,13 @@ impl Wal {
     /// Takes about how many pages the next transaction will write, which lets the WAL restart later.
     pub(crate) fn expect_batch(&mut self, pages: u64) {
         self.next_pages = Some(pages);
+    }
+
+    /// Announces a transaction that writes random pages of a database with so many `pages`. A job that `is_alone` then copies
+    /// a page once for each WAL, and not after each transaction that has written it.
+    pub(crate) fn expect_random_pages(&self, pages: u64, is_alone: bool) {
+        let repeats = self.bytes(pages) / REPEATING_FACTOR <= self.restart_bytes();
+        self.checkpointer.defer_copies(is_alone && repeats);
     }
 
     /// As [`Self::expect_batch`], after a transaction that has placed so many finished `pages`.

@@ -135,11 +135,13 @@ impl<'s> Sweeper<'s> {
         self.install_capture(runner)?;
         self.work.guards_queries = guards::are_possible(runner, &self.work)?;
         let records: u64 = self.work.purge.statements.iter().map(|one| records_per_row(one)).sum();
+        let pages = runner.job.conn().setting("page_count")?;
         while self.queue.done < self.queue.total {
             self.prepare_verdicts(runner)?;
             let paced = runner.job.turn()?.max(self.work.floor.keys as u64);
             let paced = paced.min(runner.route.rows_max(runner.job, records));
             let pace = &runner.job.pace;
+            pace.wal.expect_random_pages(pages, !pace.has_company());
             let of_stage = pace.tuning().stage_percent.map_or(u64::MAX, |_| self.queue.total / 100);
             let wanted =
                 usize::try_from(paced.min(pace.budget().rows).min(of_stage)).unwrap_or(usize::MAX);
