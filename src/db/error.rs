@@ -121,6 +121,11 @@ impl DbError {
         matches!(self, Self::Busy { .. }) || self.is(is_busy)
     }
 
+    /// Whether a progress handler or a signal has ended a statement.
+    pub(crate) fn is_interrupted_statement(&self) -> bool {
+        self.is(|source| source.sqlite_error_code() == Some(ErrorCode::OperationInterrupted))
+    }
+
     /// Whether the file or the disk failed, and not what was asked of it: the message wants the
     /// name of the database, which its statements do not know.
     pub fn is_of_file(&self) -> bool {

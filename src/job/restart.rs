@@ -52,10 +52,8 @@ impl Job<'_> {
     /// Replaces the error of an interrupted statement by the reason for which the job stops.
     pub(crate) fn explain_interruption(&mut self, error: RunError) -> RunError {
         let is_interruption = match &error {
-            RunError::Db(DbError::Sql { source, .. }) => {
-                source.sqlite_error_code() == Some(rusqlite::ErrorCode::OperationInterrupted)
-            }
             RunError::Interrupted { .. } | RunError::Db(DbError::Interrupted { .. }) => true,
+            RunError::Db(error) => error.is_interrupted_statement(),
             _ => false,
         };
         self.pace.asked_to_stop().filter(|_| is_interruption).map_or(error, RunError::Stopped)

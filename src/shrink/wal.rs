@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::{POLL, ShrinkReport, in_snapshot};
 use crate::db::free_space::FreeSpace;
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, Doing};
 use crate::job::checkpointer::checkpoint;
 use crate::job::error::{Result, RunError};
 use crate::job::wal::affordable_bytes;
@@ -47,7 +47,7 @@ impl WalGuard {
         let must_end = may_end.then_some(move || guard.is_exceeded());
         conn.progress_handler(INSTRUCTIONS, must_end).doing("watch the WAL")?;
         match in_snapshot(&conn, work) {
-            Err(RunError::Db(DbError::Sql { .. })) if may_end && self.is_exceeded() => Ok(None),
+            Err(RunError::Db(error)) if may_end && error.is_interrupted_statement() => Ok(None),
             done => done.map(Some),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rusqlite::{Connection, ErrorCode, params_from_iter};
+use rusqlite::{Connection, params_from_iter};
 
 use super::advice::advise_indexes;
 use super::dependents::Dependent;
@@ -257,11 +257,7 @@ fn try_evaluating(conn: &Connection, batched: &Batched, limit: Duration) -> Resu
             false
         }
         // The functions have been called as often as a plan may.
-        (Err(DbError::Sql { source, .. }), _)
-            if source.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) =>
-        {
-            false
-        }
+        (Err(error), _) if error.is_interrupted_statement() => false,
         (done, _) => done?,
     };
     Ok(Tried { proposals, is_all, failure, evaluating: began.elapsed().as_secs_f64() })

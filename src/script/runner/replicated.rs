@@ -46,16 +46,9 @@ use crate::script::statement::ledger::Ledger;
 /// The fields of a change record besides its table, key, column and value: versions, site, sequence and time.
 pub(crate) const RECORD_BYTES: u64 = 56;
 
-/// The tables that a statement writes, itself or through triggers.
-fn written_tables(step: &Step) -> impl Iterator<Item = &str> {
-    let all = step.effects().into_iter();
-    let writes = all.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()));
-    writes.map(|(table, _)| table.as_str())
-}
-
 /// The first replicated table that a statement writes.
 pub(crate) fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'s str>, DbError> {
-    for table in written_tables(step) {
+    for table in step.written_tables() {
         if CrTable::exists(conn, table)? {
             return Ok(Some(table));
         }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 use super::PreparedIndex;
-use super::look::{is_interrupted, look, problem};
+use super::look::{look, problem};
 use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
 use crate::derived::kind::index::resolve::Found;
@@ -77,7 +77,7 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
                 return Ok(Some(began.elapsed().as_secs_f64()));
             }
             Err(RunError::SchemaChanged) => {}
-            Err(RunError::Db(error)) if is_interrupted(&error) => {
+            Err(RunError::Db(error)) if error.is_interrupted_statement() => {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
             // The next look names the row.

@@ -26,7 +26,7 @@ pub(crate) fn look(job: &mut Job<'_>, target: &IndexTarget, examine: bool) -> Re
     if examine && target.unique {
         let find = |conn: &Connection| Ok(equal_rows(conn, target)?);
         match job.pace.readers.read_long(|conn| interruptible(conn, &job.options.cancel, find)) {
-            Err(RunError::Db(error)) if is_interrupted(&error) => {
+            Err(RunError::Db(error)) if error.is_interrupted_statement() => {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
             Err(error) => return Err(error),
@@ -35,12 +35,6 @@ pub(crate) fn look(job: &mut Job<'_>, target: &IndexTarget, examine: bool) -> Re
         }
     }
     Ok(rows)
-}
-
-/// Whether a signal ended a statement.
-pub(crate) fn is_interrupted(error: &DbError) -> bool {
-    let interrupted = rusqlite::ErrorCode::OperationInterrupted;
-    matches!(error, DbError::Sql { source, .. } if source.sqlite_error_code() == Some(interrupted))
 }
 
 /// What stands in the way of an index.

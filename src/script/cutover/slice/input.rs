@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::db::DbError;
 use crate::job::error::RunError;
 use crate::job::throttle::Clock;
 use crate::script::cutover::analyse::checks::Check;
@@ -73,9 +72,7 @@ impl SliceLimit {
     }
 
     pub fn has_caused(&self, error: &RunError) -> bool {
-        let RunError::Db(DbError::Sql { source, .. }) = error else { return false };
-        self.is_over()
-            && source.sqlite_error_code() == Some(rusqlite::ErrorCode::OperationInterrupted)
+        self.is_over() && matches!(error, RunError::Db(error) if error.is_interrupted_statement())
     }
 
     pub fn is_over(&self) -> bool {

@@ -74,9 +74,7 @@ pub(crate) fn describe_lost_sets(
 
 /// Returns the tables from which `step` can delete rows.
 fn shrunk_tables(step: &Step) -> impl Iterator<Item = &String> {
-    let effects = step.effects().into_iter();
-    let writes = effects.flat_map(|one| one.direct.iter().chain(one.triggers.values().flatten()));
-    writes.filter(|(_, writes)| writes.deletes).map(|(table, _)| table)
+    step.writes().filter(|(_, writes)| writes.deletes).map(|(table, _)| table)
 }
 
 /// Returns the tables in which `step` can end a finished set. Only a statement on the table itself fires that trigger.

@@ -3,9 +3,7 @@
 use rusqlite::Connection;
 
 use super::once::{Claim, ForeignClaims};
-use super::{
-    ReplicatedTables, Stamping, cost, derive, records_per_row, trial, way, written_tables,
-};
+use super::{ReplicatedTables, Stamping, cost, derive, records_per_row, trial, way};
 use crate::db::crdt::crsqlite::damage::{self, Damage, UNIQUE_STOPS_MERGES};
 use crate::db::crdt::crsqlite::{CrTable, misfit};
 use crate::db::crdt::{Environment, environment};
@@ -97,7 +95,7 @@ struct Checker<'c> {
 impl Checker<'_> {
     fn check(&mut self, step: &Step) -> Result<(), Refusal> {
         let altered = self.tables.altered_without_call(step);
-        for table in written_tables(step).chain(step.ddl().and_then(Ddl::changed_table)) {
+        for table in step.written_tables().chain(step.ddl().and_then(Ddl::changed_table)) {
             self.check_is_intact(table)?;
         }
 
@@ -149,7 +147,7 @@ impl Checker<'_> {
             return Err(Refusal(problem.to_owned()));
         }
 
-        let Some(table) = written_tables(step).find(|one| self.tables.is_recording(one)) else {
+        let Some(table) = step.written_tables().find(|one| self.tables.is_recording(one)) else {
             return Ok(());
         };
         self.check_write(step).map_err(|Refusal(problem)| {
@@ -253,7 +251,7 @@ impl Checker<'_> {
             return Ok(Some(Concern::ReplicatedUnique.warning(line, message, remedy)));
         }
 
-        let Some(table) = written_tables(step).find(|one| self.tables.contains(one)) else {
+        let Some(table) = step.written_tables().find(|one| self.tables.contains(one)) else {
             return Ok(None);
         };
         let message = if self.tables.is_altering(table) {

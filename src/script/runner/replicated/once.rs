@@ -13,8 +13,8 @@ use std::path::Path;
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
+use super::ReplicatedTables;
 use super::second_run::is_safe_to_repeat;
-use super::{ReplicatedTables, written_tables};
 use crate::db::cluster::{Cluster, TABLES};
 use crate::db::crdt::crsqlite::{CrTable, Publisher, misfit};
 use crate::db::crdt::environment;
@@ -98,7 +98,7 @@ pub(crate) fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
         let mut makes_records = false;
         for step in steps.iter().filter(|step| positions.contains(&step.position)) {
             tables.follow(&step.statement);
-            makes_records |= written_tables(step).any(|table| tables.is_recording(table));
+            makes_records |= step.written_tables().any(|table| tables.is_recording(table));
         }
         if makes_records {
             write(conn, &job.db, job.options, file, db::hex(&file.digest))?;

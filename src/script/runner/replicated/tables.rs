@@ -39,7 +39,7 @@ impl ReplicatedTables {
 
     /// Whether `step` writes rows that make change records.
     pub fn records(&self, step: &Step) -> bool {
-        super::written_tables(step).any(|table| self.is_recording(table))
+        step.written_tables().any(|table| self.is_recording(table))
     }
 
     /// A table whose alter has begun and is not committed.

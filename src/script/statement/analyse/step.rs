@@ -9,7 +9,7 @@ use super::rebuild::{Part, REBUILD};
 use super::references::Dangling;
 use super::rolled_back::Trial;
 use super::{Batched, Reads, Refusal};
-use crate::db::effects::Effects;
+use crate::db::effects::{Effects, TableWrites};
 use crate::db::quote::ident;
 use crate::db::{DbError, Table};
 use crate::job::state::ChangeRow;
@@ -208,12 +208,14 @@ impl Step {
         }
     }
 
-    /// The tables whose rows it may write, also through triggers.
-    pub fn written_tables(&self) -> impl Iterator<Item = &str> {
+    /// What it may write to each table, also through triggers.
+    pub fn writes(&self) -> impl Iterator<Item = (&String, &TableWrites)> {
         let effects = self.effects().into_iter();
-        let written =
-            effects.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()));
-        written.map(|(name, _)| name.as_str())
+        effects.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()))
+    }
+
+    pub fn written_tables(&self) -> impl Iterator<Item = &str> {
+        self.writes().map(|(name, _)| name.as_str())
     }
 
     /// Whether it may change the rows or the definition of `table`.
