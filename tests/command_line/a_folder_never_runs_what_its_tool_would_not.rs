@@ -284,8 +284,7 @@ fn foreign_keys_are_those_of_the_tool_or_are_asked_for() {
 
     let dbmate = format!("-- migrate:up\n{}", PURGE.1);
     let flyway = ("V1__a.sql", PURGE.1);
-    let unknown: [Files<'_>; 5] = [
-        &[diesel, ("../Cargo.toml", "[features]\nstatic = ['libsqlite3-sys/bundled']")],
+    let unknown: [Files<'_>; 4] = [
         &[("a.sql", PURGE.1), ONE_ENTRY],
         &[("1_a.sql", &dbmate), ("../.env", "DATABASE_URL=sqlite:t.db?_fk=1")],
         &[flyway, ("../flyway.conf", "flyway.url=jdbc:sqlite:t.db?foreign_keys=on")],
@@ -300,7 +299,8 @@ fn foreign_keys_are_those_of_the_tool_or_are_asked_for() {
         assert_eq!(project.0.number("SELECT count(*) FROM c"), *children, "{files:?}");
     }
 
-    for files in [&[diesel][..], &[diesel, ("../Cargo.toml", "[dependencies]\ndiesel = '2'")]] {
+    let may_bundle = ("../Cargo.toml", "[features]\nstatic = ['libsqlite3-sys/bundled']");
+    for files in [&[diesel][..], &[diesel, may_bundle]] {
         let assumed = project(files);
         assumed.sql(FAMILY);
         assumed.call("plan m --deny assumed-foreign-keys").expect(6);

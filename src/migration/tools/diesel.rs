@@ -32,8 +32,7 @@ pub(super) const TOOL: Tool = Tool {
 fn foreign_keys(folder: &Folder) -> ForeignKeys {
     const DOUBT: &str = "Diesel enforces them with a bundled SQLite, as its prebuilt command has, \
                          but not with that of most systems";
-    let text = folder.project_file("Cargo.toml");
-    let manifest: toml::Table = text.parse().unwrap_or_default();
+    let manifest: toml::Table = folder.project_file("Cargo.toml").parse().unwrap_or_default();
     let bundles = |name: &str| {
         let dependency = manifest.get("dependencies")?.get(name)?;
         let mut features =
@@ -46,8 +45,6 @@ fn foreign_keys(folder: &Folder) -> ForeignKeys {
         ForeignKeys::Off
     } else if ["libsqlite3-sys", "rusqlite"].into_iter().any(|name| bundles(name) == Some(true)) {
         ForeignKeys::On
-    } else if text.contains("bundled") || text.contains("libsqlite3-sys") {
-        ForeignKeys::Unknown(DOUBT)
     } else {
         ForeignKeys::AssumedOff(DOUBT)
     }

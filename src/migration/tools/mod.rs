@@ -106,7 +106,7 @@ pub(crate) enum ForeignKeys {
     Off,
     /// They may well be on, for this reason. Only a file for which that makes no difference runs.
     Unknown(&'static str),
-    /// Nothing in the project turns them on. A file for which they matter gets this reason in a warning.
+    /// Nothing in the project is known to turn them on. A file for which they matter gets this reason in a warning.
     AssumedOff(&'static str),
 }
 
