@@ -61,6 +61,12 @@ pub(crate) fn chain(terms: impl IntoIterator<Item = String>, operator: &str) -> 
     groups.join(operator)
 }
 
+/// The expression for `values` as one text: their SQL literals, with commas between.
+pub(crate) fn literals(values: Vec<String>) -> String {
+    let quoted: Vec<_> = values.into_iter().map(|value| format!("quote({value})")).collect();
+    quoted.join(" || ',' || ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -38,6 +38,7 @@ class Deploys(Loops):
             cls.test_the_framework_runs_a_migration_whose_query_is_outdated = None
             cls.test_a_loop_that_is_not_repeatable_stops_where_its_undo_is_in_doubt = None
             cls.test_an_undo_leaves_what_triggers_have_written_as_after_one_visit = None
+            cls.test_a_stop_for_a_write_behind_an_earlier_loop_has_its_keys = None
             cls.QUICK_LOOPS = (("creates once", "twice"),)
 
     def deploy(self, *migrations):

@@ -129,6 +129,25 @@ class Loops:
             with self.subTest(kind=name, way=way):
                 self.play(name, way)
 
+    def test_a_stop_for_a_write_behind_an_earlier_loop_has_its_keys(self: Any) -> None:
+        self.write_both(*TABLES, "CREATE TABLE gate AS SELECT 1 AS is_closed")
+        self.deploy(self.each(Loop([NAME.format("'$old'")])), self.each(Loop([COPY])), self.REMOVE)
+        limits = {"max_lock": "0s", "pause_when": "SELECT count(*) FROM gate, copy"}
+        process = self.start(*self.UP, OPTIONS=json.dumps({**SLOW, **limits}))
+        self.wait_until("SELECT 1 FROM copy", process)
+        self.write_both("UPDATE item SET old = 'edited' WHERE id = 1", "DELETE FROM gate")
+        outputs = [self.finish(process, self.BLOCKED)]
+        self.write_both("UPDATE item SET old = 'later' WHERE id = 5")
+        outputs.append(self.python(*self.UP, code=self.BLOCKED))
+
+        for output in outputs:
+            self.assertNotRegex(output, r"dotfill forget \S+-stop")
+            [table] = set(re.findall(r"table (_dotfill_missed_\d+) has their keys", output))
+        self.assertEqual(self.rows(f"SELECT table_name, row_key FROM {table}"), [("item", "1"), ("item", "5")])
+        self.rows(f"UPDATE item SET name = old WHERE id IN (SELECT row_key + 0 FROM {table})")
+        self.rows(f"DELETE FROM {table}")
+        self.both(*self.UP)
+
     def test_a_loop_that_is_not_repeatable_stops_where_its_undo_is_in_doubt(self: Any) -> None:
         self.write_both(*TABLES)
         loop = Loop(["UPDATE item SET price = price * 100, name = old WHERE id = $id"], is_repeatable=False)

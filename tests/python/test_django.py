@@ -298,7 +298,9 @@ class Django(Deploys, Promise, Scene):
         self.rows("UPDATE item SET old = 'edited' WHERE id = 2", "written.db")
         output = self.python(*self.UP, code=6, DB="written.db")
         self.assertEqual(self.rows("SELECT old FROM item WHERE id = 2", "written.db"), [("edited",)])
-        self.python("-m", "dotfill", "forget", re.findall(r"dotfill forget (\S+)", output)[-1], "--db=written.db")
+        [table] = set(re.findall(r"_dotfill_missed_\d+", output))
+        self.assertEqual(self.rows(f"SELECT table_name, row_key FROM {table}", "written.db"), [("item", None)])
+        self.rows(f"DELETE FROM {table}", "written.db")
         self.python(*self.UP, DB="written.db")
 
     def test_a_repeatable_loop_ends_under_the_lock_before_a_plain_one(self) -> None:

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import sqlite3
 import subprocess
 from pathlib import Path
@@ -20,8 +21,8 @@ class Protocol(Scene):
             PRAGMA journal_mode = WAL; CREATE TABLE history (name); CREATE TABLE goods (name, euros, cents);
             INSERT INTO goods VALUES ('a', 1, NULL), ('b', 2, NULL)""")
 
-    def hello(self, protocol, **members):
-        words = ["dotfill", "adapter", f"--db={self.folder / 'online.db'}", "--batch-rows-max=2"]
+    def hello(self, protocol, *flags, **members):
+        words = ["dotfill", "adapter", f"--db={self.folder / 'online.db'}", "--batch-rows-max=2", *flags]
         self.process = self.enterContext(subprocess.Popen(words, stdin=-1, stdout=-1, text=True))
         self.describe = self.ask("hello", protocol=protocol, history_tables=["history"], **members)["describe"]
 
@@ -37,10 +38,11 @@ class Protocol(Scene):
             answer = self.ask("offer", sql=sql, in_transaction=True, needs_result=False)
         return answer
 
-    def end(self, request="commit"):
+    def end(self, request="commit", **members):
         history = [f"INSERT INTO history VALUES ('{self.name}')"]
         recorded_if = f"SELECT 1 FROM history WHERE name = '{self.name}'"
-        return self.ask(request, history=history, recorded_if=recorded_if, connection=self.rows(self.describe))
+        members.update(history=history, recorded_if=recorded_if, connection=self.rows(self.describe))
+        return self.ask(request, **members)
 
     def fill_write_and_drop(self, write):
         self.hello(1)
@@ -73,9 +75,52 @@ class Protocol(Scene):
         self.begin("fill", FILL)
         self.assertEqual(self.end("hold")["first_held"], 0)
         self.assertIsNone(self.begin("drop", position=1, offline=True)["first_held"])
-        self.rows("UPDATE goods SET euros = 7")
+        self.rows("UPDATE goods SET euros = 7 WHERE name = 'a'")
         self.assertEqual(self.ask("watch", sql="ALTER TABLE goods DROP name", in_transaction=True)["answer"], "run")
-        self.assertEqual(self.ask("watch", sql=DROP, in_transaction=True)["exit_code"], 6)
+        self.db.executescript("INSERT INTO goods VALUES ('c', 3, NULL); BEGIN IMMEDIATE")
+        answer = self.ask("watch", sql=DROP, in_transaction=True)
+        self.db.execute("ROLLBACK")
+        self.process.communicate()
+        self.assertEqual((answer["exit_code"], self.keys(answer)), (6, ["1", "3"]))
+
+    def keys(self, stop: dict) -> list[str | None]:
+        [table] = re.findall(r"table (\w+) has their keys", stop["reason"])
+        return [key for (key,) in self.rows(f"SELECT row_key FROM {table} ORDER BY 1")]
+
+    def test_a_stop_that_the_user_has_ended_returns_after_a_further_write(self) -> None:
+        self.assertEqual(self.keys(self.fill_write_and_drop("DELETE FROM goods WHERE name = 'b'")), ["2"])
+        self.rows("DELETE FROM _dotfill_missed_1")
+        self.hello(2)
+        self.rows("UPDATE goods SET euros = 7 WHERE name = 'a'")
+        self.begin("drop", DROP)
+        self.assertEqual(self.keys(self.end()), ["1"])
+
+    def end_at_max_lock(self) -> None:
+        self.hello(2, "--max-lock=0s")
+        self.begin("fill", offline=True)
+        self.ask("watch", sql=FILL, in_transaction=True)
+        self.rows(FILL)
+        self.begin("drop", DROP, position=1)
+        self.assertIn("longer than max_lock", self.end()["reason"])
+        self.process.communicate()
+
+    def test_the_sources_outlast_a_command_that_max_lock_has_ended(self) -> None:
+        self.end_at_max_lock()
+        self.rows("UPDATE goods SET euros = 7")
+        self.hello(2)
+        self.begin("drop", DROP)
+        self.assertEqual(self.keys(self.end()), [None])
+
+    def test_a_group_without_an_online_way_keeps_to_a_stage(self) -> None:
+        self.db.executemany("INSERT INTO goods VALUES ('c', ?, NULL)", [[n] for n in range(40)])
+        self.hello(2, "--stage=50")
+        self.begin("fill", FILL)
+        self.end("hold")
+        self.begin("drop", DROP, position=1)
+        self.db.executescript("CREATE TABLE orphans (parent REFERENCES missing); INSERT INTO orphans VALUES (1)")
+        answer = self.end(checks_foreign_keys=True)
+        self.assertEqual(answer.get("exit_code"), 4, answer)
+        self.assertEqual(self.rows("SELECT count(euros), count(cents) FROM goods"), [(42, 0)])
 
     def test_the_schema_is_answered_through_a_named_subquery_beside_a_temporary_table(self):
         self.hello(2)
@@ -141,10 +186,16 @@ class Protocol(Scene):
             self.db.execute(sql)
         return self.ask("next", rows=rows, microseconds=1, report=report)
 
-    def continue_stored_loop(self, release: str) -> None:
-        """The fixture is a dump after `begin_counting`, one `count_visits`, and the end of the adapter's input."""
+    def restore(self, fixture: str) -> None:
         self.db.executescript("DROP TABLE history; DROP TABLE goods")
-        self.db.executescript((FIXTURES / release / "loop-half.sql").read_text())
+        self.db.executescript((FIXTURES / f"{fixture}.sql").read_text())
+
+    def continue_stored_loop(self, release: str) -> None:
+        """The fixture is a dump after `begin_counting`, one `count_visits`, and the end of the adapter's input.
+
+        That of version 3 is repeatable, so that it shows its undo log.
+        """
+        self.restore(f"{release}/loop-half")
         self.assertEqual(self.rows("SELECT min(visits), max(visits) FROM t"), [(0, 1)])
 
         batch = self.begin_counting()
@@ -158,9 +209,40 @@ class Protocol(Scene):
     def test_a_stored_loop_of_version_2_continues_after_its_cursor(self) -> None:
         self.continue_stored_loop("2026-12.6")
 
+    def test_a_stored_loop_of_version_3_continues_after_its_cursor(self) -> None:
+        self.continue_stored_loop("2026-12.7")
+
+    def test_a_stored_loop_of_version_3_undoes_a_written_row_by_its_log(self) -> None:
+        self.restore("2026-12.7/loop-half")
+        self.rows("UPDATE t SET id = id WHERE visits")
+        answer = self.begin_counting(repeatable=True, rest="DROP TABLE t")
+        while answer["answer"] == "batch":
+            answer = self.count_visits(answer)
+        self.assertEqual((answer["answer"], self.rows("SELECT visits FROM t")), ("done", [(1,)] * 6))
+
+    def test_a_stored_stop_of_version_3_lasts_until_its_table_is_empty(self) -> None:
+        """The fixture is a dump after `fill_write_and_drop` with an update of row 2."""
+        self.restore("2026-12.7/loop-stopped")
+        self.rows("UPDATE goods SET euros = 8 WHERE name = 'a'")
+        self.hello(2)
+        self.assertEqual(self.keys(self.begin("drop")), ["1", "2"])
+        self.rows("DELETE FROM _dotfill_missed_1")
+        self.hello(2)
+        self.begin("drop", DROP)
+        self.assertEqual(self.end()["answer"], "done")
+        self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB '_dotfill*'"), [])
+
+    def test_stored_sources_of_version_3_let_a_drop_pass_while_they_are_unchanged(self) -> None:
+        """The fixture is a dump after `end_at_max_lock`."""
+        self.restore("2026-12.7/loop-sources")
+        self.hello(2)
+        self.begin("drop", DROP)
+        self.assertEqual(self.end()["answer"], "done")
+        self.process.communicate()
+        self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB '_dotfill*'"), [])
+
     def test_a_stored_loop_of_version_2_stops_a_drop_until_its_written_rows_are_corrected(self) -> None:
-        self.db.executescript("DROP TABLE history; DROP TABLE goods")
-        self.db.executescript((FIXTURES / "2026-12.6/loop-half.sql").read_text())
+        self.restore("2026-12.6/loop-half")
         self.db.executescript("UPDATE t SET visits = 1 WHERE visits; INSERT INTO _dotfill_pending_1 VALUES ('74')")
         for has_notes in (True, True, False):
             if not has_notes:

@@ -31,6 +31,7 @@ impl Session<'_> {
         // SQLite creates the file with the first table.
         let mut tables = Vec::<String>::new();
         if !std::fs::metadata(&self.context.db).is_ok_and(|file| file.len() == 0) {
+            self.end_stops()?;
             if let Some(known) = &hello.known_migrations {
                 self.attempts().abandon(|attempt| {
                     attempt.is_running || attempt.migrations.iter().all(|name| known.contains(name))
@@ -43,6 +44,7 @@ impl Session<'_> {
                 self.tidy_loops()?;
             }
             let conn = self.attempts().reader()?;
+            self.restore_sources(&conn);
             tables = Objects::tables(&conn).not_prefixed("sqlite_").names()?;
             self.tracker = Tracker::new(&conn, &hello.history_tables)?;
         }

@@ -14,7 +14,7 @@ use crate::cli::{Failure, units};
 use crate::db::quote::ident;
 use crate::db::{self, Sql};
 use crate::job::precondition::Precondition;
-use crate::script::group::{Obstacle, Risk, Source, Sources, Usage};
+use crate::script::group::{Obstacle, Risk, Situation, Source, Sources, Usage};
 
 /// A statement that rewrites or indexes more rows than this per millisecond of `max_lock` is not
 /// started, because some drivers cannot interrupt it. It is a bound, not an estimate.
@@ -143,7 +143,7 @@ impl Session<'_> {
         if self.first_group_size() <= first {
             self.apply_all_but(self.held.len() - first)?;
         }
-        if self.may_give_up_lock(risk) && !self.can_lock_all(&self.held, &cause) {
+        if self.runs_apart(Obstacle::LongLock, risk) && !self.can_lock_all(&self.held, &cause) {
             return self.apply_earlier();
         }
         Err(self.start_again(self.held.len(), &cause))
@@ -168,9 +168,10 @@ impl Session<'_> {
         self.context.options().is_ok_and(|options| options.stops_early())
     }
 
-    /// Whether migrations with this `risk` between them run apart, if [`Self::can_lock`] says no.
-    pub(super) fn may_give_up_lock(&self, risk: Risk) -> bool {
-        (if self.is_staged() { Obstacle::Stage } else { Obstacle::LongLock }).allows(risk, false)
+    /// Whether migrations with this `risk` between them run one by one. A framework's database is
+    /// never known to be idle, because the framework has it open.
+    pub(super) fn runs_apart(&self, obstacle: Obstacle, risk: Risk) -> bool {
+        obstacle.allows(risk, Situation { is_idle: false, is_staged: self.is_staged() })
     }
 
     pub(super) fn is_staged(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use super::cause::{Cause, Remedy};
 use super::commit::{self, Committed};
+use super::each::stored::Stored;
 use super::member::Member;
 use super::protocol::{Answer, Commit};
 use super::session::{Flow, Interruption, Reads, Session, State, edited, not_begun};
@@ -51,10 +52,6 @@ impl Session<'_> {
             return self.direct(Some(cause));
         }
 
-        if member.has_work && self.is_staged() && self.sources.locked().next().is_some() {
-            self.keep_sources(&member)?;
-        }
-
         self.current()?.state = State::Ended;
         self.tracker = member.footprint.tracker.clone();
         self.held.push(member);
@@ -81,8 +78,11 @@ impl Session<'_> {
         ));
         let can_lock = self.can_lock(&member.name, &cause, &member.footprint, ROWS_PER_MS);
         let risk = self.sources.risk_of(member.usage());
-        if !can_lock && self.may_give_up_lock(risk) {
+        if !can_lock && self.runs_apart(Obstacle::LongLock, risk) {
             return None;
+        }
+        if !can_lock && !self.hello.one_transaction {
+            self.parted = Some(Stored::of(&member.name, &member.request.recorded_if));
         }
         if risk < Risk::Dropped && self.is_brief(&member.footprint) {
             self.brief.insert(member.name.clone());
@@ -141,6 +141,10 @@ impl Session<'_> {
 
     fn apply_first(&mut self, size: usize, has_successors: bool) -> Flow<Committed> {
         (self.is_tidy, self.resumed_members) = (false, 0);
+        if self.open.is_none() && !self.sources.is_empty() && self.is_staged() {
+            let last = &self.held[size - 1];
+            self.keep_sources(Stored::of(&last.name, &last.request.recorded_if))?;
+        }
         let (members, later) = self.held.split_at(size);
         let is_used = |usage| later.iter().any(|member| member.usage().depends_on(usage));
         let is_followed = has_successors
@@ -195,7 +199,8 @@ impl Session<'_> {
             Some(_) if members[0].usage().is_settled() => return true,
             Some(cause) => (!self.can_lock_all(members, cause)).then_some(Obstacle::NoOnlineWay),
         };
-        obstacle.is_some_and(|one| one.allows(worst_risk(members.iter().map(Member::usage)), false))
+        obstacle
+            .is_some_and(|one| self.runs_apart(one, worst_risk(members.iter().map(Member::usage))))
     }
 
     pub(super) fn can_lock_all(&self, members: &[Member], cause: &Cause) -> bool {

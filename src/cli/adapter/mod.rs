@@ -70,9 +70,9 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
 
     let mut session = Session::new(context);
     let served = session.serve();
-    if let Err(failure) = session.save_stop(None) {
+    if let Err(failure) = session.save_for_next_command() {
         log::warn!(
-            "the stop is not recorded, so the next command would not stop: {}",
+            "the next command would not stop before a loss, because this one is not recorded: {}",
             failure.message
         );
     }
@@ -234,6 +234,7 @@ impl Session<'_> {
         self.is_tidy = false;
         self.tidy(|_| false)?;
         self.release()?;
+        self.save_stop(None)?;
         for migration in earlier::tidy(&self.context.db)? {
             log::warn!(
                 "an earlier release has applied the first part of {migration}; apply that migration to finish it"

@@ -95,6 +95,8 @@ pub(super) struct Session<'c> {
     pub locked_loops: HashMap<String, Cause>,
     /// A stop that the database does not have yet, because the framework holds the lock.
     pub unsaved_stop: Option<Stored>,
+    /// The migration at which the options may end this command, although it needs earlier sources.
+    pub parted: Option<Stored>,
     /// The migrations that the framework has to run itself when it repeats them.
     pub forced: HashMap<String, Cause>,
     /// Those among them whose statements the adapter cannot report.
@@ -122,6 +124,7 @@ impl<'c> Session<'c> {
             undone: HashSet::new(),
             locked_loops: HashMap::new(),
             unsaved_stop: None,
+            parted: None,
             forced: HashMap::new(),
             bypassing: HashSet::new(),
             brief: HashSet::new(),

@@ -24,9 +24,18 @@ pub(crate) enum Obstacle {
     /// The framework has to run one of them, and the options rule out its lock for the others.
     /// [`super::Sources`] then stops a later one before it overwrites a write.
     LongLock,
-    /// The same because of `--stage`, which ends the command before the first online one takes effect.
-    /// The next command gets the sources.
-    Stage,
+    /// The same for the lock of a loop. The loop's undo or [`super::Sources`] then prevents a loss.
+    LongLoop,
+}
+
+/// What decides beside the obstacle and the risk.
+#[derive(Clone, Copy)]
+pub(crate) struct Situation {
+    /// The database is small and idle. If that run is interrupted, the next command looks for writes.
+    pub is_idle: bool,
+    /// A stage ends the command before the first online migration takes effect, and the next
+    /// command gets the sources. A lock would pass that stage.
+    pub is_staged: bool,
 }
 
 impl Obstacle {
@@ -50,14 +59,14 @@ impl Obstacle {
         })
     }
 
-    /// Whether migrations with this `risk` between them may run one by one. `is_idle` says that the
-    /// database is small and idle; if that run is interrupted, the next command looks for writes.
-    pub fn allows(self, risk: Risk, is_idle: bool) -> bool {
+    /// Whether migrations with this `risk` between them may run one by one.
+    pub fn allows(self, risk: Risk, situation: Situation) -> bool {
         match (risk, self) {
             (Risk::None | Risk::Stale, _)
             | (Risk::Overwritten, Self::Replicated | Self::LongLock)
-            | (_, Self::Stage) => true,
-            (Risk::Overwritten, Self::NotSql | Self::SkipErrors) => is_idle,
+            | (_, Self::LongLoop) => true,
+            (Risk::Overwritten, Self::NotSql | Self::SkipErrors) => situation.is_idle,
+            (_, Self::NoOnlineWay | Self::LongLock) => situation.is_staged,
             _ => false,
         }
     }
@@ -68,7 +77,7 @@ impl Obstacle {
             Self::Replicated => "they use a replicated table",
             Self::NotSql => "a file among them is derived or is no SQL file",
             Self::SkipErrors => "--skip-errors is given",
-            Self::Options | Self::LongLock | Self::Stage => "the options ask for that",
+            Self::Options | Self::LongLock | Self::LongLoop => "the options ask for that",
             Self::NoOnlineWay => "together they have no online way",
         };
         format!(

@@ -5,6 +5,7 @@
 
 mod apart;
 mod dependencies;
+mod row_digests;
 mod sources;
 mod tracker;
 mod usage;
@@ -14,11 +15,11 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-pub(crate) use self::apart::Obstacle;
+pub(crate) use self::apart::{Obstacle, Situation};
 use self::apart::{has_toml_file, names_replicated_table};
 pub(crate) use self::dependencies::find_groups;
 use self::dependencies::{Rehearsed, find_file_groups, merge, rehearse_file};
-pub(crate) use self::sources::{Loss, SavedSource, Source, Sources};
+pub(crate) use self::sources::{Keys, Loss, SavedSource, Source, Sources};
 pub(crate) use self::tracker::Tracker;
 pub(crate) use self::usage::{ColumnName, Columns, Risk, Tables, Usage, worst_risk};
 use crate::compat::Release;
@@ -302,7 +303,7 @@ impl Divider<'_> {
         };
 
         let is_idle = is_small_and_idle(self.conn);
-        if obstacle.allows(risk, is_idle) {
+        if obstacle.allows(risk, Situation { is_idle, is_staged: false }) {
             let may_be_written = obstacle == Obstacle::Replicated || !is_idle;
             warnings.extend(may_be_written.then(|| obstacle.warning(members)));
             return Ok(true);

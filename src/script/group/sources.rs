@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
+use super::row_digests::RowDigests;
 use super::usage::{ColumnName, Columns, Risk, Tables, Usage};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql};
@@ -15,12 +16,23 @@ use crate::job::precondition::Precondition;
 
 /// What is known of the application's writes since a migration has taken effect.
 enum Since {
-    /// It has had no more chance to write than it has without dotfill.
-    Locked,
+    /// It has had no more chance to write than it has without dotfill. The digest is that of the
+    /// last watch, which a migration may have made outdated.
+    Locked(Option<Precondition>),
     /// It has written if this no longer holds.
     Watched(Precondition),
-    /// It has written, or may have. The text says how to find the rows, if that is known.
-    Written(String),
+    /// It has written, or may have.
+    Written,
+}
+
+/// How to find the keys of the rows that the application has written.
+#[derive(Default)]
+pub(crate) enum Keys {
+    #[default]
+    Unknown,
+    /// A query of a loop's notes.
+    Noted(String),
+    Compared(RowDigests),
 }
 
 /// One table that one migration has used, and the columns that it has read there.
@@ -32,6 +44,7 @@ pub(crate) struct Source {
     pub converted: Columns,
     /// See [`Usage::filled_from`].
     pub filled: Tables,
+    pub keys: Keys,
     since: Since,
 }
 
@@ -77,12 +90,10 @@ impl Sources {
     /// The sources that a migration leaves when it takes effect.
     pub fn left_by(&self, migration: &str, usage: &Usage) -> Vec<Source> {
         let source = |table: &String| Source {
-            migration: migration.to_owned(),
-            table: table.clone(),
-            columns: usage.values_read(table),
             converted: usage.converted(table),
             filled: usage.filled_from(table),
-            since: Since::Locked,
+            since: Since::Locked(None),
+            ..Source::written(migration, table, usage.values_read(table))
         };
         self.exposed_by(usage).map(source).collect()
     }
@@ -94,7 +105,7 @@ impl Sources {
 
     /// The warning for a migration that has used a table after a write which an earlier one has missed.
     pub fn warning(&self, migration: &str, usage: &Usage) -> Option<String> {
-        let mut written = self.list.iter().filter(|source| source.hint().is_some());
+        let mut written = self.list.iter().filter(|source| source.is_written());
         let Source { migration: earlier, table, .. } = written.find(|source| {
             source.migration != migration
                 && usage.unsettled_tables().any(|own| *own == source.table)
@@ -106,22 +117,19 @@ impl Sources {
     }
 
     /// Adds `columns` of one table that the application has written behind a migration.
-    pub fn add_written(&mut self, migration: &str, columns: Columns, hint: String) {
+    pub fn add_written(&mut self, migration: &str, columns: Columns, keys: Keys) {
         let Some(table) = columns.first().map(|name| name.table.clone()) else { return };
-        let (migration, converted) = (migration.to_owned(), Columns::new());
-        self.list.push(Source {
-            migration,
-            table,
-            columns,
-            converted,
-            filled: Tables::new(),
-            since: Since::Written(hint),
-        });
+        self.list.push(Source { keys, ..Source::written(migration, &table, columns) });
+    }
+
+    /// Those of which a migration has read values.
+    pub fn with_values(&mut self) -> impl Iterator<Item = &mut Source> {
+        self.list.iter_mut().filter(|source| !source.columns.is_empty())
     }
 
     /// Those that only the framework's lock protects.
     pub fn locked(&self) -> impl Iterator<Item = &Source> {
-        self.list.iter().filter(|source| matches!(source.since, Since::Locked))
+        self.list.iter().filter(|source| source.is_locked())
     }
 
     /// What a write risks that the application makes before `usage`, if it gets the lock.
@@ -137,10 +145,9 @@ impl Sources {
 
     /// Takes the digests of the locked sources, because the application is about to get the lock.
     pub fn watch(&mut self, conn: &Connection) {
-        for source in self.list.iter_mut().filter(|source| matches!(source.since, Since::Locked)) {
-            source.since =
-                source.digest(conn).map_or(Since::Written(String::new()), Since::Watched);
-        }
+        // A write that precedes a digest is not noticed, so all of them read the same moment.
+        let _snapshot = conn.unchecked_transaction();
+        self.list.iter_mut().filter(|one| one.is_locked()).for_each(|one| one.watch(conn));
     }
 
     pub fn saved(&self) -> Vec<SavedSource> {
@@ -157,28 +164,33 @@ impl Sources {
         self.list.iter().map(save).collect()
     }
 
-    /// Adds the sources of an earlier command, as written unless their values are the same.
-    pub fn restore(&mut self, conn: &Connection, saved: &[SavedSource]) {
+    /// Adds the sources of an earlier command. They count as written unless their values are the same,
+    /// or the user `has_converted` the written rows.
+    pub fn restore(&mut self, conn: &Connection, saved: &[SavedSource], has_converted: bool) {
+        let _snapshot = conn.unchecked_transaction();
         for SavedSource { migration, table, columns, digest } in saved {
-            let mut source = Source {
-                migration: migration.clone(),
-                table: table.clone(),
-                columns: columns.iter().map(|column| ColumnName::new(table, column)).collect(),
-                converted: Columns::new(),
-                filled: Tables::new(),
-                since: Since::Written(String::new()),
-            };
-            if let Some(now) = source.digest(conn).ok().filter(|now| Some(now.hex()) == *digest) {
-                source.since = Since::Watched(now);
-            }
-            self.list.push(source);
+            let columns: Columns = columns.iter().map(|one| ColumnName::new(table, one)).collect();
+            let mut source = Source::written(migration, table, columns.clone());
+            source.watch(conn);
+            let is_same =
+                matches!(&source.since, Since::Watched(now) if Some(now.hex()) == *digest);
+            let is_right = is_same || has_converted;
+            self.list.push(if is_right {
+                source
+            } else {
+                Source::written(migration, table, columns)
+            });
         }
     }
 
-    /// Counts the locked sources as written: the application has had the lock after all.
-    pub fn note_written(&mut self) {
-        for source in self.list.iter_mut().filter(|source| matches!(source.since, Since::Locked)) {
-            source.since = Since::Written(String::new());
+    /// Counts the locked sources as written if they have changed: the application has had the lock
+    /// after all.
+    pub fn note_written(&mut self, conn: &Connection) {
+        for source in &mut self.list {
+            if let Since::Locked(last) = &mut source.since {
+                let unchanged = last.take().filter(|digest| digest.holds(conn));
+                source.since = unchanged.map_or(Since::Written, Since::Watched);
+            }
         }
     }
 
@@ -190,8 +202,11 @@ impl Sources {
     ) {
         for source in self.list.iter_mut().filter(|source| is_changed(&source.table)) {
             if let Since::Watched(digest) = &source.since {
-                source.since =
-                    if holds(digest) { Since::Locked } else { Since::Written(String::new()) };
+                source.since = if holds(digest) {
+                    Since::Locked(Some(digest.clone()))
+                } else {
+                    Since::Written
+                };
             }
         }
     }
@@ -210,7 +225,7 @@ impl Sources {
     /// Stops a migration that would remove values which an earlier one has not converted.
     pub fn check(&self, migration: &str, usage: &Usage) -> Result<(), Loss> {
         for source in &self.list {
-            if let Some((hint, column)) = source.hint().zip(source.removed_by(usage)) {
+            if let Some(column) = source.removed_by(usage).filter(|_| source.is_written()) {
                 let Source { migration: earlier, table, .. } = source;
                 // The same migration would find the same rows again.
                 let split = if earlier == migration {
@@ -221,7 +236,7 @@ impl Sources {
                 let message = format!(
                     "{migration} is not applied, because it would lose writes: it changes or removes \
                      {column}, and the application may have written {table} after {earlier} read it. \
-                     Stop the version that writes there, convert those rows{hint}{split}"
+                     Stop the version that writes there, convert those rows{split}"
                 );
                 let loss = Loss { migration: migration.to_owned(), message };
                 return Err(self.loss.get_or_init(|| loss).clone());
@@ -237,6 +252,18 @@ impl Sources {
 }
 
 impl Source {
+    fn written(migration: &str, table: &str, columns: Columns) -> Self {
+        Self {
+            migration: migration.to_owned(),
+            table: table.to_owned(),
+            columns,
+            converted: Columns::new(),
+            filled: Tables::new(),
+            keys: Keys::Unknown,
+            since: Since::Written,
+        }
+    }
+
     /// Whether the application should not write the table until a `later` migration has taken effect.
     /// It may if both leave its rows as they are, because every value then survives in its form, and
     /// if the later one does not expect each row to have its counterpart in a filled table.
@@ -248,12 +275,15 @@ impl Source {
                 || later.updated_by_key.contains(&self.table))
     }
 
-    /// How to find the rows that the application has written since; `None` if none is known.
-    fn hint(&self) -> Option<&str> {
+    pub fn is_locked(&self) -> bool {
+        matches!(self.since, Since::Locked(_))
+    }
+
+    pub fn is_written(&self) -> bool {
         match &self.since {
-            Since::Written(hint) => Some(hint),
-            Since::Watched(digest) => digest.has_failed().then_some(""),
-            Since::Locked => None,
+            Since::Written => true,
+            Since::Watched(digest) => digest.has_failed(),
+            Since::Locked(_) => false,
         }
     }
 
@@ -261,7 +291,13 @@ impl Source {
         self.columns.iter().find(|name| usage.removes(name))
     }
 
-    fn digest(&self, conn: &Connection) -> Result<Precondition, DbError> {
+    fn watch(&mut self, conn: &Connection) {
+        self.keys = Keys::Unknown;
+        self.since = self.read_digests(conn).map_or(Since::Written, Since::Watched);
+    }
+
+    /// Returns the digest of all rows, and keeps that of each.
+    fn read_digests(&mut self, conn: &Connection) -> Result<Precondition, DbError> {
         let sql = "SELECT name FROM pragma_table_xinfo(?1)";
         let mut names: Vec<String> =
             conn.all("list columns", sql, [&self.table], |row| row.get(0))?;
@@ -271,6 +307,8 @@ impl Source {
         }
 
         let columns = list(names.iter().map(|name| ident(name)));
+        self.keys =
+            RowDigests::read(conn, &self.table, &columns).map_or(Keys::Unknown, Keys::Compared);
         Precondition::read(
             conn,
             format!("SELECT {columns} FROM {} NOT INDEXED", ident(&self.table)),

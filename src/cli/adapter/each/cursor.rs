@@ -15,12 +15,12 @@
 
 use rusqlite::Connection;
 
-use super::notes::{Fact, Miss, Notes, name_text, quoted};
+use super::notes::{Fact, Miss, Notes, name_text};
 use super::undo::holds;
 use crate::cli::Failure;
 use crate::cli::adapter::protocol::{Batch, Each};
 use crate::db::keys::{key_index, same, side_declarations, side_keys};
-use crate::db::quote::{ident, list, text};
+use crate::db::quote::{ident, list, literals, text};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::Job;
@@ -236,9 +236,14 @@ impl Cursor {
         conn.execute_batch(&sql).doing("keep the notes of a loop")
     }
 
+    /// The query for the keys of the dirty rows, as the notes have them.
+    pub fn dirty_keys_sql(&self) -> String {
+        format!("SELECT {} FROM {}", self.side_key(), self.existing(DIRTY))
+    }
+
     /// The key in a row of a side table, as the notes have it.
     fn side_key(&self) -> String {
-        quoted(side_keys(&self.table))
+        literals(side_keys(&self.table))
     }
 
     /// The condition that a row is dirty, or ahead of the cursor.

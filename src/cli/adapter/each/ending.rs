@@ -13,7 +13,8 @@ use crate::cli::adapter::commit::{self, Committed};
 use crate::cli::adapter::member::Member;
 use crate::cli::adapter::protocol::{Answer, Batch};
 use crate::cli::adapter::session::{Flow, Interruption, Session};
-use crate::script::group::{ColumnName, Risk};
+use crate::db::quote::text;
+use crate::script::group::{ColumnName, Keys, Risk};
 
 impl Session<'_> {
     /// Has the last batch run in a transaction that stays open for the rest of the migration.
@@ -148,15 +149,19 @@ impl Session<'_> {
 
         // No trigger has noted the writes since an earlier command ended this loop.
         if open.cursor.change.filled && !self.sources.has(migration) {
-            self.sources.add_written(migration, open.usage().values_read(table), String::new());
+            self.sources.add_written(migration, open.usage().values_read(table), Keys::Unknown);
         }
         self.sources.add(migration, open.usage());
-        let dirty = (report.rows_left > 0 && !open.is_repeatable()).then_some((table, "dirty"));
-        for (table, kind) in report.tables.iter().map(|(table, _)| (table, "missed")).chain(dirty) {
+        let missed = report.tables.iter().map(|(table, _)| {
+            let notes = &open.cursor.notes.missed;
+            (table, format!("SELECT row_key FROM {notes} WHERE table_name = {}", text(table)))
+        });
+        let has_dirty = report.rows_left > 0 && !open.is_repeatable();
+        for (table, keys) in missed.chain(has_dirty.then(|| (table, open.cursor.dirty_keys_sql())))
+        {
             let mut columns = open.usage().values_read(table);
             columns.insert(ColumnName::rows_of(table));
-            let keys = crate::job::state::side_table(kind, open.cursor.change.n);
-            self.sources.add_written(migration, columns, format!(" (table {keys} has their keys)"));
+            self.sources.add_written(migration, columns, Keys::Noted(keys));
         }
     }
 }

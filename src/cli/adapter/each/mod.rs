@@ -15,6 +15,7 @@ mod prefix;
 mod query;
 mod records;
 mod recovery;
+mod stop;
 pub(super) mod stored;
 mod undo;
 pub(super) mod visits;
@@ -42,7 +43,7 @@ use crate::cli::{Failure, watch};
 use crate::db::{Doing, Table, quote};
 use crate::job::claim::Claiming;
 use crate::job::{Job, Start, Unclaimed, session};
-use crate::script::group::{Tables, Usage};
+use crate::script::group::{Obstacle, Tables, Usage};
 
 /// A loop stops after so many visits for each row at its start, and for each of [`ROWS_SPARE`].
 const VISITS_PER_ROW_MAX: u64 = 10;
@@ -183,7 +184,13 @@ impl Session<'_> {
             begun.id() == stored.id()
                 || begun.migration == stored.migration && begun.prefix.is_some()
         });
-        if has_begun || !self.can_lock(&stored.migration, &cause, &query, ROWS_PER_MS) {
+        if has_begun
+            || !self.can_lock(&stored.migration, &cause, &query, ROWS_PER_MS)
+                && self.runs_apart(Obstacle::LongLoop, self.sources.risk_of(&query.usage))
+        {
+            if cause.remedy == Remedy::SharedTable {
+                self.parted = Some(Stored::of(&stored.migration, &stored.recorded_if));
+            }
             return Ok(None);
         }
         let rehearsal = &mut self.current()?.rehearsal;
@@ -252,8 +259,13 @@ impl Session<'_> {
         let table = Cursor::check_table(&self.attempts().reader()?, &request.table)?;
         let ran = self.in_job(stored, |session, job| -> Flow<_> {
             let mut open = session.open_loop(job, table, request, stored.clone())?;
-            let has_missed = session.run_batches(job, &mut open, request)?;
-            Ok((open, has_missed))
+            let change = open.cursor.change.clone();
+            let mut pacing = Pacing::new(job, &change);
+            let has_missed = session.run_batches(job, &mut open, &mut pacing, request);
+            if pacing.has_seen_writer {
+                session.sources.note_written(job.conn());
+            }
+            Ok((open, has_missed?))
         });
         ran?.inspect_err(|_| log::warn!("{}", stored.describe(&self.context.db)))
     }
@@ -347,13 +359,18 @@ impl Session<'_> {
     }
 
     /// Returns true as soon as it is known that the loop has to be undone.
-    fn run_batches(&mut self, job: &mut Job<'_>, open: &mut Loop, request: &Each) -> Flow<bool> {
+    fn run_batches(
+        &mut self,
+        job: &mut Job<'_>,
+        open: &mut Loop,
+        pacing: &mut Pacing,
+        request: &Each,
+    ) -> Flow<bool> {
         let change = open.cursor.change.clone();
         let name = open.stored.migration.clone();
         if holds(job.conn(), &open.cursor.notes.has(Fact::Undoing))? {
             return Ok(true);
         }
-        let mut pacing = Pacing::new(job, &change);
         let mut visits_left = (change.rows_total + ROWS_SPARE) * VISITS_PER_ROW_MAX;
         // Where a missed write may stop the command, only the later steps themselves decide that.
         let mut may_give_up = request.repeatable && self.can_lock_loop(open);
@@ -395,9 +412,6 @@ impl Session<'_> {
                                limits, or repeat the command when the database is less busy";
                 Failure::new(Outcome::Stopped, problem)
             })?;
-        }
-        if change.counters.rows_passed > 0 || pacing.has_seen_writer {
-            self.sources.note_written();
         }
         Ok(false)
     }

@@ -11,7 +11,7 @@
 //!
 //! The names of the triggers begin with `_dotfill_<n>_mark_`.
 
-use crate::db::quote::{ident, list, text};
+use crate::db::quote::{ident, list, literals, text};
 use crate::db::{self, KeyKind, Table};
 use crate::job::state;
 use crate::job::track::{self, Triggers};
@@ -68,12 +68,7 @@ pub(super) struct Notes {
 
 /// The key of `row` as the notes have it.
 pub(super) fn key_text(table: &Table, row: &str) -> String {
-    quoted(table.keys_of(row))
-}
-
-pub(super) fn quoted(values: Vec<String>) -> String {
-    let quoted: Vec<_> = values.into_iter().map(|value| format!("quote({value})")).collect();
-    quoted.join(" || ',' || ")
+    literals(table.keys_of(row))
 }
 
 pub(super) fn name_text(table: &Table) -> String {

@@ -15,6 +15,7 @@ use crate::cli::adapter::session::{Flow, Session, State, not_begun};
 use crate::db::{self, quote};
 use crate::job::state::Phase;
 use crate::migration::Migration;
+use crate::script::group::Keys;
 use crate::text::tokens::Tokens;
 
 impl Session<'_> {
@@ -69,7 +70,7 @@ impl Session<'_> {
                 let usage = &rehearsal.footprint.usage;
                 let tables: Vec<_> = self.sources.exposed_by(usage).cloned().collect();
                 for table in tables {
-                    self.sources.add_written(&name, usage.values_read(&table), String::new());
+                    self.sources.add_written(&name, usage.values_read(&table), Keys::Unknown);
                 }
             }
         } else {

@@ -1,17 +1,11 @@
-//! Finds, adds and removes a command's records of loops and stops. `stored.rs` has their format.
-
-use std::time::Duration;
+//! Finds and removes a command's records of loops and stops. `stored.rs` has their format.
 
 use super::stored::Stored;
 use crate::cli::Failure;
 use crate::cli::adapter::direct::blocked;
-use crate::cli::adapter::member::Member;
 use crate::cli::adapter::protocol::Each;
 use crate::cli::adapter::session::{Session, not_begun};
-use crate::db::{self, Access, Doing, Sql};
-use crate::script::group::Loss;
-
-const STOP_WAIT: Duration = Duration::from_millis(200);
+use crate::db::Sql;
 
 impl Session<'_> {
     /// Waits for loops that other processes run, and removes those of recorded migrations.
@@ -20,12 +14,11 @@ impl Session<'_> {
         let conn = attempts.reader()?;
         self.stored_loops.clear();
         let all = Stored::all(&conn)?;
-        // A stop may name a table of a recorded loop, for the keys of the rows to convert.
+        // The stop of an earlier release may name a recorded loop's table of keys.
         let has_stop = all.iter().any(|stored| stored.stop.is_some());
         for stored in all {
             attempts.wait_for(&stored.id())?;
             if !conn.has("read the framework's history", &stored.recorded_if, [])? {
-                self.sources.restore(&conn, &stored.sources);
                 self.stored_loops.push(stored);
             } else if !has_stop {
                 attempts.forget(&stored.id())?;
@@ -92,51 +85,6 @@ impl Session<'_> {
         };
         *next = stored.number + 1;
         Ok(stored)
-    }
-
-    /// Lets the command that continues a staged `member` see what was written since the earlier migrations.
-    pub(in crate::cli::adapter) fn keep_sources(&mut self, member: &Member) -> Result<(), Failure> {
-        self.release()?;
-        self.sources.watch(&self.attempts().reader()?);
-        let record = Stored {
-            migration: member.name.clone(),
-            recorded_if: member.request.recorded_if.clone(),
-            sources: self.sources.saved(),
-            ..Stored::default()
-        };
-        record.insert(&db::open(&self.context.db, Access::Write)?)
-    }
-
-    /// Makes a stop before a loss last until the user ends it. Returns the message, which says how.
-    pub(in crate::cli::adapter) fn keep_stop(&mut self) -> Option<String> {
-        let Loss { migration, message } = self.sources.take_loss()?;
-        let recorded_if = "SELECT 1 WHERE 0".to_owned();
-        let stop = Stored { migration, recorded_if, stop: Some(message), ..Stored::default() };
-        let message = stop.describe(&self.context.db);
-        self.unsaved_stop = Some(stop);
-        // The framework may have the lock until its command ends.
-        let _ = self.save_stop(Some(STOP_WAIT));
-        Some(message)
-    }
-
-    pub(in crate::cli::adapter) fn save_stop(
-        &mut self,
-        wait: Option<Duration>,
-    ) -> Result<(), Failure> {
-        let Some(stop) = &self.unsaved_stop else { return Ok(()) };
-        let conn = db::open(&self.context.db, Access::Write)?;
-        wait.map_or(Ok(()), |wait| conn.busy_timeout(wait)).doing("configure the connection")?;
-        stop.insert(&conn)?;
-        // The stop takes their place, so that one `forget` ends it.
-        for staged in self.stored_loops.iter().filter(|one| !one.sources.is_empty()) {
-            conn.run(
-                "record a stop",
-                "DELETE FROM _dotfill_migrations WHERE id = ?1",
-                [staged.id()],
-            )?;
-        }
-        self.unsaved_stop = None;
-        Ok(())
     }
 
     pub(in crate::cli::adapter) fn warn_of_loops(&self) {

@@ -37,7 +37,7 @@ impl Session<'_> {
     fn undo_loops(&mut self, open: &Loop) -> Result<(), Failure> {
         let name = &open.stored.migration;
         self.release()?;
-        self.sources.watch(&self.attempts().reader()?);
+        self.sources.note_written(&self.attempts().reader()?);
         let conn = db::open(&self.context.db, Access::Write)?;
         let what = "keep the notes of a loop";
         let transaction =

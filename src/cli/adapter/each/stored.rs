@@ -1,16 +1,19 @@
 //! What a framework's command records of a migration that is not in the framework's history yet: a
-//! loop, the statements before a forgotten loop, the sources of a staged migration, or a stop.
+//! loop, the statements before a forgotten loop, the sources of earlier migrations, or a stop.
 //!
 //! # Format (version 3)
 //! A row of `_dotfill_migrations` whose text is [`HEADING`] and a [`Stored`] as JSON. A loop also has
 //! one row of `_dotfill_changes` with the counters; `cursor.rs` defines the tables of that change.
-//! Version 2 has other such tables, and no `sources`. Version 1 has only loops, and no `query`.
+//! So has a stop, with only the tables of `notes.rs`.
+//! Version 2 has other tables for a loop, none for a stop, and no `sources`.
+//! Version 1 has only loops, and no `query`.
 
 use std::path::Path;
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 use serde::{Deserialize, Serialize};
 
+use super::stop::table_of_keys;
 use crate::api::inspect::doctor::shell::dotfill;
 use crate::cli::Failure;
 use crate::cli::adapter::file::id_for;
@@ -39,7 +42,7 @@ pub(in crate::cli::adapter) struct Stored {
     /// Why the migration must not run.
     #[serde(default)]
     pub(super) stop: Option<String>,
-    /// What the earlier migrations of a command have read, before it stopped at a stage of this one.
+    /// What the earlier migrations of a command have read, before it ended at this one.
     #[serde(default)]
     pub(super) sources: Vec<SavedSource>,
 }
@@ -53,6 +56,11 @@ pub(in crate::cli::adapter) struct Prefix {
 }
 
 impl Stored {
+    pub fn of(migration: &str, recorded_if: &str) -> Self {
+        let (migration, recorded_if) = (migration.to_owned(), recorded_if.to_owned());
+        Self { migration, recorded_if, ..Self::default() }
+    }
+
     pub(super) fn all(conn: &Connection) -> Result<Vec<Self>, Failure> {
         let parse = |row: MigrationRow| {
             let rest = row.text.strip_prefix(MARKER)?.strip_prefix(HEADING)?;
@@ -83,17 +91,27 @@ impl Stored {
         !self.table.is_empty()
     }
 
+    pub(super) fn has_only_sources(&self) -> bool {
+        self.stop.is_none() && !self.sources.is_empty()
+    }
+
     /// Stores it, unless it exists.
     pub(super) fn insert(&self, conn: &Connection) -> Result<(), Failure> {
         let what = "record the state of a migration";
         let transaction =
             Transaction::new_unchecked(conn, TransactionBehavior::Immediate).doing(what)?;
+        self.add(conn)?;
+        Ok(transaction.commit().doing(what)?)
+    }
+
+    /// As [`Self::insert`], in the caller's write transaction.
+    pub(super) fn add(&self, conn: &Connection) -> Result<(), Failure> {
         state::create_parts(conn, &[Part::Job])?;
         if Phase::of(conn, &self.id())?.is_none() {
             let record = self.to_migration(conn)?;
             MigrationRow::insert(conn, &self.id(), &record.digest, &record.text, Phase::Filling)?;
         }
-        Ok(transaction.commit().doing(what)?)
+        Ok(())
     }
 
     /// Records the statements before a loop by themselves, so that they outlast the loop's record.
@@ -110,7 +128,7 @@ impl Stored {
         format!("{MARKER}{HEADING}{}{}\n", VERSIONS[0], serde_json::json!(self))
     }
 
-    /// Gives the record of a loop its present query and version. The caller holds a write transaction.
+    /// Gives the stored record its present contents and version.
     pub(super) fn update(&self, conn: &Connection) -> Result<(), DbError> {
         let sql = "UPDATE _dotfill_migrations SET text = ?2 WHERE id = ?1";
         conn.run("record a loop", sql, (self.id(), self.text())).map(drop)
@@ -143,10 +161,17 @@ impl Stored {
         let Self { migration, table, .. } = self;
         let forget = self.forget_command(db);
         match &self.stop {
-            Some(why) => format!("{why}. Then run `{forget}`, and repeat the command"),
-            None if !self.sources.is_empty() => {
+            Some(why) if self.sources.is_empty() => {
+                format!("{why}. Then run `{forget}`, and repeat the command")
+            }
+            Some(why) => format!(
+                "{why}; table {} has their keys, where NULL stands for any row. Then empty that table, \
+                 and repeat the command",
+                table_of_keys(db, &self.id())
+            ),
+            None if self.has_only_sources() => {
                 format!(
-                    "{migration} has stopped at a stage. Apply it with its framework to continue"
+                    "an earlier command has ended at {migration}. Apply it with its framework to continue"
                 )
             }
             None if !self.is_loop() => format!(
