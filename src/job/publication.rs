@@ -21,9 +21,7 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::crsqlite::publication::{Publication, Survey};
 use crate::db::crdt::environment;
 use crate::db::keys::has_row_key;
-use crate::db::{
-    DbError, Doing, Table, clock, definition, expr, has_table, marker, spelled_column,
-};
+use crate::db::{DbError, Table, clock, definition, expr, has_table, marker, spelled_column};
 use crate::migration::{Change, Migration};
 
 const PUBLISHING: &str = "publishing";
@@ -199,7 +197,7 @@ pub(crate) fn record_end(conn: &Connection, id: &str, survey: &Survey) -> Result
         return Ok(());
     }
     for change in derived_columns(conn, id)? {
-        conn.execute_batch(&state::rule_drop(change.n)).doing("drop dotfill's triggers")?;
+        state::drop_rule(conn, change.n)?;
     }
     record(conn, id, RULE_ENDED, "triggers dropped, because users' writes now win without them")
 }

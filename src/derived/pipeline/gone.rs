@@ -6,6 +6,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::tracking;
+use crate::db::crdt::crsqlite::empty;
 use crate::db::crdt::reader;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
@@ -206,6 +207,7 @@ pub(crate) fn remove(
     }
     let what = "drop dotfill's triggers and tables";
     conn.execute_batch(&all_sides_drop(change.n)).doing(what)?;
+    empty::refresh(conn)?;
     crate::derived::kind::column::rule::clear_outdated(conn, change)?;
     SetRow::remove(conn, change.n)?;
     IndexRow::remove(conn, change.n)?;

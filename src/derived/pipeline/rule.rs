@@ -22,7 +22,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::publication::is_derived_column;
 use crate::job::session::connect;
-use crate::job::state::{ChangeRow, MigrationRow, rule_drop};
+use crate::job::state::{ChangeRow, MigrationRow, drop_rule};
 use crate::migration::Migration;
 
 const WHAT: &str = "update the triggers that protect users' writes";
@@ -88,7 +88,7 @@ impl Repair {
         match &self.target {
             Some(_) if gone(conn, &now)?.is_some() => Ok(()),
             Some(target) => target.install_rule(conn),
-            None => conn.execute_batch(&rule_drop(now.n)).doing(WHAT),
+            None => drop_rule(conn, now.n),
         }
     }
 }

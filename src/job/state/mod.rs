@@ -121,8 +121,8 @@ pub use schema::{
     tables_in_use,
 };
 pub(crate) use sides::{
-    RULE_TRIGGERS, all_sides_drop, any_dirty, is_followed, is_noted, marked_table, needs_sources,
-    note_schema_drop, orphans, rows_dirty, rule_drop, side_drop, side_table,
+    RULE_TRIGGERS, all_sides_drop, any_dirty, drop_rule, is_followed, is_noted, needs_sources,
+    note_schema_drop, orphans, rows_dirty, side_drop, side_table,
 };
 
 /// Events of one kind that a migration keeps.

@@ -4,12 +4,12 @@
 use rusqlite::Connection;
 
 use super::{ChangeKind, ChangeRow, MigrationRow, Phase};
-use crate::db::crdt::crsqlite::CrTable;
-use crate::db::{DbError, Sql, definition, has_table, rows_of};
+use crate::db::crdt::crsqlite::{CrTable, empty};
+use crate::db::{DbError, Doing, Sql, definition, has_table, rows_of};
 
 /// How the names of the triggers end that keep the rule of ownership in a table of cr-sqlite. The
 /// last two are those of earlier releases.
-pub(crate) const RULE_TRIGGERS: [&str; 10] = [
+pub(crate) const RULE_TRIGGERS: [&str; 9] = [
     "raise_insert",
     "raise_update",
     "reset_replace",
@@ -17,7 +17,6 @@ pub(crate) const RULE_TRIGGERS: [&str; 10] = [
     "reset_moved",
     "carry_move",
     "outdate",
-    "mark_insert",
     "move",
     "reset",
 ];
@@ -78,15 +77,14 @@ pub fn all_sides_drop(n: i64) -> String {
     note_schema_drop(n) + &rule_drop(n) + &tables.concat()
 }
 
-/// The statements that drop the [`RULE_TRIGGERS`] of change `n` and their table, whether or not they exist.
-pub(crate) fn rule_drop(n: i64) -> String {
+fn rule_drop(n: i64) -> String {
     RULE_TRIGGERS.map(|what| format!("DROP TRIGGER IF EXISTS _dotfill_{n}_{what};\n")).concat()
-        + &format!("DROP TABLE IF EXISTS {};\n", marked_table(n))
 }
 
-/// The table by which the [`RULE_TRIGGERS`] of a closed change tell each other that an insert brings a value.
-pub(crate) fn marked_table(n: i64) -> String {
-    side_table("valued", n)
+/// Drops those [`RULE_TRIGGERS`] of change `n` that exist, and stops marking its column's cells.
+pub(crate) fn drop_rule(conn: &Connection, n: i64) -> Result<(), DbError> {
+    conn.execute_batch(&rule_drop(n)).doing("drop dotfill's triggers")?;
+    empty::refresh(conn)
 }
 
 /// The statement that drops one side table, whether or not it exists.

@@ -117,8 +117,7 @@ fn it_may_derive_for_itself_from_then_on() {
         assert_eq!(fed.job.run().rows_written, 1);
         fed.assert_derived("id = 60");
         fed.job.close();
-        let kept: &[&str] = if crsqlite { &["_dotfill_valued_1"] } else { &[] };
-        assert_eq!(objects(&fed.client, "\\_dotfill\\_%\\_1"), kept);
+        assert_eq!(objects(&fed.client, "\\_dotfill\\_%\\_1"), [""; 0]);
     });
 }
 

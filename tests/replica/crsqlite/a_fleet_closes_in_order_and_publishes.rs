@@ -6,7 +6,7 @@ use crate::crsqlite::fleet::{COLUMN, Scene, Service};
 const RECORDS: &str = "SELECT CAST(count(*) AS TEXT) FROM machines__crsql_clock \
                        WHERE col_name = 'owner' AND col_version > 0";
 const TRIGGERS: &str = "SELECT CAST(count(*) AS TEXT) FROM sqlite_schema \
-                        WHERE type = 'trigger' AND name GLOB '_dotfill*'";
+                        WHERE type = 'trigger' AND sql LIKE '%rule format%'";
 
 #[test]
 fn no_node_closes_before_all_have_derived_the_last_rows() {

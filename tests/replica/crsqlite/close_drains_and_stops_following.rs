@@ -15,7 +15,10 @@ fn on_both_replicas() {
         let before = Records::of(replica);
         command("close", &pair.migration, replica).expect_code(0);
         before.assert_none_created(replica);
-        assert_eq!(triggers(replica), [&["_dotfill_1_mark_insert"], &CRSQL_TRIGGERS[..]].concat());
+        assert_eq!(
+            triggers(replica),
+            [&CRSQL_TRIGGERS[..], &["machines_id__crsql_utrig"]].concat()
+        );
     }
     pair.assert_equal(&[(2, Some("mine"))]);
     let sent = merge_both_ways(&pair.a, &pair.b);

@@ -4,8 +4,8 @@ use super::scene::{OWNER, Scene, alter};
 use crate::common::{Records, Replica, apply};
 
 const TRIGGERS: &str =
-    "SELECT count(*) FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill*'";
-const MARKS: &str = "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_valued*'";
+    "SELECT count(*) FROM sqlite_schema WHERE type = 'trigger' AND sql LIKE '%dotfill%'";
+const MARKS: &str = "SELECT count(*) FROM crsql_master WHERE key LIKE '%dotfill%'";
 const HIGHEST: &str = "SELECT max(col_version) FROM t__crsql_clock WHERE col_name = 'owner'";
 
 /// Closed replicas whose derived cells have no clock rows, as on Corrosion.
@@ -24,6 +24,7 @@ fn whatever_becomes_of_the_table_or_the_column() {
         "SELECT crsql_as_table('t')".to_owned(),
         alter("ALTER TABLE t DROP owner"),
         alter("ALTER TABLE t RENAME owner TO team"),
+        alter("ALTER TABLE t RENAME owner TO team") + &alter("ALTER TABLE t DROP team"),
         alter(rebuild),
     ] {
         let scene = closed();
@@ -52,12 +53,51 @@ fn also_without_the_extension_once_the_table_is_plain() {
 }
 
 #[test]
-fn a_column_that_was_renamed_by_hand_can_be_dropped_after_another_close() {
+fn nor_after_a_schema_tool_has_dropped_dotfills_tables() {
     let scene = closed();
-    scene.on(0, &alter("ALTER TABLE t RENAME owner TO team"));
+    let sql: String = scene.replica(0).value("SELECT sql FROM sqlite_schema WHERE name = 't'", []);
+    scene
+        .replica(0)
+        .run("SELECT crsql_automigrate(?1)", [sql.replace("TABLE", "TABLE IF NOT EXISTS")]);
+    let tables = "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name GLOB '_dotf*'";
+    assert_eq!(scene.replica(0).count(tables), 0);
+
+    scene.on(0, "INSERT INTO t (id, owner) VALUES (20, 'ann')");
+    scene.on(1, "INSERT INTO t (id, owner) VALUES (21, 'bo')");
+    scene.replicate();
+    scene.assert_everywhere("SELECT group_concat(owner) FROM t WHERE id >= 20", "ann,bo");
+}
+
+#[test]
+fn an_alter_leaves_users_inserts_protected_and_close_tells_old_clients_apart_again() {
+    let scene = closed();
+    let insert = |id: i64, owner: &str| {
+        scene.on(0, &format!("INSERT INTO t (id, n, owner) VALUES ({id}, 1, {owner})"));
+        scene.replica(0).clock("t", id, "owner").unwrap().col_version
+    };
+    assert_eq!([insert(10, "'ann'"), insert(11, "NULL")], [2, 1]);
+    scene.on(0, &alter("ALTER TABLE t ADD other"));
+    assert_eq!([insert(12, "'ann'"), insert(13, "NULL")], [2, 2]);
+    scene.doctor(0).expect_words(&["row (11)", "row (13)"]);
     scene.command("close", 0, &[]).expect_complete();
-    assert_eq!(scene.replica(0).count(MARKS), 0);
-    scene.on(0, &alter("ALTER TABLE t DROP team"));
+    assert_eq!([insert(14, "'ann'"), insert(15, "NULL")], [2, 1]);
+}
+
+#[test]
+fn the_columns_of_a_table_lose_their_protection_one_by_one() {
+    let scene = closed();
+    let zone = "ALTER TABLE t ADD zone DEFAULT 'z'; UPDATE t SET zone = n WHERE zone = 'z'";
+    scene.other_file("run", "zone.sql", zone, &["--derive", "--close"]).expect_complete();
+    let insert = |id: i64, values: &str| {
+        scene.on(0, &format!("INSERT INTO t (id, owner, zone) VALUES ({id}, {values})"));
+        ["owner", "zone"].map(|name| scene.replica(0).clock("t", id, name).unwrap().col_version)
+    };
+    assert_eq!([insert(19, "NULL, 'z'"), insert(10, "'ann', 'a'")], [[1, 1], [2, 3]]);
+    assert_eq!(insert(11, "NULL, NULL"), [1, 3]);
+    scene.command("forget", 0, &[]).expect_complete();
+    assert_eq!([insert(12, "'ann', 'z'"), insert(13, "NULL, 'a'")], [[1, 1], [1, 3]]);
+    scene.other_file("forget", "zone.sql", zone, &[]).expect_complete();
+    assert_eq!([TRIGGERS, MARKS].map(|sql| scene.replica(0).count(sql)), [0, 0]);
 }
 
 #[test]

@@ -130,7 +130,8 @@ impl Scene {
     /// The schema, without dotfill's own objects.
     pub fn schema(&self, on: usize) -> Vec<Vec<Value>> {
         let sql = "SELECT name, replace(sql, '\"', '') FROM sqlite_schema \
-                   WHERE name NOT LIKE '%dotfill%' AND name NOT LIKE 'sqlite%' ORDER BY 1";
+                   WHERE name NOT LIKE '%dotfill%' AND name NOT LIKE 'sqlite%' \
+                   AND name <> 't_id__crsql_utrig' ORDER BY 1";
         self.replica(on).rows(sql, [])
     }
 

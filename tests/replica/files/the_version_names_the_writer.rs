@@ -145,7 +145,7 @@ fn after_close_a_null_stays_and_a_value_moves_with_its_key() {
 fn any_command_restores_the_triggers_and_forget_removes_them() {
     let scene = filled();
     let triggers =
-        "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_*' AND type = 'trigger'";
+        "SELECT count(*) FROM sqlite_schema WHERE sql LIKE '%dotfill%' AND type = 'trigger'";
     close_everywhere(&scene);
     scene.doctor(0).expect_code(0);
     let half = ["--stage", "50", "--records-per-transaction", "1"];
@@ -153,7 +153,7 @@ fn any_command_restores_the_triggers_and_forget_removes_them() {
         [("close", &[][..], 0), ("run", &["--close"], 0), ("publish", &half, 4)]
     {
         scene.rebuild(0);
-        scene.on(0, "DROP TRIGGER _dotfill_1_raise_update; DROP TABLE _dotfill_valued_1");
+        scene.on(0, "DROP TRIGGER _dotfill_1_raise_update");
         scene.with_extension(verb, 0, flags).expect_code(code);
         assert_eq!(scene.replica(0).count(triggers), 5, "{verb}");
         scene.on(0, "REPLACE INTO t (id, owner) VALUES (30, 'cy')");

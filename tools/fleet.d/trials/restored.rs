@@ -43,7 +43,7 @@ pub fn node(options: &Options) -> Outcome<String> {
     order(&fleet, first, "publish", &[])?.expect(0)?;
     for node in &fleet.nodes {
         let triggers =
-            count(node, "sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill*'")?;
+            count(node, "sqlite_schema WHERE type = 'trigger' AND sql LIKE '%rule format%'")?;
         ensure(triggers == 0, format!("{} keeps {triggers} triggers", node.name()))?;
         let raised =
             count(node, "machines__crsql_clock WHERE col_name = 'owner' AND col_version > 2")?;

@@ -3,11 +3,16 @@
 
 use rusqlite::Connection;
 
+use super::empty;
 use crate::db::quote::{ident, text};
 use crate::db::{Affinity, Column, DbError, Doing, Table, default_value, definition};
 
 /// How the names of a table's triggers end.
 pub(super) const TRIGGERS: [&str; 3] = ["itrig", "utrig", "dtrig"];
+
+pub(super) fn trigger_name(table: &str, suffix: &str) -> String {
+    format!("{table}__crsql_{suffix}")
+}
 
 /// The names and texts of cr-sqlite's triggers for a table, as 0.16 and 0.17 write them.
 fn triggers(table: &Table) -> [(String, String); 3] {
@@ -43,7 +48,7 @@ fn triggers(table: &Table) -> [(String, String); 3] {
         of("OLD", &keys)
     );
     [("itrig", insert), ("utrig", update), ("dtrig", delete)]
-        .map(|(suffix, sql)| (format!("{}__crsql_{suffix}", table.name), sql))
+        .map(|(suffix, sql)| (trigger_name(&table.name, suffix), sql))
 }
 
 /// Checks that the table's triggers are those of cr-sqlite, so that we may re-create them.
@@ -93,15 +98,18 @@ pub fn add_column(conn: &Connection, table: &Table, definition: &str) -> Result<
 /// Drops cr-sqlite's triggers. The caller creates them again in the same transaction.
 pub(crate) fn drop_triggers(conn: &Connection, table: &str) -> Result<(), DbError> {
     TRIGGERS.iter().try_for_each(|suffix| {
-        let sql = format!("DROP TRIGGER IF EXISTS {}", ident(&format!("{table}__crsql_{suffix}")));
+        let sql = format!("DROP TRIGGER IF EXISTS {}", ident(&trigger_name(table, suffix)));
         conn.execute_batch(&sql).doing("drop cr-sqlite's triggers")
-    })
+    })?;
+    empty::refresh(conn)
 }
 
 /// Creates cr-sqlite's triggers for the columns that the table has now.
 pub(crate) fn create_triggers(conn: &Connection, table: &str) -> Result<(), DbError> {
-    let all = triggers(&Table::read(conn, table)?);
-    all.iter().try_for_each(|(_, sql)| conn.execute_batch(sql).doing("create cr-sqlite's triggers"))
+    for (_, sql) in triggers(&Table::read(conn, table)?) {
+        conn.execute_batch(&sql).doing("create cr-sqlite's triggers")?;
+    }
+    empty::refresh(conn)
 }
 
 /// The column that `ADD COLUMN definition` adds; `None` if it cannot stand by itself.

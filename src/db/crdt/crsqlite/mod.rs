@@ -19,6 +19,7 @@
 
 pub(crate) mod column;
 pub(crate) mod damage;
+pub(crate) mod empty;
 pub(crate) mod follow;
 pub(crate) mod functions;
 pub(crate) mod numbers;

@@ -29,7 +29,7 @@ pub(crate) fn user_version(table: &Table, column: &str) -> u8 {
     if affinity_and_default(table, column).1 == Some(Datum::Null) { 2 } else { 3 }
 }
 
-fn affinity_and_default(table: &Table, column: &str) -> (Affinity, Option<Datum>) {
+pub(super) fn affinity_and_default(table: &Table, column: &str) -> (Affinity, Option<Datum>) {
     let column = table.column(column);
     let affinity = Affinity::of(column.map_or("", |it| &it.type_name), table.strict);
     (affinity, default_value(affinity, column.and_then(|it| it.default.as_deref())))

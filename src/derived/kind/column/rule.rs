@@ -36,14 +36,14 @@ use rusqlite::Connection;
 
 use super::Target;
 use super::notes::holds_new_value;
-use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::crsqlite::publication::{OUTDATED, user_version};
+use crate::db::crdt::crsqlite::{CrTable, empty};
 use crate::db::keys::{same, side_keys};
 use crate::db::marker::{RULE, RULE_FORMAT};
 use crate::db::quote::{all, ident, list, text};
-use crate::db::{DbError, Doing, Sql, has_table};
+use crate::db::{DbError, Sql};
 use crate::job::publication::{has_rule_ended, is_derived_column, record_upgrade};
-use crate::job::state::{ChangeRow, Phase, RULE_TRIGGERS, is_noted, marked_table};
+use crate::job::state::{ChangeRow, Phase, RULE_TRIGGERS, is_noted};
 use crate::job::track::{self, Triggers};
 
 /// The condition that the application makes the write on this replica.
@@ -93,7 +93,6 @@ impl Target {
             Stage::Closed(change) => {
                 let is_new_replica = change.rows_total + change.counters.rows_written == 0;
                 closed::add_raises(&mut triggers, self, cr, is_new_replica);
-                closed::add_mark(&mut triggers, self);
                 closed::add_carry(&mut triggers, self, cr);
                 if cr.has_site_versions {
                     closed::add_outdating(&mut triggers, self, cr);
@@ -106,11 +105,10 @@ impl Target {
 
     /// Whether [`Self::install_rule`] would change anything.
     pub(crate) fn lacks_rule(&self, conn: &Connection) -> Result<bool, DbError> {
-        let stage = Stage::read(conn, self.n)?;
-        let wanted = self.rule_triggers(&stage);
+        let wanted = self.rule_triggers(&Stage::read(conn, self.n)?);
         Ok(!wanted.lost(conn)?.is_empty()
             || !surplus(conn, self.n, &wanted)?.is_empty()
-            || self.marked_table_change(conn, &stage)?.is_some())
+            || empty::is_outdated(conn)?)
     }
 
     /// Creates the rule's triggers for the stored state of the change, and drops those of another
@@ -126,25 +124,8 @@ impl Target {
         }
         let wanted = self.rule_triggers(&stage);
         track::drop_named(conn, surplus(conn, self.n, &wanted)?)?;
-        if let Some(sql) = self.marked_table_change(conn, &stage)? {
-            conn.execute_batch(&sql).doing("change dotfill's tables")?;
-        }
-        wanted.create(conn)
-    }
-
-    /// The statement that creates or drops the table of [`closed::add_mark`], if `stage` needs that.
-    fn marked_table_change(
-        &self,
-        conn: &Connection,
-        stage: &Stage,
-    ) -> Result<Option<String>, DbError> {
-        let name = marked_table(self.n);
-        let is_wanted = matches!(stage, Stage::Closed(_)) && self.derived_in().is_some();
-        Ok(match (is_wanted, has_table(conn, &name)?) {
-            (true, false) => Some(track::declare_log(&name, "mark INTEGER")),
-            (false, true) => Some(format!("DROP TABLE {name}")),
-            _ => None,
-        })
+        wanted.create(conn)?;
+        empty::refresh(conn)
     }
 }
 

@@ -12,11 +12,11 @@ use rusqlite::Connection;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, spelled_column};
+use crate::db::{DbError, spelled_column};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::publication;
-use crate::job::state::{ChangeRow, Phase, Strategy, is_noted, needs_sources, rule_drop};
+use crate::job::state::{ChangeRow, Phase, Strategy, drop_rule, is_noted, needs_sources};
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::script::statement::analyse::Refusal;
@@ -273,7 +273,7 @@ pub(crate) fn release_target(conn: &Connection, ddl: &Ddl) -> Result<(), DbError
             continue;
         }
         if change.table.eq_ignore_ascii_case(table) && change.column.eq_ignore_ascii_case(column) {
-            conn.execute_batch(&rule_drop(change.n)).doing("drop dotfill's triggers")?;
+            drop_rule(conn, change.n)?;
         } else if removal.rename_source(&mut change) {
             change.save_reads(conn)?;
         }

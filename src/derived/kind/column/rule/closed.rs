@@ -1,6 +1,6 @@
-//! The rule's triggers after `close`. Those that write clock rows are on the clock table, and name
-//! no other table of the application or of cr-sqlite. They therefore go with the clock table, and
-//! no rebuild, rename or drop can fail because of them.
+//! The rule's triggers after `close`. They are on the clock table, and name no table that can be
+//! dropped before it. They therefore go with it, and no rebuild, rename or drop can fail because of
+//! them.
 //!
 //! They cannot see values, so they tell writers apart by cr-sqlite's statements:
 //!
@@ -10,20 +10,20 @@
 //! | a merge, or a publication | replaces it, and counts no `seq` |
 //! | `crsql_commit_alter` | inserts it with the last `db_version` |
 //!
-//! The insert of a new row keeps version 1 unless it brings a value ([`add_mark`]), so that an old
-//! client's late row can still be derived. A new replica may close before it has any row, so all
-//! of its inserts are raised.
+//! The insert of a new row keeps version 1 if it is marked as [`empty`], so that an old client's late
+//! row can still be derived. An alter of the table ends the marking until dotfill restores it, and
+//! every insert is raised meanwhile. So are those of a new replica, which may close before it has
+//! any row.
 //!
 //! A `REPLACE` is always raised. One that omits the column looks exactly like a user's that names
 //! the default, and that must beat a publication of the former value.
 
-use super::{is_omitted, marker};
-use crate::db::crdt::crsqlite::CrTable;
+use super::marker;
 use crate::db::crdt::crsqlite::column::is_recorded_sql;
 use crate::db::crdt::crsqlite::publication::{OUTDATED, user_version};
+use crate::db::crdt::crsqlite::{CrTable, empty};
 use crate::db::quote::text;
 use crate::derived::kind::column::Target;
-use crate::job::state::marked_table;
 use crate::job::track::Triggers;
 
 /// The site of a clock row is NULL in files from before cr-sqlite 0.16.
@@ -51,34 +51,16 @@ pub(super) fn add_raises(
     let when = [&is_low, IS_LOCAL, "NEW.col_version = OLD.col_version + 1"];
     triggers.add("raise_update", "AFTER UPDATE OF site_id", clock, &when, &raise);
 
-    let marked = marked_table(target.n);
+    let null_counts = target.fill_null || target.default.is_none();
+    let is_marked = empty::is_marked_sql(&target.table, &target.column, null_counts);
     let is_users = format!(
-        "(EXISTS (SELECT 1 FROM {marked}) OR EXISTS (SELECT 1 FROM {clock} WHERE key = NEW.key \
+        "(NOT ({is_marked}) OR EXISTS (SELECT 1 FROM {clock} WHERE key = NEW.key \
          AND (db_version <> NEW.db_version OR site_id <> 0 OR col_version > 1 AND col_name <> '-1')))"
     );
     let is_users = if is_new_replica { "" } else { &is_users };
     let is_write = "NEW.seq < crsql_get_seq() AND NEW.db_version > crsql_db_version()";
     let when = [&is_low, IS_LOCAL, "NEW.col_version = 1", is_users, is_write];
-    let body = format!("{raise}  DELETE FROM {marked} WHERE 1;\n");
-    triggers.add("raise_insert", "AFTER INSERT", clock, &when, &body);
-}
-
-/// Tells [`add_raises`] that the coming insert brings a value, by a row in a table of dotfill's.
-///
-/// This is the only trigger on the application's table, and it names nothing of cr-sqlite. Once the
-/// column is dropped, `NEW` resolves to the outer query instead. A column that was renamed is not
-/// found there, so `SQLite` refuses to drop it while this trigger exists.
-pub(super) fn add_mark(triggers: &mut Triggers, target: &Target) {
-    let marked = marked_table(target.n);
-    // Without a condition, the delete would write a page even if the table is empty.
-    let body = format!(
-        "{}  DELETE FROM {marked} WHERE 1;\n  INSERT INTO {marked} SELECT 1 \
-         FROM (SELECT NULL AS {}) AS NEW WHERE (SELECT NOT ({}));\n",
-        marker(),
-        target.column_sql(),
-        is_omitted(target),
-    );
-    triggers.add("mark_insert", "BEFORE INSERT", &target.table.sql(), &[], &body);
+    triggers.add("raise_insert", "AFTER INSERT", clock, &when, &raise);
 }
 
 /// Lets a value move with its key: cr-sqlite sends only those cells of a moved row that have a
