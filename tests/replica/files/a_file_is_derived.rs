@@ -111,6 +111,22 @@ fn values_of_an_earlier_migration_are_not_replaced() {
 }
 
 #[test]
+fn the_former_value_of_a_recreated_row_does_not_count_as_derived_earlier() {
+    let scene = Scene::new(2, 1, "UPDATE t SET c = 'o' || n WHERE c IS NULL");
+    scene.on_all(&alter("ALTER TABLE t ADD c TEXT"));
+    scene.on(1, "INSERT INTO t (id, n, c) VALUES (2, 2, 'ann')");
+    scene.replicate();
+    scene.on(0, "DELETE FROM t WHERE id = 2; INSERT INTO t (id, n) VALUES (2, 3)");
+    scene.command("run", 0, &["--derive"]).expect_complete();
+    scene.replicate();
+    let cell = "SELECT c FROM t WHERE id = 2";
+    assert_eq!(scene.replica(1).value::<String>(cell, []), "ann", "premise");
+
+    scene.command("run", 1, &["--derive"]).expect_complete();
+    scene.assert_everywhere(cell, "o3");
+}
+
+#[test]
 fn a_failing_row_can_be_skipped() {
     let scene = Scene::new(1, 6, APP);
     scene.on(0, "UPDATE t SET config = '{' WHERE id = 2");

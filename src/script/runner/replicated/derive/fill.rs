@@ -181,12 +181,16 @@ impl<'f> Fill<'f> {
             return if fills_nothing { refuse(format!("column {name} exists")) } else { Ok(()) };
         };
 
+        // A row that another replica has deleted and inserted again keeps its former value here, at
+        // version 0 and with its record. That value was not derived.
+        let clock = &cr.clock;
         let sql = format!(
             "SELECT 1 FROM {} WHERE {name} NOT NULL AND {name} COLLATE BINARY IS NOT ?1 \
-             AND NOT EXISTS (SELECT 1 FROM {} WHERE key = {} AND col_name = {} \
-             AND (col_version > 0 OR site_id > 0))",
+             AND NOT EXISTS (SELECT 1 FROM {clock} WHERE key = {} AND col_name = {} \
+             AND (col_version > 0 OR site_id > 0 OR db_version > 0 AND EXISTS (SELECT 1 \
+             FROM {clock} AS life WHERE life.key = {clock}.key AND life.col_name = '-1' \
+             AND life.col_version > 1)))",
             table.sql(),
-            cr.clock,
             cr.key_of_row(&table),
             text(&column.name)
         );
