@@ -146,7 +146,10 @@ class Loops:
         self.assertEqual(self.rows(f"SELECT table_name, row_key FROM {table}"), [("item", "1"), ("item", "5")])
         self.rows(f"UPDATE item SET name = old WHERE id IN (SELECT row_key + 0 FROM {table})")
         self.rows(f"DELETE FROM {table}")
-        self.both(*self.UP)
+        for db in ("online.db", "alone.db"):
+            self.python(*self.UP, DB=db)
+        # Knex gives each command another batch number.
+        self.assertEqual(self.dump("online.db", "knex_migrations"), self.dump("alone.db", "knex_migrations"))
 
     def test_a_loop_that_is_not_repeatable_stops_where_its_undo_is_in_doubt(self: Any) -> None:
         self.write_both(*TABLES)
