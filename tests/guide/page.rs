@@ -90,7 +90,7 @@ pub struct Reader {
 
 impl Reader {
     pub fn of(page: &str) -> Self {
-        let imports = ["import dotfill", "dotfill.django", "import numpy"];
+        let imports = ["import dotfill", "dotfill.django", "django-admin", "import numpy"];
         let needs_packages = imports.iter().any(|line| page.contains(line));
         let home = TempDir::new().unwrap();
         let (folder, programs) = (home.path().join("try"), home.path().join("bin"));
