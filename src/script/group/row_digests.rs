@@ -21,7 +21,7 @@ impl RowDigests {
         let table = Table::read_to_index(conn, table)?;
         let name = table.sql();
         let query = format!("SELECT {}, {columns} FROM {name}", literals(table.keys_of(&name)));
-        let store = Connection::open("").doing(WHAT)?;
+        let store = db::open_private("").doing(WHAT)?;
         store.execute_batch("CREATE TABLE seen (row_key, digest); BEGIN").doing(WHAT)?;
         let digests = Self { query, store };
         digests.add_rows(conn)?;

@@ -3,7 +3,6 @@
 //! That is either the sources, or a stop, if the application has written them. A stop has a loop's
 //! table of missed rows, whose triggers keep noting writes. It lasts until that table is empty.
 
-use std::path::Path;
 use std::time::Duration;
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
@@ -11,7 +10,6 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 use super::notes::{Miss, Notes};
 use super::stored::Stored;
 use crate::cli::Failure;
-use crate::cli::adapter::queries::observe;
 use crate::cli::adapter::session::Session;
 use crate::db::quote::text;
 use crate::db::schema::Objects;
@@ -125,17 +123,6 @@ impl Session<'_> {
         }
         Ok(())
     }
-}
-
-/// The table with the keys of a stop, which may not be stored yet.
-pub(super) fn table_of_keys(db: &Path, id: &str) -> String {
-    let number = |conn: Connection| match ChangeRow::at(&conn, id, 0)? {
-        Some(change) => Ok(change.n),
-        None if db::has_table(&conn, "_dotfill_changes")? => state::next_change_number(&conn),
-        None => Ok(1),
-    };
-    let number = observe(db).and_then(|conn| number(conn).ok());
-    number.map_or_else(|| "_dotfill_missed_N".to_owned(), |n| Notes::of(n).missed)
 }
 
 fn begin(conn: &Connection) -> Result<Transaction<'_>, DbError> {

@@ -13,7 +13,7 @@ use std::path::Path;
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 use serde::{Deserialize, Serialize};
 
-use super::stop::table_of_keys;
+use super::notes::Notes;
 use crate::api::inspect::doctor::shell::dotfill;
 use crate::cli::Failure;
 use crate::cli::adapter::file::id_for;
@@ -221,4 +221,15 @@ pub(in crate::cli) fn before_forget(path: &Path, id: &str) -> Result<(), Failure
 pub(in crate::cli) fn describe_loop(path: &Path, id: &str) -> Option<String> {
     let all = Stored::all(&db::open(path, Access::Read).ok()?).ok()?;
     all.iter().find(|stored| stored.id() == id).map(|stored| stored.describe(path))
+}
+
+/// The table with the keys of a stop, which may not be stored yet.
+fn table_of_keys(db: &Path, id: &str) -> String {
+    let number = |conn: Connection| match ChangeRow::at(&conn, id, 0)? {
+        Some(change) => Ok(change.n),
+        None if db::has_table(&conn, "_dotfill_changes")? => state::next_change_number(&conn),
+        None => Ok(1),
+    };
+    let number = observe(db).and_then(|conn| number(conn).ok());
+    number.map_or_else(|| "_dotfill_missed_N".to_owned(), |n| Notes::of(n).missed)
 }
