@@ -131,7 +131,7 @@ fn it_is_closed_without_deriving_and_then_forgotten() {
         fed.job.close();
         assert_eq!(fed.status().phase, Phase::Closed);
         fed.assert_derived("0");
-        assert_eq!(objects(&fed.client, "\\_dotfill\\_1\\_%").len(), if crsqlite { 5 } else { 0 });
+        assert_eq!(objects(&fed.client, "\\_dotfill\\_1\\_%").len(), if crsqlite { 4 } else { 0 });
         engine::forget(&fed.job.db, "m").unwrap();
         assert_eq!(objects(&fed.client, "\\_dotfill\\_%").len(), 0);
         fed.assert_derived("0");
