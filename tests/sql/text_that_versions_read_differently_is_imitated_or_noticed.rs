@@ -77,6 +77,8 @@ fn a_value_that_versions_read_differently_is_noticed_and_no_other() {
         (utf16, "trim(a)", "CAST(x'ffff' AS TEXT)", "char(233)"),
         ("", "a ->> 'k'", r#"'{"k":"a\u0000b"}'"#, r#"'{"k":"a\\u0000b"}'"#),
         ("", "json_extract(a, '$.k')", r#"'{"\u006b":1}'"#, r#"'{"k":"\u006b","\u00e9":1}'"#),
+        ("", "a ->> 'k'", r#"'{"x":"\ud83d","\u006b":1}'"#, r#"'{"x":"\ud83d","k":1}'"#),
+        ("", "coalesce(json_valid(a), 1)", "NULL", "'{'"),
         ("", "NOT json_valid(a)", "NULL", "'{'"),
     ] {
         let index = format!("CREATE INDEX i ON t ({expression})");

@@ -112,8 +112,9 @@ impl<'s> Call<'s> {
                 let (operands, rest) = items(&sql[at..]);
                 let is_json = name.starts_with("json") && !is_in("json_array json_object", name);
                 let first = operands.first().copied().filter(|_| is_json);
+                let takes_zero = is_in("coalesce ifnull", before(2)) && word(rest, 1) == "0";
                 let begins_condition = is_in("where when and or", before(1))
-                    || before(1) == "(" && is_in("if iif coalesce ifnull", before(2));
+                    || before(1) == "(" && (is_in("if iif", before(2)) || takes_zero);
                 found.push(Self {
                     name,
                     input: first.unwrap_or_else(|| take_after(sql, at + 1, "")),
@@ -240,10 +241,17 @@ fn has_disputed_escape(json: &[u8], path: &[Token]) -> bool {
     let json = String::from_utf8_lossy(json);
     let mut rest = &*json;
     while let Some(at) = rest.find('"') {
-        let mut strings = serde_json::Deserializer::from_str(&rest[at..]).into_iter::<String>();
-        let text = strings.next().and_then(Result::ok);
-        let Some(text) = text else { return rest.contains("\\u0000") };
-        let (spelt, after) = rest[at..].split_at(strings.byte_offset());
+        let mut is_escaped = false;
+        let end = rest[at + 1..].find(|next| {
+            let is_end = next == '"' && !is_escaped;
+            is_escaped = next == '\\' && !is_escaped;
+            is_end
+        });
+        let Some(end) = end else { return false };
+        let (spelt, after) = rest[at..].split_at(end + 2);
+        // `SQLite` accepts half of a surrogate pair, and `serde_json` does not.
+        let text: String =
+            serde_json::from_str(spelt).unwrap_or_else(|_| spelt.replace("\\u0000", "\0"));
         let is_named = match path {
             [] => false,
             [(literal, _)] if literal.starts_with('\'') && !literal.starts_with("'{") => {
