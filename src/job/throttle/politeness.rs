@@ -27,6 +27,10 @@ const HOLD_CALM: Duration = Duration::from_millis(8);
 const BUSY_SHARE: f64 = 0.8;
 /// The same for batches that are [`Politeness::set_tight`].
 const TIGHT_BUSY_SHARE: f64 = 0.9;
+/// A hold has overrun from this multiple of its aim on. Even batches vary by less.
+const OVERRUN: f64 = 1.4;
+/// If the batch after an overrun needs less than this share of its time, the rows were not the cause.
+const ACCIDENT_SHARE: f64 = 0.85;
 /// How much of a new measurement enters the estimate when a hold did not overrun.
 const WEIGHT: f64 = 0.3;
 
@@ -53,6 +57,8 @@ pub struct Politeness {
     disturbed: Option<Duration>,
     /// Rows per second of holds; `None` until one was measured.
     rate: Option<f64>,
+    /// The rate and the ceiling before the last batch, if that has overrun.
+    before_overrun: Option<(f64, u64)>,
     /// What the next batch may have at most, so that a batch grows by at most half.
     ceiling: u64,
     /// The rows of the smallest batch.
@@ -72,6 +78,7 @@ impl Politeness {
             neighbour: false,
             disturbed: None,
             rate: None,
+            before_overrun: None,
             ceiling: BATCH_ROWS_FIRST,
             least: BATCH_ROWS_MIN,
             is_tight: false,
@@ -143,7 +150,7 @@ impl Politeness {
 
     /// Forgets how fast the last batches were.
     pub(crate) fn forget_speed(&mut self) {
-        (self.rate, self.ceiling) = (None, BATCH_ROWS_FIRST);
+        (self.rate, self.before_overrun, self.ceiling) = (None, None, BATCH_ROWS_FIRST);
     }
 
     /// Takes what a row weighs, as the last batches had it.
@@ -154,6 +161,7 @@ impl Politeness {
 
     /// A batch of `rows` rows was more than one transaction may have, and was not written.
     pub fn was_too_much(&mut self, rows: u64) {
+        self.before_overrun = None;
         self.ceiling = (rows / 4).max(1);
         self.least = self.least.min(self.ceiling);
     }
@@ -161,16 +169,26 @@ impl Politeness {
     /// Takes how long the lock was held for `rows` rows. Called after each commit, before the next
     /// [`Self::observe`] and after [`Self::batch_rows`].
     ///
-    /// A hold that overran lowers the estimate at once. A batch with less than half of the rows
-    /// granted (the end of a range) teaches nothing else: its fixed cost would pass for slowness.
+    /// A hold that overran lowers the estimate at once. If the next batch shows that the rows were not
+    /// the cause, the former estimate returns: a sync or a wait for a core is no reason for small batches.
+    /// A batch with less than half of the rows granted (the end of a range) teaches nothing else: its
+    /// fixed cost would pass for slowness.
     #[expect(clippy::cast_precision_loss, reason = "an estimate of a speed")]
     pub fn held(&mut self, rows: u64, hold: Duration) {
         let granted = self.batch_rows();
-        let overran = hold > if self.is_tight { self.hold().max(self.hold) } else { self.hold() };
+        let overran = hold > self.hold().mul_f64(OVERRUN);
         let full = rows >= granted.div_ceil(2);
         if rows == 0 || (!full && !overran && self.rate.is_some()) {
             return;
         }
+        if let Some((rate, ceiling)) = self.before_overrun.take()
+            && hold < self.hold().mul_f64(ACCIDENT_SHARE * (rows as f64 / granted as f64).min(1.0))
+        {
+            (self.rate, self.ceiling) = (Some(rate), ceiling);
+            return;
+        }
+
+        self.before_overrun = self.rate.filter(|_| overran).map(|rate| (rate, granted));
         let seen = rows as f64 / hold.as_secs_f64().max(1e-6);
         self.rate = Some(match self.rate {
             None => seen,

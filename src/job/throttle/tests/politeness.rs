@@ -141,6 +141,18 @@ fn a_hold_that_overran_shrinks_the_next_batch_at_once() {
 }
 
 #[test]
+fn batches_regain_their_size_after_an_accident_but_not_after_slower_rows() {
+    for (rows_per_second, expected) in [(400_000, 560..=640), (50_000, 60..=90)] {
+        let mut politeness = Politeness::new(HOLD, 20_000);
+        Table::new(400_000).batches(&mut politeness, 50, true, true);
+        politeness.held(politeness.batch_rows(), millis(12));
+        Table::new(rows_per_second).batch(&mut politeness, true, true);
+        let rows = politeness.batch_rows();
+        assert!(expected.contains(&rows), "{rows} rows at {rows_per_second} a second");
+    }
+}
+
+#[test]
 fn a_batch_grows_by_at_most_half() {
     let table = Table::new(1_000_000);
     let mut politeness = Politeness::new(HOLD, 1_000_000);
