@@ -36,6 +36,10 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(200);
 /// The same of a job that takes longer, as a share of the time that it has taken.
 const SAMPLE_SHARE: u32 = 100;
 
+/// Beside a writer, at most one transaction in this time counts a heartbeat. That page would be a
+/// noticeable part of each short one.
+const BEAT_EVERY: Duration = Duration::from_millis(20);
+
 /// Tries for a lock that somebody else holds, 1 ms apart, before the caller hears of it.
 const LOCK_TRIES: i32 = 250;
 
@@ -77,6 +81,10 @@ pub struct Session<'a> {
     /// The number of the column change that the next transaction writes, if it writes only that.
     writes_only: Option<i64>,
     throttle: Option<String>,
+    /// When a transaction last stored a heartbeat and that `throttle`.
+    beaten: Option<Instant>,
+    /// Whether the connection had cr-sqlite's timestamps then.
+    has_timestamps: bool,
     began: Instant,
     /// When it was written down how far the job is, and whether it paused.
     sampled: Option<(Instant, bool)>,
@@ -203,6 +211,8 @@ impl<'a> Session<'a> {
             data_version: 0,
             waiters: Waiters::new(SystemClock::real()),
             throttle: None,
+            beaten: None,
+            has_timestamps: false,
             began: Instant::now(),
             sampled: None,
             within: None,
@@ -262,7 +272,7 @@ impl<'a> Session<'a> {
 
     /// What `status` shows as the reason of a pause, from the next transaction on.
     pub fn set_throttle(&mut self, reason: Option<String>) {
-        self.throttle = reason;
+        (self.throttle, self.beaten) = (reason, None);
     }
 
     /// The reason of a pause that `status` shows.
@@ -373,6 +383,11 @@ impl<'a> Session<'a> {
         if let Some(matching) = &mut self.matching {
             matching.prepare(&self.conn, self.schema_version)?;
         }
+        let beats =
+            !self.waiters.are_there() || self.beaten.is_none_or(|at| at.elapsed() >= BEAT_EVERY);
+        if beats {
+            self.has_timestamps = crsqlite::has_timestamps(&self.conn);
+        }
         let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
         let before = written.now();
@@ -382,8 +397,11 @@ impl<'a> Session<'a> {
         let tx = db::begin_unless(&mut self.conn, behavior, "begin a batch", &self.cancel)?;
         let began = Instant::now();
         let conn: &Connection = &tx;
-        let fence =
-            lease.map_or(Ok(Fence::Ours), |lease| lease.check(conn, self.throttle.as_deref()))?;
+        let fence = match lease {
+            Some(lease) if beats => lease.check(conn, self.throttle.as_deref())?,
+            Some(lease) => lease.fence(conn)?,
+            None => Fence::Ours,
+        };
         if fence == Fence::Replaced {
             return Err(RunError::Replaced);
         }
@@ -400,7 +418,9 @@ impl<'a> Session<'a> {
             self.sampled = Some((began, pauses));
         }
         self.firing.mark(conn, migration, only)?;
-        crsqlite::set_timestamp(conn)?;
+        if self.has_timestamps {
+            crsqlite::set_timestamp(conn)?;
+        }
         let _ = db::absent::has_compared();
         let result = body(conn);
         if db::absent::has_compared() {
@@ -416,13 +436,15 @@ impl<'a> Session<'a> {
             self.firing.accept(conn)?;
         }
         self.monitor.commit(false);
-        tx.commit().doing("commit a batch").map_err(|error| {
+        // `Transaction::commit` would compile its statement under the lock each time.
+        conn.run("commit a batch", "COMMIT", []).map_err(|error| {
             if error.is_row_error() { taken_back(Some(error.into())) } else { error.into() }
         })?;
         let hold = began.elapsed();
         self.monitor.commit(true);
         let foreign = data_version != self.data_version;
         self.waiters.note(hold, foreign);
+        self.beaten = beats.then_some(began).or(self.beaten);
         (self.data_version, self.schema_version) = (data_version, schema_version);
         Ok(Committed {
             value: (),
@@ -449,11 +471,7 @@ impl<'a> Session<'a> {
     /// Whether the lease is ours still and whether somebody asked us to stop. Writes nothing.
     pub fn fence(&self) -> Result<Fence, DbError> {
         let Some(lease) = &self.lease else { return Ok(Fence::Ours) };
-        Ok(match lease.read(&self.conn)? {
-            None => Fence::Replaced,
-            Some(holder) if holder.stop => Fence::StopRequested,
-            Some(_) => Fence::Ours,
-        })
+        Ok(Fence::of(lease.read(&self.conn)?.map(|holder| holder.stop)))
     }
 
     /// Gives the lease back.

@@ -70,11 +70,18 @@ pub fn load_extension(conn: &Connection, library: &Path) -> Result<(), DbError> 
     conn.query_row("SELECT crsql_internal_sync_bit(2)", [], |_| Ok(())).doing(what)
 }
 
+const SET_TIMESTAMP: &str = "SELECT crsql_set_ts(?1)";
+
+/// Whether [`set_timestamp`] has an effect on this connection.
+pub(crate) fn has_timestamps(conn: &Connection) -> bool {
+    conn.prepare_cached(SET_TIMESTAMP).is_ok()
+}
+
 /// Gives the open transaction its timestamp, if the connection has an extension with
 /// `crsql_set_ts`. cr-sqlite 0.18 refuses to write without one, and forgets it at each commit.
 pub(crate) fn set_timestamp(conn: &Connection) -> Result<(), DbError> {
     // Compiling fails where the function does not exist.
-    let Ok(mut call) = conn.prepare_cached("SELECT crsql_set_ts(?1)") else { return Ok(()) };
+    let Ok(mut call) = conn.prepare_cached(SET_TIMESTAMP) else { return Ok(()) };
     // As Corrosion writes it: seconds since 1970 in the upper 32 bits, and their fraction below.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let fraction = (u64::from(now.subsec_nanos()) << 32) / 1_000_000_000;

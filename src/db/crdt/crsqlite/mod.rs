@@ -35,8 +35,8 @@ use crate::db::quote::{ident, list};
 use crate::db::{DbError, KeyKind, Range, Sql, Table, definition};
 
 pub use column::{add_column, check_triggers};
-pub(crate) use functions::set_timestamp;
 pub use functions::{finalize, load_extension, register};
+pub(crate) use functions::{has_timestamps, set_timestamp};
 pub use publisher::Publisher;
 
 /// Why change records cannot be written beside cr-sqlite 0.16.

@@ -147,6 +147,17 @@ pub struct Lease {
     token: i64,
 }
 
+impl Fence {
+    /// `stop` is that column of the lease's row, if the row has our token.
+    pub(crate) fn of(stop: Option<bool>) -> Self {
+        match stop {
+            None => Self::Replaced,
+            Some(true) => Self::StopRequested,
+            Some(false) => Self::Ours,
+        }
+    }
+}
+
 impl Lease {
     pub fn token(&self) -> i64 {
         self.token
@@ -163,11 +174,14 @@ impl Lease {
                    WHERE migration = ?1 AND token = ?2 RETURNING stop";
         let row = (&self.migration, self.token, throttle);
         let stop = conn.first("check the fencing token", sql, row, |row| row.get(0))?;
-        Ok(match stop {
-            None => Fence::Replaced,
-            Some(true) => Fence::StopRequested,
-            Some(false) => Fence::Ours,
-        })
+        Ok(Fence::of(stop))
+    }
+
+    /// As [`Self::check`], without a write.
+    pub fn fence(&self, conn: &Connection) -> Result<Fence, DbError> {
+        let sql = "SELECT stop FROM _dotfill_lease WHERE migration = ?1 AND token = ?2";
+        let row = (&self.migration, self.token);
+        conn.first("check the fencing token", sql, row, |row| row.get(0)).map(Fence::of)
     }
 
     /// Counts a heartbeat while the runner reads, measures or verifies: outside of any transaction,
