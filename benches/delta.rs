@@ -1,5 +1,5 @@
 //! Encoding and decoding blocks of a delta: integer and ULID keys, values like `u12345678-42`. And the sort
-//! of its rows into the receiver's order, by the number of threads.
+//! of its rows into the receiver's order, and the stages around it, by the number of threads.
 
 use std::hint::black_box;
 
@@ -15,6 +15,8 @@ use rusqlite::types::ValueRef;
 mod common;
 #[path = "../tests/deltas/memory.rs"]
 mod memory;
+#[path = "common/shipping.rs"]
+mod shipping;
 
 use memory::MemorySink;
 
@@ -145,6 +147,7 @@ fn sort(c: &mut Criterion) {
     let conn = rusqlite::Connection::open(&source.db).expect("the database");
     conn.execute_batch(random_keys).expect("a table");
     drop(conn);
+    shipping::measure(c, "column", &source, &migration);
     let (receiver, deltas) = (common::copy(&source), source.folder.path().join("deltas"));
     common::complete(&source.db, &migration, &RunOptions::default());
     let folder = Destination::Folder(deltas.clone());

@@ -1,6 +1,8 @@
-//! Sets of three tags: reading and deriving adds with one and two readers, and a whole run.
+//! Sets of three tags: reading and deriving adds, a whole run and its deltas, by the number of threads.
 
 mod common;
+#[path = "common/shipping.rs"]
+mod shipping;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use dotfill::engine::RunOptions;
@@ -62,7 +64,7 @@ fn or_set(c: &mut Criterion) {
     let mut group = c.benchmark_group("or_set");
     group.sample_size(10);
     group.throughput(Throughput::Elements(common::ROWS * TAGS));
-    for threads in [1, 2] {
+    for threads in common::THREADS {
         group.bench_function(format!("derive adds, {threads} readers"), |b| {
             b.iter(|| {
                 std::thread::scope(|scope| {
@@ -73,7 +75,7 @@ fn or_set(c: &mut Criterion) {
             });
         });
     }
-    for threads in [1, 2] {
+    for threads in common::THREADS {
         let mut options = RunOptions::default();
         options.tuning.threads = threads;
         group.bench_function(format!("a run, {threads} threads"), |b| {
@@ -85,6 +87,7 @@ fn or_set(c: &mut Criterion) {
         });
     }
     group.finish();
+    shipping::measure(c, "set", &fixture, &migration);
 }
 
 criterion_group!(benches, or_set);
