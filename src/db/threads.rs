@@ -111,6 +111,28 @@ pub(crate) fn yield_to_others() {
     if CAN_YIELD && !HAS_YIELDED.replace(true) {
         // A sandbox may refuse that, which costs only latency.
         let _ = rustix::process::nice(10);
+        #[cfg(target_os = "linux")]
+        ask_for_long_slices();
+    }
+}
+
+/// Linux lets a thread finish its time slice whatever its priority, unless one with a shorter slice
+/// wakes up. Kernels before 6.12 ignore the request.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "no library wraps these two system calls")]
+fn ask_for_long_slices() {
+    /// The default is at most 3 ms.
+    const SLICE_NANOS: u64 = 4_000_000;
+    // SAFETY: the struct has only integers, and both calls stay within the size that they are given.
+    unsafe {
+        let mut attributes: libc::sched_attr = std::mem::zeroed();
+        let size = size_of_val(&attributes);
+        if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) == 0
+            && attributes.sched_policy == libc::SCHED_OTHER.cast_unsigned()
+        {
+            attributes.sched_runtime = SLICE_NANOS;
+            libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+        }
     }
 }
 

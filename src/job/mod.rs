@@ -58,7 +58,7 @@ use rusqlite::Connection;
 
 use crate::db::crdt::crsqlite;
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError};
+use crate::db::{self, DbError, Sql};
 use crate::migration::Migration;
 use error::{Result, RunError, Stop};
 use journal::Journal;
@@ -93,6 +93,19 @@ pub(crate) struct Job<'a> {
     pub index_method: Option<btree::Method>,
 }
 
+/// The result of [`Job::read_in_gap`].
+pub(crate) struct ReadInGap<T> {
+    pub found: T,
+    version: i64,
+}
+
+impl<T> ReadInGap<T> {
+    /// Whether nobody else has committed since. `conn` is the job's connection.
+    pub fn is_current(&self, conn: &Connection) -> Result<bool, DbError> {
+        Ok(conn.setting::<i64>("data_version")? == self.version)
+    }
+}
+
 impl<'a> Job<'a> {
     /// The connection, for reading.
     pub fn conn(&self) -> &Connection {
@@ -115,6 +128,18 @@ impl<'a> Job<'a> {
     /// batch meanwhile. The caller ends the gap with [`Pace::finish_gap`].
     pub fn turn_without_gap(&mut self) -> Result<u64> {
         self.pace.before_batch(&mut self.session)
+    }
+
+    /// Ends the gap of [`Self::turn_without_gap`], and uses it for `read`, which is repeated once if the application
+    /// commits meanwhile. The next transaction then finds those pages in the cache, and usually need not read them.
+    pub(crate) fn read_in_gap<T>(&self, read: impl Fn(&Connection) -> T) -> Result<ReadInGap<T>> {
+        let (mut version, mut found) = (self.session.data_version()?, read(self.conn()));
+        self.pace.finish_gap();
+        let now = self.session.data_version()?;
+        if now != version {
+            (version, found) = (now, read(self.conn()));
+        }
+        Ok(ReadInGap { version, found })
     }
 
     /// Waits for `time`, and ends early with an error if the job is asked to stop.
@@ -201,6 +226,15 @@ impl<'a> Job<'a> {
     /// They may then use all [`Self::threads`], since the writer of pages is mostly idle.
     pub(crate) fn page_makers_yield(&self) -> bool {
         db::threads::CAN_YIELD && self.pace.has_neighbour()
+    }
+
+    /// Has the job's readers yield to an application from now on, if there is one. Returns how many may work at once.
+    pub(crate) fn start_yielding_readers(&self) -> usize {
+        if !self.page_makers_yield() {
+            return self.threads_while_writing();
+        }
+        self.pace.readers.yield_to_writer();
+        self.threads()
     }
 
     /// As [`Self::threads`], while the job only reads. An application that is writing gets a core.

@@ -493,20 +493,25 @@ impl<'a> Pace<'a> {
 
     /// After a commit: learns from it, and leaves the others their turn. Returns its value.
     pub(crate) fn after_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        let value = self.after_batch_with_gap_left(done, rows, bytes);
+        self.politeness.set_tight(false);
+        let value = self.learn(done, rows, bytes);
         self.finish_gap();
         value
     }
 
-    /// As [`Self::after_batch`], but returns at once. The caller calls [`Self::finish_gap`] before its next transaction.
-    pub(crate) fn after_batch_with_gap_left<T>(
+    /// As [`Self::after_batch`], for one of many that write a b-tree in its order. It returns at once, and the caller
+    /// calls [`Self::finish_gap`] before its next transaction.
+    pub(crate) fn after_ordered_batch<T>(
         &mut self,
         done: Committed<T>,
         rows: u64,
         bytes: u64,
     ) -> T {
+        let pages = done.pages;
         self.politeness.set_tight(false);
-        self.learn(done, rows, bytes)
+        let value = self.learn(done, rows, bytes);
+        self.wal.note_ordered(pages, 0);
+        value
     }
 
     /// As [`Self::after_batch`], with the margins of [`Politeness::set_tight`]. It returns at once, so that the caller

@@ -3,13 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use rusqlite::Connection;
 
 use crate::db::crdt::reader;
-use crate::db::{Position, Range, Splitter};
+use crate::db::{Position, Range, Splitter, threads};
 use crate::function::Functions;
 use crate::job::error::Result;
 use crate::job::ordered::HandOut;
@@ -22,6 +24,8 @@ pub(crate) struct Readers {
     functions: Functions,
     idle: Mutex<Vec<Connection>>,
     snapshots: Snapshots,
+    /// The job's writer, once every other thread that reads has to yield.
+    writer: OnceLock<ThreadId>,
 }
 
 impl Readers {
@@ -36,7 +40,13 @@ impl Readers {
             functions,
             idle: Mutex::default(),
             snapshots: Snapshots::default(),
+            writer: OnceLock::new(),
         }
+    }
+
+    /// Lowers the priority of every other thread that reads from now on. The caller must have started them.
+    pub fn yield_to_writer(&self) {
+        self.writer.get_or_init(|| std::thread::current().id());
     }
 
     /// Does a short piece of work, which the writer may wait for.
@@ -58,6 +68,9 @@ impl Readers {
 
     /// Does work of any length. If that fails, its connection is not used again.
     pub fn read_long<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        if self.writer.get().is_some_and(|writer| *writer != std::thread::current().id()) {
+            threads::yield_to_others();
+        }
         let idle = self.idle.lock().pop();
         let open = || {
             reader(&self.db).and_then(|conn| self.functions.load_collations(&conn).map(|()| conn))

@@ -32,10 +32,10 @@ const READER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The size to which transactions shrink before a restart.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
 
-/// While finished pages are placed beside others, the WAL restarts at this share of them, and at
-/// so many pages at most. The writer waits for several syncs at each restart.
-const PLACED_SHARE: u64 = 3;
-const PLACING_PAGES_MAX: u64 = 4000;
+/// While a b-tree is written in its order beside others, the WAL restarts at this share of those pages,
+/// and at so many pages at most. The writer waits for several syncs at each restart.
+const ORDERED_SHARE: u64 = 3;
+const ORDERED_PAGES_MAX: u64 = 4000;
 
 /// Random writes meet the same pages again within one WAL only if the database is at most so many times as large.
 const REPEATING_FACTOR: u64 = 8;
@@ -55,8 +55,8 @@ pub(crate) struct Wal {
     seen_pages: u64,
     /// What the next transaction will write, if that is known.
     next_pages: Option<u64>,
-    /// The finished pages that the job has placed.
-    placed_pages: u64,
+    /// The pages that the job has written in the order of their b-trees.
+    ordered_pages: u64,
     checkpointer: Arc<Checkpointer>,
 }
 
@@ -81,7 +81,7 @@ impl Wal {
             peak_bytes: 0,
             seen_pages: 0,
             next_pages: None,
-            placed_pages: 0,
+            ordered_pages: 0,
             checkpointer: Arc::new(Checkpointer::new(db, Arc::clone(readers))),
         })
     }
@@ -180,15 +180,15 @@ impl Wal {
         self.checkpointer.defer_copies(is_alone && repeats);
     }
 
-    /// As [`Self::expect_batch`], after a transaction that has placed so many finished `pages`.
+    /// As [`Self::expect_batch`], after a transaction that has written so many `pages` of a b-tree in order.
     /// About `bytes_left` of them are known to follow.
-    pub(crate) fn note_placed(&mut self, pages: u64, bytes_left: u64) {
+    pub(crate) fn note_ordered(&mut self, pages: u64, bytes_left: u64) {
         self.expect_batch(pages);
-        self.placed_pages += pages;
+        self.ordered_pages += pages;
         // Litestream checkpoints by itself.
         if self.floor_bytes == 0 {
-            let all = self.placed_pages + bytes_left / self.page_bytes;
-            self.checkpointer.postpone((all / PLACED_SHARE).min(PLACING_PAGES_MAX));
+            let all = self.ordered_pages + bytes_left / self.page_bytes;
+            self.checkpointer.postpone((all / ORDERED_SHARE).min(ORDERED_PAGES_MAX));
         }
     }
 

@@ -15,7 +15,6 @@ use serde::Serialize;
 use self::route::{Route, Versions};
 use self::scan::{Pending, find_pending};
 use crate::db::cluster::Milestone;
-use crate::db::crdt::crsqlite::numbers::json_array;
 use crate::db::crdt::crsqlite::publication::{CellSet, Publication, Survey};
 use crate::db::crdt::crsqlite::record::Records;
 use crate::derived::commands::others;
@@ -258,7 +257,7 @@ impl Publisher<'_, '_> {
                 usize::try_from(self.route.wait_for_turn(self.job)?).unwrap_or(usize::MAX);
             let batch: Vec<i64> = cells.by_ref().take(allowed).collect();
             let rows = batch.len() as u64;
-            let done = self.route.publish(self.job, column, &json_array(batch), surveyed)?;
+            let done = self.route.publish(self.job, column, &batch, surveyed)?;
             // A cell that a user has just written gets no record.
             let count = done.value.min(left.count);
             let bytes = left.bytes.saturating_mul(count) / left.count.max(1);
@@ -266,7 +265,7 @@ impl Publisher<'_, '_> {
             self.sent += Records { count, bytes };
 
             let pace = &mut self.job.pace;
-            pace.after_batch(done, rows, bytes);
+            pace.after_ordered_batch(done, rows, bytes);
             pace.passed(count);
             pace.end_after_stage(self.sent.count, self.total);
         }

@@ -25,6 +25,8 @@ pub struct ChangeBatch {
     pub rows: PackedRows,
     /// Elements of sets that are left out.
     pub skipped: u64,
+    /// See [`Derived::has_nulls`].
+    pub has_nulls: bool,
 }
 
 impl ChangeBatch {
@@ -71,14 +73,16 @@ pub struct Derived {
     pub flaws: Flaws,
     /// Of all sources and values.
     pub check: RangeCheck,
+    /// Whether the value of any cell is NULL.
+    pub has_nulls: bool,
 }
 
 impl Derived {
     /// The batch of `range`; `epoch` was read before its rows were.
     pub fn into_batch(self, range: Range, epoch: u64) -> ChangeBatch {
-        let Self { rows, mut check, flaws } = self;
+        let Self { rows, mut check, flaws, has_nulls } = self;
         let (skipped, checked) = (flaws.skipped(), Checked { hash: check.finish(), flaws });
-        ChangeBatch { whole: (range.clone(), checked), range, epoch, rows, skipped }
+        ChangeBatch { whole: (range.clone(), checked), range, epoch, rows, skipped, has_nulls }
     }
 }
 

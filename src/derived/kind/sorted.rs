@@ -22,13 +22,19 @@ pub type Pack<'p> = Box<dyn FnMut(&Rows, usize, &[u8], &mut PackedRows) + 'p>;
 pub trait StoreSorted {
     /// Returns the function that gives a shipped value the form in which it is stored.
     fn packer(&self) -> Pack<'_>;
-    /// Stores values. Returns for each row whether nothing is left to do for it.
+    /// Whether all of these rows exist, and their values can simply be appended. It needs no lock.
+    fn is_vacant(&self, _: &Connection, _: &Range, _: &PackedRows) -> Result<bool> {
+        Ok(false)
+    }
+    /// Stores values, in a range that may be known to be [vacant](Self::is_vacant). Returns for each row whether
+    /// nothing is left to do for it.
     fn store_range(
         &self,
         to: Receiving<'_>,
         change: &ChangeRow,
         range: &Range,
         rows: &PackedRows,
+        is_vacant: bool,
     ) -> Result<(AppliedCount, Vec<bool>)>;
     /// Returns for each row whether it was found with exactly its value.
     fn find_in_range(

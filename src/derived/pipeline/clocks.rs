@@ -10,12 +10,13 @@
 //! - A row that is written during or after the pass is noted, and the drain writes its clock row.
 //! - The pass stores no checkpoint. When it is repeated, it writes only what is missing.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rusqlite::params_from_iter;
 
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::numbers::{KeySlice, MARKS_DELETED, SLICE_KEYS, slices};
+use crate::db::crdt::crsqlite::numbers::{KeySlice, MARKS_DELETED, SLICE_KEYS, json_array, slices};
 use crate::db::{Range, Splitter, Sql, Table};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
@@ -27,7 +28,7 @@ use crate::job::ordered::{Cut, ordered};
 use crate::job::state::ChangeRow;
 
 /// So many clock rows count as one row for `--rows-per-second`.
-pub(crate) const CELLS_PER_ROW: u64 = 8;
+const CELLS_PER_ROW: u64 = 8;
 
 /// A key number, and the place of the step that it needs.
 type Cell = (i64, usize);
@@ -96,7 +97,7 @@ struct Passed {
 /// Takes `steps` for these key numbers.
 fn pass(job: &mut Job<'_>, cr: &CrTable, steps: &[ClockStep], keys: KeySlice) -> Result<Passed> {
     job.pace.stage(Stage::Scanning, 0, keys.1.abs_diff(keys.0));
-    let (readers, threads) = (Arc::clone(&job.pace.readers), job.threads_while_writing());
+    let (readers, threads) = (Arc::clone(&job.pace.readers), job.start_yielding_readers());
     let count = format!("SELECT count(*) FROM {}", cr.keys_in_slice_without(MARKS_DELETED));
     let cut: Cut<'_, KeySlice> = &|hand_out| {
         slices(keys).all(hand_out);
@@ -124,14 +125,13 @@ fn pass(job: &mut Job<'_>, cr: &CrTable, steps: &[ClockStep], keys: KeySlice) ->
     let passed = std::thread::scope(|scope| {
         let found = ordered(scope, (threads, 2 * threads), cut, &read)?;
         job.pace.wal.checkpointer().beside(|| {
-            let mut batches = Batches { steps, data_version, waiting: Vec::new(), written: 0 };
+            let mut writer = ClockWriter::new(steps, data_version);
             let mut all = Passed::default();
             for read in found {
                 let (slice, cells, passed) = read?;
-                batches.waiting.extend(cells);
                 all.alive += passed.alive;
                 all.is_sampled |= passed.is_sampled;
-                batches.write(job, slice.1 == keys.1)?;
+                writer.write(job, cells, slice.1 == keys.1)?;
                 job.pace.passed(slice.1.abs_diff(slice.0));
             }
             Ok(all)
@@ -142,36 +142,56 @@ fn pass(job: &mut Job<'_>, cr: &CrTable, steps: &[ClockStep], keys: KeySlice) ->
 }
 
 /// The writer's side of a pass.
-struct Batches<'s> {
+pub(crate) struct ClockWriter<'s> {
     steps: &'s [ClockStep],
-    /// The connection's data version from before the first read.
+    /// The connection's data version from before the first key number was read.
     data_version: i64,
-    waiting: Vec<Cell>,
+    waiting: VecDeque<Cell>,
     written: u64,
 }
 
-impl Batches<'_> {
-    /// Writes the waiting cells, as far as they fill whole batches or `is_last`.
-    fn write(&mut self, job: &mut Job<'_>, is_last: bool) -> Result<()> {
+impl<'s> ClockWriter<'s> {
+    pub fn new(steps: &'s [ClockStep], data_version: i64) -> Self {
+        Self { steps, data_version, waiting: VecDeque::new(), written: 0 }
+    }
+
+    /// Takes further cells, and writes them as far as they fill whole batches or `is_last`.
+    pub fn write(
+        &mut self,
+        job: &mut Job<'_>,
+        cells: impl IntoIterator<Item = Cell>,
+        is_last: bool,
+    ) -> Result<()> {
+        self.waiting.extend(cells);
         while !(is_last && self.waiting.is_empty()) {
-            let allowed = usize::try_from(job.turn()?).unwrap_or(usize::MAX);
+            let allowed = usize::try_from(job.turn_without_gap()?).unwrap_or(usize::MAX);
             if self.waiting.len() < allowed && !is_last {
                 break;
             }
             let batch: Vec<Cell> = self.waiting.drain(..allowed.min(self.waiting.len())).collect();
-            let done = job.session.transact(|conn| {
-                let is_current = conn.setting::<i64>("data_version")? == self.data_version;
-                for (place, step) in self.steps.iter().enumerate() {
-                    let keys = batch.iter().filter(|it| it.1 == place).map(|it| it.0);
-                    step.write(conn, keys, is_current)?;
-                }
-                Ok(())
-            })?;
-
-            let (cells, charged) = (batch.len() as u64, self.written / CELLS_PER_ROW);
-            self.written += cells;
-            job.pace.after_scan(done, cells, self.written / CELLS_PER_ROW - charged);
+            self.write_batch(job, &batch)?;
         }
+        Ok(())
+    }
+
+    fn write_batch(&mut self, job: &mut Job<'_>, batch: &[Cell]) -> Result<()> {
+        let keys = |place| json_array(batch.iter().filter(|it| it.1 == place).map(|it| it.0));
+        let steps: Vec<_> = self.steps.iter().zip((0..).map(keys)).collect();
+        // The transaction reports any error.
+        let alive = job.read_in_gap(|conn| {
+            job.session.data_version().is_ok_and(|now| now == self.data_version)
+                || steps.iter().all(|(step, keys)| step.are_alive(conn, keys).unwrap_or(false))
+        })?;
+        let done = job.session.transact(|conn| {
+            let are_alive = alive.found && alive.is_current(conn)?;
+            let written = steps.iter().map(|(step, keys)| step.write(conn, keys, are_alive));
+            Ok(written.sum::<Result<u64, _>>()?)
+        })?;
+
+        let (cells, charged) = (batch.len() as u64, self.written / CELLS_PER_ROW);
+        self.written += job.pace.after_ordered_batch(done, cells, 0);
+        job.pace.refund(cells.saturating_sub(self.written / CELLS_PER_ROW - charged));
+        job.pace.passed(0);
         Ok(())
     }
 }
@@ -179,7 +199,7 @@ impl Batches<'_> {
 /// Gives a key number to each row that was written without cr-sqlite's triggers, and returns whether
 /// there was one. A large table is searched only if its count of rows differs from the keys `alive`.
 fn number_keys(job: &mut Job<'_>, cr: &CrTable, table: &Table, alive: u64) -> Result<bool> {
-    let (readers, threads) = (Arc::clone(&job.pace.readers), job.threads_beside_writers());
+    let (readers, threads) = (Arc::clone(&job.pace.readers), job.start_yielding_readers());
     let rows = SLICE_KEYS.unsigned_abs();
     if alive > rows && alive == readers.read_long(|conn| Ok(table.count_rows(conn)?))? {
         return Ok(false);

@@ -187,6 +187,7 @@ fn run(
         queue: Some(trailing::QUEUE),
         leave: &AtomicBool::new(false),
     };
+    job.start_yielding_readers();
     let found = std::thread::scope(|scope| {
         // If threads are few, the indispensable one is started first.
         let deriving = ahead.map(|ahead| (job.threads().min(ahead.ranges), ahead.ranges));

@@ -27,6 +27,9 @@ const FEW: u64 = 16;
 /// A batch that would leave more than this part of its rows unused takes a part of the next range.
 const UNUSED_SHARE: u64 = 20;
 
+/// Beside others, a batch of derived rows may exceed its size by this part.
+const EXCESS_SHARE: u64 = 10;
+
 /// What a change record weighs at least, for the budget: table, key, column, value and clocks.
 const RECORD_BYTES: u64 = 64;
 
@@ -141,19 +144,26 @@ impl<'w> Writer<'w> {
         } else {
             job.pace.tuning().batch_rows_max
         };
-        // A little more than is polite may pass.
-        let is_too_large =
-            input.writes() > limit.min(if rows < FEW { rows } else { rows.saturating_mul(2) });
-        let (mut input, rest) = if is_too_large {
+        let (rows, passing) = match input {
+            _ if rows < FEW => (rows, rows),
+            // Even parts leave neither a small rest nor one that holds the lock for twice as long.
+            Input::Derived(_) if job.pace.has_company() => {
+                let passing = limit.min(rows + rows / EXCESS_SHARE);
+                (input.writes().div_ceil(input.writes().div_ceil(passing).max(1)), passing)
+            }
+            // A little more than is polite may pass.
+            Input::Derived(_) | Input::Range(_) => (rows, rows.saturating_mul(2)),
+        };
+        let (mut input, rest) = if input.writes() > limit.min(passing) {
             input.cut(job.conn(), self.subject.table(), rows)?
         } else {
             (input, None)
         };
-        if !job.pace.gap_left().is_zero() {
+        if !job.pace.gap_left().is_zero() && self.subject.store().is_none() {
             // Pages that are read now need not be read under the lock. The transaction reports any error.
-            let _ = input.range().count(job.conn(), self.subject.table());
-            job.pace.finish_gap();
+            job.read_in_gap(|conn| _ = input.range().count(conn, self.subject.table()))?;
         }
+        job.pace.finish_gap();
         if input.is_divisible() {
             let budget = job.pace.budget();
             job.session.within(budget);
@@ -175,9 +185,9 @@ impl<'w> Writer<'w> {
         if self.is_cheap_and_local() {
             let pages = done.pages;
             job.pace.after_tight_batch(done, passed.max(input.writes()), bytes);
-            job.pace.wal.expect_batch(pages);
+            job.pace.wal.note_ordered(pages, 0);
         } else {
-            job.pace.after_batch(done, passed.max(input.writes()), bytes);
+            job.pace.after_ordered_batch(done, passed.max(input.writes()), bytes);
         }
         job.pace.refund(unwritten);
         job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));

@@ -10,6 +10,7 @@ use super::publication::PublicationCost;
 use super::scratch::{Scratch, copy_rows};
 use super::{Cells, ChangePlan, Cost, PlanOptions, Way, advice, preview};
 use crate::db::crdt::Layout;
+use crate::db::crdt::crsqlite::numbers::json_array;
 use crate::db::crdt::crsqlite::publication::Publication;
 use crate::db::crdt::crsqlite::record::{Records, record_bytes};
 use crate::db::crdt::crsqlite::{CrTable, Publisher};
@@ -246,7 +247,7 @@ impl Sample {
         let first = if is_published { Some(self.publisher(&copy.conn, rows)?) } else { None };
         let ((written, failure), measured) = copy.measure(|conn| {
             for step in target.steps_before_fill(&self.change) {
-                step.write(conn, step.find(conn, (i64::MIN, i64::MAX))?.keys, true)?;
+                step.write(conn, &json_array(step.find(conn, (i64::MIN, i64::MAX))?.keys), true)?;
             }
             let (mut written, mut failure) = (0, None);
             let mut splitter = Splitter::new(&target.table, rows.min(self.rows.max(1)), None);

@@ -4,7 +4,6 @@ use rusqlite::functions::FunctionFlags;
 
 use super::cells::scaled;
 use super::scratch::Scratch;
-use crate::db::crdt::crsqlite::numbers::json_array;
 use crate::db::crdt::crsqlite::publication::{CellSet, Publication, Recheck};
 use crate::db::crdt::crsqlite::record::Records;
 use crate::db::{Doing, Range, Sql};
@@ -46,12 +45,11 @@ impl PublicationCost {
         conn.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").doing(what)?;
         let transaction_bytes = PAGES_PER_TRANSACTION * conn.setting::<u64>("page_size")?;
 
-        let sql = column.statement("?1", Recheck::ClockFirst);
         let batches = cells.chunks(usize::try_from(records.max(1)).unwrap_or(usize::MAX));
         let other_bytes = batches.len() as u64 * transaction_bytes;
         let ((), measured) = sample.measure(|conn| {
             for batch in batches {
-                conn.run(what, &sql, [json_array(batch.iter().copied())])?;
+                column.write(conn, batch, Recheck::ClockFirst)?;
             }
             Ok(())
         })?;

@@ -37,6 +37,6 @@ impl Pace<'_> {
 
         self.politeness.set_tight(true);
         self.leave_turn(done, placed.rows, 0);
-        self.wal.note_placed(done.pages, bytes_left);
+        self.wal.note_ordered(done.pages, bytes_left);
     }
 }

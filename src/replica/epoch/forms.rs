@@ -193,7 +193,7 @@ impl<'s> Forms<'s> {
             if !self.set.target.is_followed() {
                 found.unaccounted += self.count_unaccounted(conn, key, &old, &new)?;
             } else if self.dirty_is_in_flight
-                && conn.has("look for a dirty object", &self.store.is_noted, key_is())?
+                && conn.has("look for a dirty object", &self.store.sql().is_noted, key_is())?
             {
                 new.clone_from(&old);
             }
@@ -257,7 +257,7 @@ impl<'s> Forms<'s> {
         let mut dirty = 0;
         for key in objects.iter().filter(|key| !key.contains(&Datum::Null)) {
             let key_is = || params_from_iter(key);
-            if target.is_followed() && conn.has(what, &self.store.is_noted, key_is())? {
+            if target.is_followed() && conn.has(what, &self.store.sql().is_noted, key_is())? {
                 dirty += conn.run(what, &note, key_is())?;
                 continue;
             }

@@ -153,7 +153,8 @@ impl<'m> Objects<'m> {
 
         let forms = Forms::new(set, true);
         let (old_form, new_form) = (forms.old_form(conn, key)?, forms.new_form(conn, key)?);
-        let is_noted = &SetStore::new(target).is_noted;
+        let store = SetStore::new(target);
+        let is_noted = &store.sql().is_noted;
         let is_dirty = rows_of(conn, &target.dirty_table())? > 0
             && conn.has("look for a dirty object", is_noted, params_from_iter(key))?;
 

@@ -253,6 +253,35 @@ fn join_during_a_publication(flags: &[&str]) {
 }
 
 #[test]
+fn among_holes_in_the_key_numbers_and_in_a_wide_table() {
+    let file = "ALTER TABLE other ADD v TEXT DEFAULT 'm'; \
+                UPDATE other SET v = iif(n % 100 < 70, 'z', 'a') || n";
+    for more in ["", ", a, b, c, d, e, f, g, h, i, j, k"] {
+        let scene = Scene::new(1, 1, file);
+        // The `REPLACE` moves rows to the end of the table, where they keep their key numbers.
+        scene.on(
+            0,
+            &format!(
+                "CREATE TABLE other (id TEXT NOT NULL PRIMARY KEY, n{more});
+                 SELECT crsql_as_crr('other');
+                 WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 600)
+                 INSERT INTO other (id, n) SELECT i * 7919 % 1000, i FROM c;
+                 REPLACE INTO other (id, n) SELECT id, n FROM other WHERE n % 90 = 7;
+                 DELETE FROM other WHERE n % 50 = 0"
+            ),
+        );
+        scene.close_everywhere();
+        scene.on(0, "DELETE FROM other__crsql_clock WHERE col_name = 'v' AND key = 301");
+        scene.with_extension("publish", 0, &["--hold-ms", "1000"]).expect_complete();
+
+        let right = "SELECT sum(seq = place AND col_version = iif(val > 'm', 1, 2)) FROM (SELECT *, \
+                     row_number() OVER (PARTITION BY db_version ORDER BY seq) - 1 AS place \
+                     FROM crsql_changes WHERE cid = 'v' AND db_version > 0)";
+        assert_eq!(scene.replica(0).count(right), 588, "{more}");
+    }
+}
+
+#[test]
 fn in_the_order_of_the_clock_table_whatever_the_columns_are_called() {
     let scene = Scene::new(1, 1, "ALTER TABLE other ADD seq; UPDATE other SET seq = key || ts");
     scene.on(

@@ -5,6 +5,7 @@ use std::time::Instant;
 use rusqlite::Connection;
 
 use crate::db::cluster::{Agent, agent_of};
+use crate::db::crdt::crsqlite::numbers::json_array;
 use crate::db::crdt::crsqlite::publication::{Publication, Recheck};
 use crate::db::crdt::environment;
 use crate::db::quote::text;
@@ -53,9 +54,9 @@ impl Route {
         Ok(Self::Extension)
     }
 
-    /// Waits until the next batch may be written. Returns how many records it may have.
+    /// As [`Job::turn_without_gap`]. Returns how many records it may have.
     pub fn wait_for_turn(&self, job: &mut Job<'_>) -> Result<u64> {
-        let by_time = job.turn()?;
+        let by_time = job.turn_without_gap()?;
         let rows = match self {
             Self::Extension => by_time,
             // The time of a request does not tell how long the agent held the lock.
@@ -64,39 +65,29 @@ impl Route {
         Ok(rows.min(job.pace.tuning().records_per_transaction).max(1))
     }
 
-    /// Publishes a JSON array of `cells` in a transaction of its own, whose value is the number of
+    /// Publishes `cells` in a transaction of its own, whose value is the number of
     /// records. They were surveyed at these versions.
     pub fn publish(
         &self,
         job: &mut Job<'_>,
         column: &Publication,
-        cells: &str,
+        cells: &[i64],
         surveyed: Versions,
     ) -> Result<Committed<u64>> {
         let agent = match self {
             Self::Agent(agent) => agent,
-            Self::Extension => {
-                return job.session.transact_again(|conn| {
-                    let recheck = match Versions::now(conn)? {
-                        now if now == surveyed => Recheck::Needless,
-                        now if now.schema == surveyed.schema => Recheck::ClockFirst,
-                        _ => Recheck::Rows,
-                    };
-                    Ok(conn.run(
-                        "publish derived values",
-                        &column.statement("?1", recheck),
-                        [cells],
-                    )?)
-                });
-            }
+            Self::Extension => return publish_locally(job, column, cells, surveyed),
         };
 
+        job.pace.finish_gap();
         let fence = job.session.fence()?;
         if fence == Fence::Replaced {
             return Err(RunError::Replaced);
         }
         let began = Instant::now();
-        let value = agent.execute_counting(&[column.statement(&text(cells), Recheck::Rows)])?;
+        let value = agent.execute_counting(&[
+            column.statement(&text(&json_array(cells.iter().copied())), Recheck::Rows)
+        ])?;
         Ok(Committed {
             value,
             hold: began.elapsed(),
@@ -106,4 +97,33 @@ impl Route {
             stop: fence == Fence::StopRequested,
         })
     }
+}
+
+/// Checks the cells before it takes the lock, and under the lock only if the application has
+/// committed in between, or has written one of them.
+fn publish_locally(
+    job: &mut Job<'_>,
+    column: &Publication,
+    cells: &[i64],
+    surveyed: Versions,
+) -> Result<Committed<u64>> {
+    let is_touched = |conn: &Connection| {
+        let cells = json_array(cells.iter().copied());
+        conn.has("look for written cells", &column.touched_sql(), [cells])
+    };
+    // The transaction reports any error.
+    let untouched = job.read_in_gap(|conn| {
+        job.session.data_version().is_ok_and(|now| now == surveyed.data)
+            || matches!(is_touched(conn), Ok(false))
+    })?;
+    job.session.transact_again(|conn| {
+        let recheck = match Versions::now(conn)? {
+            now if now.schema != surveyed.schema => Recheck::Rows,
+            _ if untouched.found && (untouched.is_current(conn)? || !is_touched(conn)?) => {
+                Recheck::Needless
+            }
+            _ => Recheck::ClockFirst,
+        };
+        Ok(column.write(conn, cells, recheck)?)
+    })
 }

@@ -59,7 +59,7 @@ fn collect<I: Send>(
     cut: Cut<'_, I>,
     read: &(dyn Fn(I) -> Result<Found> + Sync),
 ) -> Result<Pending> {
-    let threads = job.threads_beside_writers();
+    let threads = job.start_yielding_readers();
     std::thread::scope(|scope| {
         let (mut pending, mut beaten) = (Pending::default(), Instant::now());
         for found in ordered(scope, (threads, 2 * threads), cut, read)? {

@@ -4,7 +4,6 @@
 use rusqlite::Connection;
 
 use super::CrTable;
-use crate::db::quote::list;
 use crate::db::{DbError, Sql, Table};
 
 /// The key numbers that one snapshot reads.
@@ -29,7 +28,7 @@ pub(crate) fn slices((after, through): KeySlice) -> impl Iterator<Item = KeySlic
 
 /// Returns a JSON array, which binds any number of integers to one parameter.
 pub(crate) fn json_array(numbers: impl IntoIterator<Item = i64>) -> String {
-    format!("[{}]", list(numbers.into_iter().map(|number| number.to_string())))
+    serde_json::to_string(&Vec::from_iter(numbers)).expect("integers have a JSON form")
 }
 
 /// Whether the key numbers of some rows, given in the order of their table, mostly rise.

@@ -13,16 +13,27 @@
 mod keys;
 mod survey;
 
+use rusqlite::Connection;
+
 use super::CrTable;
+use super::numbers::json_array;
 use crate::db::keys::same;
 use crate::db::quote::{ident, text};
-use crate::db::{Affinity, Datum, Table, default_value};
+use crate::db::{Affinity, Datum, DbError, Sql, Table, default_value};
 
 pub(crate) use self::keys::{CellSet, PendingCell};
 pub(crate) use self::survey::{RANGE_ROWS, Survey};
 
 /// The `db_version` of a clock row whose cell still holds the value of a deleted row with its key.
 pub(crate) const OUTDATED: i64 = -1;
+
+/// The key number of a [`PendingCell`] in an array.
+const NUMBER: &str = "(_dotfill_cell.value >> 1)";
+
+/// A scan of neighbouring keys passes the clock rows of all their columns. It costs less than a search
+/// for each key up to so many columns, and from so many keys on.
+const SCANNED_COLUMNS_MAX: usize = 12;
+const SCANNED_KEYS_MIN: usize = 8;
 
 /// The lowest version that beats every published value of a column. Any value wins a tie with NULL.
 pub(crate) fn user_version(table: &Table, column: &str) -> u8 {
@@ -43,8 +54,8 @@ pub(crate) enum Recheck {
     /// It reads only rows that were ever deleted, or whose cell has a version or a record. Every
     /// write and every merge of a cell leaves one of those marks, unless it is part of an alter.
     ClockFirst,
-    /// It reads nothing, because no other connection has committed since the survey began. No
-    /// trigger may fire on this one.
+    /// It reads nothing, because no other connection has committed since the survey began, or since
+    /// [`Publication::touched_sql`] found no cell. No trigger may fire on this one.
     Needless,
 }
 
@@ -108,7 +119,6 @@ impl Publication {
     /// a closed column therefore do not take it for a user's write, even in an agent's connection.
     pub fn statement(&self, cells: &str, recheck: Recheck) -> String {
         let (clock, column) = (&self.cr.clock, text(&self.column));
-        let number = "(_dotfill_cell.value >> 1)";
         let into =
             format!("INTO {clock} (key, col_name, col_version, db_version, site_id, seq, ts)");
         let record = |key: &str, version: &str, seq: &str| {
@@ -124,25 +134,80 @@ impl Publication {
                     "INSERT {into} {} FROM json_each({cells}) AS _dotfill_cell WHERE 1 \
                      ON CONFLICT (key, col_name) DO UPDATE SET (col_version, db_version, site_id, seq, ts) = \
                      (max(col_version, excluded.col_version), excluded.db_version, 0, excluded.seq, excluded.ts)",
-                    record(number, surveyed, "_dotfill_cell.key"),
+                    record(NUMBER, surveyed, "_dotfill_cell.key"),
                 );
             }
             Recheck::Rows => "0".to_owned(),
-            Recheck::ClockFirst => format!(
-                "({clock}.key IS NULL OR {clock}.col_version = 0 AND {clock}.db_version = 0) \
-                 AND NOT EXISTS (SELECT 1 FROM {clock} AS life WHERE life.key = {number} \
-                 AND life.col_name = '-1' AND life.col_version > 1)"
-            ),
+            Recheck::ClockFirst => self.is_untouched(),
         };
         // The limit keeps `SQLite` from computing the version twice.
         format!(
-            "INSERT OR REPLACE {into} {} FROM (SELECT {number} AS number, \
+            "INSERT OR REPLACE {into} {} FROM (SELECT {NUMBER} AS number, \
              CASE WHEN {is_untouched} THEN {surveyed} ELSE {} END AS version \
-             FROM json_each({cells}) AS _dotfill_cell LEFT JOIN {clock} \
-             ON {clock}.key = {number} AND {clock}.col_name = {column} LIMIT -1) \
-             WHERE version IS NOT NULL",
+             FROM {} LIMIT -1) WHERE version IS NOT NULL",
             record("number", "version", "row_number() OVER () - 1"),
-            self.version_by_row(number),
+            self.version_by_row(NUMBER),
+            self.cells_with_clocks(cells),
+        )
+    }
+
+    /// Has the effect of [`Self::statement`] in the caller's transaction, and returns the number of records.
+    pub fn write(
+        &self,
+        conn: &Connection,
+        cells: &[i64],
+        recheck: Recheck,
+    ) -> Result<u64, DbError> {
+        let (what, mut written) = ("publish derived values", 0);
+        // Such cells have consecutive key numbers, and the same version.
+        let runs = cells.chunk_by(|cell, next| cell + 2 == *next);
+        if recheck == Recheck::Needless
+            && self.table.columns.len() <= SCANNED_COLUMNS_MAX
+            && runs.clone().count() * SCANNED_KEYS_MIN <= cells.len()
+        {
+            let sql = format!(
+                "UPDATE OR FAIL {} SET col_version = iif(col_version > ?3, col_version, ?3), \
+                 db_version = ?4, site_id = 0, seq = ?5 + key - ?1, ts = ?6 \
+                 WHERE key BETWEEN ?1 AND ?2 AND col_name = ?7",
+                self.cr.clock
+            );
+            let version: i64 = conn.value(what, "SELECT crsql_next_db_version()", [])?;
+            let time: Datum = conn.value(what, "SELECT crsql_get_ts()", [])?;
+            for run in runs {
+                let (first, last) = (run[0] >> 1, run[run.len() - 1] >> 1);
+                let values = (first, last, 1 + (run[0] & 1), version, written, &time, &self.column);
+                written += conn.run(what, &sql, values)?;
+            }
+        }
+        if written == cells.len() as u64 {
+            return Ok(written);
+        }
+        // This also adds missing clock rows, and numbers all records anew.
+        conn.run(what, &self.statement("?1", recheck), [json_array(cells.iter().copied())])
+    }
+
+    /// Selects the cells of the array in `?1` whose row [`Recheck::ClockFirst`] would read.
+    pub fn touched_sql(&self) -> String {
+        let cells = self.cells_with_clocks("?1");
+        format!("SELECT 1 FROM {cells} WHERE NOT ({})", self.is_untouched())
+    }
+
+    /// What follows `FROM` to select each of `cells` with its clock row, if it has one.
+    fn cells_with_clocks(&self, cells: &str) -> String {
+        let (clock, column) = (&self.cr.clock, text(&self.column));
+        format!(
+            "json_each({cells}) AS _dotfill_cell LEFT JOIN {clock} \
+             ON {clock}.key = {NUMBER} AND {clock}.col_name = {column}"
+        )
+    }
+
+    /// The condition that such a cell has none of the marks of [`Recheck::ClockFirst`].
+    fn is_untouched(&self) -> String {
+        let clock = &self.cr.clock;
+        format!(
+            "({clock}.key IS NULL OR {clock}.col_version = 0 AND {clock}.db_version = 0) \
+             AND NOT EXISTS (SELECT 1 FROM {clock} AS life WHERE life.key = {NUMBER} \
+             AND life.col_name = '-1' AND life.col_version > 1)"
         )
     }
 

@@ -34,8 +34,9 @@ pub(crate) struct ClockStep {
     may_sample: bool,
     /// Each has the array of key numbers as its parameter.
     writes: Vec<String>,
-    /// Takes the writes back for deleted rows, unless they check that themselves.
-    correction: Option<String>,
+    /// Selects a deleted row of an array, and takes the writes back for all such rows. `None` if the
+    /// writes check that themselves.
+    correction: Option<[String; 2]>,
 }
 
 /// The key numbers of a slice that need a step.
@@ -104,7 +105,10 @@ impl Target {
             with_value: Some(with_value),
             may_sample: self.default.is_none(),
             writes: vec![insert.replacen("INSERT", "INSERT OR IGNORE", 1)],
-            correction: Some(cr.remove_managed(&self.column, "value", &deleted)),
+            correction: Some([
+                format!("SELECT 1 FROM {deleted}"),
+                cr.remove_managed(&self.column, "value", &deleted),
+            ]),
         }
     }
 
@@ -152,18 +156,20 @@ impl ClockStep {
         Ok(Needed { keys: select_with_value(conn, sql, &keys)?, is_sampled: false })
     }
 
-    /// Takes the step for these key numbers, in the caller's transaction, and returns how many clock
-    /// rows it wrote. `is_current` says that nobody else has written since their rows were seen.
-    pub fn write(
-        &self,
-        conn: &Connection,
-        keys: impl IntoIterator<Item = i64>,
-        is_current: bool,
-    ) -> Result<u64, DbError> {
-        let keys = json_array(keys);
-        let run = |sql: &String| conn.run("write clock rows", sql, [&keys]);
+    /// Whether [`Self::write`] can do without a correction for this [`json_array`] of key numbers.
+    pub fn are_alive(&self, conn: &Connection, keys: &str) -> Result<bool, DbError> {
+        let Some([find, _]) = &self.correction else { return Ok(true) };
+        Ok(!conn.has("look for deleted rows", find, [keys])?)
+    }
+
+    /// Takes the step for a [`json_array`] of key numbers, in the caller's transaction, and returns how
+    /// many clock rows it wrote. `are_alive` says that none of their rows is deleted.
+    pub fn write(&self, conn: &Connection, keys: &str, are_alive: bool) -> Result<u64, DbError> {
+        let run = |sql: &String| conn.run("write clock rows", sql, [keys]);
         let written = self.writes.iter().map(run).sum::<Result<u64, _>>()?;
-        self.correction.as_ref().filter(|_| !is_current).map(run).transpose()?;
+        if let Some([_, correct]) = self.correction.as_ref().filter(|_| !are_alive) {
+            run(correct)?;
+        }
         Ok(written)
     }
 }
@@ -199,7 +205,7 @@ mod tests {
             assert_eq!(steps.len(), 3);
             for step in steps {
                 let reads = step.with_value.iter().chain([&step.find]);
-                for sql in step.writes.iter().chain(&step.correction).chain(reads) {
+                for sql in step.writes.iter().chain(step.correction.iter().flatten()).chain(reads) {
                     let sql = sql.replace("(SELECT value FROM json_each(?1))", "(1, 2)");
                     place.assert_seeks(&sql.replace("json_each(?1)", "(SELECT ?1 AS value)"));
                 }

@@ -137,6 +137,7 @@ impl Read for Target {
             // The verifier hashes what the column holds, so the value is hashed as the column will store it.
             let stored = affinity.convert(conn, value)?;
             encode(stored.as_ref().map_or(value, Datum::as_ref), checked);
+            derived.has_nulls |= value == ValueRef::Null;
             if self.overwrite || value != ValueRef::Null {
                 if derived.rows.bytes() + size(value) as u64 > bytes_max {
                     return Ok(None);

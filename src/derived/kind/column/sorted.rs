@@ -30,6 +30,7 @@ impl StoreSorted for Target {
         change: &ChangeRow,
         range: &Range,
         rows: &PackedRows,
+        _: bool,
     ) -> Result<(AppliedCount, Vec<bool>)> {
         let is_value = |i: &usize| !self.is_empty_shipped(rows.get(*i).value);
         let values = rows.pick((0..rows.len()).filter(is_value));

@@ -263,7 +263,12 @@ impl Batch<'_> {
             }
             written => Counters { rows_written: written?, ..Counters::default() },
         };
-        self.keep_managed(&batch.range, filter)?;
+        // After a pass, only a cell that stays empty may have the wrong clock row.
+        let is_full = !batch.has_nulls && count.rows_written == batch.rows.len() as u64;
+        let writes = self.target.layout.crsqlite().map(|cr| cr.clock_writes);
+        if !is_full || writes == Some(ClockWrites::WithCells) {
+            self.keep_managed(&batch.range, filter)?;
+        }
         Ok(count)
     }
 

@@ -79,7 +79,7 @@ impl Ship for SetTarget {
         pick: Pick<'_>,
     ) -> Result<String, DbError> {
         let any = |sql: &str| conn.has("read the adds to ship", sql, []);
-        let clocks = SetStore::new(self).any_key.as_deref().map_or(Ok(false), any)?;
+        let clocks = SetStore::new(self).sql().any_key.as_deref().map_or(Ok(false), any)?;
         let noted = matches!(ownership, Ownership::Marks { .. }) && any_dirty(conn, self.n)?;
         Ok(shipped(self, pick, noted, clocks))
     }
@@ -144,8 +144,8 @@ impl Ship for SetTarget {
                 count.written = u64::from(count.values > 0 || !difference.surplus.is_empty());
             } else if is_here && difference != Difference::default() {
                 let what = "note an object that is to be derived again";
-                if !conn.has(what, &store.is_noted, params_from_iter(&key))? {
-                    count.noted = conn.run(what, &store.note, params_from_iter(&key))?;
+                if !conn.has(what, &store.sql().is_noted, params_from_iter(&key))? {
+                    count.noted = conn.run(what, &store.sql().note, params_from_iter(&key))?;
                 }
             }
             Ok(is_here.then_some(count))

@@ -170,7 +170,9 @@ impl SetStore<'_> {
     /// Removes the derived adds of the elements that the application has added and removed.
     pub fn remove_superseded(&self, conn: &Connection, key: &[Datum]) -> Result<(), DbError> {
         let (what, target) = ("remove a superseded add", self.target);
-        if target.is_replicated() || !conn.has(what, &self.any_removed, params_from_iter(key))? {
+        if target.is_replicated()
+            || !conn.has(what, &self.sql().any_removed, params_from_iter(key))?
+        {
             return Ok(());
         }
         for (element, dot) in self.ours_of(conn, &mut target.dots.clone(), key)? {

@@ -182,16 +182,16 @@ fn place(kind: &Kind, replicated: bool, format: Option<SetFormat>) -> Place {
 #[test]
 fn statements_seek() {
     for place in places() {
-        let sql = SetStore::new(&place.target);
+        let sql = SetStore::new(&place.target).sql().clone();
         for of_one in [
-            &sql.inserts[3].1,
+            &place.target.insert_sql(1, false),
             &sql.insert_unless_clocked,
             &sql.delete,
             &sql.any_removed,
             &sql.note,
             &sql.forget,
             &sql.is_noted,
-            &sql.set_frontier,
+            &place.target.frontier_sql(),
         ] {
             place.assert_seeks(of_one);
         }

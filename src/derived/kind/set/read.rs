@@ -117,8 +117,11 @@ impl SetStore<'_> {
         visit: &mut Visit<'_, E>,
     ) -> Result<(), E> {
         let what = "read the old form";
-        let sql =
-            if let Pick::One(_) = pick { &self.source } else { &self.target.sources_sql(pick) };
+        let sql = if let Pick::One(_) = pick {
+            &self.sql().source
+        } else {
+            &self.target.sources_sql(pick)
+        };
         let mut statement = conn.prepare_cached(sql).doing(what)?;
         let mut rows = statement.query(params_from_iter(pick.parameters())).doing(what)?;
         let keys = self.target.table.key.len();
@@ -169,7 +172,7 @@ impl SetStore<'_> {
     /// The adds of one object, whosever they are: each element with what stands for its dot.
     pub fn adds(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<(Datum, Datum)>, DbError> {
         let add = |row: &Row<'_>| Ok((row.get(key.len())?, row.get(key.len() + 1)?));
-        conn.all("read the adds", &self.adds, params_from_iter(key), add)
+        conn.all("read the adds", &self.sql().adds, params_from_iter(key), add)
     }
 
     /// Whether cr-sqlite has a clock row for an add: it is a user's, was published, or was deleted.
@@ -179,7 +182,7 @@ impl SetStore<'_> {
         key: &[Datum],
         (element, dot): Add<'_>,
     ) -> Result<bool, DbError> {
-        let Some(sql) = &self.is_clocked else { return Ok(false) };
+        let Some(sql) = &self.sql().is_clocked else { return Ok(false) };
         let add = [element.into(), dot.into()];
         let add = params_from_iter(key.iter().chain(&add));
         conn.has("look at the clock row of an add", sql, add)
@@ -247,7 +250,8 @@ impl StoredAdds {
         let (what, keys, mut stored) =
             ("read the adds", store.target.table.key.len(), Self::default());
         let Self { bytes, objects } = &mut stored;
-        let sql = if let Pick::One(_) = pick { &store.adds } else { &store.target.adds_sql(pick) };
+        let sql =
+            if let Pick::One(_) = pick { &store.sql().adds } else { &store.target.adds_sql(pick) };
         each_row(conn, (what, sql), params_from_iter(pick.parameters()), &mut |row| {
             let Some(dot) = Dot::stored(row.get_ref(keys + 1)?) else { return Ok(true) };
             let start = bytes.len();

@@ -6,7 +6,7 @@ use rusqlite::{Connection, params_from_iter};
 use super::SetTarget;
 use super::read::{StoredAdds, encode_add};
 use super::sql::SetStore;
-use crate::db::feed::PackedRows;
+use crate::db::feed::{PackedRow, PackedRows};
 use crate::db::quote::list;
 use crate::db::{self, DbError, Pick, Range};
 use crate::derived::kind::Kind;
@@ -29,6 +29,17 @@ enum Found {
     Unknown,
 }
 
+impl Found {
+    /// For a `shipped` object that exists, and has no adds here.
+    fn without_adds(shipped: PackedRow<'_>) -> Self {
+        match shipped.value {
+            ValueRef::Blob([]) => Self::Same,
+            ValueRef::Blob(_) => Self::Missing,
+            _ => Self::Unknown,
+        }
+    }
+}
+
 impl StoreSorted for SetTarget {
     /// The value is the encoded adds. It is NULL for a damaged set, and if the object's life has to be checked.
     fn packer(&self) -> Pack<'_> {
@@ -49,18 +60,34 @@ impl StoreSorted for SetTarget {
         })
     }
 
+    fn is_vacant(&self, conn: &Connection, range: &Range, rows: &PackedRows) -> Result<bool> {
+        let store = SetStore::new(self);
+        Ok(!store.has_clocks(conn, Pick::Range(range))?
+            && store
+                .compare(conn, range, rows)?
+                .into_iter()
+                .eq(rows.iter().map(Found::without_adds)))
+    }
+
     fn store_range(
         &self,
         Receiving { conn, overwrite, .. }: Receiving<'_>,
         _: &ChangeRow,
         range: &Range,
         rows: &PackedRows,
+        is_vacant: bool,
     ) -> Result<(AppliedCount, Vec<bool>)> {
         let store = SetStore::new(self);
-        if overwrite == Overwrite::Missing || store.has_clocks(conn, Pick::Range(range))? {
+        if overwrite == Overwrite::Missing
+            || !is_vacant && store.has_clocks(conn, Pick::Range(range))?
+        {
             return Ok((AppliedCount::default(), vec![false; rows.len()]));
         }
-        let found = store.compare(conn, range, rows)?;
+        let found = if is_vacant {
+            rows.iter().map(Found::without_adds).collect()
+        } else {
+            store.compare(conn, range, rows)?
+        };
         let missing = rows.pick((0..rows.len()).filter(|i| found[*i] == Found::Missing));
         let values = store.append_rows(conn, range, &missing)?;
         let count = AppliedCount { written: missing.len() as u64, values, ..Default::default() };
@@ -101,11 +128,7 @@ impl SetStore<'_> {
         let bounds = params_from_iter(range.parameters());
         db::scan(conn, ("look for shipped objects", &objects), bounds, &mut |key| {
             if let Some(i) = find(key.bytes()) {
-                found[i] = match rows.get(i).value {
-                    ValueRef::Blob([]) => Found::Same,
-                    ValueRef::Blob(_) => Found::Missing,
-                    _ => Found::Unknown,
-                };
+                found[i] = Found::without_adds(rows.get(i));
             }
             left = left.saturating_sub(1);
             Ok(left > 0)

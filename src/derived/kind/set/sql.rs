@@ -10,21 +10,24 @@ use crate::db::quote::{ident, list};
 use crate::db::{Pick, Range};
 use crate::derived::kind::set::mode::add_columns;
 
-/// Parameters of a statement that inserts many adds, about.
-const PARAMETERS: usize = 192;
-
 /// The objects of one set and their adds, with the statements about single ones. They are read in
 /// [`super::read`] and written in [`super::write`], inside the caller's transaction.
 #[derive(Clone, Debug)]
 pub struct SetStore<'t> {
     pub target: &'t SetTarget,
+    /// A batch of the backfill needs none of them, and would compose them under the lock.
+    sql: OnceLock<ObjectSql>,
+    /// Whether the table of [`super::listed`] exists, once that was needed.
+    pub(super) has_listed: OnceLock<bool>,
+}
+
+/// The statements about single objects and adds.
+#[derive(Clone, Debug)]
+pub struct ObjectSql {
     /// [`SetTarget::sources_sql`] of one object.
     pub source: String,
     /// [`SetTarget::adds_sql`] of one object.
     pub adds: String,
-    /// Statements that add so many rows at once, if they are absent: key, element, dot. `SQLite` keeps its place in
-    /// the table between the rows of one.
-    pub inserts: [(usize, String); 4],
     /// Adds one, unless cr-sqlite has a clock row for it: a user has deleted it.
     pub insert_unless_clocked: String,
     /// Deletes a row: key, element, dot.
@@ -43,14 +46,20 @@ pub struct SetStore<'t> {
     pub forget: String,
     /// One row if the key `?1..` is noted.
     pub is_noted: String,
-    /// Remembers the last key that the fill has passed.
-    pub set_frontier: String,
-    /// Whether the table of [`super::listed`] exists, once that was needed.
-    pub(super) has_listed: OnceLock<bool>,
 }
 
 impl<'t> SetStore<'t> {
     pub fn new(target: &'t SetTarget) -> Self {
+        Self { target, sql: OnceLock::new(), has_listed: OnceLock::new() }
+    }
+
+    pub fn sql(&self) -> &ObjectSql {
+        self.sql.get_or_init(|| ObjectSql::new(self.target))
+    }
+}
+
+impl ObjectSql {
+    fn new(target: &SetTarget) -> Self {
         let (keys, sides) = (target.table.key.len(), target.side_keys());
         let (adds, dirty) = (ident(&target.adds), target.dirty_table());
         let (columns, of_add) = (list(add_columns(target)), given(add_columns(target)));
@@ -62,18 +71,9 @@ impl<'t> SetStore<'t> {
         let values = parameters(keys + 2);
         let guard = is_clocked.as_ref().map_or("1".into(), |sql| format!("NOT EXISTS ({sql})"));
         let (side, key_values) = (list(sides.clone()), parameters(keys));
-        let (row, many) =
-            (format!("({})", vec!["?"; keys + 2].join(", ")), PARAMETERS.div_ceil(keys + 2));
-        let insert = |rows| {
-            let rows = vec![row.as_str(); rows].join(", ");
-            format!("INSERT INTO {adds} ({columns}) VALUES {rows} ON CONFLICT DO NOTHING")
-        };
         Self {
-            target,
-            has_listed: OnceLock::new(),
             source: target.sources_sql(Pick::One(&[])),
             adds: target.adds_sql(Pick::One(&[])),
-            inserts: [many, 3, 2, 1].map(|rows| (rows, insert(rows))),
             insert_unless_clocked: format!(
                 "INSERT INTO {adds} ({columns}) SELECT {values} WHERE {guard} ON CONFLICT DO NOTHING"
             ),
@@ -82,10 +82,6 @@ impl<'t> SetStore<'t> {
             take: format!("SELECT rowid, {side} FROM {dirty} ORDER BY rowid LIMIT ?1"),
             forget: format!("DELETE FROM {dirty} WHERE rowid <= ?1"),
             is_noted: format!("SELECT 1 FROM {dirty} WHERE {}", given(sides)),
-            set_frontier: format!(
-                "INSERT OR REPLACE INTO {} (one, {side}) VALUES (1, {key_values})",
-                target.frontier_table()
-            ),
             any_removed: format!(
                 "SELECT 1 FROM {adds} AS a WHERE {} AND {}",
                 given(target.keys()),
@@ -98,6 +94,29 @@ impl<'t> SetStore<'t> {
 }
 
 impl SetTarget {
+    /// Adds so many rows, as far as they are absent: key, element, dot. `SQLite` keeps its place in the table between
+    /// the rows of one statement. It needs no statement journal if it `may_fail` halfway, but that also overrides
+    /// the conflict clauses of triggers.
+    pub fn insert_sql(&self, rows: usize, may_fail: bool) -> String {
+        let row = format!(",(?,?{})", ",?".repeat(self.table.key.len()));
+        format!(
+            "INSERT {}INTO {} ({}) VALUES {} ON CONFLICT DO NOTHING",
+            if may_fail { "OR FAIL " } else { "" },
+            ident(&self.adds),
+            list(add_columns(self)),
+            &row.repeat(rows)[1..],
+        )
+    }
+
+    /// Remembers the last key that the fill has passed.
+    pub fn frontier_sql(&self) -> String {
+        let (side, values) = (list(self.side_keys()), parameters(self.table.key.len()));
+        format!(
+            "INSERT OR REPLACE INTO {} (one, {side}) VALUES (1, {values})",
+            self.frontier_table()
+        )
+    }
+
     /// The old form of objects, in order: the key, then the text; or the key, whether there is a row, and its
     /// element, for each row of a child table.
     pub fn sources_sql(&self, pick: Pick<'_>) -> String {

@@ -134,7 +134,7 @@ impl Judge<'_> {
     }
 
     fn is_dirty(&self, key: &[Datum]) -> Result<bool, DbError> {
-        let sql = &self.store.is_noted;
+        let sql = &self.store.sql().is_noted;
         Ok(self.is_noted && self.conn.has("look for a dirty object", sql, params_from_iter(key))?)
     }
 }

@@ -7,6 +7,7 @@
 
 use std::collections::HashSet;
 
+use rusqlite::config::DbConfig;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
@@ -27,6 +28,9 @@ use crate::job::error::Result;
 use crate::job::state::{ChangeRow, Counters};
 
 const APPEND: &str = "append adds";
+
+/// The adds of one statement. Few sizes keep its code in the processor's cache.
+const ADDS_AT_ONCE: [usize; 2] = [32, 1];
 
 /// How the adds of ours of an object differ from those that it should have.
 #[derive(Debug, Default, PartialEq)]
@@ -55,7 +59,7 @@ impl SetStore<'_> {
         };
         let (range, current) = (input.range(), rows.filter(|key| !is_drained(drained, key, epoch)));
         let rows_written = self.append_rows(conn, range, &current)?;
-        conn.run(APPEND, &self.set_frontier, params_from_iter(&range.through.0))?;
+        conn.run(APPEND, &self.target.frontier_sql(), params_from_iter(&range.through.0))?;
         Ok(Counters { rows_written, rows_skipped, ..Counters::default() })
     }
 
@@ -66,13 +70,17 @@ impl SetStore<'_> {
         range: &Range,
         rows: &PackedRows,
     ) -> Result<u64, DbError> {
-        let mut values = Vec::new();
+        let adds = usize::try_from(rows.writes().sum::<u64>()).unwrap_or(0);
+        let mut values = Vec::with_capacity(adds * (self.target.table.key.len() + 2));
+        let mut key = Vec::new();
         for row in rows.iter() {
+            key.clear();
+            key.extend(decode_all(row.key));
             let mut adds = row.value.as_blob().unwrap_or_default();
             while let Some((element, rest)) = decode(adds) {
                 let dot;
                 (dot, adds) = rest.split_at(size_of::<Dot>());
-                values.extend(decode_all(row.key));
+                values.extend_from_slice(&key);
                 values.extend([element, ValueRef::Blob(dot)]);
             }
         }
@@ -104,23 +112,22 @@ impl SetStore<'_> {
         objects: Pick<'_>,
         mut values: &[ValueRef<'_>],
     ) -> Result<u64, DbError> {
-        let guarded;
         let has_clocks = !values.is_empty() && self.has_clocks(conn, objects)?;
-        let statements = if has_clocks {
-            guarded = [(1, self.insert_unless_clocked.clone())];
-            &guarded[..]
-        } else {
-            &self.inserts[..]
-        };
+        let fires = conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER).doing(APPEND)?;
         let mut written = 0;
-        for (at_once, sql) in statements {
+        for at_once in ADDS_AT_ONCE.into_iter().filter(|adds| *adds == 1 || !has_clocks) {
             let parameters = at_once * (self.target.table.key.len() + 2);
             let runs = values.chunks_exact(parameters);
             values = runs.remainder();
             if runs.len() == 0 {
                 continue;
             }
-            let mut insert = Lending::new(conn, sql, *at_once > 3).doing(APPEND)?;
+            let sql = if has_clocks {
+                &self.sql().insert_unless_clocked
+            } else {
+                &self.target.insert_sql(at_once, at_once > 1 && !fires)
+            };
+            let mut insert = Lending::new(conn, sql, at_once > 1).doing(APPEND)?;
             for run in runs {
                 insert.run(run.iter().copied()).doing(APPEND)?;
                 written += conn.changes();
@@ -196,8 +203,12 @@ impl SetStore<'_> {
         dot: Dot,
     ) -> Result<(), DbError> {
         let dot = dot.into();
-        conn.run("delete an add", &self.delete, params_from_iter(key.iter().chain([element, &dot])))
-            .map(drop)
+        conn.run(
+            "delete an add",
+            &self.sql().delete,
+            params_from_iter(key.iter().chain([element, &dot])),
+        )
+        .map(drop)
     }
 
     /// Makes the adds of ours of an object what they should be; how many were written.
@@ -224,7 +235,7 @@ impl SetStore<'_> {
 impl Drain for SetStore<'_> {
     fn drain(&self, conn: &Connection, limit: u64) -> Result<Drained> {
         let what = "read the dirty rows";
-        let noted = conn.all(what, &self.take, [limit], |row| {
+        let noted = conn.all(what, &self.sql().take, [limit], |row| {
             let key = (1..=self.target.table.key.len())
                 .map(|i| row.get(i))
                 .collect::<Result<Vec<Datum>, _>>()?;
@@ -249,7 +260,7 @@ impl Drain for SetStore<'_> {
         }
         drained.keys = seen.into_iter().collect();
         if let Some((last, _)) = noted.last() {
-            conn.run("remove the marks of derived rows", &self.forget, [last])?;
+            conn.run("remove the marks of derived rows", &self.sql().forget, [last])?;
         }
         Ok(drained)
     }

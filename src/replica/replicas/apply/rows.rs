@@ -23,6 +23,7 @@ use crate::derived::kind::orphans::{OrphanSql, adds_without_object};
 use crate::derived::kind::rows::Then;
 use crate::derived::kind::sorted::ROWS_PER_SHIPPED_MAX;
 use crate::exchange::segment::{Rows, set_value};
+use crate::job::ReadInGap;
 use crate::job::error::Result;
 use crate::job::session::{Committed, Session};
 use crate::job::state::{ChangeRow, any_dirty};
@@ -76,6 +77,12 @@ impl Batch {
         let end = self.part.end.min(self.chunk.packed.len());
         self.part.start.max(1).min(end)..end
     }
+}
+
+/// The range by which a batch is written.
+pub struct ChosenRange {
+    range: db::Range,
+    is_vacant: bool,
 }
 
 /// What the writer knows of one change, and what spares a sorted row its look-ups.
@@ -151,26 +158,29 @@ impl Applier {
     }
 
     /// The range by which a batch is to be written, unless it has too many other rows. Call it outside the transaction, which
-    /// then finds the pages of a column in the cache.
-    pub fn choose_range(&self, conn: &Connection, batch: &Batch) -> Option<db::Range> {
+    /// then finds the pages of a column in the cache, and reports any error.
+    pub fn choose_range(&self, conn: &Connection, batch: &Batch) -> Option<ChosenRange> {
         let range = self.range_of(batch)?;
         if self.subject.store().is_some() {
-            return Some(range);
+            let rows = batch.chunk.packed.pick(batch.ranged());
+            let ship = self.subject.ship().filter(|_| self.overwrite != Overwrite::Missing);
+            let is_vacant =
+                ship.is_some_and(|it| it.is_vacant(conn, &range, &rows).unwrap_or(false));
+            return Some(ChosenRange { range, is_vacant });
         }
         let (rows, next) = (self.subject.table().rows(&range), range.next_parameter());
         let sql = format!("SELECT 1 FROM {rows} LIMIT 1 OFFSET ?{next}");
         let most = ROWS_PER_SHIPPED_MAX * range.rows;
         let parameters = params_from_iter(range.parameters().chain([&most as _]));
-        // The transaction reports any error.
         let is_sparse = conn.has("count rows", &sql, parameters).unwrap_or(true);
-        (!is_sparse).then_some(range)
+        (!is_sparse).then_some(ChosenRange { range, is_vacant: false })
     }
 
     /// Writes a batch, with the counters of `change`; `None` if it came to nothing but settling what others have noted.
-    pub fn write(
+    pub(crate) fn write(
         &self,
         session: &mut Session<'_>,
-        (batch, range): (&Batch, Option<&db::Range>),
+        (batch, chosen): (&Batch, &ReadInGap<Option<ChosenRange>>),
         shortcuts: &mut Shortcuts,
         change: &mut ChangeRow,
     ) -> Result<Committed<Option<AppliedCount>>> {
@@ -182,12 +192,14 @@ impl Applier {
                 return Ok(None);
             }
             let (mut count, mut is_done) = (AppliedCount::default(), vec![false; batch.part.len()]);
-            if let Some(range) = range {
+            if let Some(ChosenRange { range, is_vacant }) = &chosen.found {
+                let is_vacant = *is_vacant && chosen.is_current(conn)?;
                 let usual = self.usual_rows(conn, batch, shortcuts, change)?;
                 if !usual.is_empty() {
                     let (ship, done) = (self.subject.require_ship(conn)?, &mut is_done);
                     let rows = batch.chunk.packed.pick(usual.iter().copied());
-                    let stored = ship.store_range(self.to(conn), change, range, &rows)?;
+                    let stored =
+                        ship.store_range(self.to(conn), change, range, &rows, is_vacant)?;
                     count = stored.0;
                     usual.iter().zip(stored.1).for_each(|(i, is)| done[i - batch.part.start] = is);
                 }

@@ -21,7 +21,7 @@ use super::sort::{Group, Located, Locator, Sorted, spill_bytes_max};
 use super::{Apply, Change, REST, Replica};
 use crate::db::{Position, scratch};
 use crate::derived::kind::deltas::{AppliedCount, key, refused_value};
-use crate::derived::pipeline::clocks::{CELLS_PER_ROW, may_skip_pass};
+use crate::derived::pipeline::clocks::{ClockWriter, may_skip_pass};
 use crate::derived::pipeline::prepare::Prepared;
 use crate::exchange::segment::DeltaError;
 use crate::job::error::{Result, RunError};
@@ -48,6 +48,8 @@ struct Store<'s, 'r, 'a> {
     /// Where the sort spills.
     folder: &'s Path,
     group: Option<Group<'s>>,
+    /// The connection's data version from before the first row was looked up.
+    data_version: i64,
     to_verify: Sender<Batch>,
     proofs: Ordered<(Batch, ShippedProof)>,
     /// The batches whose proof has not been judged, and how many of them there may be.
@@ -59,6 +61,7 @@ impl Apply<'_, '_> {
     /// Writes and verifies the whole chain, as far as it goes.
     pub(super) fn store_chain(&mut self, feed: &Feed) -> Result<()> {
         let (conn, schema) = (self.job.conn(), self.job.session.schema_version());
+        let data_version = self.job.session.data_version()?;
         let mut locators = Vec::new();
         for Change { ready, applier, shortcuts, is_shipped } in &mut self.changes {
             locators.push(Locator::new(conn, ready)?);
@@ -96,7 +99,7 @@ impl Apply<'_, '_> {
             Ok((batch, proof))
         };
 
-        let threads = self.job.threads_while_writing().min(WORKERS_MAX);
+        let threads = self.job.start_yielding_readers().min(WORKERS_MAX);
         std::thread::scope(|scope| {
             // It is dropped before the scope ends, which ends the verifiers.
             let to_verify = to_verify;
@@ -105,8 +108,17 @@ impl Apply<'_, '_> {
             let proofs = ordered(scope, (threads / 3, unjudged_max + 1), batches, &verify)?;
             let (apply, locators, folder) = (&mut *self, &locators[..], folder.as_path());
             let (group, unjudged) = (None, 0);
-            let mut store =
-                Store { apply, locators, folder, group, to_verify, proofs, unjudged, unjudged_max };
+            let mut store = Store {
+                apply,
+                locators,
+                folder,
+                group,
+                data_version,
+                to_verify,
+                proofs,
+                unjudged,
+                unjudged_max,
+            };
             let stored = store.run(located);
             if let Err(RunError::Stopped(_)) = stored {
                 store.judge_all()?;
@@ -121,17 +133,15 @@ impl Apply<'_, '_> {
         let (chunk, part) = (&batch.chunk, batch.part.clone());
         loop {
             let Change { ready, applier, shortcuts, .. } = &mut self.changes[chunk.change];
-            let range = applier.choose_range(self.job.conn(), batch);
-            self.job.pace.finish_gap();
-            let rows = (batch, range.as_ref());
+            let range = self.job.read_in_gap(|conn| applier.choose_range(conn, batch))?;
+            let rows = (batch, &range);
             match applier.write(&mut self.job.session, rows, shortcuts, &mut ready.change) {
                 Ok(done) => {
-                    let (values, pages) = (done.value.map_or(0, |count| count.values), done.pages);
+                    let values = done.value.map_or(0, |count| count.values);
                     let bytes = values * ready.subject.value_bytes();
                     let weight = values.max(batch.weights().sum());
-                    let count = self.job.pace.after_batch_with_gap_left(done, weight, bytes);
+                    let count = self.job.pace.after_ordered_batch(done, weight, bytes);
                     self.job.pace.refund(weight - values.max(part.len() as u64));
-                    self.job.pace.wal.expect_batch(pages);
                     if let Some(count) = count {
                         self.report.wrote(&count);
                         return Ok(count);
@@ -153,39 +163,6 @@ impl Apply<'_, '_> {
                 Err(error) => return Err(error),
             }
         }
-    }
-
-    /// Writes the clock rows of these key numbers. Returns false if the schema no longer has the version at which they were
-    /// read: an alter may have given them to other rows.
-    fn write_clocks(&mut self, change: usize, mut numbers: &[i64], schema: i64) -> Result<bool> {
-        let Prepared { subject, change } = &self.changes[change].ready;
-        let Some(column) = subject.as_column() else { return Ok(false) };
-        let steps = column.steps_before_fill(change);
-        while !numbers.is_empty() {
-            let rows = usize::try_from(self.job.turn()?).unwrap_or(usize::MAX);
-            if self.job.session.schema_version() != schema {
-                return Ok(false);
-            }
-            let batch;
-            (batch, numbers) = numbers.split_at(rows.min(numbers.len()));
-            let written = self.job.session.transact(|conn| {
-                let written = steps.iter().map(|it| it.write(conn, batch.iter().copied(), false));
-                Ok(written.sum::<Result<u64, _>>()?)
-            });
-            match written {
-                Err(RunError::SchemaChanged) => {
-                    return self.job.reload_schema(subject).map(|_| false);
-                }
-                done => {
-                    let done = done?;
-                    let (counted, pages) = (done.value.div_ceil(CELLS_PER_ROW), done.pages);
-                    self.job.pace.after_scan(done, batch.len() as u64, counted);
-                    self.job.pace.wal.expect_batch(pages);
-                    self.job.pace.passed(0);
-                }
-            }
-        }
-        Ok(true)
     }
 
     /// Counts rows of the chain as done, and ends the job if they complete the stage that was asked for.
@@ -327,21 +304,28 @@ impl Store<'_, '_, '_> {
     /// Writes the clock rows of a group in their own order. Returns the schema version for which that holds, or `None` if
     /// each row has to write its own.
     fn prepare_clocks(&mut self, sorted: &Sorted<'_>) -> Result<Option<i64>> {
-        let is_skipped = may_skip_pass(self.apply.job) && sorted.is_clock_order;
-        let schema = sorted.schema.filter(|_| !is_skipped);
-        let Some(schema) = schema else { return Ok(None) };
+        let Apply { job, changes, .. } = &mut *self.apply;
+        let Prepared { subject, change } = &changes[sorted.change].ready;
+        // An alter may have given the key numbers to other rows.
+        let is_skipped = may_skip_pass(job) && sorted.is_clock_order
+            || sorted.schema != Some(job.session.schema_version());
+        let Some(column) = subject.as_column().filter(|_| !is_skipped) else { return Ok(None) };
+        let steps = column.steps_before_fill(change);
+        let cells = |number| (0..steps.len()).map(move |place| (number, place));
         let cut: Cut<'_, Vec<i64>> = &|hand_out| sorted.cut_numbers(hand_out);
-        self.apply.job.pace.forget_speed();
-        let prepared = std::thread::scope(|scope| {
-            for numbers in ordered(scope, (0, 2), cut, &Ok)? {
-                if !self.apply.write_clocks(sorted.change, &numbers?, schema)? {
-                    return Ok(None);
-                }
-            }
-            Ok(Some(schema))
+        let mut writer = ClockWriter::new(&steps, self.data_version);
+
+        job.pace.forget_speed();
+        let written = std::thread::scope(|scope| {
+            ordered(scope, (0, 2), cut, &Ok)?.try_for_each(|numbers| {
+                writer.write(job, numbers?.into_iter().flat_map(cells), true)
+            })
         });
-        self.apply.job.pace.forget_speed();
-        prepared
+        job.pace.forget_speed();
+        match written {
+            Err(RunError::SchemaChanged) => job.reload_schema(subject).map(|_| None),
+            written => written.map(|()| sorted.schema),
+        }
     }
 
     /// Writes a chunk at the job's pace, and hands what is written to the verifiers.

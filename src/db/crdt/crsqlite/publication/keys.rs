@@ -43,8 +43,12 @@ impl CellSet {
 
 impl Extend<PendingCell> for CellSet {
     fn extend<I: IntoIterator<Item = PendingCell>>(&mut self, cells: I) {
-        for (word, bit) in cells.into_iter().map(PendingCell::place) {
-            *self.0.entry(word).or_default() |= bit;
+        let mut places = cells.into_iter().map(PendingCell::place).peekable();
+        while let Some((word, mut bits)) = places.next() {
+            while let Some((_, bit)) = places.next_if(|next| next.0 == word) {
+                bits |= bit;
+            }
+            *self.0.entry(word).or_default() |= bits;
         }
     }
 }

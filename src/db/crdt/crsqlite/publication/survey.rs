@@ -258,7 +258,8 @@ impl Publication {
             self.table.sql(),
             self.has_key(&names),
         );
-        let read = |differs| self.read(conn, (&rows, [json_array(keys.iter().copied())]), differs);
+        let (keys_json, clock) = (json_array(keys.iter().copied()), self.key_and_clock("1"));
+        let read = |differs| self.read(conn, (&rows, [&keys_json]), &clock, differs);
         match read(&self.differs) {
             Err(error) if error.is_row_error() && keys.len() < 2 => read("0"),
             Err(error) if error.is_row_error() => {
@@ -301,7 +302,18 @@ impl Publication {
         range: &Range,
         differs: &str,
     ) -> Result<(Survey, PendingKeys), DbError> {
-        self.read(conn, (&self.table.rows(range), params_from_iter(range.parameters())), differs)
+        let (table, rows) = (&self.table, self.table.rows(range));
+        let mut clock = self.key_and_clock("1");
+        if !table.scan.stable {
+            // Rowids and key numbers both count arrivals, so they mostly differ by a constant. A right
+            // guess spares a random page of the index of keys.
+            let rowid = table.scan.qualified(&table.sql()).columns();
+            let (pks, number) = (&self.cr.pks, self.cr.key_of_row(table));
+            let guess =
+                format!("{pks}.__crsql_key = {rowid} + (SELECT {number} - {rowid} FROM {rows})");
+            clock = format!("coalesce({}, {clock})", self.key_and_clock(&guess));
+        }
+        self.read(conn, (&rows, params_from_iter(range.parameters())), &clock, differs)
     }
 
     /// Surveys the rows that the text after `FROM` selects with these parameters.
@@ -309,13 +321,13 @@ impl Publication {
         &self,
         conn: &Connection,
         (rows, parameters): (&str, impl Params),
+        key_and_clock: &str,
         differs: &str,
     ) -> Result<(Survey, PendingKeys), DbError> {
         let sql = format!(
-            "SELECT {TIMESTAMP_BYTES}, {}, {}, {}, {}, {}, {differs} FROM {rows}",
+            "SELECT {TIMESTAMP_BYTES}, {}, {}, {key_and_clock}, {}, {}, {differs} FROM {rows}",
             self.cell(),
             list(row_keys(&self.table)),
-            self.key_and_clock(),
             self.holds_default(),
             self.wins_tie(),
         );
@@ -328,7 +340,8 @@ impl Publication {
 
     /// A row's key number and its [`Clock`] in one integer, so that the key is looked up once. A
     /// join would bring the names of cr-sqlite's columns into the scope of the user's expression.
-    fn key_and_clock(&self) -> String {
+    /// It is NULL unless the key fulfils `condition`.
+    fn key_and_clock(&self, condition: &str) -> String {
         let CrTable { clock, pks, .. } = &self.cr;
         let has_other_cell = |condition: &str| {
             format!(
@@ -349,7 +362,7 @@ impl Publication {
              WHEN ({} IS NULL OR {}) AND ({clock}.col_version = 1 \
              OR {is_accompanied} AND NOT {has_older_cell}) THEN 5 ELSE 6 END \
              FROM {pks} LEFT JOIN {clock} ON {clock}.key = {pks}.__crsql_key \
-             AND {clock}.col_name = {} WHERE {})",
+             AND {clock}.col_name = {} WHERE {condition} AND {})",
             Clock::BITS,
             self.is_unrecorded(),
             self.cell(),
