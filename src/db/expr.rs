@@ -6,15 +6,14 @@
 //! evaluated (`date('now')` and its kin, and the text of a second statement) are checked here.
 
 use std::collections::BTreeSet;
-use std::sync::mpsc;
 
 use rusqlite::config::DbConfig;
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::types::Value;
 use rusqlite::{Connection, Error};
 
 use super::DbError;
+use super::authorizer::{Action, list_accesses};
 use super::clock::CLOCKS;
 use super::quote::{ident, list};
 use super::{Column, Table};
@@ -46,25 +45,20 @@ pub fn judge(table: &Table, target: &str, expression: &str) -> Result<Judged, St
     let verdict = |error: Error| explain(&plain(&error), table, target, &others);
     let mut court =
         court(table, &others).map_err(|e| format!("cannot check the expression: {e}"))?;
-    let (says, heard) = mpsc::channel();
-    let watch = move |context: AuthContext<'_>| {
-        let found = match context.action {
-            AuthAction::Function { function_name } => (true, function_name.to_ascii_lowercase()),
-            AuthAction::Read { column_name, .. } => (false, column_name.to_owned()),
-            _ => return Authorization::Allow,
-        };
-        says.send(found).map_or(Authorization::Deny, |()| Authorization::Allow)
-    };
-    court.authorizer(Some(watch)).map_err(verdict)?;
     // Exactly three result columns: text that closes the parenthesis early is not an expression.
     let probe = format!("SELECT 7, (\n{expression}\n), 7 FROM {}", table.sql());
     if court.prepare(&probe).map_err(verdict)?.column_count() != 3 {
         return Err("it is more than one expression; write exactly one".to_owned());
     }
-    court.authorizer(None::<fn(AuthContext<'_>) -> Authorization>).map_err(verdict)?;
-    let (functions, reads): (BTreeSet<_>, BTreeSet<_>) =
-        heard.try_iter().partition(|(calls, _)| *calls);
-    let functions: Vec<String> = functions.into_iter().map(|(_, name)| name).collect();
+    let (mut functions, mut reads) = (BTreeSet::new(), BTreeSet::new());
+    for access in list_accesses(&mut court, &probe).map_err(verdict)? {
+        match access.action {
+            Action::Call(name) => _ = functions.insert(name.to_ascii_lowercase()),
+            Action::Read { column, .. } => _ = reads.insert(column),
+            _ => {}
+        }
+    }
+    let functions: Vec<String> = functions.into_iter().collect();
     check_clock(expression, &functions)?;
     let generated = format!(
         "ALTER TABLE {} ADD COLUMN {} GENERATED ALWAYS AS (\n{expression}\n) VIRTUAL",
@@ -74,8 +68,7 @@ pub fn judge(table: &Table, target: &str, expression: &str) -> Result<Judged, St
     court.execute_batch(&generated).map_err(verdict)?;
     evaluate_once(&court, table, target, &others).map_err(verdict)?;
     let names = table.columns.iter().map(|column| column.name.clone());
-    let sources: Vec<String> =
-        names.filter(|name| reads.contains(&(false, name.clone()))).collect();
+    let sources: Vec<String> = names.filter(|name| reads.contains(name)).collect();
     let sql = format!("SELECT (\n{expression}\n)");
     let constant = || court.query_row(&sql, [], |row| row.get(0)).map_err(verdict);
     let constant = sources.is_empty().then(constant).transpose()?;

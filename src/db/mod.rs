@@ -4,6 +4,7 @@
 pub(crate) mod absent;
 mod affinity;
 pub(crate) mod application;
+pub(crate) mod authorizer;
 mod begin;
 pub(crate) mod bulk_create;
 pub(crate) mod busy_handler;

@@ -7,12 +7,11 @@
 mod schema_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc;
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
+use super::authorizer::{Access, Action, list_accesses};
 use super::{DbError, Doing, Sql, absent, fire_triggers};
 
 pub(crate) use schema_copy::SchemaCopy;
@@ -56,32 +55,26 @@ impl Effects {
         let mut names: Vec<String> = conn.all(what, names, [], |row| row.get(0))?;
         names.retain(|name| is_application_trigger(name));
         let were_enabled = conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER).doing(what)?;
-        let (sender, accesses) = mpsc::channel();
-        conn.authorizer(Some(move |context: AuthContext<'_>| {
-            let access = (context.accessor.map(str::to_owned), Write::of(&context.action));
-            sender.send(access).map_or(Authorization::Deny, |()| Authorization::Allow)
-        }))
-        .doing(what)?;
-        let compiled = fire_triggers(conn, true).and_then(|()| {
-            let compile = || absent::naming_functions(conn, || conn.prepare(sql).map(drop));
-            // The first pass also connects virtual tables, which compile statements of their own.
-            compile().doing(what)?;
-            accesses.try_iter().for_each(drop);
-            compile().doing(what)
+        let accesses = fire_triggers(conn, true).and_then(|()| {
+            absent::naming_functions(conn, || conn.prepare(sql).map(drop)).doing(what)?;
+            list_accesses(conn, sql).doing(what)
         });
-        conn.authorizer(None::<fn(AuthContext<'_>) -> Authorization>).doing(what)?;
         fire_triggers(conn, were_enabled)?;
-        compiled?;
         let mut effects = Self::default();
-        for (accessor, write) in accesses.try_iter() {
-            let writes = match accessor {
+        for Access { action, through } in accesses? {
+            let writes = match through {
                 None => &mut effects.direct,
                 Some(name) if names.contains(&name) => effects.triggers.entry(name).or_default(),
                 // A view, a common table expression, or a trigger that is not the application's.
                 Some(_) => continue,
             };
-            if let Some(write) = write {
-                write.add_to(writes);
+            match action {
+                Action::Insert(table) => writes.entry(table).or_default().inserts = true,
+                Action::Delete(table) => writes.entry(table).or_default().deletes = true,
+                Action::Update { table, column } => {
+                    writes.entry(table).or_default().updates.insert(column);
+                }
+                _ => {}
             }
         }
         Ok(effects)
@@ -120,36 +113,6 @@ pub(crate) fn describe_writes(writes: &Writes) -> String {
         parts.extend(deletes.then(|| format!("deletes from {table}")));
     }
     if parts.is_empty() { "writes nothing".to_owned() } else { parts.join(", ") }
-}
-
-/// One write that the authorizer reported.
-enum Write {
-    Insert(String),
-    Delete(String),
-    Update { table: String, column: String },
-}
-
-impl Write {
-    fn of(action: &AuthAction<'_>) -> Option<Self> {
-        match *action {
-            AuthAction::Insert { table_name } => Some(Self::Insert(table_name.to_owned())),
-            AuthAction::Delete { table_name } => Some(Self::Delete(table_name.to_owned())),
-            AuthAction::Update { table_name, column_name } => {
-                Some(Self::Update { table: table_name.to_owned(), column: column_name.to_owned() })
-            }
-            _ => None,
-        }
-    }
-
-    fn add_to(self, writes: &mut Writes) {
-        match self {
-            Self::Insert(table) => writes.entry(table).or_default().inserts = true,
-            Self::Delete(table) => writes.entry(table).or_default().deletes = true,
-            Self::Update { table, column } => {
-                writes.entry(table).or_default().updates.insert(column);
-            }
-        }
-    }
 }
 
 #[cfg(test)]

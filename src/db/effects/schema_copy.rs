@@ -6,12 +6,11 @@
 //! and collations that only the application has.
 
 use std::collections::BTreeMap;
-use std::sync::mpsc;
 
 use rusqlite::Connection;
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::{Effects, is_application_trigger};
+use crate::db::authorizer::{Action, list_accesses};
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
 use crate::db::sql_tokens::tokens;
@@ -151,19 +150,13 @@ impl SchemaCopy {
         {
             return Ok(Err(plain(&error)));
         }
-        let (sender, seen) = mpsc::channel();
-        let watch = move |context: AuthContext<'_>| match context.action {
-            AuthAction::Read { table_name, column_name } if !column_name.is_empty() => sender
-                .send((table_name.to_owned(), column_name.to_owned()))
-                .map_or(Authorization::Deny, |()| Authorization::Allow),
-            _ => Authorization::Allow,
-        };
-        self.conn.authorizer(Some(watch)).doing(WHAT)?;
-        self.conn.prepare(sql).map(drop).doing(WHAT)?;
-        self.conn.authorizer(None::<fn(AuthContext<'_>) -> Authorization>).doing(WHAT)?;
         let mut reads = BTreeMap::new();
-        for column in seen.try_iter() {
-            *reads.entry(column).or_default() += 1;
+        for access in list_accesses(&mut self.conn, sql).doing(WHAT)? {
+            if let Action::Read { table, column } = access.action
+                && !column.is_empty()
+            {
+                *reads.entry((table, column)).or_default() += 1;
+            }
         }
         Ok(Ok(reads))
     }

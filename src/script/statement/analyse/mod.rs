@@ -1,6 +1,7 @@
 //! What a statement that writes rows reads and writes, and whether it can be evaluated range by range. Works on an
 //! empty copy of the schema, and compiles statements without running them.
 
+pub(crate) mod accesses;
 pub(crate) mod attached;
 pub(crate) mod calls;
 pub(crate) mod constants;
@@ -31,10 +32,8 @@ pub(crate) mod strict;
 mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc;
 
 use rusqlite::Connection;
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::analyse::query::{Query, Rows, declared};
 use crate::db::effects::{Effects, TableWrites, Writes};
@@ -172,20 +171,9 @@ fn analyse_clauses(
 
 /// What a statement reads, also through views.
 pub(crate) fn reads(scratch: &mut Connection, sql: &str) -> Result<Reads, Refusal> {
-    let ((sender, read), (accessors, through)) = (mpsc::channel(), mpsc::channel());
-    scratch.authorizer(Some(move |context: AuthContext<'_>| {
-        if let AuthAction::Read { table_name, column_name } = context.action {
-            let _ = sender.send((table_name.to_owned(), column_name.to_owned()));
-        }
-        let _ = context.accessor.map(|name| accessors.send(name.to_owned()));
-        Authorization::Allow
-    }))?;
-    let compiled = scratch.prepare(sql).map(drop);
-    scratch.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
-    compiled?;
+    let reported = db::authorizer::list_accesses(scratch, sql)?;
     let mut reads = Reads::new();
-    let joined = joined::Joined::of(scratch, sql, &through.try_iter().collect())?;
-    for (table, column) in read.try_iter().chain(joined.reads).collect::<BTreeSet<_>>() {
+    for (table, column) in accesses::Accesses::new(scratch, sql, reported)?.columns {
         // Without a column, the table is named as the statement spells it.
         let table = db::relation(scratch, &table)?.map_or(table, |[_, name, _]| name);
         reads.entry(table).or_default().extend(Some(column).filter(|name| !name.is_empty()));
