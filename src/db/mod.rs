@@ -16,6 +16,7 @@ mod datum;
 mod default;
 pub(crate) mod effects;
 mod error;
+pub(crate) mod explain;
 pub(crate) mod expr;
 mod extension;
 pub(crate) mod feed;

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use rusqlite::{Connection, ffi};
 
-use super::{DbError, Doing, Sql};
+use super::{DbError, Doing};
 
 /// `None` in a build without the virtual table.
 static RAW_PAGES: LazyLock<Option<RawPages>> = LazyLock::new(|| {
@@ -60,10 +60,8 @@ impl RawPages {
 /// `EXPLAIN` shows the address of a connected table, whose first field names its module.
 #[expect(unsafe_code, reason = "the address comes from SQLite as text")]
 fn find_module(conn: &Connection) -> Option<&'static ffi::sqlite3_module> {
-    let explain = "EXPLAIN SELECT data FROM sqlite_dbpage";
-    let operands: Vec<Option<String>> =
-        conn.all("find sqlite_dbpage", explain, [], |row| row.get("p4")).ok()?;
-    let digits = operands.iter().flatten().find_map(|operand| operand.strip_prefix("vtab:"))?;
+    let program = super::explain::bytecode(conn, "SELECT data FROM sqlite_dbpage").ok()?;
+    let digits = program.iter().find_map(|one| one.p4.strip_prefix("vtab:"))?;
     let address = usize::from_str_radix(digits, 16).ok()?;
     let table = std::ptr::with_exposed_provenance::<ffi::sqlite3_vtab>(address);
     // SAFETY: the table stays connected while `conn` is open. Its module is a static of SQLite.

@@ -32,6 +32,7 @@ use super::ask::{AskOptions, Sizing, Work};
 use super::pass::{Addresses, State};
 use super::sites::{Site, rewrite};
 use super::{FunctionError, Functions};
+use crate::db::explain::{Instruction, bytecode};
 use crate::db::quote::ident;
 use crate::db::sql_tokens::{items, tokens};
 use crate::db::{Datum, DbError};
@@ -248,10 +249,7 @@ impl Found {
             return Ok(addresses.clone());
         }
         let mut found = vec![None; self.sites.len()];
-        let mut explain = conn.prepare(&format!("EXPLAIN {sql}"))?;
-        let mut rows = explain.raw_query();
-        while let Some(row) = rows.next()? {
-            let (address, operand) = (row.get(0)?, row.get_ref(5)?.as_str().unwrap_or_default());
+        for Instruction { address, p4: operand, .. } in bytecode(conn, sql)? {
             let name = operand.rsplit_once('(').unwrap_or_default().0;
             if let Some(site) = self.sites.iter().find(|site| site.name.eq_ignore_ascii_case(name))
             {

@@ -9,8 +9,9 @@ use rusqlite::Connection;
 
 use self::shape::{Shape, children, dependents};
 use self::table::{Change, Finding, subject};
+use crate::db::explain::bytecode;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Table};
+use crate::db::{self, DbError, Table};
 use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Upkeep};
@@ -21,8 +22,6 @@ use crate::script::statement::analyse::schema_edits::SchemaEdits;
 use crate::script::statement::analyse::{attached, settings};
 use crate::script::statement::connection::enforce_foreign_keys;
 use crate::script::statement::warning::Concern;
-
-const WHAT: &str = "review the file";
 
 /// The warnings of [`review`] that `run` gives too: the result lacks rows, or what protects them.
 const LOSSES: [Concern; 4] =
@@ -156,7 +155,7 @@ fn replay<'s>(
             if let Some(Ddl::AddColumn { table, .. }) = step.ddl()
                 && existed(table)
             {
-                found.extend(fails_with_rows(schema, step, table)?);
+                found.extend(fails_with_rows(schema, step, table));
             }
             // The rehearsal has judged it. Here it can fail only for a table that functions would have filled.
             let _ = run_to_end(schema, &sql);
@@ -170,22 +169,15 @@ fn replay<'s>(
 }
 
 /// The error with which `SQLite` would end an `ADD COLUMN` at the table's first row. Its program has the message.
-fn fails_with_rows<'s>(
-    schema: &Connection,
-    step: &'s Step,
-    table: &str,
-) -> Result<Option<Finding<'s>>, DbError> {
-    let Ok(mut program) = schema.prepare(&format!("EXPLAIN {}", step.sql)) else { return Ok(None) };
-    let operands = program.query_map([], |row| Ok(row.get::<_, String>("p4").unwrap_or_default()));
-    let operands: Vec<String> = operands.and_then(Iterator::collect).doing(WHAT)?;
-    let error =
-        operands.into_iter().find(|text| text.to_ascii_lowercase().starts_with("cannot add a "));
-    Ok(error.map(|error| {
+fn fails_with_rows<'s>(schema: &Connection, step: &'s Step, table: &str) -> Option<Finding<'s>> {
+    let mut operands = bytecode(schema, &step.sql).ok()?.into_iter().map(|one| one.p4);
+    let error = operands.find(|text| text.to_ascii_lowercase().starts_with("cannot add a "));
+    error.map(|error| {
         let message = format!("this fails if {} has any row: {error}", ident(table));
         let remedy =
             "add the column with a constant default or none and fill it, or rebuild the table";
         (step, Concern::FailsWithRows, message, remedy.to_owned())
-    }))
+    })
 }
 
 fn blocks_writers(step: &Step) -> Option<Finding<'_>> {

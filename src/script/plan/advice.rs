@@ -24,7 +24,7 @@ pub(super) fn advise_indexes(
         };
         batched
             .query_plan(conn)
-            .map(|steps| steps.iter().filter(|(.., step)| is_scan(step)).count())
+            .map(|steps| steps.iter().filter(|step| is_scan(&step.text)).count())
     };
     let mut left = scans(batched, conn)?;
     let mut advised = Vec::new();

@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use crate::db::DbError;
+use crate::db::explain::{PlanLine, query_plan};
 use crate::db::quote::{all, ident, list};
 use crate::script::lineage::{Key, Node, Reach, Source};
 
@@ -142,12 +143,9 @@ pub(crate) fn is_indexed(
     terms: &[String],
 ) -> Result<bool, DbError> {
     let condition = all(terms.iter().map(|term| format!("{term} IS ?1")));
-    let sql = format!("EXPLAIN QUERY PLAN SELECT 1 FROM main.{} WHERE {condition}", ident(table));
-    // A cached EXPLAIN does not notice a new index.
-    let plan = conn
-        .prepare(&sql)
-        .and_then(|mut explain| explain.query_row([0], |row| row.get::<_, String>(3)));
-    Ok(crate::db::Doing::doing(plan, "look for an index")?.starts_with("SEARCH"))
+    let sql = format!("SELECT 1 FROM main.{} WHERE {condition}", ident(table));
+    let plan = crate::db::Doing::doing(query_plan(conn, &sql, [0]), "look for an index")?;
+    Ok(plan.first().is_some_and(PlanLine::is_search))
 }
 
 /// The clause that reads the rows of `table` with the `condition` of a partial `index` through that index. It is empty if `SQLite`

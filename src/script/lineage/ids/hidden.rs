@@ -4,6 +4,7 @@ use super::super::context::{Catalog, Functions, StatementState};
 use super::super::error::TraceError;
 use super::super::model::{Kind, Part, Target};
 use crate::db::KeyKind;
+use crate::db::explain::query_plan;
 use crate::db::quote::{ident, list};
 use crate::migration::script::{Action, ParsedSql};
 use crate::text::clauses::{Body, Clauses, RowByRow};
@@ -79,13 +80,8 @@ fn may_pass_on_other_order(
     query: &str,
 ) -> bool {
     let uses_index = || {
-        let sql = format!("EXPLAIN QUERY PLAN {query}");
-        // A cached EXPLAIN does not notice a new index.
-        let mut explain = catalog.scratch.prepare(&sql)?;
-        let lines = explain.query_map([], |row| {
-            Ok(row.get::<_, i64>(1)? == 0 && row.get::<_, String>(3)?.contains("INDEX"))
-        })?;
-        Ok::<_, rusqlite::Error>(lines.collect::<Result<Vec<_>, _>>()?.contains(&true))
+        query_plan(&catalog.scratch, query, [])
+            .map(|plan| plan.iter().any(|line| line.parent == 0 && line.text.contains("INDEX")))
     };
     statement.later.iter().any(|step| matches!(step.statement.action, Action::Rows))
         && uses_index().unwrap_or(true)

@@ -9,6 +9,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::Refusal;
+use crate::db::explain::bytecode;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
@@ -130,18 +131,13 @@ impl Attached {
     /// A compiled statement begins a transaction on each database that it uses, whether it names that or not.
     fn check_accesses(&self, scratch: &Connection, statement: &Statement) -> Result<bool, Refusal> {
         // The rehearsal reports what does not compile.
-        let Ok(mut program) = scratch.prepare(&format!("EXPLAIN {}", statement.text)) else {
-            return Ok(false);
-        };
-        let (mut instructions, mut reads) = (program.raw_query(), false);
-        while let Some(instruction) = instructions.next()? {
-            if instruction.get::<_, String>("opcode")? != "Transaction" {
-                continue;
-            }
+        let Ok(program) = bytecode(scratch, &statement.text) else { return Ok(false) };
+        let mut reads = false;
+        for instruction in program.iter().filter(|one| one.opcode == "Transaction") {
             // The main and the temporary database come first.
-            let at = instruction.get::<_, usize>("p1")?.checked_sub(2);
+            let at = usize::try_from(instruction.p1 - 2).ok();
             let Some((schema, is_detached)) = at.and_then(|at| self.0.get(at)) else { continue };
-            if instruction.get::<_, i64>("p2")? != 0 {
+            if instruction.p2 != 0 {
                 return Err(read_only(schema));
             }
             // `IF EXISTS` looks into every database.

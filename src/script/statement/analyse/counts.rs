@@ -9,7 +9,7 @@ use super::Refusal;
 use super::creation::Creation;
 use super::rehearse::{Step, run_to_end};
 use crate::compat::Release;
-use crate::db::Sql;
+use crate::db::explain::bytecode;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::migration::script::ParsedSql;
@@ -130,8 +130,7 @@ fn hidden_call(scratch: &Connection, step: &Step) -> Option<&'static str> {
     let sql = step.whole_sql();
     let sql = Creation::of(&sql).map_or(sql, |creation| creation.fill);
     let sql = sql.edited(calls(&sql).map(|(place, _)| (place, "(0 + 0)".to_owned())).collect());
-    let operand = |row: &rusqlite::Row<'_>| Ok(row.get::<_, String>("p4").unwrap_or_default());
-    let operands = scratch.all("list calls", &format!("EXPLAIN {sql}"), [], operand).ok()?;
+    let operands: Vec<_> = bytecode(scratch, &sql).ok()?.into_iter().map(|one| one.p4).collect();
     FUNCTIONS.into_iter().find(|name| operands.contains(&format!("{name}(0)")))
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::db::explain::{Instruction, PlanLine, bytecode, query_plan};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql};
@@ -140,9 +141,7 @@ impl Compiled {
     fn read_plan(conn: &Connection, sql: &str) -> rusqlite::Result<Self> {
         let (mut compiled, mut correlated) = (Self::default(), BTreeSet::<i64>::new());
         let mut lists = BTreeSet::new();
-        let mut plan = conn.prepare(&format!("EXPLAIN QUERY PLAN {sql}"))?;
-        for line in plan.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(3)?)))? {
-            let (id, parent, text): (i64, i64, String) = line?;
+        for PlanLine { id, parent, text } in query_plan(conn, sql, [])? {
             if text.starts_with("CORRELATED") {
                 correlated.insert(id);
             }
@@ -162,11 +161,9 @@ impl Compiled {
 
     /// Adds what only the bytecode shows.
     fn with_program(mut self, conn: &Connection, sql: &str) -> rusqlite::Result<Self> {
-        let mut program = conn.prepare(&format!("EXPLAIN {sql}"))?;
-        for one in program.query_map([], |row| Ok((row.get(1)?, (row.get(4)?, row.get(3)?))))? {
-            let (opcode, tree): (String, Tree) = one?;
+        for Instruction { opcode, p2: root, p3: database, .. } in bytecode(conn, sql)? {
             match opcode.as_str() {
-                "OpenRead" | "ReopenIdx" if tree.1 > 1 => self.read_trees.push(tree),
+                "OpenRead" | "ReopenIdx" if root > 1 => self.read_trees.push((database, root)),
                 "OpenRead" | "VOpen" => self.may_read_schema = true,
                 "Next" | "Prev" => self.loops.push(opcode),
                 _ => {}

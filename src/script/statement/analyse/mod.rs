@@ -37,6 +37,7 @@ use rusqlite::Connection;
 
 use super::analyse::query::{Query, Rows, declared};
 use crate::db::effects::{Effects, TableWrites, Writes};
+use crate::db::explain::{PlanLine, query_plan};
 use crate::db::expr::plain;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
@@ -385,38 +386,29 @@ impl Batched {
                     .any(|word| step.contains(word))
         };
         let steps = self.query_plan(conn)?;
-        let per_row: BTreeSet<i64> =
-            steps.iter().fold(BTreeSet::new(), |mut inside, (id, parent, step)| {
-                inside.extend(
-                    (step.starts_with("CORRELATED") || inside.contains(parent)).then_some(*id),
-                );
-                inside
-            });
-        let mut loops =
-            steps.iter().filter(|(_, parent, step)| *parent == 0 && step.starts_with('S'));
-        let is_driver_first =
-            loops.next().is_some_and(|(.., step)| step.contains('>') || step.contains('<'));
-        let scans_again =
-            loops.any(|(.., step)| step.starts_with("SCAN") && !step.contains("VIRTUAL TABLE"));
-        let once = steps.iter().any(|(id, _, step)| {
-            repeats(step) && (!per_row.contains(id) || step.contains("SUBQUERY"))
+        let mut per_row = BTreeSet::new();
+        for step in &steps {
+            if step.text.starts_with("CORRELATED") || per_row.contains(&step.parent) {
+                per_row.insert(step.id);
+            }
+        }
+        let mut loops = steps.iter().filter(|step| step.parent == 0 && step.text.starts_with('S'));
+        let is_driver_first = loops.next().is_some_and(|step| step.text.contains(['>', '<']));
+        let scans_again = loops.any(|step| step.is_scan() && !step.text.contains("VIRTUAL TABLE"));
+        let once = steps.iter().any(|PlanLine { id, text, .. }| {
+            repeats(text) && (!per_row.contains(id) || text.contains("SUBQUERY"))
         });
         Ok((once || scans_again || !is_driver_first)
             .then_some("every batch would repeat a subquery or a join"))
     }
 
-    /// How `SQLite` evaluates one range: number, parent and description of each step.
-    pub fn query_plan(&self, conn: &Connection) -> Result<Vec<(i64, i64, String)>, DbError> {
+    /// How `SQLite` evaluates one range.
+    pub fn query_plan(&self, conn: &Connection) -> Result<Vec<PlanLine>, DbError> {
         self.query.calls.register(conn).doing("register functions")?;
         let somewhere = Position(vec![db::Datum::Null; self.query.key_width()]);
         let range = Range { after: Some(somewhere.clone()), through: somewhere, rows: 0 };
-        let sql = format!(
-            "EXPLAIN QUERY PLAN {}",
-            self.query.sql(Rows::Some(Pick::Range(&range)), false)
-        );
+        let sql = self.query.sql(Rows::Some(Pick::Range(&range)), false);
         let bounds = rusqlite::params_from_iter(range.parameters());
-        conn.all("plan a statement", &sql, bounds, |row| {
-            Ok((row.get(0)?, row.get(1)?, row.get(3)?))
-        })
+        query_plan(conn, &sql, bounds).doing("plan a statement")
     }
 }

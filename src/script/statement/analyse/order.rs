@@ -12,9 +12,10 @@ use super::constants::uncorrelated;
 use super::query::{Rows, declared};
 use super::{Batched, Refusal, TWIN, reads};
 use crate::db::effects::{Trigger, application_triggers};
+use crate::db::explain::query_plan;
 use crate::db::quote::ident;
 use crate::db::replace::unique_keys;
-use crate::db::{DbError, KeyKind, Sql, Table};
+use crate::db::{DbError, Doing, KeyKind, Table};
 use crate::text::clauses::Body;
 use crate::text::tokens::Tokens;
 
@@ -76,15 +77,12 @@ pub(crate) fn differs_from_plan(batched: &Batched, scratch: &Connection) -> Resu
     }
     let mut own_order = batched.query.clone();
     own_order.follows_plan = true;
-    let sql = format!("EXPLAIN QUERY PLAN {}", own_order.sql(Rows::All, false));
-    let plan: Vec<(i64, String)> =
-        scratch.all("plan a statement", &sql, [], |row| Ok((row.get(1)?, row.get(3)?)))?;
+    let plan =
+        query_plan(scratch, &own_order.sql(Rows::All, false), []).doing("plan a statement")?;
     let is_loop =
         |step: &str| ["SCAN ", "SEARCH ", "MULTI-INDEX"].iter().any(|word| step.starts_with(word));
-    let Some((_, outermost)) = plan.iter().find(|(parent, step)| *parent == 0 && is_loop(step))
-    else {
-        return Ok(false);
-    };
+    let mut outer = plan.iter().filter(|line| line.parent == 0).map(|line| &line.text);
+    let Some(outermost) = outer.find(|text| is_loop(text)) else { return Ok(false) };
     let (table, how) = outermost.split_once(" USING ").unwrap_or((outermost, "PRIMARY KEY"));
     let is_driver = table.split_once(' ').is_some_and(|(_, name)| driver.is_called(name));
     Ok(!is_driver || !how.contains("PRIMARY KEY"))

@@ -11,8 +11,9 @@ use rusqlite::Connection;
 
 use super::{Narrowed, select, within};
 use crate::db::crdt::reader;
+use crate::db::explain::{PlanLine, query_plan};
 use crate::db::quote::{all, chain, ident};
-use crate::db::{self, Sql, Table};
+use crate::db::{self, Doing, Sql, Table};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::progress::listen;
@@ -99,9 +100,8 @@ impl<'p> Candidates<'p> {
         let condition = statement.condition_within(table, &rows);
         let sql = format!("{} WHERE {condition}", statement.head);
         // SQLite prefers a scan if outdated statistics call the table small.
-        let explain = format!("EXPLAIN QUERY PLAN {}", select(table, &condition));
-        let loops = conn.all(WHAT, &explain, [], |row| row.get::<_, String>(3))?;
-        if !rows.is_empty() && loops.iter().any(|line| line.starts_with("SCAN")) {
+        let loops = query_plan(conn, &select(table, &condition), []).doing(WHAT)?;
+        if !rows.is_empty() && loops.iter().any(PlanLine::is_scan) {
             return Err(Setback::NeedsCopies("SQLite would read all rows in the switch").unwind());
         }
         let sizes =
