@@ -7,6 +7,7 @@ use rusqlite::Connection;
 use super::batches::with_constants;
 use crate::db::Sql;
 use crate::db::effects::is_application_trigger;
+use crate::db::explain::query_plan;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::job::error::Result;
@@ -60,16 +61,12 @@ pub(super) fn may_be_slow(conn: &Connection, steps: &[Step], at: usize) -> bool 
 /// Whether indexes find the rows of each subquery, and none combines rows.
 fn only_looks_up(conn: &Connection, tokens: &Tokens<'_>, with: &str) -> bool {
     let is_search = |open: usize| {
-        let sql = format!(
-            "EXPLAIN QUERY PLAN {with} SELECT {}",
-            tokens.text(open..tokens.close(open) + 1)
-        );
+        let sql = format!("{with} SELECT {}", tokens.text(open..tokens.close(open) + 1));
         let is_slow = |step: &String| {
             step.starts_with("SCAN") && !step.contains("CONSTANT ROW")
                 || step.contains("TEMP B-TREE")
         };
-        conn.all("plan a subquery", &sql, [], |row| row.get(3))
-            .is_ok_and(|plan| !plan.iter().any(is_slow))
+        query_plan(conn, &sql, []).is_ok_and(|plan| !plan.iter().any(|step| is_slow(&step.text)))
     };
     // One that does not compile yet reads what an earlier neighbour creates.
     let subqueries = uncorrelated(conn, tokens, tokens.all(), with);

@@ -2,6 +2,7 @@
 
 use rusqlite::Connection;
 
+use crate::db::explain::{PlanLine, query_plan};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError};
@@ -66,11 +67,8 @@ fn removes_parents(step: &Step, key: &ForeignKey) -> bool {
 
 pub(super) fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {
     let condition = all(key.columns.iter().map(|(column, _)| format!("{} = ?1", ident(column))));
-    let sql =
-        format!("EXPLAIN QUERY PLAN SELECT 1 FROM main.{} WHERE {condition}", ident(&key.child));
-    !conn
-        .query_row(&sql, [0], |row| row.get::<_, String>(3))
-        .is_ok_and(|plan| plan.starts_with("SCAN"))
+    let sql = format!("SELECT 1 FROM main.{} WHERE {condition}", ident(&key.child));
+    !query_plan(conn, &sql, [0]).is_ok_and(|plan| plan.first().is_some_and(PlanLine::is_scan))
 }
 
 /// Whether `step` creates an index that begins with a column of `key`.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use crate::compat::Release;
+use crate::db::explain::query_plan;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Sql};
 use crate::job::budget::rows_within;
@@ -173,9 +174,8 @@ impl<'s> Walk<'s> {
                 && !line.contains("AUTOMATIC")
         };
         // The one other line is that of the table itself. The query may need an earlier statement.
-        let explain = format!("EXPLAIN QUERY PLAN {} AND rowid = 1", self.select_values());
-        let plan = conn.all(WHAT, &explain, [], |row| row.get::<_, String>(3));
-        Ok(plan.is_ok_and(|plan| plan.iter().filter(|line| !looks_up(line)).count() == 1))
+        let plan = query_plan(conn, &format!("{} AND rowid = 1", self.select_values()), []);
+        Ok(plan.is_ok_and(|plan| plan.iter().filter(|line| !looks_up(&line.text)).count() == 1))
     }
 
     /// Whether finding or writing its rows takes a good part of the limit for a lock.

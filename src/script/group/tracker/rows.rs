@@ -2,6 +2,7 @@
 
 use super::{Noting, all_columns, is_inner_table, names, reach};
 use crate::db::effects::{Effects, Writes};
+use crate::db::explain::bytecode;
 use crate::db::schema::Object;
 use crate::migration::script::ParsedSql;
 use crate::script::group::usage::{ColumnName, Columns, Tables};
@@ -104,12 +105,9 @@ impl Noting<'_> {
 
     /// Whether the statement's program is known to have no loop over rows, and to count none.
     fn is_for_one_row(&self) -> bool {
-        let explain = format!("EXPLAIN {}", self.sql.as_str());
-        self.scratch.prepare(&explain).is_ok_and(|mut program| {
-            let mut opcodes = program.raw_query().mapped(|row| row.get::<_, String>(1));
-            let ranges = ["Next", "Prev", "VNext", "Rewind", "Last", "Count"];
-            opcodes.all(|opcode| opcode.is_ok_and(|name| !ranges.contains(&name.as_str())))
-        })
+        let ranges = ["Next", "Prev", "VNext", "Rewind", "Last", "Count"];
+        bytecode(self.scratch, self.sql.as_str())
+            .is_ok_and(|program| program.iter().all(|one| !ranges.contains(&one.opcode.as_str())))
     }
 
     fn add_access(&mut self, access: Access) {

@@ -3,6 +3,7 @@
 
 use rusqlite::Connection;
 
+use crate::db::explain::query_plan;
 use crate::db::quote::ident;
 use crate::db::replace::unique_keys;
 use crate::db::{self, Affinity, Table};
@@ -107,9 +108,8 @@ impl Catalog<'_> {
 
     /// Whether an index finds the rows of `query`.
     pub fn is_search(self, query: &str) -> bool {
-        let sql = format!("EXPLAIN QUERY PLAN {query}");
-        let first = self.conn.query_row(&sql, [], |row| row.get::<_, String>(3));
-        first.is_ok_and(|step| step.starts_with("SEARCH") || step.starts_with("MULTI-INDEX"))
+        let plan = query_plan(self.conn, query, []).unwrap_or_default();
+        plan.first().is_some_and(|step| step.is_search() || step.text.starts_with("MULTI-INDEX"))
     }
 
     /// Whether `query` compiles by itself, and so refers to no outer row.

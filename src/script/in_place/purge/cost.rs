@@ -4,6 +4,7 @@ use rusqlite::Connection;
 
 use super::plan::{Purge, Sweep};
 use super::selection::create_batch;
+use crate::db::explain::query_plan;
 use crate::db::quote::ident;
 use crate::db::{DbError, Table};
 use crate::script::runner::Runner;
@@ -94,9 +95,6 @@ fn count_scans(conn: &Connection, queries: &[String]) -> usize {
             || step.starts_with("SEARCH") && !step.contains("USING")
             || step.contains("AUTOMATIC")
     };
-    let count = |sql: &String| -> rusqlite::Result<usize> {
-        let mut plan = conn.prepare(&format!("EXPLAIN QUERY PLAN {sql}"))?;
-        Ok(plan.query_map([], |row| row.get(3))?.flatten().filter(is_scan).count())
-    };
-    queries.iter().flat_map(count).sum()
+    let plans = queries.iter().flat_map(|sql| query_plan(conn, sql, []));
+    plans.flatten().filter(|step| is_scan(&step.text)).count()
 }
