@@ -27,6 +27,7 @@ pub(crate) mod full_text;
 pub(crate) mod imposter;
 pub(crate) mod index;
 mod inserts;
+pub(crate) mod interrupt;
 pub(crate) mod keys;
 pub(crate) mod locks;
 pub(crate) mod mapped;

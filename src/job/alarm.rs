@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::budget::TransactionBudget;
-use crate::db::{DbError, Doing, PagesWritten};
+use crate::db::{DbError, PagesWritten, interrupt};
 
 /// Instructions of `SQLite`'s machine between two looks: a few rows.
 const INSTRUCTIONS: i32 = 200;
@@ -47,13 +47,13 @@ impl Alarm {
             flag.fetch_or(rings, Ordering::Relaxed);
             rings
         };
-        conn.progress_handler(INSTRUCTIONS, Some(look)).doing("watch a statement")?;
+        interrupt::when(conn, INSTRUCTIONS, look)?;
         Ok(Self(rang))
     }
 
     /// Watches no more; true if a statement was ended, and the transaction with it.
     pub(crate) fn end(self, conn: &mut Connection) -> Result<bool, DbError> {
-        conn.progress_handler(0, None::<fn() -> bool>).doing("watch a statement")?;
+        interrupt::never(conn)?;
         Ok(self.0.load(Ordering::Relaxed))
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use crate::db::{DbError, Doing};
+use crate::db::{DbError, interrupt};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Progress, Stage};
 
@@ -108,8 +108,8 @@ pub(crate) fn listen(
     conn: &mut Connection,
     cancel: Option<&Arc<AtomicBool>>,
 ) -> Result<(), DbError> {
-    let is_set = cancel.cloned().map(|cancel| move || cancel.load(Ordering::Relaxed));
-    conn.progress_handler(INSTRUCTIONS, is_set).doing("listen for signals")
+    let Some(cancel) = cancel.cloned() else { return interrupt::never(conn) };
+    interrupt::when(conn, INSTRUCTIONS, move || cancel.load(Ordering::Relaxed))
 }
 
 /// Does `work`, whose statements end as soon as `cancel` is set.

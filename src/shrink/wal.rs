@@ -44,8 +44,7 @@ impl WalGuard {
         work: impl FnOnce(&Pages<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
         let (mut conn, guard) = (db::open(&self.db, db::Access::Read)?, self.clone());
-        let must_end = may_end.then_some(move || guard.is_exceeded());
-        conn.progress_handler(INSTRUCTIONS, must_end).doing("watch the WAL")?;
+        db::interrupt::when(&mut conn, INSTRUCTIONS, move || may_end && guard.is_exceeded())?;
         match in_snapshot(&conn, work) {
             Err(RunError::Db(error)) if may_end && error.is_interrupted_statement() => Ok(None),
             done => done.map(Some),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::sample::{Extent, Sample};
 use super::trial::{Counted, try_batched};
 use super::written::indexes;
-use crate::db::{self, Access, Doing, KeyKind, threads};
+use crate::db::{self, Access, KeyKind, threads};
 use crate::job::error::Result;
 use crate::job::panics::caught;
 use crate::job::report::planned::StatementPlan;
@@ -45,7 +45,7 @@ pub(crate) fn warning_if_wasteful(
         let source = db::open(&db, Access::Read)?;
         let mut sample = Sample::take(&source, &db, &[step], &equipment, Extent::Quick)?;
         let gives_up = move || began.elapsed() > TIME_MAX || cancel.load(Ordering::Relaxed);
-        sample.conn.progress_handler(10_000, Some(gives_up)).doing("limit an estimate")?;
+        db::interrupt::when(&mut sample.conn, 10_000, gives_up)?;
         let (written, _) = try_batched(
             &mut sample,
             (batched, None),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rusqlite::Connection;
 
 use super::Runner;
-use crate::db::Doing;
+use crate::db::{Doing, interrupt};
 use crate::function::{AskOptions, Calls, Resolver};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
@@ -96,13 +96,13 @@ impl Reading {
         self.equipment.equip(conn)?;
         let flags = [Arc::clone(&self.cancel), Arc::clone(&self.leave)];
         let ends = move || flags.iter().any(|flag| flag.load(Ordering::Relaxed));
-        conn.progress_handler(INSTRUCTIONS, Some(ends)).doing(what)?;
+        interrupt::when(conn, INSTRUCTIONS, ends)?;
         let done = conn
             .unchecked_transaction()
             .doing(what)
             .map_err(RunError::from)
             .and_then(|snapshot| work(&snapshot));
-        conn.progress_handler(0, None::<fn() -> bool>).doing(what)?;
+        interrupt::never(conn)?;
         done
     }
 }

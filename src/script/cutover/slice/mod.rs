@@ -192,7 +192,7 @@ impl<'w> SliceRunner<'w> {
             self.equipment.equip(conn)?;
             self.limit(conn, limit)?;
             let done = work(&*conn.unchecked_transaction().doing("begin a snapshot")?)?;
-            conn.progress_handler(0, None::<fn() -> bool>).doing("configure the connection")?;
+            db::interrupt::never(conn)?;
             Ok(done)
         })
     }
@@ -220,10 +220,6 @@ impl<'w> SliceRunner<'w> {
     /// Ends the statements of `conn` at a signal, and at `limit`.
     fn limit(&self, conn: &mut Connection, limit: &SliceLimit) -> Result<(), DbError> {
         let (cancel, limit) = (Arc::clone(&self.cancel), limit.clone());
-        conn.progress_handler(
-            20_000,
-            Some(move || cancel.load(Ordering::Relaxed) || limit.is_over()),
-        )
-        .doing(WHAT)
+        db::interrupt::when(conn, 20_000, move || cancel.load(Ordering::Relaxed) || limit.is_over())
     }
 }

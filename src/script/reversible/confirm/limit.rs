@@ -5,12 +5,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use super::Checks;
 use super::trial::Trial;
-use super::{Checks, WHAT};
-use crate::db::Doing;
+use crate::db::interrupt;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
-use crate::job::progress::listen;
 use crate::script::runner::wal_limit::WalLimit;
 
 /// The instructions in a unit of work, and about how many units take a millisecond.
@@ -47,9 +46,9 @@ impl Limit {
             is_exceeded || cancel.load(Relaxed)
         };
 
-        trial.scratch.conn.progress_handler(UNIT, Some(must_end)).doing(WHAT)?;
+        interrupt::when(&mut trial.scratch.conn, UNIT, must_end)?;
         let done = checks.run(trial);
-        listen(&mut trial.scratch.conn, None)?;
+        interrupt::never(&mut trial.scratch.conn)?;
         match spent.load(Relaxed) {
             EXCEEDED.. => Ok(None),
             work => done.map(|()| Some(work)),
