@@ -281,8 +281,8 @@ fn complete(
     conn.run("move the undo log", &clear, [])?;
     ledger.is_packed = true;
     rowids::date_indexes(conn, ledger, &keyless)?;
-    let reason = "the database is small, and no other program was using it".to_owned();
-    ledger.way = Some(Recorded { way: Way::Locked.to_string(), line: None, reason });
+    let reason = "the database is small, and no other program was using it";
+    ledger.way = Some(Recorded::of_file(Way::Locked, reason));
     ledger.save(conn)?;
     history::complete(conn, migration, options)?;
     let (phase, mut rows) = (if options.close { Phase::Closed } else { Phase::Following }, 0);

@@ -59,7 +59,7 @@ pub(crate) fn divide(db: &Path, files: &[&Migration], options: &RunOptions) -> R
     }
     group::divide(db, files, options, |conn, mut schema, group, options| {
         let way = judge(conn, &mut schema, group, options).ok().and_then(|(ledger, ..)| ledger.way);
-        way.is_some_and(|recorded| recorded.way != Way::Locked.as_str())
+        way.is_some_and(|recorded| recorded.way != Way::Locked)
     })
 }
 

@@ -81,7 +81,7 @@ impl Runner<'_, '_> {
         let keeps_request = self.ledger.awaits_requested_cut_over()
             && matches!(decision, Decision::Locked { .. } | Decision::Unplanned { .. });
         if !steps.is_empty() && !is_only_rest && !keeps_request {
-            let same = self.ledger.way.take().filter(|old| old.way == decision.way().as_str());
+            let same = self.ledger.way.take().filter(|old| old.way == decision.way());
             self.ledger.way = same.or(Some(decision.recorded()));
         }
     }
@@ -359,7 +359,7 @@ fn summarise(
             && statements(migration)
                 .iter()
                 .all(|one| matches!(one.action, Action::Afterwards(_) | Action::Other)),
-        way: ledger.way.as_ref().map(|recorded| recorded.way.clone()),
+        way: ledger.way.as_ref().map(|recorded| recorded.way.to_string()),
         way_reason: ledger.way.as_ref().map(|recorded| recorded.reason.clone()),
         prepared: ledger
             .cutover

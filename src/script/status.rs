@@ -13,6 +13,7 @@ use crate::script::reversible::WayBackStatus;
 use crate::script::statement::analyse::rehearse::statements;
 use crate::script::statement::ledger::Ledger;
 use crate::script::statement::ledger::proof::{Outcome, Record};
+use crate::script::way::Way;
 
 /// How a SQL file runs.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -63,7 +64,7 @@ impl WayStatus {
         let Some(recorded) = ledger.way else { return Ok(None) };
         let last_run_at = ledger.repeats.then(|| format!("{}Z", ledger.now.replace(' ', "T")));
         let status = Self {
-            way: recorded.way,
+            way: recorded.way.to_string(),
             way_reason: recorded.reason,
             proof,
             last_run_at,
@@ -159,7 +160,7 @@ pub(crate) fn has_switched(conn: &Connection, id: &str) -> Result<bool, DbError>
     let Some(ledger) = Ledger::read(conn, id)? else { return Ok(false) };
     Ok(!ledger.done.is_empty()
         && !ledger.is_cutting_over()
-        && (ledger.cuts_over() || ledger.way.is_some_and(|recorded| recorded.way == "locked"))
+        && ledger.way.is_some_and(|recorded| recorded.way != Way::InPlace)
         && !matches!(Phase::of(conn, id)?, Some(Phase::RollingBack | Phase::RolledBack)))
 }
 

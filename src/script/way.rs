@@ -8,7 +8,7 @@ mod preferred;
 use rusqlite::Connection;
 
 pub(crate) use self::at_one_moment::{cut_over_or_lock, run_locked, try_cut_over};
-pub(crate) use self::decision::{Decision, Fallback, Reason, Way};
+pub(crate) use self::decision::{Decision, Fallback, Reason};
 pub(crate) use self::in_place::why_not_in_place;
 use super::cutover::{self, Shortcuts, Survey};
 use super::in_place::cascade::Cascade;
@@ -29,7 +29,7 @@ use crate::script::statement::analyse::Refusal;
 use crate::script::statement::analyse::counts;
 use crate::script::statement::analyse::rehearse::{Step, refused};
 use crate::script::statement::ledger::Ledger;
-pub(crate) use crate::script::statement::ledger::forms::Recorded;
+pub(crate) use crate::script::statement::ledger::way::{Recorded, Way};
 
 /// The statements of a file that are left to run, with all that their way depends on.
 pub(crate) struct Pending<'p> {

@@ -273,6 +273,30 @@ fn a_value_is_not_computed_in_place_from_a_column_that_may_have_mixed_values() {
 }
 
 #[test]
+fn the_stored_cause_chooses_the_rollback_and_an_earlier_record_gets_one() {
+    // The record as release 2026-12.6 wrote it.
+    let earlier = r#"json_object('way', 'cut-over', 'line', 1, 'reason',
+        'line 1 computes from column "t"."n", which the file converts')"#;
+    for (path, value, back) in [
+        ("way", earlier, "1|1|5|0|0"),
+        ("way.reason", "'other words'", "1|1|5|0|0"),
+        ("way.cause", "'statement'", "1|10|5|0|0"),
+    ] {
+        let program = Program::new(GOODS);
+        program.write("m.sql", "UPDATE t SET n = n * 10; UPDATE t SET note = n");
+        let application = connect(&program.path("a.db"));
+        application.execute_batch("UPDATE u SET one = 1").unwrap();
+        program.ends(0, RUN);
+        program.ask(&format!(
+            "UPDATE _dotfill_scripts SET state = json_set(state, '$.{path}', {value})"
+        ));
+        program.ask("UPDATE t SET note = 5 WHERE id = 1");
+        program.ends(0, "rollback m.sql");
+        assert_eq!(program.ask("SELECT * FROM t WHERE id = 1"), back, "{path}");
+    }
+}
+
+#[test]
 fn a_cut_over_for_mixed_values_is_rolled_back_as_in_place() {
     for (later, written, back, again) in [
         ("ALTER TABLE t ADD l; UPDATE t SET l = n", "n = 5", "1|5|a|0|0", "1|50|a|0|0|50"),

@@ -25,6 +25,7 @@ use crate::script::statement::analyse::rehearse::statements;
 use crate::script::statement::history;
 use crate::script::statement::ledger::cutover::prefix;
 use crate::script::statement::ledger::{Ledger, Record, UNDO_COLUMNS};
+use crate::script::way::Recorded;
 use crate::text::clauses::Body;
 
 const WHAT: &str = "take a file out of its group";
@@ -218,7 +219,7 @@ impl Share {
             ledger.done = statements(file).iter().map(|one| one.digest.clone()).collect();
             ledger.verified = ledger.last_record(conn)?;
             if let Some(way) = &mut ledger.way {
-                (way.line, way.reason) = (None, "it took effect in a group".to_owned());
+                *way = Recorded::of_file(way.way, "it took effect in a group");
             }
             ledger.save(conn)?;
             let mut proof = Proof { digest: ledger.summarise_log(conn)?.0, ..proof.clone() };

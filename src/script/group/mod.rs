@@ -36,6 +36,7 @@ use crate::migration::script::{Action, Statement};
 use crate::script::statement::analyse::rehearse::{copy_schema, statements};
 use crate::script::statement::history::members::{StoredGroup, has_taken_effect};
 use crate::script::statement::ledger::Ledger;
+use crate::script::statement::ledger::way::Way;
 
 /// Says whether a group has an online way. Its second argument is an empty database with the schema
 /// that the group will find, unless that is the present one.
@@ -170,7 +171,7 @@ fn check_nothing_depends(
 ) -> Result<()> {
     let id = begun.id.as_str();
     let Some(ledger) = unfinished(conn, id)? else { return Ok(()) };
-    let is_in_place = ledger.way.as_ref().is_none_or(|recorded| recorded.way == "in place");
+    let is_in_place = ledger.way.as_ref().is_none_or(|recorded| recorded.way == Way::InPlace);
     let is_independent =
         is_judged(&ledger, options) && !has_toml_file(later) && !options.sql.skip_errors;
     if !is_in_place || is_independent || !guards_writes(options) {

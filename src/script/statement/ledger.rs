@@ -28,6 +28,7 @@ pub(crate) mod forms;
 pub(crate) mod packed;
 pub(crate) mod phase;
 pub(crate) mod proof;
+pub(crate) mod way;
 pub(crate) mod way_back;
 
 use std::collections::BTreeMap;
@@ -36,7 +37,8 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use self::digests::Digests;
-use self::forms::{Recorded, TableEnd, Verb, WriteLog};
+use self::forms::{TableEnd, Verb, WriteLog};
+use self::way::{Cause, Recorded, Way};
 use super::connection::Equipment;
 use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
@@ -229,14 +231,14 @@ impl Ledger {
 
     /// Whether its way is a cut-over. One that is a single transaction has no [`Self::cutover`].
     pub fn cuts_over(&self) -> bool {
-        self.way.as_ref().is_some_and(|recorded| recorded.way == "cut-over")
+        self.way.as_ref().is_some_and(|recorded| recorded.way == Way::CutOver)
     }
 
     /// Whether an option of an earlier run has asked for a cut-over that has not switched. That outlasts its copies.
     pub fn awaits_requested_cut_over(&self) -> bool {
         self.done.is_empty()
             && self.cuts_over()
-            && self.way.as_ref().is_some_and(|recorded| recorded.line.is_none())
+            && self.way.as_ref().is_some_and(|recorded| recorded.cause == Cause::File)
     }
 
     /// Whether a statement has made an earlier run choose a cut-over that has not switched.
@@ -244,12 +246,10 @@ impl Ledger {
         self.done.is_empty() && self.cuts_over() && !self.awaits_requested_cut_over()
     }
 
-    /// Ends the stored reason of a cut-over that only avoids mixed values. Do not reword it.
-    pub const MIXED_VALUES: &str = "which the file converts";
-
-    /// Release 2026-12.5 ran such a file in place, and its scripts rely on that rollback.
+    /// Whether the cut-over only avoids mixed values. Release 2026-12.5 ran such a file in place, and
+    /// its scripts rely on that rollback.
     pub fn rolls_back_as_in_place(&self) -> bool {
-        self.way.as_ref().is_some_and(|way| way.reason.ends_with(Self::MIXED_VALUES))
+        self.way.as_ref().is_some_and(|recorded| recorded.cause == Cause::MixedValues)
     }
 
     /// The ledgers of all files, with their ids.

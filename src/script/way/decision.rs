@@ -3,19 +3,7 @@
 use crate::script::cutover::Survey;
 use crate::script::in_place::cascade::Cascade;
 use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::ledger::forms::Recorded;
-
-words! {
-    /// The name of a way, as users see it.
-    pub(crate) enum Way {
-        /// The application sees each batch.
-        InPlace = "in place",
-        /// The application sees nothing, and then everything.
-        CutOver = "cut-over",
-        /// Other writers wait for the whole file.
-        Locked = "locked",
-    }
-}
+use crate::script::statement::ledger::way::{Cause, Recorded, Way};
 
 /// The way of a file, with its plan and the reason for it.
 pub(crate) enum Decision {
@@ -45,6 +33,7 @@ pub(crate) enum Fallback {
 
 /// What has decided the way of a file.
 pub(crate) struct Reason {
+    pub cause: Cause,
     /// The line of the deciding statement, unless an option or an earlier run has decided.
     pub line: Option<usize>,
     /// A clause that follows "because".
@@ -54,13 +43,13 @@ pub(crate) struct Reason {
 impl Reason {
     /// A reason that concerns the whole file.
     pub(super) fn of_file(text: &str) -> Self {
-        Self { line: None, text: text.to_owned() }
+        Self { cause: Cause::File, line: None, text: text.to_owned() }
     }
 
     /// `predicate` says what `step` does, as in "drops a column".
     pub(super) fn of_step(step: &Step, predicate: &str) -> Self {
         let line = step.statement.line;
-        Self { line: Some(line), text: format!("line {line} {predicate}") }
+        Self { cause: Cause::Statement, line: Some(line), text: format!("line {line} {predicate}") }
     }
 
     /// `step` has no online way, because of `why`.
@@ -74,7 +63,7 @@ impl Reason {
     }
 
     pub(super) fn recorded(&self, way: Way) -> Recorded {
-        Recorded { way: way.to_string(), line: self.line, reason: self.text.clone() }
+        Recorded { way, line: self.line, reason: self.text.clone(), cause: self.cause }
     }
 }
 

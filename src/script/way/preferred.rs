@@ -11,7 +11,7 @@ use crate::migration::script::Ddl;
 use crate::script::in_place::cascade::Cascade;
 use crate::script::in_place::{no_match, purge};
 use crate::script::statement::analyse::Verb;
-use crate::script::statement::ledger::Ledger;
+use crate::script::statement::ledger::way::Cause;
 
 impl Pending<'_> {
     /// The cascade of a deleted row that would exceed an explicit `--max-lock` in place.
@@ -43,10 +43,10 @@ impl Pending<'_> {
                 if batched.query.sets.contains(column) {
                     converted.extend(batched.value_reads.contains(column).then_some(name));
                 } else if converted.contains(&name) {
-                    let predicate =
-                        format!("computes from column {name}, {}", Ledger::MIXED_VALUES);
-                    return (!is_small_and_idle(self.conn))
-                        .then(|| Reason::of_step(step, &predicate));
+                    let predicate = format!("computes from column {name}, which the file converts");
+                    let reason =
+                        Reason { cause: Cause::MixedValues, ..Reason::of_step(step, &predicate) };
+                    return (!is_small_and_idle(self.conn)).then_some(reason);
                 }
             }
         }

@@ -16,14 +16,6 @@ words! {
     }
 }
 
-/// The way of a file, and what has decided it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Recorded {
-    pub way: String,
-    pub line: Option<usize>,
-    pub reason: String,
-}
-
 /// A table whose writes are recorded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct WriteLog {
