@@ -217,21 +217,8 @@ impl Pending<'_> {
             }
             survey => Box::new(survey?),
         };
-        if let Some((step, why)) = self.obstacle(&survey) {
+        if let Some((step, why)) = self.obstacle(&survey)? {
             return lock(step, &why);
-        }
-        for (at, step) in steps.iter().enumerate() {
-            let is_copied = |table: &&String| {
-                survey.computes(at)
-                    || survey.replaced_tables().iter().any(|name| name.eq_ignore_ascii_case(table))
-            };
-            if let Some(table) = find_ended_sets(conn, step)?.into_iter().find(is_copied) {
-                let table = ident(table);
-                return lock(
-                    step,
-                    &format!("a copy of {table} cannot end the sets of deleted rows"),
-                );
-            }
         }
         if let Some(why) = survey.why_not_now(conn, ledger)? {
             // The locked way needs as much disk, for its WAL.
@@ -258,20 +245,32 @@ impl Pending<'_> {
     }
 
     /// The statement because of which the copies of `survey` cannot be made, and why.
-    fn obstacle(&self, survey: &Survey) -> Option<(&Step, String)> {
+    fn obstacle(&self, survey: &Survey) -> Result<Option<(&Step, String)>> {
         if let Some(table) = survey.plan.too_wide() {
             let why = format!(
                 "table {} has as many columns as SQLite allows, and a hidden rowid",
                 ident(table)
             );
-            return Some((&self.steps[0], why));
+            return Ok(Some((&self.steps[0], why)));
         }
         if let Some((at, why)) = &survey.plan.obstacle {
-            return Some((&self.steps[*at], why.clone()));
+            return Ok(Some((&self.steps[*at], why.clone())));
         }
-        let counting = self.steps.iter().find(|step| counts::first_call(&step.sql).is_some())?;
-        let why = "it depends on the order of all writes";
-        (!survey.plan.copies.is_empty()).then(|| (counting, why.to_owned()))
+        let counting = self.steps.iter().find(|step| counts::first_call(&step.sql).is_some());
+        if let Some(step) = counting.filter(|_| !survey.plan.copies.is_empty()) {
+            return Ok(Some((step, "it depends on the order of all writes".to_owned())));
+        }
+        let replaced = survey.replaced_tables();
+        for (at, step) in self.steps.iter().enumerate() {
+            let is_copied = |table: &&String| {
+                survey.computes(at) || replaced.iter().any(|name| name.eq_ignore_ascii_case(table))
+            };
+            if let Some(table) = find_ended_sets(self.conn, step)?.into_iter().find(is_copied) {
+                let why = format!("a copy of {} cannot end the sets of deleted rows", ident(table));
+                return Ok(Some((step, why)));
+            }
+        }
+        Ok(None)
     }
 
     /// The reason for the locked way, which `step` needs because of `why`. Refuses the file if that
