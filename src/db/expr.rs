@@ -24,8 +24,16 @@ pub const SCHEMA_TEXT_MAX: usize = 10_000;
 /// The largest value that an expression may have in every row.
 const CONSTANT_BYTES_MAX: i32 = 16 << 20;
 
-/// How a refusal begins whose expression reads more than the other columns of its row.
-pub const READS: &str = "it reads ";
+/// Why an expression is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum Rejection {
+    /// It reads this, which is none of the other columns of its row.
+    #[error("it reads {0}")]
+    Reads(String),
+    /// Any other cause.
+    #[error("{0}")]
+    Invalid(String),
+}
 
 /// What is known of an accepted expression.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -39,16 +47,17 @@ pub struct Judged {
 }
 
 /// Judges `expression` over one row of `table`, in which `target` may not be read.
-pub fn judge(table: &Table, target: &str, expression: &str) -> Result<Judged, String> {
+pub fn judge(table: &Table, target: &str, expression: &str) -> Result<Judged, Rejection> {
     let others = table.columns.iter().filter(|c| !c.name.eq_ignore_ascii_case(target));
     let others: Vec<&Column> = others.collect();
     let verdict = |error: Error| explain(&plain(&error), table, target, &others);
-    let mut court =
-        court(table, &others).map_err(|e| format!("cannot check the expression: {e}"))?;
+    let mut court = court(table, &others)
+        .map_err(|e| Rejection::Invalid(format!("cannot check the expression: {e}")))?;
     // Exactly three result columns: text that closes the parenthesis early is not an expression.
     let probe = format!("SELECT 7, (\n{expression}\n), 7 FROM {}", table.sql());
     if court.prepare(&probe).map_err(verdict)?.column_count() != 3 {
-        return Err("it is more than one expression; write exactly one".to_owned());
+        let problem = "it is more than one expression; write exactly one";
+        return Err(Rejection::Invalid(problem.to_owned()));
     }
     let (mut functions, mut reads) = (BTreeSet::new(), BTreeSet::new());
     for access in list_accesses(&mut court, &probe).map_err(verdict)? {
@@ -59,7 +68,7 @@ pub fn judge(table: &Table, target: &str, expression: &str) -> Result<Judged, St
         }
     }
     let functions: Vec<String> = functions.into_iter().collect();
-    check_clock(expression, &functions)?;
+    check_clock(expression, &functions).map_err(Rejection::Invalid)?;
     let generated = format!(
         "ALTER TABLE {} ADD COLUMN {} GENERATED ALWAYS AS (\n{expression}\n) VIRTUAL",
         table.sql(),
@@ -134,20 +143,21 @@ pub fn plain(error: &Error) -> String {
     }
 }
 
-fn explain(message: &str, table: &Table, target: &str, others: &[&Column]) -> String {
+fn explain(message: &str, table: &Table, target: &str, others: &[&Column]) -> Rejection {
     if let Some(name) = message.strip_prefix("no such column: ") {
         let bare = name.split(" - ").next().unwrap_or(name);
         if bare.trim_matches('"').eq_ignore_ascii_case(target) {
-            return format!("{READS}{}, the column that it fills", ident(target));
+            return Rejection::Reads(format!("{}, the column that it fills", ident(target)));
         }
         let known = list(others.iter().map(|column| column.name.clone()));
-        return format!("no such column: {bare}; table {} has {known}", table.sql());
+        let problem = format!("no such column: {bare}; table {} has {known}", table.sql());
+        return Rejection::Invalid(problem);
     }
     if let Some(name) = message.strip_prefix("no such table: ") {
-        return format!("{READS}another table ({name})");
+        return Rejection::Reads(format!("another table ({name})"));
     }
     if ["subqueries", "aggregate", "window function"].iter().any(|word| message.contains(word)) {
-        return format!("{READS}more than its own row ({message})");
+        return Rejection::Reads(format!("more than its own row ({message})"));
     }
     let remedies = [
         (
@@ -158,7 +168,7 @@ fn explain(message: &str, table: &Table, target: &str, others: &[&Column]) -> St
         ("too big", "; a value that is the same for every row may have 16 MiB at most"),
     ];
     let remedy = remedies.iter().find(|(says, _)| message.contains(says));
-    format!("{message}{}", remedy.map_or("", |(_, remedy)| remedy))
+    Rejection::Invalid(format!("{message}{}", remedy.map_or("", |(_, remedy)| remedy)))
 }
 
 /// Functions that never fail, whatever they are given, in every `SQLite` of the last ten years: what an
@@ -210,6 +220,6 @@ mod tests {
         let judged = judge(&table, "owner", "json_extract(note, '$.x')").expect("accepted");
         assert_eq!(judged.sources, ["note"]);
         let refused = judge(&table, "owner", "date('now') || note").expect_err("refused");
-        assert!(refused.contains("not deterministic"), "{refused}");
+        assert!(refused.to_string().contains("not deterministic"), "{refused}");
     }
 }

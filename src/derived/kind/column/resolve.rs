@@ -318,7 +318,7 @@ impl Expressions {
     fn judge(table: &Table, change: &ColumnChange, at: At<'_>) -> Result<Self> {
         let judge = |key: &str, sql: &str| {
             expr::judge(table, &change.column, sql).map_err(|problem| {
-                let remedy = if problem.starts_with(expr::READS) {
+                let remedy = if matches!(problem, expr::Rejection::Reads(_)) {
                     USE_SQL_FILE
                 } else {
                     "write deterministic SQL over the columns of the same row"

@@ -106,7 +106,8 @@ impl<'f> Fill<'f> {
         let (emptiness, filter) = condition.map_or((None, None), |sql| self.cell().split(sql));
 
         for sql in std::iter::once(value).chain(filter.as_deref()) {
-            let sources = expr::judge(table, name, sql).map_err(Refusal)?.sources;
+            let judged = expr::judge(table, name, sql);
+            let sources = judged.map_err(|why| Refusal(why.to_string()))?.sources;
             self.sources.extend(table.with_bases(&sources));
             self.sources.extend(sources);
         }
