@@ -50,4 +50,4 @@ pub(crate) use statement::ledger::phase::{has_no_effect, is_prepared, not_finish
 pub(crate) use statement::warning::Concern;
 pub use status::WayStatus;
 pub(crate) use status::stage_in_words;
-pub(crate) use status::{SWITCHED_WITHOUT_PROOF, has_switched, why_unproven};
+pub(crate) use status::{has_switched, why_unproven};

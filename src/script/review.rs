@@ -85,6 +85,7 @@ pub(super) fn review(
     let began = Instant::now();
     let mut found = replay(schema, steps, &existed)?;
     let took = began.elapsed();
+    let mut followers = Vec::new();
     for (shape, referring) in &before {
         let change = Change::new(shape, steps);
         let exists = |name: &str| db::relation(schema, name).is_ok_and(|found| found.is_some());
@@ -97,12 +98,11 @@ pub(super) fn review(
         // A view may stand in for a renamed table, which keeps all that it had.
         if after.is_view == shape.is_view {
             found.extend(change.losses(&after));
-            found.extend(
-                change.children(referring, |name| children(schema, name).unwrap_or_default()),
-            );
+            let children_of = |name: &str| children(schema, name).unwrap_or_default();
+            found.extend(change.children(referring, children_of, &mut followers));
         }
     }
-    found.extend(steps.iter().flat_map(|step| dangling(step, &found)).collect::<Vec<_>>());
+    found.extend(steps.iter().flat_map(|step| dangling(step, &followers)));
     if let Some(step) = removal {
         for (what, failure) in dependents(schema)? {
             let Some(failure) = failure.filter(|_| compiled.get(&what).is_none_or(Option::is_none))
@@ -195,17 +195,17 @@ fn blocks_writers(step: &Step) -> Option<Finding<'_>> {
     Some((step, Concern::BlocksWriters, message, remedy.to_owned()))
 }
 
-/// The tables that still refer to the one that `step` drops, unless `found` says so of them already.
-fn dangling<'s>(step: &'s Step, found: &[Finding<'s>]) -> Vec<Finding<'s>> {
-    let table = ident(step.dropped_table().unwrap_or_default());
+/// The tables that still refer to the one that `step` drops, except the `followers` of its rename, which have a warning.
+fn dangling<'s>(step: &'s Step, followers: &[(String, String)]) -> Vec<Finding<'s>> {
+    let dropped = step.dropped_table().unwrap_or_default();
+    let table = ident(dropped);
     let finding = |child: &str| {
-        let follows = format!("table {} follows the rename, and refers to {table} ", ident(child));
         let message = format!(
             "table {} still refers to {table}, so writing it fails while foreign keys are on",
             ident(child)
         );
         let remedy = "rebuild that table without the foreign key".to_owned();
-        let is_known = found.iter().any(|(_, _, message, _)| message.starts_with(&follows));
+        let is_known = followers.iter().any(|(name, parent)| name == child && parent == dropped);
         (!is_known).then_some((step, Concern::LostChildren, message, remedy))
     };
     step.dangling.iter().filter_map(|key| finding(&key.child)).collect()

@@ -105,11 +105,13 @@ impl WayStatus {
 pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof, DbError> {
     let state =
         ledger.cutover.as_ref().filter(|state| !state.copies.is_empty() || state.takes_shortcut);
+    let mut predates_proofs = false;
     let record = match state.map(|state| (&state.proof, state.stage)) {
         None => Record::new(Outcome::NotNeeded, "no table is computed from slices"),
         Some((Some(record), _)) if !record.reason.is_empty() => record.clone(),
         Some((_, cutover::Stage::Switched)) => {
-            Record::new(Outcome::Skipped, SWITCHED_WITHOUT_PROOF)
+            predates_proofs = true;
+            Record::new(Outcome::Skipped, "an earlier release has switched")
         }
         Some(_) => return Ok(CopyProof::default()),
     };
@@ -128,6 +130,7 @@ pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof
     };
     let has_method = has_run && record.outcome != Outcome::Skipped;
     Ok(CopyProof {
+        predates_proofs,
         outcome: Some(record.outcome.as_str()),
         reason: Some(record.reason),
         method: has_method.then_some(method),
@@ -140,8 +143,6 @@ pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof
         rows_after,
     })
 }
-
-pub(crate) const SWITCHED_WITHOUT_PROOF: &str = "an earlier release has switched";
 
 /// Why `verify` cannot confirm a file of which it compares no row: its copies were not proven, although they could have been.
 pub(crate) fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {

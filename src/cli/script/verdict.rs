@@ -13,8 +13,8 @@ use crate::script::{self, WayStatus};
 
 /// The headline of a finished file. It says "verified" only if `verify` can.
 pub(in crate::cli) fn done(proof: &CopyProof) -> &'static str {
-    let is_unproven = matches!(proof.outcome, Some("skipped" | "undecided"))
-        && proof.reason.as_deref() != Some(script::SWITCHED_WITHOUT_PROOF);
+    let is_unproven =
+        matches!(proof.outcome, Some("skipped" | "undecided")) && !proof.predates_proofs;
     if is_unproven && !Release::Fourth.is_selected() {
         "done without a proof"
     } else {

@@ -73,6 +73,9 @@ pub struct ScriptReport {
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct CopyProof {
+    /// Whether the switch was made by a release that had no proof.
+    #[serde(skip)]
+    pub(crate) predates_proofs: bool,
     /// `passed`, `failed`, `undecided`, `skipped` or `not needed`; `None` until the proof has ended.
     #[serde(rename = "copy_proof")]
     pub outcome: Option<&'static str>,

@@ -272,11 +272,13 @@ impl<'s> Change<'s> {
     }
 
     /// The tables that referred to the original, `before`, and may not find their parents in the table that replaces it.
-    /// `children` lists the keys that refer to a table after the file.
+    /// `children` lists the keys that refer to a table after the file. Each child that follows a rename is
+    /// added to `followers`, with the new name of its parent.
     pub fn children(
         &self,
         before: &[ForeignKey],
         children: impl Fn(&str) -> Vec<ForeignKey>,
+        followers: &mut Vec<(String, String)>,
     ) -> Vec<Finding<'s>> {
         let Some(step) = self.replacement() else { return Vec::new() };
         let (table, mut found) = (ident(&self.before.name), Vec::new());
@@ -284,6 +286,7 @@ impl<'s> Change<'s> {
         for name in &self.names[1..] {
             for key in children(name).iter().filter(|key| was_child(key) && !same(&key.child, name))
             {
+                followers.push((key.child.clone(), name.clone()));
                 found.push((
                     step,
                     Concern::LostChildren,
