@@ -9,6 +9,7 @@ use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
 use crate::db::quote::ident;
 use crate::db::{self, Access};
 use crate::job::options::RunOptions;
+use crate::job::phrase::NEEDS_DOWN_FILE;
 use crate::migration::Migration;
 use crate::migration::tools::folder;
 use crate::script::reversible;
@@ -90,12 +91,12 @@ fn offer_down_file(mut failure: Failure, migration: &Migration, context: &Contex
     let file = context.advice().file_of(migration.id.as_str());
     let down = file.and_then(|file| folder::way_down(&file)).filter(|_| !is_given);
     if let Some(down) = down.filter(|_| context.part.in_folder.is_none())
-        && let Some(at) = failure.message.find(reversible::NEEDS_DOWN_FILE)
+        && let Some(at) = failure.message.find(NEEDS_DOWN_FILE)
     {
         let down = down.display().to_string();
         let command = context.advice().command("rollback").with("down", Some(&down));
         let remedy = format!("{down} has SQL that converts such writes back, so run `{command}`;");
-        failure.message.replace_range(at..=at + reversible::NEEDS_DOWN_FILE.len(), &remedy);
+        failure.message.replace_range(at..=at + NEEDS_DOWN_FILE.len(), &remedy);
     }
     failure
 }

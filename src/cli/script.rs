@@ -18,6 +18,7 @@ use crate::api::engine::{
 use crate::db::DbError;
 use crate::db::output::{NewFile, check_output};
 use crate::db::quote::shown;
+use crate::job::phrase::ROLLBACK_PREPARED;
 use crate::migration::Migration;
 use crate::migration::script::Script;
 use crate::migration::script::directive::REPEAT;
@@ -335,7 +336,7 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
         return format!("{}: rolled back\n{}", report.migration, output::aligned(&lines));
     };
     let again = context.advice().command("rollback");
-    if reason.starts_with("prepared") {
+    if reason == ROLLBACK_PREPARED {
         let switch = again.switching().to_string();
         let next = output::aligned(&output::next(
             switch,

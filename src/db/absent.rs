@@ -15,6 +15,9 @@ const ABSENT_MAX: usize = 100;
 /// What a row says whose write or value needs a collation that only the application has.
 pub const NEEDS_COLLATION: &str = "it needs a collation that only the application has";
 
+/// The error of a stand-in, before and after its name. `SQLite` passes it on only as text.
+const CALLED: (&str, &str) = ("a trigger calls ", "(), a function that only the application has");
+
 thread_local! {
     static HAS_COMPARED: Cell<bool> = const { Cell::new(false) };
 }
@@ -102,9 +105,14 @@ pub fn naming_functions<T>(
     prepare: impl Fn() -> rusqlite::Result<T>,
 ) -> rusqlite::Result<T> {
     with_stand_ins(conn, prepare, |name| {
-        let says = format!("a trigger calls {name}(), a function that only the application has");
+        let says = [CALLED.0, name, CALLED.1].concat();
         Err(rusqlite::Error::UserFunctionError(says.into()))
     })
+}
+
+/// Returns the name of the missing function, if `message` has the error of one from [`naming_functions`].
+pub(crate) fn called_function(message: &str) -> Option<&str> {
+    Some(message.split_once(CALLED.0)?.1.split_once(CALLED.1)?.0)
 }
 
 /// Does `attempt`, with functions that do as `stand_in` says in the place of those that are

@@ -27,6 +27,7 @@ pub(crate) mod options;
 pub(crate) mod ordered;
 pub(crate) mod pace;
 pub(crate) mod panics;
+pub(crate) mod phrase;
 pub(crate) mod precondition;
 pub(crate) mod progress;
 pub(crate) mod publication;

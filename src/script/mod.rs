@@ -38,7 +38,7 @@ pub(crate) use in_place::follow::has_pending_rows;
 pub(crate) use in_place::verify::verify_record;
 pub use plan::plan;
 pub(crate) use plan::plan_in_order;
-pub(crate) use rollback::{NO_ROLLBACK, finish_way_back, rollback};
+pub(crate) use rollback::{finish_way_back, rollback};
 pub(crate) use run::{report, run, take_over};
 pub use runner::conflicts::left::{LeftRow, rows_left};
 pub(crate) use runner::log::kept::has_kept_records;

@@ -12,6 +12,7 @@ use crate::db::{self, Access, Doing};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Monitor, Quiet};
 use crate::job::options::RunOptions;
+use crate::job::phrase::NO_ROLLBACK;
 use crate::job::report::{Cleared, Outcome};
 use crate::job::state::{self, MigrationRow, Part, Phase};
 use crate::migration::Migration;
@@ -193,7 +194,7 @@ fn not_alone(group: &StoredGroup, id: &str, detail: &str) -> RunError {
     let names = group.roster.names();
     RunError::refused(
         id,
-        format!("it cannot be rolled back alone: {names} took effect together{detail}"),
+        format!("{NO_ROLLBACK} alone: {names} took effect together{detail}"),
         format!("`dotfill rollback {} --db FILE` takes all of them", group.id),
     )
 }

@@ -10,6 +10,7 @@ use crate::job::Job;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Monitor, Progress};
 use crate::job::options::{RunOptions, SqlOptions};
+use crate::job::phrase::{ROLLBACK_PREPARED, is_about_lock};
 use crate::job::report::{Cleared, Outcome};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
@@ -72,8 +73,7 @@ fn switch_back(job: &mut Job<'_>) -> Result<()> {
     }
 
     reversible::confirm(job, &rollback)?;
-    let why = "prepared: the same command without --prepare switches back";
-    Err(RunError::Stopped(Stop::Stage(why.to_owned())))
+    Err(RunError::Stopped(Stop::Stage(ROLLBACK_PREPARED.to_owned())))
 }
 
 /// Runs the migration that goes back until it is complete, or prepared if `options` asks for that.
@@ -126,10 +126,7 @@ fn explained(id: &str, error: RunError) -> RunError {
         _ => return error,
     };
     let cause = problem.split("; ").next().unwrap_or_default();
-    let remedy = if problem.contains("--max-lock")
-        || problem.contains("online way")
-        || problem.contains("catch up")
-    {
+    let remedy = if is_about_lock(problem) {
         "simplify the down file, raise --max-lock, or repeat the command while the application writes nothing"
     } else {
         "correct that row, or pass --down FILE with SQL that gives it a valid former form"

@@ -17,9 +17,9 @@ use crate::db::written::WriteMeter;
 use crate::job::report::RunReport;
 
 use crate::db::threads;
+use crate::job::phrase::NO_ROLLBACK;
 use crate::job::state::Phase;
 use crate::migration::tools::{State, folder};
-use crate::script::NO_ROLLBACK;
 
 /// How long `wait` gives a run to get from one migration to the next.
 const NEXT_STARTS_WITHIN: Duration = Duration::from_secs(5);

@@ -135,7 +135,7 @@ fn culprits<'t>(
     // The error at hand matters more than a failure to explain it.
     let all = application_triggers(conn).unwrap_or_default();
     let raised = message.replace('\'', "''").to_lowercase();
-    let function = message.strip_prefix("a trigger calls ").and_then(|rest| rest.split('(').next());
+    let function = crate::db::absent::called_function(message);
     let is_culprit = |trigger: &&UserTrigger| {
         let sql = all.iter().find(|one| one.name == trigger.name).map_or("", |one| &one.sql);
         let is_written = |table: &String| {

@@ -171,7 +171,7 @@ impl Runner<'_> {
             _ => return error.into(),
         };
         let reads_schema = self.usage.steps[..=at].iter().any(|used| used.reads_schema);
-        if is_certain && !reads_schema && !message.contains("only the application has") {
+        if is_certain && !reads_schema && db::absent::called_function(&message).is_none() {
             return Halt::Fails { step: at, message };
         }
         let line = self.file.steps[at].statement.line;

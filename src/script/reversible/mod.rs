@@ -68,7 +68,6 @@ pub(in crate::script) use self::prepare::runner;
 pub(crate) use self::prepare::{prepare, prepared};
 pub(crate) use self::script::{file_undone_by, is_way_back, migration, path};
 pub(in crate::script) use self::statistics::keeping_statistics;
-pub(crate) use self::switch::NEEDS_DOWN_FILE;
 pub(in crate::script) use self::switch::SwitchBack;
 pub(crate) use self::taken::blame_taken_keys;
 use crate::db::DbError;

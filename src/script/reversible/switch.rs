@@ -10,6 +10,7 @@ use super::{Gate, Names, Rollback, blocked, is_way_back, kept_of, patch, schema}
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
+use crate::job::phrase::NEEDS_DOWN_FILE;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::job::track;
 use crate::migration::Migration;
@@ -18,10 +19,6 @@ use crate::script::statement::ledger::Ledger;
 use crate::script::statement::ledger::way_back::Kept;
 
 const WHAT: &str = "switch back";
-
-/// The remedy of a rollback without a down file. A comma and an alternative follow it.
-pub(crate) const NEEDS_DOWN_FILE: &str =
-    "pass --down FILE with the reverse migration, including its schema changes";
 
 /// The rows that an error names.
 const EXAMPLES: usize = 3;

@@ -16,6 +16,7 @@ use self::restore::ROLLBACK;
 use crate::db::{self, DbError, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
+use crate::job::phrase::NO_ROLLBACK;
 use crate::job::report::Cleared;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::script::cutover::{INSERTED, Moved};
@@ -27,9 +28,6 @@ use crate::script::statement::ledger::Ledger;
 
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;
-
-/// How the refusal of a rollback that is impossible begins.
-pub(crate) const NO_ROLLBACK: &str = "it cannot be rolled back";
 
 /// The shapes of the undo log. The blocks of one statement have the same, apart from their guards. Each follows
 /// those of `renames` whose records come after it.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{Reason, Way, has_run_locked};
 use crate::db;
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::phrase::CANNOT_CATCH_UP;
 use crate::migration::script::Action;
 use crate::script::cutover::{self, Outcome, Survey};
 use crate::script::locked::{self, Limit, Locked, long};
@@ -84,7 +85,7 @@ pub(crate) fn cut_over_or_lock(
         }
         Outcome::Overtaken => {
             let (step, why) = survey.why_overtaken();
-            let why = format!("cannot catch up with the application's writes: {why}");
+            let why = format!("{CANNOT_CATCH_UP} with the application's writes: {why}");
             try_lock(runner, steps, &Reason::of_step(&steps[step], &why))
         }
     }

@@ -42,6 +42,7 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, KeyKind, Position, Sql, Table};
 use crate::job::btree::schema::Object;
 use crate::job::error::{Result, RunError};
+use crate::job::phrase::NO_ROLLBACK;
 use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
 use crate::script::runner::Runner;
@@ -319,7 +320,7 @@ fn advise_on_loss(id: &str) -> String {
 /// The error for a renumbered `table`. `more` continues its cause.
 fn refuse_renumbered(id: &str, table: &str, more: &str) -> RunError {
     let (why, remedy) = (describe_renumbering(table), advise_on_loss(id));
-    let problem = format!("it cannot be rolled back: {why}{more}; {remedy}");
+    let problem = format!("{NO_ROLLBACK}: {why}{more}; {remedy}");
     RunError::Blocked { at: format!("migration {id}"), problem }
 }
 
@@ -335,7 +336,7 @@ pub(crate) fn check_rowids(conn: &Connection, id: &str, ledger: &Ledger) -> Resu
 
 fn check_usable(conn: &Connection, id: &str, ledger: &Ledger, pass: &Pass) -> Result<()> {
     if let Some(why) = why_dropped(conn, pass)? {
-        let problem = format!("it cannot be rolled back: {why}");
+        let problem = format!("{NO_ROLLBACK}: {why}");
         return Err(RunError::refused(id, problem, advise_on_loss(id)));
     }
     if why_renumbered(conn, ledger, pass)?.is_some() {
