@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use super::args::{Args, Verb, definition};
 use crate::api::inspect::doctor::shell::word;
-use crate::api::inspect::suggestion::Suggestion;
+use crate::api::inspect::suggestion::{Suggestion, resuming_verb};
 use crate::db::{self, Access, DbError};
 use crate::job::request::Request;
 use crate::job::state::Phase;
@@ -57,6 +57,12 @@ impl<'a> Advice<'a> {
     /// begun.
     pub fn continuing(&self, verb: &str, name: &str, id: &str) -> Suggestion {
         self.stored(Suggestion::new(verb, name, self.db), |plain, conn| plain.continuing(conn, id))
+    }
+
+    /// See [`Suggestion::resuming`].
+    pub fn resuming(&self, id: &str, phase: Phase, is_sql: bool) -> Suggestion {
+        let plain = Suggestion::new(resuming_verb(phase), id, self.db);
+        self.stored(plain, |_, conn| Suggestion::resuming(conn, self.db, id, phase, is_sql))
     }
 
     /// The run that starts migration `id` again after this rollback, as it was started last time.

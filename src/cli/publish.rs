@@ -6,7 +6,6 @@ use serde_json::json;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine::{self, PublishReport};
-use crate::api::inspect::doctor::shell::word;
 use crate::db::DbError;
 use crate::db::crdt::{environment, reader};
 use crate::derived::plan::{PublicationCost, bytes_written, wire_bytes};
@@ -55,13 +54,13 @@ fn published(report: &PublishReport, context: &Context) -> String {
 
 /// `dotfill publish`, with the extension that it needs where there is no agent.
 fn command(context: &Context) -> String {
-    let command = context.command("publish");
+    let command = context.advice().command("publish");
     let found = reader(&context.db).and_then(|conn| environment(&conn));
-    if command.contains(" --crsqlite ") || found.is_ok_and(|found| found.corrosion) {
-        return command;
+    if found.is_ok_and(|found| found.corrosion) {
+        return command.to_string();
     }
     let library = context.flags().job.crsqlite.clone().unwrap_or_else(|| "PATH".into());
-    format!("{command} --crsqlite {}", word(&library.display().to_string()))
+    command.or_with("crsqlite", &library.display().to_string()).to_string()
 }
 
 /// Whether migration `id` has values that can be published. This only chooses advice, so a

@@ -8,6 +8,7 @@ use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
 use crate::api::engine;
 use crate::api::inspect::status::StatusReader;
+use crate::api::inspect::suggestion::resuming_verb;
 use crate::db::{self, Access};
 use crate::job::settings::Settings;
 use crate::job::state::Phase;
@@ -87,9 +88,8 @@ pub fn stop(context: &Context) -> Result<Outcome, Failure> {
     let seen = reader.one(&id)?.ok_or_else(|| context.unknown(&id))?;
     let continuing = || {
         let verb = match seen.phase {
-            Phase::RollingBack => "rollback",
-            Phase::Closed if super::publish::can_publish(context, &id) => "publish",
-            _ => "run",
+            Phase::Closed if !super::publish::can_publish(context, &id) => "run",
+            phase => resuming_verb(phase),
         };
         context.advice().continuing(verb, context.name(), &id).to_string()
     };

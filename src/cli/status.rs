@@ -10,6 +10,7 @@ use super::shrink::steer::Standing;
 use super::{Context, Failure, ensure, output, settings, units};
 use crate::api::inspect::doctor::{self, Finding, Severity};
 use crate::api::inspect::status::{Chosen, MigrationStatus, StatusReader, WayStatus};
+use crate::api::inspect::suggestion::resuming_verb;
 use crate::job::publication::Unfinished;
 use crate::job::state::{Mode, Phase};
 use crate::job::throttle::describe_pause;
@@ -251,7 +252,7 @@ fn next_step(status: &Status<'_>, context: &Context) -> String {
     let one = status.stored;
     let id = status.running_id();
     let advice = context.advice();
-    let verb = match one.phase {
+    match one.phase {
         _ if one.running => return String::new(),
         // Only the error knows what helps: the same command alone would fail again.
         Phase::Failed if one.is_sql => {
@@ -259,25 +260,22 @@ fn next_step(status: &Status<'_>, context: &Context) -> String {
             let failure = failure.replace("MIGRATION --db", &format!("{id} --db"));
             return format!("  {id}: {}\n", advice.filled_in(&failure));
         }
-        Phase::Filling | Phase::Failed => "run",
-        Phase::RollingBack => "rollback",
-        Phase::Closed if status.unfinished_publication.is_some() => "publish",
+        Phase::Filling | Phase::Failed | Phase::RollingBack => {}
+        Phase::Closed if status.unfinished_publication.is_some() => {}
         _ => return String::new(),
-    };
+    }
 
+    let verb = resuming_verb(one.phase);
     let is_prepared = status.way.as_ref().is_some_and(|way| way.prepared);
     if let Some(state) = super::adapter::why_only_framework(&context.db, id, verb) {
         return format!("  {}\n", crate::db::quote::shown(&state));
     }
-    let mut command = advice.continuing(verb, id, id);
+    let command = advice.resuming(id, one.phase, one.is_sql);
     let what = match (is_prepared, command.verb()) {
         (true, "run") => "switches; stop the old version first",
         (true, _) => "switches back; stop the new version first",
         (false, _) => "continues",
     };
-    if one.phase == Phase::Failed {
-        command = command.with("retry", None);
-    }
     output::aligned(&output::next(command.to_string(), what))
 }
 

@@ -10,7 +10,9 @@ use rusqlite::Connection;
 
 use super::doctor::shell::{operand, place, word};
 use crate::db::DbError;
+use crate::db::crdt::environment;
 use crate::job::request::{Flag, Request};
+use crate::job::state::Phase;
 use crate::script::reversible;
 use crate::script::statement::history::members::StoredGroup;
 
@@ -51,6 +53,15 @@ const PATHS: [&str; 11] = [
     "pause-file",
 ];
 
+/// The command whose job works in `phase`.
+pub(crate) fn resuming_verb(phase: Phase) -> &'static str {
+    match phase {
+        Phase::RollingBack => "rollback",
+        Phase::Closed => "publish",
+        _ => "run",
+    }
+}
+
 /// Displays as one command of a POSIX shell.
 #[derive(Clone, Debug)]
 #[must_use]
@@ -73,6 +84,22 @@ impl Suggestion {
             flags: Vec::new(),
             directory: None,
         }
+    }
+
+    /// The command that `status` and `doctor` give for migration `id`, whose job has stopped in `phase`.
+    pub fn resuming(
+        conn: &Connection,
+        db: &Path,
+        id: &str,
+        phase: Phase,
+        is_sql: bool,
+    ) -> Result<Self, DbError> {
+        let command = Self::new(resuming_verb(phase), id, db).continuing(conn, id)?;
+        Ok(match phase {
+            Phase::Failed if !is_sql => command.with("retry", None),
+            Phase::Closed if !environment(conn)?.corrosion => command.or_with("crsqlite", "PATH"),
+            _ => command,
+        })
     }
 
     /// Takes the flags of `request`, and its folder or its several files: a single file of those
@@ -147,6 +174,12 @@ impl Suggestion {
         let mut changed = self.without(&[name]);
         changed.flags.push(Flag { name: name.to_owned(), value: value.map(str::to_owned) });
         changed
+    }
+
+    /// Adds a flag unless it has that one.
+    pub fn or_with(self, name: &str, value: &str) -> Self {
+        let is_given = self.flags.iter().any(|flag| flag.name == name);
+        if is_given { self } else { self.with(name, Some(value)) }
     }
 
     pub fn without(self, names: &[&str]) -> Self {

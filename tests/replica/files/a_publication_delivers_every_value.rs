@@ -163,6 +163,8 @@ fn an_unfinished_one_is_visible_until_any_replica_has_completed_it() {
     scene.replicate();
 
     assert_eq!([left(0), left(1)], [Some(2); 2]);
+    let shown = crate::common::dotfill(&["status", "--db", &scene.db(1)]).stdout;
+    assert!(shown.contains("dotfill publish") && shown.contains(" --crsqlite "), "{shown}");
     scene.doctor(0).expect_code(1).expect_words(&["unfinished", "dotfill publish"]);
     scene.command("forget", 0, &[]).expect_code(2).expect_words(&["unfinished", "--anyway"]);
     scene.command("forget", 2, &[]).expect_code(0).expect_words(&["unfinished"]);

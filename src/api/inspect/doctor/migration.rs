@@ -7,6 +7,7 @@ use super::change::Case;
 use super::file::process;
 use super::{Doctor, Finding, Severity, shell};
 use crate::api::engine;
+use crate::api::inspect::suggestion::Suggestion;
 use crate::db::DbError;
 use crate::job::state::lease::{Holder, this_host};
 use crate::job::state::{
@@ -71,7 +72,8 @@ impl Doctor<'_> {
     /// Its phase, and what comes next if nobody is at it.
     fn phase(&self, row: &MigrationRow, changes: &[ChangeRow]) -> Result<Finding, DbError> {
         let what = format!("migration {}", row.id);
-        let command = |verb: &str| self.continuing(verb, &row.id);
+        let is_sql = crate::migration::script::is_stored_sql(&row.text);
+        let command = || Suggestion::resuming(&self.conn, self.db, &row.id, row.phase, is_sql);
         let way = crate::script::WayStatus::read(&self.conn, &row.id)?.unwrap_or_default();
         if let Some((kept, at)) =
             way.way_back.zip(way.switched_at).filter(|_| row.phase == Phase::Following)
@@ -84,29 +86,24 @@ impl Doctor<'_> {
         Ok(match row.phase {
             Phase::Closed => Finding::ok(what, "verified and closed"),
             Phase::RolledBack => Finding::ok(what, "rolled back; `forget` removes its record"),
-            Phase::Failed if crate::migration::script::is_stored_sql(&row.text) => {
-                let next = format!("do what this error says, then: {}", command("run")?);
+            Phase::Failed if is_sql => {
+                let next = format!("do what this error says, then: {}", command()?);
                 Finding::wrong(what, self.failure(row)?, next)
             }
-            Phase::Failed => {
-                let retry = command("run")?.with("retry", None).to_string();
-                Finding::wrong(what, self.failure(row)?, retry)
-            }
-            Phase::Filling if crate::migration::script::is_stored_sql(&row.text) => {
+            Phase::Failed => Finding::wrong(what, self.failure(row)?, command()?.to_string()),
+            Phase::Filling if is_sql => {
                 let detail = if crate::script::is_prepared(&self.conn, &row.id)? {
                     "prepared for its switch".to_owned()
                 } else {
                     format!("{:.1} % done", percent(changes).min(99.9))
                 };
-                Finding::owed(what, detail, command("run")?.to_string())
+                Finding::owed(what, detail, command()?.to_string())
             }
             Phase::Filling => {
                 let detail = format!("{:.1} % filled", percent(changes));
-                Finding::owed(what, detail, command("run")?.to_string())
+                Finding::owed(what, detail, command()?.to_string())
             }
-            Phase::RollingBack => {
-                Finding::owed(what, "being rolled back", command("rollback")?.to_string())
-            }
+            Phase::RollingBack => Finding::owed(what, "being rolled back", command()?.to_string()),
             Phase::Following => {
                 let detail = "verified, and open until `close`";
                 Finding { next: Some(self.command("run", &row.id)), ..Finding::ok(what, detail) }
@@ -150,10 +147,11 @@ impl Doctor<'_> {
         let shipped = ShippedRow::read(&self.conn, &row.id)?;
         // A stream cannot be continued.
         if let Some(ShippedRow { place, .. }) = shipped.filter(|shipped| shipped.place != "-") {
+            let run = Suggestion::new("run", &row.id, self.db).continuing(&self.conn, &row.id)?;
             self.findings.push(Finding::owed(
                 format!("deltas of migration {}", row.id),
                 format!("{place} is written from here and not complete"),
-                self.continuing("run", &row.id)?.with("deltas", Some(&place)).to_string(),
+                run.with("deltas", Some(&place)).to_string(),
             ));
         }
         Ok(())

@@ -150,11 +150,6 @@ impl Doctor<'_> {
         let full = is_job.then(|| plain.clone().with_stored_access(&self.conn, id).ok());
         full.flatten().unwrap_or(plain).to_string()
     }
-
-    /// The command that continues the job of migration `id`.
-    fn continuing(&self, verb: &str, id: &str) -> Result<Suggestion, DbError> {
-        Suggestion::new(verb, id, self.db).continuing(&self.conn, id)
-    }
 }
 
 fn cr_sqlite(environment: &Environment, misfit: Option<String>) -> Finding {

@@ -1,10 +1,11 @@
 //! The publication of a closed column: whether it is complete here, and whether it must be repeated.
 
 use super::{Doctor, Finding};
+use crate::api::inspect::suggestion::Suggestion;
 use crate::db::DbError;
 use crate::job::publication::{self, Unfinished};
-use crate::job::state::ChangeRow;
 use crate::job::state::lease::Holder;
+use crate::job::state::{ChangeRow, Phase};
 
 /// Notes a closed column whose triggers are missing, or are those of an earlier release.
 pub(super) fn examine_triggers(
@@ -34,10 +35,7 @@ pub(super) fn examine(doctor: &Doctor<'_>, change: &ChangeRow) -> Result<Option<
     }
 
     let what = format!("publication of {}.{}", change.table, change.column);
-    let mut command = doctor.continuing("publish", id)?.to_string();
-    if !doctor.environment.corrosion && !command.contains(" --crsqlite ") {
-        command += " --crsqlite PATH";
-    }
+    let command = Suggestion::resuming(conn, doctor.db, id, Phase::Closed, false)?.to_string();
     let unfinished = Unfinished::of(&survey).filter(|_| has_begun);
     let weak = (survey.weak > 0).then(|| {
         format!(
