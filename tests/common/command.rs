@@ -93,6 +93,11 @@ pub fn start(args: &[&str]) -> Running {
 }
 
 impl Running {
+    /// The process id.
+    pub fn id(&self) -> u32 {
+        self.child.as_ref().expect("a process").id()
+    }
+
     /// Whether the process is still there.
     pub fn is_alive(&mut self) -> bool {
         let child = self.child.as_mut().expect("taken by interrupt only");

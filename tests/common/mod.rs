@@ -11,6 +11,7 @@ mod extension;
 pub mod job;
 pub mod kill;
 mod merge;
+pub mod own_time;
 pub mod panic;
 mod plain;
 mod records;

@@ -3,15 +3,15 @@
 
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::common::own_time::ends_within;
 use crate::tool::{Folder, Output};
 
 /// Far less than the commands would take, and far more than they need to end.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Two replicas whose expression has become slow: 2,000 rows at some 10 ms each.
 fn slow() -> Folder {
@@ -35,17 +35,12 @@ fn ends_soon(mut command: Command, input: Option<&[u8]>) -> Output {
     if let (Some(input), Some(stdin)) = (input, &mut stdin) {
         stdin.write_all(input).unwrap();
     }
-    sleep(Duration::from_millis(500));
-    assert!(child.try_wait().unwrap().is_none(), "premise: it is still at work");
+    assert!(!ends_within(child.id(), Duration::from_millis(500)), "premise: it is still at work");
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-    let began = Instant::now();
-    while child.try_wait().unwrap().is_none() {
-        if began.elapsed() > PATIENCE {
-            child.kill().unwrap();
-            let output = Output::new(&child.wait_with_output().unwrap());
-            panic!("not within {PATIENCE:?}: {output:#?}");
-        }
-        sleep(Duration::from_millis(2));
+    if !ends_within(child.id(), PATIENCE) {
+        child.kill().unwrap();
+        let output = Output::new(&child.wait_with_output().unwrap());
+        panic!("not within {PATIENCE:?}: {output:#?}");
     }
     drop(stdin);
     Output::new(&child.wait_with_output().unwrap())

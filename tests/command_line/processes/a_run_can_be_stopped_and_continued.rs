@@ -143,7 +143,8 @@ fn stage_and_window_end_it_resumable() {
 #[test]
 fn an_operator_pauses_and_tunes_it_from_another_shell() {
     let folder = Folder::with_rows(3_000);
-    let running = folder.start("run", &["--rows-per-second", "1k", "--json"]);
+    // Unless `tune` lifts this limit, the run takes 150 s.
+    let running = folder.start("run", &["--rows-per-second", "20", "--json"]);
     eventually("it has begun", || {
         folder.path("t.db-wal").exists() && folder.run("pause", &[]).code == 0
     });
@@ -165,7 +166,7 @@ fn an_operator_pauses_and_tunes_it_from_another_shell() {
     let last = looks.lines().last().unwrap();
     assert!(looks.lines().count() > 1 && last.contains("\"running\":false"), "{looks}");
     let report = running.end().expect(0).json();
-    assert!(report["seconds"].as_f64().unwrap() < 3.0, "{report}");
+    assert!(report["seconds"].as_f64().unwrap() < 140.0, "{report}");
     assert!(folder.run("tune", &["--reset"]).expect(0).stdout.contains("no limits are set"));
 }
 

@@ -1,9 +1,10 @@
 //! Somebody else may hold the write lock for half a minute: Ctrl-C ends a command that waits for it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::common::own_time::ends_within;
 use crate::tool::{Folder, Output, Running, eventually};
 
 /// Longer than one try to get the lock, much shorter than the patience.
@@ -12,12 +13,10 @@ const SOON: Duration = Duration::from_secs(5);
 /// Interrupts a command that waits for the lock.
 #[track_caller]
 fn interrupted(running: Running) -> Output {
-    std::thread::sleep(Duration::from_millis(700));
-    let asked = Instant::now();
+    assert!(!ends_within(running.id(), Duration::from_millis(700)), "premise: it waits");
     running.signal(Signal::INT);
-    let output = running.end().expect(4);
-    assert!(asked.elapsed() < SOON, "heard after {:?}", asked.elapsed());
-    output
+    assert!(ends_within(running.id(), SOON), "not heard within {SOON:?}");
+    running.end().expect(4)
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::common::own_time::any_ends_within;
 use crate::tool::{Folder, Running};
 
 const LEASE_SECONDS: u64 = 2;
@@ -60,11 +61,13 @@ fn runners_are_killed_and_every_other_one_succeeds() {
     let undisturbed = began.elapsed();
 
     let folder = Folder::with_rows(rows);
-    let began = Instant::now();
     let running: Vec<Running> = (0..processes).map(|_| folder.start("run", &flags)).collect();
     let killed: Vec<i64> =
         (0..kills).map_while(|_| kill_runner(&folder, u64::from(rows / (kills + 2)))).collect();
     assert_eq!(killed.len(), kills as usize, "premise: the run was too short");
+    let survivors = running.iter().map(Running::id).filter(|id| !killed.contains(&i64::from(*id)));
+    let most = undisturbed + Duration::from_secs(LEASE_SECONDS + 5);
+    assert!(any_ends_within(survivors, most), "nobody has taken over and ended within {most:?}");
     let mut digests = Vec::new();
     let mut alive = 0;
     for process in running {
@@ -77,7 +80,6 @@ fn runners_are_killed_and_every_other_one_succeeds() {
         alive += 1;
         digests.push(report["digest"].as_str().unwrap().to_owned());
     }
-    let took = began.elapsed();
     assert_eq!(alive, processes - kills);
     digests.dedup();
     assert_eq!(digests.len(), 1);
@@ -87,6 +89,4 @@ fn runners_are_killed_and_every_other_one_succeeds() {
     let tokens = "SELECT count(*) - count(DISTINCT detail ->> '$.token') FROM _dotfill_events
         WHERE kind = 'lease'";
     assert_eq!(folder.number(tokens), 0);
-    let most = undisturbed + Duration::from_secs(LEASE_SECONDS) * 5 + Duration::from_secs(5);
-    assert!(took <= most, "{took:?}, and alone {undisturbed:?}");
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use serde_json::Value;
 
+use crate::common::own_time::{any_ends_within, ends_within};
 use crate::tool::{Folder, MIGRATION, Running, eventually};
 
 const ROWS: u32 = 40_000;
@@ -22,7 +23,7 @@ fn slow_run(folder: &Folder) -> Running {
 /// A run beside it that has seen it.
 fn beside(folder: &Folder, flags: &[&str]) -> Running {
     let running = folder.start("run", &[&["--lease-seconds", "2", "--json"], flags].concat());
-    std::thread::sleep(Duration::from_millis(500));
+    ends_within(running.id(), Duration::from_millis(500));
     running
 }
 
@@ -69,11 +70,10 @@ fn one_takes_over_when_the_runner_dies() {
     let folder = Folder::with_rows(ROWS);
     let runner = slow_run(&folder);
     let others = [beside(&folder, &[]), beside(&folder, &[])];
-    let killed = Instant::now();
     runner.signal(Signal::KILL);
     runner.end();
+    assert!(any_ends_within(others.iter().map(Running::id), Duration::from_secs(4 + 5)));
     let reports = others.map(|other| other.end().expect(0).json());
-    assert!(killed.elapsed() < Duration::from_secs(4 + 5), "{:?}", killed.elapsed());
     assert_eq!(folder.number(WRONG), 0);
     let attached = reports.iter().filter(|report| report["attached"] == true).count();
     assert_eq!(attached, 1, "{reports:#?}");

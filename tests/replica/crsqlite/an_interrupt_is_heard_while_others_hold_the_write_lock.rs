@@ -1,8 +1,11 @@
 //! An agent that applies a large version holds the write lock for seconds, at most for a minute. A
 //! job that has nothing to write then neither fails nor keeps an operator waiting.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::common::own_time::ends_within;
 use crate::common::{corrosion_tables, eventually, follow, receive_part};
 use crate::crsqlite::scenario::{DERIVE, Pair, run};
 
@@ -17,9 +20,9 @@ fn interrupted_under_the_lock(pair: &Pair, until: impl FnOnce()) {
     pair.a.execute_batch("BEGIN IMMEDIATE").unwrap();
     std::thread::sleep(HELD);
     assert!(following.is_alive());
-    let asked = Instant::now();
-    following.interrupt().expect_code(4);
-    assert!(asked.elapsed() < Duration::from_secs(8), "heard after {:?}", asked.elapsed());
+    kill_process(Pid::from_raw(following.id().cast_signed()).unwrap(), Signal::INT).unwrap();
+    assert!(ends_within(following.id(), Duration::from_secs(8)), "the signal was not heard");
+    following.end().expect_code(4);
     pair.a.execute_batch("ROLLBACK").unwrap();
     run(&pair.migration, &pair.a);
 }
