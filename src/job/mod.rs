@@ -140,7 +140,7 @@ impl<'a> Job<'a> {
         if now != version {
             (version, found) = (now, read(self.conn()));
         }
-        Ok(ReadInGap { version, found })
+        Ok(ReadInGap { found, version })
     }
 
     /// Waits for `time`, and ends early with an error if the job is asked to stop.
