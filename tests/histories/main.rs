@@ -28,4 +28,5 @@ mod world;
 
 mod many_jobs_keep_one_descriptor;
 mod minimised;
+mod oracles;
 mod rollouts_keep_every_promise;

@@ -1,0 +1,24 @@
+//! Runs the programs in `tests/oracles`, each of which judges random histories of one feature.
+
+use std::env;
+use std::process::Command;
+
+use crate::common;
+
+/// Plays `count` histories of `tests/oracles/NAME.py`, or 300 in a long run.
+fn play(name: &str, count: u32) {
+    let count = if common::is_long_run() { 300 } else { count };
+    let setting = |name: &str, default: &str| env::var(name).unwrap_or_else(|_| default.to_owned());
+    let output = Command::new("python3")
+        .args(["-B", &format!("tests/oracles/{name}.py")])
+        .arg(setting("DOTFILL_TEST_PROGRAM", env!("CARGO_BIN_EXE_dotfill")))
+        .args(["--seed", &setting("DOTFILL_TEST_SEED", "0")])
+        .args(["--count", &setting("DOTFILL_TEST_HISTORIES", &count.to_string())])
+        .args(["--jobs", "3"])
+        .env("DOTFILL_TEST_CRSQLITE", common::extension())
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .unwrap();
+    println!("{}", String::from_utf8_lossy(&output.stdout));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
