@@ -65,6 +65,29 @@ pub fn begin_unless<'a>(
     until_free(conn, what, cancel, || Transaction::new_unchecked(conn, behavior))
 }
 
+/// Repairs what `find` reports, for a caller without a lease. Another process may be creating or dropping the same
+/// objects, so `find` reads one snapshot, and runs again under the write lock. Takes no lock if it finds nothing.
+pub(crate) fn repair_found<T>(
+    conn: &Connection,
+    what: &str,
+    find: impl Fn(&Connection) -> Result<Option<T>, DbError>,
+    repair: impl FnOnce(&Connection, T) -> Result<(), DbError>,
+) -> Result<(), DbError> {
+    let find_and_repair = || find(conn)?.map_or(Ok(()), |found| repair(conn, found));
+    if !conn.is_autocommit() {
+        return find_and_repair();
+    }
+    let snapshot = conn.unchecked_transaction().doing(what)?;
+    if find(&snapshot)?.is_none() {
+        return Ok(());
+    }
+    drop(snapshot);
+    let begin = || Transaction::new_unchecked(conn, TransactionBehavior::Immediate);
+    let tx = until_free(conn, what, &AtomicBool::new(false), begin)?;
+    find_and_repair()?;
+    tx.commit().doing(what)
+}
+
 /// Does something that needs a lock, again and again while somebody else has that.
 pub fn until_free<T>(
     conn: &Connection,

@@ -118,10 +118,10 @@ pub fn connect(path: &Path) -> Result<Connection, DbError> {
 /// The first half of [`connect`]. It writes only to repair state tables that a schema tool has dropped. No
 /// trigger fires on it.
 pub fn open(path: &Path) -> Result<Connection, DbError> {
-    let mut conn = db::open(path, Access::Write)?;
+    let conn = db::open(path, Access::Write)?;
     // Before any statement is compiled: each would be compiled again.
     db::fire_triggers(&conn, false)?;
-    crate::job::state::repair(&mut conn)?;
+    crate::job::state::repair(&conn)?;
     Ok(conn)
 }
 

@@ -156,5 +156,8 @@ pub(crate) fn drop_named(
 
 /// Drops triggers of ours whose table somebody has dropped: no write that fires them can be prepared.
 pub(crate) fn drop_broken(conn: &Connection) -> Result<(), DbError> {
-    drop_named(conn, crate::job::standing::broken(conn)?)
+    let find = |conn: &Connection| {
+        Ok(Some(crate::job::standing::broken(conn)?).filter(|names| !names.is_empty()))
+    };
+    db::repair_found(conn, "drop dotfill's triggers", find, drop_named)
 }

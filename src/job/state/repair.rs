@@ -3,7 +3,7 @@
 //! `alembic revision --autogenerate` and `drizzle-kit push` drop every table that the application's
 //! models lack. They leave our triggers, which then make the application's writes fail.
 
-use rusqlite::{Connection, TransactionBehavior};
+use rusqlite::Connection;
 
 use super::schema::{Part, create_parts, tables_in_use};
 use crate::db::marker;
@@ -25,16 +25,11 @@ const INDEPENDENT: [&str; 3] = [ORPHANED, "_dotfill_quarantine", "_dotfill_mergi
 
 /// Removes what is left of migrations whose record is gone, and creates missing state tables.
 /// Writes nothing if nothing is damaged.
-pub(crate) fn repair(conn: &mut Connection) -> Result<(), DbError> {
-    if Damage::find(conn)?.is_none() {
-        return Ok(());
-    }
-    let tx = db::begin(conn, TransactionBehavior::Immediate, WHAT)?;
-    match Damage::find(&tx)? {
-        None => {}
-        Some(Damage::Incomplete(parts)) => create_parts(&tx, &parts)?,
-        Some(Damage::Leftovers(objects)) => {
-            let triggers = Objects::triggers(&tx).matching("_dotfill_[0-9]*_target").subquery();
+pub(crate) fn repair(conn: &Connection) -> Result<(), DbError> {
+    db::repair_found(conn, WHAT, Damage::find, |tx, damage| match damage {
+        Damage::Incomplete(parts) => create_parts(tx, &parts),
+        Damage::Leftovers(objects) => {
+            let triggers = Objects::triggers(tx).matching("_dotfill_[0-9]*_target").subquery();
             let remember = format!(
                 "CREATE TABLE IF NOT EXISTS {ORPHANED} (table_name TEXT, trigger_sql TEXT); \
                  INSERT INTO {ORPHANED} SELECT tbl_name, sql FROM {triggers}"
@@ -43,11 +38,10 @@ pub(crate) fn repair(conn: &mut Connection) -> Result<(), DbError> {
             for (kind, name) in objects {
                 tx.execute_batch(&format!("DROP {kind} IF EXISTS {}", ident(&name))).doing(WHAT)?;
             }
-            earlier::self_view::detach(&tx)?;
-            drop_orphaned_if_empty(&tx)?;
+            earlier::self_view::detach(tx)?;
+            drop_orphaned_if_empty(tx)
         }
-    }
-    tx.commit().doing(WHAT)
+    })
 }
 
 /// Whether dotfill was following this column when its record was lost. Answers true only once;
