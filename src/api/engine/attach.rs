@@ -183,6 +183,8 @@ impl Waiting<'_> {
         check_same(&look.row, self.migration)?;
         let free = holder.is_free();
         let wanted = match look.row.phase {
+            // The holder may be about to start it again.
+            Phase::RolledBack if !free => false,
             Phase::RollingBack | Phase::RolledBack => {
                 return Err(rolled_back(self.migration.id.as_str()));
             }

@@ -46,10 +46,11 @@ pub fn run_with_deltas(
     caught("running a migration", || {
         check_has_changes(migration)?;
         preflight::check_options(migration, options)?;
-        let options = &begin_again_after_rollback(db, migration, options)?;
-        let planned = Planned::new(Purpose::Derive, db, migration, options)?;
-        let ship = ship::open(&planned, destination, monitor)?;
-        run::run_job(planned.begin(monitor)?, Some(ship))
+        begin_again_after_rollback(Call { db, migration, options, monitor }, |options| {
+            let planned = Planned::new(Purpose::Derive, db, migration, options)?;
+            let ship = ship::open(&planned, destination, monitor)?;
+            run::run_job(planned.begin(monitor)?, Some(ship))
+        })
     })
 }
 

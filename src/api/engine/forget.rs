@@ -60,6 +60,24 @@ pub struct ForgetReport {
 /// [`RunError::Held`] while another process is running, [`RunError::Refused`] while the migration is
 /// open or unfinished, or its publication is; nothing was changed then.
 pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetReport> {
+    forget_for(Purpose::End, db, id, options)
+}
+
+/// Why a migration is forgotten.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    End,
+    /// It was rolled back, and several processes may be starting it again. None may forget the new run of another,
+    /// or drop the shared tables that the others are reading.
+    Restart,
+}
+
+pub(super) fn forget_for(
+    purpose: Purpose,
+    db: &Path,
+    id: &str,
+    options: &RunOptions,
+) -> Result<ForgetReport> {
     caught("forgetting a migration", || {
         let mut conn = connect(db)?;
         let was_refused = refusal::is_remembered(db, id)?;
@@ -99,6 +117,9 @@ pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetRe
         let claim = Claim { migration: id, lease: options.lease, expired: None };
         let clock = SystemClock::new();
         let begin = |conn: &Connection| {
+            if purpose == Purpose::Restart && Phase::of(conn, id)? != Some(Phase::RolledBack) {
+                return Err(RunError::Replaced);
+            }
             check_forgettable(conn, db, id, unfit)
                 .and_then(|()| Ok(state::create_parts(conn, &[Part::Job])?))
         };
@@ -107,7 +128,7 @@ pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetRe
             Attempt::Held(holder) => return Err(held(&conn, id, &holder)?),
         };
         let done = release_claims(&conn, db, id, options)
-            .and_then(|()| remove(&mut conn, (id, unfit), &lease, options));
+            .and_then(|()| remove(&mut conn, (id, unfit), purpose, &lease, options));
         if done.is_err() {
             lease.release(&conn)?;
         }
@@ -204,6 +225,7 @@ fn release_claims(conn: &Connection, db: &Path, id: &str, options: &RunOptions) 
 fn remove(
     conn: &mut Connection,
     (id, unfit): (&str, Option<&str>),
+    purpose: Purpose,
     lease: &Lease,
     options: &RunOptions,
 ) -> Result<ForgetReport> {
@@ -238,13 +260,21 @@ fn remove(
     ] {
         tx.execute(&format!("DELETE FROM {table} WHERE {column} = ?1"), [id]).doing(what)?;
     }
-    if MigrationRow::all(&tx)?.is_empty() {
-        state::drop_all(&tx)?;
+    if purpose == Purpose::End {
+        drop_unused_tables(&tx)?;
     }
     let tables_kept = state::tables_in_use(&tx)?;
     tx.commit().doing(what)?;
     let unverified = unfit.map(str::to_owned);
     Ok(ForgetReport { migration: id.to_owned(), triggers_kept, tables_kept, unverified })
+}
+
+/// Drops the shared tables if no migration is left. The caller holds a write transaction.
+pub(super) fn drop_unused_tables(conn: &Connection) -> Result<()> {
+    if state::exists(conn)? && MigrationRow::all(conn)?.is_empty() {
+        state::drop_all(conn)?;
+    }
+    Ok(())
 }
 
 /// Refuses to forget what was never decided: rows that wait in quarantine, buffered operations.

@@ -1,6 +1,7 @@
 //! `run`: gives the migration to its engine, or waits for the process that already runs it.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
@@ -8,8 +9,9 @@ use rusqlite::Connection;
 use super::attach::{Ended, Waiting, looking, stopped, told};
 use super::attest;
 use super::choice::{Call, Findings, engine_of};
+use super::forget::{Purpose, drop_unused_tables, forget_for};
 use super::member_names::{self, NamingMonitor};
-use crate::db::{self, Access, DbError};
+use crate::db::{self, Access, DbError, Doing};
 use crate::derived::pipeline::rule;
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop};
@@ -74,7 +76,18 @@ fn run_or_wait(
     engine.check_options(migration, options)?;
     let claiming = first_claim(db, migration, options)?;
     engine.reconcile(Call { db, migration, options, monitor })?;
-    let options = &begin_again_after_rollback(db, migration, options)?;
+    begin_again_after_rollback(Call { db, migration, options, monitor }, |options| {
+        check_and_claim(Call { db, migration, options, monitor }, claiming, began)
+    })
+}
+
+/// Returns a result that needs no lease, or else runs the migration.
+fn check_and_claim(
+    Call { db, migration, options, monitor }: Call<'_>,
+    claiming: Claiming,
+    began: Instant,
+) -> Result<RunReport> {
+    let engine = engine_of(migration);
     let migration = &*engine.local_share(Call { db, migration, options, monitor })?;
     let mut findings = Findings::default();
     if let Some(report) =
@@ -174,37 +187,53 @@ fn claim_or_wait(
     }
 }
 
-/// Forgets the migration if it was rolled back completely, so that it can run again, also from an edited
-/// file. Returns the options for that run, which keeps the earlier choice about triggers, and the
-/// application's version of `SQLite`.
+/// Forgets the migration if it was rolled back completely, so that it can `run` again, also from an edited
+/// file. That run keeps the earlier choice about triggers, and the application's version of `SQLite`.
 pub(super) fn begin_again_after_rollback(
-    db: &Path,
-    migration: &Migration,
-    options: &RunOptions,
-) -> Result<RunOptions> {
+    Call { db, migration, options, monitor }: Call<'_>,
+    run: impl FnOnce(&RunOptions) -> Result<RunReport>,
+) -> Result<RunReport> {
     options.check()?;
     let (id, mut options) = (migration.id.as_str(), options.clone());
     let conn = match session::open(db) {
         // The run reports that, unless its result is already known.
-        Err(DbError::Unusable { .. }) => return Ok(options),
+        Err(DbError::Unusable { .. }) => return run(&options),
         conn => conn?,
     };
-    if Phase::of(&conn, id)? != Some(Phase::RolledBack) {
-        return Ok(options);
+    let is_rolled_back = || Phase::of(&conn, id).map(|phase| phase == Some(Phase::RolledBack));
+    let mut forgets = false;
+    let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+    if is_rolled_back()? {
+        if !engine_of(migration).runs_again_after_rollback() {
+            return Err(rolled_back(id));
+        }
+        options.user_triggers_skipped = triggers::are_skipped(&conn, id, &options)?;
+        options.sql.sqlite_version = crate::job::application::sqlite_version(&conn, &options)?;
+        forgets = !engine_of(migration).keeps_values_after_rollback(&conn, id)?;
     }
-    if !engine_of(migration).runs_again_after_rollback() {
-        return Err(rolled_back(id));
+    drop(snapshot);
+    let may_wait = || !options.no_wait && !options.cancel.load(Ordering::Relaxed);
+    while forgets && is_rolled_back()? {
+        match forget_for(Purpose::Restart, db, id, &options) {
+            // Another process is forgetting it.
+            Err(RunError::Held { .. } | RunError::Replaced) if may_wait() => {
+                SystemClock::new().sleep(Duration::from_millis(20));
+            }
+            Err(error) if is_rolled_back()? => return Err(error),
+            _ => break,
+        }
     }
-    options.user_triggers_skipped = triggers::are_skipped(&conn, id, &options)?;
-    options.sql.sqlite_version = crate::job::application::sqlite_version(&conn, &options)?;
-    if engine_of(migration).keeps_values_after_rollback(&conn, id)? {
-        return Ok(options);
+    drop(conn);
+    let result = run(&options);
+    let is_unknown = || Phase::of(&db::open(db, Access::Read)?, id).map(|phase| phase.is_none());
+    if forgets
+        && result.is_err()
+        && matches!(is_unknown(), Ok(true))
+        && let Err(error) = super::history::write(db, &options, drop_unused_tables)
+    {
+        monitor.warn(&format!("dotfill's empty tables stay in the database: {error}"));
     }
-    match super::forget_with(db, id, &options) {
-        Err(error) if Phase::of(&conn, id)? == Some(Phase::RolledBack) => Err(error),
-        // Another process may have been first.
-        _ => Ok(options),
-    }
+    result
 }
 
 /// What is known without a lease: that the migration has failed permanently, or is closed already where

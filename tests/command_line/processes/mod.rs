@@ -4,6 +4,7 @@ mod a_failed_row_is_told_to_everyone_who_waits;
 mod a_job_that_pauses_writes_nothing;
 mod a_run_can_be_stopped_and_continued;
 mod a_signal_is_heard_while_others_hold_the_lock;
+mod a_starting_process_spares_the_work_of_others;
 mod every_journal_mode_is_waited_for;
 mod few_threads_are_no_panic;
 mod locks_and_the_wal_suit_the_application;

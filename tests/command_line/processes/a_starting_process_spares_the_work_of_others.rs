@@ -1,0 +1,59 @@
+//! A process tidies up before it has the lease. What it has read by then may be outdated when it gets the write lock.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::tool::{Folder, Output};
+
+/// Starts a run while another connection has not committed `sql`. Suspends it for that commit and for `meanwhile`.
+fn run_behind(folder: &Folder, sql: &str, meanwhile: &str) {
+    let other = folder.conn();
+    other.execute_batch(&format!("BEGIN IMMEDIATE; {sql}")).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_dotfill"));
+    command.args(["run", "m.sql", "--db", "t.db"]).current_dir(folder.path(""));
+    let late = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // A run that has not reached the lock by then only misses the race.
+    std::thread::sleep(Duration::from_millis(500));
+    kill_process(Pid::from_child(&late), Signal::STOP).unwrap();
+    other.execute_batch("COMMIT").unwrap();
+    let first = folder.shell(meanwhile);
+    kill_process(Pid::from_child(&late), Signal::CONT).unwrap();
+    Output::new(&late.wait_with_output().unwrap()).expect(0);
+    first.expect(0);
+}
+
+#[test]
+fn a_trigger_stays_if_its_table_has_appeared_meanwhile() {
+    let folder = Folder::with_rows(3);
+    folder.write("m.sql", "CREATE TABLE other (a);");
+    folder.shell("dotfill run m.sql --db t.db").expect(0);
+    let trigger = "CREATE TRIGGER _dotfill_watch_9_1_insert AFTER INSERT ON t
+                   BEGIN INSERT INTO _dotfill_notes_9_1 VALUES (NEW.id); END";
+    folder.conn().execute_batch(trigger).unwrap();
+    run_behind(&folder, "CREATE TABLE _dotfill_notes_9_1 (id)", "true");
+    assert_eq!(folder.number("SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'"), 1);
+}
+
+fn run_and_roll_back() -> Folder {
+    let folder = Folder::with_rows(3);
+    folder.write("m.sql", "UPDATE t SET a = a + 10;");
+    folder.shell("dotfill run m.sql --db t.db; dotfill rollback m.sql --db t.db").expect(0);
+    folder
+}
+
+#[test]
+fn a_file_that_was_rolled_back_runs_once_for_all() {
+    let folder = run_and_roll_back();
+    run_behind(&folder, "", "dotfill run m.sql --db t.db --close");
+    assert_eq!(folder.number("SELECT sum(a) FROM t"), 36);
+}
+
+#[test]
+fn a_refusal_after_a_rollback_leaves_no_table() {
+    let folder = run_and_roll_back();
+    folder.write("m.sql", "UPDATE t SET missing = 1;");
+    folder.shell("dotfill run m.sql --db t.db").expect(2);
+    assert_eq!(folder.number("SELECT count(*) FROM sqlite_schema"), 1);
+}
