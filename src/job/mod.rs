@@ -69,6 +69,7 @@ use pace::Pace;
 use report::{Outcome, RunReport};
 use session::Session;
 use state::Phase;
+use state::lease::Holder;
 use state::lease::heartbeat::Pulse;
 pub(crate) use unclaimed::{Start, Unclaimed};
 use wal::Wal;
@@ -177,6 +178,11 @@ impl<'a> Job<'a> {
 
     /// Ends the job, whatever came of it.
     pub fn end<T>(&mut self, result: Result<T>) -> Result<T> {
+        // A job that was suspended may fail on its successor's work, before any transaction checks its token.
+        let result = result.map_err(|error| match Holder::read(self.conn(), self.id()) {
+            Ok(Some(holder)) if holder.token != self.session.token() => RunError::Replaced,
+            _ => error,
+        });
         // If somebody else has the lease now, nothing of it is ours to give back.
         let ended = if let Err(RunError::Replaced) = result { Ok(()) } else { self.leave() };
         result.and_then(|value| ended.map(|()| value))
