@@ -129,6 +129,9 @@ impl Call<'_> {
         });
         reached.map_err(|fault| match fault.nature {
             Nature::Refused => Fault { details: fault.details.clone(), ..Fault::of_url(fault) },
+            _ if fault.may_pass() && self.cancel.load(Ordering::Acquire) => {
+                Fault::new(Nature::Stopped, format!("interrupted by a signal; {fault}"))
+            }
             _ => Fault::new(
                 Nature::Failed,
                 format!(

@@ -42,12 +42,28 @@ pub(super) struct Job<'a> {
     /// Why attempts have failed.
     faults: Vec<Fault>,
     has_built: bool,
+    /// A permanent failure whose rollback or verdict was cut short by a lost connection.
+    unrecorded: Option<(Cause, Fault)>,
+    /// How often the connection was lost while a verdict was recorded or removed.
+    verdict_losses: u32,
 }
 
 impl<'a> Job<'a> {
     pub fn new(wanted: Wanted<'a>, call: &'a Call<'a>, server: Server<'a>) -> Self {
         let (began, seen, faults) = (Instant::now(), Seen::default(), Vec::new());
-        Self { wanted, call, server, began, seen, old: None, waits: None, faults, has_built: false }
+        Self {
+            wanted,
+            call,
+            server,
+            began,
+            seen,
+            old: None,
+            waits: None,
+            faults,
+            has_built: false,
+            unrecorded: None,
+            verdict_losses: 0,
+        }
     }
 
     /// Looks once, and says what is there.
@@ -125,6 +141,9 @@ impl<'a> Job<'a> {
         match state {
             State::Verified if afresh && has_verdict => {
                 if let Err(fault) = self.server.record(None) {
+                    if self.should_reconnect(&fault) {
+                        return Err(fault);
+                    }
                     self.call
                         .monitor
                         .warn(&format!("an old verdict could not be removed: {fault}"));
@@ -212,6 +231,9 @@ impl<'a> Job<'a> {
     }
 
     fn build(&mut self) -> Result<(), Fault> {
+        if let Some((cause, fault)) = self.unrecorded.take() {
+            return Err(self.fail(cause, &fault));
+        }
         let last = self.call.limits.attempts_max.saturating_sub(1) as usize;
         if let Some(fault) = self.faults.get(last).cloned() {
             return Err(self.fail(Cause::Effort, &fault));
@@ -289,11 +311,24 @@ impl<'a> Job<'a> {
         let (round, definition) = (format!("{:016x}", random()), self.wanted.digest());
         let sqlstate = fault.code.clone();
         let verdict = Verdict { round, definition, cause, sqlstate, message, examples };
-        if let Err(fault) = self.server.record(Some(&verdict)) {
-            self.call.monitor.warn(&format!("the verdict could not be recorded: {fault}"));
+        if let Err(error) = self.server.record(Some(&verdict)) {
+            if self.should_reconnect(&error) {
+                self.unrecorded = Some((cause, fault.clone()));
+                return error;
+            }
+            self.call.monitor.warn(&format!("the verdict could not be recorded: {error}"));
         }
         self.seen.verdict = Some(verdict);
         self.failed()
+    }
+
+    /// Whether to connect again after `fault`, in order to record or remove a verdict. A standby can do neither.
+    fn should_reconnect(&mut self, fault: &Fault) -> bool {
+        self.verdict_losses += 1;
+        fault.nature == Nature::Lost
+            && !fault.is("25006")
+            && !self.call.is_ended()
+            && self.verdict_losses < self.call.limits.attempts_max
     }
 
     /// Removes what a build has left, within a few seconds, and describes the result.

@@ -51,3 +51,13 @@ fn one_who_waits_leaves_the_build_alone() {
     }
     assert_eq!(scene.builds(), 1);
 }
+
+#[test]
+fn a_signal_before_the_first_connection_is_no_failure() {
+    let mut scene = Scene::new(UNIQUE);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    scene.url = format!("postgres://postgres@{}/d?connect_timeout=1", silent.local_addr().unwrap());
+    let caller = scene.start(&["--timeout", "10m"]);
+    drop(silent.accept().unwrap());
+    caller.interrupt().expect_code(4).expect_words(&["interrupted by a signal"]);
+}

@@ -111,3 +111,25 @@ fn on_failure_keep_leaves_what_was_begun() {
     scene.sql.run("DELETE FROM users WHERE id < 0");
     scene.ensure(&["--retry"]).expect_complete();
 }
+
+#[test]
+fn a_lost_connection_leaves_neither_the_failed_index_nor_an_old_verdict() {
+    let scene = with_duplicates();
+    scene.sql.run(
+        "CREATE SEQUENCE cuts;
+         CREATE FUNCTION cut_once() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+           IF NOT (SELECT is_called FROM cuts) THEN
+             PERFORM nextval('cuts'), pg_terminate_backend(pg_backend_pid());
+           END IF;
+         END $$;
+         CREATE EVENT TRIGGER cut ON ddl_command_start WHEN TAG IN ('DROP INDEX', 'DROP TABLE')
+           EXECUTE FUNCTION cut_once()",
+    );
+    let failed = scene.ensure(&[]).expect_code(1);
+    failed.expect_words(&["3 rows have (user9@example)", "the unfinished index was removed"]);
+    assert_eq!((scene.valid().as_str(), scene.builds(), scene.has_verdicts()), ("", 1, true));
+    scene.sql.run("DELETE FROM users WHERE id < 0; ALTER SEQUENCE cuts RESTART");
+    scene.ensure(&["--retry"]).expect_complete();
+    assert_eq!(scene.sql.cell("SELECT is_called FROM cuts"), "t", "premise");
+    assert!(!scene.has_verdicts());
+}
