@@ -88,7 +88,7 @@ impl LockWatch {
     }
 
     /// The process that others wait for, in any journal mode.
-    pub(super) fn blocker(&self) -> Option<i32> {
+    pub(crate) fn blocker(&self) -> Option<i32> {
         if self.neighbour().is_some() {
             return self.writer();
         }

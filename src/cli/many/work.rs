@@ -20,6 +20,7 @@ use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
 use crate::cli::progress::Show;
 use crate::cli::{Context, Failure, output, ramp, run, sequence};
+use crate::db::locks::LockWatch;
 use crate::db::{self, threads};
 use crate::job::error::RunError;
 use crate::job::monitor::Quiet;
@@ -36,8 +37,10 @@ const WAIT_POLL: Duration = Duration::from_millis(250);
 /// How a database is processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// A small database that another program has locked is postponed.
+    /// A database is postponed if it is locked, or if it is small and one transaction cannot migrate it.
     First,
+    /// Only a database that another program has locked is postponed.
+    Second,
     /// Locks are waited for.
     Patient,
     /// The job keeps following the database until the run ends.
@@ -178,10 +181,11 @@ impl<'w> Work<'w> {
 
     /// Processes some databases. Those in use by other programs come last.
     fn share_out(&self, files: &[File]) -> Result<(), Failure> {
-        let later =
-            files::share_out(files, self.workers, &|file| !self.process(file, Turn::First))?;
-        if !later.is_empty() {
-            files::share_out(&later, self.workers, &|file| self.process(file, Turn::Patient))?;
+        let mut left = files.to_vec();
+        for turn in [Turn::First, Turn::Second, Turn::Patient] {
+            if !left.is_empty() {
+                left = files::share_out(&left, self.workers, &|file| !self.process(file, turn))?;
+            }
         }
         Ok(())
     }
@@ -203,12 +207,16 @@ impl<'w> Work<'w> {
             self.tally.lock().set(&file.path, State::Unchanged);
             return true;
         }
+        let is_single_step = self.single_step(file, turn).is_some();
+        if matches!(turn, Turn::First | Turn::Second) && !is_single_step && is_locked(file) {
+            return false;
+        }
         let limits = Limits(self.gate.limits());
         let tuning = limits.over(&self.tuning).unwrap_or_else(|_| self.tuning.clone());
         let _only_job =
             (has_rate(&tuning) && turn != Turn::Following).then(|| self.rate_turn.lock());
         let began = Instant::now();
-        let is_counted = self.journal.is_some() && self.single_step(file, turn).is_some();
+        let is_counted = self.journal.is_some() && is_single_step;
         let commits_before = is_counted.then(|| file.commit_count()).flatten();
         let answer = self.answer_unless_idle(file, turn);
         let about = answer.as_ref().map(Answer::value).unwrap_or_default();
@@ -404,6 +412,13 @@ impl<'w> Work<'w> {
         });
         (self.tally.into_inner(), path)
     }
+}
+
+/// Whether a write would have to wait for another process. No job may have the database open.
+fn is_locked(file: &File) -> bool {
+    let is_locked = file.size > 0 && LockWatch::new(&file.path).blocker().is_some();
+    db::let_go(&file.path);
+    is_locked
 }
 
 pub(super) fn has_rate(tuning: &Tuning) -> bool {

@@ -200,14 +200,21 @@ fn what_would_reach_only_some_files_is_refused() {
 
 #[test]
 fn a_file_that_others_use_gets_its_turn_later() {
+    check_others_go_first("m.toml");
+    check_others_go_first("m.sql");
+}
+
+fn check_others_go_first(migration: &str) {
     let tenants = Tenants::new(6, 20);
+    tenants.0.write("m.sql", "ALTER TABLE t ADD label TEXT; UPDATE t SET label = 'l-' || a;");
     // Somebody is in a transaction, in both journal modes, while the command runs.
     let locked = tenants.conn("tenants/0.db");
     locked.execute_batch("BEGIN IMMEDIATE; INSERT INTO t (a) VALUES ('late')").unwrap();
     let wal = tenants.conn("tenants/2.db");
     wal.execute_batch("PRAGMA journal_mode = WAL; INSERT INTO t (a) VALUES ('early')").unwrap();
     let said = std::thread::scope(|scope| {
-        let running = scope.spawn(|| tenants.run(""));
+        let running =
+            scope.spawn(|| tenants.call(&format!("run {migration} --db tenants --threads 1")));
         eventually("the others are done", || is_filled(&tenants, "tenants/more/5.db"));
         locked.execute_batch("COMMIT").unwrap();
         drop(locked);
