@@ -99,7 +99,7 @@ impl Context {
         let db = self.db.display();
         Failure::refused(format!(
             "migration {id}: {db} does not know it; `dotfill status --db {}` lists the known \
-             migrations; to start a new one, give its file",
+             migrations; to start a new one, run its file",
             word(&db.to_string())
         ))
         .of(id)
