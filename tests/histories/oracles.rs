@@ -22,3 +22,23 @@ fn play(name: &str, count: u32) {
     println!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
+
+#[test]
+fn guarantees() {
+    play("guarantees", 12);
+}
+
+#[test]
+fn index_postgres() {
+    play("index_postgres", 3);
+}
+
+#[test]
+fn index_sqlite() {
+    play("index_sqlite", 6);
+}
+
+#[test]
+fn many_databases() {
+    play("many_databases", 6);
+}

@@ -1,7 +1,6 @@
 //! Changes of kind `index`, on real databases, called as a library; one behaviour per file.
 
 mod a_damaged_index_is_found;
-mod a_kill_in_the_build_leaves_no_part_of_it;
 mod a_long_build_keeps_its_lease;
 mod an_index_counts_by_its_definition;
 mod an_index_is_built_and_proven_on_every_key;
