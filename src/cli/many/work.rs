@@ -124,7 +124,9 @@ impl<'w> Work<'w> {
         }
         self.share_out(&found)?;
         for _ in 1..ROUNDS {
-            let Some(files) = files.filter(|_| !self.is_over()) else { break };
+            // After a signal, the listing still decides whether the run may report success.
+            let may_succeed = self.tally.lock().outcome() == Outcome::Done;
+            let Some(files) = files.filter(|_| may_succeed || !self.is_over()) else { break };
             let found = self.take_new(self.list(files)?);
             if found.is_empty() {
                 break;
