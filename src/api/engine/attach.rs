@@ -190,7 +190,9 @@ impl Waiting<'_> {
             }
             Phase::Failed => {
                 let is_over = outstanding(conn, self.migration)?.is_empty();
-                if free && is_over {
+                // What a runner has given up has failed for everybody. One that died may not have tried yet.
+                let retries = self.options.retry && holder.owner().is_some();
+                if free && is_over && !retries {
                     return Err(failed(conn, self.migration.id.as_str())?);
                 }
                 false

@@ -146,11 +146,10 @@ fn claim_or_wait(
     began: Instant,
 ) -> Result<RunReport> {
     let (engine, clock) = (engine_of(migration), SystemClock::new());
-    let mut options = options.clone();
     let (mut first, mut altered, mut missed) = (None, 0, 0);
     loop {
         let opened = conn.take().map_or_else(|| session::open(db), Ok).map_err(RunError::from);
-        let job = opened.and_then(|conn| Unclaimed::with_connection(conn, db, migration, &options));
+        let job = opened.and_then(|conn| Unclaimed::with_connection(conn, db, migration, options));
         // After a wait or a change of the schema, the findings are out of date.
         let findings = std::mem::take(&mut findings);
         match job.and_then(|job| engine.run(job, claiming, findings, monitor)) {
@@ -177,9 +176,7 @@ fn claim_or_wait(
             }
             other => return other,
         }
-        // What fails from now on has failed for everybody.
-        options.retry = false;
-        let waiting = Waiting { db, migration, options: &options, clock: &clock, monitor };
+        let waiting = Waiting { db, migration, options, clock: &clock, monitor };
         match waiting.wait(&mut first)? {
             Ended::Free(expired) => claiming = Claiming::Now(expired),
             Ended::Told(report) => return Ok(report.timed(began)),
