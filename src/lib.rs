@@ -47,6 +47,8 @@
 #[macro_use]
 pub mod migration;
 
+#[cfg(feature = "cli")]
+mod adapter;
 mod api;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
@@ -55,6 +57,8 @@ mod compat;
 #[doc(hidden)]
 pub mod db;
 mod derived;
+#[cfg(feature = "cli")]
+mod ending;
 #[cfg(feature = "postgres")]
 pub mod ensure;
 mod exchange;

@@ -162,7 +162,7 @@ pub fn forget(args: &Forget, context: &Context) -> Result<Outcome, Failure> {
     };
     options.sql.anyway = args.anyway;
     let warning = super::publish::warning_before_forget(context, &id);
-    super::adapter::before_forget(&context.db, &id)?;
+    crate::adapter::before_forget(&context.db, &id)?;
     let report = engine::group::forget(&context.db, &id, &options)?;
     if let Some(warning) = warning.as_ref().filter(|_| context.args.output.json) {
         log::warn!("{id}: {warning}");

@@ -28,7 +28,7 @@ impl Context {
         let verb = self.args.verb;
         if self.is_named_by_id()
             && let Some(state) =
-                super::adapter::why_only_framework(&self.db, self.name(), verb.as_str())
+                crate::adapter::why_only_framework(&self.db, self.name(), verb.as_str())
         {
             return Err(Failure::refused(state));
         }

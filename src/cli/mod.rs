@@ -14,7 +14,6 @@ mod dispatch;
 mod earlier;
 mod end;
 pub mod ensure;
-mod failure;
 mod files;
 mod fleet;
 mod folder;
@@ -29,7 +28,6 @@ mod modes;
 mod name;
 mod objects;
 mod options;
-pub mod outcome;
 pub(crate) mod output;
 mod part;
 mod plan;
@@ -61,9 +59,10 @@ use outcome::Outcome;
 
 use crate::db;
 use crate::db::written::WriteMeter;
+use crate::ending::failure;
 
+pub use crate::ending::{Failure, outcome};
 pub use context::Context;
-pub use failure::Failure;
 
 /// What somebody gets who only types the name.
 const WITHOUT_ARGUMENTS: &str = "\

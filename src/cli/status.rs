@@ -44,7 +44,7 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
                     way: reader.way(&status.id)?,
                     chosen: reader.chosen(status)?,
                     applies: (status.phase == Phase::Filling)
-                        .then(|| super::adapter::group_members(&context.db, &status.id))
+                        .then(|| crate::adapter::group_members(&context.db, &status.id))
                         .flatten(),
                     unfinished_publication: reader.unfinished_publication(status)?,
                     shown_phase: reader.shown_phase(status)?,
@@ -267,7 +267,7 @@ fn next_step(status: &Status<'_>, context: &Context) -> String {
 
     let verb = resuming_verb(one.phase);
     let is_prepared = status.way.as_ref().is_some_and(|way| way.prepared);
-    if let Some(state) = super::adapter::why_only_framework(&context.db, id, verb) {
+    if let Some(state) = crate::adapter::why_only_framework(&context.db, id, verb) {
         return format!("  {}\n", crate::db::quote::shown(&state));
     }
     let command = advice.resuming(id, one.phase, one.is_sql);
@@ -307,7 +307,7 @@ fn running(one: &MigrationStatus) -> String {
 
 /// Runs `doctor`: [`Outcome::Done`] when nothing is wrong or to do, else [`Outcome::Failed`].
 pub fn doctor(context: &Context) -> Result<Outcome, Failure> {
-    let by_framework = |id: &str| super::adapter::why_only_framework(&context.db, id, "run");
+    let by_framework = |id: &str| crate::adapter::why_only_framework(&context.db, id, "run");
     let findings = doctor::examine_with(&context.db, &by_framework)?;
     let mut bad = findings.iter().filter(|finding| finding.severity != Severity::Ok);
     let worst = bad.next().map(|first| {

@@ -8,7 +8,8 @@
 //! | `exchange::segment::earlier` | chains of deltas |
 //! | `job::earlier` | state tables, triggers and unfinished rebuilds |
 //! | `ensure::earlier` | the first library functions for `PostgreSQL` |
-//! | `cli::earlier` | flags, JSON, and what the adapters stored |
+//! | `cli::earlier` | flags and JSON |
+//! | `adapter::earlier` | what the adapters stored |
 //!
 //! `former` has the library's former paths. The guide's page `upgrading` describes the result for users.
 

@@ -139,14 +139,15 @@ fn modules_of_cli() -> BTreeMap<Vec<String>, String> {
 fn imports_within_cli() -> BTreeMap<String, BTreeSet<String>> {
     let modules = modules_of_cli();
     let file_of = |path: &[String]| match path {
-        // `cli` only re-exports these two.
-        [_, name, ..] if name == "Context" || name == "Failure" => {
-            format!("cli/{}", name.to_lowercase())
+        // `cli` only re-exports these.
+        [_, name, ..] if name == "Context" => "cli/context".to_owned(),
+        [_, name, ..] if ["Failure", "failure", "outcome"].contains(&name.as_str()) => {
+            "ending".to_owned()
         }
         _ => modules.keys().rfind(|module| path.starts_with(module)).expect("in cli").join("/"),
     };
 
-    let mut graph = BTreeMap::<String, BTreeSet<String>>::new();
+    let mut graph = BTreeMap::from([("ending".to_owned(), BTreeSet::new())]);
     for (module, code) in &modules {
         let own = file_of(module);
         let declared = modules.keys().filter(|other| other.starts_with(module)).cloned();

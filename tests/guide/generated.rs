@@ -96,7 +96,7 @@ fn snake_case(name: &str) -> String {
 #[test]
 fn the_exit_codes_are_those_of_the_program() {
     let mut table = "| code | `outcome` | meaning |\n|--:|---|---|".to_owned();
-    for Variant { name, value, comment } in variants("src/cli/outcome.rs", "Outcome") {
+    for Variant { name, value, comment } in variants("src/ending/outcome.rs", "Outcome") {
         table += &format!("\n| {value} | `{}` | {comment} |", snake_case(&name));
     }
     assert_is_current("exit-codes", "| code |", &table);

@@ -3,7 +3,6 @@
 //! Its flags and JSON keys always work, hidden from help. Where it contradicts later releases, the
 //! later answer is the default, and `DOTFILL_COMPAT=2026-11` selects the earlier one.
 
-pub mod adapters;
 pub mod json;
 mod keys;
 mod methods;
@@ -19,6 +18,13 @@ use crate::cli::{Context, Failure};
 use crate::compat::Release;
 use crate::job::earlier::options::EarlierOptions;
 use crate::job::error::RunError;
+
+impl Failure {
+    /// The JSON object and a line break.
+    pub fn json(&self) -> Result<String, Self> {
+        json::result(&self.ending(), &self.details).map_err(Self::failed)
+    }
+}
 
 /// Remembers the command, and refuses an unknown release in the environment.
 pub fn begin(verb: &str) -> Result<(), Failure> {

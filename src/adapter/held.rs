@@ -6,8 +6,8 @@ use super::each::stored::Stored;
 use super::member::Member;
 use super::protocol::{Answer, Commit};
 use super::session::{Flow, Interruption, Reads, Session, State, edited, not_begun};
-use crate::cli::Failure;
-use crate::cli::outcome::Outcome;
+use crate::ending::Failure;
+use crate::ending::outcome::Outcome;
 use crate::script::group::{Obstacle, Risk, Source, find_groups, worst_risk};
 
 /// Statements are taken to fit `max_lock` up to so many rows for each millisecond.
@@ -17,7 +17,7 @@ impl Session<'_> {
     /// Ends the rehearsal of a migration. With `may_hold`, the command has further migrations.
     pub(super) fn end(&mut self, mut request: Commit, may_hold: bool) -> Flow<Answer> {
         self.check_no_prefix()?;
-        let is_together = self.context.flags().ways.together;
+        let is_together = self.context.sql.together;
         let current = self.current.as_mut().filter(|current| current.state == State::Rehearsing);
         let current = current.ok_or_else(not_begun)?;
         if current.first_part.is_some() {
@@ -165,15 +165,12 @@ impl Session<'_> {
     }
 
     pub(super) fn keeps_earlier_after_failure(&self) -> bool {
-        !(self.hello.one_transaction
-            || self.context.flags().ways.together
-            || self.context.flags().ways.prepare)
+        !(self.hello.one_transaction || self.context.sql.together || self.context.sql.prepare)
     }
 
     /// How many of the held migrations take effect together with the first.
     pub(super) fn first_group_size(&self) -> usize {
-        let given =
-            if self.context.flags().ways.together { self.held.len() } else { self.resumed_members };
+        let given = if self.context.sql.together { self.held.len() } else { self.resumed_members };
         let mut spans = Vec::new();
         spans.push(0..given.min(self.held.len()));
         if let Some(open) = &self.open {
@@ -190,12 +187,12 @@ impl Session<'_> {
     /// Whether the first of a group of `size` runs without the others: because of the option
     /// `skip_errors`, or because the group cannot run online for this `cause`.
     fn may_run_in_turn(&self, size: usize, cause: Option<&Cause>) -> bool {
-        if size == 1 || self.open.is_some() || self.context.flags().ways.together {
+        if size == 1 || self.open.is_some() || self.context.sql.together {
             return false;
         }
         let members = &self.held[..size];
         let obstacle = match cause {
-            None => self.context.flags().waivers.skip_errors.then_some(Obstacle::SkipErrors),
+            None => self.context.sql.skip_errors.then_some(Obstacle::SkipErrors),
             Some(_) if members[0].usage().is_settled() => return true,
             Some(cause) => (!self.can_lock_all(members, cause)).then_some(Obstacle::NoOnlineWay),
         };

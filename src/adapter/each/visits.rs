@@ -9,14 +9,14 @@ use super::cursor::{Cursor, Pass, Report};
 use super::stored::Stored;
 use super::undo::holds;
 use super::watcher::Watcher;
-use crate::cli::Failure;
-use crate::cli::adapter::channel::{self, Line};
-use crate::cli::adapter::footprint::Footprint;
-use crate::cli::adapter::foresight::Code;
-use crate::cli::adapter::protocol::{Answer, Batch, Envelope, Request, Visited};
-use crate::cli::adapter::scratch::Scratch;
+use crate::adapter::channel::{self, Line};
+use crate::adapter::footprint::Footprint;
+use crate::adapter::foresight::Code;
+use crate::adapter::protocol::{Answer, Batch, Envelope, Request, Visited};
+use crate::adapter::scratch::Scratch;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
+use crate::ending::Failure;
 use crate::job::awaited::Awaited;
 use crate::script::group::Usage;
 use crate::text::tokens::Tokens;
@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// Refuses a statement of the function, given all that the function has used so far.
 pub(super) type Guard<'g> = &'g mut dyn FnMut(&Usage) -> Result<(), Failure>;
 
-pub(in crate::cli::adapter) struct Loop {
+pub(in crate::adapter) struct Loop {
     pub(super) stored: Stored,
     pub(super) cursor: Cursor,
     pub(super) scratch: Scratch,

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::cause::Remedy;
 use super::connection::{Profile, describe};
+use super::earlier::{self, Earlier, FirstPart};
 use super::protocol::{Answer, Begin, Fallback, Hello, VERSION};
 use super::rehearsal::Rehearsal;
 use super::scratch::{self, Scratch};
 use super::session::{Current, Flow, Reads, Session, State};
-use crate::cli::Failure;
-use crate::cli::earlier::adapters::{self as earlier, Earlier, FirstPart};
-use crate::cli::outcome::Outcome;
 use crate::db::schema::Objects;
+use crate::ending::Failure;
+use crate::ending::outcome::Outcome;
 use crate::script::group::Tracker;
 
 impl Session<'_> {
@@ -22,7 +22,7 @@ impl Session<'_> {
                 "the adapter speaks protocol {protocol}, and this dotfill speaks 1 to {VERSION}; install both from one release"
             )));
         }
-        if protocol == 1 && self.context.flags().ways.together {
+        if protocol == 1 && self.context.sql.together {
             return Err(Failure::refused(
                 "the option together needs protocol 2; upgrade the adapter",
             ));
@@ -50,7 +50,7 @@ impl Session<'_> {
         }
 
         tables.retain(|table| !hello.history_tables.contains(table));
-        if !self.context.flags().waivers.drop_anyway {
+        if !self.context.sql.drop_anyway {
             let names = tables.iter().filter(|name| !name.starts_with("_dotfill"));
             self.sources.tables = names.map(|name| name.to_ascii_lowercase()).collect();
         }

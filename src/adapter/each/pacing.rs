@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::cursor::Report;
-use crate::cli::adapter::protocol::Visited;
+use crate::adapter::protocol::Visited;
 use crate::db::Sql;
 use crate::job::Job;
 use crate::job::checkpointer::count_pages;

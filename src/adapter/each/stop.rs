@@ -9,11 +9,11 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 
 use super::notes::{Miss, Notes};
 use super::stored::Stored;
-use crate::cli::Failure;
-use crate::cli::adapter::session::Session;
+use crate::adapter::session::Session;
 use crate::db::quote::text;
 use crate::db::schema::Objects;
 use crate::db::{self, Access, DbError, Doing, Sql, Table};
+use crate::ending::Failure;
 use crate::job::state::{self, ChangeRow};
 use crate::job::track;
 use crate::script::group::{Keys, Loss, Source};
@@ -27,7 +27,7 @@ const KEYS_MAX: usize = 100_000;
 impl Session<'_> {
     /// Lets the command that continues the migration of `record` see what was written since the
     /// earlier ones. The framework must not have the lock.
-    pub(in crate::cli::adapter) fn keep_sources(&mut self, record: Stored) -> Result<(), Failure> {
+    pub(in crate::adapter) fn keep_sources(&mut self, record: Stored) -> Result<(), Failure> {
         self.sources.watch(&self.attempts().reader()?);
         let record = Stored { sources: self.sources.saved(), ..record };
         if !record.sources.is_empty() {
@@ -38,7 +38,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    pub(in crate::cli::adapter) fn restore_sources(&mut self, conn: &Connection) {
+    pub(in crate::adapter) fn restore_sources(&mut self, conn: &Connection) {
         for record in self.stored_loops.iter().filter(|one| one.has_only_sources()) {
             self.sources.restore(conn, &record.sources, false);
             self.parted = Some(record.clone());
@@ -46,7 +46,7 @@ impl Session<'_> {
     }
 
     /// Stores what is due at the end of a command.
-    pub(in crate::cli::adapter) fn save_for_next_command(&mut self) -> Result<(), Failure> {
+    pub(in crate::adapter) fn save_for_next_command(&mut self) -> Result<(), Failure> {
         self.save_stop(None)?;
         let Some(record) = self.parted.take() else { return Ok(()) };
         if self.attempts().reader()?.has("read the framework's history", &record.recorded_if, [])? {
@@ -61,7 +61,7 @@ impl Session<'_> {
     }
 
     /// Makes a stop before a loss last until the user ends it. Returns the message, which says how.
-    pub(in crate::cli::adapter) fn keep_stop(&mut self) -> Option<String> {
+    pub(in crate::adapter) fn keep_stop(&mut self) -> Option<String> {
         let Loss { migration, message } = self.sources.take_loss()?;
         let (sources, stop) = (self.sources.saved(), Some(message));
         let stop = Stored { stop, sources, ..Stored::of(&migration, "SELECT 1 WHERE 0") };
@@ -71,10 +71,7 @@ impl Session<'_> {
         Some(stop.describe(&self.context.db))
     }
 
-    pub(in crate::cli::adapter) fn save_stop(
-        &mut self,
-        wait: Option<Duration>,
-    ) -> Result<(), Failure> {
+    pub(in crate::adapter) fn save_stop(&mut self, wait: Option<Duration>) -> Result<(), Failure> {
         let Some(stop) = &self.unsaved_stop else { return Ok(()) };
         let conn = db::open(&self.context.db, Access::Write)?;
         wait.map_or(Ok(()), |wait| conn.busy_timeout(wait)).doing(WHAT)?;
@@ -108,7 +105,7 @@ impl Session<'_> {
     }
 
     /// Removes the stops whose table the user has emptied, and watches their sources from now on.
-    pub(in crate::cli::adapter) fn end_stops(&mut self) -> Result<(), Failure> {
+    pub(in crate::adapter) fn end_stops(&mut self) -> Result<(), Failure> {
         let conn = self.attempts().reader()?;
         for stop in Stored::all(&conn)?.into_iter().filter(|one| one.stop.is_some()) {
             let Some(change) = ChangeRow::at(&conn, &stop.id(), 0)? else { continue };

@@ -14,11 +14,11 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 use serde::{Deserialize, Serialize};
 
 use super::notes::Notes;
+use crate::adapter::file::id_for;
+use crate::adapter::queries::observe;
 use crate::api::inspect::doctor::shell::dotfill;
-use crate::cli::Failure;
-use crate::cli::adapter::file::id_for;
-use crate::cli::adapter::queries::observe;
 use crate::db::{self, Access, DbError, Doing, Sql};
+use crate::ending::Failure;
 use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
 use crate::migration::Migration;
 use crate::migration::script::MARKER;
@@ -28,7 +28,7 @@ const HEADING: &str = "-- dotfill each ";
 const VERSIONS: [&str; 3] = ["3: ", "2: ", "1: "];
 
 #[derive(Clone, Default, Deserialize, Serialize)]
-pub(in crate::cli::adapter) struct Stored {
+pub(in crate::adapter) struct Stored {
     pub migration: String,
     /// Empty unless it is a loop.
     pub table: String,
@@ -48,7 +48,7 @@ pub(in crate::cli::adapter) struct Stored {
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-pub(in crate::cli::adapter) struct Prefix {
+pub(in crate::adapter) struct Prefix {
     /// The schema before the statements.
     pub definitions: Vec<String>,
     /// Of the statements without their values, which may include the current time.
@@ -198,7 +198,7 @@ impl Stored {
 }
 
 /// Precedes `forget`. If `id` is that of a loop, keeps the record of the statements before it.
-pub(in crate::cli) fn before_forget(path: &Path, id: &str) -> Result<(), Failure> {
+pub(crate) fn before_forget(path: &Path, id: &str) -> Result<(), Failure> {
     // The command itself reports a database that cannot be read.
     let all = db::open(path, Access::Read).ok().and_then(|conn| Stored::all(&conn).ok());
     let found =
@@ -218,7 +218,7 @@ pub(in crate::cli) fn before_forget(path: &Path, id: &str) -> Result<(), Failure
 }
 
 /// How to continue, if `id` is that of a loop. No command of dotfill's own can run one.
-pub(in crate::cli) fn describe_loop(path: &Path, id: &str) -> Option<String> {
+pub(crate) fn describe_loop(path: &Path, id: &str) -> Option<String> {
     let all = Stored::all(&db::open(path, Access::Read).ok()?).ok()?;
     all.iter().find(|stored| stored.id() == id).map(|stored| stored.describe(path))
 }

@@ -2,7 +2,6 @@
 
 use serde_json::{Map, Value};
 
-use super::earlier::json;
 use super::outcome::{Ending, Outcome};
 use crate::db::DbError;
 use crate::exchange::segment::DeltaError;
@@ -52,17 +51,12 @@ impl Failure {
     }
 
     /// Turns a refusal into a failure, because its exit code would promise that nothing was written.
-    pub(super) fn after_writes(self) -> Self {
+    pub(crate) fn after_writes(self) -> Self {
         if self.outcome == Outcome::Refused {
             Self { outcome: Outcome::Failed, ..self }
         } else {
             self
         }
-    }
-
-    /// The JSON object and a line break.
-    pub fn json(&self) -> Result<String, Self> {
-        json::result(&self.ending(), &self.details).map_err(Self::failed)
     }
 
     /// What it comes to, for machines.
@@ -72,7 +66,7 @@ impl Failure {
 }
 
 /// Runs a command, or its part for one database or file. A panic becomes its failure.
-pub(super) fn caught<T>(command: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+pub(crate) fn caught<T>(command: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     crate::job::panics::caught("running the command", || Ok(command()))?
 }
 

@@ -4,12 +4,13 @@ use rusqlite::Connection;
 
 use super::attempts::{Attempts, check_ended};
 use super::cause::{Cause, Remedy};
+use super::context::Context;
 use super::group::Group;
 use super::member::Member;
 use crate::api::engine::{RunError, RunOptions, RunReport};
-use crate::cli::outcome::Outcome;
-use crate::cli::{Context, Failure};
 use crate::db::{self, Access, DbError, Doing, Sql};
+use crate::ending::Failure;
+use crate::ending::outcome::Outcome;
 use crate::job::awaited::Awaited;
 use crate::job::precondition::Precondition;
 use crate::migration::HistoryRow;
@@ -29,7 +30,7 @@ pub(super) enum Committed {
 
 /// With `is_followed`, later migrations need `sources` to include these.
 pub(super) fn commit(
-    context: &Context,
+    context: &Context<'_>,
     members: &[Member],
     sources: &mut Sources,
     is_followed: bool,
@@ -172,8 +173,8 @@ pub(super) fn has_switch(options: &RunOptions) -> bool {
     !(options.sql.in_place || options.sql.drop_anyway || is_replicated)
 }
 
-fn options(context: &Context, members: &[Member]) -> Result<RunOptions, RunError> {
-    let mut options = context.options()?;
+fn options(context: &Context<'_>, members: &[Member]) -> Result<RunOptions, RunError> {
+    let mut options = context.host.options()?;
     options.sql.atomic |= has_switch(&options);
     let sql = &mut options.sql;
     // Only a file that keeps its undo log can be abandoned. A cut-over frees it when it is closed.

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::context::Context;
+use super::earlier;
 use super::file;
 use crate::api::engine::{self, RunError, RunOptions};
-use crate::cli::earlier::adapters;
-use crate::cli::outcome::Outcome;
-use crate::cli::{Context, Failure};
 use crate::db::{self, Access, DbError};
+use crate::ending::Failure;
+use crate::ending::outcome::Outcome;
 use crate::job::state::lease::Holder;
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
@@ -28,7 +29,7 @@ pub(super) struct Attempt {
     pub is_running: bool,
 }
 
-pub(super) struct Attempts<'c>(pub &'c Context);
+pub(super) struct Attempts<'c>(pub &'c Context<'c>);
 
 impl Attempts<'_> {
     pub fn reader(&self) -> Result<Connection, DbError> {
@@ -37,7 +38,7 @@ impl Attempts<'_> {
 
     pub fn list(&self) -> Result<Vec<Attempt>, DbError> {
         let conn = self.reader()?;
-        let (earlier, mut attempts) = (adapters::files(&conn)?, Vec::new());
+        let (earlier, mut attempts) = (earlier::files(&conn)?, Vec::new());
         for row in MigrationRow::all(&conn)? {
             let earlier = earlier.iter().find(|file| file.id == row.id);
             let mut migrations = file::migration_names(&row.text, &row.id);
@@ -64,7 +65,7 @@ impl Attempts<'_> {
 
     /// Waits while a live process holds the lease, and still writes or pauses.
     pub fn wait_for(&self, id: &str) -> Result<(), Failure> {
-        let (conn, lease) = (self.reader()?, self.0.options()?.lease);
+        let (conn, lease) = (self.reader()?, self.0.host.options()?.lease);
         let held = || Ok::<_, DbError>(Holder::read(&conn, id)?.filter(|one| !one.is_free()));
         let (mut seen, mut silent, step) = (held()?, Duration::ZERO, Duration::from_millis(50));
         // One that only prepares the file may keep doing so until the next run takes over.
@@ -103,7 +104,7 @@ impl Attempts<'_> {
         let mut options = self.plain_options()?;
         options.close = true;
         let report =
-            self.0.with_progress(|show| engine::run(&self.0.db, &migration, &options, show))?;
+            self.0.show(None, |show| engine::run(&self.0.db, &migration, &options, show))?;
         check_ended(report.outcome, report.reason)?;
         self.remove_record(id)
     }
@@ -111,9 +112,8 @@ impl Attempts<'_> {
     pub fn roll_back(&self, id: &str) -> Result<(), Failure> {
         let Some(migration) = self.stored(id)? else { return Ok(()) };
         let options = self.plain_options()?;
-        let report = self
-            .0
-            .with_progress(|show| engine::rollback(&self.0.db, &migration, &options, show))?;
+        let report =
+            self.0.show(None, |show| engine::rollback(&self.0.db, &migration, &options, show))?;
         check_ended(report.outcome, report.reason)?;
         report.kept.iter().for_each(|kept| log::warn!("the rollback has kept {kept}"));
         self.forget(id)
@@ -156,7 +156,7 @@ impl Attempts<'_> {
 
     /// The command's options, without those that choose a way or an early end.
     fn plain_options(&self) -> Result<RunOptions, RunError> {
-        let mut options = self.0.options()?;
+        let mut options = self.0.host.options()?;
         (options.sql.atomic, options.sql.prepare, options.sql.in_place) = (false, false, false);
         options.tuning.stage_percent = None;
         Ok(options)

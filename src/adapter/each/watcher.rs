@@ -7,7 +7,7 @@ use rusqlite::config::DbConfig;
 
 use super::cursor::Cursor;
 use super::notes::{Created, Fact, name_text, unless_exists};
-use crate::cli::adapter::scratch::Scratch;
+use crate::adapter::scratch::Scratch;
 use crate::db::effects::{Effects, TableWrites};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};

@@ -1,15 +1,15 @@
 //! Finds and removes a command's records of loops and stops. `stored.rs` has their format.
 
 use super::stored::Stored;
-use crate::cli::Failure;
-use crate::cli::adapter::direct::blocked;
-use crate::cli::adapter::protocol::Each;
-use crate::cli::adapter::session::{Session, not_begun};
+use crate::adapter::direct::blocked;
+use crate::adapter::protocol::Each;
+use crate::adapter::session::{Session, not_begun};
 use crate::db::Sql;
+use crate::ending::Failure;
 
 impl Session<'_> {
     /// Waits for loops that other processes run, and removes those of recorded migrations.
-    pub(in crate::cli::adapter) fn tidy_loops(&mut self) -> Result<(), Failure> {
+    pub(in crate::adapter) fn tidy_loops(&mut self) -> Result<(), Failure> {
         let attempts = self.attempts();
         let conn = attempts.reader()?;
         self.stored_loops.clear();
@@ -87,7 +87,7 @@ impl Session<'_> {
         Ok(stored)
     }
 
-    pub(in crate::cli::adapter) fn warn_of_loops(&self) {
+    pub(in crate::adapter) fn warn_of_loops(&self) {
         for stored in &self.stored_loops {
             log::warn!("{}", stored.describe(&self.context.db));
         }
@@ -96,7 +96,7 @@ impl Session<'_> {
     /// Refuses a migration that has been stopped, and a command that does not begin with the migration
     /// of an unfinished loop. Another migration could undo what the loop has done, and the cursor
     /// would then skip those rows.
-    pub(in crate::cli::adapter) fn check_no_other_loop(
+    pub(in crate::adapter) fn check_no_other_loop(
         &self,
         migration: &str,
         position: usize,

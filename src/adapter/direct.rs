@@ -9,10 +9,10 @@ use super::foresight::Code;
 use super::protocol::{Answer, Fallback, Leave, LockLimit};
 use super::queries::observe;
 use super::session::{Flow, Interruption, Session, State, not_begun};
-use crate::cli::outcome::Outcome;
-use crate::cli::{Failure, units};
 use crate::db::quote::ident;
 use crate::db::{self, Sql};
+use crate::ending::Failure;
+use crate::ending::outcome::Outcome;
 use crate::job::precondition::Precondition;
 use crate::script::group::{Obstacle, Risk, Situation, Source, Sources, Usage};
 
@@ -165,7 +165,7 @@ impl Session<'_> {
     }
 
     fn stops_early(&self) -> bool {
-        self.context.options().is_ok_and(|options| options.stops_early())
+        self.context.host.options().is_ok_and(|options| options.stops_early())
     }
 
     /// Whether migrations with this `risk` between them run one by one. A framework's database is
@@ -175,7 +175,7 @@ impl Session<'_> {
     }
 
     pub(super) fn is_staged(&self) -> bool {
-        self.stops_early() && !self.context.flags().ways.prepare
+        self.stops_early() && !self.context.sql.prepare
     }
 
     pub(super) fn is_brief(&self, footprint: &Footprint) -> bool {
@@ -194,13 +194,11 @@ impl Session<'_> {
     pub(super) fn check_may_run_apart(&self, name: &str, because: &str) -> Result<(), Failure> {
         let (option, what) = match () {
             () if self.hello.protocol == 1 => return Ok(()),
-            () if self.context.flags().ways.together && self.hello.migrations.len() > 1 => {
+            () if self.context.sql.together && self.hello.migrations.len() > 1 => {
                 ("together", "take effect together with the other migrations")
             }
             // Applying the held migrations prepares them, and ends the command.
-            () if self.context.flags().ways.prepare && self.held.is_empty() => {
-                ("prepare", "be prepared")
-            }
+            () if self.context.sql.prepare && self.held.is_empty() => ("prepare", "be prepared"),
             () => return Ok(()),
         };
         Err(blocked(format!(
@@ -236,13 +234,13 @@ impl Session<'_> {
     }
 
     pub(super) fn lock_limit(&self, name: &str, cause: &Cause) -> Option<LockLimit> {
-        let sql = self.context.sql_options();
+        let sql = &self.context.sql;
         let given = sql.max_lock.filter(|_| self.hello.protocol > 1)?;
         let limit = if given.is_zero() { Duration::ZERO } else { sql.statement_lock() };
         let reason = format!(
             "{name} is not applied: it needs the write lock for longer than max_lock ({}), {}. A \
              higher max_lock lets it run as it is",
-            units::duration(given),
+            self.context.max_lock_text,
             self.explain(cause)
         );
         Some(LockLimit { ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX), reason })

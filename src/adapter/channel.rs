@@ -5,7 +5,7 @@ use std::io::{BufRead, Read, Write};
 use serde::Serialize;
 
 use super::protocol::{LINE_BYTES_MAX, Request};
-use crate::cli::Failure;
+use crate::ending::Failure;
 
 pub(super) enum Line {
     Request(Request),

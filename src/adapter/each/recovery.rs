@@ -10,11 +10,11 @@ use super::notes::Fact;
 use super::stored::Stored;
 use super::undo::{Undo, holds};
 use super::visits::Loop;
-use crate::cli::Failure;
-use crate::cli::adapter::cause::{Cause, Remedy};
-use crate::cli::adapter::direct::blocked;
-use crate::cli::adapter::session::{Interruption, Session};
+use crate::adapter::cause::{Cause, Remedy};
+use crate::adapter::direct::blocked;
+use crate::adapter::session::{Interruption, Session};
 use crate::db::{self, Access, Doing};
+use crate::ending::Failure;
 use crate::job::state::ChangeRow;
 
 /// A plain loop is taken to fit `max_lock` up to so many rows for each millisecond.

@@ -4,10 +4,11 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::attempts::Attempts;
+use super::context::Context;
 use super::file::id_for;
 use super::member::Member;
 use crate::api::engine::{self, RunError, RunOptions, RunReport};
-use crate::cli::{Context, Failure, watch};
+use crate::ending::Failure;
 use crate::job::monitor::{Monitor, Progress};
 use crate::migration::script::group::Joining;
 use crate::migration::{Migration, MigrationId};
@@ -45,7 +46,7 @@ impl<'m> Group<'m> {
     /// Runs the group, and updates `sources` right after its switch. The inner error is the engine's.
     pub fn run(
         &self,
-        context: &Context,
+        context: &Context<'_>,
         options: &RunOptions,
         sources: Option<&mut Sources>,
     ) -> Result<Result<RunReport, RunError>, Failure> {
@@ -63,7 +64,7 @@ impl<'m> Group<'m> {
             [first, _, _, ..] => format!("{} and {} more", first.name, self.members.len() - 1),
             _ => self.name.clone(),
         };
-        watch::beside(Some(self.id()), &named_context(context, &label), |monitor| {
+        context.show(Some((self.id(), &label)), |monitor| {
             let observer = Observer {
                 group: self,
                 monitor,
@@ -104,13 +105,6 @@ impl<'m> Group<'m> {
         let message = if is_named { message } else { format!("{}: {message}", self.name) };
         Failure { message, ..failure }
     }
-}
-
-/// A context whose progress begins with `name`.
-pub(super) fn named_context(context: &Context, name: &str) -> Context {
-    let mut context = context.clone();
-    context.part.name = Some(name.to_owned());
-    context
 }
 
 struct Observer<'a> {

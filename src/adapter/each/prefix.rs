@@ -4,15 +4,15 @@
 //! command rehearses them on the schema that this record keeps, and then skips them.
 
 use super::stored::{Prefix, Stored};
-use crate::cli::Failure;
-use crate::cli::adapter::direct::blocked;
-use crate::cli::adapter::footprint::Footprint;
-use crate::cli::adapter::member::Member;
-use crate::cli::adapter::protocol::{Commit, Each};
-use crate::cli::adapter::queries::shape;
-use crate::cli::adapter::rehearsal::Rehearsal;
-use crate::cli::adapter::session::{Flow, Session, State, not_begun};
+use crate::adapter::direct::blocked;
+use crate::adapter::footprint::Footprint;
+use crate::adapter::member::Member;
+use crate::adapter::protocol::{Commit, Each};
+use crate::adapter::queries::shape;
+use crate::adapter::rehearsal::Rehearsal;
+use crate::adapter::session::{Flow, Session, State, not_begun};
 use crate::db::{self, quote};
+use crate::ending::Failure;
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::script::group::Keys;
@@ -20,7 +20,7 @@ use crate::text::tokens::Tokens;
 
 impl Session<'_> {
     /// What an earlier command has applied of `migration`, until this one has rehearsed it.
-    pub(in crate::cli::adapter) fn stored_prefix(&self, migration: &str) -> Option<&Prefix> {
+    pub(in crate::adapter) fn stored_prefix(&self, migration: &str) -> Option<&Prefix> {
         self.loop_with_prefix(migration)?.prefix.as_ref()
     }
 
@@ -31,7 +31,7 @@ impl Session<'_> {
     }
 
     /// Refuses to run statements that an earlier command may have applied.
-    pub(in crate::cli::adapter) fn check_no_prefix(&self) -> Result<(), Failure> {
+    pub(in crate::adapter) fn check_no_prefix(&self) -> Result<(), Failure> {
         let current = self.current.as_ref().ok_or_else(not_begun)?;
         self.loop_with_prefix(&current.rehearsal.migration).map_or(Ok(()), |stored| {
             let state = stored.describe(&self.context.db);

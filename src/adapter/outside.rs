@@ -12,13 +12,13 @@ fn read(path: &Path, id: &str) -> Option<MigrationRow> {
 }
 
 /// The framework's names of the migrations that run under `id`, if they are several.
-pub(in crate::cli) fn group_members(path: &Path, id: &str) -> Option<Vec<String>> {
+pub(crate) fn group_members(path: &Path, id: &str) -> Option<Vec<String>> {
     let names = migration_names(&read(path, id)?.text, id);
     (names.len() > 1).then_some(names)
 }
 
 /// How to continue `id` instead, if the command `verb` must not act on it.
-pub(in crate::cli) fn why_only_framework(path: &Path, id: &str, verb: &str) -> Option<String> {
+pub(crate) fn why_only_framework(path: &Path, id: &str, verb: &str) -> Option<String> {
     if !["run", "plan", "rollback", "close"].contains(&verb) {
         return None;
     }

@@ -2,8 +2,8 @@
 
 use rusqlite::Connection;
 
-use crate::cli::adapter::cause::{Cause, Remedy};
-use crate::cli::adapter::protocol::Each;
+use crate::adapter::cause::{Cause, Remedy};
+use crate::adapter::protocol::Each;
 use crate::db::{DbError, Sql, Table};
 use crate::text::clauses::aggregates;
 use crate::text::tokens::{Span, Tokens};

@@ -35,7 +35,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// A command whose parts end differently ends with the first of these that occurs.
-    pub(super) const WORST_FIRST: [Self; 7] = [
+    pub(crate) const WORST_FIRST: [Self; 7] = [
         Self::Diverged,
         Self::Failed,
         Self::Refused,

@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use super::attempts::{Attempt, Attempts};
 use super::cause::Cause;
 use super::channel::{self, Line};
+use super::context::Context;
 use super::each::stored::Stored;
 use super::each::visits::Loop;
+use super::earlier::{self, FirstPart};
 use super::member::Member;
 use super::protocol::{Answer, Envelope, Hello, LockLimit, Request};
 use super::rehearsal::Rehearsal;
-use crate::cli::earlier::adapters::{self as earlier, FirstPart};
-use crate::cli::outcome::Outcome;
-use crate::cli::{Context, Failure};
+use crate::ending::Failure;
+use crate::ending::outcome::Outcome;
 use crate::script::group::{Loss, Sources, Tracker};
 
 /// The migration since the last `begin`.
@@ -74,7 +75,7 @@ pub(super) type Flow<T> = Result<T, Interruption>;
 
 /// One command of a framework.
 pub(super) struct Session<'c> {
-    pub context: &'c Context,
+    pub context: &'c Context<'c>,
     /// Its protocol is 0 before the first request.
     pub hello: Hello,
     pub current: Option<Current>,
@@ -110,7 +111,7 @@ pub(super) struct Session<'c> {
 }
 
 impl<'c> Session<'c> {
-    pub fn new(context: &'c Context) -> Self {
+    pub fn new(context: &'c Context<'c>) -> Self {
         Self {
             context,
             hello: Hello::default(),

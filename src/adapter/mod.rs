@@ -11,8 +11,10 @@ mod cause;
 mod channel;
 mod commit;
 mod connection;
+pub(crate) mod context;
 mod direct;
 mod each;
+mod earlier;
 mod examine;
 mod file;
 mod footprint;
@@ -36,36 +38,17 @@ use std::time::Duration;
 use self::cause::Remedy;
 use self::channel::Line;
 use self::connection::SETTINGS;
-pub(super) use self::each::stored::before_forget;
-pub(super) use self::outside::{group_members, why_only_framework};
+use self::context::Context;
+pub(crate) use self::each::stored::before_forget;
+pub(crate) use self::outside::{group_members, why_only_framework};
 use self::protocol::{Answer, LINE_BYTES_MAX, Offer, Request};
 use self::rehearsal::{Kind, Verdict};
 use self::session::{Current, Flow, Interruption, Reads, Session, edited, not_begun};
-use super::outcome::Outcome;
-use super::{Context, Failure};
-use crate::cli::earlier::adapters as earlier;
+use crate::ending::Failure;
+use crate::ending::outcome::Outcome;
 
 /// Answers requests until standard input ends.
-pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
-    let flags = context.flags();
-    // These arguments of `run` make no sense for a framework's migration.
-    let foreign = [
-        ("a file", !flags.migration.is_empty()),
-        ("--dry-run", flags.dry_run),
-        ("--follow", flags.follow),
-        ("--baseline", flags.baseline.is_some()),
-        ("--record", flags.record.is_some()),
-        ("--deltas", flags.deltas.is_some()),
-        ("--derive", flags.derive),
-        ("--tool", flags.tool.is_some()),
-        ("--shrink", flags.shrink),
-        ("--pack", flags.pack),
-    ];
-    if let Some((what, _)) = foreign.into_iter().find(|(_, is_given)| *is_given) {
-        return Err(Failure::refused(format!(
-            "`dotfill adapter` does not take {what}; leave it out"
-        )));
-    }
+pub(crate) fn run(context: &Context<'_>) -> Result<Outcome, Failure> {
     cancel_with_parent(context);
 
     let mut session = Session::new(context);
@@ -85,7 +68,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
 }
 
 /// Stops the work if the framework is killed, so that no migration takes effect after its command has ended.
-fn cancel_with_parent(context: &Context) {
+fn cancel_with_parent(context: &Context<'_>) {
     let (parent, cancel) = (parent_id(), Arc::clone(&context.cancel));
     // Without this thread the migration still takes effect as a whole or not at all.
     let _ = std::thread::Builder::new().spawn(move || {

@@ -17,12 +17,12 @@ use rusqlite::Connection;
 
 use super::notes::{Fact, Miss, Notes, name_text};
 use super::undo::holds;
-use crate::cli::Failure;
-use crate::cli::adapter::protocol::{Batch, Each};
+use crate::adapter::protocol::{Batch, Each};
 use crate::db::keys::{key_index, same, side_declarations, side_keys};
 use crate::db::quote::{ident, list, literals, text};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::ending::Failure;
 use crate::job::Job;
 use crate::job::error::RunError;
 use crate::job::state::{self, ChangeRow};

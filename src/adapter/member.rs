@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use super::cause::{Cause, Remedy};
 use super::connection::Profile;
+use super::context::Context;
 use super::file::{File, ForeignKeys};
 use super::footprint::Footprint;
 use super::protocol::Commit;
 use super::rehearsal::{Held, Kind, Rehearsal};
-use crate::cli::{Context, Failure};
 use crate::db::{DbError, SqliteVersion};
+use crate::ending::Failure;
 use crate::job::precondition::Precondition;
 use crate::migration::Migration;
 use crate::script::group::{Risk, Tracker, Usage};
@@ -38,7 +39,7 @@ pub(super) struct Member {
 impl Member {
     /// The inner error says why the framework has to run the migration.
     pub fn new(
-        context: &Context,
+        context: &Context<'_>,
         rehearsal: &Rehearsal,
         position: usize,
         mut request: Commit,

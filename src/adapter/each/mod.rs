@@ -33,14 +33,13 @@ use super::cause::{Cause, Remedy};
 use super::direct::{blocked, guard_sources};
 use super::footprint::Footprint;
 use super::foresight::Code;
-use super::group::named_context;
 use super::member::Member;
 use super::protocol::{Answer, Each, Fallback};
 use super::scratch::{self, Scratch};
 use super::session::{Current, Flow, Reads, Session, State, not_begun};
-use crate::cli::outcome::Outcome;
-use crate::cli::{Failure, watch};
 use crate::db::{Doing, Table, quote};
+use crate::ending::Failure;
+use crate::ending::outcome::Outcome;
 use crate::job::claim::Claiming;
 use crate::job::{Job, Start, Unclaimed, session};
 use crate::script::group::{Obstacle, Tables, Usage};
@@ -90,7 +89,7 @@ impl Session<'_> {
             && self.current()?.state == State::Rehearsing
             && !self.ending_locked.contains_key(&name)
             && locked.is_none()
-            && super::commit::has_switch(&self.context.options()?);
+            && super::commit::has_switch(&self.context.host.options()?);
         if stays_open {
             // The cut-over of the loop's group continues after a kill.
             let has_begun = self.has_begun(&stored);
@@ -244,8 +243,8 @@ impl Session<'_> {
     ) -> Result<T, Failure> {
         let context = self.context;
         let migration = stored.to_migration(&self.attempts().reader()?)?;
-        let options = context.options()?;
-        watch::beside(Some(&stored.id()), &named_context(context, &stored.migration), |monitor| {
+        let options = context.host.options()?;
+        context.show(Some((&stored.id(), &stored.migration)), |monitor| {
             let conn = session::open(&context.db)?;
             let unclaimed = Unclaimed::with_connection(conn, &context.db, &migration, &options)?;
             let mut job = unclaimed.claim(Claiming::of(&options), Start::default(), monitor)?;

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::cause::Remedy;
-use crate::cli::Failure;
-use crate::cli::outcome::Outcome;
 use crate::db::Datum;
+use crate::ending::Failure;
+use crate::ending::outcome::Outcome;
 
 pub(super) const VERSION: u64 = 2;
 
@@ -213,7 +213,7 @@ pub(super) enum Answer {
         online: bool,
         #[serde(flatten)]
         fallback: Fallback,
-        earlier: Option<crate::cli::earlier::adapters::Earlier>,
+        earlier: Option<super::earlier::Earlier>,
     },
     /// dotfill keeps the statement for `commit`.
     Held,

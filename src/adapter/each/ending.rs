@@ -7,18 +7,18 @@ use super::cursor::{Pass, Report};
 use super::stored::Stored;
 use super::undo::holds;
 use super::visits::Loop;
-use crate::cli::Failure;
-use crate::cli::adapter::cause::Remedy;
-use crate::cli::adapter::commit::{self, Committed};
-use crate::cli::adapter::member::Member;
-use crate::cli::adapter::protocol::{Answer, Batch};
-use crate::cli::adapter::session::{Flow, Interruption, Session};
+use crate::adapter::cause::Remedy;
+use crate::adapter::commit::{self, Committed};
+use crate::adapter::member::Member;
+use crate::adapter::protocol::{Answer, Batch};
+use crate::adapter::session::{Flow, Interruption, Session};
 use crate::db::quote::text;
+use crate::ending::Failure;
 use crate::script::group::{ColumnName, Keys, Risk};
 
 impl Session<'_> {
     /// Has the last batch run in a transaction that stays open for the rest of the migration.
-    pub(in crate::cli::adapter) fn end_loop_locked(
+    pub(in crate::adapter) fn end_loop_locked(
         &mut self,
         mut open: Loop,
         kind: fn(Batch) -> Answer,
@@ -36,7 +36,7 @@ impl Session<'_> {
     }
 
     /// Has the framework repeat the held migrations, the first of which ends its loop under the lock.
-    pub(in crate::cli::adapter) fn repeat_loop(&mut self) -> Interruption {
+    pub(in crate::adapter) fn repeat_loop(&mut self) -> Interruption {
         if let Some(open) = self.open.take() {
             self.ending_locked.insert(open.stored.migration, open.is_followed);
         }
@@ -44,7 +44,7 @@ impl Session<'_> {
     }
 
     /// Applies the first `size` held migrations, which begin with that of the loop.
-    pub(in crate::cli::adapter) fn commit_with_loop(
+    pub(in crate::adapter) fn commit_with_loop(
         &mut self,
         open: &mut Loop,
         size: usize,
