@@ -44,7 +44,7 @@ impl Session<'_> {
                 self.tidy_loops()?;
             }
             let conn = self.attempts().reader()?;
-            self.restore_sources(&conn);
+            self.restore_sources(&conn)?;
             tables = Objects::tables(&conn).not_prefixed("sqlite_").names()?;
             self.tracker = Tracker::new(&conn, &hello.history_tables)?;
         }
@@ -59,7 +59,7 @@ impl Session<'_> {
     }
 
     pub(super) fn begin(&mut self, request: Begin) -> Flow<Answer> {
-        let Begin { migration, position, connection, offline, locked } = request;
+        let Begin { migration, position, connection, offline, locked, recorded_if } = request;
         self.end_direct()?;
         let previous = self.current.take().filter(|_| !self.held.is_empty());
         if previous.is_none() {
@@ -103,6 +103,7 @@ impl Session<'_> {
         self.current = Some(Current {
             rehearsal,
             position,
+            recorded_if,
             first_part,
             forget_sql: stored.as_ref().map(|stored| stored.forget_sql.clone()),
             state: State::Rehearsing,
@@ -112,6 +113,7 @@ impl Session<'_> {
             has_step_after_loop: false,
             after_loop: None,
         });
+        self.note_next_migration();
         let cause = cause.filter(|_| !offline && !is_recorded);
         let fallback = if online { Fallback::default() } else { self.fall_back(cause)? };
         Ok(Answer::Begun { online, fallback, earlier: stored })

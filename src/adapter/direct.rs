@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::cause::{Cause, Remedy};
 use super::footprint::Footprint;
-use super::foresight::Code;
 use super::protocol::{Answer, Fallback, Leave, LockLimit};
 use super::queries::observe;
 use super::session::{Flow, Interruption, Session, State, not_begun};
@@ -14,7 +13,7 @@ use crate::db::{self, Sql};
 use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
 use crate::job::precondition::Precondition;
-use crate::script::group::{Obstacle, Risk, Situation, Source, Sources, Usage};
+use crate::script::group::{Code, Obstacle, Risk, Situation, Source, Sources, Usage};
 
 /// A statement that rewrites or indexes more rows than this per millisecond of `max_lock` is not
 /// started, because some drivers cannot interrupt it. It is a bound, not an estimate.
@@ -70,6 +69,7 @@ impl Session<'_> {
         let limit = cause.as_ref().and_then(|cause| self.lock_limit(&name, cause));
         let limit = limit.or(self.limit_after_loop()?);
         self.current()?.limit.clone_from(&limit);
+        self.handover.is_due |= limit.is_some();
         let warning =
             cause.filter(|_| !self.brief.contains(&name)).map(|cause| self.warning(&name, &cause));
         let may_stop =
@@ -84,6 +84,7 @@ impl Session<'_> {
         let limit = cause.and_then(|cause| self.lock_limit(&current.rehearsal.migration, cause));
         let limit = limit.filter(|limit| limit.ms > 0);
         self.current()?.limit.clone_from(&limit);
+        self.handover.is_due |= limit.is_some();
         Ok(limit)
     }
 
@@ -171,11 +172,8 @@ impl Session<'_> {
     /// Whether migrations with this `risk` between them run one by one. A framework's database is
     /// never known to be idle, because the framework has it open.
     pub(super) fn runs_apart(&self, obstacle: Obstacle, risk: Risk) -> bool {
-        obstacle.allows(risk, Situation { is_idle: false, is_staged: self.is_staged() })
-    }
-
-    pub(super) fn is_staged(&self) -> bool {
-        self.stops_early() && !self.context.sql.prepare
+        let is_staged = self.stops_early() && !self.context.sql.prepare;
+        obstacle.allows(risk, Situation { is_idle: false, is_staged })
     }
 
     pub(super) fn is_brief(&self, footprint: &Footprint) -> bool {

@@ -1,10 +1,15 @@
 //! One or more migrations as a single file of the engine, with messages in the framework's terms.
 
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::attempts::Attempts;
 use super::context::Context;
+use super::each::handover::store_sources;
+use super::each::stored::Stored;
 use super::file::id_for;
 use super::member::Member;
 use crate::api::engine::{self, RunError, RunOptions, RunReport};
@@ -67,6 +72,12 @@ impl<'m> Group<'m> {
         context.show(Some((self.id(), &label)), |monitor| {
             let observer = Observer {
                 group: self,
+                db: &context.db,
+                holds_back: self
+                    .members
+                    .iter()
+                    .any(|one| !one.footprint.cascades.is_empty())
+                    .into(),
                 monitor,
                 sources: Mutex::new(sources),
                 promises: Mutex::default(),
@@ -109,7 +120,11 @@ impl<'m> Group<'m> {
 
 struct Observer<'a> {
     group: &'a Group<'a>,
+    db: &'a Path,
     monitor: &'a dyn Monitor,
+    /// Set until the first commit if the framework's `DROP TABLE` would cascade. The check of the
+    /// file then warns that dotfill's does not.
+    holds_back: AtomicBool,
     /// Until the switch.
     sources: Mutex<Option<(Connection, &'a mut Sources)>>,
     /// Warnings that are untrue if the framework runs the migration after all.
@@ -127,7 +142,7 @@ impl Monitor for Observer<'_> {
 
     fn warn(&self, message: &str) {
         let message = self.group.translate(message);
-        if message.contains("dotfill keeps the rows") {
+        if self.holds_back.load(Ordering::Relaxed) {
             self.promises.lock().push(message);
         } else {
             self.monitor.warn(&message);
@@ -136,6 +151,7 @@ impl Monitor for Observer<'_> {
 
     /// Takes the digests at once, because the application writes while the former rows are removed.
     fn commit(&self, done: bool) {
+        self.holds_back.store(false, Ordering::Relaxed);
         let switched = self.sources.lock().take_if(|(conn, _)| {
             done && history::is_written(conn, self.group.id()).unwrap_or(false)
         });
@@ -150,5 +166,10 @@ impl Monitor for Observer<'_> {
             sources.add(name, &footprint.usage);
         }
         sources.watch(&conn);
+        let first = &self.group.members[0];
+        let record = Stored::of(&first.name, &first.request.recorded_if, true);
+        if let Err(failure) = store_sources(self.db, record, sources.saved()) {
+            self.monitor.warn(&failure.message);
+        }
     }
 }

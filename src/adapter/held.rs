@@ -17,6 +17,8 @@ impl Session<'_> {
     /// Ends the rehearsal of a migration. With `may_hold`, the command has further migrations.
     pub(super) fn end(&mut self, mut request: Commit, may_hold: bool) -> Flow<Answer> {
         self.check_no_prefix()?;
+        self.current()?.recorded_if = Some(request.recorded_if.clone());
+        self.note_next_migration();
         let is_together = self.context.sql.together;
         let current = self.current.as_mut().filter(|current| current.state == State::Rehearsing);
         let current = current.ok_or_else(not_begun)?;
@@ -81,9 +83,6 @@ impl Session<'_> {
         if !can_lock && self.runs_apart(Obstacle::LongLock, risk) {
             return None;
         }
-        if !can_lock && !self.hello.one_transaction {
-            self.parted = Some(Stored::of(&member.name, &member.request.recorded_if));
-        }
         if risk < Risk::Dropped && self.is_brief(&member.footprint) {
             self.brief.insert(member.name.clone());
         }
@@ -141,25 +140,29 @@ impl Session<'_> {
 
     fn apply_first(&mut self, size: usize, has_successors: bool) -> Flow<Committed> {
         (self.is_tidy, self.resumed_members) = (false, 0);
-        if self.open.is_none() && !self.sources.is_empty() && self.is_staged() {
-            let last = &self.held[size - 1];
-            self.keep_sources(Stored::of(&last.name, &last.request.recorded_if))?;
-        }
         let (members, later) = self.held.split_at(size);
         let is_used = |usage| later.iter().any(|member| member.usage().depends_on(usage));
         let is_followed = has_successors
             || !later.is_empty() && !self.sources.is_empty()
             || members.iter().map(Member::usage).any(is_used);
 
+        let is_at_risk = |one: &Member| self.sources.risk_of(one.usage()) > Risk::Stale;
+        if is_followed || self.handover.is_stored || members.iter().any(is_at_risk) {
+            let first = &members[0];
+            self.keep_sources(Stored::of(&first.name, &first.request.recorded_if, is_followed))?;
+        }
+
         let ended = if let Some(mut open) = self.open.take() {
             let ended = self.commit_with_loop(&mut open, size, is_followed)?;
             self.open = matches!(ended, Committed::Direct(_)).then_some(open);
             ended
         } else {
-            commit::commit(self.context, members, &mut self.sources, is_followed, None)?
+            commit::commit(self.context, &self.held[..size], &mut self.sources, is_followed, None)?
         };
         if matches!(ended, Committed::Done) {
             self.held.drain(..size);
+            self.note_next_migration();
+            self.handover.is_stored |= is_followed && !self.sources.saved().is_empty();
         }
         Ok(ended)
     }
@@ -184,15 +187,16 @@ impl Session<'_> {
         if self.may_run_in_turn(size, None) { 1 } else { size }
     }
 
-    /// Whether the first of a group of `size` runs without the others: because of the option
-    /// `skip_errors`, or because the group cannot run online for this `cause`.
+    /// Whether the first of a group of `size` runs without the others: because of an option,
+    /// or because the group cannot run online for this `cause`.
     fn may_run_in_turn(&self, size: usize, cause: Option<&Cause>) -> bool {
         if size == 1 || self.open.is_some() || self.context.sql.together {
             return false;
         }
         let members = &self.held[..size];
         let obstacle = match cause {
-            None => self.context.sql.skip_errors.then_some(Obstacle::SkipErrors),
+            // A group that has begun continues as one.
+            None => Obstacle::of_options(&self.context.sql).filter(|_| self.resumed_members <= 1),
             Some(_) if members[0].usage().is_settled() => return true,
             Some(cause) => (!self.can_lock_all(members, cause)).then_some(Obstacle::NoOnlineWay),
         };

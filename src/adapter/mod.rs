@@ -18,7 +18,6 @@ mod earlier;
 mod examine;
 mod file;
 mod footprint;
-mod foresight;
 mod group;
 mod held;
 mod member;
@@ -94,6 +93,10 @@ impl Session<'_> {
                     let answer = match interruption {
                         Interruption::Again => self.again(),
                         Interruption::Failed(failure) => {
+                            self.handover.is_due |= matches!(
+                                failure.outcome,
+                                Outcome::Stopped | Outcome::Blocked | Outcome::OverBudget
+                            );
                             let message = self.keep_stop().unwrap_or(failure.message);
                             Failure { message, ..failure }.into()
                         }
@@ -217,7 +220,7 @@ impl Session<'_> {
         self.is_tidy = false;
         self.tidy(|_| false)?;
         self.release()?;
-        self.save_stop(None)?;
+        self.save_for_next_command()?;
         for migration in earlier::tidy(&self.context.db)? {
             log::warn!(
                 "an earlier release has applied the first part of {migration}; apply that migration to finish it"

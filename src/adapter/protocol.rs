@@ -72,6 +72,8 @@ pub(super) struct Begin {
     /// Whether the framework has a transaction open, which may have uncommitted changes.
     #[serde(default)]
     pub locked: bool,
+    /// As in [`Commit`].
+    pub recorded_if: Option<String>,
 }
 
 /// The adapter has a reason of its own to run the migration on the framework's connection.
@@ -171,6 +173,9 @@ pub(super) struct Envelope {
     /// The position of the first migration that is rehearsed and has not taken effect.
     pub first_held: Option<usize>,
     pub keeps_lock: bool,
+    /// Whether dotfill has a record that it needs the write lock to remove.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_abandon: bool,
 }
 
 #[derive(Deserialize)]

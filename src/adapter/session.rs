@@ -6,6 +6,7 @@ use super::attempts::{Attempt, Attempts};
 use super::cause::Cause;
 use super::channel::{self, Line};
 use super::context::Context;
+use super::each::handover::Handover;
 use super::each::stored::Stored;
 use super::each::visits::Loop;
 use super::earlier::{self, FirstPart};
@@ -20,6 +21,7 @@ use crate::script::group::{Loss, Sources, Tracker};
 pub(super) struct Current {
     pub rehearsal: Rehearsal,
     pub position: usize,
+    pub recorded_if: Option<String>,
     /// Statements at its start that an earlier release has applied.
     pub first_part: Option<FirstPart>,
     /// Removes what that release has stored of it.
@@ -96,8 +98,7 @@ pub(super) struct Session<'c> {
     pub locked_loops: HashMap<String, Cause>,
     /// A stop that the database does not have yet, because the framework holds the lock.
     pub unsaved_stop: Option<Stored>,
-    /// The migration at which the options may end this command, although it needs earlier sources.
-    pub parted: Option<Stored>,
+    pub handover: Handover,
     /// The migrations that the framework has to run itself when it repeats them.
     pub forced: HashMap<String, Cause>,
     /// Those among them whose statements the adapter cannot report.
@@ -125,12 +126,22 @@ impl<'c> Session<'c> {
             undone: HashSet::new(),
             locked_loops: HashMap::new(),
             unsaved_stop: None,
-            parted: None,
+            handover: Handover::default(),
             forced: HashMap::new(),
             bypassing: HashSet::new(),
             brief: HashSet::new(),
             stored_loops: Vec::new(),
             is_tidy: false,
+        }
+    }
+
+    /// Notes that the next command would continue at the current migration, unless an earlier one waits.
+    pub fn note_next_migration(&mut self) {
+        if let Some(Current { rehearsal, position, recorded_if: Some(query), .. }) = &self.current
+            && self.held.is_empty()
+        {
+            let is_followed = position + 1 < self.hello.migrations.len();
+            self.handover.next = Some(Stored::of(&rehearsal.migration, query, is_followed));
         }
     }
 
@@ -181,7 +192,12 @@ impl<'c> Session<'c> {
             return channel::send(&answer);
         }
         let first_held = self.held.first().map(|member| member.position);
-        channel::send(&Envelope { answer, first_held, keeps_lock: self.keeps_lock() })
+        channel::send(&Envelope {
+            answer,
+            first_held,
+            keeps_lock: self.keeps_lock(),
+            needs_abandon: self.handover.is_stored,
+        })
     }
 
     /// Whether the next migration begins under the framework's lock, as it would without dotfill.

@@ -23,7 +23,12 @@ pub(crate) struct Precondition {
 
 impl Precondition {
     pub fn read(conn: &Connection, sql: String) -> Result<Self, DbError> {
-        Ok(Self { digest: digest(conn, &sql)?, sql, is_binding: true, has_failed: Arc::default() })
+        digest(conn, &sql).map(|digest| Self::new(sql, digest))
+    }
+
+    /// `digest` is that of the query's rows in their order, as [`db::encode_row`] writes them.
+    pub fn new(sql: String, digest: blake3::Hash) -> Self {
+        Self { sql, digest, is_binding: true, has_failed: Arc::default() }
     }
 
     /// Repeats the query. A query that fails does not hold, and neither does one that has differed.

@@ -9,6 +9,7 @@
 
 mod cursor;
 mod ending;
+pub(super) mod handover;
 mod notes;
 mod pacing;
 mod prefix;
@@ -32,7 +33,6 @@ use self::watcher::Watcher;
 use super::cause::{Cause, Remedy};
 use super::direct::{blocked, guard_sources};
 use super::footprint::Footprint;
-use super::foresight::Code;
 use super::member::Member;
 use super::protocol::{Answer, Each, Fallback};
 use super::scratch::{self, Scratch};
@@ -42,7 +42,7 @@ use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
 use crate::job::claim::Claiming;
 use crate::job::{Job, Start, Unclaimed, session};
-use crate::script::group::{Obstacle, Tables, Usage};
+use crate::script::group::{Code, Obstacle, Tables, Usage};
 
 /// A loop stops after so many visits for each row at its start, and for each of [`ROWS_SPARE`].
 const VISITS_PER_ROW_MAX: u64 = 10;
@@ -97,6 +97,13 @@ impl Session<'_> {
         } else {
             self.fall_back(None)?;
         }
+        let position = self.current()?.position;
+        self.keep_sources(Stored::of(
+            &name,
+            &stored.recorded_if,
+            position + 1 < self.hello.migrations.len(),
+        ))?;
+        self.handover.is_due = true;
         let (open, has_missed) = self.run_loop(request, &stored)?;
         if has_missed {
             return Err(self.recover(&open));
@@ -187,9 +194,6 @@ impl Session<'_> {
             || !self.can_lock(&stored.migration, &cause, &query, ROWS_PER_MS)
                 && self.runs_apart(Obstacle::LongLoop, self.sources.risk_of(&query.usage))
         {
-            if cause.remedy == Remedy::SharedTable {
-                self.parted = Some(Stored::of(&stored.migration, &stored.recorded_if));
-            }
             return Ok(None);
         }
         let rehearsal = &mut self.current()?.rehearsal;

@@ -4,7 +4,6 @@ use super::stored::Stored;
 use crate::adapter::direct::blocked;
 use crate::adapter::protocol::Each;
 use crate::adapter::session::{Session, not_begun};
-use crate::db::Sql;
 use crate::ending::Failure;
 
 impl Session<'_> {
@@ -16,9 +15,9 @@ impl Session<'_> {
         let all = Stored::all(&conn)?;
         // The stop of an earlier release may name a recorded loop's table of keys.
         let has_stop = all.iter().any(|stored| stored.stop.is_some());
-        for stored in all {
+        for stored in all.into_iter().filter(|one| !one.has_only_sources()) {
             attempts.wait_for(&stored.id())?;
-            if !conn.has("read the framework's history", &stored.recorded_if, [])? {
+            if !stored.is_recorded(&conn)? {
                 self.stored_loops.push(stored);
             } else if !has_stop {
                 attempts.forget(&stored.id())?;
@@ -32,7 +31,7 @@ impl Session<'_> {
         let conn = self.attempts().reader()?;
         self.stored_loops.clear();
         for stored in Stored::all(&conn)? {
-            if !conn.has("read the framework's history", &stored.recorded_if, [])? {
+            if !stored.has_only_sources() && !stored.is_recorded(&conn)? {
                 self.stored_loops.push(stored);
             }
         }

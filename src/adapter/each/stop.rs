@@ -1,14 +1,14 @@
-//! What a command leaves for the next one if it ends between a migration and a removal of its sources.
+//! A stop before a migration that would remove sources which the application has written.
 //!
-//! That is either the sources, or a stop, if the application has written them. A stop has a loop's
-//! table of missed rows, whose triggers keep noting writes. It lasts until that table is empty.
+//! It has a loop's table of missed rows, whose triggers keep noting writes, and lasts until that is empty.
 
 use std::time::Duration;
 
-use rusqlite::{Connection, Transaction, TransactionBehavior};
+use rusqlite::Connection;
 
+use super::handover::{Handover, delete_sources};
 use super::notes::{Miss, Notes};
-use super::stored::Stored;
+use super::stored::{Stored, begin};
 use crate::adapter::session::Session;
 use crate::db::quote::text;
 use crate::db::schema::Objects;
@@ -25,47 +25,12 @@ const STOP_WAIT: Duration = Duration::from_millis(200);
 const KEYS_MAX: usize = 100_000;
 
 impl Session<'_> {
-    /// Lets the command that continues the migration of `record` see what was written since the
-    /// earlier ones. The framework must not have the lock.
-    pub(in crate::adapter) fn keep_sources(&mut self, record: Stored) -> Result<(), Failure> {
-        self.sources.watch(&self.attempts().reader()?);
-        let record = Stored { sources: self.sources.saved(), ..record };
-        if !record.sources.is_empty() {
-            let conn = db::open(&self.context.db, Access::Write)?;
-            record.insert(&conn)?;
-            record.update(&conn)?;
-        }
-        Ok(())
-    }
-
-    pub(in crate::adapter) fn restore_sources(&mut self, conn: &Connection) {
-        for record in self.stored_loops.iter().filter(|one| one.has_only_sources()) {
-            self.sources.restore(conn, &record.sources, false);
-            self.parted = Some(record.clone());
-        }
-    }
-
-    /// Stores what is due at the end of a command.
-    pub(in crate::adapter) fn save_for_next_command(&mut self) -> Result<(), Failure> {
-        self.save_stop(None)?;
-        let Some(record) = self.parted.take() else { return Ok(()) };
-        if self.attempts().reader()?.has("read the framework's history", &record.recorded_if, [])? {
-            return if record.has_only_sources() {
-                self.attempts().forget(&record.id())
-            } else {
-                Ok(())
-            };
-        }
-        self.sources.remove(&record.migration);
-        self.keep_sources(record)
-    }
-
     /// Makes a stop before a loss last until the user ends it. Returns the message, which says how.
     pub(in crate::adapter) fn keep_stop(&mut self) -> Option<String> {
         let Loss { migration, message } = self.sources.take_loss()?;
         let (sources, stop) = (self.sources.saved(), Some(message));
-        let stop = Stored { stop, sources, ..Stored::of(&migration, "SELECT 1 WHERE 0") };
-        (self.unsaved_stop, self.parted) = (Some(stop.clone()), None);
+        let stop = Stored { stop, sources, ..Stored::of(&migration, "SELECT 1 WHERE 0", false) };
+        (self.unsaved_stop, self.handover) = (Some(stop.clone()), Handover::default());
         // The framework may have the lock until its command ends.
         let _ = self.save_stop(Some(STOP_WAIT));
         Some(stop.describe(&self.context.db))
@@ -88,10 +53,8 @@ impl Session<'_> {
         for source in self.sources.with_values() {
             unknown.push(start_noting(&conn, &notes, source)?);
         }
-        // The stop takes their place.
-        for kept in self.stored_loops.iter().filter(|one| one.has_only_sources()) {
-            conn.run(WHAT, "DELETE FROM _dotfill_migrations WHERE id = ?1", [kept.id()])?;
-        }
+        // The stop has them now.
+        delete_sources(&conn)?;
         transaction.commit().doing(WHAT)?;
         self.unsaved_stop = None;
 
@@ -120,10 +83,6 @@ impl Session<'_> {
         }
         Ok(())
     }
-}
-
-fn begin(conn: &Connection) -> Result<Transaction<'_>, DbError> {
-    Transaction::new_unchecked(conn, TransactionBehavior::Immediate).doing(WHAT)
 }
 
 /// Creates the triggers for `source`. If it is written, notes the key NULL, and returns that rowid.

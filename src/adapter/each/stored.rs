@@ -24,6 +24,7 @@ use crate::migration::Migration;
 use crate::migration::script::MARKER;
 use crate::script::group::SavedSource;
 
+const WHAT: &str = "record the state of a migration";
 const HEADING: &str = "-- dotfill each ";
 const VERSIONS: [&str; 3] = ["3: ", "2: ", "1: "];
 
@@ -45,6 +46,9 @@ pub(in crate::adapter) struct Stored {
     /// What the earlier migrations of a command have read, before it ended at this one.
     #[serde(default)]
     pub(super) sources: Vec<SavedSource>,
+    /// Whether that command had later migrations, which need the sources too.
+    #[serde(default)]
+    pub is_followed: bool,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -56,9 +60,9 @@ pub(in crate::adapter) struct Prefix {
 }
 
 impl Stored {
-    pub fn of(migration: &str, recorded_if: &str) -> Self {
+    pub fn of(migration: &str, recorded_if: &str, is_followed: bool) -> Self {
         let (migration, recorded_if) = (migration.to_owned(), recorded_if.to_owned());
-        Self { migration, recorded_if, ..Self::default() }
+        Self { migration, recorded_if, is_followed, ..Self::default() }
     }
 
     pub(super) fn all(conn: &Connection) -> Result<Vec<Self>, Failure> {
@@ -95,16 +99,11 @@ impl Stored {
         self.stop.is_none() && !self.sources.is_empty()
     }
 
-    /// Stores it, unless it exists.
-    pub(super) fn insert(&self, conn: &Connection) -> Result<(), Failure> {
-        let what = "record the state of a migration";
-        let transaction =
-            Transaction::new_unchecked(conn, TransactionBehavior::Immediate).doing(what)?;
-        self.add(conn)?;
-        Ok(transaction.commit().doing(what)?)
+    pub(super) fn is_recorded(&self, conn: &Connection) -> Result<bool, DbError> {
+        conn.has("read the framework's history", &self.recorded_if, [])
     }
 
-    /// As [`Self::insert`], in the caller's write transaction.
+    /// Stores it unless it exists, in the caller's write transaction.
     pub(super) fn add(&self, conn: &Connection) -> Result<(), Failure> {
         state::create_parts(conn, &[Part::Job])?;
         if Phase::of(conn, &self.id())?.is_none() {
@@ -117,7 +116,12 @@ impl Stored {
     /// Records the statements before a loop by themselves, so that they outlast the loop's record.
     pub(super) fn keep_prefix(&self, conn: &Connection) -> Result<(), Failure> {
         let before = Self { table: String::new(), number: 0, query: None, ..self.clone() };
-        if self.prefix.is_some() { before.insert(conn) } else { Ok(()) }
+        if self.prefix.is_some() {
+            let transaction = begin(conn)?;
+            before.add(conn)?;
+            transaction.commit().doing(WHAT)?;
+        }
+        Ok(())
     }
 
     pub fn forget_command(&self, db: &Path) -> String {
@@ -171,7 +175,7 @@ impl Stored {
             ),
             None if self.has_only_sources() => {
                 format!(
-                    "an earlier command has ended at {migration}. Apply it with its framework to continue"
+                    "a command has reached {migration}, and has not finished. If it has ended, repeat it with its framework"
                 )
             }
             None if !self.is_loop() => format!(
@@ -197,6 +201,10 @@ impl Stored {
     }
 }
 
+pub(super) fn begin(conn: &Connection) -> Result<Transaction<'_>, DbError> {
+    Transaction::new_unchecked(conn, TransactionBehavior::Immediate).doing(WHAT)
+}
+
 /// Precedes `forget`. If `id` is that of a loop, keeps the record of the statements before it.
 pub(crate) fn before_forget(path: &Path, id: &str) -> Result<(), Failure> {
     // The command itself reports a database that cannot be read.
@@ -206,7 +214,7 @@ pub(crate) fn before_forget(path: &Path, id: &str) -> Result<(), Failure> {
     let Some(stored) = found else { return Ok(()) };
     let conn = db::open(path, Access::Write)?;
     let migration = &stored.migration;
-    if conn.has("read the framework's history", &stored.recorded_if, [])? {
+    if stored.is_recorded(&conn)? {
         return Ok(());
     }
     if !stored.is_loop() {

@@ -11,14 +11,13 @@ use super::undo::holds;
 use super::watcher::Watcher;
 use crate::adapter::channel::{self, Line};
 use crate::adapter::footprint::Footprint;
-use crate::adapter::foresight::Code;
 use crate::adapter::protocol::{Answer, Batch, Envelope, Request, Visited};
 use crate::adapter::scratch::Scratch;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::ending::Failure;
 use crate::job::awaited::Awaited;
-use crate::script::group::Usage;
+use crate::script::group::{Code, Usage};
 use crate::text::tokens::Tokens;
 
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -75,7 +74,12 @@ impl Loop {
     }
 
     fn send(&self, answer: Answer) -> Result<(), Failure> {
-        channel::send(&Envelope { answer, first_held: self.first_held, keeps_lock: false })
+        channel::send(&Envelope {
+            answer,
+            first_held: self.first_held,
+            keeps_lock: false,
+            needs_abandon: true,
+        })
     }
 
     /// Has the adapter run a batch, which `kind` makes an answer.

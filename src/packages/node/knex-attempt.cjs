@@ -102,7 +102,7 @@ class Attempt {
   /** @param {boolean} offline */
   async start(offline) {
     const { name: migration, position } = this.step;
-    const facts = { position, offline, locked: this.transaction.isOpen };
+    const facts = { position, offline, locked: this.transaction.isOpen, recorded_if: this.step.recordedIf };
     const begun = await this.ask("begin", { migration, connection: await this.describe(), ...facts });
     if (!begun.online) await this.continueDirectly(begun);
   }

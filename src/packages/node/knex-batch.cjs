@@ -45,7 +45,6 @@ class Batch {
     this.skipsHistory = false;
     /** Whether the last migration has uncommitted changes on Knex's connection. */
     this.hasWritten = false;
-    this.hasLooped = false;
   }
 
   /**
@@ -67,7 +66,7 @@ class Batch {
           position = error instanceof Again ? await this.rewind(error) : await this.retry(error, position, round++);
         }
       }
-      if (this.hasLooped) await this.removeLoops();
+      if (this.session?.needsAbandon) await this.removeRecords();
       return [this.number, migrations.map((migration) => this.migrator.config.migrationSource.getMigrationName(migration))];
     } catch (error) {
       // dotfill needs the write lock to record its stop.
@@ -136,7 +135,7 @@ class Batch {
     return first;
   }
 
-  async removeLoops() {
+  async removeRecords() {
     await this.session?.ask("abandon").catch((error) => {
       // The other process removes them.
       if (error.exitCode !== IN_PROGRESS) throw error;
@@ -176,7 +175,6 @@ class Batch {
       this.hasWritten = !attempt.isOnline && attempt.loop !== "running";
       throw attempt.failure ?? error;
     } finally {
-      this.hasLooped ||= attempt.loop !== "none";
       this.transaction = this.outer;
       await transaction.resume();
     }

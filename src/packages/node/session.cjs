@@ -29,6 +29,8 @@ class Session {
     this.firstHeld = undefined;
     /** Whether the next migration has to keep the write lock, as it would without dotfill. */
     this.keepsLock = false;
+    /** Whether the command has left tables that only `abandon` removes. */
+    this.needsAbandon = false;
     /** Runs a batch of the last loop, and returns the members of `next`. @type {((batch: any) => Promise<object>) | undefined} */
     this.revisit = undefined;
     /** The query by which a connection describes itself. */
@@ -65,6 +67,7 @@ class Session {
     const answer = JSON.parse(line.value ?? "{}");
     this.firstHeld = answer.first_held ?? undefined;
     this.keepsLock = Boolean(answer.keeps_lock);
+    this.needsAbandon ||= Boolean(answer.needs_abandon);
     if (answer.answer === "again") throw new Again(answer);
     if (answer.answer === "release") return this.release().then(() => this.ask("released"));
     if (answer.answer === "revisit") return this.ask("next", await this.revisit?.(answer));

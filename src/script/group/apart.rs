@@ -6,7 +6,7 @@ use super::usage::Risk;
 use crate::compat::Release;
 use crate::db::schema::Objects;
 use crate::job::error::{Result, RunError};
-use crate::job::options::RunOptions;
+use crate::job::options::{RunOptions, SqlOptions};
 use crate::migration::Migration;
 use crate::script::statement::analyse::rehearse::statements;
 
@@ -29,7 +29,7 @@ pub(crate) enum Obstacle {
 }
 
 /// What decides beside the obstacle and the risk.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Situation {
     /// The database is small and idle. If that run is interrupted, the next command looks for writes.
     pub is_idle: bool,
@@ -39,24 +39,29 @@ pub(crate) struct Situation {
 }
 
 impl Obstacle {
-    /// The obstacle that needs no planning to find.
+    /// Returns what prevents a group, judging by the files and options alone.
     pub(super) fn find(
         conn: &Connection,
         files: &[&Migration],
         options: &RunOptions,
     ) -> Result<Option<Self>> {
-        let sql = &options.sql;
         Ok(if names_replicated_table(conn, files)? {
             Some(Self::Replicated)
         } else if has_toml_file(files) {
             Some(Self::NotSql)
-        } else if sql.in_place || options.follows_rows() {
+        } else if options.follows_rows() {
             Some(Self::Options)
-        } else if sql.skip_errors {
-            Some(Self::SkipErrors)
         } else {
-            Release::Fifth.is_selected().then_some(Self::Options)
+            Self::of_options(&options.sql)
         })
+    }
+
+    /// Returns the option that asks for single migrations, in a folder as in a framework.
+    pub fn of_options(sql: &SqlOptions) -> Option<Self> {
+        if sql.skip_errors && !sql.in_place {
+            return Some(Self::SkipErrors);
+        }
+        (sql.in_place || Release::Fifth.is_selected()).then_some(Self::Options)
     }
 
     /// Whether migrations with this `risk` between them may run one by one.

@@ -5,6 +5,7 @@
 
 mod apart;
 mod dependencies;
+mod foresight;
 mod row_digests;
 mod sources;
 mod tracker;
@@ -19,6 +20,7 @@ pub(crate) use self::apart::{Obstacle, Situation};
 use self::apart::{has_toml_file, names_replicated_table};
 pub(crate) use self::dependencies::find_groups;
 use self::dependencies::{Rehearsed, find_file_groups, merge, rehearse_file};
+pub(crate) use self::foresight::Code;
 pub(crate) use self::sources::{Keys, Loss, SavedSource, Source, Sources};
 pub(crate) use self::tracker::Tracker;
 pub(crate) use self::usage::{ColumnName, Columns, Risk, Tables, Usage, worst_risk};
@@ -182,13 +184,15 @@ fn check_nothing_depends(
         return Ok(());
     }
     let is_replicated = names_replicated_table(conn, &[begun])?;
-    let allowed = if is_replicated { Risk::Overwritten } else { Risk::Stale };
+    let obstacle = if is_replicated { Obstacle::Replicated } else { Obstacle::Options };
 
     // A file that does not compile ends the deploy, and its own run says why.
     let files = [&[begun], later].concat();
     let Rehearsed { usages, failure } = Rehearsed::new(conn, &files, Some(&ledger), options)?;
     let mut compiling = 1..failure.map_or(files.len(), |(at, _)| at);
-    let Some(at) = compiling.find(|at| usages[*at].risk_after(&usages[0]) > allowed) else {
+    let may_follow =
+        |at: &usize| obstacle.allows(usages[*at].risk_after(&usages[0]), Situation::default());
+    let Some(at) = compiling.find(|at| !may_follow(at)) else {
         return Ok(());
     };
 

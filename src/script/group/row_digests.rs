@@ -10,22 +10,27 @@ use crate::db::{self, DbError, Doing, Sql, Table};
 const WHAT: &str = "compare the rows of a table";
 
 pub(crate) struct RowDigests {
-    /// Selects the key and the compared columns.
+    /// Selects the compared columns and the key.
     query: String,
     store: Connection,
 }
 
 impl RowDigests {
-    /// `columns` is a list in SQL.
-    pub(super) fn read(conn: &Connection, table: &str, columns: &str) -> Result<Self, DbError> {
+    /// `columns` is a list in SQL. Also returns the digest that a precondition has of them.
+    pub(super) fn read(
+        conn: &Connection,
+        table: &str,
+        columns: &str,
+    ) -> Result<(Self, blake3::Hash), DbError> {
         let table = Table::read_to_index(conn, table)?;
         let name = table.sql();
-        let query = format!("SELECT {}, {columns} FROM {name}", literals(table.keys_of(&name)));
+        let query =
+            format!("SELECT {columns}, {} FROM {name} NOT INDEXED", literals(table.keys_of(&name)));
         let store = db::open_private("").doing(WHAT)?;
         store.execute_batch("CREATE TABLE seen (row_key, digest); BEGIN").doing(WHAT)?;
         let digests = Self { query, store };
-        digests.add_rows(conn)?;
-        Ok(digests)
+        let of_all = digests.add_rows(conn)?;
+        Ok((digests, of_all))
     }
 
     /// At most `count` keys of rows that were added, changed or removed since.
@@ -37,16 +42,19 @@ impl RowDigests {
         self.store.all(WHAT, &sql, [], |row| row.get(0))
     }
 
-    fn add_rows(&self, conn: &Connection) -> Result<(), DbError> {
+    fn add_rows(&self, conn: &Connection) -> Result<blake3::Hash, DbError> {
         let mut insert = self.store.prepare("INSERT INTO seen VALUES (?1, ?2)").doing(WHAT)?;
-        let mut bytes = Vec::new();
+        let (mut of_all, mut bytes) = (blake3::Hasher::new(), Vec::new());
         db::each_row(conn, (WHAT, &self.query), [], &mut |row| {
             bytes.clear();
-            db::encode_row(row, row.as_ref().column_count(), &mut bytes)?;
+            let columns = row.as_ref().column_count() - 1;
+            db::encode_row(row, columns, &mut bytes)?;
+            of_all.update(&bytes);
             let mut hasher = DefaultHasher::new();
             hasher.write(&bytes);
-            insert.execute((row.get::<_, String>(0)?, hasher.finish().cast_signed()))?;
+            insert.execute((row.get::<_, String>(columns)?, hasher.finish().cast_signed()))?;
             Ok(true)
-        })
+        })?;
+        Ok(of_all.finalize())
     }
 }

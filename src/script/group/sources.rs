@@ -14,6 +14,8 @@ use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql};
 use crate::job::precondition::Precondition;
 
+const KEYS_SHOWN: usize = 20;
+
 /// What is known of the application's writes since a migration has taken effect.
 enum Since {
     /// It has had no more chance to write than it has without dotfill. The digest is that of the
@@ -51,7 +53,7 @@ pub(crate) struct Source {
 /// A [`Source`] for a later command. It has no digest if the application has written it.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct SavedSource {
-    migration: String,
+    pub migration: String,
     table: String,
     columns: Vec<String>,
     digest: Option<String>,
@@ -116,6 +118,20 @@ impl Sources {
         ))
     }
 
+    /// Names the rows that have missed an applied migration, which may be why `next` has failed.
+    pub fn describe_written_rows(&mut self, conn: &Connection, next: &str) -> Vec<String> {
+        let describe = |source: &mut Source| {
+            let Keys::Compared(rows) = std::mem::take(&mut source.keys) else { return None };
+            let keys = rows.find_changed(conn, KEYS_SHOWN).ok().filter(|keys| !keys.is_empty())?;
+            let (Source { migration, table, .. }, keys) = (source, keys.join("; "));
+            Some(format!(
+                "the application has written rows of {table} since {migration} (among their keys: \
+                 {keys}); if {next} fails on them, do for them what {migration} does, and repeat the command"
+            ))
+        };
+        self.list.iter_mut().filter(|source| !source.is_locked()).filter_map(describe).collect()
+    }
+
     /// Adds `columns` of one table that the application has written behind a migration.
     pub fn add_written(&mut self, migration: &str, columns: Columns, keys: Keys) {
         let Some(table) = columns.first().map(|name| name.table.clone()) else { return };
@@ -161,7 +177,7 @@ impl Sources {
                 None
             },
         };
-        self.list.iter().map(save).collect()
+        self.list.iter().filter(|source| !source.columns.is_empty()).map(save).collect()
     }
 
     /// Adds the sources of an earlier command. They count as written unless their values are the same,
@@ -268,11 +284,15 @@ impl Source {
     /// It may if both leave its rows as they are, because every value then survives in its form, and
     /// if the later one does not expect each row to have its counterpart in a filled table.
     pub fn is_needed_by(&self, later: &Usage) -> bool {
-        later.tables.contains(&self.table)
-            && (!self.converted.is_empty()
-                || !self.filled.is_disjoint(&later.tables)
-                || later.altered.contains(&self.table)
-                || later.updated_by_key.contains(&self.table))
+        let uses_filled = !self.filled.is_disjoint(&later.tables);
+        let reads_many = later.combines_rows || !later.scanned.is_empty();
+        uses_filled && reads_many
+            || later.tables.contains(&self.table)
+                && (!self.converted.is_empty()
+                    || uses_filled
+                    || reads_many && !self.filled.is_empty()
+                    || later.altered.contains(&self.table)
+                    || later.updated_by_key.contains(&self.table))
     }
 
     pub fn is_locked(&self) -> bool {
@@ -307,11 +327,12 @@ impl Source {
         }
 
         let columns = list(names.iter().map(|name| ident(name)));
-        self.keys =
-            RowDigests::read(conn, &self.table, &columns).map_or(Keys::Unknown, Keys::Compared);
-        Precondition::read(
-            conn,
-            format!("SELECT {columns} FROM {} NOT INDEXED", ident(&self.table)),
-        )
+        let sql = format!("SELECT {columns} FROM {} NOT INDEXED", ident(&self.table));
+        // A view has no keys, and the temporary folder may have no room for them.
+        let Ok((rows, digest)) = RowDigests::read(conn, &self.table, &columns) else {
+            return Precondition::read(conn, sql);
+        };
+        self.keys = Keys::Compared(rows);
+        Ok(Precondition::new(sql, digest))
     }
 }

@@ -77,8 +77,8 @@ class Session:
         self.first_held: int | None = None
         #: Whether the next migration has to take the write lock as soon as it would without dotfill.
         self.keeps_lock = False
-        #: Whether the command has run `each` in batches, whose tables only `abandon` removes.
-        self.has_looped = False
+        #: Whether the command has left tables that only `abandon` removes.
+        self.needs_abandon = False
         #: Runs a batch of the last loop for an attempt, and returns the members of `next`.
         self.revisit: Callable[[Any, Mapping[str, Any]], dict[str, object]]
         self.count = len(hello["migrations"])
@@ -115,6 +115,7 @@ class Session:
             raise
         answer: dict[str, Any] = json.loads(line or "{}")
         self.first_held, self.keeps_lock = answer.get("first_held", 0), answer.get("keeps_lock", False)
+        self.needs_abandon |= "needs_abandon" in answer
         if answer.get("answer", "failed") != "failed":
             return answer
         code = answer.get("exit_code") or self.process.wait()

@@ -61,7 +61,8 @@ class Attempt:
         if self.session.keeps_lock:
             self._begin(is_needed=True)
         facts = {"position": self.position, "offline": is_offline, "locked": self.driver.in_transaction}
-        answer = self.ask("begin", migration=self.name, connection=self.describe(), **facts)
+        recorded_if = self.recorded_if or None
+        answer = self.ask("begin", migration=self.name, connection=self.describe(), recorded_if=recorded_if, **facts)
         self.is_online, self.earlier = answer["online"], answer["earlier"] or {}
         if not self.is_online:
             self.continue_directly(answer)

@@ -43,7 +43,6 @@ class Loop:
 
         attempt.stop_offering()
         attempt.direct.set_limit(None)
-        attempt.session.has_looped = True
         self.direct = Direct(attempt.connection, attempt.driver)
         with attempt.looping(self.direct):
             self.configure(attempt, is_looping=True)

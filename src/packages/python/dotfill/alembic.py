@@ -228,7 +228,7 @@ class Revisions:
                         self.transaction.release()
                     self.position = again.rewind(self.transaction.dbapi)
 
-            is_uncommitted = self.steps and self.transaction.driver.in_transaction and not self.session.has_looped
+            is_uncommitted = self.steps and self.transaction.driver.in_transaction and not self.session.needs_abandon
             if "destination_rev" in self.context.opts and not self.session.is_new and not is_uncommitted:
                 # What is still unfinished belongs to a revision that has been withdrawn.
                 with self.transaction.suspended():

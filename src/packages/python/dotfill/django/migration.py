@@ -147,8 +147,10 @@ class OnlineMigration:
         self.is_rehearsing = True
         self.connection.dotfill_migration = self
         try:
+            rows = self.history_rows(state)
+            self.attempt.recorded_if = self.recorded_if(rows)
             self.attempt.start(is_offline)
-            return self.rehearse(act, state, editor)
+            return self.rehearse(act, state, editor, rows)
         except BaseException:
             # The editor rolls back only if its check of the keys raises nothing.
             self.checks_keys = self.connection.needs_rollback = False
@@ -157,9 +159,7 @@ class OnlineMigration:
         finally:
             self.connection.dotfill_migration = None
 
-    def rehearse(self, act: Callable[..., Any], state: Any, editor: Any) -> Any:
-        rows = self.history_rows(state)
-        self.attempt.recorded_if = self.recorded_if(rows)
+    def rehearse(self, act: Callable[..., Any], state: Any, editor: Any, rows: list[tuple[str, str]]) -> Any:
         self.finished = self.attempt.earlier.get("operations", [])
         # Another process may have finished it since Django made its plan.
         self.is_recorded = bool(query(self.connection.connection, self.attempt.recorded_if))

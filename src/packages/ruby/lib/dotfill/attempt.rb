@@ -52,7 +52,7 @@ module Dotfill
       run("COMMIT") if @driver.transaction_active? && !@is_put_off
       begin_transaction if @session.keeps_lock
       facts = { position: step.position, offline: offline, locked: @driver.transaction_active? }
-      answer = ask(:begin, migration: step.name, connection: description, **facts)
+      answer = ask(:begin, migration: step.name, connection: description, recorded_if: step.recorded_if, **facts)
       @state = :online
       continue_directly(answer) unless answer["online"]
       yield

@@ -4,7 +4,8 @@
 //! database. The guess only chooses between two ways that lose no value. After a wrong yes, earlier
 //! migrations run under the lock. After a wrong no, the command may stop before a removal.
 
-use crate::script::group::{ColumnName, Columns, Source};
+use super::sources::Source;
+use super::usage::{ColumnName, Columns};
 
 /// How the words begin with which code changes a definition.
 const SCHEMA_VERBS: &str = "drop remove rename alter changecolumn changetable unique trigger view";
@@ -13,11 +14,14 @@ const ROW_VERBS: &str = "destroy truncate update bulkupdate save insert replace 
                          findeach inbatches getmodel";
 /// These are whole words, because many names of variables and permissions begin with them.
 const DELETES: [&str; 4] = ["del", "delete", "deleteall", "deleteby"];
+/// Whole words with which code reads rows.
+const READS: &str =
+    "select query all where pluck joins includes getmodel each findeach join leftjoin";
 /// Calls whose arguments name columns without changing an existing value.
 const LOOKUPS: [&str; 5] = ["filter", "exclude", "where", "get", "getorcreate"];
 
 /// The words of one step of a migration, in lower case and without underscores.
-pub(super) struct Code {
+pub(crate) struct Code {
     words: Vec<String>,
     /// For each word, whether it is an argument of one of [`LOOKUPS`].
     is_lookup: Vec<bool>,
@@ -64,6 +68,10 @@ impl Code {
     }
 
     pub fn may_change(&self, table: &str) -> bool {
+        self.names(table) && self.has_verb()
+    }
+
+    fn names(&self, table: &str) -> bool {
         // A model's name lacks the prefix and the plural ending of its table.
         let endings = table.match_indices('_').map(|(at, _)| &table[at..]);
         let models: Vec<_> = endings.chain([table]).map(normalise).collect();
@@ -71,7 +79,7 @@ impl Code {
             self.word(at.wrapping_sub(1)) != "field"
                 && models.iter().any(|model| stem(model) == stem(self.word(at)))
         };
-        (0..self.words.len()).any(is_table) && self.has_verb()
+        (0..self.words.len()).any(is_table)
     }
 
     /// Whether it may use what an earlier migration has converted, or change what that has read.
@@ -83,11 +91,14 @@ impl Code {
             }
             _ => true,
         };
-        self.may_change(&source.table)
-            && (source.converted.iter().any(ColumnName::is_rows)
-                || self.mentions(&source.converted).next().is_some()
-                || source.filled.iter().any(|table| self.may_change(table))
-                || self.verbs().any(changes_read))
+        let reads = READS.split(' ').any(|read| self.words.iter().any(|word| word == read));
+        let uses = |table: &String| self.names(table) && (reads || self.has_verb());
+        // Code reaches a filled table through a relation, whose name can be any word.
+        let is_converted = source.converted.iter().any(ColumnName::is_rows)
+            || self.mentions(&source.converted).next().is_some()
+            || source.filled.iter().any(|table| reads || uses(table));
+        uses(&source.table) && (is_converted || self.verbs().any(changes_read))
+            || reads && source.filled.iter().any(uses)
     }
 
     /// Where it names one of `columns`. Django omits `_id` after a field.
