@@ -226,6 +226,8 @@ KEYLESS_DATABASES = {
 
 TOGETHER = "run mark.sql require.sql --together"
 GROUP_DATABASES = {"group-prepared": [f"{TOGETHER} {PREPARE}", ROW_WRITES], "group-done": [ROW_WRITES, TOGETHER]}
+# --prepare makes the files a group although the database is small. `close` then takes the second out.
+SPARED_DATABASES = {"group-spared": ["run mark.sql zone.sql --prepare", "run mark.sql zone.sql", "close mark.sql"]}
 
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
@@ -288,7 +290,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     if b"--keep-guards" in subprocess.check_output([program, "rollback", "--help"]):
         databases |= OBJECT_DATABASES | LIFE_DATABASES
     if b"--ignore-sqlite-version" in subprocess.check_output([program, "rollback", "--help"]):
-        databases |= KEYLESS_DATABASES
+        databases |= KEYLESS_DATABASES | SPARED_DATABASES
     if b"publish" in subprocess.check_output([program, "--help"]):
         databases |= PUBLICATION_DATABASES
     for name, steps in databases.items():

@@ -17,6 +17,7 @@ impl Session<'_> {
     /// Ends the rehearsal of a migration. With `may_hold`, the command has further migrations.
     pub(super) fn end(&mut self, mut request: Commit, may_hold: bool) -> Flow<Answer> {
         self.check_no_prefix()?;
+        self.undo_omitted_loops()?;
         self.current()?.recorded_if = Some(request.recorded_if.clone());
         self.note_next_migration();
         let is_together = self.context.sql.together;
@@ -27,7 +28,7 @@ impl Session<'_> {
         }
 
         let rehearsal = &mut current.rehearsal;
-        let own_loop = self.open.as_mut().filter(|_| self.held.is_empty());
+        let own_loop = self.open.as_mut().filter(|open| open.has_migration(&rehearsal.migration));
         let is_needed = !rehearsal.footprint.usage.is_settled()
             || rehearsal.queries.is_some()
             || is_together
@@ -35,11 +36,13 @@ impl Session<'_> {
             || rehearsal.has_work() && self.sources.locked().next().is_some();
         let waits = may_hold
             && own_loop.as_ref().map_or(is_needed || !self.held.is_empty(), |own| {
-                own.is_repeatable() || own.is_followed
+                own.first().is_repeatable() || own.first().is_followed
             });
         if let Some(own) = own_loop {
-            own.first_held = Some(current.position);
-            rehearsal.unchanged.retain(|table| !own.usage().tables.contains(table));
+            for one in &mut own.loops {
+                one.first_held.get_or_insert(current.position);
+                rehearsal.unchanged.retain(|table| !one.usage().tables.contains(table));
+            }
         } else if !rehearsal.has_work() && self.held.is_empty() && !waits {
             return self.direct(None);
         }
@@ -177,7 +180,9 @@ impl Session<'_> {
         let mut spans = Vec::new();
         spans.push(0..given.min(self.held.len()));
         if let Some(open) = &self.open {
-            let last = self.held.iter().rposition(|member| member.usage().depends_on(open.usage()));
+            let last = self.held.iter().rposition(|member| {
+                open.has_migration(&member.name) || open.is_needed_by(member.usage())
+            });
             spans.extend(last.map(|last| 0..last + 1));
         }
 
@@ -210,7 +215,9 @@ impl Session<'_> {
 
     /// Has the framework repeat the held migrations, the first `members` on its own connection.
     pub(super) fn start_again(&mut self, members: usize, cause: &Cause) -> Interruption {
-        for member in &self.held[usize::from(self.open.is_some())..members] {
+        let has_loop =
+            |one: &Member| self.open.as_ref().is_some_and(|open| open.has_migration(&one.name));
+        for member in self.held[..members].iter().filter(|one| !has_loop(one)) {
             if let Err(failure) = self.check_fallback(&member.name, cause, &member.footprint) {
                 return failure.into();
             }

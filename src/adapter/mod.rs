@@ -52,7 +52,7 @@ pub(crate) fn run(context: &Context<'_>) -> Result<Outcome, Failure> {
 
     let mut session = Session::new(context);
     let served = session.serve();
-    if let Err(failure) = session.save_for_next_command() {
+    if let Err(failure) = session.save_for_next_command(false) {
         log::warn!(
             "the next command would not stop before a loss, because this one is not recorded: {}",
             failure.message
@@ -133,7 +133,7 @@ impl Session<'_> {
                 self.warn_of_changes_after_loop()?;
                 Ok(answer)
             }
-            Request::Each(request) => self.each(&request),
+            Request::Each(request) => self.each(request),
             Request::Released | Request::Next(_) => {
                 refused("dotfill has not asked for this request")
             }
@@ -166,7 +166,7 @@ impl Session<'_> {
             return self.direct(Some(cause));
         }
 
-        let has_own_loop = self.open.is_some() && self.held.is_empty();
+        let has_own_loop = self.open.as_ref().is_some_and(|open| open.has_migration(&name));
         match self.current()?.rehearsal.offer(&offer)? {
             // The code expects to find every row converted.
             Verdict::Answer(Answer::Run { reads_rows: true }) if has_own_loop => self.direct(None),
@@ -220,7 +220,7 @@ impl Session<'_> {
         self.is_tidy = false;
         self.tidy(|_| false)?;
         self.release()?;
-        self.save_for_next_command()?;
+        self.save_for_next_command(true)?;
         for migration in earlier::tidy(&self.context.db)? {
             log::warn!(
                 "an earlier release has applied the first part of {migration}; apply that migration to finish it"

@@ -110,6 +110,8 @@ pub(super) struct Each {
     /// Whether the adapter keeps the function, and follows the answer `revisit`.
     #[serde(default)]
     pub revisits: bool,
+    /// The adapter's number for this loop, if it keeps the functions of earlier loops too.
+    pub key: Option<u64>,
     /// These three are as in [`Commit`].
     pub recorded_if: String,
     pub connection: Description,
@@ -143,6 +145,9 @@ pub(super) struct Batch {
     pub after: Vec<String>,
     /// The last transaction stays open, and becomes that of the migration.
     pub is_last: bool,
+    /// That of its loop.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<u64>,
     /// Whether it removes the loop's triggers.
     #[serde(skip)]
     pub ends_loop: bool,
@@ -248,7 +253,7 @@ pub(super) enum Answer {
         settings: Vec<String>,
     },
     Batch(Batch),
-    /// A batch of the command's last loop, whose `each` has returned. The real answer follows.
+    /// A batch of a loop whose `each` has returned. The real answer follows.
     Revisit(Batch),
     /// As `Run`, in a batch. The adapter is to run the statements `first` before it.
     #[serde(rename = "run")]

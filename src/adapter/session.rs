@@ -6,9 +6,9 @@ use super::attempts::{Attempt, Attempts};
 use super::cause::Cause;
 use super::channel::{self, Line};
 use super::context::Context;
+use super::each::chain::Chain;
 use super::each::handover::Handover;
 use super::each::stored::Stored;
-use super::each::visits::Loop;
 use super::earlier::{self, FirstPart};
 use super::member::Member;
 use super::protocol::{Answer, Envelope, Hello, LockLimit, Request};
@@ -87,8 +87,8 @@ pub(super) struct Session<'c> {
     pub sources: Sources,
     /// As the migrations before the current one leave it.
     pub tracker: Tracker,
-    /// The loop that still notes writes. Its migration is the first held one, or else the current one.
-    pub open: Option<Loop>,
+    /// The loops that still note writes. Their migrations are the first held ones, or the current one.
+    pub open: Option<Chain>,
     /// The migrations whose loops end under the lock when the framework repeats them, each with
     /// whether a later step needs every write.
     pub ending_locked: HashMap<String, bool>,

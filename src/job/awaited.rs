@@ -25,8 +25,8 @@ const LOOK_EVERY: Duration = Duration::from_micros(500);
 pub(crate) struct Awaited {
     /// A query that has a row while the loop has something to do.
     pub pending: String,
-    /// How the names of the loop's triggers begin.
-    pub trigger_prefix: String,
+    /// How the names of each loop's triggers begin.
+    pub trigger_prefixes: Vec<String>,
     /// Records that the loop has ended.
     pub end_sql: String,
     /// Set from before the caller's look at `pending` until its batch has ended, so that no batch
@@ -42,7 +42,9 @@ impl Awaited {
 
     /// Ends the loop in the transaction in which the file takes effect, before its statements.
     pub fn end(&self, conn: &Connection) -> Result<(), DbError> {
-        track::drop_all(conn, &self.trigger_prefix)?;
+        for prefix in &self.trigger_prefixes {
+            track::drop_all(conn, prefix)?;
+        }
         conn.execute_batch(&self.end_sql).doing("end a loop")
     }
 

@@ -39,6 +39,9 @@ class Deploys(Loops):
             cls.test_a_loop_that_is_not_repeatable_stops_where_its_undo_is_in_doubt = None
             cls.test_an_undo_leaves_what_triggers_have_written_as_after_one_visit = None
             cls.test_a_stop_for_a_write_behind_an_earlier_loop_has_its_keys = None
+            cls.test_two_loops_part_if_the_first_would_see_what_the_second_writes = None
+            cls.test_two_loops_part_before_a_plain_loop = None
+            cls.test_two_loops_stop_a_drop_if_the_second_cannot_be_undone = None
             cls.QUICK_LOOPS = (("creates once", "twice"),)
 
     def deploy(self, *migrations):
@@ -86,6 +89,11 @@ class Deploys(Loops):
 
         self.assertIn("has changed rows since", self.finish(process))
         self.assertEqual(self.rows("SELECT min(id), max(id) FROM item"), [(2, ROWS + 1)])
+
+    def test_a_command_removes_the_sources_that_it_has_stored(self) -> None:
+        self.write_both("CREATE TABLE other AS SELECT 1 AS n")
+        self.deploy(self.sql("UPDATE other SET n = n + 1"), self.COUNTED)
+        self.assertEqual(self.both(*self.UP).count(WARNING), 1)
 
     def test_max_lock_limits_a_fallback(self):
         self.rows("INSERT INTO item (price, old) SELECT 0, 'a' FROM item, (SELECT 1 FROM item LIMIT 3)")

@@ -47,6 +47,8 @@ class Kind(NamedTuple):
 NAME = "UPDATE item SET name = {} WHERE id = $id"
 COPY = "INSERT INTO copy SELECT $id, '$old' WHERE NOT EXISTS (SELECT 1 FROM copy WHERE id = $id)"
 PARTS = "(SELECT count(*) FROM part WHERE part.item = $id)"
+FIRST = Loop([NAME.format("'$value' || old")], "name GLOB 'n*'", "SELECT 'a'")
+SECOND = Loop([NAME.format("'b' || name")], "name NOT GLOB 'b*'")
 KINDS = {
     "filter": Kind([Loop([NAME.format("'$old'")], where="name GLOB 'n*'")], is_by_row=True),
     "keeps a value": Kind([Loop([NAME.format("CASE WHEN name GLOB 'n*' THEN old ELSE name END")])], is_by_row=True),
@@ -58,6 +60,7 @@ KINDS = {
     "copies a deleted row": Kind([Loop([COPY])], "DELETE FROM item WHERE id = {n}"),
     "child moves": Kind([Loop([NAME.format(f"'$old' || {PARTS}")])], "UPDATE part SET item = 9 WHERE id = {n}"),
     "two loops": Kind([Loop([NAME.format("'$old'")]), Loop([COPY])]),
+    "two loops on a cell": Kind([FIRST, SECOND], is_by_row=True),
     "deletes children": Kind([Loop(["DELETE FROM part WHERE item = $id AND '$old' <> 'edited'"])]),
     "moves rows": Kind(
         [Loop([COPY, "DELETE FROM item WHERE id = $id AND id % 3 = 0", "UPDATE part SET note = '$old' WHERE id = $id"])]
@@ -107,7 +110,7 @@ class Loops:
         elif way != "once":
             writes += self.write_behind(process, kind.write.format(n=2), undos=0 if kind.is_by_row else 1)
 
-        is_one_loop = len(kind.loops) == 1
+        is_predictable = len(kind.loops) == 1 or kind.is_by_row
         must_stop = way == "max_lock" and writes == 2 and not kind.is_by_row
         output = self.finish(process, self.BLOCKED if must_stop else 0)
         if must_stop:
@@ -115,7 +118,7 @@ class Loops:
             self.assertTrue(self.rows(f"SELECT row_key FROM {table}"))
             self.assertNotIn("dotfill forget", output)
             self.python(*self.UP, OPTIONS=json.dumps({**json.loads(FAST), **limit}))
-        elif way != "kill" and is_one_loop:
+        elif way != "kill" and is_predictable:
             self.assertEqual(output.count(UNDONE), 0 if kind.is_by_row else writes, output)
             self.assertEqual(WARNING in output, writes == 2 and not kind.is_by_row, output)
         self.python(*self.UP, DB="alone.db")
@@ -129,9 +132,55 @@ class Loops:
             with self.subTest(kind=name, way=way):
                 self.play(name, way)
 
+    def pause_in_second_loop(self: Any, second: Loop, *later: object, is_one_migration: bool = False) -> BaseProcess:
+        """Starts a deploy of `FIRST` and `second`, and writes behind both. It pauses while `gate` has a row."""
+        self.write_both(*TABLES, "CREATE TABLE gate AS SELECT 1 AS is_closed")
+        loops = [self.each(FIRST), self.each(second)]
+        self.deploy(*loops[is_one_migration:], *later, self.REMOVE)
+        if is_one_migration:
+            self.numbered(2, *loops)
+        limits = {"batch_rows_max": 3, "pause_when": "SELECT count(*) FROM gate, item WHERE name GLOB 'b*'"}
+        process = self.start(*self.UP, OPTIONS=json.dumps({**limits, "rows_per_second": 20}))
+        self.wait_until("SELECT 1 FROM item WHERE name GLOB 'b*'", process)
+        self.write_both("UPDATE item SET old = 'edited' WHERE id = 1")
+        self.write_both("INSERT INTO item (name, price, old) VALUES ('new', 1, 'added')")
+        return process
+
+    def open_gate(self: Any, process: BaseProcess) -> str:
+        self.write_both("DELETE FROM gate")
+        output: str = self.finish(process)
+        self.python(*self.UP, DB="alone.db")
+        self.assert_same_as_alone()
+        return output
+
+    def test_two_loops_visit_a_written_row_again_in_their_order(self: Any) -> None:
+        """In Alembic and Rails, the code of the second also reassigns the variable `value` of the first."""
+        process = self.pause_in_second_loop(SECOND, is_one_migration=True)
+        self.assertNotRegex(self.open_gate(process), f"{WARNING}|{UNDONE}")
+
+    def test_two_loops_continue_in_their_order_after_a_kill(self: Any) -> None:
+        self.kill_when("SELECT 1", self.pause_in_second_loop(SECOND))
+        self.assertNotRegex(self.open_gate(self.start(*self.UP, OPTIONS=FAST)), f"{WARNING}|{UNDONE}")
+
+    def test_two_loops_part_if_the_first_would_see_what_the_second_writes(self: Any) -> None:
+        second = Loop([*SECOND.statements, "UPDATE item SET old = 'gone' WHERE id <> $id"], SECOND.where)
+        self.assertIn(UNDONE, self.open_gate(self.pause_in_second_loop(second)))
+
+    def test_two_loops_part_before_a_plain_loop(self: Any) -> None:
+        self.assertIn(UNDONE, self.open_gate(self.pause_in_second_loop(SECOND, self.LOOP)))
+
+    def test_two_loops_stop_a_drop_if_the_second_cannot_be_undone(self: Any) -> None:
+        second = Loop([*SECOND.statements, "REPLACE INTO part VALUES ($id, $id, '$old')"], SECOND.where)
+        process = self.pause_in_second_loop(second)
+        self.rows("DELETE FROM gate")
+        table = re.findall(r"table (\w+) has their keys", self.finish(process, self.BLOCKED))[-1]
+        self.assertIn(("item", "1"), self.rows(f"SELECT table_name, row_key FROM {table}"))
+        self.assertEqual(self.rows("SELECT old FROM item WHERE id = 1"), [("edited",)])
+
     def test_a_stop_for_a_write_behind_an_earlier_loop_has_its_keys(self: Any) -> None:
         self.write_both(*TABLES, "CREATE TABLE gate AS SELECT 1 AS is_closed")
-        self.deploy(self.each(Loop([NAME.format("'$old'")])), self.each(Loop([COPY])), self.REMOVE)
+        loops = Loop([NAME.format("'$old'")]), Loop([COPY], is_repeatable=False)
+        self.deploy(*map(self.each, loops), self.REMOVE)
         limits = {"max_lock": "0s", "pause_when": "SELECT count(*) FROM gate, copy"}
         process = self.start(*self.UP, OPTIONS=json.dumps({**SLOW, **limits}))
         self.wait_until("SELECT 1 FROM copy", process)

@@ -219,6 +219,34 @@ class Django(Deploys, Promise, Scene):
         self.copy_beside_a_delete('DeleteModel("Item")')
         self.assert_is_copied_again()
 
+    def test_max_lock_keeps_a_loop_from_filling_a_new_table_again_under_the_lock(self) -> None:
+        self.copy_beside_a_delete('DeleteModel("Item")')
+        self.assertNotIn(WARNING, self.python(*self.UP, DELETE="1", **options(max_lock="0s")))
+        self.assertEqual(self.rows("SELECT min(id), count(*) FROM shop_copy"), [(2, 299)])
+
+    def test_code_that_leaves_out_its_open_loop_loses_no_write(self) -> None:
+        self.shrink()
+        rows = 'items(*both).filter(name__startswith="n")'
+        loop = f"each({rows}, lambda item: convert(item, 0), repeatable=True)"
+        self.deploy(f"RunPython(lambda *both: {rows}.exists() and {loop})", f"{self.RAISE}, {self.REMOVE}")
+        self.python(*self.UP, code=1, FAIL="1")
+        self.write_both("UPDATE item SET old = 'edited' WHERE id = 2")
+        self.assertIn(UNDONE, self.both(*self.UP))
+
+    def test_a_row_that_fails_a_migration_after_a_split_is_named(self) -> None:
+        self.shrink()
+        self.write_both("CREATE TABLE other AS SELECT id FROM item", "CREATE TABLE label (text NOT NULL)")
+        self.migration(2, self.sql("UPDATE item SET name = old"), "online = False")
+        self.migration(3, self.sql("UPDATE other SET id = 2"))
+        self.migration(4, self.sql("INSERT INTO label SELECT name FROM item"))
+        limits = options(max_lock="0s", pause_when="SELECT max(id) = 300 FROM item")
+        process = self.start(*self.UP, **limits)
+        self.wait_until("SELECT 1 FROM sqlite_master WHERE name = '_dotfill_lease'", process)
+        self.rows("INSERT INTO item (id, price, old) VALUES (777, 1, 'new')")
+        self.assertIn("since shop.m2 (among their keys: 777)", self.finish(process, 1))
+        self.rows("UPDATE item SET name = old WHERE id = 777")
+        self.python(*self.UP, **limits)
+
     def test_a_loop_fills_a_new_table_again_before_a_later_migration(self) -> None:
         self.copy_beside_a_delete()
         self.numbered(4, 'DeleteModel("Item")')

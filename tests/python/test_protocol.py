@@ -95,6 +95,69 @@ class Protocol(Scene):
         self.begin("drop", DROP)
         self.assertEqual(self.keys(self.end()), ["1"])
 
+    def test_forget_still_ends_a_stop(self) -> None:
+        self.fill_write_and_drop("UPDATE goods SET euros = 7")
+        [stop] = json.loads(self.python("-m", "dotfill", "status", "--json", "--db=online.db", code=4))["migrations"]
+        self.rows(FILL)
+        self.python("-m", "dotfill", "forget", stop["id"], "--db=online.db")
+        self.assertEqual(self.drop()["answer"], "done")
+        self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB '_dotfill*'"), [])
+
+    def drop(self) -> dict:
+        self.hello(2)
+        self.begin("drop", DROP)
+        answer = self.end()
+        self.process.communicate()
+        return answer
+
+    def kill_after_fill(self) -> None:
+        self.hello(2)
+        self.begin("fill", FILL)
+        self.end("hold")
+        self.begin("other", position=1, offline=True)
+        self.process.kill()
+
+    def test_the_sources_outlast_a_kill_between_two_migrations(self) -> None:
+        self.kill_after_fill()
+        self.rows("UPDATE goods SET euros = 7")
+        self.assertEqual(self.keys(self.drop()), [None])
+
+    def test_a_kill_between_two_migrations_stops_nothing_without_a_write(self) -> None:
+        self.kill_after_fill()
+        self.assertEqual(self.drop()["answer"], "done")
+        self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB '_dotfill*'"), [])
+
+    def test_stored_sources_of_a_killed_command_stop_a_drop_after_a_write(self) -> None:
+        """The fixture is a dump after `kill_after_fill`."""
+        self.restore("2026-12.7/loop-sources-killed")
+        self.rows("UPDATE goods SET euros = 7")
+        self.assertEqual(self.keys(self.drop()), [None])
+
+    def test_in_place_runs_migrations_apart_only_if_they_lose_nothing(self) -> None:
+        self.db.executemany("INSERT INTO goods VALUES ('c', ?, NULL)", [[n] for n in range(40)])
+        self.rows("CREATE TABLE labels (cents)")
+        for sql, group in [("INSERT INTO labels SELECT cents FROM goods", None), (DROP, ["fill", "next"])]:
+            self.hello(2, "--in-place", "--stage=50")
+            self.begin("fill", FILL)
+            self.end("hold")
+            self.begin("next", sql, position=1)
+            self.assertEqual(self.end()["exit_code"], 4)
+            status = json.loads(self.python("-m", "dotfill", "status", "--json", "--db=online.db", code=4))
+            self.assertEqual([one.get("applies") for one in status["migrations"]], [group])
+
+    def test_a_later_reader_keeps_the_lock_however_it_reaches_a_filled_table(self) -> None:
+        self.db.executescript("CREATE TABLE labels (text); CREATE TABLE journal (line)")
+        readers = ["Good.all.map { |one| Tag.create!(text: one.sticker.text) }", "Order.joins(:label).pluck(:text)"]
+        for number, code in enumerate([*readers, "Order.all.map(&:touch)"]):
+            self.hello(2, migrations=["", "", code])
+            self.begin("fill", offline=True)
+            for sql in ("SELECT name FROM goods", "INSERT INTO labels VALUES ('a')"):
+                self.ask("watch", sql=sql, in_transaction=True)
+            self.begin(f"slow {number}", "UPDATE journal SET line = upper(line)", position=1)
+            self.end("hold")
+            answer = self.begin("reader", position=2, offline=True)["answer"]
+            self.assertEqual(answer, "again" if code in readers else "begun", code)
+
     def end_at_max_lock(self) -> None:
         self.hello(2, "--max-lock=0s")
         self.begin("fill", offline=True)
@@ -110,6 +173,12 @@ class Protocol(Scene):
         self.hello(2)
         self.begin("drop", DROP)
         self.assertEqual(self.keys(self.end()), [None])
+
+    def test_unwritten_sources_go_with_their_withdrawn_migration(self) -> None:
+        self.end_at_max_lock()
+        self.hello(2)
+        self.ask("abandon")
+        self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE name GLOB '_dotfill*'"), [])
 
     def test_a_group_without_an_online_way_keeps_to_a_stage(self) -> None:
         self.db.executemany("INSERT INTO goods VALUES ('c', ?, NULL)", [[n] for n in range(40)])

@@ -4,7 +4,7 @@
 //! They have the names that `forget` removes for change `n`, and the key's columns. `notes.rs` has more.
 //! - `_dotfill_frontier_<n>`: the last key that the loop has passed.
 //! - `_dotfill_reship_<n>`: the keys of the running batch. It is empty at every commit, so a trigger
-//!   that finds a row there has been fired by the loop's function.
+//!   that finds a row there has been fired by the loop's function, or for rowid 0 by a later loop's.
 //! - `_dotfill_dirty_<n>`: rows that the application has written behind the cursor.
 //! - `_dotfill_user_<n>`: rows ahead of the cursor that the first pass skips: the function has
 //!   inserted them, or they were visited under another key.
@@ -13,9 +13,11 @@
 //!
 //! Each batch reads the cursor under the write lock, so even two processes visit no row twice.
 
+use std::collections::BTreeSet;
+
 use rusqlite::Connection;
 
-use super::notes::{Fact, Miss, Notes, name_text};
+use super::notes::{Fact, Miss, Notes, key_text, name_text};
 use super::undo::holds;
 use crate::adapter::protocol::{Batch, Each};
 use crate::db::keys::{key_index, same, side_declarations, side_keys};
@@ -88,6 +90,7 @@ pub(super) struct Cursor {
     pub table: Table,
     pub notes: Notes,
     alias: String,
+    adapter_key: Option<u64>,
     pub is_repeatable: bool,
 }
 
@@ -116,7 +119,14 @@ impl Cursor {
         let change = stored.unwrap_or_else(|| ChangeRow::for_statement(id, 0, &table.name, "each"));
         let (alias, notes) =
             (ident(request.alias.as_ref().unwrap_or(&table.name)), Notes::of(change.n));
-        let mut cursor = Self { change, table, notes, alias, is_repeatable: request.repeatable };
+        let mut cursor = Self {
+            change,
+            table,
+            notes,
+            alias,
+            adapter_key: request.key,
+            is_repeatable: request.repeatable,
+        };
 
         if is_new {
             cursor.change.rows_total = cursor.table.count_rows(job.conn())?;
@@ -248,12 +258,28 @@ impl Cursor {
 
     /// The condition that a row is dirty, or ahead of the cursor.
     pub fn pending_sql(&self) -> String {
+        format!("(EXISTS (SELECT 1 FROM {}) OR {})", self.existing(DIRTY), self.ahead_sql())
+    }
+
+    /// The condition that a row is ahead of the cursor.
+    pub fn ahead_sql(&self) -> String {
         format!(
-            "(EXISTS (SELECT 1 FROM {}) OR CASE WHEN EXISTS (SELECT 1 FROM {}) THEN EXISTS ({}) ELSE EXISTS ({}) END)",
-            self.existing(DIRTY),
+            "CASE WHEN EXISTS (SELECT 1 FROM {}) THEN EXISTS ({}) ELSE EXISTS ({}) END",
             self.side(FRONTIER),
             self.ahead(false),
             self.ahead(true)
+        )
+    }
+
+    /// Notes the rows that the loop has yet to visit as missed.
+    pub fn miss_pending_sql(&self) -> String {
+        format!(
+            "{} FROM {} AS t WHERE {} AND ({} OR NOT {})",
+            self.notes.miss(&name_text(&self.table), &key_text(&self.table, "t"), Miss::Visited),
+            self.table.sql(),
+            self.pending_sql(),
+            self.has(DIRTY, "t"),
+            self.is_passed("t")
         )
     }
 
@@ -371,22 +397,29 @@ impl Cursor {
         conn.has("look for new rows", &format!("{} LIMIT 1 OFFSET ?1", self.ahead(false)), [count])
     }
 
-    /// A batch of at most `rows` rows. The last has no limit. `written` are the columns to undo in
-    /// dirty rows. With `is_strict`, it has no rows and ends no loop once a write is missed.
-    pub fn batch(&self, pass: Pass, rows: u64, written: &[String], is_strict: bool) -> Batch {
+    /// A batch of at most `rows` rows. The last has no limit. The loops in `undone` first restore those
+    /// columns in dirty rows. Unless the condition `may_visit` holds, it has no rows and ends no loop.
+    pub fn batch(
+        &self,
+        pass: Pass,
+        rows: u64,
+        undone: &[(&Self, &BTreeSet<String>)],
+        may_visit: &str,
+    ) -> Batch {
         let (n, batch) = (self.change.n, self.side(BATCH));
         let is_last = pass == Pass::Last;
         let rows = if is_last { "-1".to_owned() } else { rows.to_string() };
         let repeats = self.is_repeatable && pass != Pass::First;
-        let may_visit =
-            if is_strict { format!("(NOT {})", self.missed_sql()) } else { "1".to_owned() };
         let limit = format!("{rows} * {may_visit}");
 
         let mut before = Vec::new();
         if repeats {
             let (keys, dirty) = (list(self.table.keys_of(&self.table.sql())), self.existing(DIRTY));
             let taken = format!("({keys}) IN (SELECT * FROM {dirty} ORDER BY rowid LIMIT {rows})");
-            before = self.notes.undo_visits(&self.table, &taken, written);
+            for (cursor, written) in undone {
+                let visited = format!("{taken} AND {}", cursor.is_passed(&self.table.sql()));
+                before.extend(cursor.notes.undo_visits(&self.table, &visited, written));
+            }
         }
         if pass != Pass::Repeat {
             before.extend(self.advance(&limit));
@@ -423,6 +456,7 @@ impl Cursor {
             after,
             is_last,
             ends_loop: is_last,
+            key: self.adapter_key,
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::chain::Chain;
 use super::cursor::{Pass, Report};
 use super::stored::Stored;
 use super::undo::holds;
@@ -20,16 +21,23 @@ impl Session<'_> {
     /// Has the last batch run in a transaction that stays open for the rest of the migration.
     pub(in crate::adapter) fn end_loop_locked(
         &mut self,
-        mut open: Loop,
+        mut open: Chain,
         kind: fn(Batch) -> Answer,
     ) -> Flow<()> {
-        let is_strict = open.is_followed && !self.locked_loops.contains_key(&open.stored.migration);
-        let batch = open.batch(Pass::Last, 0, is_strict);
-        let (_, report) = open.exchange(kind, batch, &mut |_| Ok(()))?;
+        let Loop { stored, cursor, is_followed, has_successor, .. } = open.first();
+        if open.has_several() && !self.ending_locked.contains_key(&stored.migration) {
+            return Err(self.recover(&open));
+        }
+        let is_strict =
+            *is_followed && !has_successor && !self.locked_loops.contains_key(&stored.migration);
+        let mut batch = open.batch(0, Pass::Last, 0, is_strict);
+        // These visits may see what a later loop has written.
+        batch.before.splice(..0, has_successor.then(|| cursor.miss_pending_sql()));
+        let (_, report) = open.exchange(0, kind, batch, &mut |_| Ok(()))?;
         if is_strict && report.has_missed {
             return Err(self.recover(&open));
         }
-        self.note_ended(&open, &report);
+        self.note_ended(open.first(), &report);
         self.current()?.after_loop =
             Some(Remedy::EachLast.because("it changes the database after `each`"));
         Ok(())
@@ -37,33 +45,45 @@ impl Session<'_> {
 
     /// Has the framework repeat the held migrations, the first of which ends its loop under the lock.
     pub(in crate::adapter) fn repeat_loop(&mut self) -> Interruption {
-        if let Some(open) = self.open.take() {
-            self.ending_locked.insert(open.stored.migration, open.is_followed);
-        }
-        self.read_stored().map_or_else(Interruption::from, |()| Interruption::Again)
+        let separated = self.open.take().map_or(Ok(()), |open| self.separate(&open));
+        separated.map_or_else(Interruption::from, |()| Interruption::Again)
     }
 
     /// Applies the first `size` held migrations, which begin with that of the loop.
     pub(in crate::adapter) fn commit_with_loop(
         &mut self,
-        open: &mut Loop,
+        open: &mut Chain,
         size: usize,
         is_followed: bool,
     ) -> Flow<Committed> {
         let members = &self.held[..size];
-        let is_needed = members.iter().any(|member| member.usage().depends_on(open.usage()));
+        let is_needed = members.iter().any(|member| open.is_needed_by(member.usage()));
         let has_work = members.iter().any(|member| member.has_work);
-        let is_destructive = |one: &Member| one.usage().risk_after(open.usage()) > Risk::Stale;
-        open.is_followed = members.iter().any(is_destructive);
-        if has_work && (open.is_followed || open.is_repeatable() && is_needed) {
-            return self.commit_beside_loop(open, size, is_followed);
+        for one in &mut open.loops {
+            one.is_followed =
+                members.iter().any(|member| member.usage().risk_after(one.usage()) > Risk::Stale);
+        }
+        let is_strict = open.has_several() || open.first().is_followed;
+        if open.last().has_successor
+            || is_strict && holds(&self.attempts().reader()?, &open.missed_sql())?
+        {
+            return Err(self.recover(open));
+        }
+        if has_work && (is_strict || open.first().is_repeatable() && is_needed) {
+            return self.commit_beside_loop(open, size, is_followed, is_strict);
         }
 
         commit::check_not_recorded(&self.attempts(), members)?;
-        let mut batch = Batch { is_last: false, ..open.batch(Pass::Last, 0, false) };
-        batch.after.extend(members.iter().filter(|_| !has_work).flat_map(Member::history));
-        let (_, report) = open.exchange(Answer::Revisit, batch, &mut |_| Ok(()))?;
-        self.note_ended(open, &report);
+        let history: Vec<_> =
+            members.iter().filter(|_| !has_work).flat_map(Member::history).collect();
+        for at in 0..open.loops.len() {
+            let mut batch = Batch { is_last: false, ..open.batch(at, Pass::Last, 0, false) };
+            if at + 1 == open.loops.len() {
+                batch.after.extend_from_slice(&history);
+            }
+            let (_, report) = open.exchange(at, Answer::Revisit, batch, &mut |_| Ok(()))?;
+            self.note_ended(&open.loops[at], &report);
+        }
         if is_followed || is_needed {
             self.sources.watch(&self.attempts().reader()?);
         }
@@ -76,20 +96,18 @@ impl Session<'_> {
     /// Runs the cut-over while another thread has the rows visited that the application writes.
     fn commit_beside_loop(
         &mut self,
-        open: &mut Loop,
+        open: &mut Chain,
         size: usize,
         is_followed: bool,
+        is_strict: bool,
     ) -> Flow<Committed> {
-        let (context, is_strict) = (self.context, open.is_followed);
-        let has_missed = |session: &Self, open: &Loop| -> Result<bool, Failure> {
+        let context = self.context;
+        let has_missed = |session: &Self, open: &Chain| -> Result<bool, Failure> {
             let conn = session.attempts().reader()?;
             Ok(is_strict
-                && !open.cursor.is_filled(&conn)?
-                && holds(&conn, &open.cursor.missed_sql())?)
+                && !open.first().cursor.is_filled(&conn)?
+                && holds(&conn, &open.missed_sql())?)
         };
-        if is_strict && holds(&self.attempts().reader()?, &open.cursor.missed_sql())? {
-            return Err(self.recover(open));
-        }
         let (members, awaited) = (&self.held[..size], open.awaited(is_strict));
         let is_over = AtomicBool::new(false);
         let cancel = &context.cancel;
@@ -120,9 +138,12 @@ impl Session<'_> {
         }
         match committed?? {
             // The cause may be a row that the loop had not visited yet.
-            Committed::Failed { .. } if open.has_revisited => Ok(Committed::Direct(
-                Remedy::Plan.because("a statement has failed online, beside the rows of `each`"),
-            )),
+            Committed::Failed { .. } if open.loops.iter().any(|one| one.has_revisited) => {
+                Ok(Committed::Direct(
+                    Remedy::Plan
+                        .because("a statement has failed online, beside the rows of `each`"),
+                ))
+            }
             other => Ok(other),
         }
     }

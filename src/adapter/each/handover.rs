@@ -82,7 +82,11 @@ impl Session<'_> {
     }
 
     /// Keeps the sources if the command has ended early, and removes them otherwise.
-    pub(in crate::adapter) fn save_for_next_command(&mut self) -> Result<(), Failure> {
+    /// `is_abandoned` says that the unfinished work of earlier commands has been rolled back.
+    pub(in crate::adapter) fn save_for_next_command(
+        &mut self,
+        is_abandoned: bool,
+    ) -> Result<(), Failure> {
         self.save_stop(None)?;
         let Handover { next, is_due, is_stored, received } = std::mem::take(&mut self.handover);
         let has_sources = is_stored || is_due && !self.sources.is_empty();
@@ -106,11 +110,14 @@ impl Session<'_> {
             // What has run under the lock is rolled back, so the stored sources are the right ones.
             (Some(_), _) if self.hello.one_transaction => {}
             (Some(next), _) => self.keep_sources(next)?,
-            (None, Some(received)) => {
+            // Its migration is withdrawn, or this command had another target.
+            (None, Some(received))
+                if self.sources.with_values().any(|one| one.is_written()) || !is_abandoned =>
+            {
                 log::warn!("{}", received.describe(&self.context.db));
                 self.keep_sources(received)?;
             }
-            (None, None) => {
+            (None, _) => {
                 read_record(&reader)?.map_or(Ok(()), |one| self.attempts().forget(&one.id()))?
             }
         }

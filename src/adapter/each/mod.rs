@@ -7,11 +7,13 @@
 //! Before a destructive step, whatever the code has computed from outdated rows is undone and computed
 //! again: one row at a time where [`notes`] allows that, and otherwise as a whole, by [`recovery`].
 
+pub(super) mod chain;
 mod cursor;
 mod ending;
 pub(super) mod handover;
 mod notes;
 mod pacing;
+mod passes;
 mod prefix;
 mod query;
 mod records;
@@ -19,40 +21,59 @@ mod recovery;
 mod stop;
 pub(super) mod stored;
 mod undo;
-pub(super) mod visits;
+mod visits;
 mod watcher;
 
-use self::cursor::{Cursor, Pass};
-use self::notes::{Fact, Miss};
-use self::pacing::Pacing;
 use self::recovery::ROWS_PER_MS;
 use self::stored::Stored;
-use self::undo::{Undo, holds};
 use self::visits::Loop;
-use self::watcher::Watcher;
 use super::cause::{Cause, Remedy};
-use super::direct::{blocked, guard_sources};
+use super::direct::blocked;
 use super::footprint::Footprint;
 use super::member::Member;
 use super::protocol::{Answer, Each, Fallback};
-use super::scratch::{self, Scratch};
 use super::session::{Current, Flow, Reads, Session, State, not_begun};
-use crate::db::{Doing, Table, quote};
-use crate::ending::Failure;
-use crate::ending::outcome::Outcome;
-use crate::job::claim::Claiming;
-use crate::job::{Job, Start, Unclaimed, session};
-use crate::script::group::{Code, Obstacle, Tables, Usage};
-
-/// A loop stops after so many visits for each row at its start, and for each of [`ROWS_SPARE`].
-const VISITS_PER_ROW_MAX: u64 = 10;
-const ROWS_SPARE: u64 = 1000;
-
-/// The least size of the batches that visit written rows beside a cut-over.
-const BATCH_ROWS_MIN: u64 = 32;
+use crate::script::group::{Code, Obstacle, Tables};
 
 impl Session<'_> {
-    pub(super) fn each(&mut self, request: &Each) -> Flow<Answer> {
+    pub(super) fn each(&mut self, mut request: Each) -> Flow<Answer> {
+        let joins = self.joins_open_loops(&request)?;
+        let Some(earlier) = self.open.take_if(|_| joins) else { return self.begin_alone(&request) };
+        // Their migrations are recorded together, and Alembic's query is only right for the first.
+        request.recorded_if.clone_from(&earlier.first().stored.recorded_if);
+        let stored = self.identify_loop(&request)?;
+        // Only its warning can be left.
+        self.query_obstacle(&request, &stored)?;
+        self.release()?;
+        let has_begun = self.has_begun(&stored);
+        self.tidy(|_| has_begun)?;
+        self.open = Some(self.run_loop(&request, &stored, earlier.loops)?);
+        self.sources.watch(&self.attempts().reader()?);
+        Ok(Answer::Looped { limit: None, online: true })
+    }
+
+    /// Whether a later step seems to need the open loops, and they can stay open beside this one.
+    fn joins_open_loops(&self, request: &Each) -> Flow<bool> {
+        let Some(open) = &self.open else { return Ok(false) };
+        let Current { rehearsal, position, .. } = self.current.as_ref().ok_or_else(not_begun)?;
+        let table = request.table.to_ascii_lowercase();
+        let is_followed = open.loops.iter().any(|one| one.is_followed || one.has_successor)
+            || self.held.is_empty()
+                && self.later_steps(request, *position).iter().any(|code| code.may_change(&table));
+        let follows_directly = self.held.iter().all(|one| !one.has_work && one.results.is_empty())
+            && rehearsal.has_only_read()
+            && rehearsal.queries.is_none();
+        let Loop { cursor, watcher, .. } = open.last();
+        let is_default_order =
+            |cause: Cause| request.has_default_order && cause.remedy == Remedy::EachOrder;
+        Ok(is_followed
+            && follows_directly
+            && (request.repeatable && request.revisits && request.key.is_some())
+            && (cursor.is_repeatable && watcher.is_logged && !cursor.change.filled)
+            && query::obstacle(&rehearsal.scratch.conn, request)?.is_none_or(is_default_order))
+    }
+
+    fn begin_alone(&mut self, request: &Each) -> Flow<Answer> {
         if self.open.is_some() && !self.held.is_empty() {
             return Err(self.repeat_loop());
         }
@@ -104,12 +125,7 @@ impl Session<'_> {
             position + 1 < self.hello.migrations.len(),
         ))?;
         self.handover.is_due = true;
-        let (open, has_missed) = self.run_loop(request, &stored)?;
-        if has_missed {
-            return Err(self.recover(&open));
-        }
-        self.current()?.rehearsal.restart(&open.footprint.tracker)?;
-
+        let open = self.run_loop(request, &stored, Vec::new())?;
         if stays_open {
             self.sources.watch(&self.attempts().reader()?);
             self.open = Some(open);
@@ -237,185 +253,5 @@ impl Session<'_> {
         }
         log::warn!("{} runs its loop without batches, {}", stored.migration, cause.explain(None));
         Ok(Answer::Direct(Fallback::default()))
-    }
-
-    /// Runs `work` with the lease and the pace of a loop's job.
-    fn in_job<T>(
-        &mut self,
-        stored: &Stored,
-        work: impl FnOnce(&mut Self, &mut Job<'_>) -> T,
-    ) -> Result<T, Failure> {
-        let context = self.context;
-        let migration = stored.to_migration(&self.attempts().reader()?)?;
-        let options = context.host.options()?;
-        context.show(Some((&stored.id(), &stored.migration)), |monitor| {
-            let conn = session::open(&context.db)?;
-            let unclaimed = Unclaimed::with_connection(conn, &context.db, &migration, &options)?;
-            let mut job = unclaimed.claim(Claiming::of(&options), Start::default(), monitor)?;
-            let done = work(self, &mut job);
-            job.end(Ok(done))
-        })
-    }
-
-    /// Runs all batches but the last. Also returns whether it has given up because of a missed write.
-    fn run_loop(&mut self, request: &Each, stored: &Stored) -> Flow<(Loop, bool)> {
-        let table = Cursor::check_table(&self.attempts().reader()?, &request.table)?;
-        let ran = self.in_job(stored, |session, job| -> Flow<_> {
-            let mut open = session.open_loop(job, table, request, stored.clone())?;
-            let change = open.cursor.change.clone();
-            let mut pacing = Pacing::new(job, &change);
-            let has_missed = session.run_batches(job, &mut open, &mut pacing, request);
-            if pacing.has_seen_writer {
-                session.sources.note_written(job.conn());
-            }
-            Ok((open, has_missed?))
-        });
-        ran?.inspect_err(|_| log::warn!("{}", stored.describe(&self.context.db)))
-    }
-
-    fn open_loop(
-        &mut self,
-        job: &mut Job<'_>,
-        table: Table,
-        request: &Each,
-        stored: Stored,
-    ) -> Flow<Loop> {
-        let name = &stored.migration;
-        log::info!(
-            "{name}: `each` commits every batch; after a failure, the same command continues"
-        );
-        let Current { rehearsal, position, .. } = self.current.as_ref().ok_or_else(not_begun)?;
-        let logs = !self.is_last_step(request, *position) && !self.locked_loops.contains_key(name);
-        let cursor = Cursor::open(job, table, request, logs)?;
-        job.session.transact_again(|conn| {
-            cursor.upgrade(conn)?;
-            Ok(stored.update(conn)?)
-        })?;
-
-        let definitions = scratch::definitions(&rehearsal.scratch.conn)?;
-        let scratch = Scratch::new(&definitions, &self.context.functions)?;
-        let batch = cursor.create_sql(&cursor.notes.batch);
-        scratch.conn.execute_batch(&batch).doing("rehearse a loop")?;
-        let mut watcher = Watcher::new(job.conn(), &cursor, &self.sources.tables)?;
-        let mut footprint = rehearsal.footprint.clone();
-        watcher.look_up(&scratch.conn, &cursor, &footprint.usage.read)?;
-        if cursor.change.counters.rows_passed > 0 {
-            // An earlier command has seen the function's statements.
-            watcher.earlier_tables.insert(stored.table.clone());
-            footprint.note_unseen(&scratch, &watcher.earlier_tables);
-        }
-        let mut open = Loop {
-            is_followed: self.ending_locked.get(name) == Some(&true),
-            stored,
-            cursor,
-            scratch,
-            footprint,
-            watcher,
-            later: self.later_steps(request, *position),
-            first_held: None,
-            batch_rows: 1,
-            has_revisited: false,
-        };
-        open.learn(request.sql.as_deref().unwrap_or_default(), true)?;
-        // The function may be called for no row in this command, and for some later.
-        open.footprint.usage.assume_writes();
-        self.start_noting(job, &mut open)?;
-        Ok(open)
-    }
-
-    /// Creates the triggers for what the code has read so far, and notes what they have come too late for.
-    fn start_noting(&self, job: &mut Job<'_>, open: &mut Loop) -> Flow<()> {
-        let rehearsal = &self.current.as_ref().ok_or_else(not_begun)?.rehearsal;
-        let (notes, mut first) = (&open.cursor.notes, std::mem::take(&mut open.watcher.due));
-        first.extend((!open.cursor.is_repeatable).then(|| notes.add(Fact::Once)));
-        let mut run = |statements: &[String]| {
-            let run_all = |conn: &rusqlite::Connection| {
-                Ok(statements
-                    .iter()
-                    .try_for_each(|sql| conn.execute_batch(sql).doing("begin a loop"))?)
-            };
-            job.session.transact_again(run_all).map(drop)
-        };
-        run(&first)?;
-
-        let read = &rehearsal.footprint.usage.read;
-        let mut unnoted: Tables = read.iter().map(|name| name.table.clone()).collect();
-        unnoted.retain(|table| self.sources.tables.contains(table));
-        if !unnoted.is_empty() && rehearsal.queries.as_ref().is_some_and(|all| all.are_unchanged(0))
-        {
-            unnoted.clear();
-        }
-        let note = |table: &String, cause| notes.miss(&quote::text(table), "NULL", cause);
-        let mut missed: Vec<_> = unnoted.iter().map(|table| note(table, Miss::LookedUp)).collect();
-        let change = &open.cursor.change;
-        if change.filled
-            && change.counters.rows_passed > 0
-            && !self.sources.has(&open.stored.migration)
-        {
-            let ended = note(&open.stored.table, Miss::Visited);
-            missed.extend([
-                format!("{ended} WHERE NOT {}", notes.has(Fact::Ended)),
-                notes.add(Fact::Ended),
-            ]);
-        }
-        Ok(run(&missed)?)
-    }
-
-    /// Returns true as soon as it is known that the loop has to be undone.
-    fn run_batches(
-        &mut self,
-        job: &mut Job<'_>,
-        open: &mut Loop,
-        pacing: &mut Pacing,
-        request: &Each,
-    ) -> Flow<bool> {
-        let change = open.cursor.change.clone();
-        let name = open.stored.migration.clone();
-        if holds(job.conn(), &open.cursor.notes.has(Fact::Undoing))? {
-            return Ok(true);
-        }
-        let mut visits_left = (change.rows_total + ROWS_SPARE) * VISITS_PER_ROW_MAX;
-        // Where a missed write may stop the command, only the later steps themselves decide that.
-        let mut may_give_up = request.repeatable && self.can_lock_loop(open);
-        let is_locked = self.locked_loops.contains_key(&name);
-        let mut pass = if change.filled || is_locked { Pass::Last } else { Pass::First };
-        while pass != Pass::Last {
-            let rows = pacing.turn(job)?;
-            let is_strict = may_give_up && open.is_followed;
-            let mut batch = open.batch(pass, rows, is_strict);
-            if !request.caches_statements && !job.pace.has_company() {
-                open.cursor.spare_trigger(&mut batch);
-            }
-            let mut guard =
-                |usage: &Usage| guard_sources(&mut self.sources, &self.context.db, &name, usage);
-            let (visited, report) = open.exchange(Answer::Batch, batch, &mut guard)?;
-            job.session.accept_schema()?;
-            pacing.learn(job, &visited, &report)?;
-            open.batch_rows = rows.max(BATCH_ROWS_MIN);
-
-            if is_strict && report.has_missed {
-                if Undo::read(job.conn(), change.n)?.obstacle(job.conn())?.is_none() {
-                    return Ok(true);
-                }
-                may_give_up = false;
-                continue;
-            }
-            if report.rows != rows {
-                open.watcher.read_written(job.conn(), &open.cursor)?;
-            }
-            pass = match pass {
-                _ if report.rows == rows => pass,
-                Pass::First if request.repeatable && report.has_dirty => Pass::Repeat,
-                // New rows may have arrived meanwhile.
-                Pass::Repeat if open.cursor.has_rows_ahead(job.conn(), rows)? => Pass::First,
-                _ => Pass::Last,
-            };
-            visits_left = visits_left.checked_sub(report.rows).ok_or_else(|| {
-                let problem = "the application writes rows faster than `each` visits them; raise the \
-                               limits, or repeat the command when the database is less busy";
-                Failure::new(Outcome::Stopped, problem)
-            })?;
-        }
-        Ok(false)
     }
 }

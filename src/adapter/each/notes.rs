@@ -11,6 +11,8 @@
 //!
 //! The names of the triggers begin with `_dotfill_<n>_mark_`.
 
+use std::collections::BTreeSet;
+
 use crate::db::quote::{ident, list, literals, text};
 use crate::db::{self, KeyKind, Table};
 use crate::job::state;
@@ -148,6 +150,12 @@ impl Notes {
         format!("({} OR {earlier} AND NOT {shared})", self.undoes_rows())
     }
 
+    /// Between these two statements, a write counts neither as the application's nor as the function's.
+    pub fn mute_sql(&self) -> [String; 2] {
+        let batch = &self.batch;
+        [format!("INSERT INTO {batch} (rowid) VALUES (0)"), format!("DELETE FROM {batch}")]
+    }
+
     /// A trigger on `table` for the function's writes, or else for those of the application.
     fn trigger(
         &self,
@@ -158,8 +166,11 @@ impl Notes {
     ) -> (String, String) {
         let name = db::hex(table.name.to_ascii_lowercase().as_bytes());
         let prefix = format!("{}{name}_", self.trigger_prefix());
-        let whose =
-            format!("{}EXISTS (SELECT 1 FROM {})", if is_ours { "" } else { "NOT " }, self.batch);
+        let whose = if is_ours {
+            format!("EXISTS (SELECT 1 FROM {} WHERE rowid <> 0)", self.batch)
+        } else {
+            format!("NOT EXISTS (SELECT 1 FROM {})", self.batch)
+        };
         let mut trigger = Triggers::new(prefix.clone());
         let body = body.join(";\n") + ";\n";
         trigger.add(suffix, &format!("AFTER {event}"), &table.sql(), &[&whose, when], &body);
@@ -239,7 +250,12 @@ impl Notes {
 
     /// Undoes the visits of the rows of `table` that meet the condition `rows`, and notes these rows
     /// instead if that is not possible. `columns` are those that the function has written.
-    pub fn undo_visits(&self, table: &Table, rows: &str, columns: &[String]) -> Vec<String> {
+    pub fn undo_visits(
+        &self,
+        table: &Table,
+        rows: &str,
+        columns: &BTreeSet<String>,
+    ) -> Vec<String> {
         let (former, sql, undoes) = (&self.former, table.sql(), self.undoes_rows());
         let key = key_text(table, &sql);
         let entries = format!("FROM {former} WHERE row_key = {key}");

@@ -106,7 +106,9 @@ impl Session<'_> {
         {
             return Err(blocked(stop.describe(&self.context.db)));
         }
-        match all().find(|one| one.is_loop() && position == 0 && one.migration != migration) {
+        let is_continued =
+            position > 0 || all().any(|one| one.is_loop() && one.migration == migration);
+        match all().find(|one| one.is_loop() && !is_continued) {
             None => Ok(()),
             Some(stored) => Err(blocked(format!(
                 "{migration} is not applied, because {}",

@@ -79,6 +79,16 @@ impl Stored {
         MigrationRow::all(conn)?.into_iter().filter_map(parse).collect()
     }
 
+    /// The loops that have begun, with their counters, in that order.
+    pub(super) fn loops(conn: &Connection) -> Result<Vec<(Self, ChangeRow)>, Failure> {
+        let mut loops = Vec::new();
+        for stored in Self::all(conn)?.into_iter().filter(Self::is_loop) {
+            loops.extend(ChangeRow::at(conn, &stored.id(), 0)?.map(|change| (stored, change)));
+        }
+        loops.sort_by_key(|(_, change)| change.n);
+        Ok(loops)
+    }
+
     pub fn id(&self) -> String {
         let Self { migration, table, number, .. } = self;
         let kind = match &self.stop {
@@ -175,7 +185,9 @@ impl Stored {
             ),
             None if self.has_only_sources() => {
                 format!(
-                    "a command has reached {migration}, and has not finished. If it has ended, repeat it with its framework"
+                    "a command has reached {migration}, and has not finished. If it has ended, repeat it with its \
+                     framework; only if that migration is withdrawn, forget {}",
+                    self.id()
                 )
             }
             None if !self.is_loop() => format!(

@@ -10,11 +10,13 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::notes::{Fact, Miss, Notes};
+use super::stored::Stored;
 use crate::db::effects::is_application_trigger;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::ending::Failure;
 use crate::job::Job;
 use crate::job::error::RunError;
 use crate::job::monitor::Stage;
@@ -23,12 +25,14 @@ const WHAT: &str = "undo the writes of a loop";
 
 pub(super) struct Undo {
     pub notes: Notes,
+    /// Those of the earlier loops, whose triggers have ignored the writes.
+    earlier: Vec<Notes>,
     /// The statement that would find an update of each logged column, or a logged row, impossible.
     probes: Vec<String>,
     /// Whether a search index or another migration has to see the undo, as it has seen the writes.
     /// Otherwise no trigger fires, and the log has what the application's triggers have written.
     fires_triggers: bool,
-    is_once: bool,
+    pub is_once: bool,
     keys: Vec<ForeignKey>,
 }
 
@@ -47,7 +51,8 @@ pub(super) fn holds(conn: &Connection, condition: &str) -> Result<bool, DbError>
 }
 
 impl Undo {
-    pub fn read(conn: &Connection, n: i64) -> Result<Self, DbError> {
+    pub fn read(conn: &Connection, n: i64) -> Result<Self, Failure> {
+        let loops: Vec<_> = Stored::loops(conn)?.iter().map(|(_, change)| change.n).collect();
         let notes = Notes::of(n);
         let sql = format!(
             "SELECT DISTINCT table_name, CASE event WHEN 'update' THEN column_name END FROM {}",
@@ -57,8 +62,9 @@ impl Undo {
         let mut fires_triggers = holds(conn, &notes.has(Fact::Indexes))?;
         let mut probes = Vec::new();
         for (table, column) in written {
-            let others =
-                Objects::triggers(conn).on_table(&table).not_prefixed(&format!("_dotfill_{n}_"));
+            let others = loops.iter().fold(Objects::triggers(conn).on_table(&table), |all, n| {
+                all.not_prefixed(&format!("_dotfill_{n}_"))
+            });
             fires_triggers |= !others.names()?.iter().all(|name| is_application_trigger(name));
             probes.push(match column {
                 Some(column) => format!("UPDATE {} SET {1} = {1}", ident(&table), ident(&column)),
@@ -66,17 +72,20 @@ impl Undo {
             });
         }
         let is_once = holds(conn, &notes.has(Fact::Once))?;
-        Ok(Self { notes, probes, fires_triggers, is_once, keys: ForeignKey::all(conn)? })
+        let earlier = loops.into_iter().filter(|other| *other < n).map(Notes::of).collect();
+        Ok(Self { notes, earlier, probes, fires_triggers, is_once, keys: ForeignKey::all(conn)? })
     }
 
-    /// Why the undo would not be exact, if it would not.
+    /// Why the undo would not be exact, if it would not. One that has begun has to finish.
     pub fn obstacle(&self, conn: &Connection) -> Result<Option<&'static str>, DbError> {
         let has = |fact| holds(conn, &self.notes.has(fact));
         let were_enabled = conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER).doing(WHAT)?;
         db::fire_triggers(conn, self.fires_triggers)?;
         let compiles = self.probes.iter().all(|sql| conn.prepare(sql).is_ok());
         db::fire_triggers(conn, were_enabled)?;
-        Ok(if !has(Fact::Logged)? {
+        Ok(if has(Fact::Undoing)? {
+            None
+        } else if !has(Fact::Logged)? {
             Some("the command that began it kept no undo log")
         } else if has(Fact::Inexact)? {
             Some(
@@ -93,7 +102,8 @@ impl Undo {
 
     /// Empties the log. Returns whether all of it is undone, as far as the user has not accepted the rest.
     pub fn run(&self, job: &mut Job<'_>) -> Result<bool, RunError> {
-        let Notes { batch, former, missed, .. } = &self.notes;
+        let Notes { former, missed, .. } = &self.notes;
+        let mutes: Vec<_> = self.earlier.iter().chain([&self.notes]).map(Notes::mute_sql).collect();
         job.session.set_fire_triggers(self.fires_triggers, false)?;
         job.conn().set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false).doing(WHAT)?;
         job.pace.stage(Stage::Clearing, 0, db::rows_of(job.conn(), former)?);
@@ -101,10 +111,8 @@ impl Undo {
         loop {
             let rows = job.turn()?;
             let done = job.session.transact_again(|conn| {
-                // With a row there, the loop's triggers do not take these writes for the application's.
-                let (begin, end) = (self.notes.add(Fact::Undoing), format!("DELETE FROM {batch}"));
-                conn.execute_batch(&format!("{begin}; INSERT INTO {batch} DEFAULT VALUES"))
-                    .doing(WHAT)?;
+                conn.run(WHAT, &self.notes.add(Fact::Undoing), [])?;
+                mutes.iter().try_for_each(|[mute, _]| conn.execute_batch(mute).doing(WHAT))?;
                 let mut entries = 0;
                 while entries < rows
                     && let Some(write) = self.newest(conn)?
@@ -116,7 +124,7 @@ impl Undo {
                     self.undo(conn, table, &write)?;
                     entries += write.cells.len() as u64;
                 }
-                conn.run(WHAT, &end, [])?;
+                mutes.iter().try_for_each(|[_, unmute]| conn.execute_batch(unmute).doing(WHAT))?;
                 Ok(entries)
             })?;
             let entries = done.value;

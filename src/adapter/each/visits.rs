@@ -1,26 +1,20 @@
-//! A loop whose triggers exist: exchanges its batches, also beside the cut-over of its group.
-
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+//! A loop whose triggers exist, and the exchange of one of its batches.
 
 use rusqlite::Connection;
 
-use super::cursor::{Cursor, Pass, Report};
+use super::cursor::{Cursor, Report};
+use super::notes::{Fact, Miss, name_text};
 use super::stored::Stored;
-use super::undo::holds;
 use super::watcher::Watcher;
 use crate::adapter::channel::{self, Line};
 use crate::adapter::footprint::Footprint;
 use crate::adapter::protocol::{Answer, Batch, Envelope, Request, Visited};
 use crate::adapter::scratch::Scratch;
-use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::quote::{chain, ident};
+use crate::db::{DbError, Doing};
 use crate::ending::Failure;
-use crate::job::awaited::Awaited;
 use crate::script::group::{Code, Usage};
 use crate::text::tokens::Tokens;
-
-const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 /// Refuses a statement of the function, given all that the function has used so far.
 pub(super) type Guard<'g> = &'g mut dyn FnMut(&Usage) -> Result<(), Failure>;
@@ -33,11 +27,13 @@ pub(in crate::adapter) struct Loop {
     pub(super) watcher: Watcher,
     /// The code of the command's later steps.
     pub(super) later: Vec<Code>,
-    /// The position of its migration, once that waits.
+    /// The position of the first migration that waits.
     pub first_held: Option<usize>,
     /// The size of the last batch that the pace has chosen.
     pub(super) batch_rows: u64,
     pub(super) has_revisited: bool,
+    /// Whether an earlier command has begun a later loop, which is still open.
+    pub(super) has_successor: bool,
     /// Whether a later step needs, or seems to need, every write that the loop may miss.
     pub is_followed: bool,
 }
@@ -60,9 +56,32 @@ impl Loop {
         self.watcher.learn(schema, &self.cursor, sql, is_own_query)
     }
 
-    /// See [`Cursor::batch`].
-    pub(super) fn batch(&self, pass: Pass, rows: u64, is_strict: bool) -> Batch {
-        self.cursor.batch(pass, rows, &Vec::from_iter(self.watcher.written.clone()), is_strict)
+    /// Whether it may use what the function of `other` writes. Before its first write, that is unknown.
+    pub(super) fn may_use_results(&self, other: &Self) -> bool {
+        self.usage().written.is_empty() || self.tables_written_by(other).next().is_some()
+    }
+
+    fn tables_written_by<'l>(&'l self, other: &'l Self) -> impl Iterator<Item = &'l String> {
+        let Usage { read, written, .. } = self.usage();
+        let used = other
+            .usage()
+            .written
+            .iter()
+            .filter(|name| read.contains(name) || written.contains(name));
+        used.map(|name| &name.table)
+    }
+
+    /// The condition that a visit would see writes of `later` loops that are not undone with its row.
+    pub(super) fn sees_writes_sql(&self, later: &[Self]) -> Option<String> {
+        let mut conditions = Vec::new();
+        for other in later.iter().filter(|other| self.tables_written_by(other).next().is_some()) {
+            let mut tables = self.tables_written_by(other).chain([&other.stored.table]);
+            if tables.any(|table| *table != self.stored.table) {
+                return Some("1".to_owned());
+            }
+            conditions.extend([self, other].map(|one| one.cursor.notes.has(Fact::Shared)));
+        }
+        (!conditions.is_empty()).then(|| format!("({})", chain(conditions, " OR ")))
     }
 
     /// Creates the triggers again that a last batch has removed. The caller holds a write transaction.
@@ -82,11 +101,12 @@ impl Loop {
         })
     }
 
-    /// Has the adapter run a batch, which `kind` makes an answer.
+    /// Has the adapter run a batch, which `kind` makes an answer. The `later` loops are open too.
     pub(super) fn exchange(
         &mut self,
         kind: fn(Batch) -> Answer,
         mut batch: Batch,
+        later: &[Self],
         guard: Guard<'_>,
     ) -> Result<(Visited, Report), Failure> {
         batch.before.splice(..0, std::mem::take(&mut self.watcher.unconfirmed));
@@ -111,7 +131,16 @@ impl Loop {
                         self.learn(&sql, sql.contains(&self.cursor.notes.batch))?;
                         guard(self.usage())
                     });
-                    let first = std::mem::take(&mut self.watcher.due);
+                    let mut first = std::mem::take(&mut self.watcher.due);
+                    let Cursor { notes, table, .. } = &self.cursor;
+                    if let Some(sees) =
+                        self.sees_writes_sql(later).filter(|_| !sql.contains(&notes.batch))
+                    {
+                        first.push(format!(
+                            "{} WHERE {sees}",
+                            notes.miss(&name_text(table), "NULL", Miss::LookedUp)
+                        ));
+                    }
                     self.watcher.unconfirmed.extend(first.iter().cloned());
                     let run = Answer::RunInBatch { reads_rows: false, first };
                     self.send(noted.map_or_else(Answer::from, |()| run))?;
@@ -120,54 +149,6 @@ impl Loop {
                 _ => return Err(Failure::failed("the loop has ended before its last row")),
             }
         }
-    }
-
-    /// What keeps the later migrations from their switch. With `is_strict`, a missed write does.
-    pub(super) fn awaited(&self, is_strict: bool) -> Awaited {
-        let missed = if is_strict { self.cursor.missed_sql() } else { "0".to_owned() };
-        Awaited {
-            pending: format!("SELECT 1 WHERE {} OR {missed}", self.cursor.pending_sql()),
-            trigger_prefix: self.cursor.trigger_prefix(),
-            end_sql: self.cursor.filled_sql(),
-            is_visiting: std::sync::Arc::default(),
-        }
-    }
-
-    /// Has the noted rows visited until the switch, or until `is_over`. With `is_strict`, it returns
-    /// true as soon as a write is missed.
-    pub(super) fn keep_visiting(
-        &mut self,
-        path: &std::path::Path,
-        awaited: &Awaited,
-        is_strict: bool,
-        is_over: &AtomicBool,
-    ) -> Result<bool, Failure> {
-        let what = "look for rows that a loop has to visit";
-        let (conn, missed) = (db::open(path, db::Access::Read)?, self.cursor.missed_sql());
-        while !is_over.load(Ordering::Relaxed) {
-            let snapshot = conn.unchecked_transaction().doing(what)?;
-            if self.cursor.is_filled(&snapshot)? {
-                break;
-            }
-            if is_strict && holds(&snapshot, &missed)? {
-                return Ok(true);
-            }
-            let is_pending = snapshot.has(what, &awaited.pending, [])?;
-            drop(snapshot);
-
-            // The flag must be set before the look that leads to a batch.
-            let was_announced = awaited.is_visiting.swap(is_pending, Ordering::SeqCst);
-            if is_pending && was_announced {
-                let batch = self.batch(Pass::Both, self.batch_rows, is_strict);
-                self.exchange(Answer::Revisit, batch, &mut |_| Ok(()))?;
-                self.has_revisited = true;
-                awaited.is_visiting.store(false, Ordering::SeqCst);
-            }
-            if !is_pending || was_announced {
-                std::thread::sleep(LOOK_EVERY);
-            }
-        }
-        Ok(false)
     }
 }
 

@@ -20,7 +20,7 @@ const WHAT: &str = "follow the statements of a loop";
 pub(super) struct Watcher {
     /// The application's ordinary tables, which its running version may write.
     live: Tables,
-    is_logged: bool,
+    pub is_logged: bool,
     /// The statement that creates each of the triggers.
     pub triggers: BTreeMap<String, String>,
     /// The tables that had some of them at the start of this command.

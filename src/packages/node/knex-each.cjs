@@ -43,7 +43,7 @@ async function runLoop(command, attempt, query, visit, repeatable) {
   const parameters = bindings.map((/** @type {unknown} */ value) => (value instanceof Date ? value : String(value)));
   const facts = { connection: await attempt.describe(), checks_foreign_keys: attempt.checksForeignKeys };
   // The queries of a migration with a transaction of its own end with that migration.
-  const options = { repeatable, revisits: command.outer.exists };
+  const options = { repeatable, revisits: command.outer.exists, key: attempt.session.revisits.length };
   const request = { ...tableOf(query), sql, parameters, ...facts, ...options, recorded_if: attempt.step.recordedIf };
   let answer = await attempt.inTurn(() => attempt.ask("each", request));
   if (answer.answer === "direct") {
@@ -64,7 +64,7 @@ async function runLoop(command, attempt, query, visit, repeatable) {
   }
   if (answer.is_last) answer = await next();
 
-  if (answer.online) attempt.session.revisit = revisitor(command, attempt, query, visit);
+  if (answer.online) attempt.session.revisits.push(revisitor(command, attempt, query, visit));
   Object.assign(attempt, { loop: "done", isOnline: answer.online, limit: answer.limit, shapes: new Set() });
   attempt.checksForeignKeys = false;
   attempt.transaction.openedAt = performance.now();

@@ -31,8 +31,8 @@ class Session {
     this.keepsLock = false;
     /** Whether the command has left tables that only `abandon` removes. */
     this.needsAbandon = false;
-    /** Runs a batch of the last loop, and returns the members of `next`. @type {((batch: any) => Promise<object>) | undefined} */
-    this.revisit = undefined;
+    /** Each runs a batch of an open loop, and returns the members of `next`. @type {((batch: any) => Promise<object>)[]} */
+    this.revisits = [];
     /** The query by which a connection describes itself. */
     this.describe = "";
     this.program = start("adapter", [], options);
@@ -70,7 +70,7 @@ class Session {
     this.needsAbandon ||= Boolean(answer.needs_abandon);
     if (answer.answer === "again") throw new Again(answer);
     if (answer.answer === "release") return this.release().then(() => this.ask("released"));
-    if (answer.answer === "revisit") return this.ask("next", await this.revisit?.(answer));
+    if (answer.answer === "revisit") return this.ask("next", await this.revisits[answer.key](answer));
     if (answer.answer && answer.answer !== "failed") return answer;
     const reason = answer.reason ?? "dotfill ended without an answer; repeat the command";
     const result = { id: null, outcome: answer.outcome ?? "failed", reason, each: [] };

@@ -79,8 +79,8 @@ class Session:
         self.keeps_lock = False
         #: Whether the command has left tables that only `abandon` removes.
         self.needs_abandon = False
-        #: Runs a batch of the last loop for an attempt, and returns the members of `next`.
-        self.revisit: Callable[[Any, Mapping[str, Any]], dict[str, object]]
+        #: For each loop that has stayed open, what runs a batch for an attempt, and returns the members of `next`.
+        self.revisits: list[Callable[[Any, Mapping[str, Any]], dict[str, object]]] = []
         self.count = len(hello["migrations"])
         self.shares_transaction: bool = hello.get("one_transaction", False)
 

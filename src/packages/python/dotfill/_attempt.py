@@ -51,7 +51,7 @@ class Attempt:
                 self._end_placeholder()
                 answer = self.session.ask(request, **members)
                 while answer["answer"] == "revisit":
-                    answer = self.session.ask("next", **self.session.revisit(self, answer))
+                    answer = self.session.ask("next", **self.session.revisits[answer["key"]](self, answer))
                 return answer
         except (Again, Error) as error:
             self.failure = error
@@ -107,12 +107,12 @@ class Attempt:
     @contextlib.contextmanager
     def looping(self, direct: Direct) -> Iterator[None]:
         """Lets the function of `each` use the connection. `direct` knows which of its statements dotfill has heard."""
-        before = self.is_online, self.is_direct, self.direct
+        before = self.is_online, self.is_direct, self.direct, self.is_looping
         self.is_online, self.is_direct, self.direct, self.is_looping = False, True, direct, True
         try:
             yield
         finally:
-            (self.is_online, self.is_direct, self.direct), self.is_looping = before, False
+            self.is_online, self.is_direct, self.direct, self.is_looping = before
 
     @contextlib.contextmanager
     def between_batches(self) -> Iterator[None]:

@@ -9,6 +9,7 @@ from typing import Any
 
 from ._adapter import query, text
 from ._attempt import Attempt
+from ._closure import assigned, read_variables
 from ._direct import Direct
 from ._results import Error
 
@@ -26,6 +27,7 @@ class Loop:
     def __init__(self, fetch: Callable[[str], Sequence[Any]], visit: Callable[[Sequence[Any]], None]) -> None:
         self.fetch, self.visit = fetch, visit
         self.direct: Direct
+        self.variables: list[tuple[Any, object]] = []
 
     def configure(self, attempt: Attempt, is_looping: bool) -> None:
         """Gives the connection the settings for committed batches, or those of the migration again."""
@@ -33,9 +35,9 @@ class Loop:
     def after_commit(self) -> None:
         """Follows each batch that is committed."""
 
-    def run(self, attempt: Attempt, request: Mapping[str, object]) -> None:
+    def run(self, attempt: Attempt, request: Mapping[str, object], function: object) -> None:
         facts = {"recorded_if": attempt.recorded_if, "connection": attempt.describe(), "caches_statements": True}
-        answer = attempt.ask("each", **facts, **request)
+        answer = attempt.ask("each", key=len(attempt.session.revisits), **facts, **request)
         if answer["answer"] == "direct":
             attempt.continue_directly(answer)
             self.visit(self.fetch(""))
@@ -55,7 +57,8 @@ class Loop:
         attempt.direct.restart(answer["limit"])
         if answer["online"]:
             self.configure(attempt, is_looping=False)
-            attempt.session.revisit = self.revisit
+            self.variables = read_variables(function)
+            attempt.session.revisits.append(self.revisit)
             attempt.resume_offering()
 
     def run_committed_batches(self, attempt: Attempt, answer: dict[str, Any]) -> dict[str, Any]:
@@ -70,13 +73,14 @@ class Loop:
         return answer
 
     def revisit(self, attempt: Attempt, batch: Mapping[str, Any]) -> dict[str, object]:
-        """Runs a batch after `each` has returned. `attempt` may be that of a later migration."""
-        with attempt.looping(self.direct):
+        """Runs a batch after `each` has returned. `attempt` may be that of a later migration or loop."""
+        was_looping = attempt.is_looping
+        with attempt.looping(self.direct), assigned(self.variables):
             self.configure(attempt, is_looping=not batch["is_last"])
             try:
                 return self.run_batch(attempt, batch)
             finally:
-                self.configure(attempt, is_looping=False)
+                self.configure(attempt, is_looping=was_looping)
 
     def run_batch(self, attempt: Attempt, batch: Mapping[str, Any]) -> dict[str, object]:
         connection = attempt.connection

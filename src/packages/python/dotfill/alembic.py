@@ -105,7 +105,7 @@ def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = Fa
     flush_sessions(orm, bind)
     request = {"table": table, "alias": alias, "sql": str(compiled), "repeatable": repeatable, "revisits": True}
     parameters = [describe_value(value) for value in compiled.params.values()]
-    Loop(fetch, visit).run(attempt, {**request, "parameters": parameters})
+    Loop(fetch, visit).run(attempt, {**request, "parameters": parameters}, function)
 
 
 def restrict(query: Any, condition: str) -> Any:

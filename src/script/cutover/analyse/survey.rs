@@ -53,8 +53,8 @@ pub(crate) struct Survey {
     pub(crate) has_begun: Cell<bool>,
     basis: Option<Basis>,
     may_drop_rows: bool,
-    /// How the triggers of a loop begin that ends in the switch.
-    loop_prefix: Option<String>,
+    /// How the triggers of the loops begin that end in the switch.
+    loop_prefixes: Vec<String>,
     disk_bytes: Cell<Option<u64>>,
 }
 
@@ -206,7 +206,12 @@ impl Survey {
             has_begun: Cell::new(false),
             basis: None,
             may_drop_rows: super::disk::may_drop_rows(steps),
-            loop_prefix: options.sql.awaited.as_ref().map(|rows| rows.trigger_prefix.clone()),
+            loop_prefixes: options
+                .sql
+                .awaited
+                .iter()
+                .flat_map(|rows| rows.trigger_prefixes.clone())
+                .collect(),
             disk_bytes: Cell::new(None),
         })
     }
@@ -318,7 +323,7 @@ impl Survey {
         for harmless in ["kept", "rebuild", "btree", "back", &format!("watch_{}", ledger.n)] {
             others = others.not_prefixed(&format!("_dotfill_{harmless}_"));
         }
-        if let Some(prefix) = &self.loop_prefix {
+        for prefix in &self.loop_prefixes {
             others = others.not_prefixed(prefix);
         }
         for table in self.replaced_tables() {

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -48,7 +49,7 @@ class QuerySetLoop(Loop):
                 logging.getLogger("django.db.backends.base").exception("Error calling %r in on_commit()", callback)
 
     def revisit(self, attempt: Attempt, batch: Mapping[str, Any]) -> dict[str, object]:
-        with self.connection.dotfill_migration.looping():
+        with contextlib.nullcontext() if attempt.is_looping else self.connection.dotfill_migration.looping():
             return super().revisit(attempt, batch)
 
 
@@ -82,4 +83,4 @@ def each(queryset: Any, function: Callable[[Any], object], *, repeatable: bool =
         "revisits": migration.migration.atomic,
     }
     with migration.looping(), migration.connection.wrap_database_errors:
-        loop.run(migration.attempt, request)
+        loop.run(migration.attempt, request, function)

@@ -71,7 +71,7 @@ module Dotfill
       release = proc { run("COMMIT") if @driver.transaction_active? }
       answer = @session.ask(request, **members, &release)
       while answer["answer"] == "revisit"
-        answer = @session.ask(:next, **@session.last_loop.revisit(self, answer), &release)
+        answer = @session.ask(:next, **@session.loops.fetch(answer["key"]).revisit(self, answer), &release)
       end
       answer
     rescue Again, Error => e
@@ -166,14 +166,13 @@ module Dotfill
 
     # Lets the block of Dotfill.each use the connection. `direct` knows which of its statements dotfill has heard.
     def in_loop(direct)
-      before = [@state, @direct]
+      before = [@state, @direct, @looping]
       @state = :direct
       @direct = direct
       @looping = true
       yield
     ensure
-      @state, @direct = before
-      @looping = false
+      @state, @direct, @looping = before
     end
 
     def run(sql, values = [])

@@ -41,23 +41,38 @@ module Dotfill
       @connection.transaction do
         @connection.materialize_transactions
         facts = { repeatable: repeatable, recorded_if: @attempt.step.recorded_if, connection: @attempt.description }
-        answer = @attempt.ask(:each, **query, **facts, revisits: true)
-        next run_batches(answer) if answer["answer"] == "batch"
+        answer = @attempt.ask(:each, **query, **facts, revisits: true, key: @attempt.session.loops.size)
+        next run_batches(answer) unless answer["answer"] == "direct"
 
         @attempt.continue_directly(answer)
         run_plainly
       end
     end
 
-    # Runs a batch after Dotfill.each has returned. `attempt` may be that of a later migration.
+    # Runs a batch after Dotfill.each has returned. `attempt` may be that of a later migration or loop.
     def revisit(attempt, batch)
-      forget_columns unless @revisited
-      @revisited = true
+      forget_columns unless @revisited || attempt.looping
+      @revisited = !attempt.looping
       @attempt = attempt
+      later = read_variables
+      assign(@variables)
       looping { run_batch(batch) }.tap { forget_columns if batch["is_last"] }
+    ensure
+      assign(later) if later
     end
 
     private
+
+    # The variables around the block. The migration may give them other values for its next loop.
+    def read_variables
+      scope = @block.binding
+      scope.local_variables.to_h { |name| [name, scope.local_variable_get(name)] }
+    rescue ArgumentError
+      # A block such as `&:save!` has none.
+      {}
+    end
+
+    def assign(variables) = variables.each { |name, value| @block.binding.local_variable_set(name, value) }
 
     # The text of the query includes its parameters.
     def query
@@ -87,7 +102,8 @@ module Dotfill
       @attempt.stop_offering(answer["limit"])
       return unless answer["online"]
 
-      @attempt.session.last_loop = self
+      @variables = read_variables
+      @attempt.session.loops << self
       @attempt.resume_offering
     end
 

@@ -21,8 +21,8 @@ module Dotfill
     attr_reader :first_held
     # Whether the next migration has to take the write lock as soon as it would without dotfill.
     attr_reader :keeps_lock
-    # The last Loop of the command, whose block dotfill may have called again.
-    attr_accessor :last_loop
+    # Each Loop that has stayed open, and whose block dotfill may have called again.
+    attr_reader :loops
 
     def self.open(path, hello)
       words = [Dotfill.binary, "adapter", "--json", "--db=#{path}", *Dotfill.flags]
@@ -31,6 +31,7 @@ module Dotfill
 
     def initialize(pipe, hello)
       @pipe = pipe
+      @loops = []
       @ready = ask(:hello, protocol: PROTOCOL, **hello)
     end
 
