@@ -82,7 +82,13 @@ pub fn resolve_column(
     };
     match origin {
         Origin::Rows => resolved.derive_here(change, at)?,
-        Origin::Deltas => check_shipped(&resolved.target.table, change, at)?,
+        Origin::Deltas => {
+            check_shipped(&resolved.target.table, change, at)?;
+            // A comparison of values then treats the default like NULL: it does not ask whose an empty cell is.
+            if let Some(default) = &resolved.target.default {
+                resolved.target.value = default.to_string();
+            }
+        }
     }
     if resolved.target.strategy.writes_cells() {
         resolved.target.triggers = triggers(conn, &resolved.target.table, change, at)?;
