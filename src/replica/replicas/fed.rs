@@ -7,7 +7,8 @@ use crate::db::Doing;
 use crate::derived::kind::rows::Then;
 use crate::derived::pipeline::DerivedJob;
 use crate::derived::pipeline::drain::drain_many;
-use crate::derived::pipeline::prepare::Prepared;
+use crate::derived::pipeline::prepare::{Prepared, prepare};
+use crate::derived::pipeline::{seed, tracking};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Quiet;
@@ -109,7 +110,7 @@ fn refuse_closed(job: &Job<'_>) -> Result<()> {
 /// Closes what was fed: nothing may be pending, every cell that is ours holds what its row derives,
 /// and no trigger is left. Returns the rows that were verified: none if the replica cannot derive,
 /// of which `apply` has said all that can be said.
-pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
+pub(crate) fn close(job: &mut DerivedJob<'_>) -> Result<u64> {
     let id = job.id();
     let changes = ChangeRow::of(job.conn(), id)?;
     let mut pending = 0;
@@ -126,6 +127,9 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
             ),
         ));
     }
+    for change in changes.iter().filter(|change| change.strategy.writes_cells()) {
+        find_owners(job, change.position)?;
+    }
     let rows = verify(job)?;
     job.session.transact_again(|conn| {
         for mut change in ChangeRow::of(conn, id)? {
@@ -139,6 +143,19 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
     })?;
     crate::derived::pipeline::rule::restore_for(job)?;
     Ok(rows)
+}
+
+/// Finds out whose the cells of a column are. Verification would otherwise pass over the rows that have arrived since the
+/// last `apply`.
+fn find_owners(job: &mut DerivedJob<'_>, position: usize) -> Result<()> {
+    if job.resolved[position].values().is_none_or(|subject| subject.as_column().is_none()) {
+        return Ok(());
+    }
+    let mut ready = prepare(job, position, false)?;
+    ready.subject = ready.subject.without_sources();
+    tracking::put_back(job, &mut ready)?;
+    seed::seed(job, &mut ready)?;
+    settle(job, &mut ready)
 }
 
 /// Compares what was shipped with what the rows derive here, if they can.

@@ -263,3 +263,41 @@ fn what_users_wrote_on_a_plain_table_is_known_to_a_proof() {
     let digest = engine::digest(&fed.job.db, &migration(), &threads(2), &Quiet).unwrap();
     assert_eq!((digest.phase.as_str(), digest.rows_different), ("applied", 0));
 }
+
+#[test]
+fn a_row_that_has_arrived_without_its_value_keeps_it_from_closing() {
+    both(|crsqlite| {
+        let fed = Fed::new(crsqlite, "");
+        fed.client.execute_batch("INSERT INTO t (id, src) VALUES (101, 'late')").unwrap();
+        let refused = try_close(&fed).expect_err("a refusal").to_string();
+        assert!(refused.contains("1 managed cells") && refused.contains("101"), "{refused}");
+        fed.job.run();
+        fed.job.close();
+        fed.assert_derived("0");
+    });
+}
+
+#[test]
+fn without_the_source_it_equals_a_replica_that_also_holds_the_default() {
+    let rest = "strategy = 'derive'\nconstraints = 'DEFAULT 0'\nwhere = 'src NOT NULL'";
+    let (folder, migration) =
+        (TempDir::new().unwrap(), one_column("t", "n", "INT", "length(src)", rest));
+    let [a, b, deltas] = ["a.db", "b.db", "deltas"].map(|name| folder.path().join(name));
+    let clients = [(&a, "src"), (&b, "other")].map(|(db, column)| {
+        let client = Client::open(db);
+        client.execute_batch(&TABLE.replace("src", column)).unwrap();
+        client.run("SELECT crsql_as_crr('t')", []);
+        client
+    });
+    let job = Job::new(&a, migration.clone());
+    job.run();
+    export(&a, &migration, &deltas);
+    apply_deltas(&b, &deltas);
+    for client in &clients {
+        client.execute_batch("INSERT INTO t (id) VALUES (1)").unwrap();
+    }
+    job.run();
+    let (against, options) = (engine::Against::Replica(a), engine::CompareOptions::default());
+    let report = engine::verify_against(&b, &migration, &against, &options, &Quiet).unwrap();
+    assert_eq!(report.verdict, Verdict::Equal);
+}
