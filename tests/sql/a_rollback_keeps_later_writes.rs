@@ -1,6 +1,6 @@
 //! A rollback restores what the file has changed, and lists what the application's later writes keep from that.
 
-use crate::scene::{HUNDRED, Scene, assert_same, contents};
+use crate::scene::{AfterCommit, HUNDRED, Scene, assert_same, connect, contents};
 
 const CHILD: &str = "CREATE TABLE child (t REFERENCES t ON DELETE CASCADE, what); INSERT INTO child VALUES (10, 'x'), (20, 'y');";
 
@@ -153,4 +153,20 @@ fn an_added_column_stays_if_a_write_has_changed_only_the_type_of_its_default() {
     scene.write("UPDATE t SET share = 1.0 WHERE id = 10");
     assert!(scene.rollback().kept.concat().contains("the application has written it"));
     assert_eq!(scene.read("SELECT share / 2 FROM t WHERE id = 10"), "0.5");
+}
+
+#[test]
+fn a_replaced_row_is_never_missing_while_it_is_restored() {
+    for rows in [1, 7] {
+        let schema = format!("{HUNDRED} CREATE TABLE new AS SELECT id, 0, 'b' FROM t");
+        let mut scene = Scene::new(&schema, "REPLACE INTO t SELECT * FROM new");
+        scene.run();
+        scene.options.tuning.batch_rows_max = rows;
+        let conn = connect(&scene.db);
+        let reader = AfterCommit(parking_lot::Mutex::new(move || {
+            assert_eq!(conn.query_row("SELECT count(*) FROM t", [], |row| row.get(0)), Ok(100));
+        }));
+        dotfill::engine::rollback(&scene.db, &scene.migration(), &scene.options, &reader).unwrap();
+        assert_eq!(scene.read("SELECT DISTINCT note FROM t"), "a");
+    }
 }

@@ -124,9 +124,13 @@ impl Replay<'_> {
             }
             Ok::<_, DbError>(())
         };
+        let shape = |at: usize| &block.shapes[block.entries[at].shape];
+        let replaces =
+            |at: usize| limit.may_wait && at > 0 && shape(at - 1).is_replaced_by(shape(at));
         for at in (0..block.entries.len().saturating_sub(undone)).rev() {
+            let is_full = *tried as u64 + u64::from(replaces(at)) >= limit.rows;
             let is_enough =
-                *tried as u64 >= limit.rows || *tried > 0 && began.elapsed() > limit.time;
+                *tried > 0 && !replaces(at + 1) && (is_full || began.elapsed() > limit.time);
             if is_enough && (waiting.is_empty() || !limit.may_wait) {
                 break;
             }

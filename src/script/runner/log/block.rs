@@ -80,6 +80,12 @@ impl Shape {
         self.verb == Verb::Update && self.columns.is_empty()
     }
 
+    /// Whether an entry of this shape, and then one of `next`, may be the halves of a `REPLACE`. Those are undone together,
+    /// so that the application never misses the row.
+    pub fn is_replaced_by(&self, next: &Self) -> bool {
+        self.verb == Verb::Delete && next.verb != Verb::Delete && self.table == next.table
+    }
+
     pub fn has_column(&self, name: &str) -> bool {
         self.columns.iter().any(|column| column.eq_ignore_ascii_case(name))
     }

@@ -266,11 +266,16 @@ impl Capture {
         let witnesses = self.take_witnesses(&mut events);
         let merged = self.merge(self.fold_nulled(events));
         let mut events = merged.into_iter().flatten().chain(witnesses).peekable();
+        let fits = |block: &Block, event: &Event| {
+            let last = block.entries.last().map(|entry| &block.shapes[entry.shape]);
+            !block.is_full()
+                || last.is_some_and(|last| last.is_replaced_by(&block.shapes[event.shape]))
+        };
         let mut blocks = Vec::new();
         while events.peek().is_some() {
             let mut block = Block { shapes: self.shapes.clone(), ..Block::default() };
-            while !block.is_full()
-                && let Some(Event { shape, key, former_key, old, .. }) = events.next()
+            while let Some(Event { shape, key, former_key, old, .. }) =
+                events.next_if(|event| fits(&block, event))
             {
                 let former_key = Some(former_key).filter(|former| *former != key);
                 block.push(shape, (key, former_key), &old, [0; 5]);
