@@ -249,6 +249,12 @@ pub(crate) fn unique_keys(conn: &Connection, table: &Table) -> Result<Vec<Vec<St
     Ok(keys)
 }
 
+/// Whether a `REPLACE` can remove a row of `table` without taking its position. No trigger need fire for that row.
+pub(crate) fn removes_unnoticed(conn: &Connection, table: &Table) -> Result<bool, DbError> {
+    let sql = "SELECT 1 FROM pragma_index_list(?1) WHERE \"unique\" AND (origin <> 'pk' OR ?2)";
+    conn.has("list unique indexes", sql, (&table.name, table.key_kind == super::KeyKind::Rowid))
+}
+
 fn unique_indexes(conn: &Connection, table: &Table) -> Result<Vec<UniqueIndex>, DbError> {
     let what = format!("read the unique indexes of {}", table.sql());
     let sql = "SELECT name FROM pragma_index_list(?1) WHERE \"unique\" ORDER BY name";

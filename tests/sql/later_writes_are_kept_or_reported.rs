@@ -103,6 +103,9 @@ fn a_source_that_changes_after_its_batch_is_listed() {
         ("UPDATE t SET cents = 1 WHERE n > 5", edit, "10"),
         ("CREATE TABLE u AS SELECT id, n FROM t", edit, "10"),
         ("CREATE TABLE u AS SELECT id, n FROM t", "DELETE FROM t WHERE id = 10", "10"),
+        ("CREATE VIEW v AS SELECT n FROM t; CREATE TABLE u AS SELECT * FROM v", edit, "10"),
+        ("CREATE TABLE u AS SELECT DISTINCT n FROM t", "INSERT INTO t (id) VALUES (5)", "5"),
+        ("CREATE TABLE u AS SELECT DISTINCT id FROM t", edit, ""),
         ("UPDATE t SET cents = n > 0", edit, ""),
         (fill, "UPDATE t SET n = 7, cents = 700 WHERE id = 10", ""),
         (fill, "UPDATE t SET n = 7 WHERE id = 1000", ""),
@@ -115,13 +118,7 @@ fn a_source_that_changes_after_its_batch_is_listed() {
         scene.run_part(70.0);
         scene.write(write);
         let counted = scene.run().script.unwrap().rows_left;
-
-        let mut keys = Vec::new();
-        engine::rows_left(&scene.db, "m", &mut |row| {
-            keys.push(row.key);
-            true
-        })
-        .unwrap();
+        let keys = scene.keys_left();
         assert_eq!(
             (keys.join(","), counted),
             (listed.to_owned(), keys.len() as u64),

@@ -187,6 +187,17 @@ impl Scene {
         self.try_rollback().unwrap_or_else(|error| panic!("{error}\n{}", self.migration().text))
     }
 
+    /// The keys of the rows that `--left` would list.
+    pub fn keys_left(&self) -> Vec<String> {
+        let mut keys = Vec::new();
+        let mut add = |row: engine::LeftRow| {
+            keys.push(row.key);
+            true
+        };
+        engine::rows_left(&self.db, "m", &mut add).expect("a list");
+        keys
+    }
+
     /// Writes as the application.
     #[track_caller]
     pub fn write(&self, sql: &str) {

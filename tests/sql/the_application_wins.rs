@@ -220,3 +220,13 @@ fn a_write_that_changes_only_the_type_makes_a_copied_value_stale() {
     scene.write("UPDATE t SET a = 5.0 WHERE id = 10");
     assert_eq!(scene.run().script.unwrap().rows_left_matching, 1);
 }
+
+#[test]
+fn a_row_that_was_replaced_through_a_unique_index_is_not_copied() {
+    let schema = format!("{HUNDRED} CREATE UNIQUE INDEX by_n ON t (n); CREATE TABLE copy (id)");
+    let scene = Scene::new(&schema, "INSERT INTO copy SELECT id FROM t ORDER BY n");
+    scene.run_part(50.0);
+    scene.write("REPLACE INTO t VALUES (5, 99, 'new')");
+    scene.run();
+    assert_eq!(scene.read("SELECT id FROM copy WHERE id >= 980"), "980,1000");
+}

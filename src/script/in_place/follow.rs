@@ -1,10 +1,12 @@
 //! `--follow`: applies the `UPDATE`s of a finished file again to rows that the application inserts or changes, for old
 //! clients that keep writing the old form. A statement's `WHERE` must no longer match a row that it has written.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::propose::Evaluation;
 use super::recheck::matching;
 use super::stragglers::store_picked;
 use super::verify::verifying;
@@ -24,7 +26,7 @@ use crate::script::statement::analyse::creation::Creation;
 use crate::script::statement::analyse::rehearse::{
     How, Step, copy_schema, place, prepared, refused, statements,
 };
-use crate::script::statement::analyse::{Refusal, analyse};
+use crate::script::statement::analyse::{Batched, Refusal, analyse};
 use crate::script::statement::connection::enforce_foreign_keys;
 use crate::script::statement::key::Key;
 use crate::script::statement::ledger::Ledger;
@@ -86,11 +88,11 @@ pub(crate) fn check(migration: &Migration) -> Result<()> {
     Ok(())
 }
 
-/// Stops a followed file if its statement still matches a row among `keys` that it has just written.
+/// Stops a followed file if its statement still matches a row that it has just written. `keys` has the values too.
 pub(crate) fn check_settled(
     runner: &mut Runner<'_, '_>,
     writer: &Writer<'_>,
-    keys: &[Key],
+    keys: &[(Key, Vec<u8>)],
 ) -> Result<()> {
     let batched = writer.batched;
     let driver = batched.driver().filter(|_| {
@@ -119,8 +121,8 @@ pub(crate) fn check_settled(
     let keys =
         if query.condition_has_calls() { &keys[..keys.len().min(is_first.into())] } else { keys };
     let settled = Reading::new(runner).resolve(&query.calls, |conn| {
-        for key in keys {
-            if !is_settled(conn, key)? {
+        for (key, values) in keys {
+            if !is_settled(conn, key)? && !has_lookup_changed(conn, batched, key, values)? {
                 let key = db::quote::shown(&shown(conn, Some(&marks.table), key)?);
                 return Err(RunError::Statement {
                     at: place(runner.job.migration, &writer.step.statement),
@@ -141,6 +143,23 @@ pub(crate) fn check_settled(
         })?;
     }
     settled.map(drop)
+}
+
+/// Whether the row at `key` would now get other values than those `written`, and only a change of another row explains that.
+fn has_lookup_changed(
+    conn: &Connection,
+    batched: &Batched,
+    key: &Key,
+    written: &[u8],
+) -> Result<bool, DbError> {
+    let Batched { query, is_repeatable, other_reads, .. } = batched;
+    let is_own_effect = batched.converts_own_values() || batched.reached(other_reads).is_some();
+    if other_reads.is_empty() || !is_repeatable || !query.calls.is_empty() || is_own_effect {
+        return Ok(false);
+    }
+    let evaluation = Evaluation { query, skipped: &HashSet::new() };
+    let proposals = evaluation.keys(conn, std::slice::from_ref(key))?.0.proposals;
+    Ok(proposals.rows.last().is_some_and(|row| proposals.new_values(row) != written))
 }
 
 /// The `UPDATE`s, analysed for the schema as it is now.

@@ -26,6 +26,8 @@ const WHAT: &str = "look for stale rows";
 const CHANGED: &str = "stale: the application changed it after the statement had read it";
 const DELETED: &str = "stale: the application deleted it, and its copy may remain";
 const INSERTED: &str = "inserted by the application after the statement had ended";
+const MAY_BE_MISSED: &str =
+    "stale: the application wrote it, perhaps after the statement had read its table";
 
 /// The marks that one snapshot judges, and one transaction lists.
 const KEYS: usize = 128;
@@ -60,7 +62,30 @@ fn list_for(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
         batched.verb == Verb::Insert || batched.verb == Verb::Update && !runner.ledger.follows
     };
     let Some(batched) = step.batched().filter(derives) else { return Ok(()) };
-    let Some(marks) = &RowStates::of_driver(&runner.marks, batched).cloned() else { return Ok(()) };
+    // A later DELETE lists the rows of a roll-up that it leaves.
+    let later = &statements(runner.job.migration)[step.position..];
+    let is_purged = |table: &str| {
+        let mut writes =
+            later.iter().filter(|one| one.action == Action::Rows).map(|one| one.text.clauses());
+        writes
+            .any(|one| matches!(one.body, Body::Delete(_)) && one.table.eq_ignore_ascii_case(table))
+    };
+    for table in
+        batched.sources.iter().filter(|table| batched.driver().is_some() || !is_purged(table))
+    {
+        if let Some(marks) = RowStates::of(&runner.marks, table).cloned() {
+            list_in_source(runner, step, batched, &marks)?;
+        }
+    }
+    Ok(())
+}
+
+fn list_in_source(
+    runner: &mut Runner<'_, '_>,
+    step: &Step,
+    batched: &Batched,
+    marks: &RowStates,
+) -> Result<()> {
     let Some(last) = marks.last_key(runner.job.conn())? else { return Ok(()) };
     let can_evaluate = batched.is_repeatable
         && batched.query.calls.is_empty()
@@ -88,12 +113,12 @@ fn list_for(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
 }
 
 /// Judges rows for one statement. What cannot be decided is listed.
-struct Judge<'j> {
-    step: &'j Step,
-    batched: &'j Batched,
-    marks: &'j RowStates,
+pub(super) struct Judge<'j> {
+    pub step: &'j Step,
+    pub batched: &'j Batched,
+    pub marks: &'j RowStates,
     /// Whether evaluating the statement for one row is cheap and harmless.
-    can_evaluate: bool,
+    pub can_evaluate: bool,
 }
 
 impl Judge<'_> {
@@ -130,13 +155,21 @@ impl Judge<'_> {
         mark: &RowState,
     ) -> Result<Option<(&'static str, bool)>, DbError> {
         let Batched { verb, query, own_reads, value_reads, .. } = self.batched;
+        let has_driver = self.batched.driver().is_some();
         if mark.is_gone {
-            let was_copied = *verb == Verb::Insert && mark.is_behind && !mark.has_moved;
+            let was_copied =
+                has_driver && *verb == Verb::Insert && mark.is_behind && !mark.has_moved;
             return Ok(was_copied.then_some((DELETED, false)));
         }
         let is_unread = |columns: &BTreeSet<String>| {
             columns.iter().any(|name| mark.unread.contains(&label(name)))
         };
+        if !has_driver {
+            let reads = self.batched.other_reads.get(&self.marks.table.name);
+            return Ok(
+                (mark.is_inserted || reads.is_some_and(is_unread)).then_some((MAY_BE_MISSED, true))
+            );
+        }
         let is_overwritten = *verb == Verb::Update
             && query.sets.iter().all(|name| mark.changed.contains(&label(name)));
         if is_overwritten || !(mark.is_inserted || is_unread(own_reads) || is_unread(value_reads)) {
@@ -152,13 +185,20 @@ impl Judge<'_> {
         }
 
         // A converted row often no longer matches, as with `WHERE total IS NULL`.
-        let has_value =
-            chain(query.sets.iter().map(|name| format!("{} NOT NULL", ident(name))), " OR ");
-        let is_concerned = matches
-            || !mark.is_inserted && is_unread(value_reads) && self.holds(conn, key, &has_value)?;
-        let is_outdated =
-            is_concerned && self.holds(conn, key, self.differs_sql().as_deref().unwrap_or("1"))?;
-        Ok(is_outdated.then_some((reason, true)))
+        let is_concerned =
+            matches || !mark.is_inserted && is_unread(value_reads) && self.has_value(conn, key)?;
+        Ok((is_concerned && self.may_differ(conn, key)?).then_some((reason, true)))
+    }
+
+    /// Whether the row has a value in a column that the `UPDATE` sets. Otherwise nothing of it can be out of date.
+    pub fn has_value(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
+        let sets = self.batched.query.sets.iter();
+        self.holds(conn, key, &chain(sets.map(|name| format!("{} NOT NULL", ident(name))), " OR "))
+    }
+
+    /// False if the row is known to have the values that the `UPDATE` would give it now.
+    pub fn may_differ(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
+        self.holds(conn, key, self.differs_sql().as_deref().unwrap_or("1"))
     }
 
     /// The condition that the `UPDATE` would now give a row other values than it has.

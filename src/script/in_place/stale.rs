@@ -3,9 +3,10 @@
 //! A converted row no longer matches the statement's `WHERE`. If an old client then changes a cell from which the values were
 //! computed, `--follow` does not convert the row again. Such rows are listed among those that were left alone.
 
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::Connection;
 
-use crate::db::quote::{chain, ident, shown};
+use super::overtaken::Judge;
+use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
 use crate::script::runner::Runner;
@@ -40,17 +41,18 @@ impl Unmatched<'_> {
         if mark.is_gone || sets.iter().any(|column| mark.changed.contains(&label(column))) {
             return Ok(false);
         }
-        // A row that the statement was never meant for has nothing that could be out of date.
-        let has_value =
-            chain(sets.iter().map(|column| format!("{} NOT NULL", ident(column))), " OR ");
-        let sql = format!(
-            "SELECT 1 FROM main.{} WHERE {} AND ({has_value})",
-            table.sql(),
-            table.scan.is_at()
-        );
-        let is_overtaken =
-            batched.value_reads.iter().any(|column| mark.unread.contains(&label(column)));
-        let is_stale = is_overtaken && conn.has(WHAT, &sql, params_from_iter(key.position().0))?;
+        let mut sources = batched.value_reads.iter().filter(|column| !sets.contains(column));
+        // A row that was stale is no longer listed under its new key.
+        let has_moved = !batched.converts_own_values()
+            && table.key.iter().any(|key| mark.changed.contains(&label(&key.name)));
+        // This runs under the lock, where a lookup may take too long.
+        let can_evaluate = batched.is_repeatable
+            && batched.query.calls.is_empty()
+            && batched.other_reads.is_empty();
+        let judge = Judge { step, batched, marks: self.marks, can_evaluate };
+        let is_stale = sources.any(|column| has_moved || mark.unread.contains(&label(column)))
+            && judge.has_value(conn, key)?
+            && judge.may_differ(conn, key)?;
         let key = left::shown(conn, Some(table), key)?;
         if !is_stale {
             let sql = format!(

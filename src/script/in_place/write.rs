@@ -28,9 +28,9 @@ use crate::script::runner::conflicts::left::shown;
 use crate::script::runner::conflicts::rules::{Frontier, Pass};
 use crate::script::runner::log::capture::{self, Capture};
 use crate::script::runner::replicated::{Route, records_per_row};
-use crate::script::statement::analyse::Batched;
 use crate::script::statement::analyse::explain::with_remedy;
 use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::script::statement::analyse::{Batched, Verb};
 use crate::script::statement::key::Key;
 
 /// How long the writer waits for further proposals while it has some.
@@ -80,6 +80,8 @@ pub(crate) struct Writer<'w> {
     queue: VecDeque<Piece>,
     capture: Option<Capture>,
     finds_collisions: bool,
+    /// The table that the statement copies, if its rows can vanish without a note.
+    replaceable: Option<&'w db::Table>,
     /// The most rows of the next transaction, while the row that makes one fail is looked for.
     suspects: u64,
     rewrite_warning: rewrites::Pending,
@@ -101,7 +103,12 @@ impl<'w> Writer<'w> {
         {
             update.add_likenesses(runner.job.conn(), &runner.ledger.added_columns)?;
         }
+        let replaceable = match batched.driver().filter(|_| batched.verb == Verb::Insert) {
+            Some(table) if db::replace::removes_unnoticed(runner.job.conn(), table)? => Some(table),
+            _ => None,
+        };
         Ok(Self {
+            replaceable,
             pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
             feed,
             others,
@@ -300,6 +307,7 @@ impl<'w> Writer<'w> {
             batched: self.batched,
             pins: &self.pins,
             parents: &self.parents,
+            replaceable: self.replaceable,
             source: self.source,
             pass: self.pass.as_ref(),
             ledger: &runner.ledger,
@@ -381,8 +389,11 @@ impl<'w> Writer<'w> {
         for end in stored.ends {
             let Some(piece) = self.queue.front_mut() else { break };
             if runner.ledger.follows {
-                let keys = piece.proposals.rows[piece.next..end].iter().map(|row| &row.key);
-                written.extend(keys.filter(|key| !piece.verdicts.contains_key(key)).cloned());
+                let rows = piece.proposals.rows[piece.next..end].iter();
+                let rows = rows.filter(|row| !piece.verdicts.contains_key(&row.key));
+                written.extend(
+                    rows.map(|row| (row.key.clone(), piece.proposals.new_values(row).to_vec())),
+                );
             }
             if let Some(range) = piece.range.as_mut().filter(|_| end > piece.next) {
                 range.after = Some(piece.proposals.rows[end - 1].key.position());

@@ -103,6 +103,9 @@ impl Batch<'_> {
                 Some(pass) => (mark.done_by, mark.todo_by) = (Some(pass.position), None),
                 None => {
                     mark.follow_from = self.step.position + 1;
+                    if !piece.verdicts.contains_key(key) {
+                        mark.note_followed(&self.batched.query.sets);
+                    }
                     let is_stale = !is_left
                         && piece.verdicts.contains_key(key)
                         && Unmatched { marks, key, mark: &mark }.note_if_stale(

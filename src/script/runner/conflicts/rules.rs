@@ -70,6 +70,15 @@ pub(crate) struct Hold {
 }
 
 impl RowState {
+    /// Records that a followed statement has written these columns. Their values are no longer the application's, and later
+    /// statements have not read them.
+    pub fn note_followed(&mut self, columns: &[String]) {
+        for column in columns.iter().map(|name| label(name)) {
+            self.changed.remove(&column);
+            self.unread.insert(column);
+        }
+    }
+
     /// Has later statements leave the row alone: all of them, or those that use the cells of `hold`.
     pub fn add_hold(&mut self, hold: Option<Hold>) {
         let earlier = if self.is_held { self.hold.take() } else { Some(Hold::default()) };

@@ -84,7 +84,7 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
         });
         wanted.extend(may_lose.map(|(name, _)| (name.clone(), false)));
         wanted.extend(batched.reads().keys().filter(is_dropped).map(|name| (name.clone(), true)));
-        wanted.extend(batched.driver().map(|driver| (driver.name.clone(), false)));
+        wanted.extend(batched.sources.iter().map(|name| (name.clone(), false)));
         let decides = batched.other_reads.keys().filter(|_| batched.verb == Verb::Delete);
         wanted.extend(decides.map(|name| (name.clone(), false)));
     }

@@ -73,6 +73,8 @@ pub(crate) struct Batched {
     pub value_reads: BTreeSet<String>,
     /// What it reads of other rows, in any table.
     pub other_reads: Reads,
+    /// The tables that its rows come from: the driver, or without one all that it reads, except its own.
+    pub sources: Vec<String>,
     /// Whether evaluating it again for the same rows is harmless, and gives the same result.
     pub is_repeatable: bool,
     /// Whether foreign keys have to wait for the end of a batch: its table refers to itself.
@@ -156,6 +158,7 @@ fn analyse_clauses(
     let mut batched = Batched {
         defers_foreign_keys: scratch.has("list foreign keys", refers, [&clauses.table])?,
         is_repeatable: !sql.is_random(),
+        sources: Vec::new(),
         own_reads: BTreeSet::new(),
         value_reads: BTreeSet::new(),
         other_reads: reads(scratch, &query.sql(Rows::All, false))?,
@@ -166,6 +169,7 @@ fn analyse_clauses(
         effects,
     };
     batched.separate_own_reads(scratch)?;
+    batched.sources = batched.find_sources(scratch);
     batched.query.follows_plan = order::differs_from_plan(&batched, scratch)?;
     Ok(Some(batched))
 }
@@ -213,6 +217,11 @@ impl Batched {
         }
     }
 
+    /// Whether an `UPDATE` computes its values from a column that it sets.
+    pub fn converts_own_values(&self) -> bool {
+        self.query.sets.iter().any(|name| self.value_reads.contains(name))
+    }
+
     /// All that it reads.
     pub fn reads(&self) -> Reads {
         let mut reads = self.other_reads.clone();
@@ -220,6 +229,15 @@ impl Batched {
             reads.entry(driver.name.clone()).or_default().extend(self.own_reads.iter().cloned());
         }
         reads
+    }
+
+    fn find_sources(&self, scratch: &Connection) -> Vec<String> {
+        if let Some(driver) = self.driver() {
+            return vec![driver.name.clone()];
+        }
+        let others =
+            self.other_reads.keys().filter(|name| !name.eq_ignore_ascii_case(&self.clauses.table));
+        others.filter(|name| Table::read_to_index(scratch, name).is_ok()).cloned().collect()
     }
 
     /// Splits `other_reads`, which has all reads, and refuses what depends on the order of evaluation.
