@@ -42,3 +42,23 @@ fn index_sqlite() {
 fn many_databases() {
     play("many_databases", 6);
 }
+
+#[test]
+fn files_in_place_and_their_rollbacks_keep_the_applications_writes() {
+    play("in_place", 8);
+}
+
+#[test]
+fn a_follower_converts_every_old_write() {
+    play("follow", 3);
+}
+
+#[test]
+fn both_versions_read_every_write_of_a_rolling_rename() {
+    play("rolling_rename", 3);
+}
+
+#[test]
+fn deltas_and_repairs_reach_replicas_that_write() {
+    play("deltas", 4);
+}

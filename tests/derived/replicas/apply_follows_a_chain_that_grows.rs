@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::common::{Client, eventually, plain_db};
 use crate::deltas::export;
-use crate::job::{Job, assert_none, assert_sound, objects, one_column};
+use crate::job::{Job, assert_none, assert_sound, one_column};
 use dotfill::engine::{self, ApplyReport, Deltas, Outcome, RunOptions};
 use dotfill::monitor::Quiet;
 
@@ -24,7 +24,8 @@ fn rows(from: u32, to: u32) -> String {
     )
 }
 
-fn follow(crsqlite: bool) {
+#[test]
+fn into_a_plain_table() {
     let migration = one_column("t", "target", "TEXT", "'v-' || src", "strategy = 'derive'");
     let a = plain_db(&format!("{TABLE}{}", rows(1, 400_000)));
     let job = Job { options: RunOptions::default(), ..Job::new(a.db(), migration.clone()) };
@@ -41,9 +42,6 @@ fn follow(crsqlite: bool) {
     fs::create_dir(&dir).unwrap();
     let b = Client::open(&db);
     b.execute_batch(TABLE).unwrap();
-    if crsqlite {
-        b.run("SELECT crsql_as_crr('t')", []);
-    }
     b.execute_batch(&rows(1, 399_000)).unwrap();
     fs::copy(whole.join(&files[0]), dir.join(&files[0])).unwrap();
 
@@ -77,16 +75,5 @@ fn follow(crsqlite: bool) {
     assert_eq!((report.rows, report.rows_arrived, report.orphans), (400_000, 499, 500));
     assert_eq!(report.phase, "applied");
     assert_none(&b, "SELECT count(*) FROM t WHERE target IS NOT 'v-' || src AND id <> 399001");
-    assert_eq!(objects(&b, "\\_dotfill\\_1\\_%").len() == 3, crsqlite, "only the rule's triggers");
     assert_sound(&b);
-}
-
-#[test]
-fn into_a_plain_table() {
-    follow(false);
-}
-
-#[test]
-fn into_a_replica() {
-    follow(true);
 }

@@ -7,10 +7,8 @@ use rusqlite::Connection;
 use tempfile::TempDir;
 
 use crate::common::{Client, plain_db};
-use crate::deltas::{apply_deltas, expect_apply_error, export, try_apply};
+use crate::deltas::{apply_deltas, expect_apply_error, export};
 use crate::job::{Job, assert_none, assert_sound, column, migration as migration_of, one_column};
-use crate::watch::AfterCommit;
-use dotfill::engine::Outcome;
 use dotfill::migration::Migration;
 use dotfill::monitor::Quiet;
 
@@ -101,43 +99,6 @@ fn users_values_from_before_stay_on_a_plain_table() {
 #[test]
 fn users_values_from_before_stay_on_a_replica() {
     users_written_before_are_left_alone(true);
-}
-
-/// One user's write after each commit, all over the table, ahead of the writer and behind it.
-fn users_write_meanwhile(crsqlite: bool) {
-    let fleet = Fleet::new(crsqlite);
-    let b = fleet.with_column();
-    let app = Client::open(&fleet.path("b.db"));
-    let writes = std::sync::Mutex::new((0, app));
-    let monitor = AfterCommit::new(|commits| {
-        let mut writes = writes.lock().unwrap();
-        if commits > 3 && writes.0 < 20 {
-            let n = writes.0 * 37 % 200 + 1;
-            writes.0 += 1;
-            writes.1.run("UPDATE t SET target = 'user' WHERE n = ?1", [n]);
-        }
-    });
-    let report = try_apply(&fleet.path("b.db"), &fleet.path("deltas"), 7, &monitor).unwrap();
-    assert_eq!(report.outcome, Outcome::Complete);
-    assert!(monitor.commits() > 25, "premise: there are many batches");
-    let users: i64 = b.value("SELECT count(*) FROM t WHERE target = 'user'", []);
-    assert_eq!(users, 20);
-    assert_fed(&b, "target = 'user'", "'user'");
-    // And still after another apply.
-    apply_deltas(fleet.path("b.db"), &fleet.path("deltas"));
-    let users: i64 = b.value("SELECT count(*) FROM t WHERE target = 'user'", []);
-    assert_eq!(users, 20);
-    drop(monitor);
-}
-
-#[test]
-fn users_values_of_meanwhile_stay_on_a_plain_table() {
-    users_write_meanwhile(false);
-}
-
-#[test]
-fn users_values_of_meanwhile_stay_on_a_replica() {
-    users_write_meanwhile(true);
 }
 
 /// What a user writes after the apply is noticed by the next one, also by a replica without marks.
