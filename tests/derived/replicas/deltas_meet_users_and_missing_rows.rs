@@ -7,8 +7,9 @@ use rusqlite::Connection;
 use tempfile::TempDir;
 
 use crate::common::{Client, plain_db};
-use crate::deltas::{apply_deltas, expect_apply_error, export};
+use crate::deltas::{apply_deltas, expect_apply_error, export, try_apply};
 use crate::job::{Job, assert_none, assert_sound, column, migration as migration_of, one_column};
+use crate::watch::AfterCommit;
 use dotfill::migration::Migration;
 use dotfill::monitor::Quiet;
 
@@ -342,4 +343,20 @@ fn rows_of_a_newer_chain_are_remembered_too() {
     fs::rename(path("second"), path("old")).unwrap();
     fs::rename(path("first"), path("second")).unwrap();
     assert_eq!(apply_deltas(path("b.db"), &path("second")).rows_deleted, 0);
+}
+
+#[test]
+fn a_closed_plain_table_keeps_a_users_value_that_is_saved_during_the_apply() {
+    let fleet = Fleet::new(false);
+    let b = fleet.with_column();
+    let job = Job::new(fleet.path("b.db"), migration());
+    job.run();
+    job.close();
+    b.execute_batch("UPDATE t SET target = 'user' WHERE n = 150").unwrap();
+    let writer = Client::open(&job.db);
+    let monitor = AfterCommit::new(move |_| {
+        writer.execute_batch("UPDATE t SET target = target WHERE n = 150").unwrap();
+    });
+    try_apply(&job.db, &fleet.path("deltas"), 7, &monitor).unwrap();
+    assert_fed(&b, "n = 150", "'user'");
 }

@@ -128,13 +128,18 @@ impl Target {
     }
 
     /// The condition that a cell of a plain table is a user's after our triggers were gone for a while: it
-    /// differs from the derived value. A dirty row is left to its notes: what it holds is older than its source.
+    /// differs from the derived value. If sources are followed, a dirty row is left to its notes: what it holds is
+    /// older than its source.
     pub fn was_written_unnoticed(&self) -> String {
         let dirty = self.dirty_table();
+        let is_outdated = if self.sources.is_empty() {
+            "0".to_owned()
+        } else {
+            format!("EXISTS (SELECT 1 FROM {dirty} WHERE {})", has_row_key(&dirty, &self.table))
+        };
         format!(
-            "NOT ({}) AND NOT EXISTS (SELECT 1 FROM {dirty} WHERE {}) AND {}",
+            "NOT ({}) AND NOT {is_outdated} AND {}",
             self.is_unwritten(&self.column_sql()),
-            has_row_key(&dirty, &self.table),
             self.differs_from(&self.derived())
         )
     }

@@ -85,7 +85,8 @@ pub fn resolve_column(
         Origin::Deltas => {
             check_shipped(&resolved.target.table, change, at)?;
             // A comparison of values then treats the default like NULL: it does not ask whose an empty cell is.
-            if let Some(default) = &resolved.target.default {
+            if let Some(default) = resolved.target.default.as_ref().filter(|_| change.fill_default)
+            {
                 resolved.target.value = default.to_string();
             }
         }

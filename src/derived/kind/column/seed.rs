@@ -38,9 +38,10 @@ impl<'a> Seeder<'a> {
     }
 
     /// Takes at most `limit` of the notes that were made in a plain table while it was read; how many. If
-    /// cells of ours hold values already, notes are about them too, and are left to the drain.
+    /// cells of ours hold derived values already, notes are about them too, and are left to the drain.
     pub fn settle(&self, conn: &Connection, migration: &str, limit: u64) -> Result<u64> {
-        if self.again || self.target.is_replicated() {
+        let derives = !self.target.sources.is_empty() || self.target.constant.is_some();
+        if self.again && derives || self.target.is_replicated() {
             return Ok(0);
         }
         Cells::new(self.target, migration, Then::Derive).settle_in(conn, limit)
