@@ -264,11 +264,18 @@ class Scene:
             self.expect(history.run(*command), 0)
         history.counts["followed chains"] += 1
 
+    def compare(self):
+        """Returns the rows in which `verify` finds the replicas different."""
+        process = self.run(self.b, "verify", "job", "--against", self.a.name, "--diff", "diff.jsonl", codes=(0, 1, 3))
+        keys = [json.loads(line)["key"] for line in (self.history.folder / "diff.jsonl").read_text().splitlines()]
+        require(bool(keys) == bool(process.code), f"the exit code does not fit the list of differences: {process}")
+        return [n for n in self.b.lives if list(self.fleet.key_of(n)) in keys]
+
     def send_differences(self, name):
-        if self.run(self.b, "verify", "job", "--against", self.a.name, "--diff", "diff.jsonl", codes=(0, 1, 3)).code:
-            self.run(self.a, "export", "job", "--only", "diff.jsonl", "--deltas", name)
-            self.run(self.b, "apply", name, *self.fleet.flags)
-            self.history.counts[name] += 1
+        self.run(self.a, "export", "job", "--only", "diff.jsonl", "--deltas", name)
+        self.run(self.b, "apply", name, *self.fleet.flags)
+        self.history.counts[name] += 1
+        return self.compare()
 
     def repair(self):
         a, b = self.a, self.b
@@ -277,26 +284,26 @@ class Scene:
         self.require_right(a, "after run")
         if self.role == "deriving":
             self.run(b, "run", "job.toml", *self.fleet.flags)
-        else:
-            self.send_differences("repair")
+        differing = self.compare()
+        if differing and self.role != "deriving":
+            differing = self.send_differences("repair")
             # That has also stored the orphans of earlier chains, which may be out of date.
-            if (wrong := self.wrong_rows(b)) and all(self.orphans[n] != {NOTHING} for n in wrong):
-                self.send_differences("second-repair")
+            if differing and all(self.orphans[n] != {NOTHING} for n in differing):
+                differing = self.send_differences("second-repair")
         self.require_right(b, "after the repair")
         self.settle()
         require(a.shown == b.shown, f"the replicas differ: {a.shown.items() ^ b.shown.items()}")
-        process = self.run(b, "verify", "job", "--against", a.name, "--diff", "diff.jsonl", codes=(0, 1, 3))
-        for line in (self.history.folder / "diff.jsonl").read_text().splitlines():
-            n = next(n for n in b.lives if list(self.fleet.key_of(n)) == json.loads(line)["key"])
-            self.fleet.require(False, n, f"verify finds a difference between equal replicas: {process}")
-        self.expect(process, 0)
+        for n in differing:
+            self.fleet.require(False, n, "verify finds a difference between equal replicas")
 
     def relay(self):
-        """A third replica joins, and gets its values from the second."""
+        """A third replica joins, and gets its values from the second before it has any row."""
         c = Replica(self.fleet, "c.db", self.b.has_source)
         self.run(self.b, "export", "job", "--deltas", "relayed")
-        for _ in range(2):
-            self.run(c, "apply", "relayed", *self.fleet.flags)
+        (self.history.folder / "none.jsonl").touch()
+        self.run(self.b, "export", "job", "--only", "none.jsonl", "--deltas", "empty")
+        for name in ("relayed", "empty"):
+            self.run(c, "apply", name, *self.fleet.flags)
             c.receive(self.b)
         self.require_right(c, "after it has joined")
 

@@ -171,7 +171,12 @@ class Replica:
         return self.lives[n] % 2 == 1
 
     def edits_of(self, n):
-        return self.edits[n, self.lives[n]]
+        return self.edits[n, self.lives[n]] | self.edits[n, None]
+
+    def record(self, n, edit):
+        # In a plain table, a remove also holds for the next object with that key.
+        is_lasting = edit.verb == "remove" and not self.fleet.is_replicated
+        self.edits[n, None if is_lasting else self.lives[n]].add(edit)
 
     def derived(self, n):
         return self.kind.derive(self.sources.get(n))
@@ -251,7 +256,7 @@ class Replica:
         if self.has(n) and self.kind.exists(self):
             edit = self.kind.choose_edit(self, n, next(self.fleet.numbers))
             self.kind.edit(self, n, edit)
-            self.edits_of(n).add(edit)
+            self.record(n, edit)
             self.wrote(n, f"{edit.verb} {edit.value}")
 
     def merge(self, other, takes_sources):
@@ -277,11 +282,15 @@ class Replica:
             for edit in sorted(other.edits_of(n) - self.edits_of(n)) if is_migrated else []:
                 if is_plain:
                     self.kind.edit(self, n, edit)
-                self.edits_of(n).add(edit)
+                self.record(n, edit)
                 self.wrote(n, f"receives {edit.verb} {edit.value}")
 
     def records(self):
-        return self.db.execute("SELECT * FROM crsql_changes WHERE db_version > 0").fetchall()
+        # Without a commit after this read, cr-sqlite would miss the next change of the schema.
+        self.db.execute("BEGIN IMMEDIATE")
+        records = self.db.execute("SELECT * FROM crsql_changes WHERE db_version > 0").fetchall()
+        self.db.execute("COMMIT")
+        return records
 
     def merge_records(self, other, is_migrated):
         columns = [*columns_of(self.db, "things"), "-1"]
