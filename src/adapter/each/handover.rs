@@ -118,7 +118,7 @@ impl Session<'_> {
                 self.keep_sources(received)?;
             }
             (None, _) => {
-                read_record(&reader)?.map_or(Ok(()), |one| self.attempts().forget(&one.id()))?
+                read_record(&reader)?.map_or(Ok(()), |one| self.attempts().forget(&one.id()))?;
             }
         }
         self.handover = Handover::default();
