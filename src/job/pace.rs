@@ -499,8 +499,7 @@ impl<'a> Pace<'a> {
         value
     }
 
-    /// As [`Self::after_batch`], for one of many that write a b-tree in its order. It returns at once, and the caller
-    /// calls [`Self::finish_gap`] before its next transaction.
+    /// As [`Self::after_tight_batch`], for one of many that write a b-tree in its order.
     pub(crate) fn after_ordered_batch<T>(
         &mut self,
         done: Committed<T>,
@@ -508,8 +507,7 @@ impl<'a> Pace<'a> {
         bytes: u64,
     ) -> T {
         let pages = done.pages;
-        self.politeness.set_tight(false);
-        let value = self.learn(done, rows, bytes);
+        let value = self.after_tight_batch(done, rows, bytes);
         self.wal.note_ordered(pages, 0);
         value
     }

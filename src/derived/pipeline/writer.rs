@@ -182,13 +182,7 @@ impl<'w> Writer<'w> {
         let (passed, bytes) =
             (input.range().rows, done.value.rows_written * self.subject.value_bytes());
         let unwritten = passed.max(input.writes()).saturating_sub(done.value.rows_written);
-        if self.is_cheap_and_local() {
-            let pages = done.pages;
-            job.pace.after_tight_batch(done, passed.max(input.writes()), bytes);
-            job.pace.wal.note_ordered(pages, 0);
-        } else {
-            job.pace.after_ordered_batch(done, passed.max(input.writes()), bytes);
-        }
+        job.pace.after_ordered_batch(done, passed.max(input.writes()), bytes);
         job.pace.refund(unwritten);
         job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
         job.pace.passed(passed);
@@ -200,11 +194,6 @@ impl<'w> Writer<'w> {
         }
         self.waiting.extend(rest);
         Ok(())
-    }
-
-    /// Whether neither readers nor replication compete with the application for processors.
-    fn is_cheap_and_local(&self) -> bool {
-        !self.shared.by_readers && !self.subject.is_replicated()
     }
 
     /// Writes it, with the checkpoint, in one transaction; in several if the database takes that back because of a row

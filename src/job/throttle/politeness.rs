@@ -97,8 +97,8 @@ impl Politeness {
         self.batch_rows_max = batch_rows_max.max(1);
     }
 
-    /// Chooses smaller margins for holds and gaps. They suit batches of an even cost on a machine with an idle core;
-    /// where waiters compete with readers, workers or agents, they are woken too late for them.
+    /// Chooses smaller margins for holds and gaps. They suit batches of an even cost. A waiter that has to
+    /// compete with the job's threads is woken too late for them, so those must be idle or yield.
     pub(crate) fn set_tight(&mut self, is_tight: bool) {
         self.is_tight = is_tight;
     }
