@@ -215,7 +215,11 @@ fn check_others_go_first(migration: &str) {
     let said = std::thread::scope(|scope| {
         let running =
             scope.spawn(|| tenants.call(&format!("run {migration} --db tenants --threads 1")));
-        eventually("the others are done", || is_filled(&tenants, "tenants/more/5.db"));
+        // A connection would make the last database one that is in use too.
+        eventually("the others are done", || {
+            let bytes = fs::read(tenants.0.path("tenants/more/5.db")).unwrap();
+            String::from_utf8_lossy(&bytes).contains("label")
+        });
         locked.execute_batch("COMMIT").unwrap();
         drop(locked);
         running.join().unwrap()
