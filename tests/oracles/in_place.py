@@ -136,7 +136,7 @@ class Run:
             if "items.tag" not in record or tag in self.late:
                 continue
             if tag in listed:
-                self.shop.require(tag in self.disturbed, tag, "a row is listed without a cause")
+                self.shop.require(listed[tag] & self.disturbed, tag, "a row is listed without a cause")
                 continue
             self.shop.require(tag not in self.forestalled, tag, "a row is left alone, and not listed")
             start, kept = self.unconverted[tag], self.overwritten[tag]

@@ -203,18 +203,19 @@ class Shop:
                 holders.add(row[0])
 
     def read_left(self):
-        """Returns the tags of the rows that `--left` has listed."""
+        """Maps each tag that `--left` may have listed to all tags that have had that key."""
         holders = {"items": self.holders}
         for table in self.snapshot.columns.keys() & {"copies", "words"}:
             holders[table] = {(rowid,): {tag} for rowid, tag in self.db.execute(f"SELECT rowid, tag FROM {table}")}
         rows = [json.loads(line) for line in (self.history.folder / "left.jsonl").read_text().splitlines()]
         self.history.counts["rows listed"] += len(rows)
-        listed = set()
+        listed = {}
         for row in rows:
             key = self.db.execute(f"SELECT {row['key']}").fetchone()
-            for tag in holders.get(row["table"], {}).get(key, []):
+            tags = holders.get(row["table"], {}).get(key, [])
+            for tag in tags:
                 self.past[tag].append(f"listed {row}")
-                listed.add(tag)
+                listed.setdefault(tag, set()).update(tags)
         return listed
 
     def has_foreign_triggers(self):
