@@ -230,3 +230,33 @@ fn a_row_that_was_replaced_through_a_unique_index_is_not_copied() {
     scene.run();
     assert_eq!(scene.read("SELECT id FROM copy WHERE id >= 980"), "980,1000");
 }
+
+#[test]
+fn nor_is_one_that_was_replaced_after_the_readers_had_passed_it() {
+    for (index, write, copied) in [
+        ("(n)", "REPLACE INTO t VALUES (5, 99, 'new')", "980,1000"),
+        ("(n)", "UPDATE OR REPLACE t SET n = 99 WHERE id = 10", "980,1000"),
+        ("(twice)", "UPDATE OR REPLACE t SET n = 99 WHERE id = 10", "980,1000"),
+        (
+            "(n % 98) WHERE note = 'b' OR n = 99",
+            "UPDATE OR REPLACE t SET note = 'b' WHERE id = 10",
+            "980,1000",
+        ),
+        ("(n)", "UPDATE OR REPLACE t SET note = 'b' WHERE id = 10", "980,990,1000"),
+    ] {
+        let schema = format!(
+            "{HUNDRED} ALTER TABLE t ADD twice AS (2 * n); CREATE UNIQUE INDEX u ON t {index};
+             CREATE TABLE copy (id)"
+        );
+        let mut scene = Scene::new(&schema, "INSERT INTO copy SELECT id FROM t");
+        scene.options.tuning.batch_rows_max = 10;
+        let mut write = Some(write);
+        let application = crate::common::watch::AfterCommit::new(|_| {
+            if scene.read("SELECT count(*) >= 70 FROM copy") == "1" {
+                write.take().inspect(|sql| scene.write(sql));
+            }
+        });
+        engine::run(&scene.db, &scene.migration(), &scene.options, &application).unwrap();
+        assert_eq!(scene.read("SELECT id FROM copy WHERE id >= 980"), copied, "{index}");
+    }
+}

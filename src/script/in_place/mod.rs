@@ -25,6 +25,7 @@ pub(crate) mod store;
 pub(crate) mod stragglers;
 mod subqueries;
 pub(crate) mod unindexed;
+mod vanished;
 pub(crate) mod verify;
 pub(crate) mod virtual_rows;
 pub(crate) mod write;

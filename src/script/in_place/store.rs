@@ -12,15 +12,15 @@ use super::feed::{Feed, Written};
 use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::{Piece, Verdict};
+use super::vanished::Replaceable;
 use super::write::Source;
 use super::{recheck, stragglers};
 use crate::db::expr::row_error;
-use crate::db::{DbError, Doing, Table};
+use crate::db::{DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
 use crate::script::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates, drain_all};
 use crate::script::runner::conflicts::write_log::label;
-use crate::script::runner::log::block::{Shape, read_rows};
 use crate::script::runner::log::capture::{Capture, Event, SideEffect, take_events};
 use crate::script::statement::analyse::rehearse::Step;
 use crate::script::statement::analyse::{Batched, Verb};
@@ -57,8 +57,7 @@ pub(crate) struct Batch<'b> {
     pub batched: &'b Batched,
     pub pins: &'b Pins,
     pub parents: &'b Parents,
-    /// The table that the statement copies, if its rows can vanish without a note.
-    pub replaceable: Option<&'b Table>,
+    pub replaceable: Option<&'b Replaceable<'b>>,
     pub source: Source,
     pub pass: Option<&'b Pass>,
     pub ledger: &'b Ledger,
@@ -85,6 +84,9 @@ impl Batch<'_> {
         change: &mut ChangeRow,
     ) -> Result<()> {
         let deadline = Instant::now() + self.time;
+        if let Some((table, marks)) = self.replaceable.zip(self.driver()) {
+            table.examine(conn, &marks.write_log)?;
+        }
         if !drain_all(conn, self.marks, self.pass)? {
             return Ok(());
         }
@@ -150,8 +152,8 @@ impl Batch<'_> {
                 (Source::Ranges, Some(pass)) => defer_changed(conn, marks, pass, piece)?,
                 _ => self.judge_each(conn, marks, piece, end)?,
             }
-            if let Some(table) = self.replaceable.filter(|_| last > piece.last_write_id) {
-                skip_vanished(conn, table, piece, end)?;
+            if let Some(table) = self.replaceable {
+                table.skip_vanished(conn, piece, end)?;
             }
         }
         if self.source != Source::Staged {
@@ -357,27 +359,6 @@ impl Batch<'_> {
         }
         Ok(())
     }
-}
-
-/// Passes over the proposals before `end` whose row no longer exists in `table`.
-fn skip_vanished(
-    conn: &Connection,
-    table: &Table,
-    piece: &mut Piece,
-    end: usize,
-) -> Result<(), DbError> {
-    let mut keys: Vec<&Key> =
-        piece.proposals.rows[piece.next..end].iter().map(|row| &row.key).collect();
-    keys.dedup();
-    let guards = vec![table.key[0].name.clone()];
-    let shape = Shape { table: String::new(), verb: Verb::Insert, columns: Vec::new(), guards };
-    let mut exists = vec![false; keys.len()];
-    read_rows(conn, table, &shape, &keys, &mut |at, _| exists[at] = true)
-        .doing("look for replaced rows")?;
-    for (key, _) in keys.into_iter().zip(exists).filter(|(_, exists)| !exists) {
-        piece.verdicts.entry(key.clone()).or_insert(Verdict::Skipped);
-    }
-    Ok(())
 }
 
 /// Passes over the rows of a range that the statement leaves alone, or that have changed since they were read. Those are

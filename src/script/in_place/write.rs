@@ -14,6 +14,7 @@ use super::pins::Pins;
 use super::proposal::{Piece, Verdict};
 use super::rewrites;
 use super::store::{Batch, Stored};
+use super::vanished::Replaceable;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, Sql};
@@ -28,9 +29,9 @@ use crate::script::runner::conflicts::left::shown;
 use crate::script::runner::conflicts::rules::{Frontier, Pass};
 use crate::script::runner::log::capture::{self, Capture};
 use crate::script::runner::replicated::{Route, records_per_row};
+use crate::script::statement::analyse::Batched;
 use crate::script::statement::analyse::explain::with_remedy;
 use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::statement::analyse::{Batched, Verb};
 use crate::script::statement::key::Key;
 
 /// How long the writer waits for further proposals while it has some.
@@ -80,8 +81,7 @@ pub(crate) struct Writer<'w> {
     queue: VecDeque<Piece>,
     capture: Option<Capture>,
     finds_collisions: bool,
-    /// The table that the statement copies, if its rows can vanish without a note.
-    replaceable: Option<&'w db::Table>,
+    replaceable: Option<Replaceable<'w>>,
     /// The most rows of the next transaction, while the row that makes one fail is looked for.
     suspects: u64,
     rewrite_warning: rewrites::Pending,
@@ -103,12 +103,8 @@ impl<'w> Writer<'w> {
         {
             update.add_likenesses(runner.job.conn(), &runner.ledger.added_columns)?;
         }
-        let replaceable = match batched.driver().filter(|_| batched.verb == Verb::Insert) {
-            Some(table) if db::replace::removes_unnoticed(runner.job.conn(), table)? => Some(table),
-            _ => None,
-        };
         Ok(Self {
-            replaceable,
+            replaceable: Replaceable::of(runner.job.conn(), batched)?,
             pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
             feed,
             others,
@@ -307,7 +303,7 @@ impl<'w> Writer<'w> {
             batched: self.batched,
             pins: &self.pins,
             parents: &self.parents,
-            replaceable: self.replaceable,
+            replaceable: self.replaceable.as_ref(),
             source: self.source,
             pass: self.pass.as_ref(),
             ledger: &runner.ledger,
