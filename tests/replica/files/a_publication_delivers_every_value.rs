@@ -300,3 +300,38 @@ fn in_the_order_of_the_clock_table_whatever_the_columns_are_called() {
                     AND db_version > 0)";
     assert_eq!(scene.replica(0).count(in_order), 200);
 }
+
+#[test]
+fn but_no_users_value_again_if_the_table_has_another_order_than_its_clock_rows() {
+    let scene = Scene::new(1, 1, OWNER);
+    scene.on(
+        0,
+        "WITH RECURSIVE c(i) AS (SELECT 2 UNION ALL SELECT i + 1 FROM c WHERE i < 100)
+         INSERT INTO t (id, n) SELECT -i, nullif(i, 50) FROM c",
+    );
+    scene.close_everywhere();
+    scene.on(0, "UPDATE t SET owner = 'ann' WHERE n = 7; UPDATE t SET owner = NULL WHERE n = 8");
+    let publish = |flags: &[&str]| scene.with_extension("publish", 0, flags);
+    let first = publish(&["--records-per-transaction", "10", "--stage", "30"]).expect_code(4);
+    let rest = publish(&[]).expect_complete();
+
+    let sent = [first, rest].map(|it| it.json["change_records_written"].as_u64().unwrap());
+    assert_eq!((sent[0] + sent[1], scene.replica(0).count(RECORDS)), (97, 99));
+}
+
+#[test]
+fn but_none_of_a_row_that_is_deleted_while_its_batch_waits_for_the_lock() {
+    let scene = Scene::new(1, 200, OWNER);
+    scene.close_everywhere();
+    let flags = ["--crsqlite", extension().to_str().unwrap(), "--rows-per-second", "100"];
+    let running = scene.start("publish", 0, &flags);
+    eventually("the first record", || scene.replica(0).count(RECORDS) > 0);
+    let application = scene.replica(0);
+    application.execute_batch("BEGIN IMMEDIATE; DELETE FROM t").unwrap();
+    // The job checks its next batch meanwhile, and still sees the rows.
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    application.run("COMMIT", []);
+
+    running.end().expect_complete();
+    assert_eq!(application.count("SELECT count(*) FROM t__crsql_clock WHERE col_name <> '-1'"), 0);
+}

@@ -50,7 +50,10 @@ impl Route {
             return Err(RunError::refused(id, problem, "name that with --crsqlite PATH"));
         }
         // Each batch has a statement journal, which would otherwise spill into a file.
-        job.conn.execute_batch("PRAGMA temp_store = MEMORY").doing("configure the connection")?;
+        // After a page was split, a commit walks the whole cache, and no page is needed twice.
+        job.conn
+            .execute_batch("PRAGMA temp_store = MEMORY; PRAGMA cache_size = -1024")
+            .doing("configure the connection")?;
         Ok(Self::Extension)
     }
 

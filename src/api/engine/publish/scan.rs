@@ -37,20 +37,34 @@ pub(super) fn find_pending(
     sent: &CellSet,
 ) -> Result<Pending> {
     let (readers, last) = (&*Arc::clone(&job.pace.readers), column.cr.last_number(job.conn())?);
+    let all_keys: Cut<'_, KeySlice> = &|hand_out| {
+        slices((0, last)).all(hand_out);
+        Ok(())
+    };
     if sent.count() > last.unsigned_abs() / 2 {
-        let cut: Cut<'_, KeySlice> = &|hand_out| {
-            slices((0, last)).all(hand_out);
-            Ok(())
-        };
-        return collect(job, cut, &|slice| {
+        return collect(job, all_keys, &|slice| {
             readers.read(|conn| Ok((column.survey_again(conn, slice, sent)?, None)))
         });
     }
-    let cut: Cut<'_, Range> = &|hand_out| {
+
+    // Rows in another order would each read a random page of the clock table.
+    let unrecorded = if column.cr.has_order_of(job.conn(), &column.table)? {
+        None
+    } else {
+        let found = collect(job, all_keys, &|slice| {
+            readers.read(|conn| Ok(((Survey::default(), column.unrecorded_in(conn, slice)?), None)))
+        })?;
+        Some(Arc::new(found.cells))
+    };
+    let all_rows: Cut<'_, Range> = &|hand_out| {
         readers.split(Splitter::new(&column.table, RANGE_ROWS, None), hand_out).map(drop)
     };
-    collect(job, cut, &|range: Range| {
-        readers.read(|conn| Ok((column.survey_range(conn, &range)?, Some(range))))
+    collect(job, all_rows, &|range: Range| {
+        let found = readers.read(|conn| match &unrecorded {
+            Some(cells) => Ok(column.survey_range_knowing(conn, &range, Arc::clone(cells))?),
+            None => Ok(column.survey_range(conn, &range)?),
+        })?;
+        Ok((found, Some(range)))
     })
 }
 

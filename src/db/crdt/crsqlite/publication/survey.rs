@@ -1,7 +1,9 @@
 //! Reads a derived column and its clock rows, and counts what its publication still lacks.
 
 use std::ops::AddAssign;
+use std::sync::Arc;
 
+use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Params, Row, params_from_iter};
 
@@ -11,7 +13,7 @@ use crate::db::crdt::crsqlite::numbers::{KeySlice, json_array};
 use crate::db::crdt::crsqlite::record::{Records, measure};
 use crate::db::keys::{row_keys, same};
 use crate::db::quote::{list, shown, text};
-use crate::db::{DbError, Position, Range, Splitter, Sql};
+use crate::db::{DbError, Doing, Position, Range, Splitter, Sql};
 
 /// The rows that one snapshot reads.
 pub(crate) const RANGE_ROWS: u64 = 8192;
@@ -294,6 +296,52 @@ impl Publication {
             keys.extend(key);
         }
         Ok((survey, keys))
+    }
+
+    /// Returns the cells of a slice that have no record, each as if it were pending at version 1.
+    pub fn unrecorded_in(
+        &self,
+        conn: &Connection,
+        slice: KeySlice,
+    ) -> Result<PendingKeys, DbError> {
+        let keys = self.cr.keys_in_slice_without(&format!(
+            "col_name = {} AND (db_version = {OUTDATED} OR NOT {})",
+            text(&self.column),
+            self.is_unrecorded()
+        ));
+        let cell = |row: &Row<'_>| Ok(Some(PendingCell::new(row.get(0)?, false)));
+        conn.all("read the clock table", &format!("SELECT __crsql_key FROM {keys}"), slice, cell)
+    }
+
+    /// As [`Self::survey_range`], without reading the clock rows of values that were [`Self::unrecorded_in`] a moment
+    /// ago. A user may have written one since, but the publication checks each cell again.
+    pub fn survey_range_knowing(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        unrecorded: Arc<CellSet>,
+    ) -> Result<(Survey, PendingKeys), DbError> {
+        let function = "dotfill_unrecorded";
+        conn.create_scalar_function(function, 1, FunctionFlags::SQLITE_UTF8, move |call| {
+            let key: Option<i64> = call.get(0)?;
+            let key = key.filter(|key| unrecorded.contains(PendingCell::new(*key, false)));
+            Ok(key.map(|key| key << Clock::BITS | Clock::Unrecorded as i64))
+        })
+        .doing("look for unpublished values")?;
+        let clock = format!(
+            "coalesce(CASE WHEN {} NOT NULL AND NOT {} THEN {function}({}) END, {})",
+            self.cell(),
+            self.holds_default(),
+            self.cr.key_of_row(&self.table),
+            self.key_and_clock("1"),
+        );
+        let rows = (&*self.table.rows(range), params_from_iter(range.parameters()));
+        match self.read(conn, rows, &clock, &self.differs) {
+            // Such a write would pass for a stale value.
+            Ok((survey, _)) if survey.stale > 0 => self.survey_range(conn, range),
+            Err(error) if error.is_row_error() => self.survey_range(conn, range),
+            read => read,
+        }
     }
 
     fn read_range(
