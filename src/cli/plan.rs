@@ -55,16 +55,18 @@ fn plan_derived(
     }
     let is_fleet = replicas > 1 && plan.changes.iter().any(|change| change.replicated);
     let fleet_reports = is_fleet.then(|| Traffic::estimate(migration, replicas));
+    let beside_writers = plan::bytes_written_beside_writers(plan.bytes_written(), &run.tuning);
     let about = PlanForFleet {
         plan: &plan,
         bytes_written: plan.bytes_written(),
+        bytes_written_beside_writers: beside_writers,
         fleet_reports,
         publication,
     };
     context.tell(&Ending::done(&plan.migration), &about, || {
         render(&plan)
             + &online_indexes(&plan, run)
-            + &written(&plan)
+            + &written(&plan, beside_writers)
             + &publication.map(publish::Estimate::render).unwrap_or_default()
             + &fleet_reports.map(traffic).unwrap_or_default()
     })
@@ -76,6 +78,7 @@ struct PlanForFleet<'p> {
     #[serde(flatten)]
     plan: &'p Plan,
     bytes_written: u64,
+    bytes_written_beside_writers: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     fleet_reports: Option<Traffic>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,9 +86,10 @@ struct PlanForFleet<'p> {
 }
 
 /// What the run writes, if it is part of a fleet's pipeline.
-fn written(plan: &Plan) -> String {
+fn written(plan: &Plan, beside_writers: u64) -> String {
     let is_shown = plan.changes.iter().any(|change| change.replicated);
-    let line = format!("writes about {} on each replica", units::bytes(plan.bytes_written()));
+    let [alone, beside] = [plan.bytes_written(), beside_writers].map(units::bytes);
+    let line = format!("writes about {alone} on each replica, {beside} beside other writers");
     section("`dotfill run`:", is_shown.then_some(line).as_slice())
 }
 

@@ -45,6 +45,13 @@ pub(crate) const fn bytes_written(wal_bytes: u64) -> u64 {
     wal_bytes.saturating_mul(2)
 }
 
+/// What a job writes beside other writers, if it writes so many bytes `alone`. A transaction of 1 ms fills about a dozen
+/// pages. It also writes dotfill's state, inner pages, and the leaves that the last one left unfinished.
+#[cfg(feature = "cli")]
+pub(crate) fn bytes_written_beside_writers(alone: u64, tuning: &Tuning) -> u64 {
+    alone.saturating_add(alone / 2 / tuning.hold_ms.max(1))
+}
+
 words! {
     /// A way to give a column its values.
     #[derive(Default)]

@@ -26,7 +26,7 @@ pub use schema::{SchemaStatement, schema};
 pub use set::SetPlan;
 #[cfg(feature = "cli")]
 pub(crate) use {
-    cost::{bytes_written, wire_bytes},
+    cost::{bytes_written, bytes_written_beside_writers, wire_bytes},
     estimate::plan_with_publication,
     publication::PublicationCost,
 };

@@ -193,6 +193,7 @@ fn as_plan_has_said() {
     let fill = [&BY_ROWS[..], &["--derive", "--close"]].concat();
     let filled = scene.command("run", 0, &fill).expect_complete().json;
     assert_near("run", &planned["bytes_written"], filled["bytes_written"].as_u64().unwrap());
+    assert!(planned["bytes_written_beside_writers"].as_u64() > planned["bytes_written"].as_u64());
 
     let closed = scene.command("plan", 0, &["--derive"]).expect_code(0).json;
     let published = wal_bytes(&scene, || scene.with_extension("publish", 0, &BY_ROWS));
