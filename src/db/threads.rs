@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
+use rustix::process::{getpid, getpriority_process, setpriority_process};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::db::DbError;
@@ -109,8 +110,11 @@ pub(crate) fn yield_to_others() {
         static HAS_YIELDED: Cell<bool> = const { Cell::new(false) };
     }
     if CAN_YIELD && !HAS_YIELDED.replace(true) {
-        // A sandbox may refuse that, which costs only latency.
-        let _ = rustix::process::nice(10);
+        // A thread inherits the priority of the one that has started it, which may have yielded already.
+        // A sandbox may refuse the change, which costs only latency.
+        let _ = getpriority_process(Some(getpid())).and_then(|of_main| {
+            setpriority_process(None, getpriority_process(None)?.max(of_main + 10))
+        });
         #[cfg(target_os = "linux")]
         ask_for_long_slices();
     }
@@ -161,6 +165,36 @@ pub(crate) fn leave_headroom() {
     std::thread::sleep(due.saturating_duration_since(now));
 }
 
+/// Limits how many threads of several stages work at the same time.
+pub(crate) struct Slots {
+    free: Mutex<usize>,
+    freed: Condvar,
+}
+
+/// A place among [`Slots`], until it is dropped.
+pub(crate) struct Slot<'s>(&'s Slots);
+
+impl Slots {
+    pub fn new(count: usize) -> Self {
+        Self { free: Mutex::new(count), freed: Condvar::new() }
+    }
+
+    /// Waits for a slot. Its holder must not wait for another stage.
+    pub fn take(&self) -> Slot<'_> {
+        let mut free = self.free.lock();
+        self.freed.wait_while(&mut free, |free| *free == 0);
+        *free -= 1;
+        Slot(self)
+    }
+}
+
+impl Drop for Slot<'_> {
+    fn drop(&mut self) {
+        *self.0.free.lock() += 1;
+        self.0.freed.notify_one();
+    }
+}
+
 /// Sleeps so long, or until the flag is set.
 pub(crate) fn rest(time: Duration, flag: &AtomicBool) {
     let began = Instant::now();
@@ -172,6 +206,30 @@ pub(crate) fn rest(time: Duration, flag: &AtomicBool) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_thread_yields_no_further_than_the_one_that_started_it() {
+        fn yielded() -> i32 {
+            yield_to_others();
+            getpriority_process(None).expect("a priority")
+        }
+        let both = || [yielded(), std::thread::spawn(yielded).join().expect("the second")];
+        let expected = (getpriority_process(None).expect("a priority") + 10).min(19);
+        assert_eq!(std::thread::spawn(both).join().expect("the first"), [expected; 2]);
+    }
+
+    #[test]
+    fn no_more_threads_work_than_there_are_slots() {
+        let (slots, working) = (Slots::new(2), std::sync::atomic::AtomicU32::new(0));
+        let work = || {
+            let _slot = slots.take();
+            assert!(working.fetch_add(1, Ordering::SeqCst) < 2);
+            std::thread::sleep(Duration::from_millis(2));
+            working.fetch_sub(1, Ordering::SeqCst);
+        };
+        std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(work))));
+    }
 
     #[test]
     fn the_lowest_memory_limit_bounds_the_threads() {

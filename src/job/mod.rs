@@ -229,15 +229,15 @@ impl<'a> Job<'a> {
         (self.threads() - usize::from(self.pace.has_neighbour())).max(1)
     }
 
-    /// Whether threads that make pages must [yield](db::threads::yield_to_others) to an application.
-    /// They may then use all [`Self::threads`], since the writer of pages is mostly idle.
-    pub(crate) fn page_makers_yield(&self) -> bool {
+    /// Whether the threads beside the writer must [yield](db::threads::yield_to_others) to an application.
+    /// They may then use all [`Self::threads`].
+    pub(crate) fn workers_yield(&self) -> bool {
         db::threads::CAN_YIELD && self.pace.has_neighbour()
     }
 
     /// Has the job's readers yield to an application from now on, if there is one. Returns how many may work at once.
     pub(crate) fn start_yielding_readers(&self) -> usize {
-        if !self.page_makers_yield() {
+        if !self.workers_yield() {
             return self.threads_while_writing();
         }
         self.pace.readers.yield_to_writer();

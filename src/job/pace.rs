@@ -507,7 +507,9 @@ impl<'a> Pace<'a> {
         bytes: u64,
     ) -> T {
         let pages = done.pages;
-        let value = self.after_tight_batch(done, rows, bytes);
+        // The job's readers work during the gap.
+        self.politeness.set_tight(crate::db::threads::CAN_YIELD);
+        let value = self.learn(done, rows, bytes);
         self.wal.note_ordered(pages, 0);
         value
     }

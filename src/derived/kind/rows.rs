@@ -17,7 +17,7 @@ pub struct ChangeBatch {
     /// The range.
     pub range: Range,
     /// The range that it was a part of, and the digest which that has once exactly these values are in it.
-    pub whole: (Range, Checked),
+    pub whole: Box<(Range, Checked)>,
     /// The drain's epoch before the snapshot was taken.
     pub epoch: u64,
     /// The scan keys and values that are to be written, in order. The value of a set is its adds, as
@@ -71,8 +71,7 @@ pub struct Derived {
     pub rows: PackedRows,
     /// What is left out of sets.
     pub flaws: Flaws,
-    /// Of all sources and values.
-    pub check: RangeCheck,
+    pub check: RowChecks,
     /// Whether the value of any cell is NULL.
     pub has_nulls: bool,
 }
@@ -81,16 +80,41 @@ impl Derived {
     /// The batch of `range`; `epoch` was read before its rows were.
     pub fn into_batch(self, range: Range, epoch: u64) -> ChangeBatch {
         let Self { rows, mut check, flaws, has_nulls } = self;
-        let (skipped, checked) = (flaws.skipped(), Checked { hash: check.finish(), flaws });
-        ChangeBatch { whole: (range.clone(), checked), range, epoch, rows, skipped, has_nulls }
+        let (sources, values) = (Some(check.sources.finish()), check.values.finish());
+        let (skipped, checked) = (flaws.skipped(), Checked { sources, values, flaws });
+        let whole = Box::new((range.clone(), checked));
+        ChangeBatch { whole, range, epoch, rows, skipped, has_nulls }
     }
 }
 
-/// What a [`RangeCheck`] came to.
+/// Hashes the sources and the values of a range separately.
+#[derive(Debug, Default)]
+pub struct RowChecks {
+    pub sources: RangeCheck,
+    values: RangeCheck,
+}
+
+impl RowChecks {
+    /// Adds the encoded value of the next row. Its length shows which object an add belongs to.
+    pub fn add_value(&mut self, value: &[u8]) {
+        let hashed = self.values.row();
+        hashed.extend_from_slice(&value.len().to_le_bytes());
+        hashed.extend_from_slice(value);
+    }
+
+    /// Whether the rows that were added are the `expected` ones. The next row begins another range.
+    pub fn finish_and_compare(&mut self, expected: &Checked) -> bool {
+        let (sources, values) = (self.sources.finish(), self.values.finish());
+        values == expected.values && expected.sources.is_none_or(|hash| hash == sources)
+    }
+}
+
+/// The hashes of a range that readers have derived.
 #[derive(Clone, Debug)]
 pub struct Checked {
-    /// The hash of all rows.
-    pub hash: blake3::Hash,
+    /// `None` if no other connection can have changed the sources before the values were stored.
+    pub sources: Option<blake3::Hash>,
+    values: blake3::Hash,
     /// What was left out of sets.
     pub flaws: Flaws,
 }

@@ -17,7 +17,7 @@ use super::read_ahead::ReadAhead;
 use super::verify::Findings;
 use super::verify::trailing::{self, Trailing, with_earlier_rows};
 use super::writer::{Shared, Writer, records_max};
-use crate::db::threads;
+use crate::db::threads::{self, Slots};
 use crate::db::{Position, Range, Splitter, Table};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
@@ -169,16 +169,22 @@ fn run(
 ) -> Result<Vec<Findings>> {
     let (readers, subject) = (&*Arc::clone(&job.pace.readers), &subjects[0]);
     let (rows_total, by_readers) = (changes[0].rows_total.into(), ahead.is_some());
-    let shared = &Shared { by_readers, rows_total, ..Shared::default() };
+    let data_version = job.session.data_version()?;
+    let shared = &Shared { by_readers, rows_total, data_version, ..Shared::default() };
     let count = || count_rows(readers, subject.table(), &shared.rows_total);
     let grain = GRAIN_ROWS.min(records_max(job, subject));
     let rows = || ahead.map_or(grain, ReadAhead::rows);
     let cut: Cut<'_, Range> = &|to| split(readers, subject, start, &rows, to);
+    let slots = Slots::new(workers_max(job, subject));
     let read = |range| match ahead {
-        Some(ahead) => derive(readers, subject, (shared, ahead), range),
+        Some(ahead) => {
+            let _slot = slots.take();
+            derive(readers, subject, (shared, ahead), range)
+        }
         None => Ok(Input::Range(range)),
     };
     let verify = |(place, task), found: &mut trailing::Found| {
+        let _slot = slots.take();
         found.push((place, trailing::verify(readers, subjects, task)?));
         Ok(())
     };
@@ -215,6 +221,13 @@ fn run(
         change.rows_total = shared.rows_total.load(Ordering::Relaxed);
     }
     found
+}
+
+/// How many readers and verifiers may work at once. Those of a set would fill every core while the writer is busy too.
+/// Even at a low priority they then delay the writer under the lock, and the application.
+fn workers_max(job: &Job<'_>, subject: &Subject) -> usize {
+    let leaves_core = subject.store().is_some() && job.pace.has_neighbour();
+    if leaves_core { job.threads_while_writing() } else { usize::MAX }
 }
 
 /// Hands out the ranges after `start`, each with as many rows as `rows` says at that moment.

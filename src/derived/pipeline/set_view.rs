@@ -1,7 +1,10 @@
 //! Brings the view of a set and its lasting triggers up to date when a job begins. That includes filling the set's copy
 //! of the clock tables, which is too much work for one transaction.
 
+use std::sync::Arc;
+
 use crate::db::Sql;
+use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::SetTarget;
 use crate::derived::kind::set::clocks::{Part, is_copy_complete};
@@ -9,11 +12,9 @@ use crate::derived::kind::set::earlier::is_earlier_view;
 use crate::derived::kind::set::view::ViewStage;
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::ordered::{Cut, ordered};
 
 const WHAT: &str = "copy the lives of a set's objects";
-
-/// The key numbers that one read covers.
-const NUMBERS_AT_ONCE: usize = 20_000;
 
 /// Gives a set the view and the triggers of `stage`, unless it has them.
 pub(crate) fn update(job: &mut Job<'_>, set: &SetTarget, stage: ViewStage) -> Result<()> {
@@ -34,23 +35,34 @@ pub(crate) fn update(job: &mut Job<'_>, set: &SetTarget, stage: ViewStage) -> Re
     Ok(())
 }
 
-/// Copies the rows that existed before the triggers did. It searches without the lock.
+/// Copies the rows that existed before the triggers did. Readers search for them without the lock.
 fn copy(job: &mut Job<'_>, part: &Part) -> Result<()> {
-    let last: u64 = job.conn().value(WHAT, &part.last, [])?;
-    for after in (0..last).step_by(NUMBERS_AT_ONCE) {
-        let bounds = [after, after + NUMBERS_AT_ONCE as u64];
-        let mut numbers: Vec<i64> = job.conn().all(WHAT, &part.find, bounds, |row| row.get(0))?;
-        while !numbers.is_empty() {
-            let rows = usize::try_from(job.turn()?).unwrap_or(usize::MAX).clamp(1, numbers.len());
-            let done = job.session.transact_again(|conn| {
-                for number in &numbers[..rows] {
-                    part.copy.iter().try_for_each(|sql| conn.run(WHAT, sql, [number]).map(drop))?;
-                }
-                Ok(())
-            })?;
-            job.pace.after_batch(done, rows as u64, 0);
-            numbers.drain(..rows);
-        }
+    let last = job.conn().value(WHAT, &part.last, [])?;
+    let (readers, threads) = (Arc::clone(&job.pace.readers), job.start_yielding_readers());
+    let cut: Cut<'_, KeySlice> = &|hand_out| {
+        slices((0, last)).all(hand_out);
+        Ok(())
+    };
+    let find = |slice: KeySlice| {
+        readers.read(|conn| Ok(conn.all(WHAT, &part.find, slice, |row| row.get(0))?))
+    };
+    std::thread::scope(|scope| {
+        ordered(scope, (threads, 2 * threads), cut, &find)?
+            .try_for_each(|numbers| copy_numbers(job, part, &numbers?))
+    })
+}
+
+fn copy_numbers(job: &mut Job<'_>, part: &Part, mut numbers: &[i64]) -> Result<()> {
+    while !numbers.is_empty() {
+        let rows = usize::try_from(job.turn()?).unwrap_or(usize::MAX).clamp(1, numbers.len());
+        let done = job.session.transact_again(|conn| {
+            for number in &numbers[..rows] {
+                part.copy.iter().try_for_each(|sql| conn.run(WHAT, sql, [number]).map(drop))?;
+            }
+            Ok(())
+        })?;
+        job.pace.after_batch(done, rows as u64, 0);
+        numbers = &numbers[rows..];
     }
     Ok(())
 }

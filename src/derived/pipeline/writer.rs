@@ -40,6 +40,8 @@ pub struct Shared {
     /// The number of drains that have been committed.
     pub epoch: AtomicU64,
     pub rows_total: AtomicU64,
+    /// The writer's data version from before the first range was read.
+    pub data_version: i64,
 }
 
 pub struct Writer<'w> {
@@ -189,7 +191,15 @@ impl<'w> Writer<'w> {
         match (input, &rest) {
             // It is verified as it was read.
             (Input::Derived(_), Some(_)) => {}
-            (Input::Derived(batch), None) => self.done(batch.whole.0, Some(batch.whole.1))?,
+            (Input::Derived(batch), None) => {
+                let (range, mut checked) = *batch.whole;
+                if !self.subject.as_column().is_some_and(Target::fires_triggers)
+                    && job.session.data_version()? == self.shared.data_version
+                {
+                    checked.sources = None;
+                }
+                self.done(range, Some(checked))?;
+            }
             (Input::Range(range), _) => self.done(range, None)?,
         }
         self.waiting.extend(rest);

@@ -10,7 +10,7 @@
 //! Equal sums over different rows are not feared from chance; a digest is no defence against
 //! somebody who can choose the rows.
 //!
-//! A [`RangeCheck`] is something else: one hash over all sources and values of a range, in
+//! A [`RangeCheck`] is something else: one hash over all sources or all values of a range, in
 //! order. Readers and verifiers compare theirs, so that nothing has to be evaluated twice.
 
 pub mod cohort;
@@ -47,7 +47,7 @@ impl RangeDigest {
     }
 }
 
-/// A hash over the rows of a range: sources and values, in order.
+/// A hash over the rows of a range, in order.
 #[derive(Debug, Default)]
 pub struct RangeCheck {
     hasher: blake3::Hasher,
@@ -58,7 +58,7 @@ impl RangeCheck {
     /// Bytes that are hashed at once: many blocks side by side are several times as fast as one.
     const CHUNK: usize = 64 << 10;
 
-    /// Takes the encoded sources of the next row, and then its value.
+    /// Takes the encoded sources or the value of the next row.
     pub fn row(&mut self) -> &mut Vec<u8> {
         if self.buffer.len() >= Self::CHUNK {
             self.hasher.update(&self.buffer);

@@ -376,7 +376,7 @@ fn build_all(
     let (readers, db, leave) =
         (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
     let folder = &crate::db::scratch::folder_for_rows(&db);
-    let yields = format.is_some() && job.page_makers_yield();
+    let yields = format.is_some() && job.workers_yield();
     let threads = if yields { job.threads() } else { job.threads_while_writing() }.min(THREADS_MAX);
     // One worker scans an index while the other merges the one before.
     let (workers, mut last_scan) = (threads.min(2), None);

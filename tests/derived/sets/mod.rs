@@ -1,6 +1,7 @@
 //! Changes of kind `or_set`, on real databases, called as a library; one behaviour per file.
 
 mod a_last_proof_of_a_set_hears_signals;
+mod a_list_that_changes_unnoted_before_its_batch_is_found;
 mod a_run_ships_the_sets_that_it_fills;
 mod a_set_that_fails_for_good_is_taken_back;
 mod concurrent_writers_end_right;

@@ -121,7 +121,8 @@ impl Read for Target {
         let (terms, sources) = (self.table.scan.terms.len(), self.sources.len());
         let mut statement = conn.prepare_cached(&sql.select_derived()).doing(&what)?;
         let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
-        let (affinity, mut key) = (Affinity::of(&self.type_name, self.table.strict), Vec::new());
+        let affinity = Affinity::of(&self.type_name, self.table.strict);
+        let (mut key, mut cell) = (Vec::new(), Vec::new());
         loop {
             let row = match rows.next() {
                 Ok(Some(row)) => row,
@@ -130,13 +131,15 @@ impl Read for Target {
                 Err(source) => return Err(DbError::Sql { doing: what, source }.into()),
             };
             let value = row.get_ref(terms + sources).doing(&what)?;
-            let checked = derived.check.row();
+            let checked = derived.check.sources.row();
             for i in terms..terms + sources {
                 encode(row.get_ref(i).doing(&what)?, checked);
             }
             // The verifier hashes what the column holds, so the value is hashed as the column will store it.
             let stored = affinity.convert(conn, value)?;
-            encode(stored.as_ref().map_or(value, Datum::as_ref), checked);
+            cell.clear();
+            encode(stored.as_ref().map_or(value, Datum::as_ref), &mut cell);
+            derived.check.add_value(&cell);
             derived.has_nulls |= value == ValueRef::Null;
             if self.overwrite || value != ValueRef::Null {
                 if derived.rows.bytes() + size(value) as u64 > bytes_max {

@@ -36,7 +36,7 @@ impl SetTarget {
     /// [`RunError::TooMuch`] once they weigh more than `bytes_max`.
     pub fn derive_adds(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Derived> {
         let mut derived = Derived::default();
-        let mut dots = self.dots.clone();
+        let (mut dots, mut adds) = (self.dots.clone(), Vec::new());
         let recreated = self.lives().read(conn, Pick::Range(range))?;
         SetStore::new(self).each_object(conn, Pick::Range(range), &mut |key, old| {
             let elements = old.elements();
@@ -45,13 +45,13 @@ impl SetTarget {
                 return Err(self.malformed(key, *flaw));
             }
             dots.object(key.iter().map(Datum::as_ref));
-            let checked = derived.check.row();
-            old.encode(checked);
-            let start = checked.len();
-            self.encode_adds(conn, &mut dots, recreated.life_of(key), &elements, checked)?;
-            if checked.len() > start {
-                let (adds, writes) = (ValueRef::Blob(&checked[start..]), elements.sound.len());
-                derived.rows.push(&crate::db::encoded(key), adds, writes as u64);
+            old.encode(derived.check.sources.row());
+            adds.clear();
+            self.encode_adds(conn, &mut dots, recreated.life_of(key), &elements, &mut adds)?;
+            derived.check.add_value(&adds);
+            if !adds.is_empty() {
+                let writes = elements.sound.len() as u64;
+                derived.rows.push(&crate::db::encoded(key), ValueRef::Blob(&adds), writes);
             }
             if derived.rows.bytes() > bytes_max {
                 return Err(RunError::TooMuch);
@@ -116,12 +116,23 @@ impl SetStore<'_> {
         pick: Pick<'_>,
         visit: &mut Visit<'_, E>,
     ) -> Result<(), E> {
-        let what = "read the old form";
         let sql = if let Pick::One(_) = pick {
             &self.sql().source
         } else {
             &self.target.sources_sql(pick)
         };
+        self.each_selected(conn, sql, pick, visit)
+    }
+
+    /// As [`Self::each_object`], for a statement with the columns of [`SetTarget::sources_sql`].
+    pub(super) fn each_selected<E: From<DbError>>(
+        &self,
+        conn: &Connection,
+        sql: &str,
+        pick: Pick<'_>,
+        visit: &mut Visit<'_, E>,
+    ) -> Result<(), E> {
+        let what = "read the old form";
         let mut statement = conn.prepare_cached(sql).doing(what)?;
         let mut rows = statement.query(params_from_iter(pick.parameters())).doing(what)?;
         let keys = self.target.table.key.len();
@@ -307,10 +318,10 @@ impl Read for SetTarget {
         &self,
         conn: &Connection,
         range: &Range,
-        ScanOptions { evaluate, .. }: ScanOptions,
+        options: ScanOptions,
         see: &mut crate::derived::kind::rows::Visit<'_>,
     ) -> Result<Flaws, DbError> {
-        see_objects(conn, self, range, evaluate, see)
+        see_objects(conn, self, range, options, see)
     }
 
     fn count_sql(&self, range: &Range) -> String {

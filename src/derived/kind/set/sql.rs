@@ -120,12 +120,12 @@ impl SetTarget {
     /// The old form of objects, in order: the key, then the text; or the key, whether there is a row, and its
     /// element, for each row of a child table.
     pub fn sources_sql(&self, pick: Pick<'_>) -> String {
-        let select =
-            |rest: &str| self.table.select(&format!("{}, {rest}", list(self.keys())), pick);
         match &self.old {
             // It may be absent.
-            _ if !self.compares => select("0, NULL"),
-            OldForm::Column { column, .. } => select(&ident(column)),
+            _ if !self.compares => self.keys_sql(pick),
+            OldForm::Column { column, .. } => {
+                self.table.select(&format!("{}, {}", list(self.keys()), ident(column)), pick)
+            }
             OldForm::Rows { table, element, key } => {
                 let key: Vec<_> = key.iter().map(|name| format!("c.{}", ident(name))).collect();
                 // The plus takes the object's affinity off, so that an index of the rows can be used.
@@ -133,6 +133,11 @@ impl SetTarget {
                 self.joined(&format!("{} IS NOT NULL, c.{}", key[0], ident(element)), &rows, pick)
             }
         }
+    }
+
+    /// As [`Self::sources_sql`], without the old form. The index of the key suffices for it.
+    pub(super) fn keys_sql(&self, pick: Pick<'_>) -> String {
+        self.table.select(&format!("{}, 0, NULL", list(self.keys())), pick)
     }
 
     /// Adds, in the order of their keys: key, element, dot.

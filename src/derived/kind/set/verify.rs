@@ -11,7 +11,7 @@ use super::read::{StoredAdds, encode_add, encoded_adds};
 use super::sql::SetStore;
 use crate::db::{Datum, DbError, Pick, Position, Range, Sql, encode, has_table};
 use crate::derived::kind::Kind;
-use crate::derived::kind::rows::{Evaluate, Flaws, Holds, Seen, Visit};
+use crate::derived::kind::rows::{Evaluate, Flaws, Holds, ScanOptions, Seen, Visit};
 use crate::exchange::digest::dot::{Dot, DotDeriver};
 
 /// What the adds in memory may weigh, unless they are those of one object.
@@ -22,9 +22,10 @@ pub(crate) fn see_objects(
     conn: &Connection,
     target: &SetTarget,
     range: &Range,
-    evaluate: Evaluate,
+    options: ScanOptions,
     see: &mut Visit<'_>,
 ) -> Result<Flaws, DbError> {
+    let ScanOptions { evaluate, with_sources } = options;
     let (store, mut found) = (SetStore::new(target), Flaws::default());
     let is_noted = target.is_followed() && has_table(conn, &target.dirty_table())?;
     let bytes_max = if range.rows > 1 { BYTES_MAX } else { usize::MAX };
@@ -37,7 +38,7 @@ pub(crate) fn see_objects(
         while let Some(range) = rest {
             let part;
             (part, rest) = range.cut(conn, &target.table, rows)?;
-            found.add(see_objects(conn, target, &part, evaluate, see)?);
+            found.add(see_objects(conn, target, &part, options, see)?);
         }
         return Ok(found);
     }
@@ -49,7 +50,10 @@ pub(crate) fn see_objects(
     let mut judge = Judge { conn, store: &store, dots: target.dots.clone(), recreated, is_noted };
     let mut there: HashMap<&[u8], &[u8]> = stored.objects().collect();
     let (mut cell, mut sources) = (Vec::new(), Vec::new());
-    store.each_object(conn, Pick::Range(range), &mut |key, old| {
+    let pick = Pick::Range(range);
+    let needs_old_form = with_sources || evaluate != Evaluate::Nothing;
+    let sql = if needs_old_form { target.sources_sql(pick) } else { target.keys_sql(pick) };
+    store.each_selected(conn, &sql, pick, &mut |key, old| {
         cell.clear();
         for value in key {
             encode(value.as_ref(), &mut cell);
@@ -66,7 +70,7 @@ pub(crate) fn see_objects(
         let cells = encoded_adds(&cell[length..]).count() as u64;
         found.adds += cells;
         sources.clear();
-        if target.compares {
+        if target.compares && with_sources {
             old.encode(&mut sources);
         }
         see(&Seen { cell: &cell, key: length, sources: &sources, cells, held });

@@ -4,7 +4,7 @@
 //! | situation | [`Expected`] | what the verifier does |
 //! |---|---|---|
 //! | the writer or an earlier run filled the range; `verify`, `close`, a later `run` | `Nothing` | evaluates every row again, and compares |
-//! | readers evaluated the range | `Derived` | hashes sources and stored values, and compares with the readers' hash; evaluates only if that differs |
+//! | readers evaluated the range | `Derived` | hashes the stored values, and the sources too if another connection has committed; evaluates only if the readers' hashes differ |
 //! | dirty rows of a verified range were derived since | `Touched` | evaluates the empty cells |
 //! | nothing in a verified range was marked dirty | `Verified` | counts rows and values; evaluates only if a count differs |
 //! | no other connection has committed since | | nothing |

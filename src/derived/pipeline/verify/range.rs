@@ -8,9 +8,11 @@ use crate::db::{DbError, Doing, Position, Range, Sql, expr, is_row_error};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::read::scan_columns;
-use crate::derived::kind::rows::{Checked, EXAMPLES, Evaluate, Flaws, Holds, ScanOptions, Seen};
+use crate::derived::kind::rows::{
+    Checked, EXAMPLES, Evaluate, Flaws, Holds, RowChecks, ScanOptions, Seen,
+};
+use crate::exchange::digest::RangeDigest;
 use crate::exchange::digest::tree::{RowFacts, change_keys, hash, leaf_of};
-use crate::exchange::digest::{RangeCheck, RangeDigest};
 use crate::job::error::{Result, RunError};
 
 /// What the proof of one range found.
@@ -111,7 +113,7 @@ pub struct Verifier<'a> {
     conn: &'a Connection,
     subject: &'a Subject,
     keys: [[u8; 32]; 3],
-    check: RangeCheck,
+    check: RowChecks,
     /// Whether the facts of each row are collected.
     pub(crate) facts: Option<Detail<'a>>,
     /// Those of the range that was verified last.
@@ -122,7 +124,7 @@ impl<'a> Verifier<'a> {
     /// Verifies `subject` through `conn`.
     pub fn new(conn: &'a Connection, subject: &'a Subject) -> Self {
         let (keys, check) =
-            (change_keys(&subject.table().name, subject.name()), RangeCheck::default());
+            (change_keys(&subject.table().name, subject.name()), RowChecks::default());
         Self { conn, subject, keys, check, facts: None, rows: Vec::new() }
     }
 
@@ -130,11 +132,13 @@ impl<'a> Verifier<'a> {
     /// and the rows hold just that, nothing is derived again (and no facts are collected).
     pub fn verify(&mut self, range: &Range, expected: Option<Checked>) -> Result<RangeProof> {
         let _snapshot = self.conn.unchecked_transaction().doing("begin a snapshot")?;
-        if let Some(Checked { hash, flaws }) = expected {
-            let mut found = self.scan(range, Evaluate::Nothing)?;
-            if self.check.finish() == hash {
-                found.skipped += flaws.skipped();
-                found.set.add(flaws);
+        if let Some(expected) = expected {
+            let with_sources = expected.sources.is_some() || self.facts.is_some();
+            let options = ScanOptions { evaluate: Evaluate::Nothing, with_sources };
+            let mut found = self.scan_with(range, options)?;
+            if self.check.finish_and_compare(&expected) {
+                found.skipped += expected.flaws.skipped();
+                found.set.add(expected.flaws);
                 return Ok(found);
             }
         }
@@ -174,16 +178,19 @@ impl<'a> Verifier<'a> {
 
     /// Reads the range, hashes it, and counts the rows that do not hold what they should.
     fn scan(&mut self, range: &Range, evaluate: Evaluate) -> Result<RangeProof, DbError> {
+        self.scan_with(range, ScanOptions { evaluate, with_sources: self.facts.is_some() })
+    }
+
+    fn scan_with(&mut self, range: &Range, options: ScanOptions) -> Result<RangeProof, DbError> {
         let Self { conn, subject, keys: [of_values, of_sources, of_leaves], .. } = self;
         let (check, facts, rows) = (&mut self.check, self.facts, &mut self.rows);
         let (mut proof, mut source) = (RangeProof::default(), Vec::new());
         let mut see = |row: &Seen<'_>| {
             let (key, value) = row.cell.split_at(row.key);
-            if evaluate == Evaluate::Nothing {
-                let checked = check.row();
-                checked.extend_from_slice(row.sources);
+            if options.evaluate == Evaluate::Nothing {
+                check.sources.row().extend_from_slice(row.sources);
                 // Adds that nobody has derived.
-                checked.extend_from_slice(if row.held == Holds::Stray { key } else { value });
+                check.add_value(if row.held == Holds::Stray { key } else { value });
             }
             if !proof.count(row) {
                 return;
@@ -201,9 +208,7 @@ impl<'a> Verifier<'a> {
             let (key_bytes, key) = (key.len() as u64, is_wanted.then(|| key.into()));
             rows.push(RowFacts { leaf, sources, values, key_bytes, key });
         };
-        let with_sources = evaluate == Evaluate::Nothing || facts.is_some();
-        let set =
-            subject.scan_rows(conn, range, ScanOptions { evaluate, with_sources }, &mut see)?;
+        let set = subject.scan_rows(conn, range, options, &mut see)?;
         Ok(RangeProof { skipped: proof.skipped + set.skipped(), set, ..proof })
     }
 

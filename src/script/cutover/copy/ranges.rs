@@ -84,7 +84,7 @@ pub(super) fn copy_ranges(
         let splitter = slices.readers.read(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
         slices.readers.split(splitter, hand_out).map(drop)
     };
-    let yields = means.format.is_some() && runner.job.page_makers_yield();
+    let yields = means.format.is_some() && runner.job.workers_yield();
     let threads = runner.job.threads_while_writing();
     let work = |range: Range| {
         if yields {
@@ -194,7 +194,7 @@ fn store_ranges(
             }
             Some(Computed::Pages(first)) => {
                 // A thread on the last core delays some writes, so it starts only if the copy gains much.
-                if 2 * idle > began.elapsed().max(TRIAL) && runner.job.page_makers_yield() {
+                if 2 * idle > began.elapsed().max(TRIAL) && runner.job.workers_yield() {
                     results.allow_threads(runner.job.threads());
                 }
                 writer.prepare(runner.job)?;
