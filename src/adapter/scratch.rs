@@ -1,17 +1,16 @@
 //! An empty copy of the schema, on which `SQLite` tells what a statement does.
 
 use std::collections::BTreeSet;
-use std::sync::mpsc;
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 use rusqlite::functions::FunctionFlags;
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::types::Null;
 
 use super::connection::Needs;
 use super::parameters::literal;
 use super::protocol::Answer;
+use crate::db::authorizer::{Access, Action, list_accesses};
 use crate::db::quote::{ident, list};
 use crate::db::schema::{DEFINITIONS, Objects};
 use crate::db::{self, DbError, Doing, Sql};
@@ -37,14 +36,6 @@ pub(super) struct Compiled {
     /// The columns that are read.
     pub columns: BTreeSet<ColumnName>,
     pub functions: BTreeSet<String>,
-}
-
-enum Access {
-    Column(ColumnName),
-    Delete(String),
-    Read(String),
-    Write(String),
-    Call(String),
 }
 
 pub(super) struct Scratch {
@@ -80,48 +71,29 @@ impl Scratch {
 
     pub fn compile(&mut self, sql: &str) -> rusqlite::Result<Compiled> {
         // The first pass connects virtual tables, which compile statements of their own.
-        self.conn.prepare(sql)?;
-        let (sender, accesses) = mpsc::channel();
-        self.conn.authorizer(Some(move |context: AuthContext<'_>| {
-            let access = match context.action {
-                AuthAction::Read { table_name, column_name } => Access::Column(ColumnName {
-                    table: table_name.to_ascii_lowercase(),
-                    column: column_name.to_ascii_lowercase(),
-                }),
-                AuthAction::Insert { table_name } | AuthAction::Update { table_name, .. } => {
-                    Access::Write(table_name.to_owned())
-                }
-                AuthAction::Delete { table_name } => {
-                    Access::Delete(table_name.to_ascii_lowercase())
-                }
-                AuthAction::Function { function_name } => Access::Call(function_name.to_owned()),
-                _ => return Authorization::Allow,
-            };
-            let through = context.accessor.map(|name| Access::Read(name.to_owned()));
-            let sent = through.into_iter().chain([access]).try_for_each(|one| sender.send(one));
-            sent.map_or(Authorization::Deny, |()| Authorization::Allow)
-        }))?;
-        let compiled = self.conn.prepare(sql).map(|statement| Compiled {
+        let mut compiled = self.conn.prepare(sql).map(|statement| Compiled {
             is_query: statement.readonly(),
             returns_rows: statement.column_count() > 0,
             ..Compiled::default()
-        });
-        self.conn.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
-        let mut compiled = compiled?;
-        for access in accesses.try_iter() {
-            match access {
-                Access::Column(name) => {
-                    compiled.read.insert(name.table.clone());
-                    compiled.columns.insert(name);
+        })?;
+        for Access { action, through } in list_accesses(&mut self.conn, sql)? {
+            match action {
+                Action::Read { table, column } => {
+                    let (table, column) = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
+                    compiled.read.insert(table.clone());
+                    compiled.columns.insert(ColumnName { table, column });
                 }
-                Access::Delete(name) => {
-                    compiled.written.push(name.clone());
-                    compiled.deleted.insert(name);
+                Action::Insert(table) | Action::Update { table, .. } => {
+                    compiled.written.push(table.to_ascii_lowercase());
                 }
-                Access::Read(name) => _ = compiled.read.insert(name.to_ascii_lowercase()),
-                Access::Write(name) => compiled.written.push(name.to_ascii_lowercase()),
-                Access::Call(name) => _ = compiled.functions.insert(name.to_ascii_lowercase()),
+                Action::Delete(table) => {
+                    compiled.written.push(table.to_ascii_lowercase());
+                    compiled.deleted.insert(table.to_ascii_lowercase());
+                }
+                Action::Call(name) => _ = compiled.functions.insert(name.to_ascii_lowercase()),
+                Action::Other => continue,
             }
+            compiled.read.extend(through.map(|name| name.to_ascii_lowercase()));
         }
         Ok(compiled)
     }
