@@ -157,9 +157,15 @@ fn a_signal_ends_the_waiting() {
 
 #[test]
 fn a_lock_that_was_held_meanwhile_gives_the_holder_another_period() {
+    static IS_WAITING: AtomicBool = AtomicBool::new(false);
     let folder = TempDir::new().expect("a folder");
     let (mut conn, other) = two(&folder);
-    conn.busy_timeout(Duration::from_secs(5)).expect("a timeout");
+    let wait = |_tries: i32| {
+        std::thread::sleep(Duration::from_millis(100));
+        IS_WAITING.store(true, Ordering::Relaxed);
+        true
+    };
+    conn.busy_handler(Some(wait)).expect("a handler");
     let first = take_it(&mut conn);
     let seen = Holder::read(&conn, "m").expect("sql").expect("a row");
     let late = Claim { expired: Some((seen.token, seen.heartbeat)), ..CLAIM };
@@ -168,7 +174,9 @@ fn a_lock_that_was_held_meanwhile_gives_the_holder_another_period() {
         let third = other.lock();
         third.execute_batch("BEGIN IMMEDIATE").expect("a lock");
         let waiting = scope.spawn(|| take::<DbError>(&mut conn, late, &never, &|_| Ok(())));
-        std::thread::sleep(Duration::from_millis(200));
+        while !IS_WAITING.load(Ordering::Relaxed) && !waiting.is_finished() {
+            std::thread::sleep(Duration::from_millis(5));
+        }
         third.execute_batch("ROLLBACK").expect("an end");
         waiting.join().expect("a thread").expect("sql")
     });
