@@ -16,6 +16,7 @@ use super::rehearsal::{Held, Kind, Rehearsal, Verdict, is_trigger};
 use super::scratch::{Compiled, add_needs};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError};
+use crate::text::edit::shorten_to_line;
 use crate::text::tokens::Tokens;
 
 /// More than this is a loop over rows, and does not fit into one file.
@@ -372,10 +373,5 @@ impl Rehearsal {
 
 /// What messages call a statement: the framework's name for its operation, or else its beginning.
 fn operation(offer: &Offer) -> String {
-    let words = offer.operation.as_ref().unwrap_or(&offer.sql).split_whitespace().take(40);
-    let line = words.collect::<Vec<_>>().join(" ");
-    match line.char_indices().nth(72) {
-        Some((end, _)) => format!("`{}...`", &line[..end]),
-        None => format!("`{line}`"),
-    }
+    format!("`{}`", shorten_to_line(offer.operation.as_ref().unwrap_or(&offer.sql), 72))
 }

@@ -12,6 +12,7 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 
 use super::sql_tokens::{Token, items, tokens};
 use super::{DbError, Doing};
+use crate::text::edit::replace_ranges;
 
 /// The date functions, with the first of their arguments that is a time, and the first modifier.
 pub(crate) const CLOCKS: [(&str, usize, usize); 7] = [
@@ -50,7 +51,7 @@ pub(crate) fn is_read_by_constant(tokens: &[Token]) -> bool {
 /// `expression`, which fails for a row that has a date function read the clock.
 pub fn guarded(expression: &str) -> String {
     let tokens = tokens(expression);
-    let mut inserts: Vec<(usize, String)> = Vec::new();
+    let mut inserts = Vec::new();
     for (i, pair) in tokens.windows(2).enumerate() {
         let clock = CLOCKS.iter().find(|(name, ..)| *name == pair[0].0);
         let (Some((_, time, modifier)), "(") = (clock, pair[1].0.as_str()) else { continue };
@@ -62,20 +63,13 @@ pub fn guarded(expression: &str) -> String {
                 [] => {}
                 [(_, first), ..] => {
                     let last = argument.last().map_or(first.end, |(_, last)| last.end);
-                    inserts.push((first.start, format!("{guard}(")));
-                    inserts.push((last, ")".to_owned()));
+                    inserts.push((first.start..first.start, format!("{guard}(")));
+                    inserts.push((last..last, ")".to_owned()));
                 }
             }
         }
     }
-    inserts.sort_by_cached_key(|(at, _)| *at);
-    let (mut sql, mut done) = (String::with_capacity(expression.len()), 0);
-    for (at, text) in inserts {
-        sql.push_str(&expression[done..at]);
-        sql.push_str(&text);
-        done = at;
-    }
-    sql + &expression[done..]
+    replace_ranges(expression, inserts)
 }
 
 /// Registers the functions that [`guarded`] calls.

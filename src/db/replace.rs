@@ -11,7 +11,7 @@ use rusqlite::Connection;
 
 use super::index::{bare, unwrapped};
 use super::quote::{all, ident, list, text};
-use super::sql_tokens::{Token, items, spelling, tokens};
+use super::sql_tokens::{Token, as_token, items, tokens};
 use super::{DbError, KeyKind, Sql, Table, definition};
 
 /// The unique constraints of one table, as conditions for a BEFORE trigger.
@@ -177,7 +177,7 @@ pub(crate) fn stand_in(column: &str) -> String {
 pub(crate) fn over_stand_ins(sql: &str, reads: &[String]) -> String {
     let mut edited = sql.to_owned();
     for column in reads.iter().filter(|column| stand_in(column) != ident(column)) {
-        let name = spelling(&tokens(&ident(column)));
+        let name = as_token(column);
         for (_, place) in tokens(&edited).into_iter().rev().filter(|(token, _)| *token == name) {
             edited.replace_range(place, &stand_in(column));
         }
@@ -310,8 +310,7 @@ pub(crate) fn expression(
         // These two words are constants only if no column has their name.
         let is_constant = token == "true" || token == "false";
         let column = table.columns.iter().find(|c| {
-            spelling(&tokens(&ident(&c.name))) == *token
-                || is_constant && c.name.eq_ignore_ascii_case(token)
+            as_token(&c.name) == *token || is_constant && c.name.eq_ignore_ascii_case(token)
         });
         let quoted = written.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
         words.push(match (column, quoted) {

@@ -46,6 +46,11 @@ pub(crate) fn spelling(tokens: &[Token]) -> String {
     tokens.iter().map(|(token, _)| token.as_str()).collect::<Vec<_>>().join(" ")
 }
 
+/// The token that any spelling of this name gives.
+pub(crate) fn as_token(name: &str) -> String {
+    spelling(&tokens(&ident(name)))
+}
+
 /// The items of the first list in parentheses among `tokens`, and what follows it.
 pub(crate) fn items(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
     let open = tokens.iter().position(|(token, _)| token == "(").unwrap_or(tokens.len());

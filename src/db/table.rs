@@ -5,7 +5,7 @@ use rusqlite::Connection;
 
 use super::expr::plain;
 use super::quote::{ident, list};
-use super::sql_tokens::{Token, items, spelling, tokens};
+use super::sql_tokens::{Token, as_token, items, tokens};
 use super::{DbError, Doing, Sql};
 use crate::text::type_name::one_spelling;
 
@@ -474,7 +474,7 @@ fn read_columns(
     if !columns.iter().any(|column| column.generated) {
         return Ok(columns);
     }
-    let name = |column: &Column| spelling(&tokens(&ident(&column.name)));
+    let name = |column: &Column| as_token(&column.name);
     let names: Vec<(String, String)> =
         columns.iter().map(|column| (name(column), column.name.clone())).collect();
     for (column, definition) in columns.iter_mut().zip(definitions) {

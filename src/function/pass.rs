@@ -18,6 +18,7 @@ use super::protocol::{Answer, write_arguments};
 use super::remembered::Memory;
 use super::sites::Site;
 use crate::db::{Datum, DbError};
+use crate::text::edit::shorten_middle;
 
 /// Passes beyond the expected ones, for rows that change meanwhile, before calls are made directly.
 const SPARE_PASSES: usize = 4;
@@ -196,8 +197,8 @@ impl State {
                 let name = &self.found.functions.get(function).meter.name;
                 let arguments = String::from_utf8_lossy(&self.key[ORDINAL.end..]);
                 let (arguments, message) = (
-                    shorten(&arguments, ARGUMENTS_BYTES_MAX),
-                    shorten(&message, MESSAGE_BYTES_MAX),
+                    shorten_middle(&arguments, ARGUMENTS_BYTES_MAX, "[...]"),
+                    shorten_middle(&message, MESSAGE_BYTES_MAX, "[...]"),
                 );
                 let message = format!("function {name} failed for {arguments}: {message}");
                 Err(Error::UserFunctionError(message.into()))
@@ -372,14 +373,4 @@ fn count(entry: &mut Entry, number: usize, (first, query): (u32, u32), kept: &[b
     }
     entry.sites |= site;
     entry.used + entry.made - 1
-}
-
-/// Keeps the start and the end of a long message: a traceback has the cause at either.
-fn shorten(message: &str, bytes_max: usize) -> String {
-    if message.len() <= bytes_max {
-        return message.to_owned();
-    }
-    let start = message.floor_char_boundary(bytes_max / 2);
-    let end = message.ceil_char_boundary(message.len() - bytes_max / 2);
-    format!("{} [...] {}", &message[..start], &message[end..])
 }

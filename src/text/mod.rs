@@ -1,6 +1,7 @@
 //! Reads the user's files, and cuts SQL into tokens and clauses. Knows neither databases nor migrations.
 
 pub(crate) mod clauses;
+pub(crate) mod edit;
 pub mod input;
 pub(crate) mod lexer;
 pub(crate) mod parsed;

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use crate::text::edit::replace_ranges;
 use crate::text::lexer::{self, Malformed};
 
 /// Consecutive tokens, by their numbers.
@@ -159,14 +160,7 @@ impl<'t> Tokens<'t> {
     }
 
     /// The text with each of these ranges of bytes, which do not overlap, replaced.
-    pub fn replaced(&self, mut edits: Vec<(Range<usize>, String)>) -> String {
-        edits.sort_by_key(|(place, _)| (place.start, place.end));
-        let (mut sql, mut done) = (String::with_capacity(self.sql.len()), 0);
-        for (place, text) in edits {
-            sql.push_str(self.sql.get(done..place.start).unwrap_or_default());
-            sql.push_str(&text);
-            done = place.end;
-        }
-        sql + &self.sql[done..]
+    pub fn replaced(&self, edits: Vec<(Range<usize>, String)>) -> String {
+        replace_ranges(self.sql, edits)
     }
 }

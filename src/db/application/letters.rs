@@ -5,10 +5,10 @@ use rusqlite::Connection;
 
 use super::definition::word;
 use super::entries::PROBED_ROWS;
-use super::origins::{Names, as_token, list_names, take_after};
+use super::origins::{Names, list_names, take_after};
 use super::values::{Values, list_matchings};
 use crate::db::quote::ident;
-use crate::db::sql_tokens::Token;
+use crate::db::sql_tokens::{Token, as_token};
 use crate::db::{self, DbError};
 
 const WHAT: &str = "look for letters beyond ASCII";

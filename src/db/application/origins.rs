@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 
 use super::Definition;
 use super::definition::{Column, is_in, word};
-use crate::db::quote::ident;
-use crate::db::sql_tokens::{Token, items, spelling, tokens};
+use crate::db::sql_tokens::{Token, as_token, items, tokens};
 
 /// Tokens that separate an expression from the rest of its statement.
 const CLAUSES: &str =
@@ -122,10 +121,6 @@ fn target(sql: &[Token]) -> &str {
 pub(super) fn list_names(sql: &[Token]) -> impl Iterator<Item = &str> {
     let begins_name = |c: char| c.is_alphabetic() || !c.is_ascii() || c == '_' || c == '"';
     sql.iter().map(|(token, _)| token.as_str()).filter(move |token| token.starts_with(begins_name))
-}
-
-pub(super) fn as_token(name: &str) -> String {
-    spelling(&tokens(&ident(name)))
 }
 
 /// The tokens after position `at`, up to one of the `ends` or the end of the enclosing parentheses.

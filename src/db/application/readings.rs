@@ -3,10 +3,10 @@
 use super::SqliteVersion;
 use super::characters::{self, is_counted_differently};
 use super::definition::{is_in, word};
-use super::origins::{Names, as_token, list_names, take_after, take_before};
+use super::origins::{Names, list_names, take_after, take_before};
 use super::values::{OPERAND_ENDS, Values, list_matchings};
 use crate::db::quote::ident;
-use crate::db::sql_tokens::{Token, items, spelling};
+use crate::db::sql_tokens::{Token, as_token, items, spelling};
 use crate::db::{self, DbError, Sql};
 
 const WHAT: &str = "look for text that versions of SQLite read differently";

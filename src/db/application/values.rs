@@ -11,12 +11,12 @@ use std::collections::HashMap;
 use rusqlite::Connection;
 
 use super::definition::{Column, is_in, word};
-use super::origins::{Names, Origins, as_token, list_names, take_after, take_before};
+use super::origins::{Names, Origins, list_names, take_after, take_before};
 use super::{Definition, SqliteVersion};
 use crate::db::imposter::has_short_record;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
-use crate::db::sql_tokens::{Token, items, spelling, tokens};
+use crate::db::sql_tokens::{Token, as_token, items, spelling, tokens};
 use crate::db::{Affinity, DbError, Sql, Table};
 
 const WHAT: &str = "look for values that the application's SQLite treats differently";

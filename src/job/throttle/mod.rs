@@ -10,6 +10,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::db::crdt::corrosion::Backlog;
+use crate::text::edit::shorten_to_line;
 
 mod clock;
 mod corrosion;
@@ -165,6 +166,7 @@ impl Throttles {
         }
         let query = self.tuning.pause_when.as_ref().and_then(|sql| {
             let truth = ask.truth(sql).transpose()?;
+            let cut = |text: &str| shorten_to_line(text, 60);
             let seen = truth.map(|value| format!("{} from {}", cut(&value), cut(sql)));
             let seen = seen.unwrap_or_else(|error| error);
             Some(Pause { signal: "pause-when", seen, wait: ASK_EVERY })
@@ -232,14 +234,5 @@ impl Rate {
         let time = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         self.paid_at = self.paid_at.saturating_add(time).max(now.saturating_sub(BURST));
         self.paid_at.saturating_sub(now)
-    }
-}
-
-/// `text` on one line, with its end cut off when long.
-fn cut(text: &str) -> String {
-    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    match line.char_indices().nth(60) {
-        Some((end, _)) => format!("{}...", &line[..end]),
-        None => line,
     }
 }

@@ -26,6 +26,7 @@ pub(crate) use self::transactions::RolledBack;
 use self::transactions::{Control, Transactions};
 use super::tools::down;
 use super::{Budget, FILE_BYTES_MAX, Migration, MigrationError, MigrationId, place};
+use crate::text::edit::shorten_to_line;
 pub(crate) use crate::text::parsed::ParsedSql;
 use crate::text::tokens::{Span, Tokens};
 
@@ -84,13 +85,8 @@ pub(crate) struct Statement {
 impl Statement {
     /// Its beginning on one line, for people.
     pub fn summary(&self) -> String {
-        let line = self.text.split_whitespace().take(80).collect::<Vec<_>>().join(" ");
-        let line = match line.char_indices().nth(72) {
-            Some((end, _)) => format!("{}...", &line[..end]),
-            None => line,
-        };
         let mark = if self.rolled_back().is_some() { " -- the file rolls this back" } else { "" };
-        line.replace(char::is_control, " ") + mark
+        shorten_to_line(&self.text, 72).replace(char::is_control, " ") + mark
     }
 
     pub fn rolled_back(&self) -> Option<&RolledBack> {

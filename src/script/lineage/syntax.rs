@@ -5,17 +5,7 @@ use sqlite3_parser::ast::{
     Operator, QualifiedName, ResolveType, ResultColumn, Select, SelectTable, Upsert, UpsertDo,
 };
 
-/// A name without its quotes.
-pub(crate) fn unquoted(name: &str) -> String {
-    let inner = name.get(1..name.len().saturating_sub(1)).unwrap_or_default();
-    match name.chars().next() {
-        Some('[') => inner.to_owned(),
-        Some(quote @ ('"' | '`' | '\'')) => {
-            inner.replace(&format!("{quote}{quote}"), &quote.to_string())
-        }
-        _ => name.to_owned(),
-    }
-}
+pub(crate) use crate::text::lexer::unquoted;
 
 /// The expressions that `expr` is made of, outside of subqueries and windows.
 pub(crate) fn operands<'e, 'a>(expr: &'e Expr<'a>) -> Vec<&'e Expr<'a>> {

@@ -16,6 +16,7 @@ use crate::job::error::Result;
 use crate::job::publication::{self, derived_columns};
 use crate::job::state::{ClosedObjects, Phase};
 use crate::replica::epoch::{expand_ack, site};
+use crate::text::edit::shorten_middle;
 
 /// The longest message in a report. The service's log has the whole text.
 const MESSAGE_BYTES_MAX: usize = 800;
@@ -68,6 +69,7 @@ impl Node<'_> {
         let status = StatusReader::open(self.db)?.one(&job.id)?.filter(|_| local.is_some());
         let phase = phase(state, local.as_ref());
         let is_closed = phase == Phase::Closed.as_str();
+        let shorten = |message: String| shorten_middle(&message, MESSAGE_BYTES_MAX, "...");
         let failure = failure(state, local.as_ref(), status.as_ref()).map(shorten);
         let is_sound = failure.is_none()
             && status.as_ref().is_none_or(|status| is_closed || status.problem.is_none());
@@ -229,14 +231,4 @@ fn says(
 fn progress(status: &MigrationStatus) -> String {
     let rate = status.rows_per_second.map(|rate| format!(", {rate:.0} rows/s"));
     format!("{} of {} rows{}", status.rows_passed, status.rows_total, rate.unwrap_or_default())
-}
-
-/// Cuts the middle out of a long message. The cause is at its start, and the remedy at its end.
-fn shorten(message: String) -> String {
-    if message.len() <= MESSAGE_BYTES_MAX {
-        return message;
-    }
-    let start = message.floor_char_boundary(MESSAGE_BYTES_MAX / 2);
-    let end = message.ceil_char_boundary(message.len() - MESSAGE_BYTES_MAX / 2);
-    format!("{} ... {}", &message[..start], &message[end..])
 }
