@@ -24,7 +24,7 @@ pub mod watch;
 
 pub use command::{Output, Running, dotfill, follow, migration_file, start};
 pub use corrosion::{ACTOR, catch_up, corrosion_tables, miss, receive_part};
-pub use eventually::eventually;
+pub use eventually::{eventually, with_enough_time};
 pub use extension::extension;
 pub use merge::{apply, merge, merge_both_ways, try_apply};
 pub use plain::{PlainDb, plain_db};

@@ -3,12 +3,14 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rusqlite::Connection;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
+
+pub use super::eventually;
 
 /// A column that is computed from another.
 pub const MIGRATION: &str = "id = \"labels\"\n\n[[change]]\nkind = \"column\"\ntable = \"t\"\n\
@@ -198,14 +200,4 @@ fn tool<S: AsRef<str>>(args: &[S]) -> Command {
         .env_remove("RUST_LOG")
         .stdin(Stdio::null());
     command
-}
-
-/// Polls `condition` until it holds; panics with `what` after a minute.
-#[track_caller]
-pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < Duration::from_mins(1), "not within a minute: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }

@@ -1,16 +1,28 @@
 //! Somebody holds a lock that the build waits for: who, since when, and with which statement.
 
-use crate::common::eventually;
+use std::time::Duration;
+
+use crate::common::own_time::ends_within;
+use crate::common::{eventually, with_enough_time};
 use crate::scene::{Scene, UNIQUE};
 use crate::sql::Sql;
 
 #[test]
 fn the_end_of_our_time_says_who_is_in_the_way_and_leaves_the_build() {
+    with_enough_time("the build waits for the writer", |factor| times_out_building(1500 * factor));
+}
+
+/// Returns false if the time was over before the build had met the writer.
+fn times_out_building(timeout_ms: u32) -> bool {
     let scene = Scene::new(UNIQUE);
     let writer = scene.writer();
     let pid = writer.cell("SELECT pg_backend_pid()");
     writer.run("SAVEPOINT s; UPDATE users SET gone = NULL WHERE id = 2");
-    let output = scene.ensure(&["--timeout", "1500ms"]).expect_code(5);
+    let output = scene.ensure(&["--timeout", &format!("{timeout_ms}ms")]);
+    if !output.stderr.contains("waits for pid") {
+        return false;
+    }
+    let output = output.expect_code(5);
     assert_eq!(output.json["outcome"], "in_progress");
     assert_eq!(output.json["building"], true);
     output.expect_words(&[
@@ -25,6 +37,7 @@ fn the_end_of_our_time_says_who_is_in_the_way_and_leaves_the_build() {
     let found = scene.ensure(&[]).expect_complete();
     assert_eq!(found.json["indexes"][0]["how"], "found");
     assert_eq!(scene.builds(), 1);
+    true
 }
 
 #[test]
@@ -32,12 +45,9 @@ fn a_table_that_is_locked_altogether_is_waited_for() {
     let scene = Scene::new(UNIQUE);
     let locker = Sql::open(&scene.url);
     locker.run("BEGIN; LOCK TABLE users IN ACCESS EXCLUSIVE MODE");
-    let callers = scene.callers(1, &[]);
-    std::thread::sleep(std::time::Duration::from_secs(3));
-    assert!(!callers[0].is_finished(), "waits longer than a question may");
+    let caller = scene.waiters(1, &[]).remove(0);
+    assert!(!ends_within(caller.id(), Duration::from_secs(3)), "waits longer than a question may");
     locker.run("COMMIT");
-    for output in crate::scene::ends(callers) {
-        output.expect_complete();
-    }
+    scene.checked(caller.end()).expect_complete();
     assert_eq!(scene.builds(), 1);
 }

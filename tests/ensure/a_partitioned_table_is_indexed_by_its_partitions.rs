@@ -103,15 +103,20 @@ fn what_is_done_stays_when_the_caller_is_killed_or_interrupted() {
 #[test]
 fn an_attachment_waits_without_keeping_others_out() {
     let scene = scene(EVENTS);
-    let reader = Sql::open(&scene.url);
+    let blocker = Sql::open(&scene.url);
+    let writer = writer(&scene, 150);
     let caller = scene.start(&[]);
-    eventually("the partition has its index", || {
-        scene.sql.cell("SELECT to_regclass('events_email_e1') IS NOT NULL") == "t"
-    });
-    reader.run("BEGIN; SELECT count(*) FROM events WHERE lower(email) = 'a1'");
-    std::thread::sleep(std::time::Duration::from_millis(1500));
-    scene.sql.run("SET lock_timeout = '3s'; INSERT INTO events VALUES (1, 'b')");
-    reader.run("COMMIT");
+    building(&scene, "e2");
+    // The first partition has its index, so this transaction blocks only the attachment.
+    blocker.run("BEGIN; SELECT count(*) FROM events WHERE lower(email) = 'a1'");
+    blocker.run("UPDATE e1 SET email = 'x' WHERE id = 1");
+    writer.run("COMMIT");
+    let queued = "SELECT count(*) FROM pg_locks WHERE relation = 'e1'::regclass AND NOT granted";
+    eventually("the attachment waits for its lock", || scene.sql.cell(queued) == "1");
+    // That transaction stays open, so this insert ends only if the attachment gives way.
+    scene.sql.run("SET lock_timeout = '1min'; INSERT INTO events VALUES (1, 'b')");
+    assert!(crate::server::shared().statements(&scene.database, "due to lock timeout") > 0);
+    blocker.run("COMMIT");
     caller.end().expect_complete();
     assert_eq!(indexes(&scene), ALL);
 }

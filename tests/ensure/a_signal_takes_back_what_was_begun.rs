@@ -2,6 +2,7 @@
 
 use crate::common::eventually;
 use crate::scene::{Scene, UNIQUE, ends};
+use crate::server::shared;
 
 #[test]
 fn the_builder_cancels_removes_and_exits_resumable() {
@@ -10,8 +11,9 @@ fn the_builder_cancels_removes_and_exits_resumable() {
     let caller = scene.start(&[]);
     scene.building();
     // What is left can only be removed once the writer is gone.
+    let database = scene.database.clone();
     let release = std::thread::spawn(move || {
-        std::thread::sleep(std::time::Duration::from_millis(500));
+        eventually("the removal has begun", || shared().statements(&database, "DROP INDEX") > 0);
         writer.run("COMMIT");
     });
     let output = caller.interrupt().expect_code(4);

@@ -22,5 +22,5 @@ fn whoever_finds_a_standby_asks_again() {
     server.crash();
     server.stand_by();
     server.go_on();
-    scene.ensure(&["--timeout", "1s"]).expect_words(&["is a standby", "target_session_attrs"]);
+    scene.time_out(1000, "is a standby").expect_words(&["target_session_attrs"]);
 }

@@ -72,7 +72,7 @@ fn ctrl_c_cancels_our_job_and_no_other() {
 #[test]
 fn the_lease_is_released_while_the_build_still_runs() {
     let scene = blocked_in("CREATE");
-    scene.ensure(&["--timeout", "3s"]).expect_code(5);
+    scene.time_out(3000, "the server continues").expect_code(5);
     assert_eq!(scene.sql.cell("SELECT owner FROM _dotfill_lease"), "NULL");
 }
 

@@ -11,7 +11,7 @@ fn migrations_of_one_table_build_one_after_the_other() {
     let scene = Scene::new(UNIQUE);
     let folder = tempfile::tempdir().unwrap();
     let writer = scene.writer();
-    let running: Vec<_> = ["id", "email", "gone"]
+    let mut running: Vec<_> = ["id", "email", "gone"]
         .map(|column| {
             let place = folder.path().join(column);
             std::fs::create_dir(&place).unwrap();
@@ -19,17 +19,21 @@ fn migrations_of_one_table_build_one_after_the_other() {
                 "id = \"{column}\"\n[[change]]\nkind = \"index\"\nname = \"on_{column}\"\n\
                  table = \"users\"\ncolumns = [\"{column}\"]\n"
             );
-            start(&["ensure", &migration_file(&place, &text), "--url", &scene.url, "--json"])
+            let file = migration_file(&place, &text);
+            let args = ["ensure", &file, "--url", &scene.url, "--json", "-v", "--timeout", "3m"];
+            (format!("on_{column}"), start(&args))
         })
         .into();
-    scene.building();
-    // A second build would be in the queue by now.
-    std::thread::sleep(std::time::Duration::from_millis(700));
+    let pid = scene.building();
+    let build = scene.sql.cell(&format!("SELECT query FROM pg_stat_activity WHERE pid = {pid}"));
+    for (_, caller) in running.iter_mut().filter(|(index, _)| !build.contains(index)) {
+        caller.wait_for("waiting for it");
+    }
     let at_it = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'CREATE INDEX CONC%'
       AND datname = current_database() AND state = 'active'";
     assert_eq!(scene.sql.cell(at_it), "1");
     writer.run("COMMIT");
-    for caller in running {
+    for (_, caller) in running {
         caller.end().expect_complete();
     }
     assert_eq!(shared().statements(&scene.database, "deadlock detected"), 0);
@@ -45,9 +49,7 @@ fn an_operators_reindex_is_waited_for_and_nothing_removed() {
     scene.sql.run("DELETE FROM users WHERE id < 0");
     let writer = scene.writer();
     let reindex = Sql::open(&scene.url).start(&format!("REINDEX INDEX CONCURRENTLY {INDEX}"));
-    eventually("it is at work", || {
-        scene.sql.cell("SELECT count(*) FROM pg_stat_progress_create_index") != "0"
-    });
+    scene.building();
     let waiters = scene.waiters(2, &[]);
     writer.run("COMMIT");
     assert_eq!(reindex.join().unwrap(), Ok(()));
@@ -82,8 +84,8 @@ fn a_table_that_another_migration_rewrites_is_waited_for_until_the_time_is_over(
     let scene = Scene::new(UNIQUE);
     let locker = Sql::open(&scene.url);
     locker.run("BEGIN; LOCK TABLE users IN ACCESS EXCLUSIVE MODE");
-    let output = scene.ensure(&["--timeout", "4s"]).expect_code(5);
-    output.expect_words(&["has or wants a lock on the table", "LOCK TABLE users"]);
+    let output = scene.time_out(4000, "has or wants a lock on the table").expect_code(5);
+    output.expect_words(&["LOCK TABLE users"]);
     let status = dotfill(&["status", &scene.file, "--url", &scene.url, "--json"]);
     assert_eq!(status.json["migrations"][0]["indexes"][0]["state"], "building", "{}", status.json);
     locker.run("COMMIT");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
-use crate::common::{Output, Running, dotfill, eventually, start};
+use crate::common::{Output, Running, dotfill, eventually, start, with_enough_time};
 use crate::server::{Server, shared};
 use crate::sql::Sql;
 
@@ -63,6 +63,17 @@ impl Scene {
         self.checked(dotfill(&self.args(more)))
     }
 
+    /// Runs `dotfill ensure` with a timeout that ends only after it has found what `words` say.
+    #[track_caller]
+    pub fn time_out(&self, least_ms: u32, words: &str) -> Output {
+        let mut last = None;
+        with_enough_time(words, |factor| {
+            let output = self.ensure(&["--timeout", &format!("{}ms", least_ms * factor)]);
+            last.insert(output).stderr.contains(words)
+        });
+        last.unwrap()
+    }
+
     /// Starts `dotfill ensure`.
     pub fn start(&self, more: &[&str]) -> Running {
         start(&self.args(more))
@@ -99,7 +110,8 @@ impl Scene {
             .collect()
     }
 
-    fn checked(&self, output: Output) -> Output {
+    /// Checks that exit code 0 came with a valid index.
+    pub fn checked(&self, output: Output) -> Output {
         look(&self.sql, &output, SystemTime::now());
         output
     }

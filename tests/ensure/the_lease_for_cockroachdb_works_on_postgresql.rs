@@ -19,8 +19,9 @@ fn one_has_it_until_it_is_given_back_or_stands_still() {
     assert_eq!(a.holder(&session).unwrap(), None, "there is no table yet");
     assert!(a.take(&session).unwrap());
     assert_eq!(a.holder(&session).unwrap(), Some(None));
-    assert_eq!(b.holder(&session).unwrap(), Some(Some("a".to_owned())));
-    assert!(!b.take(&session).unwrap(), "it is a's");
+    let mut patient = Lease::new("public", "users_email", "c".to_owned(), Duration::MAX);
+    assert_eq!(patient.holder(&session).unwrap(), Some(Some("a".to_owned())));
+    assert!(!patient.take(&session).unwrap(), "it is a's");
 
     // While its owner beats, nobody takes it, however long that lasts.
     for _ in 0..10 {

@@ -19,8 +19,10 @@ fn timeouts_of_the_role_and_the_database_are_not_ours() {
     if crate::server::shared().version() >= 14 {
         scene.sql.run(&format!("ALTER DATABASE {database} SET idle_session_timeout = '100ms'"));
     }
-    let running: Vec<_> = (0..3).map(|_| scene.start(&[])).collect();
+    let mut running = vec![scene.start(&[])];
     scene.building();
+    running.extend(scene.waiters(2, &[]));
+    // Each of those timeouts has expired afterwards.
     std::thread::sleep(Duration::from_millis(300));
     writer.run("COMMIT");
     for caller in running {

@@ -1,11 +1,14 @@
 //! Details of a file beside an application: the row that an error names, `sqlite_sequence`, the disk, and long locks in place.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use dotfill::engine::{self, LookOptions};
-use dotfill::monitor::{Monitor, Progress, Quiet};
+use dotfill::Functions;
+use dotfill::engine::{self, LookOptions, RunError};
+use dotfill::monitor::Quiet;
 
+use crate::common::with_enough_time;
 use crate::scene::{HUNDRED, Scene, connect};
+use crate::sqlite_judges_every_index::compile_extension;
 
 #[test]
 fn a_deferred_key_names_the_row_without_a_parent() {
@@ -171,40 +174,27 @@ fn a_child_without_an_index_is_warned_of() {
     }
 }
 
-/// Collects the warnings of a run.
-#[derive(Default)]
-struct Warnings(parking_lot::Mutex<Vec<String>>);
-
-impl Monitor for Warnings {
-    fn progress(&self, _: &Progress) {}
-
-    fn note(&self, _: &str) {}
-
-    fn warn(&self, warning: &str) {
-        self.0.lock().push(warning.to_owned());
-    }
-}
-
 #[test]
 fn a_slow_subquery_of_values_runs_before_the_lock() {
-    let slow = "SELECT sum(x * length(hex(zeroblob(9000 + x))) / (18000 + 2 * x)) FROM big";
+    with_enough_time("the statements fit the limit", |factor| runs_within_limit(100 * factor));
+}
+
+/// Returns false if a transaction has exceeded `limit_ms`, as any can on a busy machine.
+fn runs_within_limit(limit_ms: u32) -> bool {
+    // The subquery takes twice the limit, and adds 1 to the sum if it runs under the lock.
     let mut scene = with_big(&format!(
         "CREATE TABLE s (total); INSERT INTO big VALUES (NULL, 10, 5);
-         INSERT INTO s VALUES (({slow}));
+         INSERT INTO s VALUES ((SELECT sum(x) + slow(2 * {limit_ms} * min(x)) FROM big));
          INSERT INTO s VALUES ((SELECT x FROM big WHERE id = 30001))"
     ));
-    let began = Instant::now();
-    scene.read(slow);
-    // The subquery alone would exceed the limit, however fast the machine is.
-    scene.options.sql.max_lock = Some(began.elapsed() / 2);
-    let warnings = Warnings::default();
-    engine::run(&scene.db, &scene.migration(), &scene.options, &warnings).expect("a run");
-    let warnings = warnings.0.into_inner();
-    // The statements of line 1 would share its transaction.
-    assert!(
-        !warnings.iter().any(|one| one.contains("blocked") && !one.contains("m.sql:3")),
-        "{warnings:?}"
-    );
+    let library = scene.folder.path().join("slow.so");
+    compile_extension("slow.c", &library, &[]);
+    scene.options.functions = Functions::builder().extension(library).start().unwrap();
+    scene.options.sql.max_lock = Some(Duration::from_millis(limit_ms.into()));
+    match engine::run(&scene.db, &scene.migration(), &scene.options, &Quiet) {
+        Err(RunError::Blocked { .. }) => return false,
+        result => result.expect("a run"),
+    };
     assert_eq!(scene.read("SELECT total FROM s"), "30005,5");
     scene.rollback();
     assert_eq!(
@@ -213,4 +203,5 @@ fn a_slow_subquery_of_values_runs_before_the_lock() {
         ),
         "30000"
     );
+    true
 }

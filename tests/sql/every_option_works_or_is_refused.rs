@@ -2,8 +2,8 @@
 //! which its trial shows by the effect, or is refused by `run` and by its preview before anything is written.
 
 use std::process::Child;
-use std::time::{Duration, Instant};
 
+use crate::common::eventually;
 use crate::program::{Ended, Program};
 use Cell::{Refused, Works};
 
@@ -166,17 +166,10 @@ impl Trial {
     fn spawn_paused(&self) -> Running {
         let gate = "--pause-when SELECT~count(*)=0~FROM~gate";
         let run = self.spawn(&format!("{gate} {}", self.flags.replace(gate, "")));
-        wait_until(|| self.program.call("status --json").text.contains("count(*)=0 FROM gate"));
+        eventually("the job pauses", || {
+            self.program.call("status --json").text.contains("count(*)=0 FROM gate")
+        });
         run
-    }
-}
-
-#[track_caller]
-fn wait_until(is_true: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !is_true() {
-        assert!(began.elapsed() < Duration::from_secs(30), "waited in vain");
-        std::thread::sleep(Duration::from_millis(100));
     }
 }
 
@@ -293,9 +286,9 @@ fn fires_no_trigger(it: &Trial) {
 
 fn follows_new_rows(it: &Trial) {
     let mut run = it.spawn(it.flags);
-    wait_until(|| it.rows_done() == 120);
+    eventually("the rows are converted", || it.rows_done() == 120);
     it.program.ask("INSERT INTO t (n) VALUES (5)");
-    wait_until(|| it.rows_done() == 121);
+    eventually("the rows are converted", || it.rows_done() == 121);
     it.ends(0, "stop", "");
     assert_eq!(run.code(), Some(4));
 }

@@ -17,7 +17,7 @@ fn but_it_answers() {
     });
     let beats = || folder.number("SELECT heartbeat FROM _dotfill_lease");
     let before = beats();
-    folder.run("close", &["--lease-seconds", "1"]).expect(5);
+    folder.run("close", &["--lease-seconds", "60"]).expect(5);
     assert!(beats() > before, "it was asked");
     folder.run("stop", &[]).expect(0);
     paused.end().expect(4);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::common::own_time::ends_within;
 use crate::tool::{Folder, Output};
 
 /// Starts a run while another connection has not committed `sql`. Suspends it for that commit and for `meanwhile`.
@@ -14,8 +15,7 @@ fn run_behind(folder: &Folder, sql: &str, meanwhile: &str) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dotfill"));
     command.args(["run", "m.sql", "--db", "t.db"]).current_dir(folder.path(""));
     let late = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // A run that has not reached the lock by then only misses the race.
-    std::thread::sleep(Duration::from_millis(500));
+    assert!(!ends_within(late.id(), Duration::from_millis(500)), "premise: it waits for the lock");
     kill_process(Pid::from_child(&late), Signal::STOP).unwrap();
     other.execute_batch("COMMIT").unwrap();
     let first = folder.shell(meanwhile);

@@ -4,6 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
+use crate::common::own_time::any_ends_within;
 use crate::tool::{Folder, Running};
 
 /// Longer than one try to get a lock.
@@ -19,7 +20,8 @@ fn beside_a_writer(folder: &Folder, commands: &[&str]) {
     let other = folder.conn();
     other.execute_batch("BEGIN EXCLUSIVE").unwrap();
     let waiting: Vec<Running> = commands.iter().map(|name| folder.start(name, &[])).collect();
-    std::thread::sleep(LOCKED);
+    // The lock stays until each command has ended or has waited that long.
+    any_ends_within(waiting.iter().map(Running::id), LOCKED);
     other.execute_batch("COMMIT").unwrap();
     for running in waiting {
         running.end().expect(0);

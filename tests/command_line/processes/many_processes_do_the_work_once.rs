@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::own_time::any_ends_within;
+use crate::common::with_enough_time;
 use crate::tool::{Folder, Running};
 
 const LEASE_SECONDS: u64 = 2;
@@ -45,12 +46,17 @@ fn kill_runner(folder: &Folder, rows: u64) -> Option<i64> {
 
 #[test]
 fn runners_are_killed_and_every_other_one_succeeds() {
+    with_enough_time("the runners are killed at work", |factor| survives_kills(4 * factor));
+}
+
+/// Returns false if a run of that many `seconds` has ended before the last kill.
+fn survives_kills(seconds: u32) -> bool {
     let processes = number("DOTFILL_PROCESSES", 10);
     let rows = number("DOTFILL_ROWS", 20_000);
     let kills = number("DOTFILL_KILLS", 2);
     let lease = LEASE_SECONDS.to_string();
     // So that there is time to be killed in; all of it counts as the time of a run.
-    let rate = number("DOTFILL_RATE", rows / 4).to_string();
+    let rate = number("DOTFILL_RATE", rows / seconds).to_string();
     let mut flags = vec!["--lease-seconds", &lease, "--json"];
     if rate != "0" {
         flags.extend(["--rows-per-second", &rate]);
@@ -64,7 +70,9 @@ fn runners_are_killed_and_every_other_one_succeeds() {
     let running: Vec<Running> = (0..processes).map(|_| folder.start("run", &flags)).collect();
     let killed: Vec<i64> =
         (0..kills).map_while(|_| kill_runner(&folder, u64::from(rows / (kills + 2)))).collect();
-    assert_eq!(killed.len(), kills as usize, "premise: the run was too short");
+    if killed.len() < kills as usize {
+        return false;
+    }
     let survivors = running.iter().map(Running::id).filter(|id| !killed.contains(&i64::from(*id)));
     let most = undisturbed + Duration::from_secs(LEASE_SECONDS + 5);
     assert!(any_ends_within(survivors, most), "nobody has taken over and ended within {most:?}");
@@ -89,4 +97,5 @@ fn runners_are_killed_and_every_other_one_succeeds() {
     let tokens = "SELECT count(*) - count(DISTINCT detail ->> '$.token') FROM _dotfill_events
         WHERE kind = 'lease'";
     assert_eq!(folder.number(tokens), 0);
+    true
 }

@@ -8,8 +8,10 @@ use crate::tool::{Folder, eventually};
 #[test]
 fn nothing_of_theirs_is_lost() {
     let folder = Folder::with_rows(20_000);
-    let running = folder.start("run", &["--rows-per-second", "10000", "--json"]);
-    eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
+    // The run lasts until `tune` lifts this limit.
+    let running = folder.start("run", &["--rows-per-second", "100", "--json"]);
+    let written = || folder.status()["rows_written"].as_u64().unwrap_or(0);
+    eventually("the run has begun", || written() >= 10);
     // Not /proc/locks, which skips and repeats lines while other processes change their locks.
     if let Ok(files) = std::fs::read_dir(format!("/proc/{}/fdinfo", running.id())) {
         let locks: String =
@@ -26,8 +28,10 @@ fn nothing_of_theirs_is_lost() {
         conn.execute("UPDATE t SET a = 'theirs' WHERE id = ?1", [id]).unwrap();
         conn.execute("INSERT INTO t (id, a) VALUES (?1, 'theirs')", [1_000_000 + id]).unwrap();
         drop(conn);
-        std::thread::sleep(std::time::Duration::from_millis(50));
+        let before = written();
+        eventually("the run commits again", || written() > before);
     }
+    folder.run("tune", &["--rows-per-second", "0"]).expect(0);
     running.end().expect(0);
     assert_eq!(folder.number("SELECT count(*) FROM t WHERE label = 'l-theirs'"), 20);
     assert_eq!(folder.number("SELECT count(*) FROM t WHERE label IS NOT 'l-' || a"), 0);

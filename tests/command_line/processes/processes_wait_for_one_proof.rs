@@ -7,6 +7,7 @@ use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use serde_json::Value;
 
 use crate::common::own_time::{any_ends_within, ends_within};
+use crate::common::with_enough_time;
 use crate::tool::{Folder, MIGRATION, Running, eventually};
 
 const ROWS: u32 = 40_000;
@@ -105,21 +106,29 @@ fn a_runner_that_was_stopped_past_its_lease_writes_nothing_more() {
 
 #[test]
 fn a_runner_that_writes_nothing_for_long_keeps_its_lease() {
-    let folder = Folder::with_rows(240);
+    with_enough_time("the runner keeps its lease", keeps_lease_of);
+}
+
+/// Returns false after a takeover, which is right if the machine has stalled the runner for that many `seconds`.
+fn keeps_lease_of(seconds: u32) -> bool {
+    let folder = Folder::with_rows(240 * seconds);
     // Some 20 ms for each row: to measure, to write, and to prove all of them in one go.
     let slow = "length(replace(hex(zeroblob(2000000)), '0', a)) || a";
     folder.write("m.toml", MIGRATION.replace("'l-' || a", slow));
-    let short = ["--lease-seconds", "1", "--json"];
+    let short = ["--lease-seconds", &seconds.to_string(), "--json"];
     let began = Instant::now();
     let runner = folder.start("run", &short);
     eventually("it runs", || folder.status()["running"] == true);
     let token = folder.status()["token"].clone();
     let other = folder.start("run", &short);
-    assert_eq!(runner.end().expect(0).json()["attached"], false);
+    if runner.end().expect(0).json()["attached"] == true {
+        return false;
+    }
     assert_eq!(other.end().expect(0).json()["attached"], true);
-    assert!(began.elapsed() > Duration::from_secs(2), "premise: {:?}", began.elapsed());
-    assert_eq!(rows_by_token(&folder), [240]);
+    assert!(began.elapsed() > Duration::from_secs(2) * seconds, "premise: {:?}", began.elapsed());
+    assert_eq!(rows_by_token(&folder), [i64::from(240 * seconds)]);
     assert_eq!(folder.status()["token"], token);
+    true
 }
 
 #[test]

@@ -44,12 +44,15 @@ fn on_every_key() {
         for (rest, entries) in INDEXES {
             let db = plain_db(&format!("{table}; {ROWS}"));
             let job = job(db.db(), rest);
+            let began = std::time::Instant::now();
             let planned = plan(&job.db, &job.migration, &PlanOptions::default()).unwrap();
+            // The sample has all rows, so the estimate is a part of the time of the plan.
+            let seconds = began.elapsed().as_secs_f64();
             assert_eq!((planned.changes.len(), planned.indexes.len()), (0, 1));
             let cost = planned.indexes[0].cost;
             assert_eq!((cost.rows, cost.sample_rows, planned.indexes[0].exists), (300, 300, false));
             assert!(cost.file_bytes >= 4096 && cost.wal_bytes >= cost.file_bytes, "{cost:?}");
-            assert!(cost.lock_seconds > 0.0 && cost.lock_seconds < 1.0, "{cost:?}");
+            assert!(cost.lock_seconds > 0.0 && cost.lock_seconds < seconds, "{cost:?}");
             assert_eq!(sql(&db), None, "a plan writes nothing");
             assert_eq!(objects(&db, "\\_dotfill\\_%"), Vec::<String>::new());
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use dotfill::engine::{self, Outcome, RunReport};
 use dotfill::monitor::{Monitor, Progress};
 
-use crate::common::{PlainDb, Replica, plain_db};
+use crate::common::{PlainDb, Replica, plain_db, with_enough_time};
 use crate::job::{Job, assert_none, migration, one_column};
 use crate::watch::AfterCommit;
 
@@ -98,16 +98,18 @@ fn batch_rows_max_whoever_evaluates() {
 
 #[test]
 fn rows_per_second() {
-    let (db, mut job) = plain(3_000);
-    job.options.tuning.rows_per_second = Some(2_000);
-    let began = Instant::now();
-    let report = job.run();
-    let seconds = began.elapsed().as_secs_f64();
-    assert_none(&db, WRONG);
-    // At most rate x (span + 50 ms) and one batch, which is a twentieth of the rate.
-    let most = 2_000.0 * (seconds + 0.05) + 250.0;
-    assert!(f64::from(3_000) <= most, "3000 rows in {seconds} s");
-    assert!(report.paused_seconds > 0.0, "{report:?}");
+    with_enough_time("the job is faster than its limit, and pauses", |factor| {
+        let ((db, mut job), rate) = (plain(3_000), 2_000 / factor);
+        job.options.tuning.rows_per_second = Some(rate.into());
+        let began = Instant::now();
+        let report = job.run();
+        let seconds = began.elapsed().as_secs_f64();
+        assert_none(&db, WRONG);
+        // At most rate x (span + 50 ms) and one batch, which is a twentieth of the rate.
+        let most = f64::from(rate) * (seconds + 0.05) + 250.0;
+        assert!(f64::from(3_000) <= most, "3000 rows in {seconds} s");
+        report.paused_seconds > 0.0
+    });
 }
 
 #[test]
@@ -115,10 +117,10 @@ fn rows_per_second_does_not_slow_the_ownership_scan() {
     let (db, mut job) = plain(3_000);
     let app = rusqlite::Connection::open(db.db()).unwrap();
     app.execute_batch("ALTER TABLE t ADD COLUMN target TEXT").unwrap();
-    (job.options.tuning.rows_per_second, job.options.tuning.stage_percent) = (Some(200), Some(0.1));
+    (job.options.tuning.rows_per_second, job.options.tuning.stage_percent) = (Some(10), Some(0.1));
     let report = job.run_to(Outcome::Interrupted, &dotfill::monitor::Quiet);
-    // The limit would hold the scan of 3,000 rows for 15 s.
-    assert!(report.rows_written > 0 && report.paused_seconds < 2.0, "{report:?}");
+    // The limit would hold the scan of 3,000 rows for five minutes.
+    assert!(report.rows_written > 0 && report.paused_seconds < 40.0, "{report:?}");
 }
 
 /// Pauses a job by itself after some commits, and has it go on once it says that it pauses.
