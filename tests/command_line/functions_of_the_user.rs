@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::common::{Output, PlainDb, dotfill, eventually, plain_db, start};
+use crate::common::{Output, PlainDb, dotfill, eventually, plain_db, start, with_enough_time};
 
 /// `_log(n)` appends a line to the file `calls`; `_fixed()` is true once the file `fixed` exists.
 const PRELUDE: &str = "import os, subprocess, sys, time, uuid
@@ -145,25 +145,33 @@ fn bad_input_is_refused_before_anything_is_written() {
 
 #[test]
 fn a_failure_names_its_row_and_keeps_the_work() {
-    for (fault, words, timeout) in [
-        ("raise KeyError('no customer')", "line 7, in f", "60s"),
-        ("os._exit(3)", "exit status: 3", "60s"),
-        ("time.sleep(60)", "did not answer within", "1s"),
-        ("os.write(4, b'junk\\n')", "`junk", "60s"),
-        ("return 'x' * (33 << 20)", "larger than 32 MiB", "60s"),
+    for (fault, words, seconds) in [
+        ("raise KeyError('no customer')", "line 7, in f", 60),
+        ("os._exit(3)", "exit status: 3", 60),
+        ("time.sleep(60)", "did not answer within", 1),
+        ("os.write(4, b'junk\\n')", "`junk", 60),
+        ("return 'x' * (33 << 20)", "larger than 32 MiB", 60),
     ] {
         let python = format!(
             "def f(n):\n    if n == 150 and not _fixed(): {fault}\n    return uuid.uuid4().hex"
         );
-        let scene = Scene::new("UPDATE t SET v = f(n)", &python);
-        let failed = scene.run(&["--function-timeout", timeout]).expect_code(1);
-        failed.expect_words(&["1500", "function f failed for [150]", words]);
-        let kept = scene.db.texts("SELECT v FROM t WHERE n < 150");
-        assert_eq!(scene.count("count(v)"), 149, "{fault}");
-        scene.write("fixed", "");
-        scene.run(&[]).expect_complete();
-        assert_eq!(scene.db.texts("SELECT v FROM t WHERE n < 150"), kept);
-        assert_eq!(scene.count("count(DISTINCT v)"), 200);
+        with_enough_time("the calls before the fault are answered", |factor| {
+            let scene = Scene::new("UPDATE t SET v = f(n)", &python);
+            let timeout = format!("{}s", seconds * factor);
+            let failed = scene.run(&["--function-timeout", &timeout]);
+            if failed.stderr.contains("did not answer") && !failed.stderr.contains("[150]") {
+                return false;
+            }
+            let failed = failed.expect_code(1);
+            failed.expect_words(&["1500", "function f failed for [150]", words]);
+            let kept = scene.db.texts("SELECT v FROM t WHERE n < 150");
+            assert_eq!(scene.count("count(v)"), 149, "{fault}");
+            scene.write("fixed", "");
+            scene.run(&[]).expect_complete();
+            assert_eq!(scene.db.texts("SELECT v FROM t WHERE n < 150"), kept);
+            assert_eq!(scene.count("count(DISTINCT v)"), 200);
+            true
+        });
     }
 }
 
