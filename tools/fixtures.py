@@ -229,6 +229,19 @@ GROUP_DATABASES = {"group-prepared": [f"{TOGETHER} {PREPARE}", ROW_WRITES], "gro
 # --prepare makes the files a group although the database is small. `close` then takes the second out.
 SPARED_DATABASES = {"group-spared": ["run mark.sql zone.sql --prepare", "run mark.sql zone.sql", "close mark.sql"]}
 
+# One for each cause of a way. A small file or table would run in place, so both are padded at first.
+PRICES = (
+    "CREATE TABLE prices(id INTEGER PRIMARY KEY, net, shown);"
+    "INSERT INTO prices SELECT value, value, 0 FROM generate_series(1, 1500);"
+    "CREATE TABLE padding AS SELECT zeroblob(20000000); DROP TABLE padding;"
+)
+TRIM = "DELETE FROM prices WHERE id > 2;"
+CAUSE_DATABASES = {
+    "cause-mixed-values": [PRICES, "run cents.sql --bytes-written-max 200000", TRIM, "run cents.sql"],
+    "cause-file": [PRICES, "run cents.sql --atomic --bytes-written-max 200000", TRIM, "run cents.sql"],
+    "cause-statement": ["run rebuild.sql"],
+}
+
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
 
@@ -263,7 +276,8 @@ class Scene:
         if line.endswith(";"):
             return self.sql(line).encode()
         done = self.call(line if "--db" in line else f"{line} --db app.db")
-        if done.returncode != (4 if re.search("--(stage|prepare|bytes-written-max)", line) else 0):
+        stopped = 7 if re.match("run .* --bytes-written-max", line) else 4
+        if done.returncode != (stopped if re.search("--(stage|prepare|bytes-written-max)", line) else 0):
             sys.exit(f"{line}: exit code {done.returncode}\n{done.stdout.decode()}{done.stderr.decode()}")
         return done.stdout
 
@@ -290,7 +304,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     if b"--keep-guards" in subprocess.check_output([program, "rollback", "--help"]):
         databases |= OBJECT_DATABASES | LIFE_DATABASES
     if b"--ignore-sqlite-version" in subprocess.check_output([program, "rollback", "--help"]):
-        databases |= KEYLESS_DATABASES | SPARED_DATABASES
+        databases |= KEYLESS_DATABASES | SPARED_DATABASES | CAUSE_DATABASES
     if b"publish" in subprocess.check_output([program, "--help"]):
         databases |= PUBLICATION_DATABASES
     for name, steps in databases.items():

@@ -15,7 +15,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
-        _ if name.starts_with("keyless-") => &all[7..],
+        _ if name.starts_with("keyless-") || name.starts_with("cause-") => &all[7..],
         "purge-first-half" | "purge-second-half" => &all[6..],
         "virtual-half" | "virtual-rows-half" | "back-typeless" => &all[5..],
         _ if ["back-", "shortcut-", "reused-", "join-"]
@@ -227,6 +227,23 @@ fn a_table_without_a_key_is_rolled_back_after_a_vacuum() {
             scene.sql("DELETE FROM scores WHERE abs(points) = 4; VACUUM");
             scene.done("rollback negate.sql");
             assert_eq!(scene.rows("SELECT * FROM scores ORDER BY 1"), "1 3 5 6", "{name}");
+        });
+    }
+}
+
+#[test]
+fn the_stored_cause_of_a_cut_over_chooses_its_rollback() {
+    let stored = "SELECT state ->> '$.way.cause' FROM _dotfill_scripts";
+    each("cause-statement", "rebuild", |scene| {
+        assert_eq!(scene.rows(stored), "statement");
+        scene.done("close rebuild.sql");
+    });
+    for (cause, first) in [("mixed-values", "1:1:5"), ("file", "1:100:5")] {
+        each(&format!("cause-{cause}"), "cents", |scene| {
+            assert_eq!(scene.rows(stored), cause);
+            scene.sql("UPDATE prices SET shown = 5 WHERE id = 1");
+            scene.done("rollback cents");
+            assert_eq!(scene.rows("SELECT * FROM prices ORDER BY id"), format!("{first} 2:2:0"));
         });
     }
 }
