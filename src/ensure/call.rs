@@ -128,7 +128,7 @@ impl Call<'_> {
             Ok((link, server))
         });
         reached.map_err(|fault| match fault.nature {
-            Nature::Refused => Fault { details: fault.details.clone(), ..Fault::of_url(fault) },
+            Nature::Refused => fault.blaming_url(),
             _ if fault.may_pass() && self.cancel.load(Ordering::Acquire) => {
                 Fault::new(Nature::Stopped, format!("interrupted by a signal; {fault}"))
             }

@@ -25,6 +25,8 @@ pub struct Fault {
     pub(super) code: String,
     /// The same for machines: an object with `index`, `state`, `examples` and so on, or null.
     pub(crate) details: Value,
+    /// The lengths of the place with which `text` begins, and of all that precedes the problem.
+    pub(super) heading: (usize, usize),
 }
 
 /// What a fault means. A call ends with one of the first four, and handles the others itself.
@@ -53,7 +55,13 @@ pub(crate) enum Nature {
 impl Fault {
     /// A fault without a SQLSTATE.
     pub(super) fn new(nature: Nature, text: impl Into<String>) -> Self {
-        Self { nature, text: text.into(), code: String::new(), details: Value::Null }
+        Self {
+            nature,
+            text: text.into(),
+            code: String::new(),
+            details: Value::Null,
+            heading: (0, 0),
+        }
     }
 
     pub(super) fn refused(text: impl Into<String>) -> Self {
@@ -77,21 +85,39 @@ impl Fault {
     }
 
     pub(super) fn of_url(problem: impl fmt::Display) -> Self {
-        Self::refused(format!("--url cannot be used: {problem}"))
+        Self::refused(problem.to_string()).blaming_url()
+    }
+
+    pub(super) fn blaming_url(self) -> Self {
+        let heading = "--url cannot be used: ";
+        let refusal = Self::refused(format!("{heading}{self}"));
+        Self { heading: (0, heading.len() + self.heading.1), details: self.details, ..refusal }
+    }
+
+    /// The `FILE:LINE` of a change that is refused.
+    pub(super) fn place(&self) -> Option<&str> {
+        Some(&self.text[..self.heading.0]).filter(|place| !place.is_empty())
+    }
+
+    /// The text without the words that name the URL or a refused change.
+    pub(super) fn problem(&self) -> &str {
+        &self.text[self.heading.1..]
     }
 
     /// Names the change that it is about; `at` is its `FILE:LINE`, and `noun` its kind.
     pub(super) fn about(mut self, at: &str, noun: &str, name: &str) -> Self {
         let is_refused = matches!(self.nature, Nature::Refused | Nature::Definition);
         let place = if is_refused { format!("{at}:") } else { noun.to_owned() };
-        self.text = format!("{place} {name:?}: {}", self.text);
+        let heading = format!("{place} {name:?}: ");
+        self.heading = if is_refused { (at.len(), heading.len()) } else { (0, 0) };
+        self.text.insert_str(0, &heading);
         self.details[noun] = json!(name);
         self
     }
 
     /// Says what was being done.
     pub(super) fn during(self, doing: &str) -> Self {
-        Self { text: format!("{doing}: {self}"), ..self }
+        Self { text: format!("{doing}: {self}"), heading: (0, 0), ..self }
     }
 
     /// Adds a hint, or the text of another fault unless it is the same.

@@ -61,7 +61,8 @@ pub struct Verdict {
 /// So that `Target::parse(..)?` works in a function that returns this error.
 impl From<Fault> for EnsureError {
     fn from(fault: Fault) -> Self {
-        let problem = fault.text.trim_start_matches("--url cannot be used: ").to_owned();
+        let problem =
+            if fault.place().is_some() { &fault.text } else { fault.problem() }.to_owned();
         match fault.details["version"].as_str() {
             Some(version) => Self::Server { version: version.to_owned(), problem },
             None => Self::Url { problem },
@@ -95,10 +96,10 @@ impl EnsureError {
             (Some(state), Some(_)) => return Self::Interrupted { index, state },
             (None, _) => {}
         }
-        let Some((at, problem)) = fault.text.split_once(&format!(": {index:?}: ")) else {
+        let Some(at) = fault.place() else {
             return Self::Answer { index, fault };
         };
-        let (at, problem) = (at.to_owned(), problem.to_owned());
+        let (at, problem) = (at.to_owned(), fault.problem().to_owned());
         match Difference::deserialize(&details) {
             Ok(found) if !found.differences.is_empty() => {
                 let drop = found.drop.trim_start_matches("DROP INDEX ");
