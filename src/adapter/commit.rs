@@ -12,9 +12,12 @@ use crate::db::{self, Access, DbError, Doing, Sql};
 use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
 use crate::job::awaited::Awaited;
+use crate::job::diagnosis::{self, Class};
+use crate::job::error::describe_panic;
 use crate::job::precondition::Precondition;
 use crate::migration::HistoryRow;
 use crate::script::group::Sources;
+use crate::text::message::first_clause;
 
 /// How a commit has ended. Nothing has changed unless it is done.
 pub(super) enum Committed {
@@ -119,10 +122,7 @@ fn recover(
 ) -> Result<Committed, Failure> {
     let (members, member) = (group.members, group.failed_member(&error));
     let remedy = fallback_remedy(&error, members, options);
-    let mut failure = match error {
-        RunError::Unproven { problem, .. } => Failure::new(Outcome::Diverged, unproven(&problem)),
-        other => Failure::from(other),
-    };
+    let failure = for_framework(error);
     if matches!(failure.outcome, Outcome::Stopped | Outcome::InProgress) {
         return Err(group.named(failure));
     }
@@ -138,22 +138,31 @@ fn recover(
         let why = format!("the application has changed rows since the code of {name} read them");
         return Ok(Committed::Direct(Remedy::OutdatedRead.because(why)));
     } else if let Some(remedy) = remedy {
-        let why = failure.message.split("; ").next().unwrap_or_default();
-        return Ok(Committed::Direct(
-            remedy.because(group.translate_clause(why).replace(FOREIGN_KEY_HINT, "")),
-        ));
+        let why = group.translate_clause(first_clause(&failure.message));
+        return Ok(Committed::Direct(remedy.because(why)));
     }
 
-    failure.message = failure
-        .message
-        .replace(FOREIGN_KEY_HINT, "")
-        .replace("and the same command continues", "and repeat the command");
     Ok(Committed::Failed { failure: group.named(failure), member })
 }
 
-/// A remedy of the engine that does not apply: the framework's connection decides about foreign keys.
-const FOREIGN_KEY_HINT: &str = " (foreign keys are on, unless --foreign-keys=off is given or the file begins with \
-    PRAGMA foreign_keys = OFF)";
+/// Gives `error` the remedy that applies here: the attempt is rolled back, and the framework's
+/// connection decides about foreign keys.
+fn for_framework(error: RunError) -> Failure {
+    match error {
+        RunError::Unproven { problem, .. } => Failure::new(Outcome::Diverged, unproven(&problem)),
+        RunError::Panicked { doing } => {
+            Failure::failed(describe_panic(doing, "repeat the command"))
+        }
+        RunError::Diagnosed(mut parts) => {
+            parts.explains_foreign_keys = false;
+            if let diagnosis::Remedy::CorrectRow { keeps_copies, .. } = &mut parts.remedy {
+                *keeps_copies = false;
+            }
+            RunError::Diagnosed(parts).into()
+        }
+        other => other.into(),
+    }
+}
 
 fn unproven(problem: &str) -> String {
     format!(
@@ -201,14 +210,14 @@ pub(super) fn check_not_recorded(
 /// The remedy, if `error` only says that dotfill cannot run the statements, while the framework may.
 fn fallback_remedy(error: &RunError, members: &[Member], options: &RunOptions) -> Option<Remedy> {
     let forgives = members.iter().any(|member| member.forgives_violations);
-    match error {
+    match error.class() {
         _ if options.sql.prepare => None,
-        RunError::Migration(_) | RunError::Unfit { .. } => Some(Remedy::Plan),
-        RunError::Blocked { .. } if options.sql.max_lock.is_none() => Some(Remedy::Plan),
-        RunError::Statement { problem, .. } if forgives && problem.contains("FOREIGN KEY") => {
+        Some(Class::Migration) => Some(Remedy::Plan),
+        Some(Class::Blocked) if options.sql.max_lock.is_none() => Some(Remedy::Plan),
+        Some(Class::Statement) if forgives && error.problem()?.contains("FOREIGN KEY") => {
             Some(Remedy::ForeignKeys)
         }
-        _ => None,
+        _ => matches!(error, RunError::Unfit { .. }).then_some(Remedy::Plan),
     }
 }
 

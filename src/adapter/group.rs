@@ -82,12 +82,12 @@ impl<'m> Group<'m> {
                 sources: Mutex::new(sources),
                 promises: Mutex::default(),
             };
-            let ran = engine::run(&context.db, &self.migration, options, &observer);
+            let ran = engine::run_diagnosed(&context.db, &self.migration, options, &observer);
             observer.commit(true);
             if ran.is_ok() {
                 observer.promises.lock().iter().for_each(|promise| monitor.warn(promise));
             }
-            Ok(ran)
+            Ok(ran.map_err(RunError::from))
         })
     }
 

@@ -12,11 +12,7 @@ use crate::api::inspect::suggestion::{Suggestion, resuming_verb};
 use crate::db::{self, Access, DbError};
 use crate::job::request::Request;
 use crate::job::state::Phase;
-
-/// How the library's messages name the database, which they may not know.
-const DATABASE: &str = " --db FILE";
-/// How they name the migration that the command is about.
-const MIGRATION: &str = "MIGRATION";
+use crate::text::message::{self, Command, MIGRATION};
 
 /// The request that the jobs of this command remember.
 pub(super) fn to_remember(args: &Args) -> Option<Arc<Request>> {
@@ -91,32 +87,16 @@ impl<'a> Advice<'a> {
 
     /// Completes the commands in a message, whose author knew neither the arguments nor the
     /// database.
-    pub fn filled_in(&self, message: &str) -> String {
-        let db = format!(" --db {}", word(&self.db.display().to_string()));
-        let mut filled = String::new();
-        let mut rest = message;
-        while let Some((before, after)) = rest.split_once(DATABASE) {
-            let start = before.rfind("`dotfill ").map_or(before.len(), |quote| quote + 1);
-            let (own_flags, _) = after.split_once('`').unwrap_or_default();
-            rest = after;
-            match before[start..].split(' ').collect::<Vec<_>>()[..] {
-                [_, verb, name] if definition(verb).is_some() && is_plain_name(name) => {
-                    let is_excluded = |flag: &str| {
-                        own_flags.split(' ').any(|own| own.strip_prefix("--") == Some(flag))
-                            || message.contains(&format!("without --{flag}"))
-                    };
-                    let command = self.remedy(verb, name, own_flags.is_empty());
-                    let command = command.retaining(&|flag| !is_excluded(flag));
-                    filled =
-                        format!("{filled}{}{}", &before[..start], command.ending_in(own_flags));
-                    rest = &after[after.find('`').unwrap_or_default()..];
-                }
-                _ => filled = filled + before + &db,
-            }
-        }
-
-        let name = self.name().map_or_else(|| MIGRATION.to_owned(), word);
-        (filled + rest).replace(&format!("{MIGRATION} --db"), &format!("{name} --db"))
+    pub fn filled_in(&self, text: &str) -> String {
+        let db = word(&self.db.display().to_string());
+        let filled = message::with_commands(text, &db, |Command { verb, name, flags }| {
+            definition(verb)?;
+            let is_given =
+                |flag: &str| flags.split(' ').any(|own| own.strip_prefix("--") == Some(flag));
+            let command = self.remedy(verb, name, flags.is_empty());
+            Some(command.retaining(&|flag| !is_given(flag)).ending_in(flags))
+        });
+        message::with_migration(&filled, &self.name().map_or_else(|| MIGRATION.to_owned(), word))
     }
 
     /// The command that a message gives as `dotfill VERB NAME`. One with flags of its own asks for
@@ -188,9 +168,4 @@ impl<'a> Advice<'a> {
         let conn = db::open(self.db, Access::Read);
         conn.and_then(|conn| complete(command.clone(), &conn)).unwrap_or(command)
     }
-}
-
-/// Whether a word of a message names a migration, and is neither a flag nor quoted for the shell.
-fn is_plain_name(name: &str) -> bool {
-    !name.starts_with("--") && !name.contains(['\'', '"', '`'])
 }

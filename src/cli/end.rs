@@ -8,8 +8,10 @@ use super::{Context, Failure, group, modes, objects, output, script, units};
 use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
 use crate::db::quote::ident;
 use crate::db::{self, Access};
+use crate::job::diagnosis::Remedy;
+use crate::job::error::RunError;
 use crate::job::options::RunOptions;
-use crate::job::phrase::NEEDS_DOWN_FILE;
+use crate::job::report::Cleared;
 use crate::migration::Migration;
 use crate::migration::tools::folder;
 use crate::script::reversible;
@@ -60,12 +62,20 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
     }
     let (migration, mut options) = (context.migration()?, context.options()?);
     options.sql.down = down_file(&migration, context)?;
-    let report =
-        context.with_progress(|show| engine::rollback(&context.db, &migration, &options, show));
+    let mut cleared = Cleared::default();
+    let report = context.with_progress(|show| {
+        let mut done =
+            engine::rollback_diagnosed(&context.db, &migration, &options, show, &mut cleared);
+        if let Err(failed) = &mut done {
+            offer_down_file(&mut failed.error, &migration, context);
+        }
+        done
+    });
     if migration.script().is_none() {
         let report = report?;
         let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-        return context.tell(&ending, &report, || rolled_back(&report, &migration, context));
+        return context
+            .tell(&ending, &report, || rolled_back(&report, &cleared, &migration, context));
     }
 
     if report.is_err() {
@@ -76,29 +86,26 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
         if failure.outcome == Outcome::Refused {
             return failure;
         }
-        let failure = offer_down_file(failure, &migration, context);
         script::verdict::with_rollback(failure, &context.db, migration.id.as_str())
     };
     let report = report.map_err(explain)?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     script::list_left(context, &report.migration).map_err(explain)?;
-    context.tell(&ending, &report, || script::rolled_back(&report, context))
+    context.tell(&ending, &report, || script::rolled_back(&report, cleared.is_prepared, context))
 }
 
 /// Names the down file that lies beside `migration`, if its rollback was blocked for want of one.
-fn offer_down_file(mut failure: Failure, migration: &Migration, context: &Context) -> Failure {
+fn offer_down_file(error: &mut RunError, migration: &Migration, context: &Context) {
+    let RunError::Diagnosed(diagnosis) = error else { return };
+    let Remedy::DownFile { offer } = &mut diagnosis.remedy else { return };
     let is_given = context.args.has_down();
     let file = context.advice().file_of(migration.id.as_str());
     let down = file.and_then(|file| folder::way_down(&file)).filter(|_| !is_given);
-    if let Some(down) = down.filter(|_| context.part.in_folder.is_none())
-        && let Some(at) = failure.message.find(NEEDS_DOWN_FILE)
-    {
+    if let Some(down) = down.filter(|_| context.part.in_folder.is_none()) {
         let down = down.display().to_string();
         let command = context.advice().command("rollback").with("down", Some(&down));
-        let remedy = format!("{down} has SQL that converts such writes back, so run `{command}`;");
-        failure.message.replace_range(at..=at + NEEDS_DOWN_FILE.len(), &remedy);
+        *offer = Some(format!("{down} has SQL that converts such writes back, so run `{command}`"));
     }
-    failure
 }
 
 /// The down file that `--down` names. Without a name, and for a reversible file of a folder, it is the tool's own.
@@ -118,7 +125,12 @@ fn down_file(migration: &Migration, context: &Context) -> Result<Option<Migratio
     }
 }
 
-fn rolled_back(report: &RollbackReport, migration: &Migration, context: &Context) -> String {
+fn rolled_back(
+    report: &RollbackReport,
+    cleared: &Cleared,
+    migration: &Migration,
+    context: &Context,
+) -> String {
     let is_set = migration.has_sets();
     let what = if is_set { "cells emptied or adds deleted" } else { "cells emptied" };
     let mut lines = vec![
@@ -129,8 +141,8 @@ fn rolled_back(report: &RollbackReport, migration: &Migration, context: &Context
         lines.remove(0);
     }
     // That list also says what has become of each index, even if it was dropped.
-    lines.extend(report.kept.iter().map(|kept| match kept.strip_prefix("index ") {
-        Some(index) => ("index", index.to_owned()),
+    lines.extend(report.kept.iter().enumerate().map(|(at, kept)| match cleared.indexes.get(&at) {
+        Some(index) => ("index", index.clone()),
         None => ("kept", kept.clone()),
     }));
     let state = if Outcome::from(report.outcome) == Outcome::Done {

@@ -106,7 +106,7 @@ pub(super) fn name_members(group: &Migration, value: &mut Value) {
 /// One answer for each member of `group`.
 pub(super) fn member_answers(group: &Migration, whole: &Answer) -> Vec<Answer> {
     let (about, members) = (whole.value(), group.members());
-    let blamed = whole.reason.as_ref().and_then(|reason| group.roster()?.blamed_in(reason));
+    let blamed = whole.failed_member(group);
 
     let answer = |(at, id): (usize, &str)| {
         let mut own = match about["members"].get(at) {

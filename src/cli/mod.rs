@@ -86,7 +86,7 @@ pub fn parse() -> Result<Cli, u8> {
             let text = error.to_string();
             let failure = Failure::refused(text.trim_start_matches("error: ").trim_end());
             // Nothing is left to say where this fails.
-            let _ = earlier::json::failure(&failure.ending(), &failure.details)
+            let _ = earlier::json::failure(&failure.ending(), &failure.printed_details())
                 .map(|line| output::print(&line));
         }
         let _ = error.print();
@@ -159,15 +159,15 @@ fn report(failure: &Failure, args: &Args, meter: &WriteMeter) -> u8 {
         failure.message = [dbs.join(" or "), failure.message].join(": ");
     }
     if let [db] = &dbs[..] {
-        failure.message = advice::Advice::of_whole(args, db).filled_in(&failure.message);
+        failure = failure.map_message(|text| advice::Advice::of_whole(args, db).filled_in(text));
     }
     if args.output.json {
         // The message follows on standard error in any case.
-        let _ = earlier::json::failure(&failure.ending(), &failure.details)
+        let _ = earlier::json::failure(&failure.ending(), &failure.printed_details())
             .map(|line| if args.streams() { output::explain(&line) } else { output::print(&line) });
     }
     // A line break may come from a name or a value: what follows it must not pass for a line of ours.
-    let mut message = output::visible(&failure.message).replace('\n', "\n    ");
+    failure = failure.map_message(|text| output::visible(text).replace('\n', "\n    "));
     if matches!(failure.outcome, Outcome::Refused | Outcome::Blocked) {
         // Other commands only read, or write where the meter does not see it.
         let is_metered = matches!(
@@ -175,8 +175,8 @@ fn report(failure: &Failure, args: &Args, meter: &WriteMeter) -> u8 {
             Verb::Plan | Verb::Run | Verb::Rollback | Verb::Close | Verb::Forget
         );
         let is_unchanged = is_metered && meter.bytes() == 0 && !args.shared.create;
-        message = refusal::lay_out(&message, is_unchanged);
+        failure.message = refusal::lay_out(&failure, is_unchanged);
     }
-    let _ = writeln!(std::io::stderr(), "error: {message}");
+    let _ = writeln!(std::io::stderr(), "error: {}", failure.message);
     failure.outcome.code()
 }

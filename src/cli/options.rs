@@ -121,6 +121,7 @@ impl Context {
             ignore_sqlite_version: flags.application.ignore_sqlite_version,
             // Over many databases `--follow` is a series of short runs.
             tracks_writes: flags.follow,
+            writes_acks: false,
             request: super::advice::to_remember(&self.args),
         };
         self.with_history(options)

@@ -11,8 +11,8 @@ use serde_json::{Map, Value};
 use super::Failure;
 use super::folder::Sequence;
 use super::outcome::{Ending, Outcome};
-use crate::migration::HistoryRow;
 use crate::migration::tools::ForeignKeys;
+use crate::migration::{HistoryRow, Migration};
 
 /// How a part differs from the command line.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ pub(super) struct Part {
     /// What its folder says about that migration.
     pub in_folder: Option<InFolder>,
     /// Replaces that migration by a group.
-    pub group: Option<Arc<crate::migration::Migration>>,
+    pub group: Option<Arc<Migration>>,
     /// Whether its group was given up, because a later member has failed.
     pub precedes_failed_file: bool,
     /// Whether the database is one of many: then only the summary of all is shown.
@@ -99,8 +99,13 @@ impl Answer {
     }
 
     pub fn failed(failure: Failure) -> Self {
-        let answer = Self::new(&failure.ending(), &failure.details);
+        let answer = Self::new(&failure.ending(), &failure.printed_details());
         Self { failure: Some(failure), ..answer }
+    }
+
+    /// The index of the member of `group` in which the command has failed.
+    pub fn failed_member(&self, group: &Migration) -> Option<usize> {
+        group.roster()?.member_at(&group.with_member_lines(&self.failure.as_ref()?.marks().place?))
     }
 
     /// The JSON object, parsed.

@@ -1,14 +1,14 @@
 //! The text of a refusal: what has happened, whether anything has changed, why, and the commands to
 //! run, on separate lines. JSON has the same message on one line.
 
-/// How the library's messages say that they were refused before the first write.
-const UNCHANGED: &str = "nothing has changed";
+use crate::ending::Failure;
 
-/// Breaks `message` after each clause, and puts each complete command on a line of its own, so
+/// Breaks the message after each clause, and puts each complete command on a line of its own, so
 /// that it can be copied. `is_unchanged` says that the command has written nothing.
-pub(super) fn lay_out(message: &str, is_unchanged: bool) -> String {
+pub(super) fn lay_out(failure: &Failure, is_unchanged: bool) -> String {
+    let unchanged_end = failure.marks().unchanged_end;
     let mut lines = Vec::new();
-    for clause in clauses(message) {
+    for clause in clauses(&failure.message, unchanged_end) {
         let mut rest = clause;
         while let Some((before, command, after)) = first_command(rest) {
             lines.extend([before.trim().to_owned(), format!("  {command}")]);
@@ -18,14 +18,15 @@ pub(super) fn lay_out(message: &str, is_unchanged: bool) -> String {
     }
     lines.retain(|line| !line.is_empty());
 
-    if is_unchanged && !message.contains(UNCHANGED) {
+    if is_unchanged && unchanged_end.is_none() {
         lines.push("Nothing was changed.".to_owned());
     }
     lines.join("\n  ")
 }
 
 /// The parts between the semicolons of the message itself: not those of names, keys or SQL.
-fn clauses(message: &str) -> Vec<&str> {
+/// The `colon` at this byte ends a part too.
+fn clauses(message: &str, colon: Option<usize>) -> Vec<&str> {
     let mut all = Vec::new();
     let mut start = 0;
     let mut quote = None;
@@ -39,7 +40,7 @@ fn clauses(message: &str) -> Vec<&str> {
             ')' => depth = depth.saturating_sub(1),
             ';' | ':' if depth == 0 => {
                 let next = message[at + 1..].strip_prefix(' ').unwrap_or_default();
-                let ends = letter == ';' || message[..at].ends_with(UNCHANGED);
+                let ends = letter == ';' || colon == Some(at);
                 if ends && next.starts_with(|first: char| !first.is_ascii_uppercase()) {
                     all.push(&message[start..=at]);
                     start = at + 2;

@@ -36,9 +36,9 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let deltas = context.flags().deltas.clone();
     let meter = WriteMeter::start();
     let report = watch::beside(id, context, |show| match &deltas {
-        None => engine::run(db, &migration, &options, show),
+        None => engine::run_diagnosed(db, &migration, &options, show),
         Some(to) => {
-            engine::run_with_deltas(db, &migration, deltas::destination(to), &options, show)
+            Ok(engine::run_with_deltas(db, &migration, deltas::destination(to), &options, show)?)
         }
     });
     if report.as_ref().is_err_and(|failure| failure.outcome == Outcome::Diverged) {

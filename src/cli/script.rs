@@ -18,7 +18,6 @@ use crate::api::engine::{
 use crate::db::DbError;
 use crate::db::output::{NewFile, check_output};
 use crate::db::quote::shown;
-use crate::job::phrase::ROLLBACK_PREPARED;
 use crate::migration::Migration;
 use crate::migration::script::Script;
 use crate::migration::script::directive::REPEAT;
@@ -299,7 +298,7 @@ pub(super) fn verified(report: &VerifyReport) -> String {
 }
 
 /// What `rollback` has done.
-pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String {
+pub(super) fn rolled_back(report: &RollbackReport, is_prepared: bool, context: &Context) -> String {
     let mut lines = vec![
         ("rows", format!("{} restored", units::count(report.rows_cleared))),
         ("time", units::seconds(report.seconds)),
@@ -336,7 +335,7 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
         return format!("{}: rolled back\n{}", report.migration, output::aligned(&lines));
     };
     let again = context.advice().command("rollback");
-    if reason == ROLLBACK_PREPARED {
+    if is_prepared {
         let switch = again.switching().to_string();
         let next = output::aligned(&output::next(
             switch,

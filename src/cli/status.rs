@@ -14,6 +14,7 @@ use crate::api::inspect::suggestion::resuming_verb;
 use crate::job::publication::Unfinished;
 use crate::job::state::{Mode, Phase};
 use crate::job::throttle::describe_pause;
+use crate::text::message::with_migration;
 
 /// Time between two looks while somebody watches.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -257,7 +258,7 @@ fn next_step(status: &Status<'_>, context: &Context) -> String {
         // Only the error knows what helps: the same command alone would fail again.
         Phase::Failed if one.is_sql => {
             let failure = one.failure.as_deref().unwrap_or_default();
-            let failure = failure.replace("MIGRATION --db", &format!("{id} --db"));
+            let failure = with_migration(failure, id);
             return format!("  {id}: {}\n", advice.filled_in(&failure));
         }
         Phase::Filling | Phase::Failed | Phase::RollingBack => {}

@@ -55,7 +55,7 @@ impl Context {
     /// Has the failure of a group name the files and lines of its members.
     pub(super) fn with_member_lines(&self, failure: Failure) -> Failure {
         let Some(group) = &self.part.group else { return failure };
-        Failure { message: group.with_member_lines(&failure.message), ..failure }
+        failure.map_message(|text| group.with_member_lines(text))
     }
 
     /// Runs `command` and returns its result; `None` if it reported none.
@@ -67,8 +67,8 @@ impl Context {
         context.part.answer = Some(Arc::clone(&answer));
         match super::failure::caught(|| command(&context)) {
             Ok(_) => answer.lock().take(),
-            Err(mut failure) => {
-                failure.message = self.advice().filled_in(&failure.message);
+            Err(failure) => {
+                let failure = failure.map_message(|text| self.advice().filled_in(text));
                 Some(Answer::failed(self.with_member_lines(failure)))
             }
         }

@@ -1,10 +1,13 @@
 //! A command that did not do what it was asked: how it ended, the message, and what machines get.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::outcome::{Ending, Outcome};
+use crate::api::engine::switched::Completed;
 use crate::db::DbError;
 use crate::exchange::segment::DeltaError;
+use crate::job::diagnosis::{Diagnosis, Kind};
 use crate::job::error::RunError;
 use crate::migration::MigrationError;
 
@@ -22,6 +25,21 @@ pub struct Failure {
     /// Whether the database's file failed and the message does not name it.
     pub of_file: bool,
 }
+
+/// What the program knows of a failure beside its text. [`Failure`] is released and can gain no
+/// field, so this travels in its `details`, and is never printed.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Marks {
+    pub kind: Kind,
+    /// See [`RunError::place`].
+    pub place: Option<String>,
+    /// The byte of the message after the clause which says that nothing has changed.
+    pub unchanged_end: Option<usize>,
+    /// See [`Completed`].
+    pub states_fact: bool,
+}
+
+const MARKS: &str = "_marks";
 
 impl Failure {
     /// A command that has ended so.
@@ -59,6 +77,27 @@ impl Failure {
         }
     }
 
+    pub(crate) fn marks(&self) -> Marks {
+        self.details.get(MARKS).and_then(|marks| Marks::deserialize(marks).ok()).unwrap_or_default()
+    }
+
+    fn marked(self, marks: &Marks) -> Self {
+        if *marks == Marks::default() { self } else { self.with(MARKS, serde_json::json!(marks)) }
+    }
+
+    /// The keys that the JSON object gets.
+    pub(crate) fn printed_details(&self) -> Map<String, Value> {
+        self.details.clone().into_iter().filter(|(key, _)| key != MARKS).collect()
+    }
+
+    /// Replaces names or placeholders in the message, and keeps its marks in place.
+    pub(crate) fn map_message(self, replace: impl Fn(&str) -> String) -> Self {
+        let mut marks = self.marks();
+        marks.unchanged_end =
+            marks.unchanged_end.and_then(|end| Some(replace(self.message.get(..end)?).len()));
+        Self { message: replace(&self.message), ..self }.marked(&marks)
+    }
+
     /// What it comes to, for machines.
     pub fn ending(&self) -> Ending<'_> {
         Ending { id: self.id.as_deref(), outcome: self.outcome, reason: Some(&self.message) }
@@ -78,14 +117,32 @@ impl From<DbError> for Failure {
 
 impl From<MigrationError> for Failure {
     fn from(error: MigrationError) -> Self {
-        Self::refused(error.to_string())
+        RunError::from(error).into()
+    }
+}
+
+impl From<Completed> for Failure {
+    fn from(Completed { error, states_fact }: Completed) -> Self {
+        let failure = Self::from(error);
+        let marks = Marks { states_fact, ..failure.marks() };
+        failure.marked(&marks)
     }
 }
 
 impl From<RunError> for Failure {
     fn from(error: RunError) -> Self {
+        let message = error.to_string();
+        let rest = error.diagnosis().and_then(Diagnosis::bytes_after_unchanged);
+        let marks = Marks {
+            kind: error.kind(),
+            place: error.place().map(str::to_owned),
+            unchanged_end: rest.map(|rest| message.len() - rest),
+            states_fact: false,
+        };
+
+        let error = error.released();
         let of_file = matches!(&error, RunError::Db(error) if error.is_of_file());
-        let failure = Self { of_file, ..Self::new(outcome(&error), error.to_string()) };
+        let failure = Self { of_file, ..Self::new(outcome(&error), message) }.marked(&marks);
         match error {
             RunError::Held { migration, owner, host, pid, percent } => failure
                 .of(migration)

@@ -73,7 +73,7 @@ impl Awaited {
     ) -> Result<T> {
         for _ in 0..RETRIES_MAX {
             match compute() {
-                Err(RunError::Statement { .. }) => self.wait(path, cancel)?,
+                Err(error) if error.is_of_statement() => self.wait(path, cancel)?,
                 computed => return computed,
             }
         }

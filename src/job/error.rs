@@ -6,6 +6,7 @@ use crate::db::DbError;
 use crate::db::quote::shown;
 use crate::exchange::segment::DeltaError;
 use crate::function::FunctionError;
+use crate::job::diagnosis::Diagnosis;
 use crate::job::state::Phase;
 use crate::job::throttle::TuningError;
 use crate::migration::MigrationError;
@@ -255,11 +256,7 @@ pub enum RunError {
         problem: String,
     },
     /// dotfill panicked: a bug. The open transaction was rolled back, and committed batches are intact.
-    #[error(
-        "internal error: dotfill panicked while {doing}; the database is consistent: the open transaction was \
-         rolled back, and what was committed stays; `dotfill status --db FILE` shows how far the work is, and the \
-         same command continues from there; please report this with the log"
-    )]
+    #[error("{}", describe_panic(doing, "the same command continues"))]
     Panicked {
         /// What it was doing.
         doing: &'static str,
@@ -270,6 +267,11 @@ pub enum RunError {
     #[error("{0}")]
     #[non_exhaustive]
     Unwinding(Box<dyn std::error::Error + Send + Sync>),
+    /// Internal: an error whose text is not rendered yet. It never leaves the library.
+    #[doc(hidden)]
+    #[error("{}", .0.released())]
+    #[non_exhaustive]
+    Diagnosed(Box<Diagnosis>),
 }
 
 /// Separates a requested stop (the inner error) from a failure (the outer one).
@@ -360,6 +362,15 @@ impl RunError {
     }
 }
 
+/// `then` says how the work goes on.
+pub(crate) fn describe_panic(doing: &str, then: &str) -> String {
+    format!(
+        "internal error: dotfill panicked while {doing}; the database is consistent: the open \
+         transaction was rolled back, and what was committed stays; `dotfill status --db FILE` \
+         shows how far the work is, and {then} from there; please report this with the log"
+    )
+}
+
 fn such_as(example: Option<&str>) -> String {
     example.map_or_else(String::new, |example| format!(", for example ({example})"))
 }
@@ -380,6 +391,12 @@ pub enum Stop {
 }
 
 impl Stop {
+    /// The inverse of [`Self::reason`], for a released report of a job without a stage or a budget.
+    pub(crate) fn from_reason(reason: String) -> Self {
+        let mut fixed = [Self::Interrupted, Self::Requested].into_iter();
+        fixed.find(|stop| stop.reason() == reason).unwrap_or(Self::Window(reason))
+    }
+
     /// The reason in words.
     pub fn reason(&self) -> String {
         match self {

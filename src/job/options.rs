@@ -148,6 +148,8 @@ pub struct SqlOptions {
     pub(crate) tracks_writes: bool,
     /// The command line that the job remembers. Also for TOML files.
     pub(crate) request: Option<Arc<super::request::Request>>,
+    /// For sets: the caller writes acknowledgements itself, so no remedy asks for one.
+    pub(crate) writes_acks: bool,
 }
 
 impl SqlOptions {

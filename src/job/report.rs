@@ -193,4 +193,16 @@ pub(crate) struct Cleared {
     pub removed: u64,
     /// What was kept, and why.
     pub kept: Vec<String>,
+    /// What has become of each index, by its position in `kept`.
+    pub indexes: std::collections::BTreeMap<usize, String>,
+    /// Whether it has stopped because `--prepare` is done.
+    pub is_prepared: bool,
+}
+
+impl Cleared {
+    /// `fate` names an index, and says what has become of it.
+    pub fn note_index(&mut self, fate: String) {
+        self.kept.push(format!("index {fate}"));
+        self.indexes.insert(self.kept.len() - 1, fate);
+    }
 }

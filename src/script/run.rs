@@ -298,12 +298,10 @@ fn run_once(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> 
         }
     });
     *rows_written += runner.rows_written;
-    if let Err(
-        error @ (RunError::Statement { .. }
-        | RunError::Blocked { .. }
-        | RunError::Unproven { .. }
-        | RunError::Unverified { .. }),
-    ) = &done
+    if let Err(error) = &done
+        && (error.is_of_statement()
+            || error.is_blocked()
+            || matches!(error, RunError::Unproven { .. } | RunError::Unverified { .. }))
     {
         let (id, message) = (job.id(), job.migration.with_member_lines(&error.to_string()));
         job.session.transact_again(|conn| {

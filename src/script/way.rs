@@ -18,6 +18,7 @@ use super::locked::long::LongLock;
 use crate::compat::Release;
 use crate::db::DbError;
 use crate::db::quote::ident;
+use crate::job::diagnosis::{Class, Kind};
 use crate::job::earlier::rebuilds;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -27,7 +28,7 @@ use crate::script::runner::log::sets::find_ended_sets;
 use crate::script::runner::replicated;
 use crate::script::statement::analyse::Refusal;
 use crate::script::statement::analyse::counts;
-use crate::script::statement::analyse::rehearse::{Step, refused};
+use crate::script::statement::analyse::rehearse::{Step, place, refused};
 use crate::script::statement::ledger::Ledger;
 pub(crate) use crate::script::statement::ledger::way::{Recorded, Way};
 
@@ -278,20 +279,23 @@ impl Pending<'_> {
     fn allow_lock(&self, step: &Step, why: &str) -> Result<Reason> {
         let reason = Reason::not_online(step, why);
         let text = &reason.text;
-        let problem = if self.options.sql.prepare {
-            format!("the file cannot be prepared, because {text}; leave out --prepare")
+        let (cause, remedy) = if self.options.sql.prepare {
+            (format!("the file cannot be prepared, because {text}"), "leave out --prepare")
         } else if self.ledger.needs_way_back() {
-            format!(
-                "the file cannot be reversible, because {text}; leave out --reversible, and make a backup"
+            (
+                format!("the file cannot be reversible, because {text}"),
+                "leave out --reversible, and make a backup",
             )
         } else if !locked::can_run(self.conn, self.ledger, self.steps)? {
-            format!(
-                "{text}, and your functions are never called under the lock; split the file, or pass --in-place"
+            (
+                format!("{text}, and your functions are never called under the lock"),
+                "split the file, or pass --in-place",
             )
         } else {
             return Ok(reason);
         };
-        Err(self.refusal(step, problem))
+        let at = place(self.migration, &step.statement);
+        Err(Class::Migration.diagnose(at, cause, remedy).of_kind(Kind::Lock).into())
     }
 
     /// The reason for the way of a file that has nothing but maintenance, of which some blocks writers.

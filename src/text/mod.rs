@@ -4,6 +4,7 @@ pub(crate) mod clauses;
 pub(crate) mod edit;
 pub mod input;
 pub(crate) mod lexer;
+pub(crate) mod message;
 pub(crate) mod parsed;
 pub(crate) mod select;
 pub(crate) mod term;

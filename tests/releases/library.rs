@@ -8,7 +8,7 @@ use dotfill::monitor::{Quiet, Stage};
 use dotfill::plan::{self, PlanError, PlanOptions};
 use dotfill::state::Phase;
 use dotfill::status::StatusReader;
-use dotfill::{delta, verify};
+use dotfill::{Error, delta, verify};
 
 use crate::scene::Scene;
 
@@ -45,4 +45,34 @@ fn the_options_can_cross_a_panic_boundary() {
     let borrowed = std::panic::catch_unwind(|| options.follow).unwrap();
     let moved = std::panic::catch_unwind(move || options.clone().follow).unwrap();
     assert!(!borrowed && !moved);
+}
+
+#[test]
+fn errors_have_their_released_variants_and_keys() {
+    let scene = Scene::with("app.sql");
+    let (db, options) = (&scene.path("app.db"), &dotfill::Options::default());
+    let load = |name| Migration::load(&scene.path(name)).unwrap();
+
+    scene.write("bad.sql", "UPDATE people SET name = json(name);");
+    let failed = dotfill::run(db, &load("bad.sql"), options);
+    assert!(matches!(failed, Err(Error::Statement { .. })), "{failed:?}");
+    let failed = dotfill::run_all(db, &[load("bad.sql")], options);
+    assert!(matches!(failed, Err(Error::Statement { .. })), "{failed:?}");
+    for line in ["run bad.sql", "run bad.sql mark.sql"] {
+        let (json, _) = scene.ends(1, line);
+        assert!(!json.to_string().contains("\"_"), "{json}");
+    }
+
+    let scene = Scene::with("app.sql");
+    let db = &scene.path("app.db");
+    scene.done("run mark.sql require.sql --together");
+    let alone = dotfill::rollback(db, &load("mark.sql"), options);
+    assert!(matches!(alone, Err(Error::Refused { .. })), "{alone:?}");
+
+    let scene = Scene::with("app.sql");
+    let db = &scene.path("app.db");
+    scene.done("run shout.sql --reversible");
+    scene.sql("UPDATE people SET name = 'NEW' WHERE id = 1");
+    let blocked = dotfill::rollback(db, &load("shout.sql"), options);
+    assert!(matches!(blocked, Err(Error::Blocked { .. })), "{blocked:?}");
 }

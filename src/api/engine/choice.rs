@@ -16,7 +16,7 @@ use crate::job::monitor::{Monitor, Quiet};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::progress::LookOptions;
-use crate::job::report::RunReport;
+use crate::job::report::{Cleared, RunReport};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 
@@ -106,7 +106,7 @@ pub(super) trait Engine {
     fn verify(&self, call: Call<'_, LookOptions>) -> Result<VerifyReport>;
 
     /// Undoes a migration that is not closed.
-    fn roll_back(&self, call: Call<'_>) -> Result<RollbackReport>;
+    fn roll_back(&self, call: Call<'_>, cleared: &mut Cleared) -> Result<RollbackReport>;
 
     /// Makes a migration permanent, and removes what was kept for it.
     fn close(&self, call: Call<'_>) -> Result<CloseReport>;
@@ -190,4 +190,5 @@ pub fn verify(
     caught("verifying, which writes nothing", || {
         engine_of(migration).verify(Call { db, migration, options, monitor })
     })
+    .map_err(RunError::released)
 }

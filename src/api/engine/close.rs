@@ -48,6 +48,7 @@ pub fn close(
         let options = &RunOptions { close: true, ..options.clone() };
         engine_of(migration).close(Call { db, migration, options, monitor })
     })
+    .map_err(super::RunError::released)
 }
 
 /// Ends `job`, which has verified that many rows while it was closed with this `result`.

@@ -97,11 +97,11 @@ impl Engine for DerivedEngine {
         verify(call.db, call.migration, call.options, call.monitor)
     }
 
-    fn roll_back(&self, call: Call<'_>) -> Result<RollbackReport> {
+    fn roll_back(&self, call: Call<'_>, cleared: &mut Cleared) -> Result<RollbackReport> {
         let planned = Planned::new(Purpose::RollBack, call.db, call.migration, call.options)?;
-        let (mut job, mut cleared) = (planned.begin(call.monitor)?, Cleared::default());
+        let mut job = planned.begin(call.monitor)?;
         let result =
-            rollback::roll_back(&mut job, &mut cleared).map_err(|error| job.blame_triggers(error));
+            rollback::roll_back(&mut job, cleared).map_err(|error| job.blame_triggers(error));
         super::rollback::end(&mut job, result, cleared)
     }
 

@@ -9,10 +9,10 @@ use rusqlite::Connection;
 use super::choice::Call;
 use super::{ForgetReport, RollbackReport};
 use crate::db::{self, Access, Doing};
+use crate::job::diagnosis::{Class, Kind};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Monitor, Quiet};
 use crate::job::options::RunOptions;
-use crate::job::phrase::NO_ROLLBACK;
 use crate::job::report::{Cleared, Outcome};
 use crate::job::state::{self, MigrationRow, Part, Phase};
 use crate::migration::Migration;
@@ -90,7 +90,8 @@ fn remove(conn: &Connection, id: &str, call: &Call<'_>) -> Result<()> {
             super::history::write(call.db, &options, |conn| {
                 Ok(members::allow_rollback(conn, id)?)
             })?;
-            super::rollback(call.db, &stored, &options, call.monitor)?.outcome
+            let cleared = &mut Cleared::default();
+            super::rollback_diagnosed(call.db, &stored, &options, call.monitor, cleared)?.outcome
         }
     };
     if outcome != Outcome::Complete {
@@ -192,11 +193,9 @@ pub(crate) fn check_is_whole(db: &Path, id: &str) -> Result<()> {
 
 fn not_alone(group: &StoredGroup, id: &str, detail: &str) -> RunError {
     let names = group.roster.names();
-    RunError::refused(
-        id,
-        format!("{NO_ROLLBACK} alone: {names} took effect together{detail}"),
-        format!("`dotfill rollback {} --db FILE` takes all of them", group.id),
-    )
+    let cause = format!("it cannot be rolled back alone: {names} took effect together{detail}");
+    let remedy = format!("`dotfill rollback {} --db FILE` takes all of them", group.id);
+    Class::Refused.diagnose(id, cause, remedy).of_kind(Kind::NoRollback).into()
 }
 
 /// Whether an interrupted command has begun to roll `group` back for the sake of its member `id`.
@@ -209,7 +208,10 @@ fn is_being_split(conn: &Connection, group: &StoredGroup, id: &str) -> Result<bo
 
 /// Rolls back the newest member of a group by undoing the group, and running the other members again.
 /// `None` if the migration has an undo log of its own, which it gets here if that is possible.
-pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>> {
+pub(super) fn roll_back_newest(
+    call: &Call<'_>,
+    cleared: &mut Cleared,
+) -> Result<Option<RollbackReport>> {
     let Call { db, options, monitor, .. } = *call;
     let id = call.migration.id.as_str();
     let conn = db::open(db, Access::Read)?;
@@ -232,7 +234,7 @@ pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>
     let (files, earlier) = without_newest(&group)?;
     let again = members::options_to_repeat(&conn, &stored, &files, options)?;
     super::history::write(db, options, |conn| Ok(state::event(conn, &stored.id, SPLIT, id)?))?;
-    let report = super::rollback(db, &group, &whole, monitor)?;
+    let report = super::rollback_diagnosed(db, &group, &whole, monitor, cleared)?;
     let report = RollbackReport { migration: id.to_owned(), ..report };
     if report.outcome != Outcome::Complete {
         return Ok(Some(report));
@@ -251,7 +253,7 @@ pub(super) fn roll_back_newest(call: &Call<'_>) -> Result<Option<RollbackReport>
         monitor
             .warn(&format!("the files before {id} are rolled back too; run them to finish {name}"));
     };
-    let ran = super::run(db, &earlier, &again, monitor).inspect_err(|_| unfinished())?;
+    let ran = super::run_diagnosed(db, &earlier, &again, monitor).inspect_err(|_| unfinished())?;
     if ran.outcome != Outcome::Complete {
         unfinished();
         return Ok(Some(RollbackReport { outcome: ran.outcome, reason: ran.reason, ..report }));
@@ -274,7 +276,7 @@ fn without_newest(group: &Migration) -> Result<(Vec<&Migration>, Migration)> {
 fn separate_newest(call: &Call<'_>, share: &Share) -> Result<RollbackReport> {
     let mut job = super::script::claim_known(call)?;
     let separated = share.separate(&mut job, &without_newest(call.migration)?.1);
-    let report = super::rollback::end(&mut job, separated, Cleared::default())?;
+    let report = super::rollback::end(&mut job, separated, &Cleared::default())?;
     drop(job);
     if report.outcome == Outcome::Complete {
         super::forget_with(call.db, call.migration.id.as_str(), call.options)?;

@@ -1,5 +1,6 @@
 //! Makes the errors, warnings and reports of a group name its members and their lines.
 
+use crate::job::diagnosis::Remedy;
 use crate::job::error::RunError;
 use crate::job::monitor::{Monitor, Progress};
 use crate::job::report::{RunReport, ScriptReport, StatementReport};
@@ -15,6 +16,11 @@ pub(super) fn in_error(group: &Migration, mut error: RunError) -> RunError {
     | RunError::Migration(MigrationError { problem, .. }) = &mut error
     {
         *problem = group.with_member_lines(problem);
+    } else if let RunError::Diagnosed(diagnosis) = &mut error {
+        diagnosis.cause = group.with_member_lines(&diagnosis.cause);
+        if let Remedy::Text(remedy) = &mut diagnosis.remedy {
+            *remedy = group.with_member_lines(remedy);
+        }
     }
     error
 }

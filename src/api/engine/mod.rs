@@ -50,8 +50,10 @@ pub(crate) use publish::publish_as_agreed;
 pub use publish::{PublishReport, publish};
 #[cfg(feature = "cli")]
 pub(crate) use revert::{is_being_undone, revert};
+pub(crate) use rollback::rollback_diagnosed;
 pub use rollback::{KeptColumn, RollbackReport, rollback};
 pub use run::run;
+pub(crate) use run::run_diagnosed;
 pub use switched::has_switched;
 
 pub use crate::job::error::{RunError, Stop};

@@ -6,6 +6,7 @@ use rusqlite::Connection;
 use serde::Serialize;
 
 use super::choice::{Call, engine_of};
+use super::switched::Completed;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, text};
 use crate::db::spelled_column;
@@ -81,11 +82,24 @@ pub fn rollback(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RollbackReport> {
+    rollback_diagnosed(db, migration, options, monitor, &mut Cleared::default())
+        .map_err(|failed| failed.error.released())
+}
+
+/// As [`rollback`], with an error that keeps its [diagnosis](crate::job::diagnosis). `cleared` gets
+/// the details that the report has only as text.
+pub(crate) fn rollback_diagnosed(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+    cleared: &mut Cleared,
+) -> Result<RollbackReport, Completed> {
     if migration.script().is_none() && (options.sql.down.is_some() || options.sql.prepare) {
         let problem = "--down and --prepare are for SQL files, and this is a TOML file";
-        return Err(RunError::refused(migration.id.as_str(), problem, "leave the flag out"));
+        return Err(RunError::refused(migration.id.as_str(), problem, "leave the flag out").into());
     }
-    if refusal::is_remembered(db, migration.id.as_str())? {
+    if refusal::is_remembered(db, migration.id.as_str()).map_err(RunError::from)? {
         return Ok(RollbackReport {
             migration: migration.id.to_string(),
             outcome: Outcome::Complete,
@@ -97,7 +111,7 @@ pub fn rollback(
         });
     }
     caught("rolling a migration back", || {
-        engine_of(migration).roll_back(Call { db, migration, options, monitor })
+        engine_of(migration).roll_back(Call { db, migration, options, monitor }, cleared)
     })
     .map_err(|error| super::member_names::in_error(migration, error))
     .map_err(|error| super::switched::after_rollback(db, migration, monitor, error))
@@ -107,7 +121,7 @@ pub fn rollback(
 pub(super) fn end(
     job: &mut Job<'_>,
     result: Result<()>,
-    cleared: Cleared,
+    cleared: &Cleared,
 ) -> Result<RollbackReport> {
     let result = split_stop(result);
     let columns_kept = kept_columns(job.conn(), job.id());
@@ -117,7 +131,7 @@ pub(super) fn end(
         outcome: if stop.is_some() { Outcome::Interrupted } else { Outcome::Complete },
         reason: stop.as_ref().map(Stop::reason),
         rows_cleared: cleared.removed,
-        kept: cleared.kept,
+        kept: cleared.kept.clone(),
         columns_kept: columns_kept?,
         seconds: job.started.elapsed().as_secs_f64(),
     })

@@ -11,9 +11,11 @@ use super::attest;
 use super::choice::{Call, Findings, engine_of};
 use super::forget::{Purpose, drop_unused_tables, forget_for};
 use super::member_names::{self, NamingMonitor};
+use super::switched::Completed;
 use crate::db::{self, Access, DbError, Doing};
 use crate::derived::pipeline::rule;
 use crate::job::claim::Claiming;
+use crate::job::diagnosis::Class;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::known::{check_same, rolled_back};
 use crate::job::monitor::Monitor;
@@ -44,6 +46,16 @@ pub fn run(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RunReport> {
+    run_diagnosed(db, migration, options, monitor).map_err(|failed| failed.error.released())
+}
+
+/// As [`run`], with an error that keeps its [diagnosis](crate::job::diagnosis).
+pub(crate) fn run_diagnosed(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<RunReport, Completed> {
     let options = &*super::group::without_skipping(migration, options);
     let naming = NamingMonitor(migration, monitor);
     let monitor: &dyn Monitor = if migration.roster().is_some() { &naming } else { monitor };
@@ -57,7 +69,7 @@ pub fn run(
     match caught("running a migration", run) {
         Err(RunError::Panicked { doing }) => {
             let stage = caught(doing, || engine_of(migration).stage_after_panic(db, migration));
-            Err(RunError::Panicked { doing: stage.ok().flatten().unwrap_or(doing) })
+            Err(RunError::Panicked { doing: stage.ok().flatten().unwrap_or(doing) }.into())
         }
         done => done
             .map_err(|error| member_names::in_error(migration, error))
@@ -120,7 +132,7 @@ fn check_and_claim(
 }
 
 fn is_refusal(error: &RunError) -> bool {
-    matches!(error, RunError::Blocked { .. } | RunError::Refused { .. } | RunError::Migration(_))
+    matches!(error.class(), Some(Class::Blocked | Class::Refused | Class::Migration))
 }
 
 /// A file that repeats takes its lease only if nobody has held that since this call began.

@@ -143,12 +143,12 @@ impl Engine for ScriptEngine {
         })
     }
 
-    fn roll_back(&self, call: Call<'_>) -> Result<RollbackReport> {
-        if let Some(report) = super::group::roll_back_newest(&call)? {
+    fn roll_back(&self, call: Call<'_>, cleared: &mut Cleared) -> Result<RollbackReport> {
+        if let Some(report) = super::group::roll_back_newest(&call, cleared)? {
             return Ok(report);
         }
-        let (mut job, mut cleared) = (claim_known(&call)?, Cleared::default());
-        let result = way_back::roll_back(&mut job, &mut cleared);
+        let mut job = claim_known(&call)?;
+        let result = way_back::roll_back(&mut job, cleared);
         rollback::end(&mut job, result, cleared)
     }
 

@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use crate::db::{self, Access, DbError};
+use crate::job::diagnosis::Class;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Monitor;
 use crate::job::state::Phase;
@@ -13,6 +14,24 @@ use crate::script::{self, reversible};
 
 pub(crate) const SWITCHED: &str = "the file has switched, so the application's tables have changed";
 pub(crate) const ROLLED_BACK: &str = "the rollback has taken effect";
+
+/// The error of a run or a rollback, and whether it says that the command has taken effect.
+pub(crate) struct Completed {
+    pub error: RunError,
+    pub states_fact: bool,
+}
+
+impl From<RunError> for Completed {
+    fn from(error: RunError) -> Self {
+        Self { error, states_fact: false }
+    }
+}
+
+impl From<Completed> for RunError {
+    fn from(completed: Completed) -> Self {
+        completed.error
+    }
+}
 
 /// Whether a SQL file has taken effect at one moment, and is not rolled back. After an error of
 /// [`run`](super::run()), this tells which version of the application fits the tables.
@@ -29,9 +48,9 @@ pub(crate) fn after_run(
     migration: &Migration,
     monitor: &dyn Monitor,
     error: RunError,
-) -> RunError {
+) -> Completed {
     let applies = is_about_file(migration, &error) && has_switched(db, migration).unwrap_or(false);
-    if applies { with_fact(error, SWITCHED, monitor) } else { error }
+    if applies { with_fact(error, SWITCHED, monitor) } else { error.into() }
 }
 
 /// Completes the `error` of a rollback.
@@ -40,31 +59,26 @@ pub(crate) fn after_rollback(
     migration: &Migration,
     monitor: &dyn Monitor,
     error: RunError,
-) -> RunError {
+) -> Completed {
     let phase = || Phase::of(&db::open(db, Access::Read)?, migration.id.as_str());
     let applies =
         is_about_file(migration, &error) && matches!(phase(), Ok(Some(Phase::RolledBack)));
-    if applies { with_fact(error, ROLLED_BACK, monitor) } else { error }
+    if applies { with_fact(error, ROLLED_BACK, monitor) } else { error.into() }
 }
 
 /// A refused file may not be the one that has switched.
 fn is_about_file(migration: &Migration, error: &RunError) -> bool {
-    use RunError::{Db, Held, Refused, Tuning, Unfit};
-    let is_refusal = matches!(
-        error,
-        Db(DbError::Unusable { .. })
-            | Held { .. }
-            | RunError::Migration(_)
-            | Refused { .. }
-            | Tuning(_)
-            | Unfit { .. }
-    );
+    use RunError::{Db, Held, Tuning, Unfit};
+    let is_refusal =
+        matches!(error, Db(DbError::Unusable { .. }) | Held { .. } | Tuning(_) | Unfit { .. })
+            || matches!(error.class(), Some(Class::Migration | Class::Refused));
     !is_refusal && migration.script().is_some() && !reversible::is_way_back(&migration.text)
 }
 
 /// If the error has no text of its own, the fact becomes a warning.
-fn with_fact(mut error: RunError, fact: &str, monitor: &dyn Monitor) -> RunError {
+fn with_fact(mut error: RunError, fact: &'static str, monitor: &dyn Monitor) -> Completed {
     match &mut error {
+        RunError::Diagnosed(diagnosis) => diagnosis.facts.push(fact),
         RunError::Statement { problem: text, .. }
         | RunError::Blocked { problem: text, .. }
         | RunError::Index { problem: text, .. }
@@ -79,7 +93,10 @@ fn with_fact(mut error: RunError, fact: &str, monitor: &dyn Monitor) -> RunError
         ) => {
             *doing = format!("{doing} ({fact})");
         }
-        _ => monitor.warn(fact),
+        _ => {
+            monitor.warn(fact);
+            return error.into();
+        }
     }
-    error
+    Completed { error, states_fact: true }
 }

@@ -7,15 +7,16 @@ use std::path::Path;
 use super::choice::Call;
 use crate::db::{self, Access};
 use crate::job::Job;
+use crate::job::diagnosis::Kind;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Monitor, Progress};
 use crate::job::options::{RunOptions, SqlOptions};
-use crate::job::phrase::{ROLLBACK_PREPARED, is_about_lock};
 use crate::job::report::{Cleared, Outcome};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::script;
 use crate::script::reversible;
+use crate::text::message::first_clause;
 
 /// Rolls a SQL file back under its lease: by its way back if it has one, else by its undo log.
 pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
@@ -37,10 +38,10 @@ pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> 
         }
         return script::rollback(job, cleared);
     }
-    if let Err(error) = switch_back(job) {
+    if let Err(error) = switch_back(job, cleared) {
         let mut error = explained(id, error);
-        if let RunError::Blocked { problem, .. } = &error {
-            if problem.contains("UNIQUE") {
+        if error.is_blocked() {
+            if error.problem().is_some_and(|problem| problem.contains("UNIQUE")) {
                 error = reversible::blame_taken_keys(job)?.unwrap_or(error);
             }
             give_up(job)?;
@@ -51,7 +52,7 @@ pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> 
     script::finish_way_back(job, cleared)
 }
 
-fn switch_back(job: &mut Job<'_>) -> Result<()> {
+fn switch_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     let rollback = if let Some(rollback) = reversible::prepared(job)? {
         rollback
     } else {
@@ -73,12 +74,14 @@ fn switch_back(job: &mut Job<'_>) -> Result<()> {
     }
 
     reversible::confirm(job, &rollback)?;
-    Err(RunError::Stopped(Stop::Stage(ROLLBACK_PREPARED.to_owned())))
+    cleared.is_prepared = true;
+    let reason = "prepared: the same command without --prepare switches back";
+    Err(RunError::Stopped(Stop::Stage(reason.to_owned())))
 }
 
 /// Runs the migration that goes back until it is complete, or prepared if `options` asks for that.
 fn run_back(job: &Job<'_>, migration: &Migration, options: &RunOptions) -> Result<()> {
-    let report = super::run(&job.db, migration, options, &WithoutWarnings(job.monitor))?;
+    let report = super::run_diagnosed(&job.db, migration, options, &WithoutWarnings(job.monitor))?;
     let is_prepared = options.sql.prepare && report.script.is_some_and(|script| script.prepared);
     if report.outcome == Outcome::Complete || is_prepared {
         return Ok(());
@@ -116,25 +119,14 @@ impl Monitor for WithoutWarnings<'_> {
 /// Blames the file `id` for a row or a statement that its way back refuses.
 fn explained(id: &str, error: RunError) -> RunError {
     let own = reversible::path(id).display().to_string();
-    let problem = match &error {
-        RunError::Statement { at, problem } | RunError::Blocked { at, problem }
-            if at.starts_with(&own) =>
-        {
-            problem
-        }
-        RunError::Migration(refusal) if refusal.at.starts_with(&own) => &refusal.problem,
-        _ => return error,
-    };
-    let cause = problem.split("; ").next().unwrap_or_default();
-    let remedy = if is_about_lock(problem) {
+    let is_own = error.place().is_some_and(|at| at.starts_with(&own));
+    let Some(problem) = error.problem().filter(|_| is_own) else { return error };
+    let remedy = if error.kind() == Kind::Lock {
         "simplify the down file, raise --max-lock, or repeat the command while the application writes nothing"
     } else {
         "correct that row, or pass --down FILE with SQL that gives it a valid former form"
     };
-    let problem = format!(
-        "it is not rolled back, and nothing has changed: in the former schema, {cause}; {remedy}"
-    );
-    RunError::Blocked { at: format!("migration {id}"), problem }
+    reversible::blocked(id, format!("in the former schema, {}", first_clause(&problem)), remedy)
 }
 
 /// Removes what a rollback of the job's file has prepared, if there is one. The file stays reversible.

@@ -34,6 +34,7 @@ pub fn run_all(
     options.run.sql.deploy = Some(group::digest(migrations.iter()));
     options.run.sql.atomic |= options.run.sql.together;
     caught("running migrations", || run_pending(db.as_ref(), migrations.iter().collect(), &options))
+        .map_err(RunError::released)
 }
 
 fn run_pending(db: &Path, mut files: Vec<&Migration>, options: &Options) -> Result<Vec<RunReport>> {

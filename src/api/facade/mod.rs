@@ -25,7 +25,7 @@ use crate::shrink::ShrinkReport;
 /// # Errors
 /// Fails if the migration does not fit the database, or the database cannot be read.
 pub fn plan(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<Plan> {
-    engine::plan(db.as_ref(), migration, &options.run, &options.plan)
+    engine::plan(db.as_ref(), migration, &options.run, &options.plan).map_err(RunError::released)
 }
 
 /// Runs a migration, and returns `Ok` only when every row is verified.
@@ -103,7 +103,8 @@ pub fn close(
     options: &Options,
 ) -> Result<CloseReport> {
     let (id, monitor) = (migration.id.as_str(), options.monitor.as_ref());
-    let group = engine::group::to_close(db.as_ref(), id, &options.run, monitor)?;
+    let group = engine::group::to_close(db.as_ref(), id, &options.run, monitor)
+        .map_err(RunError::released)?;
     let migration = group.as_ref().unwrap_or(migration);
     let report = engine::close(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
     require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref())?;
@@ -134,7 +135,8 @@ pub fn rollback(
     migration: &Migration,
     options: &Options,
 ) -> Result<RollbackReport> {
-    let group = engine::group::to_roll_back(db.as_ref(), migration.id.as_str())?;
+    let group = engine::group::to_roll_back(db.as_ref(), migration.id.as_str())
+        .map_err(RunError::released)?;
     let migration = group.as_ref().unwrap_or(migration);
     let report = engine::rollback(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
     require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref()).map_err(
@@ -203,10 +205,7 @@ fn require_complete(migration: &str, outcome: Outcome, reason: Option<&str>) -> 
         }
         Outcome::Budget => Stop::Budget(reason),
         // `Options` offers no stage, so the only other early end is the time window.
-        Outcome::Interrupted => [Stop::Interrupted, Stop::Requested]
-            .into_iter()
-            .find(|stop| stop.reason() == reason)
-            .unwrap_or(Stop::Window(reason)),
+        Outcome::Interrupted => Stop::from_reason(reason),
     };
     Err(RunError::Stopped(stop))
 }

@@ -22,7 +22,7 @@ use crate::job::error::RunError;
 impl Failure {
     /// The JSON object and a line break.
     pub fn json(&self) -> Result<String, Self> {
-        json::result(&self.ending(), &self.details).map_err(Self::failed)
+        json::result(&self.ending(), &self.printed_details()).map_err(Self::failed)
     }
 }
 

@@ -13,6 +13,7 @@ use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
 use crate::cli::progress::{STEPS, Told};
 use crate::cli::units::{self, float};
+use crate::text::message::shared_cause;
 
 /// The most causes that the text summary shows.
 const CAUSES_SHOWN: usize = 20;
@@ -165,7 +166,7 @@ impl Tally {
     fn causes(&self) -> Vec<Cause> {
         let mut causes = BTreeMap::new();
         for (path, (outcome, reason)) in &self.reasons {
-            let (says, row) = cause(reason, path);
+            let (says, row) = shared_cause(reason, path);
             let key: String = says.chars().filter(|c| !c.is_ascii_digit()).collect();
             let path = path.display();
             let example = row.map_or_else(|| path.to_string(), |row| format!("{path}, {row}"));
@@ -377,36 +378,4 @@ fn planned(about: &Value) -> impl Iterator<Item = [f64; 3]> {
 fn untouched(about: &Value) -> [u64; 2] {
     let left = about["rows_left_matching"].as_u64().or(about["rows_user_owned"].as_u64());
     [about["rows_skipped"].as_u64().unwrap_or(0), left.unwrap_or(0)]
-}
-
-/// Splits a message into the cause that databases can share, and the row if it names one.
-fn cause(message: &str, path: &Path) -> (String, Option<String>) {
-    let path = format!("{}: ", path.display());
-    let says = message.rsplit_once(&path).map_or(message, |(_, says)| says);
-    let says = says.split_once(" has failed: ").map_or(says, |(_, why)| why);
-    let says = says.strip_prefix("table ").unwrap_or(says);
-    let is_outside_parentheses =
-        |at: &usize| says[..*at].matches('(').count() <= says[..*at].matches(')').count();
-    let mut ends = says.match_indices("; ").map(|(at, _)| at);
-    let says = &says[..ends.find(is_outside_parentheses).unwrap_or(says.len())];
-    let Some((table, rest)) = says.split_once(", row (") else { return (says.to_owned(), None) };
-    match rest.split_once("): ") {
-        Some((key, why)) => (format!("{table}: {why}"), Some(format!("row ({key})"))),
-        None => (says.to_owned(), None),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cause_is_the_same_in_every_file() {
-        let of = |message: &str| cause(message, Path::new("a/17.db"));
-        let (says, row) =
-            of("migration m has failed: table machines, row (1): malformed JSON; correct");
-        assert_eq!((says.as_str(), row.as_deref()), ("machines: malformed JSON", Some("row (1)")));
-        let (says, row) = of("m.toml, table: a/17.db: no table \"machines\"; check the name");
-        assert_eq!((says.as_str(), row), ("no table \"machines\"", None));
-    }
 }

@@ -49,7 +49,7 @@ pub(in crate::cli) fn with_rollback(mut failure: Failure, db: &Path, id: &str) -
 
 /// An error of the engine may state it already.
 fn add_fact(failure: &mut Failure, fact: &str) {
-    if !failure.message.contains(fact) {
+    if !failure.marks().states_fact {
         failure.message = format!("{}; {fact}", failure.message);
     }
 }

@@ -89,10 +89,8 @@ impl Groups {
             if at < self.judged || !survey.is_pending(at) {
                 break;
             }
-            self.divide(sequence, survey, at, context).map_err(|failure| Failure {
-                message: context.advice().filled_in(&failure.message),
-                ..failure
-            })?;
+            self.divide(sequence, survey, at, context)
+                .map_err(|failure| failure.map_message(|text| context.advice().filled_in(text)))?;
             survey.refresh(sequence, at, &context.db)?;
         }
         Ok(())

@@ -119,5 +119,5 @@ fn roll_back(
         }
     })?;
     let ending = Ending::new(id, report.outcome, report.reason.as_deref());
-    context.tell(&ending, &report, || script::rolled_back(&report, context))
+    context.tell(&ending, &report, || script::rolled_back(&report, false, context))
 }

@@ -14,17 +14,15 @@ use crate::cli::part::{Answer, InFolder};
 use crate::cli::survey::{Survey, awaits_history_table};
 use crate::cli::{Context, Failure, dispatch, run};
 use crate::db::written::WriteMeter;
+use crate::job::diagnosis::Kind;
 use crate::job::report::RunReport;
 
 use crate::db::threads;
-use crate::job::phrase::NO_ROLLBACK;
 use crate::job::state::Phase;
 use crate::migration::tools::{State, folder};
 
 /// How long `wait` gives a run to get from one migration to the next.
 const NEXT_STARTS_WITHIN: Duration = Duration::from_secs(5);
-
-const FOREIGN: &str = "applied without dotfill";
 
 pub(super) struct Step<'s> {
     sequence: &'s Sequence,
@@ -133,8 +131,8 @@ impl<'s> Step<'s> {
     /// it ran is not skipped: the command reports the difference.
     pub fn reason_to_skip(&self) -> Option<&'static str> {
         let verb = self.context.args.verb;
-        if self.survey.is_foreign(self.at) && (verb != Verb::Forget || self.standing().is_none()) {
-            return Some(FOREIGN);
+        if self.is_foreign() {
+            return Some("applied without dotfill");
         }
         let others = || {
             let (earlier, rest) = self.survey.standings.split_at(self.at);
@@ -223,11 +221,17 @@ impl<'s> Step<'s> {
         }
     }
 
+    /// Whether the command skips the migration because another tool has applied it.
+    fn is_foreign(&self) -> bool {
+        self.survey.is_foreign(self.at)
+            && (self.context.args.verb != Verb::Forget || self.standing().is_none())
+    }
+
     fn skip(&self, why: &str, context: &Context) -> Result<Outcome, Failure> {
         let id = self.sequence.ids[self.at].as_str();
         let about = json!({ "phase": self.standing().map(|one| one.phase), "skipped": why });
         // The summary counts these: a history can have hundreds.
-        let text = || if why == FOREIGN { String::new() } else { format!("{id}: {why}\n") };
+        let text = || if self.is_foreign() { String::new() } else { format!("{id}: {why}\n") };
         context.tell(&Ending::done(id), &about, text)
     }
 
@@ -245,7 +249,7 @@ impl<'s> Step<'s> {
 
 /// Adds `--down` to the remedies of a file that cannot be rolled back, if its tool has a down migration.
 fn offer_way_down(mut failure: Failure, file: &Path) -> Failure {
-    if failure.message.contains(NO_ROLLBACK) && folder::way_down(file).is_some() {
+    if failure.marks().kind == Kind::NoRollback && folder::way_down(file).is_some() {
         failure.message += "; or add --down, which runs its down migration as a new migration";
     }
     failure

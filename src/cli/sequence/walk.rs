@@ -118,7 +118,7 @@ impl<'w> Walk<'w> {
         context: &Context,
     ) -> Result<Option<usize>, Failure> {
         let message = answer.reason.as_deref().unwrap_or_default();
-        let failed = unit.group.roster().and_then(|roster| roster.blamed_in(message));
+        let failed = answer.failed_member(&unit.group);
         let applies_earlier = context.args.verb == Verb::Run
             && answer.outcome == Outcome::Failed
             && self.sequence.tool.is_none_or(|tool| !tool.has_one_transaction());

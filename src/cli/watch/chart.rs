@@ -11,6 +11,7 @@ use maud::{Markup, html};
 
 use crate::cli::units;
 use crate::job::state::Sample;
+use crate::job::throttle::read_requested_pause;
 
 /// The most steps on each axis.
 const TICKS_MAX: f64 = 5.0;
@@ -165,7 +166,7 @@ fn short(value: f64) -> String {
 
 /// The reason of a pause without its leading "paused".
 pub(super) fn without_word(why: &str) -> &str {
-    why.strip_prefix("paused ").unwrap_or(why)
+    read_requested_pause(why).unwrap_or(why)
 }
 
 #[cfg(test)]

@@ -50,10 +50,10 @@ pub fn estimate(migration: &Migration, context: &Context) -> Option<String> {
 }
 
 /// Runs `work` on one migration of the database, or on all, with `--listen` and `--on-event`.
-pub fn beside<T>(
+pub fn beside<T, E: Into<Failure>>(
     id: Option<&str>,
     context: &Context,
-    work: impl FnOnce(&dyn Monitor) -> Result<T>,
+    work: impl FnOnce(&dyn Monitor) -> Result<T, E>,
 ) -> Result<T, Failure> {
     let db = &context.db;
     context.with_progress(|show| {
@@ -64,7 +64,7 @@ pub fn beside<T>(
         let program = context.flags().on_event.clone();
         let events = program.map(|program| Events::begin(&program, db, id));
         let watcher = Watcher { show, jobs, events: events.transpose()? };
-        let done = work(&watcher).map_err(Failure::from);
+        let done: Result<T, Failure> = work(&watcher).map_err(Into::into);
         drop(server);
         if let Some(events) = watcher.events {
             events.end(done.as_ref().err());

@@ -32,7 +32,7 @@ pub fn take_back(job: &mut DerivedJob<'_>, index: usize, cleared: &mut Cleared) 
             if job.phase()? != Some(Phase::Failed) {
                 job.turn()?;
             }
-            cleared.kept.push(index::take_back(job, &ready)?);
+            cleared.note_index(index::take_back(job, &ready)?);
             return Ok(());
         }
     };

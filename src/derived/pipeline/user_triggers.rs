@@ -75,7 +75,7 @@ pub(crate) fn announce(resolved: &[ResolvedChange], monitor: &dyn Monitor) {
     }
 }
 
-/// Adds to `error` the triggers that caused it, or may have.
+/// Adds to `error` the triggers that caused it, or may have. A job does this once, as it ends.
 pub(crate) fn blame(
     conn: &Connection,
     resolved: &[ResolvedChange],
@@ -86,9 +86,7 @@ pub(crate) fn blame(
         _ if fired.is_empty() => {}
         RunError::Row { message, .. }
         | RunError::Value { message, .. }
-        | RunError::TakenBack { message }
-            if !message.contains(SKIP_HINT) =>
-        {
+        | RunError::TakenBack { message } => {
             let cause = match culprits(conn, &fired, message) {
                 found if found.is_empty() => format!("the write fires {}", names(&fired)),
                 found => format!("from {}", names(&found)),

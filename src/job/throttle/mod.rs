@@ -70,9 +70,18 @@ impl fmt::Display for Pause {
     }
 }
 
+/// The signal of a pause that somebody has asked for.
+const REQUESTED: &str = "paused";
+
+/// Reads a [`Pause`] as leases and samples store it. Returns `by ada` if somebody has asked for it.
+pub(crate) fn read_requested_pause(stored: &str) -> Option<&str> {
+    stored.split_once(' ').filter(|(signal, _)| *signal == REQUESTED).map(|(_, seen)| seen)
+}
+
 /// `paused by ada`, or `paused: REASON` for the text of any other [`Pause`].
 pub(crate) fn describe_pause(reason: &str) -> String {
-    if reason.starts_with("paused ") { reason.to_owned() } else { format!("paused: {reason}") }
+    read_requested_pause(reason)
+        .map_or_else(|| format!("paused: {reason}"), |by| format!("paused {by}"))
 }
 
 /// Answers what signals ask of the database, on a connection that cannot write. An error is what
@@ -150,7 +159,7 @@ impl Throttles {
         }
         let paused = self.tuning.paused.clone();
         paused
-            .map(|by| Pause { signal: "paused", seen: format!("by {by}"), wait: ASK_EVERY })
+            .map(|by| Pause { signal: REQUESTED, seen: format!("by {by}"), wait: ASK_EVERY })
             .or_else(|| self.ask(now.monotonic, ask))
             .or_else(|| self.rate(now.monotonic, work))
             .map_or(Verdict::Go, Verdict::Pause)

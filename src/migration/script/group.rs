@@ -92,9 +92,10 @@ impl Roster {
         (index < self.members.len()).then_some((index, line % LINES_PER_MEMBER))
     }
 
-    /// The index of the member with whose `FILE:LINE` a message begins.
-    pub fn blamed_in(&self, message: &str) -> Option<usize> {
-        self.members.iter().position(|member| message.starts_with(&format!("{}:", member.path)))
+    /// The index of the member that has this `FILE` or `FILE:LINE`.
+    pub fn member_at(&self, place: &str) -> Option<usize> {
+        let file = place.rsplit_once(':').map_or(place, |(file, _)| file);
+        self.members.iter().position(|member| member.path == place || member.path == file)
     }
 
     /// `text` with a member's `FILE:LINE` in place of each "line N" of the group.

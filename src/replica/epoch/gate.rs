@@ -42,9 +42,9 @@ pub struct Condition {
     pub remedy: Option<String>,
 }
 
-/// Conditions, in order.
+/// Conditions, in order, and the names of those whose remedy is an acknowledgement.
 #[derive(Default)]
-pub(super) struct Gate(pub Vec<Condition>);
+pub(super) struct Gate(pub Vec<Condition>, Vec<&'static str>);
 
 /// What is wrong with a replica, by its acknowledgement.
 type Problem<'f> = &'f dyn Fn(Option<&Ack>) -> Option<String>;
@@ -63,6 +63,19 @@ impl Gate {
     ) {
         let (evidence, remedy) = (evidence.into(), (!holds).then(|| remedy.into()));
         self.0.push(Condition { name, holds, evidence, remedy });
+    }
+
+    /// Notes that the remedy of the last condition is an acknowledgement.
+    fn needs_ack(&mut self) {
+        self.1.extend(self.0.last().map(|condition| condition.name));
+    }
+
+    pub fn without_ack_remedies(self) -> Vec<Condition> {
+        let Self(mut conditions, needing_ack) = self;
+        for condition in conditions.iter_mut().filter(|one| needing_ack.contains(&one.name)) {
+            condition.remedy = None;
+        }
+        conditions
     }
 
     /// A condition that each replica meets, or is named with its problem.
@@ -326,7 +339,8 @@ fn listed(gate: &mut Gate, facts: &Facts, acks: &Reports) {
     if replica.is_empty() {
         let evidence = "a plain database has no id of its own, and has not been given a name";
         let give = format!("`dotfill ack {id} --db {} --fleet DIR --replica NAME`", facts.db);
-        return gate.check("listed", false, evidence, format!("{give} gives it one"));
+        gate.check("listed", false, evidence, format!("{give} gives it one"));
+        return gate.needs_ack();
     }
     let is_listed = acks.iter().any(|(one, _)| one.is(replica));
     let evidence = if is_listed {
@@ -392,6 +406,9 @@ fn same_data(gate: &mut Gate, closes: bool, facts: &Facts, acks: &Reports, joins
         };
         Some(problem.to_owned())
     });
+    if !known().any(has_compacted) {
+        gate.needs_ack();
+    }
 }
 
 /// Refuses a step beside a release up to 2026-12.6 where its rules differ: it gives recreated objects other dots, and
@@ -416,6 +433,7 @@ fn same_rules(gate: &mut Gate, to: Mode, found: &Agreement, acks: &Reports) {
             )
         })
     });
+    gate.needs_ack();
 }
 
 /// The conditions that the replicas of a fleet have to meet, by their acknowledgements.
@@ -429,6 +447,7 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
         Some(ack) if ack.mode == *mode || ack.mode.is_after(*mode) => None,
         Some(ack) => Some(format!("has acknowledged {} only", ack.mode)),
     });
+    gate.needs_ack();
     let texts = [
         "acknowledge this migration file",
         "give every replica the same file; a changed one needs an id of its own",
@@ -451,6 +470,7 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
         ack if ack.disagreements == 0 || ack.is_ahead() => None,
         ack => Some(format!("has {} whose forms differ", object_count(ack.disagreements))),
     });
+    gate.needs_ack();
     if !matches!(to, Mode::ReadNewWriteNew | Mode::CompactOld) {
         return;
     }
@@ -458,6 +478,7 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
         let well = format!("have seen no client older than {minimum}");
         let remedy = format!("upgrade the clients there, then {}", ack(" --oldest-client VERSION"));
         gate.each(acks, "clients", [&well, &remedy], &|ack| old_clients(ack?, minimum));
+        gate.needs_ack();
     } else {
         gate.check("clients", true, "the migration names no minimum_client", "");
     }
@@ -475,6 +496,7 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
             let missing = ack?.readiness.missing();
             (!missing.is_empty()).then(|| format!("does not state {}", missing.join(" ")))
         });
+        gate.needs_ack();
     }
 }
 

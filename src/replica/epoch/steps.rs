@@ -234,7 +234,11 @@ fn walk(
             is_closing: walk.row.is_closing,
             outcome: if stop.is_some() { Outcome::Interrupted } else { Outcome::Complete },
             reason: stop.map(|stop| stop.reason()),
-            conditions: walk.gate.0,
+            conditions: if options.sql.writes_acks {
+                walk.gate.without_ack_remedies()
+            } else {
+                walk.gate.0
+            },
             cohort_percent: walk.row.cohort_percent,
             objects_joined: walk.joined,
             compaction: walk.compaction,

@@ -21,6 +21,7 @@ use super::tables::writer::CopyWriter;
 use super::verify::answers::Answers;
 use super::verify::{self, confirm, drift, integrity, prove};
 use super::{clean_up, copy};
+use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
 use crate::script::proof::Memory;
@@ -123,13 +124,9 @@ fn plan_copies(runner: &mut Runner<'_, '_>, steps: &[Step], why: &str) -> Result
         return Ok(survey);
     }
     runner.job.monitor.note(&needed);
-    match survey.why_not_now(conn, ledger)? {
-        None => Ok(survey),
-        Some(why) => Err(RunError::Blocked {
-            at: place(runner.job.migration, &steps[0].statement),
-            problem: format!("{needed}; nothing has changed: {why}"),
-        }),
-    }
+    let Some(why) = survey.why_not_now(conn, ledger)? else { return Ok(survey) };
+    let at = place(runner.job.migration, &steps[0].statement);
+    Err(Class::Blocked.diagnose(at, needed, why).with_effect(Effect::Unchanged).into())
 }
 
 fn attempt(
@@ -167,14 +164,14 @@ fn attempt(
 
 /// How the plan must change after `error`, if another pass can succeed.
 fn setback_of(file: PlannedFile<'_>, error: &RunError) -> Option<Setback> {
-    match (Setback::carried_by(error), error) {
-        (Some(Setback::NeedsIndexes), _) if file.plan.keeps_records() => {
+    match Setback::carried_by(error) {
+        Some(Setback::NeedsIndexes) if file.plan.keeps_records() => {
             Some(Setback::NeedsCopies("an index does not fit its rows"))
         }
-        (None, RunError::Statement { .. }) if !file.plan.shortened_steps().is_empty() => {
+        None if error.is_of_statement() && !file.plan.shortened_steps().is_empty() => {
             Some(Setback::NeedsCopies("a statement fails, and only slices can name the row"))
         }
-        (setback, _) => setback,
+        setback => setback,
     }
 }
 

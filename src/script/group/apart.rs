@@ -5,6 +5,7 @@ use rusqlite::Connection;
 use super::usage::Risk;
 use crate::compat::Release;
 use crate::db::schema::Objects;
+use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::{Result, RunError};
 use crate::job::options::{RunOptions, SqlOptions};
 use crate::migration::Migration;
@@ -95,25 +96,25 @@ impl Obstacle {
 
     /// For files that may not run one by one. `None` if they can still be a group.
     pub(super) fn refusal(self, files: &[&Migration]) -> Option<RunError> {
-        let cause = match files.iter().find(|file| has_toml_file(&[file])) {
-            _ if self == Self::Replicated => {
-                "files on replicated tables cannot take effect together; nothing has changed: leave \
-                 it for a later deploy"
-                    .to_owned()
-            }
-            Some(between) => format!(
-                "{} is derived or is no SQL file, so they cannot take effect together; nothing has \
-                 changed: move that file before or after them",
-                between.path.display()
+        let (why, remedy) = match files.iter().find(|file| has_toml_file(&[file])) {
+            _ if self == Self::Replicated => (
+                "files on replicated tables cannot take effect together".to_owned(),
+                "leave it for a later deploy",
+            ),
+            Some(between) => (
+                format!(
+                    "{} is derived or is no SQL file, so they cannot take effect together",
+                    between.path.display()
+                ),
+                "move that file before or after them",
             ),
             None => return None,
         };
-        let problem = format!(
-            "this would lose what the application writes after {}, and {cause}, or stop the \
-             application and add --drop-anyway",
-            files[0].path.display()
-        );
-        Some(RunError::Blocked { at: files[files.len() - 1].path.display().to_string(), problem })
+        let (first, last) = (files[0].path.display(), files[files.len() - 1].path.display());
+        let cause = format!("this would lose what the application writes after {first}, and {why}");
+        let remedy = format!("{remedy}, or stop the application and add --drop-anyway");
+        let blocked = Class::Blocked.diagnose(last.to_string(), cause, remedy);
+        Some(blocked.with_effect(Effect::Unchanged).into())
     }
 }
 

@@ -28,6 +28,7 @@ use crate::compat::Release;
 use crate::db::crdt::reader;
 use crate::db::schema::Objects;
 use crate::db::{Doing, Sql};
+use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::{Result, RunError};
 use crate::job::journal::is_small_and_idle;
 use crate::job::options::RunOptions;
@@ -68,8 +69,7 @@ pub(crate) struct Group {
 
 /// The index of the member whose statement has failed.
 pub(crate) fn failed_member(group: &Migration, error: &RunError) -> Option<usize> {
-    let RunError::Statement { at, .. } = error else { return None };
-    group.roster()?.blamed_in(at)
+    group.roster()?.member_at(error.place().filter(|_| error.is_of_statement())?)
 }
 
 /// The value of `SqlOptions::deploy` for these files.
@@ -196,12 +196,14 @@ fn check_nothing_depends(
         return Ok(());
     };
 
-    let problem = format!(
-        "this would lose what the application has written since {id} began in place; nothing has \
-         changed: `dotfill rollback {id} --db FILE` and the same command apply both at one moment; \
-         or add --drop-anyway if the application has written nothing"
+    let cause =
+        format!("this would lose what the application has written since {id} began in place");
+    let remedy = format!(
+        "`dotfill rollback {id} --db FILE` and the same command apply both at one moment; or add \
+         --drop-anyway if the application has written nothing"
     );
-    Err(RunError::Blocked { at: files[at].path.display().to_string(), problem })
+    let blocked = Class::Blocked.diagnose(files[at].path.display().to_string(), cause, remedy);
+    Err(blocked.with_effect(Effect::Unchanged).into())
 }
 
 /// Whether the database is small and idle, and the write logs of a file in place show that nobody

@@ -9,6 +9,7 @@ use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
 use crate::db::crdt::crsqlite::{CrTable, damage};
 use crate::db::quote::{ident, text};
 use crate::db::{self, DbError, Doing};
+use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
@@ -47,7 +48,7 @@ pub(crate) fn check_locks(
         let unit = Unit::first(conn, &steps[at..]);
         let (needed, count) = (unit.estimate(conn)?, unit.steps.len());
         if options.sql.max_lock.is_some() && needed > limit.saturating_mul(4) {
-            return Err(too_long(migration, &steps[at], needed, "nothing has changed"));
+            return Err(too_long(migration, &steps[at], needed, Effect::Unchanged));
         }
         if needed > limit {
             let (line, time) = (steps[at].statement.line, needed.as_millis());
@@ -62,13 +63,11 @@ pub(crate) fn check_locks(
 
 const NO_ONLINE_WAY: &str = "cr-sqlite goes through the whole table while other writers wait";
 
-fn too_long(migration: &Migration, step: &Step, needed: Duration, state: &str) -> RunError {
-    let problem = format!(
-        "{NO_ONLINE_WAY}, for longer than --max-lock allows; {state}: allow the pause with \
-         --max-lock {}",
-        locked::sufficient(needed)
-    );
-    RunError::Blocked { at: place(migration, &step.statement), problem }
+fn too_long(migration: &Migration, step: &Step, needed: Duration, state: Effect) -> RunError {
+    let cause = format!("{NO_ONLINE_WAY}, for longer than --max-lock allows");
+    let remedy = format!("allow the pause with --max-lock {}", locked::sufficient(needed));
+    let blocked = Class::Blocked.diagnose(place(migration, &step.statement), cause, remedy);
+    blocked.of_kind(Kind::Lock).with_effect(state).into()
 }
 
 /// Runs the unit with which `steps` begin; returns the number of its statements.
@@ -103,7 +102,12 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> 
     if done.is_err() && timer.has_run_out() {
         capture::take_events();
         settings::restore(runner.job.conn(), &running.statement)?;
-        return Err(too_long(migration, &steps[0], needed, "earlier statements are kept"));
+        return Err(too_long(
+            migration,
+            &steps[0],
+            needed,
+            Effect::Other("earlier statements are kept"),
+        ));
     }
     runner.rows_written += done.map_err(|error| failure(migration, running, error))?;
     runner.forget_counters();

@@ -136,7 +136,7 @@ pub(crate) fn check_settled(
         }
         Ok(())
     });
-    if matches!(settled, Err(RunError::Statement { .. })) {
+    if settled.as_ref().is_err_and(RunError::is_of_statement) {
         runner.transact(|_, ledger| {
             ledger.follows = false;
             Ok(())

@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::subqueries;
 use crate::db;
 use crate::job::btree::{self, LargeIndexes};
+use crate::job::diagnosis::Effect;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::migration::script::Ddl;
@@ -68,7 +69,8 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     db::fire_triggers(runner.job.conn(), true)?;
     let dropped = group.iter().filter_map(super::index::dropped_index);
     let large = LargeIndexes::find(runner.job, dropped)?;
-    long::run(runner, group, "earlier statements are kept", &mut |runner, limit| {
+    let state = Effect::Other("earlier statements are kept");
+    long::run(runner, group, state, &mut |runner, limit| {
         transact(runner, group, (&large, &wanted), limit)
     })?;
     btree::finish_drops(runner.job).map(|()| group.len())

@@ -30,7 +30,7 @@ use crate::script::runner::conflicts::rules::{Frontier, Pass};
 use crate::script::runner::log::capture::{self, Capture};
 use crate::script::runner::replicated::{Route, records_per_row};
 use crate::script::statement::analyse::Batched;
-use crate::script::statement::analyse::explain::with_remedy;
+use crate::script::statement::analyse::explain::diagnose_row;
 use crate::script::statement::analyse::rehearse::{Step, place};
 use crate::script::statement::key::Key;
 
@@ -494,16 +494,15 @@ pub(super) fn row_failure(
     })?;
     let may_be_repaired =
         step.batched().is_some_and(|one| one.defers_foreign_keys) || !step.doubts.is_empty();
-    let later = if !may_be_repaired || !message.starts_with("FOREIGN KEY") {
-        ""
-    } else if runner.ledger.can_roll_back() {
-        "; if a later row repairs the reference, run `dotfill rollback`, then the file with --atomic"
-    } else {
-        "; if a later row repairs the reference, end this run with `dotfill forget`, and do what is \
+    let at = place(runner.job.migration, &step.statement);
+    let mut diagnosis = diagnose_row(at, &row, message, is_editable);
+    if may_be_repaired && message.starts_with("FOREIGN KEY") {
+        diagnosis.facts.push(if runner.ledger.can_roll_back() {
+            "if a later row repairs the reference, run `dotfill rollback`, then the file with --atomic"
+        } else {
+            "if a later row repairs the reference, end this run with `dotfill forget`, and do what is \
              left of the file with --atomic"
-    };
-    Ok(RunError::Statement {
-        at: place(runner.job.migration, &step.statement),
-        problem: format!("{row}: {}{later}", with_remedy(message, is_editable)),
-    })
+        });
+    }
+    Ok(diagnosis.into())
 }

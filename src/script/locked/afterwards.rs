@@ -12,6 +12,7 @@ use crate::db::free_space::{NEGLIGIBLE_BYTES, in_mib};
 use crate::db::locks::LockWatch;
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Doing, Sql};
+use crate::job::diagnosis::{Class, Diagnosis, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::session::without_waiting;
@@ -21,8 +22,7 @@ use crate::script::locked;
 use crate::script::reversible::keeping_statistics;
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::Refusal;
-use crate::script::statement::analyse::rehearse::{Step, place, refused, run_to_end};
+use crate::script::statement::analyse::rehearse::{Step, place, run_to_end};
 use crate::script::statement::analyse::settings;
 
 /// The pages that one transaction of `incremental_vacuum` frees.
@@ -148,7 +148,7 @@ fn run_locked(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     } else {
         "the statements before it are done"
     };
-    long::run(runner, std::slice::from_ref(step), state, &mut |runner, limit| {
+    long::run(runner, std::slice::from_ref(step), Effect::Other(state), &mut |runner, limit| {
         let (timer, cancel) = (Timer::new(limit, &runner.job.db), &runner.job.options.cancel);
         let done = runner.transact(|conn, ledger| {
             timer.run(conn, cancel, || {
@@ -231,7 +231,7 @@ pub(crate) fn check(
     if needed <= options.sql.effective_max_lock() || options.sql.max_lock.is_none() && is_alone() {
         return Ok(());
     }
-    Err(refused(migration, &steps[at].statement, Refusal(vacuum_needs(&steps[at], needed))))
+    Err(vacuum_needs(Class::Migration, migration, &steps[at], needed).into())
 }
 
 /// What can replace the `VACUUM` of `step`: a clause that follows the advice to allow its lock.
@@ -243,13 +243,14 @@ pub(crate) fn vacuum_alternative(step: &Step) -> &'static str {
     }
 }
 
-fn vacuum_needs(step: &Step, time: Duration) -> String {
-    format!(
-        "VACUUM has no online way, and blocks writers for longer than is allowed; pass --max-lock={} if they can wait \
-         that long, {}",
+fn vacuum_needs(class: Class, migration: &Migration, step: &Step, time: Duration) -> Diagnosis {
+    let cause = "VACUUM has no online way, and blocks writers for longer than is allowed";
+    let remedy = format!(
+        "pass --max-lock={} if they can wait that long, {}",
         locked::sufficient(time),
         vacuum_alternative(step)
-    )
+    );
+    class.diagnose(place(migration, &step.statement), cause, remedy).of_kind(Kind::Lock)
 }
 
 /// Also returns whether the time has run out.
@@ -285,10 +286,9 @@ fn vacuum(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     };
     if done.is_err() && is_late {
         let needed = locked::estimate::vacuum(conn)?.max(limit * 2);
-        return Err(RunError::Blocked {
-            at: place(runner.job.migration, &step.statement),
-            problem: format!("{}; the statements before it are done", vacuum_needs(step, needed)),
-        });
+        let mut blocked = vacuum_needs(Class::Blocked, runner.job.migration, step, needed);
+        blocked.facts.push("the statements before it are done");
+        return Err(blocked.into());
     }
     done?;
     runner.job.pace.note_lock(held);

@@ -11,6 +11,7 @@ use super::{Limit, Locked, deadline, estimate, sufficient};
 use crate::compat::Release;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, busy_handler};
+use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::Warning;
@@ -54,7 +55,7 @@ impl LongLock {
     /// Refuses the file before its first write if the statement has no chance to keep to a limit that the user has given.
     pub fn check(&self, migration: &Migration, steps: &[Step], options: &RunOptions) -> Result<()> {
         if options.sql.binds_every_lock() && self.needed >= options.sql.statement_lock() * 2 {
-            return Err(refusal(migration, &steps[self.at], self.needed, "nothing has changed"));
+            return Err(refusal(migration, &steps[self.at], self.needed, Effect::Unchanged));
         }
         Ok(())
     }
@@ -133,7 +134,7 @@ pub(crate) fn check_searches(
         // A query that fails needs an earlier statement.
         let search = || db::each_row(conn, ("try a statement", &sql), [], &mut |_| Ok(true));
         if deadline::within(conn, Some(limit), &options.cancel, search).1 {
-            return Err(refusal(migration, step, limit * 2, "nothing has changed"));
+            return Err(refusal(migration, step, limit * 2, Effect::Unchanged));
         }
     }
     Ok(())
@@ -168,7 +169,7 @@ pub(crate) type Attempt<'f, 'r, 'a> =
 pub(crate) fn run<'r, 'a>(
     runner: &mut Runner<'r, 'a>,
     steps: &[Step],
-    state: &str,
+    state: Effect,
     attempt: Attempt<'_, 'r, 'a>,
 ) -> Result<()> {
     let (options, conn) = (runner.job.options, runner.job.conn());
@@ -198,7 +199,7 @@ pub(crate) fn run<'r, 'a>(
 pub(crate) fn run_slow<'r, 'a>(
     runner: &mut Runner<'r, 'a>,
     (step, expected): (&Step, Option<Duration>),
-    state: &str,
+    state: Effect,
     attempt: Attempt<'_, 'r, 'a>,
 ) -> Result<()> {
     let (migration, sql) = (runner.job.migration, &runner.job.options.sql);
@@ -237,13 +238,11 @@ fn warning(step: &Step, expected: Option<Duration>) -> Warning {
     Concern::BlocksWriters.warning(step.statement.line, message, remedy)
 }
 
-fn refusal(migration: &Migration, step: &Step, needed: Duration, state: &str) -> RunError {
-    RunError::Blocked {
-        at: place(migration, &step.statement),
-        problem: format!(
-            "this has no online way, and blocks other writers for longer than --max-lock allows; {state}: allow the \
-             pause with --max-lock {}, or remove the statement",
-            sufficient(needed)
-        ),
-    }
+fn refusal(migration: &Migration, step: &Step, needed: Duration, state: Effect) -> RunError {
+    let cause =
+        "this has no online way, and blocks other writers for longer than --max-lock allows";
+    let remedy =
+        format!("allow the pause with --max-lock {}, or remove the statement", sufficient(needed));
+    let blocked = Class::Blocked.diagnose(place(migration, &step.statement), cause, remedy);
+    blocked.of_kind(Kind::Lock).with_effect(state).into()
 }

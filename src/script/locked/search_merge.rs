@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::deadline::Timer;
 use super::{Limit, Locked, long, warn_of_overrun};
+use crate::job::diagnosis::Effect;
 use crate::job::error::Result;
 use crate::job::search_merge::SearchMerge;
 use crate::script::runner::Runner;
@@ -42,7 +43,7 @@ pub(super) fn run(runner: &mut Runner<'_, '_>, step: &Step, table: &str) -> Resu
             long::run_slow(
                 runner,
                 (step, None),
-                "the statements before it are done",
+                Effect::Other("the statements before it are done"),
                 &mut attempt,
             )?;
         }

@@ -5,6 +5,7 @@ use rusqlite::Connection;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Range, Sql};
+use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -17,7 +18,7 @@ use crate::script::runner::log::schema_undo::Inverse;
 use crate::script::statement::analyse::counts::{self, Counts};
 use crate::script::statement::analyse::creation::Creation;
 use crate::script::statement::analyse::references::check_dangling;
-use crate::script::statement::analyse::rehearse::{Step, place, run_to_end, with_foreign_key_hint};
+use crate::script::statement::analyse::rehearse::{Step, place, run_to_end};
 use crate::script::statement::analyse::{
     Refusal, attached, queries, rolled_back, settings, strict,
 };
@@ -56,7 +57,12 @@ pub(crate) fn failure_of_all(migration: &Migration, step: &Step, error: RunError
     name_statement(migration, step, error, "the transaction was rolled back")
 }
 
-fn name_statement(migration: &Migration, step: &Step, error: RunError, state: &str) -> RunError {
+fn name_statement(
+    migration: &Migration,
+    step: &Step,
+    error: RunError,
+    state: &'static str,
+) -> RunError {
     let message = match error {
         RunError::TakenBack { message } => message,
         RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
@@ -64,10 +70,12 @@ fn name_statement(migration: &Migration, step: &Step, error: RunError, state: &s
         }
         other => return other,
     };
-    let message = with_foreign_key_hint(&message);
-    let problem =
-        format!("{message}; {state}: correct the statement or the data, then repeat the command");
-    RunError::Statement { at: place(migration, &step.statement), problem }
+    let remedy = "correct the statement or the data, then repeat the command";
+    Class::Statement
+        .diagnose(place(migration, &step.statement), &message, remedy)
+        .with_hint_for(&message)
+        .with_effect(Effect::Other(state))
+        .into()
 }
 
 /// Runs one statement as it is written, with its settings and its undo records, inside the caller's transaction.

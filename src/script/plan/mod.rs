@@ -61,9 +61,9 @@ pub fn plan(
     options: &RunOptions,
     is_exact: bool,
 ) -> Result<ScriptPlan> {
-    plan_in_order(db, &[migration], options, is_exact)?
-        .pop()
-        .unwrap_or_else(|| Ok(ScriptPlan::default()))
+    plan_in_order(db, &[migration], options, is_exact)
+        .and_then(|mut plans| plans.pop().unwrap_or_else(|| Ok(ScriptPlan::default())))
+        .map_err(RunError::released)
 }
 
 /// Plans each file on what the files before it leave. The list ends with the first file that is refused.

@@ -166,33 +166,38 @@ impl<'d> Down<'d> {
     }
 
     /// The error for a statement of the down file.
-    pub fn refusal(&self, step: &Step, problem: &str) -> crate::job::error::RunError {
+    pub fn refusal(&self, step: &Step, problem: &str, remedy: &str) -> crate::job::error::RunError {
         let at = self.file.map(|file| place(file, &step.statement)).unwrap_or_default();
-        blocked(self.id, &format!("{at}: {problem}"))
+        blocked(self.id, format!("{at}: {problem}"), remedy)
     }
 
     /// Notes what a statement of the down file reads and changes.
     fn follow(&mut self, step: &Step, present: &[Definition]) -> Result<()> {
         if step.sql.is_random() || step.calls_functions {
-            let problem = "random values and your own functions would pass for writes of the application; use a constant";
-            return Err(self.refusal(step, problem));
+            let problem =
+                "random values and your own functions would pass for writes of the application";
+            return Err(self.refusal(step, problem, "use a constant"));
         }
         if step.attaches() || step.is_locked_only() {
-            return Err(
-                self.refusal(step, "a down file cannot attach a database or write sqlite_schema")
-            );
+            return Err(self.refusal(
+                step,
+                "a down file cannot attach a database or write sqlite_schema",
+                "",
+            ));
         }
         let reads = step.reads();
         let is_logged = |name: &str| self.kept.logged.iter().any(|one| is_same(one, name));
         for other in present.iter().filter(|one| one.kind == "table" && !is_logged(&one.name)) {
             let (name, is_read) = (ident(&other.name), reads.contains_key(&other.name));
             if step.changes(&other.name) && !self.kept.after.contains(other) {
-                return Err(self.refusal(step, &format!("it changes table {name}, which the file has not used; remove that statement")));
+                let problem = format!("it changes table {name}, which the file has not used");
+                return Err(self.refusal(step, &problem, "remove that statement"));
             }
             if is_read && is_virtual(other) {
                 return Err(self.refusal(
                     step,
                     &format!("it reads the virtual table {name}, whose writes are unknown"),
+                    "",
                 ));
             }
             self.unlogged.extend(is_read.then(|| other.name.clone()));
@@ -392,7 +397,8 @@ pub(super) fn intact_logs(conn: &Connection, id: &str, ledger: &Ledger) -> Resul
         if !db::has_table(conn, twin)? {
             return Err(blocked(
                 id,
-                &format!("table {twin}, which had the former rows, was dropped; restore a backup"),
+                format!("table {twin}, which had the former rows, was dropped"),
+                "restore a backup",
             ));
         }
     }
@@ -402,8 +408,10 @@ pub(super) fn intact_logs(conn: &Connection, id: &str, ledger: &Ledger) -> Resul
 fn altered(id: &str, table: &str) -> crate::job::error::RunError {
     let problem = format!(
         "table {} was altered, rebuilt or dropped since, or has lost dotfill's triggers or index, so the application's writes are \
-         unknown; undo that change, or `dotfill close {id} --db FILE` and go back with a new file",
+         unknown",
         ident(table)
     );
-    blocked(id, &problem)
+    let remedy =
+        format!("undo that change, or `dotfill close {id} --db FILE` and go back with a new file");
+    blocked(id, problem, remedy)
 }

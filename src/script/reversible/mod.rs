@@ -71,6 +71,7 @@ pub(in crate::script) use self::statistics::keeping_statistics;
 pub(in crate::script) use self::switch::SwitchBack;
 pub(crate) use self::taken::blame_taken_keys;
 use crate::db::DbError;
+use crate::job::diagnosis::{Class, Effect, Remedy};
 use crate::job::error::RunError;
 use crate::script::statement::ledger::Ledger;
 use crate::script::statement::ledger::way_back::Kept;
@@ -118,9 +119,9 @@ pub(crate) fn was_reversible(conn: &Connection, id: &str) -> Result<bool, DbErro
 }
 
 /// The error of a rollback that has no known right answer.
-fn blocked(id: &str, problem: &str) -> RunError {
-    let problem = format!("it is not rolled back, and nothing has changed: {problem}");
-    RunError::Blocked { at: format!("migration {id}"), problem }
+pub(crate) fn blocked(id: &str, cause: impl Into<String>, remedy: impl Into<Remedy>) -> RunError {
+    let blocked = Class::Blocked.diagnose(format!("migration {id}"), cause, remedy);
+    blocked.with_effect(Effect::NotRolledBack).into()
 }
 
 /// `SQLite`'s comparison of names.

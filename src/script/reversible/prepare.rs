@@ -221,10 +221,10 @@ fn compare(
                 && down.steps.iter().any(|step| step.sql.has_any("row_number rank dense_rank"))
             {
                 let problem = format!(
-                    "the down file numbers rows, so the rows of {} could get each other's former values; compute each key from its row",
+                    "the down file numbers rows, so the rows of {} could get each other's former values",
                     pairing.table.sql()
                 );
-                return Err(blocked(down.id, &problem));
+                return Err(blocked(down.id, problem, "compute each key from its row"));
             }
         }
         losses.push(loss);

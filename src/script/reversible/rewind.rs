@@ -12,7 +12,7 @@ pub(super) fn rewind(scratch: &Scratch<'_>, log: &Log, was_renumbered: bool) -> 
     let (id, table) = (scratch.down.id, log.table.sql());
     let refuse = |why: &str| {
         let remedy = format!("`dotfill close {id} --db FILE` and go back with a new file");
-        Err(blocked(id, &format!("table {table} {why}; {remedy}")))
+        Err(blocked(id, format!("table {table} {why}"), remedy))
     };
     let lacks_key = format!(
         "SELECT 1 FROM live.{} WHERE {} OR op <> {INSERT} AND {} OR op <> {DELETE} AND {}",

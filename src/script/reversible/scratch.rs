@@ -167,10 +167,10 @@ impl<'s> Scratch<'s> {
         match self.run(step) {
             Err(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
                 let problem = format!(
-                    "it fails for the rows that the file has left: {}; correct the down file",
+                    "it fails for the rows that the file has left: {}",
                     db::expr::plain(&source)
                 );
-                return Err(self.down.refusal(step, &problem));
+                return Err(self.down.refusal(step, &problem, "correct the down file"));
             }
             done => done?,
         }
@@ -182,10 +182,9 @@ impl<'s> Scratch<'s> {
         );
         if self.conn.value(WHAT, &sql, [])? {
             let problem = format!(
-                "it lets SQLite assign the ids of table {name}, which would pass for writes of the application; \
-                 compute each id from its row"
+                "it lets SQLite assign the ids of table {name}, which would pass for writes of the application"
             );
-            return Err(self.down.refusal(step, &problem));
+            return Err(self.down.refusal(step, &problem, "compute each id from its row"));
         }
         Ok(self.execute("DROP TRIGGER _dotfill_assigns; DROP TABLE _dotfill_assigned")?)
     }

@@ -9,8 +9,8 @@ use super::keep::counters;
 use super::{Gate, Names, Rollback, blocked, is_way_back, kept_of, patch, schema};
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Doing, Sql};
+use crate::job::diagnosis::{OR_LOSE_WRITES, Remedy};
 use crate::job::error::{Result, RunError};
-use crate::job::phrase::NEEDS_DOWN_FILE;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::job::track;
 use crate::migration::Migration;
@@ -35,14 +35,11 @@ pub(super) fn check_stops(
         return Ok(());
     };
     let remedy = if rollback.down.is_some() {
-        "have the down file carry such writes over"
+        Remedy::Text(format!("have the down file carry such writes over, {OR_LOSE_WRITES}"))
     } else {
-        NEEDS_DOWN_FILE
+        Remedy::DownFile { offer: None }
     };
-    Err(blocked(
-        id,
-        &format!("{rows}; {remedy}, or add --drop-anyway to roll back and lose those writes"),
-    ))
+    Err(blocked(id, rows, remedy))
 }
 
 /// Names the first of the noted rows from `least` on, for an error.
@@ -99,7 +96,7 @@ pub(super) fn check_schema(
     if schema::digest(conn, names)? == rollback.schema {
         return Ok(());
     }
-    Err(blocked(id, "the schema has changed meanwhile; repeat the command"))
+    Err(blocked(id, "the schema has changed meanwhile", "repeat the command"))
 }
 
 /// The file that a migration takes back, during that migration's switch.
@@ -119,8 +116,8 @@ impl SwitchBack {
         super::down::intact_logs(conn, &id, &ledger)?;
         check_stops(conn, &id, names, &rollback)?;
         if patch::has_mismatch(conn, names, kept_of(&ledger))? {
-            let problem = "a row that was written meanwhile does not fit its former table; repeat the command";
-            return Err(blocked(&id, problem));
+            let problem = "a row that was written meanwhile does not fit its former table";
+            return Err(blocked(&id, problem, "repeat the command"));
         }
         track::drop_all(conn, &names.trigger(""))?;
         ledger.drop_anchors(conn)?;

@@ -45,7 +45,7 @@ pub(crate) fn blame_taken_keys(job: &mut Job<'_>) -> Result<Option<RunError>> {
     })?;
     let named = stopping_rows(runner.job.conn(), down.names, Stop::Taken)?;
     let remedy = "give each another value or delete it, and repeat the command";
-    Ok(named.map(|rows| blocked(id, &format!("{rows}; {remedy}"))))
+    Ok(named.map(|rows| blocked(id, rows, remedy)))
 }
 
 /// A column of a unique key, and its collation.

@@ -15,8 +15,8 @@ use rusqlite::Connection;
 use self::restore::ROLLBACK;
 use crate::db::{self, DbError, Sql};
 use crate::job::Job;
+use crate::job::diagnosis::Class;
 use crate::job::error::{Result, RunError};
-use crate::job::phrase::NO_ROLLBACK;
 use crate::job::report::Cleared;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::script::cutover::{INSERTED, Moved};
@@ -138,17 +138,15 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         let remedy = format!(
             "restore a backup, or undo it with a new file; `dotfill forget {id} --db FILE` ends it and keeps the rows as they are"
         );
-        let problem = format!("{NO_ROLLBACK}: {why}");
         if let Some(ledger) = ledger.filter(|one| one.can_roll_back())
             && ledger.missing_table(conn)?.is_none()
         {
             crate::script::cutover::check_rowids(conn, id, ledger)?;
-            if ledger.cuts_over() && why_renumbered(conn, ledger)? == Some(why) {
-                let (at, problem) = (format!("migration {id}"), format!("{problem}; {remedy}"));
-                return Err(RunError::Blocked { at, problem });
+            if ledger.cuts_over() && why_renumbered(conn, ledger)?.as_ref() == Some(&why) {
+                return Err(Class::Blocked.no_rollback(id, &why, remedy));
             }
         }
-        return Err(RunError::refused(id, problem, remedy));
+        return Err(Class::Refused.no_rollback(id, &why, remedy));
     }
     let Some(ledger) = ledger.filter(|_| !crate::compat::rollback::is_lenient()) else {
         return Ok(());
@@ -230,7 +228,9 @@ fn replay_log(
         }
         replay::undo_all(runner, &mut cleared.removed)
     });
-    if let Err(error @ RunError::Blocked { .. }) = &done {
+    if let Err(error) = &done
+        && error.is_blocked()
+    {
         runner.transact(|conn, ledger| {
             ledger.is_blocked = Phase::of(conn, id)? == Some(Phase::RollingBack);
             Ok(state::event(conn, id, "blocked", &error.to_string())?)

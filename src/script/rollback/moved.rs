@@ -7,7 +7,6 @@ use rusqlite::Connection;
 use crate::db::quote::{ident, shown};
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::{Moved, complete_log_at_once};
-use crate::script::runner::conflicts::left::INSERTED_SINCE;
 use crate::script::statement::ledger::Ledger;
 
 /// Checks the children, and completes the undo log.
@@ -35,8 +34,8 @@ pub(super) fn check_restored(
     moved: &[Moved],
 ) -> Result<()> {
     let mut found = None;
-    ledger.each_left(conn, &mut |row| {
-        let is_unrestored = row.line == 0 && row.reason != INSERTED_SINCE;
+    ledger.list_left(conn, false, &mut |row| {
+        let is_unrestored = row.line == 0;
         found = moved.iter().find(|one| is_unrestored && one.concerns(&row.table)).map(|parent| {
             let (table, key, reason) = (ident(&row.table), row.key, row.reason);
             refusal(id, parent, &format!("row ({key}) of {table} cannot be restored ({reason})"))

@@ -8,7 +8,8 @@ use rusqlite::Connection;
 use super::{list_renames, shapes, shapes_in, why_renumbered};
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Table, witness};
-use crate::job::error::{Result, RunError};
+use crate::job::diagnosis::Class;
+use crate::job::error::Result;
 use crate::job::state::Phase;
 use crate::script::cutover;
 use crate::script::runner::Runner;
@@ -40,7 +41,7 @@ pub(super) fn with_anchors(
     let conn = runner.job.conn();
     let is_over = match &done {
         Ok(()) => true,
-        Err(RunError::Blocked { .. } | RunError::Refused { .. }) => {
+        Err(error) if matches!(error.class(), Some(Class::Blocked | Class::Refused)) => {
             !had_anchors
                 && runner.ledger.last_record(conn)? == last_record
                 && Phase::of(conn, id)? != Some(Phase::RollingBack)

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{Reason, Way, has_run_locked};
 use crate::db;
+use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError, Stop};
-use crate::job::phrase::CANNOT_CATCH_UP;
 use crate::migration::script::Action;
 use crate::script::cutover::{self, Outcome, Survey};
 use crate::script::locked::{self, Limit, Locked, long};
@@ -49,8 +49,8 @@ pub(crate) fn cut_over_or_lock(
     let needs_switch = options.sql.prepare || runner.ledger.needs_way_back();
     if survey.plan.is_trivial() && !needs_switch && !is_staged && !has_begun {
         let error = match run_trivial(runner, steps) {
-            Err(error @ RunError::Statement { .. })
-                if runner.ledger.done.len() == steps[0].position =>
+            Err(error)
+                if error.is_of_statement() && runner.ledger.done.len() == steps[0].position =>
             {
                 error
             }
@@ -68,24 +68,26 @@ pub(crate) fn cut_over_or_lock(
     }
     let rows_written = runner.rows_written;
     let outcome = cutover::run(runner, steps, &survey, None);
-    if is_cheap && matches!(outcome, Err(RunError::Statement { .. } | RunError::Blocked { .. })) {
+    if is_cheap
+        && outcome.as_ref().is_err_and(|error| error.is_of_statement() || error.is_blocked())
+    {
         cutover::discard(runner)?;
     }
     match outcome? {
         Outcome::Switched => locked::afterwards::run(runner, steps),
-        Outcome::Impossible((step, why)) if options.sql.prepare => Err(RunError::Blocked {
-            at: place(runner.job.migration, &steps[step].statement),
-            problem: format!(
-                "the file cannot be prepared, because {why}; nothing has changed: leave out --prepare"
-            ),
-        }),
+        Outcome::Impossible((step, why)) if options.sql.prepare => {
+            let at = place(runner.job.migration, &steps[step].statement);
+            let cause = format!("the file cannot be prepared, because {why}");
+            let blocked = Class::Blocked.diagnose(at, cause, "leave out --prepare");
+            Err(blocked.with_effect(Effect::Unchanged).into())
+        }
         Outcome::Impossible((step, why)) => {
             runner.rows_written = rows_written;
             try_lock(runner, steps, &Reason::not_online(&steps[step], &why))
         }
         Outcome::Overtaken => {
             let (step, why) = survey.why_overtaken();
-            let why = format!("{CANNOT_CATCH_UP} with the application's writes: {why}");
+            let why = format!("cannot catch up with the application's writes: {why}");
             try_lock(runner, steps, &Reason::of_step(&steps[step], &why))
         }
     }
@@ -127,7 +129,7 @@ fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     if !writes_virtual_table {
         return locked::run(runner, steps, Limit::None).map(drop);
     }
-    long::run(runner, &steps[..inside], "nothing has changed", &mut |runner, limit| {
+    long::run(runner, &steps[..inside], Effect::Unchanged, &mut |runner, limit| {
         locked::run(runner, steps, limit)
     })
 }
@@ -150,7 +152,7 @@ fn try_lock(runner: &mut Runner<'_, '_>, steps: &[Step], reason: &Reason) -> Res
             return long::run_slow(
                 runner,
                 (step, expected),
-                "nothing has changed",
+                Effect::Unchanged,
                 &mut |runner, limit| locked::run(runner, steps, limit),
             );
         }
@@ -165,14 +167,14 @@ fn try_lock(runner: &mut Runner<'_, '_>, steps: &[Step], reason: &Reason) -> Res
     } else {
         String::new()
     };
-    let reason = &reason.text;
     let idle = "run the file while the application writes nothing";
-    let problem = if runner.ledger.is_reversible
-        || steps.iter().any(|step| step.not_in_place.is_some())
-    {
-        format!("{reason}; nothing has changed: {allow}{}{idle}", if can_run { "or " } else { "" })
-    } else {
-        format!("{reason}; nothing has changed: {allow}{idle}, or pass --in-place")
-    };
-    Err(RunError::Blocked { at: place(runner.job.migration, &step.statement), problem })
+    let remedy =
+        if runner.ledger.is_reversible || steps.iter().any(|step| step.not_in_place.is_some()) {
+            format!("{allow}{}{idle}", if can_run { "or " } else { "" })
+        } else {
+            format!("{allow}{idle}, or pass --in-place")
+        };
+    let at = place(runner.job.migration, &step.statement);
+    let blocked = Class::Blocked.diagnose(at, &reason.text, remedy);
+    Err(blocked.of_kind(Kind::Lock).with_effect(Effect::Unchanged).into())
 }

@@ -1,6 +1,5 @@
 //! How a file runs, as one value: `plan` describes it, and `run` carries it out.
 
-use crate::job::phrase::NO_ONLINE_WAY;
 use crate::script::cutover::Survey;
 use crate::script::in_place::cascade::Cascade;
 use crate::script::statement::analyse::rehearse::Step;
@@ -55,7 +54,7 @@ impl Reason {
 
     /// `step` has no online way, because of `why`.
     pub(super) fn not_online(step: &Step, why: &str) -> Self {
-        Self::of_step(step, &format!("{NO_ONLINE_WAY}: {why}"))
+        Self::of_step(step, &format!("has no online way: {why}"))
     }
 
     /// The position of the deciding statement among `steps`; otherwise that of the first.

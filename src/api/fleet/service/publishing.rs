@@ -90,10 +90,7 @@ impl Node<'_> {
         options.sql.anyway = state.order.wanted.publish_anyway;
         let report = engine::publish_as_agreed(self.db, migration, &options, self.monitor)?;
         if report.outcome != Outcome::Complete {
-            let stop = match report.reason {
-                Some(reason) if reason != Stop::Interrupted.reason() => Stop::Window(reason),
-                _ => Stop::Interrupted,
-            };
+            let stop = report.reason.map_or(Stop::Interrupted, Stop::from_reason);
             return Err(RunError::Stopped(stop));
         }
 

@@ -20,6 +20,7 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::panics::caught;
 use crate::job::state::{Mode, Phase};
 use crate::migration::Migration;
+use crate::text::message::with_database;
 
 /// The time before something is tried again that may pass by itself, and that has failed.
 const RETRY_SOON: Duration = Duration::from_secs(1);
@@ -111,8 +112,8 @@ impl Node<'_> {
 
     fn trouble(&self, message: &str, patience: Duration) -> Trouble {
         let now = Instant::now();
-        let db = format!("--db {}", word(&self.db.display().to_string()));
-        Trouble { message: message.replace("--db FILE", &db), since: now, last: now, patience }
+        let message = with_database(message, &word(&self.db.display().to_string()));
+        Trouble { message, since: now, last: now, patience }
     }
 
     /// The options of a job that the service can interrupt, with the order's present limits.
@@ -232,7 +233,8 @@ impl Node<'_> {
         };
         let _stepping = job.stepping.lock();
         let objects = if to == Mode::ReadNewWriteNew { &wanted.objects[..] } else { &[] };
-        let options = self.run_options(job);
+        let mut options = self.run_options(job);
+        options.sql.writes_acks = true;
         let report =
             engine::advance_objects(self.db, migration, &asked, objects, &options, self.monitor)?;
         if report.compaction.is_some_and(|compaction| compaction.done) {
@@ -260,8 +262,6 @@ impl Node<'_> {
 
     fn blocked(&self, what: &str, conditions: Vec<Condition>, patience: Duration) -> Blocked {
         let Condition { evidence, remedy, .. } = conditions.into_iter().find(|one| !one.holds)?;
-        // The service writes acknowledgements itself.
-        let remedy = remedy.filter(|remedy| !remedy.contains("dotfill ack"));
         let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
         Some(self.trouble(&format!("{what}: {evidence}{remedy}"), patience))
     }

@@ -23,6 +23,7 @@ use crate::job::state::{
 };
 use crate::migration::{Change, ColumnChange, Migration};
 use crate::replica::epoch::{is_left, old_write_count};
+use crate::text::message::with_database;
 
 /// A change, and what the migration file says of it.
 pub(super) struct Case<'c, 'd> {
@@ -43,7 +44,7 @@ impl Case<'_, '_> {
         if self.is_converted()? {
             let (id, db) =
                 (&self.change.migration, shell::word(&self.doctor.db.display().to_string()));
-            let remedy = converted::remedy(id).replace("--db FILE", &format!("--db {db}"));
+            let remedy = with_database(&converted::remedy(id), &db);
             self.wrong(self.what("ownership of"), converted::describe(&self.change.table), remedy);
             return Ok(());
         }

@@ -74,5 +74,5 @@ pub fn take_back(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<String> {
         })
     })?;
     job.retry_after_schema_change(btree::finish_drops)?;
-    Ok(format!("index {} {}", ident(&target.name), done.value))
+    Ok(format!("{} {}", ident(&target.name), done.value))
 }

@@ -171,7 +171,7 @@ fn judge(
     logs: &[Images<'_>],
     limit: &SliceLimit,
 ) -> Result<Verdict> {
-    let judge_flow = |flow: &Flow| {
+    let judge_flow = |flow: &Flow| -> Result<Verdict> {
         let dirty = slices.read_within(limit, |conn| {
             Ok(write_log::dirty(conn, &slices.plan.sources, flow, logs)?)
         })?;
@@ -188,7 +188,7 @@ fn judge(
     for flow in &check.flows {
         match judge_flow(flow) {
             Ok(Verdict::Passed) => {}
-            Err(RunError::Statement { .. }) => return Ok(Verdict::Failed),
+            Err(error) if error.is_of_statement() => return Ok(Verdict::Failed),
             Err(error) if limit.has_caused(&error) => return Ok(Verdict::Undecided),
             other => return other,
         }

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use super::affected::{Affected, remove_images};
 use crate::db::quote::ident;
 use crate::db::{self, Datum, Range};
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
 use crate::job::throttle::SystemClock;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
@@ -135,7 +135,7 @@ impl LastRound<'_> {
         let plans: Vec<_> = copies.iter().map(|at| &self.slices.plan.copies[*at]).collect();
         let slice = match self.slices.compute(SliceInput::All(&plans), limit) {
             // The next round names the row.
-            Err(RunError::Statement { .. }) => return Ok(false),
+            Err(error) if error.is_of_statement() => return Ok(false),
             slice => slice?,
         };
         for &at in copies {

@@ -2,6 +2,7 @@
 
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Position, Table};
+use crate::job::diagnosis::{Class, Effect, Kind, Remedy};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 use crate::migration::script::ParsedSql;
@@ -9,8 +10,6 @@ use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::tables::rows;
 use crate::script::lineage::index_types::StepId;
-
-const REMEDY: &str = "correct the row or the statement, and the same command continues";
 
 /// A row for which a statement fails.
 #[derive(Clone, Debug)]
@@ -35,16 +34,14 @@ impl From<RowFailure> for RunError {
         let row = key.map_or(String::new(), |key| {
             format!("table {}, row ({}): ", ident(&table), shown(&key))
         });
-        let message = crate::script::statement::analyse::rehearse::with_foreign_key_hint(&message);
-        let problem = format!("{row}{message}; the application's tables are unchanged: {REMEDY}");
-        Self::Statement { at, problem }
+        let remedy = Remedy::CorrectRow { may_be_random: false, keeps_copies: true };
+        Class::Statement
+            .diagnose(at, row + &message, remedy)
+            .of_kind(Kind::Slice)
+            .with_hint_for(&message)
+            .with_effect(Effect::Other("the application's tables are unchanged"))
+            .into()
     }
-}
-
-/// The row and the cause in an `error` that was made from a [`RowFailure`].
-pub(crate) fn cause_of(error: &RunError) -> Option<&str> {
-    let RunError::Statement { problem, .. } = error else { return None };
-    problem.strip_suffix(REMEDY)?.rsplit_once("; ").map(|(cause, _)| cause)
 }
 
 /// Adds the remedy for a [`RowFailure`] that a random value may have caused. The next run would meet the same value: the seed
@@ -53,17 +50,13 @@ pub(crate) fn advise_on_random_values(file: PlannedFile<'_>, mut error: RunError
     let is_seeded = file.plan.operations.iter().any(|one| one.seeding().is_some());
     let definitions = file.plan.definitions.iter().map(|one| &one.sql);
     let mut texts = file.steps.iter().map(|step| &step.sql).chain(definitions);
-    if let RunError::Statement { problem, .. } = &mut error
-        && let Some(cause) = problem.strip_suffix(REMEDY)
-        && (is_seeded
-            || cause.contains("UNIQUE constraint")
-                && !file.plan.volatile.is_empty()
-                && texts.any(ParsedSql::is_random))
+    if let RunError::Diagnosed(diagnosis) = &mut error
+        && let Remedy::CorrectRow { may_be_random, .. } = &mut diagnosis.remedy
     {
-        *problem = format!(
-            "{cause}if a random value is the cause, make that unlikely, such as with a longer randomblob(), or run \
-             `dotfill rollback` so that the next run draws new values; otherwise {REMEDY}"
-        );
+        *may_be_random = is_seeded
+            || diagnosis.cause.contains("UNIQUE constraint")
+                && !file.plan.volatile.is_empty()
+                && texts.any(ParsedSql::is_random);
     }
     error
 }

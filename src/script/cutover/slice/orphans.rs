@@ -13,7 +13,7 @@ use super::{SliceRunner, Statements, execute, load};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::{self, DbError, Doing, Position, Sql, Table};
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::special::inherited_indexes::SliceCheck;
 use crate::script::lineage::{Object, Use};
@@ -35,7 +35,8 @@ pub(crate) fn blame_orphan(
     note_former(&slice.conn)?;
     match execute::run_file(&slices, &mut slice, &uses) {
         Ok(Some(_)) => {}
-        Ok(None) | Err(RunError::Statement { .. }) => return Ok(None),
+        Ok(None) => return Ok(None),
+        Err(error) if error.is_of_statement() => return Ok(None),
         Err(error) => return Err(error),
     }
     let is_complete = |name: &str| {

@@ -53,15 +53,17 @@ pub(crate) fn compute_partitions(
     while let Some(values) = waiting.pop().filter(|values| !values.is_empty()) {
         let input = SliceInput::Part(copy, Selection::Values, &values);
         let slice = match slices.compute(input, limit) {
-            Err(RunError::Statement { .. })
-                if slices.plan.may_fail_falsely(copy) && on_failure == OnFailure::Stop =>
+            Err(error)
+                if error.is_of_statement()
+                    && slices.plan.may_fail_falsely(copy)
+                    && on_failure == OnFailure::Stop =>
             {
                 let Some(slice) = compute_closed(slices, copy, &values, limit)? else {
                     return Ok(None);
                 };
                 slice
             }
-            Err(RunError::Statement { .. }) if values.len() > 1 => {
+            Err(error) if error.is_of_statement() && values.len() > 1 => {
                 waiting.extend([
                     values.iter().skip(values.len() / 2).collect(),
                     values.iter().take(values.len() / 2).collect(),
@@ -126,7 +128,7 @@ pub(crate) fn compute_closed(
         if newest.is_empty() {
             let all = all.iter().map(Vec::as_slice).collect();
             return match slices.compute(SliceInput::Part(copy, Selection::Values, &all), limit) {
-                Err(RunError::Statement { .. }) => Ok(None),
+                Err(error) if error.is_of_statement() => Ok(None),
                 slice => slice.map(Some),
             };
         }

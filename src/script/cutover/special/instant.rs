@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use rusqlite::Connection;
 
 use crate::db::DbError;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::setback::Setback;
@@ -95,7 +95,7 @@ pub(crate) fn check_copy(
     let (now, soon) = (read_clock(0), read_clock(TICK_MS));
     let present = compute(now)?;
     let stored = match compute(slices.equipment.now.clone()) {
-        Err(RunError::Statement { .. }) => return Err(outdated()),
+        Err(error) if error.is_of_statement() => return Err(outdated()),
         stored => stored?,
     };
 

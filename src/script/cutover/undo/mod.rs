@@ -41,8 +41,8 @@ use super::tables::CutoverTables;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, KeyKind, Position, Sql, Table};
 use crate::job::btree::schema::Object;
+use crate::job::diagnosis::Class;
 use crate::job::error::{Result, RunError};
-use crate::job::phrase::NO_ROLLBACK;
 use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
 use crate::script::runner::Runner;
@@ -319,9 +319,7 @@ fn advise_on_loss(id: &str) -> String {
 
 /// The error for a renumbered `table`. `more` continues its cause.
 fn refuse_renumbered(id: &str, table: &str, more: &str) -> RunError {
-    let (why, remedy) = (describe_renumbering(table), advise_on_loss(id));
-    let problem = format!("{NO_ROLLBACK}: {why}{more}; {remedy}");
-    RunError::Blocked { at: format!("migration {id}"), problem }
+    Class::Blocked.no_rollback(id, &(describe_renumbering(table) + more), advise_on_loss(id))
 }
 
 /// Stops a rollback that cannot tell which row is which, because hidden rowids may have changed.
@@ -336,8 +334,7 @@ pub(crate) fn check_rowids(conn: &Connection, id: &str, ledger: &Ledger) -> Resu
 
 fn check_usable(conn: &Connection, id: &str, ledger: &Ledger, pass: &Pass) -> Result<()> {
     if let Some(why) = why_dropped(conn, pass)? {
-        let problem = format!("{NO_ROLLBACK}: {why}");
-        return Err(RunError::refused(id, problem, advise_on_loss(id)));
+        return Err(Class::Refused.no_rollback(id, &why, advise_on_loss(id)));
     }
     if why_renumbered(conn, ledger, pass)?.is_some() {
         return Err(refuse_renumbered(id, &pass.shape.table, ""));

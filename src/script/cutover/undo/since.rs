@@ -11,13 +11,14 @@ use super::renumbering::Renumbering;
 use super::{Moved, WHAT, check_usable};
 use crate::db::quote::{all, ident, shown};
 use crate::db::{self, DbError, Position, Splitter, Sql, Table};
-use crate::job::error::{Result, RunError};
+use crate::job::diagnosis::{Class, Effect};
+use crate::job::error::Result;
 use crate::script::cutover::analyse::flow::IdOrigin;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::state::Pass;
 use crate::script::cutover::tables::rows;
 use crate::script::runner::Runner;
-use crate::script::runner::conflicts::left::{INSERTED_SINCE, LeftRow};
+use crate::script::runner::conflicts::left::LeftRow;
 use crate::script::runner::log::block::{Shape, Tables};
 use crate::script::runner::log::emptied::Defaults;
 use crate::script::runner::log::later::LaterUpdates;
@@ -64,14 +65,18 @@ pub(crate) fn check_rows_are_known(conn: &Connection, id: &str, ledger: &Ledger)
             continue;
         }
         if let Some(key) = pass.first_written(conn)? {
-            let problem = format!(
+            let cause = format!(
                 "it is not rolled back: the file has given rows of {} other keys, and the application has since changed or deleted \
-                 row ({}), so its former self is unknown; nothing has changed: revert that write and repeat the command, or \
-                 `dotfill close {id} --db FILE` and undo it with a new file",
+                 row ({}), so its former self is unknown",
                 shown(&ident(table)),
                 shown(&key.to_string())
             );
-            return Err(RunError::Blocked { at: format!("migration {id}"), problem });
+            let remedy = format!(
+                "revert that write and repeat the command, or `dotfill close {id} --db FILE` and \
+                 undo it with a new file"
+            );
+            let blocked = Class::Blocked.diagnose(format!("migration {id}"), cause, remedy);
+            return Err(blocked.with_effect(Effect::Unchanged).into());
         }
     }
     Ok(())
@@ -160,7 +165,7 @@ fn list(
         runner.job.turn()?;
         let done = runner.transact(|conn, ledger| {
             for key in keys {
-                let reason = INSERTED_SINCE.to_owned();
+                let reason = "it was inserted since, and may have the new form".to_owned();
                 let (table, key) = (table.name.clone(), key.to_string());
                 let row = LeftRow { line: 0, table, key, reason, matches: Some(true) };
                 ledger.leave(conn, INSERTED, &row)?;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use super::supervisor::Supervisor;
 use crate::db::{self, Sql};
 use crate::job::cancellable::run_cancellable;
+use crate::job::diagnosis::{Diagnosis, Kind};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::{Job, monitor};
 use crate::migration::Migration;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::Obstacle;
 use crate::script::cutover::analyse::survey::Survey;
-use crate::script::cutover::slice::failure::cause_of;
 use crate::script::proof::{Candidate, File, Ids, Method, Proof, Resources, Watch};
 use crate::script::runner::Runner;
 use crate::script::statement::analyse::rehearse::{Step, place};
@@ -29,7 +29,7 @@ pub(crate) fn is_refuted(
     let is_repeatable = file.plan.volatile.is_empty()
         && !file.steps.iter().any(|step| step.calls_functions || step.sql.is_random());
     // In another encoding, dotfill itself refuses some texts.
-    if cause_of(error).is_none()
+    if error.kind() != Kind::Slice
         || options.sql.no_proof
         || !is_repeatable
         || runner.job.conn().setting::<String>("encoding")? != "UTF-8"
@@ -52,8 +52,9 @@ pub(crate) fn describe_obstacle(
     steps: &[Step],
     error: &RunError,
 ) -> Obstacle {
-    let has_failed = |step: &Step| matches!(error, RunError::Statement { at, .. } if *at == place(migration, &step.statement));
-    let cause = cause_of(error).unwrap_or_default();
+    let has_failed =
+        |step: &Step| error.place() == Some(place(migration, &step.statement).as_str());
+    let cause = error.diagnosis().map(Diagnosis::explained_cause).unwrap_or_default();
     (
         steps.iter().position(has_failed).unwrap_or(0).into(),
         format!("it succeeds on all rows, but not on slices of them ({cause})"),

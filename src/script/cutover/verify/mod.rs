@@ -28,7 +28,7 @@ use super::tables::rows::{RowBuffer, RowChange};
 use super::tables::write_log::{self, Dirty, Images};
 use super::tables::writer::{Purpose, check_same};
 use crate::db::Doing;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::monitor;
 use crate::script::lineage::index_types::CopyId;
 use crate::script::runner::Runner;
@@ -97,7 +97,7 @@ fn find_mismatched_keys(
     runner.job.pace.stage(monitor::Stage::Verifying, 0, rows_total);
     let keys = match compare::find_differing_keys(runner.job, slices, copy_table, query, None) {
         // Only all rows together can tell whether that row fails.
-        Err(RunError::Statement { .. }) if slices.plan.may_fail_falsely(copy_table.copy) => {
+        Err(error) if error.is_of_statement() && slices.plan.may_fail_falsely(copy_table.copy) => {
             copy::copy_whole(runner, slices, &mut catch_up.writer, &[at], Purpose::CatchUp)?;
             return Ok(RowBuffer::default());
         }

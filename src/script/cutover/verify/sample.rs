@@ -4,7 +4,7 @@
 //! took rows for independent, the rows beside a cut are those that would differ.
 
 use super::compare;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::script::cutover::catch_up::CatchUp;
 use crate::script::proof::Memory;
 use crate::script::runner::Runner;
@@ -28,7 +28,7 @@ pub(super) fn agrees(
             Some(&ranges),
         );
         let keys = match found {
-            Err(RunError::Statement { .. }) => return Ok(false),
+            Err(error) if error.is_of_statement() => return Ok(false),
             keys => keys?,
         };
         if !super::without_logged(runner, catch_up, at, keys)?.is_empty() {

@@ -67,7 +67,9 @@ impl Gate<'_> {
         interruptible(&options, checker.check_all(runner))?;
         let mut gate = Gate(Some(checker));
         let done = switch(runner, &mut gate);
-        if let (Err(RunError::Blocked { .. }), Some(checker)) = (&done, &mut gate.0) {
+        if done.as_ref().is_err_and(RunError::is_blocked)
+            && let Some(checker) = &mut gate.0
+        {
             checker.store_notes(runner)?;
         }
         interruptible(&options, done)

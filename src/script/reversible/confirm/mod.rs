@@ -46,6 +46,7 @@ use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::script::statement::ledger::Ledger;
+use crate::text::message::first_clause;
 
 const WHAT: &str = "check the restored rows";
 
@@ -97,9 +98,7 @@ fn cause_of(error: RunError) -> Result<String> {
         RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(source) => {
             Ok(db::expr::plain(source))
         }
-        RunError::Migration(refusal) => {
-            Ok(refusal.problem.split("; ").next().unwrap_or_default().to_owned())
-        }
+        RunError::Migration(refusal) => Ok(first_clause(&refusal.problem).to_owned()),
         _ => Err(error),
     }
 }

@@ -59,10 +59,11 @@ pub(in crate::script::reversible) fn is_current(
             if let Some(key) = snapshot.first(WHAT, sql, [], |row| row.get::<_, String>(0))? {
                 let row = shown(&format!("table {}, row ({key})", ident(&patched.table)));
                 let problem = format!(
-                    "{row} was written with triggers off or through a BLOB handle, and other rows may have been too; \
-                     save what was written that way, because the rollback may undo it, and repeat the command"
+                    "{row} was written with triggers off or through a BLOB handle, and other rows may have been too"
                 );
-                return Err(blocked(id, &problem));
+                let remedy = "save what was written that way, because the rollback may undo it, \
+                              and repeat the command";
+                return Err(blocked(id, problem, remedy));
             }
         }
         Ok(true)

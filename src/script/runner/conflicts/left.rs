@@ -15,9 +15,6 @@ use crate::script::runner::log::block::find_vacated_rowid;
 use crate::script::statement::key::Key;
 use crate::script::statement::ledger::Ledger;
 
-/// The reason of a row that the application has inserted after a switch. Nothing of it was to be restored.
-pub(crate) const INSERTED_SINCE: &str = "it was inserted since, and may have the new form";
-
 /// A row that a statement, or a rollback, has left as it was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -95,19 +92,34 @@ impl Ledger {
         conn: &Connection,
         see: &mut dyn FnMut(LeftRow) -> bool,
     ) -> Result<(), DbError> {
+        self.list_left(conn, true, see)
+    }
+
+    /// `with_inserted` adds the rows that were inserted after a switch, of which nothing was to be restored.
+    pub fn list_left(
+        &self,
+        conn: &Connection,
+        with_inserted: bool,
+        see: &mut dyn FnMut(LeftRow) -> bool,
+    ) -> Result<(), DbError> {
         let mut sql = format!(
             "SELECT line, table_name, key, reason, matches FROM {0} WHERE position >= -1 \
-             UNION ALL SELECT line, table_name, key, reason, matches FROM {0} WHERE position = -5",
+             UNION ALL SELECT line, table_name, key, reason, matches FROM {0} WHERE position = -5 AND ?1",
             self.table("left")
         );
         let differences = crate::script::statement::ledger::cutover::differences_table(self.n);
         if db::has_table(conn, &differences)? {
             sql = format!("{sql} UNION ALL SELECT *, NULL FROM {differences}");
         }
-        db::each_row(conn, ("list the rows that were left alone", &sql), [], &mut |row| {
-            let (line, table, key, reason, matches) = row.try_into()?;
-            Ok(see(LeftRow { line, table, key, reason, matches }))
-        })
+        db::each_row(
+            conn,
+            ("list the rows that were left alone", &sql),
+            [with_inserted],
+            &mut |row| {
+                let (line, table, key, reason, matches) = row.try_into()?;
+                Ok(see(LeftRow { line, table, key, reason, matches }))
+            },
+        )
     }
 
     /// How many rows the statement at a position has left alone, and how many of them still matched it.

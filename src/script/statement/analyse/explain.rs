@@ -3,11 +3,11 @@
 use rusqlite::Connection;
 
 use super::Refusal;
-use super::rehearse::with_foreign_key_hint;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, text};
 use crate::db::schema::Objects;
 use crate::function::{Functions, restore_names};
+use crate::job::diagnosis::{Class, Diagnosis, Effect};
 use crate::migration::nearest;
 use crate::migration::script::Statement;
 use crate::text::tokens::Tokens;
@@ -132,8 +132,8 @@ pub(crate) fn explained(
     }
 }
 
-/// The message of a row that has failed, with what helps. A function's traceback comes last, on lines of its own.
-pub(crate) fn with_remedy(message: &str, is_editable: bool) -> String {
+/// The error of a `row` that has failed with `message`. A function's traceback follows the remedy, on lines of its own.
+pub(crate) fn diagnose_row(at: String, row: &str, message: &str, is_editable: bool) -> Diagnosis {
     let is_call = message.starts_with("function ");
     let (cause, traceback) =
         message.split_at(message.find('\n').filter(|_| is_call).unwrap_or(message.len()));
@@ -142,8 +142,11 @@ pub(crate) fn with_remedy(message: &str, is_editable: bool) -> String {
         (false, true) => "the row or the statement",
         (false, false) => "the row",
     };
-    format!(
-        "{}; the rows before it are kept: correct {culprit} and repeat the command, or add --skip-errors to leave such rows as they are{traceback}",
-        with_foreign_key_hint(cause)
-    )
+    let remedy = format!(
+        "correct {culprit} and repeat the command, or add --skip-errors to leave such rows as they are{traceback}"
+    );
+    Class::Statement
+        .diagnose(at, format!("{row}: {cause}"), remedy)
+        .with_hint_for(cause)
+        .with_effect(Effect::Other("the rows before it are kept"))
 }

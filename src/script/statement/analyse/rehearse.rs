@@ -50,16 +50,6 @@ pub(crate) fn refused(
     MigrationError { at: place(migration, statement), problem }.into()
 }
 
-/// Adds to `SQLite`'s message why a foreign key matters here, although the `sqlite3` shell ignores it by default.
-pub(crate) fn with_foreign_key_hint(message: &str) -> String {
-    if !message.contains("FOREIGN KEY") && !message.contains("REFERENCES column") {
-        return message.to_owned();
-    }
-    format!(
-        "{message} (foreign keys are on, unless --foreign-keys=off is given or the file begins with PRAGMA foreign_keys = OFF)"
-    )
-}
-
 /// An empty database with the application's schema.
 pub(crate) fn copy_schema(conn: &Connection, equipment: &Equipment) -> Result<Connection, DbError> {
     let scratch = crate::db::open_private(":memory:").doing("copy the schema")?;

@@ -18,7 +18,7 @@ use super::placing::{Batch, Move, Row};
 use super::spent::last_spent_id;
 use crate::db::quote::list;
 use crate::db::{DbError, KeyKind, Sql};
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::script::cutover::analyse::flow::{Flow, IdOrigin, Selection, VALUES};
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::script::cutover::slice::failure::OnFailure;
@@ -162,13 +162,13 @@ impl Placer<'_> {
         let (copy, sql) = (self.copy_table.copy, self.logged_values());
         let slices = self.slices.adding_partitions(&sql);
         match slices.compute(SliceInput::Part(copy, Selection::Values, values), limit) {
-            Err(RunError::Statement { .. }) if slices.plan.may_fail_falsely(copy) => {
+            Err(error) if error.is_of_statement() && slices.plan.may_fail_falsely(copy) => {
                 match compute_closed(&slices, copy, values, limit) {
-                    Err(RunError::Statement { .. }) => Ok(None),
+                    Err(error) if error.is_of_statement() => Ok(None),
                     slice => slice,
                 }
             }
-            Err(RunError::Statement { .. }) => Ok(None),
+            Err(error) if error.is_of_statement() => Ok(None),
             slice => slice.map(Some),
         }
     }
