@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::outcome::{Ending, Outcome};
-use crate::api::engine::switched::Completed;
+use crate::api::engine::switched::CommandError;
 use crate::db::DbError;
 use crate::exchange::segment::DeltaError;
 use crate::job::diagnosis::{Diagnosis, Kind};
@@ -35,7 +35,7 @@ pub(crate) struct Marks {
     pub place: Option<String>,
     /// The byte of the message after the clause which says that nothing has changed.
     pub unchanged_end: Option<usize>,
-    /// See [`Completed`].
+    /// See [`CommandError`].
     pub states_fact: bool,
 }
 
@@ -121,9 +121,9 @@ impl From<MigrationError> for Failure {
     }
 }
 
-impl From<Completed> for Failure {
-    fn from(Completed { error, states_fact }: Completed) -> Self {
-        let failure = Self::from(error);
+impl From<CommandError> for Failure {
+    fn from(CommandError { error, states_fact }: CommandError) -> Self {
+        let failure = Self::from(*error);
         let marks = Marks { states_fact, ..failure.marks() };
         failure.marked(&marks)
     }

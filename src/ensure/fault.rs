@@ -26,7 +26,12 @@ pub struct Fault {
     /// The same for machines: an object with `index`, `state`, `examples` and so on, or null.
     pub(crate) details: Value,
     /// The lengths of the place with which `text` begins, and of all that precedes the problem.
-    pub(super) heading: (usize, usize),
+    pub(super) heading: (u16, u16),
+}
+
+/// The length of a heading. Wider numbers would enlarge the public errors that contain a fault.
+fn length(heading: &str) -> u16 {
+    heading.len().try_into().unwrap_or(0)
 }
 
 /// What a fault means. A call ends with one of the first four, and handles the others itself.
@@ -91,17 +96,21 @@ impl Fault {
     pub(super) fn blaming_url(self) -> Self {
         let heading = "--url cannot be used: ";
         let refusal = Self::refused(format!("{heading}{self}"));
-        Self { heading: (0, heading.len() + self.heading.1), details: self.details, ..refusal }
+        Self {
+            heading: (0, length(heading).saturating_add(self.heading.1)),
+            details: self.details,
+            ..refusal
+        }
     }
 
     /// The `FILE:LINE` of a change that is refused.
     pub(super) fn place(&self) -> Option<&str> {
-        Some(&self.text[..self.heading.0]).filter(|place| !place.is_empty())
+        self.text.get(..self.heading.0.into()).filter(|place| !place.is_empty())
     }
 
     /// The text without the words that name the URL or a refused change.
     pub(super) fn problem(&self) -> &str {
-        &self.text[self.heading.1..]
+        self.text.get(self.heading.1.into()..).unwrap_or(&self.text)
     }
 
     /// Names the change that it is about; `at` is its `FILE:LINE`, and `noun` its kind.
@@ -109,7 +118,7 @@ impl Fault {
         let is_refused = matches!(self.nature, Nature::Refused | Nature::Definition);
         let place = if is_refused { format!("{at}:") } else { noun.to_owned() };
         let heading = format!("{place} {name:?}: ");
-        self.heading = if is_refused { (at.len(), heading.len()) } else { (0, 0) };
+        self.heading = if is_refused { (length(at), length(&heading)) } else { (0, 0) };
         self.text.insert_str(0, &heading);
         self.details[noun] = json!(name);
         self

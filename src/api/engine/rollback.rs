@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use serde::Serialize;
 
 use super::choice::{Call, engine_of};
-use super::switched::Completed;
+use super::switched::CommandError;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, text};
 use crate::db::spelled_column;
@@ -94,7 +94,7 @@ pub(crate) fn rollback_diagnosed(
     options: &RunOptions,
     monitor: &dyn Monitor,
     cleared: &mut Cleared,
-) -> Result<RollbackReport, Completed> {
+) -> Result<RollbackReport, CommandError> {
     if migration.script().is_none() && (options.sql.down.is_some() || options.sql.prepare) {
         let problem = "--down and --prepare are for SQL files, and this is a TOML file";
         return Err(RunError::refused(migration.id.as_str(), problem, "leave the flag out").into());

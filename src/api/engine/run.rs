@@ -11,7 +11,7 @@ use super::attest;
 use super::choice::{Call, Findings, engine_of};
 use super::forget::{Purpose, drop_unused_tables, forget_for};
 use super::member_names::{self, NamingMonitor};
-use super::switched::Completed;
+use super::switched::CommandError;
 use crate::db::{self, Access, DbError, Doing};
 use crate::derived::pipeline::rule;
 use crate::job::claim::Claiming;
@@ -55,7 +55,7 @@ pub(crate) fn run_diagnosed(
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<RunReport, Completed> {
+) -> Result<RunReport, CommandError> {
     let options = &*super::group::without_skipping(migration, options);
     let naming = NamingMonitor(migration, monitor);
     let monitor: &dyn Monitor = if migration.roster().is_some() { &naming } else { monitor };

@@ -16,20 +16,20 @@ pub(crate) const SWITCHED: &str = "the file has switched, so the application's t
 pub(crate) const ROLLED_BACK: &str = "the rollback has taken effect";
 
 /// The error of a run or a rollback, and whether it says that the command has taken effect.
-pub(crate) struct Completed {
-    pub error: RunError,
+pub(crate) struct CommandError {
+    pub error: Box<RunError>,
     pub states_fact: bool,
 }
 
-impl From<RunError> for Completed {
+impl From<RunError> for CommandError {
     fn from(error: RunError) -> Self {
-        Self { error, states_fact: false }
+        Self { error: Box::new(error), states_fact: false }
     }
 }
 
-impl From<Completed> for RunError {
-    fn from(completed: Completed) -> Self {
-        completed.error
+impl From<CommandError> for RunError {
+    fn from(failed: CommandError) -> Self {
+        *failed.error
     }
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn after_run(
     migration: &Migration,
     monitor: &dyn Monitor,
     error: RunError,
-) -> Completed {
+) -> CommandError {
     let applies = is_about_file(migration, &error) && has_switched(db, migration).unwrap_or(false);
     if applies { with_fact(error, SWITCHED, monitor) } else { error.into() }
 }
@@ -59,7 +59,7 @@ pub(crate) fn after_rollback(
     migration: &Migration,
     monitor: &dyn Monitor,
     error: RunError,
-) -> Completed {
+) -> CommandError {
     let phase = || Phase::of(&db::open(db, Access::Read)?, migration.id.as_str());
     let applies =
         is_about_file(migration, &error) && matches!(phase(), Ok(Some(Phase::RolledBack)));
@@ -76,7 +76,7 @@ fn is_about_file(migration: &Migration, error: &RunError) -> bool {
 }
 
 /// If the error has no text of its own, the fact becomes a warning.
-fn with_fact(mut error: RunError, fact: &'static str, monitor: &dyn Monitor) -> Completed {
+fn with_fact(mut error: RunError, fact: &'static str, monitor: &dyn Monitor) -> CommandError {
     match &mut error {
         RunError::Diagnosed(diagnosis) => diagnosis.facts.push(fact),
         RunError::Statement { problem: text, .. }
@@ -98,5 +98,5 @@ fn with_fact(mut error: RunError, fact: &'static str, monitor: &dyn Monitor) -> 
             return error.into();
         }
     }
-    Completed { error, states_fact: true }
+    CommandError { error: Box::new(error), states_fact: true }
 }

@@ -83,7 +83,7 @@ impl Derived {
         let (sources, values) = (Some(check.sources.finish()), check.values.finish());
         let (skipped, checked) = (flaws.skipped(), Checked { sources, values, flaws });
         let whole = Box::new((range.clone(), checked));
-        ChangeBatch { whole, range, epoch, rows, skipped, has_nulls }
+        ChangeBatch { range, whole, epoch, rows, skipped, has_nulls }
     }
 }
 
