@@ -202,6 +202,9 @@ REUSED_DATABASES = {
     "reused-switched": [MEMBERS, "run demote.sql --atomic", REUSE],
 }
 
+# Since 2026-12.7, the undo log says which rows an insert has replaced.
+REPLACED_DATABASES = {"replaced-done": ["run replace.sql --in-place"]}
+
 # Up to 2026-12.6, these stop in the copy and in the DELETE. Later releases store the keys that both share.
 PURGE_DATABASES = {
     f"purge-{name}-half": [f"run retire.sql --stage {percent} --batch-rows-max 1", ROW_WRITES]
@@ -304,7 +307,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     if b"--keep-guards" in subprocess.check_output([program, "rollback", "--help"]):
         databases |= OBJECT_DATABASES | LIFE_DATABASES
     if b"--ignore-sqlite-version" in subprocess.check_output([program, "rollback", "--help"]):
-        databases |= KEYLESS_DATABASES | SPARED_DATABASES | CAUSE_DATABASES
+        databases |= KEYLESS_DATABASES | SPARED_DATABASES | CAUSE_DATABASES | REPLACED_DATABASES
     if b"publish" in subprocess.check_output([program, "--help"]):
         databases |= PUBLICATION_DATABASES
     for name, steps in databases.items():

@@ -41,6 +41,7 @@ impl Scene {
             "prune.sql",
             "retire.sql",
             "demote.sql",
+            "replace.sql",
             "index.sql",
             "shout.sql",
             "shout.down.sql",

@@ -16,6 +16,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
         _ if name.starts_with("keyless-") || name.starts_with("cause-") => &all[7..],
+        "replaced-done" => &all[7..],
         "purge-first-half" | "purge-second-half" => &all[6..],
         "virtual-half" | "virtual-rows-half" | "back-typeless" => &all[5..],
         _ if ["back-", "shortcut-", "reused-", "join-"]
@@ -191,6 +192,15 @@ fn a_prepared_join_keeps_its_driving_table() {
     each("join-prepared", "visitors", |scene| {
         assert_eq!(scene.done("run visitors.sql --close")["rows_written"], 0);
         assert_eq!(scene.rows("SELECT * FROM visitors ORDER BY id"), "1:Al 3:Cy 7:Gus");
+    });
+}
+
+#[test]
+fn a_replaced_row_stays_deleted() {
+    each("replaced-done", "replace", |scene| {
+        scene.sql("DELETE FROM people WHERE id = 2");
+        scene.done("rollback replace.sql");
+        assert_eq!(scene.rows(PEOPLE), "1:Ada 3:Cy 4:Di 5:Ed 6:Flo");
     });
 }
 

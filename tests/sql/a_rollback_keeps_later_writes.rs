@@ -170,3 +170,75 @@ fn a_replaced_row_is_never_missing_while_it_is_restored() {
         assert_eq!(scene.read("SELECT DISTINCT note FROM t"), "a");
     }
 }
+
+const REPLACED: &str = "SELECT tag || note FROM t ORDER BY tag";
+
+fn replace_three_rows(columns: &str, sql: &str) -> Scene {
+    let schema = format!(
+        "CREATE TABLE t {columns}; CREATE TABLE new (tag); INSERT INTO new VALUES (1), (2), (3), (2);
+         INSERT INTO t (tag, note) VALUES (1, 'old'), (2, 'old'), (3, 'old')"
+    );
+    Scene::new(&schema, sql)
+}
+
+#[test]
+fn a_replaced_row_does_not_return_once_its_successor_is_deleted() {
+    let select = "REPLACE INTO t (tag, note) SELECT tag, 'new' FROM new";
+    let values = "REPLACE INTO t (tag, note) VALUES (1, 'new'), (2, 'new'), (3, 'new'), (2, 'new')";
+    for columns in [
+        "(tag INTEGER PRIMARY KEY, note)",
+        "(tag INT PRIMARY KEY, note)",
+        "(tag INT PRIMARY KEY, note) WITHOUT ROWID",
+        "(id INTEGER PRIMARY KEY, tag UNIQUE, note)",
+    ] {
+        for (sql, rows) in [(select, 1), (select, 7), (values, 7)] {
+            let mut scene = replace_three_rows(columns, sql);
+            scene.options.sql.in_place = true;
+            scene.options.tuning.batch_rows_max = rows;
+            scene.run();
+            scene.write("DELETE FROM t WHERE tag = 2; UPDATE t SET tag = 9 WHERE tag = 3");
+            for _ in 0..2 {
+                let kept = scene.rollback().kept.concat();
+                assert!(kept.contains("t (2): the row that replaced it"), "{columns}: {kept}");
+                assert_eq!(scene.read(REPLACED), "1old,9new", "{columns}: {sql}");
+            }
+            // The log still has the old values.
+            scene.write("UPDATE t SET tag = 3 WHERE tag = 9");
+            scene.rollback();
+            assert_eq!(scene.read(REPLACED), "1old,3old", "{columns}: {sql}");
+        }
+    }
+}
+
+#[test]
+fn a_deleted_insert_withholds_only_the_rows_that_it_has_replaced() {
+    // Row 7 follows the deletion of row 1 in the log, because the first successor of that row is replaced too.
+    let sql = "REPLACE INTO t VALUES (1, 'new'), (7, 'new'), (1, 'newer')";
+    let scene = replace_three_rows("(tag INTEGER PRIMARY KEY, note)", sql);
+    scene.run();
+    scene.write("DELETE FROM t WHERE tag = 7");
+    assert!(scene.rollback().kept.is_empty());
+    assert_eq!(scene.read(REPLACED), "1old,2old,3old");
+}
+
+#[test]
+fn a_cut_over_stops_before_it_restores_a_row_whose_successor_is_deleted() {
+    for columns in ["(tag INT PRIMARY KEY, note)", "(id INTEGER PRIMARY KEY, tag UNIQUE, note)"] {
+        let sql = "REPLACE INTO t (tag, note) SELECT tag, 'new' FROM new";
+        let mut scene = replace_three_rows(columns, sql);
+        scene.write(
+            "WITH s(i) AS (SELECT 4 UNION ALL SELECT i + 1 FROM s WHERE i < 300) INSERT INTO new SELECT i FROM s",
+        );
+        scene.options.sql.atomic = true;
+        scene.options.tuning.batch_rows_max = 100;
+        scene.run();
+        let rowid = scene.read("SELECT rowid FROM t WHERE tag = 2");
+        scene.write("DELETE FROM t WHERE tag IN (2, 9)");
+        let error = scene.try_rollback().expect_err("row 2 would return").to_string();
+        assert!(error.contains(&format!("has deleted row ({rowid})")), "{error}");
+        // Row 9 has replaced nothing.
+        scene.write(&format!("INSERT INTO t (rowid, tag, note) VALUES ({rowid}, 2, 'new')"));
+        scene.rollback();
+        assert_eq!(scene.read(REPLACED), "1old,2old,3old");
+    }
+}

@@ -36,6 +36,9 @@ const LOST_PARENTS: i64 = -2;
 const DOUBTFUL_KEYS: i64 = -3;
 const NEW_ROWIDS: i64 = -4;
 
+/// The reason in the note of a doubtful key, if the insert that has replaced its row is not undone.
+const REPLACED: &str = "replaced";
+
 const WHAT: &str = "restore a row";
 const LOST_PARENT: &str = "the row that it refers to was not restored";
 
@@ -48,8 +51,10 @@ pub(super) enum Stay {
     Unsure,
     /// It has the file's values, but its other cells suggest a new row ([`crate::script::runner::log::likeness`]).
     Unlike,
-    /// A later entry about its key stays, and is listed.
+    /// Another entry about its row stays, and is listed.
     Held,
+    /// The file has replaced its row, and that insert is not undone.
+    Replaced,
     /// Something prevents it that the user can remove.
     Obstacle(String),
 }
@@ -183,8 +188,23 @@ impl Restorer {
         }
     }
 
-    /// Undoes an entry, inside the caller's transaction.
+    /// Undoes an entry, inside the caller's transaction. The rows that an insert has replaced return only if that is undone.
     pub fn restore(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        block: &Block,
+        entry: &Entry,
+    ) -> Result<Restored, DbError> {
+        let restored = self.check_and_write(conn, ledger, block, entry)?;
+        for key in entry.replaced.iter().filter(|_| matches!(restored, Restored::No(_))) {
+            let row = about_row(&block.shapes[entry.shape], key);
+            self.add_note(conn, ledger, DOUBTFUL_KEYS, row, REPLACED.to_owned())?;
+        }
+        Ok(restored)
+    }
+
+    fn check_and_write(
         &mut self,
         conn: &Connection,
         ledger: &Ledger,
@@ -205,6 +225,8 @@ impl Restorer {
                 key = noted(NEW_ROWIDS)?
                     .and_then(|rowid| rowid.parse().ok())
                     .map_or(key, Key::Integer);
+            } else if noted(DOUBTFUL_KEYS)?.is_some_and(|reason| reason == REPLACED) {
+                return Ok(Restored::No(Stay::Replaced));
             }
         }
         if self.may_be_new(conn, block, entry, &key)? {
@@ -326,11 +348,11 @@ impl Restorer {
                 .iter()
                 .copied()
                 .zip(key.iter().flat_map(|key| &key.0).map(|value| value.as_ref()));
-            self.copies.add(
-                &shape.table,
-                &key_names,
-                key_cells.chain(shape.columns.iter().zip(values(old))),
-            );
+            // The application has overruled the values of a replaced row, like those of an updated one.
+            if stay != Stay::Replaced {
+                let cells = key_cells.chain(shape.columns.iter().zip(values(old)));
+                self.copies.add(&shape.table, &key_names, cells);
+            }
             self.add_note(
                 conn,
                 ledger,
@@ -368,6 +390,7 @@ impl Restorer {
         };
         row.reason = match stay {
             Stay::Held => return Ok(row),
+            Stay::Replaced => "the row that replaced it has been deleted or changed since, or must stay".to_owned(),
             Stay::Unsure => "another cell has changed since its value was removed, so it may be a new row with the same key".to_owned(),
             Stay::Unlike => "its other cells have changed since, so it may be a new row with the same key".to_owned(),
             Stay::Overtaken(why) | Stay::Obstacle(why) => why,

@@ -133,7 +133,8 @@ pub(crate) fn vacate_inherited(
             continue;
         }
         for entry in block.entries.iter_mut().filter(|entry| are_stale[entry.shape]) {
-            for key in std::iter::once(&mut entry.key).chain(&mut entry.former_key) {
+            let others = entry.former_key.iter_mut().chain(&mut entry.replaced);
+            for key in std::iter::once(&mut entry.key).chain(others) {
                 if let Key::Integer(rowid) = *key {
                     *key = vacant_key(rowid);
                 }

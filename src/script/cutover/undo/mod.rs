@@ -25,6 +25,7 @@ mod order;
 mod records;
 mod renumbering;
 mod since;
+mod successors;
 
 use rusqlite::Connection;
 

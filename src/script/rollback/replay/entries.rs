@@ -18,6 +18,17 @@ use crate::script::statement::analyse::Verb;
 use crate::script::statement::connection::set_foreign_keys;
 use crate::script::statement::ledger::{Ledger, Record};
 
+/// The first entry that is undone together with entry `at`, so that the application never misses a replaced row.
+fn find_first_half(block: &Block, at: usize) -> usize {
+    let (earlier, entry) = (&block.entries[..at], &block.entries[at]);
+    let is_deletion =
+        |other: &Entry| block.shapes[other.shape].is_replaced_by(&block.shapes[entry.shape]);
+    let deletions = entry.replaced.iter().filter_map(|key| {
+        earlier.iter().rposition(|other| other.key == *key && is_deletion(other))
+    });
+    deletions.min().unwrap_or_else(|| at - usize::from(earlier.last().is_some_and(is_deletion)))
+}
+
 impl Replay<'_> {
     pub(super) fn undo_block(
         &mut self,
@@ -124,13 +135,12 @@ impl Replay<'_> {
             }
             Ok::<_, DbError>(())
         };
-        let shape = |at: usize| &block.shapes[block.entries[at].shape];
-        let replaces =
-            |at: usize| limit.may_wait && at > 0 && shape(at - 1).is_replaced_by(shape(at));
+        let mut first = usize::MAX;
         for at in (0..block.entries.len().saturating_sub(undone)).rev() {
-            let is_full = *tried as u64 + u64::from(replaces(at)) >= limit.rows;
-            let is_enough =
-                *tried > 0 && !replaces(at + 1) && (is_full || began.elapsed() > limit.time);
+            let is_halfway = first <= at;
+            first = if limit.may_wait { first.min(find_first_half(block, at)) } else { at };
+            let is_full = (*tried + at - first) as u64 >= limit.rows;
+            let is_enough = *tried > 0 && !is_halfway && (is_full || began.elapsed() > limit.time);
             if is_enough && (waiting.is_empty() || !limit.may_wait) {
                 break;
             }

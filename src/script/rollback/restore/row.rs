@@ -177,7 +177,13 @@ impl Row<'_> {
         (added, defaults): (&[String], &Defaults),
         copies: &mut Copies,
     ) -> Result<Restored, DbError> {
-        let Some(now) = self.read(key)? else { return Ok(Restored::Yes) };
+        let Some(now) = self.read(key)? else {
+            return Ok(if entry.replaced.is_empty() {
+                Restored::Yes
+            } else {
+                Restored::No(Stay::Held)
+            });
+        };
         if fingerprint(&now) != entry.fingerprint
             || !added.is_empty()
                 && self.cells(key, added)?.is_some_and(|row| !defaults.are_in(&row))

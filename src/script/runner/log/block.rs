@@ -18,6 +18,11 @@
 //! Each entry but a deletion has a fingerprint: the low five bytes (LE) of the 64-bit XXH3 hash of the encoded values
 //! that its guards and then its columns hold after the transaction. It only tells a changed row from an unchanged one;
 //! BLAKE3 for each row would cost a twelfth of a cheap update. The log's own integrity is protected by BLAKE3.
+//!
+//! # Version 2
+//! A block in which an insert has replaced rows begins with the byte 2, and has one more blob after the fourth value. For
+//! each replaced row, that has the number of the insert's entry and then the row's key, both written as keys. A block of
+//! version 1 is read as one in which that blob is empty.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -37,6 +42,7 @@ use crate::script::statement::key::{Key, take, values};
 pub(crate) use crate::script::statement::ledger::forms::Shape;
 
 const VERSION: u8 = 1;
+const VERSION_WITH_REPLACED: u8 = 2;
 
 /// A block ends after so many entries, or so many bytes of old values.
 const BLOCK_ENTRIES: usize = 4096;
@@ -81,7 +87,7 @@ impl Shape {
     }
 
     /// Whether an entry of this shape, and then one of `next`, may be the halves of a `REPLACE`. Those are undone together,
-    /// so that the application never misses the row.
+    /// so that the application never misses the row. This guess only places the ends of blocks and batches.
     pub fn is_replaced_by(&self, next: &Self) -> bool {
         self.verb == Verb::Delete && next.verb != Verb::Delete && self.table == next.table
     }
@@ -120,6 +126,8 @@ pub(crate) struct Entry {
     pub fingerprint: Fingerprint,
     /// Where its description begins in [`Block::descriptions`].
     pub description: Option<u32>,
+    /// The keys of the rows that this insert has replaced. Each has an earlier deletion in the log.
+    pub replaced: Box<[Key]>,
 }
 
 /// A block, taken apart.
@@ -153,6 +161,7 @@ impl Block {
             old: start..self.old.len(),
             fingerprint,
             description: None,
+            replaced: Box::default(),
         });
     }
 
@@ -194,6 +203,10 @@ impl Block {
         for part in [ValueRef::Text(&shapes), ValueRef::Blob(&kinds), ValueRef::Blob(&keys), old] {
             db::encode(part, &mut plain);
         }
+        let replaced = self.encode_replaced();
+        if !replaced.is_empty() {
+            db::encode(ValueRef::Blob(&replaced), &mut plain);
+        }
         if !self.likenesses.is_empty() {
             let likenesses = serde_json::to_vec(&self.likenesses).unwrap_or_default();
             db::encode(ValueRef::Text(&likenesses), &mut plain);
@@ -201,12 +214,38 @@ impl Block {
         }
         let frame = compress(&plain)?;
         let length = u32::try_from(frame.len()).unwrap_or(u32::MAX).to_le_bytes();
-        Ok([&[VERSION][..], &length, &frame, &fingerprints].concat())
+        let version = if replaced.is_empty() { VERSION } else { VERSION_WITH_REPLACED };
+        Ok([&[version][..], &length, &frame, &fingerprints].concat())
+    }
+
+    fn encode_replaced(&self) -> Vec<u8> {
+        let (mut bytes, mut last_number, mut last_key) = (Vec::new(), 0, 0);
+        for (entry, number) in self.entries.iter().zip(0..) {
+            for key in &entry.replaced {
+                Key::Integer(number).write(&mut last_number, &mut bytes);
+                key.write(&mut last_key, &mut bytes);
+            }
+        }
+        bytes
+    }
+
+    fn decode_replaced(&mut self, mut bytes: &[u8]) -> Option<()> {
+        let (mut last_number, mut last_key) = (0, 0);
+        while !bytes.is_empty() {
+            let Key::Integer(number) = Key::read(&mut last_number, &mut bytes)? else {
+                return None;
+            };
+            let key = Key::read(&mut last_key, &mut bytes)?;
+            let entry = self.entries.get_mut(usize::try_from(number).ok()?)?;
+            entry.replaced = std::mem::take(&mut entry.replaced).into_iter().chain([key]).collect();
+        }
+        Some(())
     }
 
     /// Reads what [`Self::encode`] wrote; `None` if it is something else.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (length, rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk::<4>()?;
+        let (version, rest) = bytes.split_first()?;
+        let (length, rest) = rest.split_first_chunk::<4>()?;
         let (frame, mut fingerprints) =
             rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         let plain = decompress(frame)?;
@@ -214,6 +253,11 @@ impl Block {
         let mut part = || take(&mut parts)?.as_bytes_or_null().ok();
         let shapes: Vec<Shape> = serde_json::from_slice(part()??).ok()?;
         let (kinds, mut keys, old) = (part()??, part()??, part()?);
+        let replaced = match *version {
+            VERSION => &[],
+            VERSION_WITH_REPLACED => part()??,
+            _ => return None,
+        };
         let described = part().flatten().zip(part().flatten());
         let (mut entries, mut previous) = (Vec::with_capacity(kinds.len() / 2), 0);
         let (old, has_old) = (old.unwrap_or_default(), old.is_some());
@@ -241,9 +285,11 @@ impl Block {
                 old: start..old.len() - unread.len(),
                 fingerprint,
                 description: None,
+                replaced: Box::default(),
             });
         }
         let mut block = Self { shapes, entries, old: old.to_vec(), ..Self::default() };
+        block.decode_replaced(replaced)?;
         if let Some((likenesses, descriptions)) = described {
             block.likenesses = serde_json::from_slice(likenesses).ok()?;
             block.decode_descriptions(descriptions)?;

@@ -37,6 +37,8 @@ pub(crate) struct Event {
     old: Vec<u8>,
     /// The row collides with one that is about to be written: only `REPLACE` deletes it.
     pub is_collision: bool,
+    /// The keys of the rows that this insert has replaced.
+    replaced: Vec<Key>,
 }
 
 thread_local! {
@@ -66,7 +68,14 @@ fn report(
     }
     let key = |first: usize| Key::of((first..first + width).map(|at| call.get_raw(at)));
     let (shape, is_collision, old) = (call.get(0)?, call.get(1)?, old(3 + 2 * width)?);
-    let event = Event { shape, key: key(3), former_key: key(3 + width), old, is_collision };
+    let event = Event {
+        shape,
+        key: key(3),
+        former_key: key(3 + width),
+        old,
+        is_collision,
+        replaced: Vec::new(),
+    };
     EVENTS.with_borrow_mut(|events| events.push(event));
     Ok(0)
 }
@@ -220,7 +229,8 @@ impl Capture {
         // The rows that may be replaced, and whether each has been updated meanwhile: it is then the row that is being
         // written, unless a foreign key action has updated it.
         let mut collisions = Vec::<(Event, bool)>::new();
-        for event in events {
+        let mut replaced = Vec::new();
+        for mut event in events {
             let shape = &self.shapes[event.shape];
             if event.is_collision {
                 collisions.retain(|(other, is_updated)| other.key != event.key && !is_updated);
@@ -239,17 +249,26 @@ impl Capture {
                 };
                 for (mut row, is_updated) in std::mem::take(&mut collisions) {
                     match shape.verb {
-                        Verb::Delete if row.key == event.key => {}
+                        Verb::Delete if row.key == event.key => replaced.push(row.key),
                         Verb::Delete => collisions.push((row, is_updated)),
                         Verb::Update if row.key == event.former_key => {
                             (row.key, row.former_key) = (event.key.clone(), event.key.clone());
                             collisions.push((row, true));
                         }
-                        _ if row.key == event.key || !remains(&row.key)? => settled.push(row),
+                        _ if row.key == event.key || !remains(&row.key)? => {
+                            replaced.push(row.key.clone());
+                            settled.push(row);
+                        }
                         // This may be a foreign key action, with the write itself still to come.
                         _ => collisions.push((row, is_updated)),
                     }
                 }
+            }
+            // A row that `UPDATE OR REPLACE` writes has a former self, so it succeeds no other row.
+            if shape.verb == Verb::Insert
+                && self.colliding.iter().any(|name| name.eq_ignore_ascii_case(&shape.table))
+            {
+                event.replaced = std::mem::take(&mut replaced);
             }
             settled.push(event);
         }
@@ -274,11 +293,14 @@ impl Capture {
         let mut blocks = Vec::new();
         while events.peek().is_some() {
             let mut block = Block { shapes: self.shapes.clone(), ..Block::default() };
-            while let Some(Event { shape, key, former_key, old, .. }) =
+            while let Some(Event { shape, key, former_key, old, replaced, .. }) =
                 events.next_if(|event| fits(&block, event))
             {
                 let former_key = Some(former_key).filter(|former| *former != key);
                 block.push(shape, (key, former_key), &old, [0; 5]);
+                if let Some(entry) = block.entries.last_mut() {
+                    entry.replaced = replaced.into();
+                }
             }
             block.seal(conn, &mut self.tables)?;
             if keeps_undo {
@@ -314,12 +336,18 @@ impl Capture {
         }
         let mut merged: Vec<Option<Event>> = Vec::with_capacity(events.len());
         let mut written: HashMap<(&str, Key), usize> = HashMap::with_capacity(events.len());
+        // For a row that was written and then deleted, the keys of the deletions that stand for it in the result.
+        let mut origins: HashMap<(&str, Key), Vec<Key>> = HashMap::new();
         for mut event in events {
             if self.side_effect(&event) == Some(SideEffect::Nulled) {
                 merged.push(Some(event));
                 continue;
             }
             let shape = &self.shapes[event.shape];
+            for key in std::mem::take(&mut event.replaced) {
+                let origin = origins.remove(&(shape.table.as_str(), key.clone()));
+                event.replaced.extend(origin.unwrap_or_else(|| vec![key]));
+            }
             let earlier = written.remove(&(shape.table.as_str(), event.former_key.clone()));
             let earlier = earlier.filter(|_| shape.verb != Verb::Insert);
             if shape.verb != Verb::Delete {
@@ -333,13 +361,16 @@ impl Capture {
                     first.key = event.key;
                 }
                 (Some(first), _) => {
-                    if let Some(update) =
-                        first.take().filter(|first| self.shapes[first.shape].verb == Verb::Update)
-                    {
-                        event.old = self.row_before(&event, &update);
+                    let Some(first) = first.take() else { continue };
+                    let row = (shape.table.as_str(), event.key.clone());
+                    if self.shapes[first.shape].verb == Verb::Update {
+                        origins.insert(row, vec![first.former_key.clone()]);
+                        event.old = self.row_before(&event, &first);
                         (event.key, event.former_key) =
-                            (update.former_key.clone(), update.former_key);
+                            (first.former_key.clone(), first.former_key);
                         merged.push(Some(event));
+                    } else {
+                        origins.insert(row, first.replaced);
                     }
                 }
                 (None, _) => merged.push(Some(event)),
