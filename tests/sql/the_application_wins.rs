@@ -260,3 +260,39 @@ fn nor_is_one_that_was_replaced_after_the_readers_had_passed_it() {
         assert_eq!(scene.read("SELECT id FROM copy WHERE id >= 980"), copied, "{index}");
     }
 }
+
+#[test]
+fn a_row_of_a_view_is_listed_under_the_key_that_is_in_its_way() {
+    let schema = format!(
+        "{HUNDRED} CREATE TABLE first AS SELECT n FROM t; CREATE VIEW v AS SELECT id, n FROM t;
+         CREATE TABLE copy (id INTEGER PRIMARY KEY, n)"
+    );
+    let mut scene = Scene::new(&schema, "UPDATE first SET n = 0; INSERT INTO copy SELECT * FROM v");
+    scene.options.sql.in_place = true;
+    scene.run_part(10.0);
+    scene.write("INSERT INTO copy VALUES (500, 'own')");
+    scene.run();
+    assert_eq!(scene.keys_left(), ["500"]);
+    assert_eq!(scene.read("SELECT count(*) || max(n) FROM copy"), "100own");
+}
+
+#[test]
+fn a_row_that_moves_before_a_statement_is_evaluated_whole_is_copied() {
+    for at in 1..=5 {
+        let schema = format!("{HUNDRED} CREATE TABLE copy (n)");
+        let mut scene = Scene::new(&schema, "INSERT INTO copy SELECT n FROM t ORDER BY -n");
+        scene.options.tuning.batch_rows_max = 100;
+        let mut commits = 0;
+        let application = AfterCommit(parking_lot::Mutex::new(|| {
+            commits += 1;
+            if commits == at {
+                scene.write("UPDATE t SET id = 1 WHERE id = 500");
+            }
+        }));
+        engine::run(&scene.db, &scene.migration(), &scene.options, &application).unwrap();
+        let is_copied = scene.read("SELECT count(*) FROM copy") == "100";
+        // After the snapshot, the row is left alone.
+        let left = scene.keys_left();
+        assert!(is_copied || at > 1 && left.contains(&"500".to_owned()), "commit {at}: {left:?}");
+    }
+}

@@ -67,6 +67,8 @@ pub(crate) enum Verdict {
     Skipped,
     /// The row is left as it is, for this reason.
     Left(&'static str),
+    /// Storing it would overwrite the application's row with this table and key.
+    Overwrites(String, Key),
     /// Its expression failed, or the table refused it.
     Failed(String),
 }

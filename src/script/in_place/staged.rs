@@ -7,6 +7,7 @@
 //! values). Flag 1 says that a proposal is inexact, and flag 2, which release bcd8b598 never set, that all had their parents.
 //! `first` is the number of its first proposal.
 
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -254,10 +255,12 @@ fn evaluate(
         driver.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.0,
         recheck::others_seen(conn, batched, marks)?,
     );
-    let skipped = driver
-        .zip(writer.pass.as_ref())
-        .map(|(marks, pass)| marks.skipped(conn, pass, &Range::beyond(None)));
-    let (mut skipped, mut failures) = (skipped.transpose()?.unwrap_or_default(), Vec::new());
+    let (mut skipped, mut failures) = (HashSet::new(), Vec::new());
+    if let Some((marks, pass)) = driver.zip(writer.pass.as_ref()) {
+        // A walk visits moved rows at its end. This statement has no walk, so its snapshot must include them.
+        let marked = marks.within(conn, &Range::beyond(None), usize::MAX)?.into_iter();
+        skipped.extend(marked.filter_map(|(key, mark)| pass.why_left(&mark).map(|_| key)));
+    }
     let parents = &writer.parents;
     let push = |spill: &mut Spill, proposals: &mut Proposals| {
         proposals.had_parents = parents.exist_for_all(conn, proposals)?;

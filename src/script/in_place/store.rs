@@ -288,20 +288,17 @@ impl Batch<'_> {
                     let message = row_error(error)?;
                     let collisions: Vec<Event> =
                         take_events().into_iter().filter(|event| event.is_collision).collect();
-                    let is_overtaken = message.starts_with("UNIQUE")
-                        && self.touches_marked(conn, &marked, &row.key, &collisions)?;
-                    self.stored.refusal = Some(if is_overtaken {
-                        Verdict::Left(OVERWRITES)
-                    } else {
-                        Verdict::Failed(message)
-                    });
+                    let suspects =
+                        if message.starts_with("UNIQUE") { &collisions[..] } else { &[] };
+                    let overwrite = self.find_overwrite(conn, &marked, &row.key, suspects)?;
+                    self.stored.refusal = Some(overwrite.unwrap_or(Verdict::Failed(message)));
                     return Err(RunError::TooMuch);
                 }
             }
             let caused =
                 self.capture.as_mut().map_or(Ok(Vec::new()), |capture| capture.settle(conn))?;
-            if self.touches_marked(conn, &marked, &row.key, &caused)? {
-                self.stored.refusal = Some(Verdict::Left(OVERWRITES));
+            if let Some(verdict) = self.find_overwrite(conn, &marked, &row.key, &caused)? {
+                self.stored.refusal = Some(verdict);
                 return Err(RunError::TooMuch);
             }
             self.move_marks(conn, &marked, &caused)?;
@@ -316,23 +313,24 @@ impl Batch<'_> {
         marked.iter().copied().find(|marks| marks.table.name == shape.table)
     }
 
-    /// Whether storing the row at `key` has changed another row that belongs to the application: by a conflict clause, a
+    /// The verdict if storing the row at `key` has changed another row that belongs to the application: by a conflict clause, a
     /// foreign key action or a trigger.
-    fn touches_marked(
+    fn find_overwrite(
         &self,
         conn: &Connection,
         marked: &[&RowStates],
         key: &Key,
         events: &[Event],
-    ) -> Result<bool, DbError> {
+    ) -> Result<Option<Verdict>, DbError> {
         for event in events.iter().filter(|_| self.source != Source::Followed) {
             if let Some(capture) = &self.capture
                 && touches_marked(conn, (self.batched, capture), marked, Some(key), event)?
             {
-                return Ok(true);
+                let table = capture.shapes[event.shape].table.clone();
+                return Ok(Some(Verdict::Overwrites(table, event.former_key.clone())));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Has marks follow the rows whose keys we change, and go with those that we delete.

@@ -5,14 +5,14 @@ use std::ops::Range;
 
 use rusqlite::Connection;
 
-use super::Batch;
+use super::{Batch, OVERWRITES};
 use crate::db::{DbError, Sql};
 use crate::job::state::ChangeRow;
 use crate::script::in_place::proposal::{Piece, Verdict};
 use crate::script::in_place::stale::Unmatched;
 use crate::script::in_place::write::Source;
 use crate::script::runner::conflicts::left::{LeftRow, shown};
-use crate::script::runner::conflicts::rules::RowState;
+use crate::script::runner::conflicts::rules::{RowState, RowStates};
 
 impl Batch<'_> {
     /// Records the verdicts before `end`, and moves the checkpoint there.
@@ -72,12 +72,19 @@ impl Batch<'_> {
         {
             let left = match piece.verdicts.get(key) {
                 Some(Verdict::Left(why)) => Some(((*why).to_owned(), Some(true))),
+                Some(Verdict::Overwrites(..)) => Some((OVERWRITES.to_owned(), Some(true))),
                 Some(Verdict::Failed(message)) => Some((message.clone(), None)),
                 Some(Verdict::Skipped) | None => None,
             };
             let is_left = left.is_some();
             if let Some((reason, matches)) = left {
-                let driver = self.batched.driver();
+                let (driver, key) = match (self.batched.driver(), piece.verdicts.get(key)) {
+                    // A row of the `SELECT` has only a number, which would pass for the key of another row.
+                    (None, Some(Verdict::Overwrites(table, other))) => {
+                        (RowStates::of(self.marks, table).map(|marks| &marks.table), other)
+                    }
+                    (driver, _) => (driver, key),
+                };
                 let table =
                     driver.map_or(&self.batched.clauses.table, |driver| &driver.name).clone();
                 let row = LeftRow {
