@@ -123,6 +123,7 @@ impl Context {
             tracks_writes: flags.follow,
             writes_acks: false,
             request: super::advice::to_remember(&self.args),
+            expected: None,
         };
         self.with_history(options)
     }

@@ -41,6 +41,7 @@ pub(crate) fn lease(
     let id = migration.id.as_str();
     // Whoever holds the lease has the newest tables, and its migration recorded.
     let begin = |conn: &Connection| {
+        check_expected(conn, id, options)?;
         let sets = migration.has_sets().then_some(Part::Sets);
         state::create_parts(conn, &[&[Part::Job, Part::Deltas], sets.as_slice()].concat())?;
         application::record(conn, sqlite)?;
@@ -72,6 +73,14 @@ pub(crate) fn lease(
     match attempt {
         Attempt::Taken(lease) => Ok(lease),
         Attempt::Held(holder) => Err(held(conn, id, &holder)?),
+    }
+}
+
+/// Fails if another process has changed the migration since the caller decided what to do with it.
+pub(crate) fn check_expected(conn: &Connection, id: &str, options: &RunOptions) -> Result<()> {
+    match &options.sql.expected {
+        Some(seen) if seen.is_outdated(conn, id)? => Err(RunError::Replaced),
+        _ => Ok(()),
     }
 }
 

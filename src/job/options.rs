@@ -150,6 +150,8 @@ pub struct SqlOptions {
     pub(crate) request: Option<Arc<super::request::Request>>,
     /// For sets: the caller writes acknowledgements itself, so no remedy asks for one.
     pub(crate) writes_acks: bool,
+    /// The state in which the caller has decided to end a migration. Its lease is taken only in that state.
+    pub(crate) expected: Option<super::state::lease::Sighting>,
 }
 
 impl SqlOptions {

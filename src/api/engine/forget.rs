@@ -11,7 +11,7 @@ use crate::db::cluster::wake_agent;
 use crate::db::{self, Doing};
 use crate::derived::kind::set::epoch::standing;
 use crate::derived::pipeline::gone;
-use crate::job::claim::{held, held_by};
+use crate::job::claim::{check_expected, held, held_by};
 use crate::job::earlier::refusal;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -70,6 +70,8 @@ pub(super) enum Purpose {
     /// It was rolled back, and several processes may be starting it again. None may forget the new run of another,
     /// or drop the shared tables that the others are reading.
     Restart,
+    /// Its files are about to run in another grouping. The shared tables stay, as for a restart.
+    Regroup,
 }
 
 pub(super) fn forget_for(
@@ -117,6 +119,7 @@ pub(super) fn forget_for(
         let claim = Claim { migration: id, lease: options.lease, expired: None };
         let clock = SystemClock::new();
         let begin = |conn: &Connection| {
+            check_expected(conn, id, options)?;
             if purpose == Purpose::Restart && Phase::of(conn, id)? != Some(Phase::RolledBack) {
                 return Err(RunError::Replaced);
             }

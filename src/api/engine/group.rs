@@ -3,10 +3,13 @@
 
 use std::borrow::Cow;
 use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use rusqlite::Connection;
 
 use super::choice::Call;
+use super::forget::{Purpose, forget_for};
 use super::{ForgetReport, RollbackReport};
 use crate::db::{self, Access, Doing};
 use crate::job::diagnosis::{Class, Kind};
@@ -14,6 +17,7 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Monitor, Quiet};
 use crate::job::options::RunOptions;
 use crate::job::report::{Cleared, Outcome};
+use crate::job::state::lease::Sighting;
 use crate::job::state::{self, MigrationRow, Part, Phase};
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
@@ -26,11 +30,13 @@ const SPLIT: &str = "split";
 /// The event of a file that has left its group because an earlier member was closed.
 const SPARED: &str = "spared";
 
+/// How often a run looks whether another process has finished removing a record.
+const REMOVAL_POLL: Duration = Duration::from_millis(20);
+
 /// Before a run: removes the records under which its files have begun, or have run and were undone.
 pub(super) fn make_room(call: &Call<'_>) -> Result<()> {
-    let (conn, id) = (db::open(call.db, Access::Read)?, call.migration.id.as_str());
+    let conn = db::open(call.db, Access::Read)?;
     let joined = call.migration.recorded_members();
-    let is_deploy = call.options.sql.folder.is_some() || !joined.is_empty();
 
     for member in joined {
         let mut options = call.options.clone();
@@ -38,74 +44,115 @@ pub(super) fn make_room(call: &Call<'_>) -> Result<()> {
         super::history::reconcile(call.db, &member.file, &options)?;
     }
 
+    let mut ids: Vec<&str> = joined.iter().map(|member| member.file.id.as_str()).collect();
+    ids.push(call.migration.id.as_str());
     for group in StoredGroup::all(&conn)? {
-        let ids = joined.iter().map(|member| member.file.id.as_str()).chain([id]);
-        let mut is_outdated = false;
-        for shared in ids.filter(|id| group.roster.member(id).is_some()) {
-            is_outdated |= match group.phase {
-                Phase::Following | Phase::Closed => {
-                    Phase::of(&conn, shared)? != Some(Phase::Closed)
-                }
-                Phase::RolledBack => group.id != id,
-                // A deploy was killed while it gave this group up.
-                Phase::RollingBack => is_deploy && !has_taken_effect(&conn, &group.id)?,
-                _ => group.id != id && is_deploy && !has_taken_effect(&conn, &group.id)?,
-            };
-        }
-        if is_outdated {
-            remove(&conn, &group.id, call)?;
+        for shared in ids.iter().filter(|id| group.roster.member(id).is_some()) {
+            remove_if(&conn, &group.id, call, |phase| {
+                is_outdated(&conn, (&group.id, phase), shared, call)
+            })?;
         }
     }
 
     for member in joined.iter().map(|member| member.file.id.as_str()) {
-        let phase = Phase::of(&conn, member)?;
-        if matches!(
-            phase,
-            Some(Phase::Filling | Phase::Failed | Phase::RollingBack | Phase::RolledBack)
-        ) && !has_taken_effect(&conn, member)?
-        {
-            remove(&conn, member, call)?;
-        }
+        remove_if(&conn, member, call, |phase| {
+            Ok(matches!(
+                phase,
+                Phase::Filling | Phase::Failed | Phase::RollingBack | Phase::RolledBack
+            ) && !has_taken_effect(&conn, member)?)
+        })?;
     }
     let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
     members::check_runs_once(&snapshot, call.migration)
 }
 
-/// Closes the migration `id` if it is finished, or else rolls it back. Then forgets it, unless it
-/// has the only copy of some values.
-fn remove(conn: &Connection, id: &str, call: &Call<'_>) -> Result<()> {
-    let Some(row) = MigrationRow::read(conn, id)? else { return Ok(()) };
-    let stored = Migration::parse(&row.text, Path::new(id))?;
-    let sql = call.options.sql.for_toml_files();
-    let mut options = RunOptions { sql, close: false, ..call.options.clone() };
-    options.tuning.stage_percent = None;
+/// Whether a stored group must go before the call runs its member `shared`.
+fn is_outdated(
+    conn: &Connection,
+    (group, phase): (&str, Phase),
+    shared: &str,
+    call: &Call<'_>,
+) -> Result<bool> {
+    let is_other = group != call.migration.id.as_str();
+    let is_deploy =
+        call.options.sql.folder.is_some() || !call.migration.recorded_members().is_empty();
+    Ok(match phase {
+        Phase::Following | Phase::Closed => Phase::of(conn, shared)? != Some(Phase::Closed),
+        Phase::RolledBack => is_other,
+        // A deploy was killed while it gave this group up.
+        Phase::RollingBack => is_deploy && !has_taken_effect(conn, group)?,
+        _ => is_other && is_deploy && !has_taken_effect(conn, group)?,
+    })
+}
 
-    let outcome = match row.phase {
-        Phase::Following | Phase::Closed => {
-            super::close(call.db, &stored, &options, call.monitor)?.outcome
+/// Ends the migration `id` if that `is_due`, and then forgets it, unless it has the only copy of some values.
+///
+/// Other processes may do the same, and then run its files. So each step is decided in one snapshot, and gets the lease
+/// only if the migration is still as it was there. A step is repeated only while another process works on it.
+fn remove_if(
+    conn: &Connection,
+    id: &str,
+    call: &Call<'_>,
+    is_due: impl Fn(Phase) -> Result<bool>,
+) -> Result<()> {
+    let find = || -> Result<Option<(MigrationRow, Sighting)>> {
+        let _snapshot = db::ensure_snapshot(conn)?;
+        Ok(match MigrationRow::read(conn, id)? {
+            Some(row) if is_due(row.phase)? => Some((row, Sighting::read(conn, id)?)),
+            _ => None,
+        })
+    };
+    let mut has_ended = false;
+    while let Some((row, seen)) = find()? {
+        let sql = call.options.sql.for_toml_files();
+        let mut options = RunOptions { sql, close: false, ..call.options.clone() };
+        options.tuning.stage_percent = None;
+        options.sql.expected = Some(seen.clone());
+        let done = if has_ended {
+            forget_unless_kept(conn, id, &Call { options: &options, ..*call })
+        } else {
+            close_or_roll_back(&row, &Call { options: &options, ..*call })
+        };
+        let may_wait = !options.no_wait && !options.cancel.load(Ordering::Relaxed);
+        match done {
+            Ok(()) if has_ended => break,
+            Ok(()) => has_ended = true,
+            Err(error) => match (error, find()?.map(|(row, _)| row.phase)) {
+                (_, None) => {}
+                (RunError::Replaced, _) if seen.is_outdated(conn, id)? => {}
+                (
+                    RunError::Held { .. },
+                    Some(Phase::RollingBack | Phase::RolledBack | Phase::Closed),
+                ) if may_wait => std::thread::sleep(REMOVAL_POLL),
+                (error, _) => return Err(error),
+            },
         }
+    }
+    Ok(())
+}
+
+/// Closes a stored migration if it is finished, or else rolls it back.
+fn close_or_roll_back(row: &MigrationRow, call: &Call<'_>) -> Result<()> {
+    let Call { db, options, monitor, .. } = *call;
+    let stored = Migration::parse(&row.text, Path::new(&row.id))?;
+    let outcome = match row.phase {
+        Phase::Following | Phase::Closed => super::close(db, &stored, options, monitor)?.outcome,
         Phase::RolledBack => Outcome::Complete,
         _ => {
-            script::take_over(call.db, &stored, &options)?;
-            super::history::write(call.db, &options, |conn| {
-                Ok(members::allow_rollback(conn, id)?)
-            })?;
+            script::take_over(db, &stored, options)?;
+            super::history::write(db, options, |conn| Ok(members::allow_rollback(conn, &row.id)?))?;
             let cleared = &mut Cleared::default();
-            super::rollback_diagnosed(call.db, &stored, &options, call.monitor, cleared)?.outcome
+            super::rollback_diagnosed(db, &stored, options, monitor, cleared)?.outcome
         }
     };
-    if outcome != Outcome::Complete {
-        return Err(RunError::Stopped(Stop::Interrupted));
-    }
+    if outcome == Outcome::Complete { Ok(()) } else { Err(RunError::Stopped(Stop::Interrupted)) }
+}
 
+fn forget_unless_kept(conn: &Connection, id: &str, call: &Call<'_>) -> Result<()> {
     if script::has_kept_records(conn, id)? {
         return Ok(());
     }
-    match super::forget_with(call.db, id, &options) {
-        Err(error) if Phase::of(conn, id)?.is_some() => Err(error),
-        // Another process may have been first.
-        _ => Ok(()),
-    }
+    forget_for(Purpose::Regroup, call.db, id, call.options).map(drop)
 }
 
 /// A cut-over can only skip a row for all of its files. The user has not asked for that if dotfill
@@ -149,7 +196,9 @@ pub(crate) fn give_up(
         }
         Ok(state::event(conn, id, "failed", message)?)
     })?;
-    remove(&conn, id, &Call { db, migration: group, options, monitor }).map(|()| true)
+    let has_no_effect = |_| Ok(!has_taken_effect(&conn, id)?);
+    remove_if(&conn, id, &Call { db, migration: group, options, monitor }, has_no_effect)?;
+    Ok(true)
 }
 
 /// The group that has the lease and the undo log of the migration `id`.
@@ -216,7 +265,8 @@ pub(super) fn roll_back_newest(
     let id = call.migration.id.as_str();
     let conn = db::open(db, Access::Read)?;
     let Some(stored) = StoredGroup::of_member(&conn, id)? else { return Ok(None) };
-    if to_roll_back(db, id)?.is_some() {
+    // A record that is being removed has had no effect, so any group that it has joined since stays.
+    if options.sql.expected.is_some() || to_roll_back(db, id)?.is_some() {
         return Ok(None);
     }
     let group = stored.migration(&conn)?;

@@ -140,6 +140,30 @@ impl Holder {
     }
 }
 
+/// The state of a migration at one moment. Every transaction of a runner changes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Sighting {
+    migration: String,
+    phase: Option<state::Phase>,
+    token_and_heartbeat: Option<(i64, i64)>,
+}
+
+impl Sighting {
+    pub fn read(conn: &Connection, migration: &str) -> Result<Self, DbError> {
+        let holder = Holder::read(conn, migration)?;
+        Ok(Self {
+            migration: migration.to_owned(),
+            phase: state::Phase::of(conn, migration)?,
+            token_and_heartbeat: holder.map(|holder| (holder.token, holder.heartbeat)),
+        })
+    }
+
+    /// Whether it is about `migration`, and that has changed since.
+    pub fn is_outdated(&self, conn: &Connection, migration: &str) -> Result<bool, DbError> {
+        Ok(self.migration == migration && *self != Self::read(conn, migration)?)
+    }
+}
+
 /// A lease that we hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
