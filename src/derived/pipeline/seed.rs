@@ -1,11 +1,16 @@
 //! Reading whose cells are users' already, before the first cell is filled.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use rusqlite::Connection;
 
 use super::prepare::Prepared;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
-use crate::db::{Splitter, Table};
+use crate::db::{self, Doing, Splitter, Table};
+use crate::derived::kind::column::Target;
+use crate::derived::kind::column::notes::note_indexes;
 use crate::derived::kind::column::seed::Seeder;
 use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
@@ -18,6 +23,10 @@ use crate::job::state::ChangeRow;
 const NOTES: u64 = 500;
 /// Rows that one transaction looks at, at most.
 const RANGE_ROWS: u64 = 2000;
+/// The keys that the scan of a snapshot holds in memory. Later ones are left to [`seed`].
+const SNAPSHOT_KEYS_MAX: usize = 500_000;
+/// Those that one transaction stores.
+const BATCH_KEYS: usize = 500;
 
 /// Seeds the users' keys of a column, unless that has been done. Begins again after a stop, which does no harm: a key is
 /// noted once. A set needs none: whose an add is can be told from the add.
@@ -38,6 +47,51 @@ pub(crate) fn seed(job: &mut DerivedJob<'_>, ready: &mut Prepared) -> Result<()>
             Ok(is_seeded)
         })?;
         change.seeded = job.pace.after_batch(done, 0, 0);
+    }
+    Ok(())
+}
+
+/// Runs `restore`, which puts lost triggers back, and notes the cells that users own at that very moment. [`seed`] cannot
+/// tell them from outdated values once the application has written their rows again.
+pub(super) fn restore_triggers(
+    job: &mut Job<'_>,
+    column: Option<&Target>,
+    change: &mut ChangeRow,
+    restore: impl Fn(&Connection, &mut ChangeRow) -> Result<()>,
+) -> Result<()> {
+    let column = match column {
+        Some(column)
+            if column.ownership_scan(change).needs_snapshot()
+                && db::has_table(job.conn(), &column.dirty_table())?
+                && db::has_table(job.conn(), &column.user_table())? =>
+        {
+            column
+        }
+        _ => return job.session.transact_again(|conn| restore(conn, change)).map(drop),
+    };
+    let (seeder, what) = (column.ownership_scan(change), "read which cells users own");
+    job.session
+        .transact_again(|conn| Ok(conn.execute_batch(&note_indexes(column)).doing(what)?))?;
+    let mut keys = Vec::new();
+    Arc::clone(&job.pace.readers).read_long(|reader| {
+        job.session.transact_again(|conn| {
+            if reader.is_autocommit() {
+                db::begin_snapshot(reader)?;
+            }
+            restore(conn, change)
+        })?;
+        let mut splitter = Splitter::new(&column.table, RANGE_ROWS, None);
+        while keys.len() < SNAPSHOT_KEYS_MAX
+            && !job.options.cancel.load(Ordering::Relaxed)
+            && let Some(range) = splitter.next_range(reader)?
+        {
+            seeder.find(reader, &range, &mut keys)?;
+        }
+        Ok(reader.execute_batch("COMMIT").doing(what)?)
+    })?;
+    for batch in keys.chunks(BATCH_KEYS) {
+        let done = job.session.transact_again(|conn| Ok(seeder.note_keys(conn, batch)?))?;
+        job.pace.after_transaction(done, 0);
     }
     Ok(())
 }

@@ -153,7 +153,7 @@ pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     }
     let were_lost = is_noted(job.conn(), change.n)? || is_followed(job.conn(), change)?;
     let detail = were_lost.then(|| tell(job, &subject.table().sql()));
-    job.session.transact_again(|conn| {
+    super::seed::restore_triggers(job, subject.as_column(), change, |conn, change| {
         triggers::replace(conn, &schema, change.n)?;
         subject.after_triggers_restored(conn, change)?;
         change.was_plain |= !subject.is_replicated();
@@ -161,8 +161,7 @@ pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
             state::event(conn, &change.migration, LOST, detail)?;
         }
         Ok(change.save(conn)?)
-    })?;
-    Ok(())
+    })
 }
 
 /// Says that the triggers of a table are put back, and what that means.

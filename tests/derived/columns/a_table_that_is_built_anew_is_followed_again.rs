@@ -106,3 +106,25 @@ fn at_every_commit_of_a_run() {
         }
     }
 }
+
+#[test]
+fn a_users_value_stays_if_its_row_is_written_just_after_the_triggers_are_back() {
+    let (db, job) = database();
+    job.run();
+    db.execute_batch(REBUILD).unwrap();
+    db.execute_batch("UPDATE t SET target = 'mine' WHERE id IN ('k1', 'k2', 'k3')").unwrap();
+    let app = Connection::open(db.db()).unwrap();
+    let mut writes = Some(
+        "UPDATE t SET src = src, target = target WHERE id = 'k1'; UPDATE t SET id = 'a' WHERE id = 'k2';
+         UPDATE t SET src = 'after' WHERE id IN ('k3', 'k4')",
+    );
+    let monitor = AfterCommit::new(move |_| {
+        if let Some(sql) = writes.take_if(|_| !objects(&app, "\\_dotfill\\_1\\_source").is_empty())
+        {
+            app.execute_batch(sql).unwrap();
+        }
+    });
+    job.run_to(Outcome::Complete, &monitor);
+    let values = ["k1", "a", "k3", "k4"].map(|id| value(&db, id).unwrap());
+    assert_eq!(values, ["mine", "mine", "mine", "v-after"]);
+}

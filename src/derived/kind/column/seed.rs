@@ -1,14 +1,15 @@
 //! Finding the cells that are users' already, if the column is older than the migration or our triggers were
 //! gone for a while. The triggers stand before this begins, so that no write falls between.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter};
 
 use super::Target;
-use super::drain::Cells;
+use super::drain::{Cells, on_key};
+use super::notes::add_key;
 use crate::db::crdt::crsqlite::{CrTable, Publisher};
 use crate::db::keys::{has_row_key, row_keys, side_keys};
 use crate::db::quote::{list, text};
-use crate::db::{DbError, Range, Sql};
+use crate::db::{self, Datum, DbError, Range, Sql};
 use crate::derived::kind::Kind;
 use crate::derived::kind::rows::Then;
 use crate::job::error::Result;
@@ -49,7 +50,43 @@ impl<'a> Seeder<'a> {
 
     /// Notes the users' cells of a range of a plain table, inside the caller's transaction.
     pub fn note(&self, conn: &Connection, range: &Range) -> Result<u64, DbError> {
-        let note = |range: &Range, again| range.run(conn, WHAT, &self.of_range(range, again));
+        self.search(conn, range, |range, again| range.run(conn, WHAT, &self.of_range(range, again)))
+    }
+
+    /// Whether a write that is noted during the scan can hide a user's value from [`Self::note`].
+    pub fn needs_snapshot(&self) -> bool {
+        self.again && !self.target.is_replicated()
+    }
+
+    /// Appends the keys that [`Self::note`] would note to `keys`.
+    pub fn find(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        keys: &mut Vec<Vec<Datum>>,
+    ) -> Result<u64, DbError> {
+        self.search(conn, range, |range, again| {
+            let bounds = params_from_iter(range.parameters());
+            let found = conn.all(WHAT, &self.select_keys(range, again), bounds, db::cells)?;
+            let count = found.len() as u64;
+            keys.extend(found);
+            Ok(count)
+        })
+    }
+
+    /// Notes keys that [`Self::find`] has returned, inside the caller's transaction.
+    pub fn note_keys(&self, conn: &Connection, keys: &[Vec<Datum>]) -> Result<(), DbError> {
+        let sql = add_key(self.target, &self.target.user_table());
+        keys.iter().try_for_each(|key| on_key(conn, &sql, key))
+    }
+
+    /// Calls `note` for a range, or for each of its rows if an expression fails.
+    fn search(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        mut note: impl FnMut(&Range, bool) -> Result<u64, DbError>,
+    ) -> Result<u64, DbError> {
         match note(range, self.again) {
             Err(error) if error.is_row_error() => {}
             other => return other,
@@ -79,13 +116,20 @@ impl<'a> Seeder<'a> {
     }
 
     fn of_range(&self, range: &Range, again: bool) -> String {
+        let keys = list(side_keys(&self.target.table));
+        format!(
+            "INSERT INTO {} ({keys}) {}",
+            self.target.user_table(),
+            self.select_keys(range, again)
+        )
+    }
+
+    fn select_keys(&self, range: &Range, again: bool) -> String {
         let (target, table) = (self.target, &self.target.table);
         let user = target.user_table();
         let theirs = if again { target.was_written_unnoticed() } else { target.is_users() };
         format!(
-            "INSERT INTO {user} ({}) SELECT {} FROM {} AND {theirs} \
-             AND NOT EXISTS (SELECT 1 FROM {user} WHERE {})",
-            list(side_keys(table)),
+            "SELECT {} FROM {} AND {theirs} AND NOT EXISTS (SELECT 1 FROM {user} WHERE {})",
             list(row_keys(table)),
             table.rows(range),
             has_row_key(&user, table)
