@@ -64,9 +64,11 @@ pub(crate) struct Requests {
 }
 
 impl Control {
-    /// Finds the control folders above `files`. Writes nothing.
-    pub fn find(ids: Vec<String>, files: &[File]) -> Self {
-        Self::above(ids, files.iter().map(|file| file.path.as_path()))
+    /// Finds the control folders above `files`, and adds the `deserted` ones. Writes nothing.
+    pub fn find(ids: Vec<String>, files: &[File], deserted: &[PathBuf]) -> Self {
+        let mut control = Self::above(ids, files.iter().map(|file| file.path.as_path()));
+        control.folders.extend(deserted.iter().cloned());
+        control
     }
 
     /// As [`Self::find`], for paths.

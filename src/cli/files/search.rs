@@ -33,6 +33,8 @@ pub(crate) struct Listed {
     pub unlisted: Vec<(PathBuf, String)>,
     /// Entries that are not databases.
     pub skipped: Vec<PathBuf>,
+    /// Control folders without a database beside them. Their run may have begun on databases that were deleted since.
+    pub deserted: Vec<PathBuf>,
 }
 
 impl Listed {
@@ -199,6 +201,12 @@ impl<'s> Search<'s> {
             }
             Vec::new()
         });
+        if names.iter().any(|name| name == control::FOLDER)
+            && !names.iter().any(|name| has_database_extension(Path::new(name)))
+        {
+            let real = fs::canonicalize(place);
+            self.listed.deserted.extend(real.map(|folder| folder.join(control::FOLDER)));
+        }
         names.retain(|name| name != control::FOLDER);
         names.sort();
         names.into_iter().map(|name| folder.join(name)).collect()

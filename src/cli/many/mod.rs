@@ -77,7 +77,7 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     check_found(files, &listed)?;
     let all = listed.files.len();
     let context = &prepare(&mut listed, context)?;
-    let control = Control::find(ids.clone(), &listed.files);
+    let control = Control::find(ids.clone(), &listed.files, &listed.deserted);
     let gate = Gate::new(&control, &ids, context);
     let mut work = Work::new(context, &ids, &gate)?;
     work.idle = steer::send(&control, &ids, &listed.files, context)?;

@@ -33,6 +33,9 @@ use crate::migration::Migration;
 const ROUNDS: u32 = 3;
 /// How often `wait` checks a database that a run has not finished yet.
 const WAIT_POLL: Duration = Duration::from_millis(250);
+/// How long a run watches locked databases for one that is free, before its workers wait for one each.
+const LOCKED_PATIENCE: Duration = Duration::from_secs(10);
+const LOCKED_POLL: Duration = Duration::from_millis(20);
 
 /// How a database is processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +146,7 @@ impl<'w> Work<'w> {
 
     /// Counts a listing, and returns the databases in it that were not seen before.
     pub fn take_new(&self, listed: Listed) -> Vec<File> {
-        let Listed { mut files, empty, unlisted, skipped } = listed;
+        let Listed { mut files, empty, unlisted, skipped, .. } = listed;
         files.retain(|file| {
             let before = self.seen.lock().insert(file.identity.clone(), file.look.clone());
             before.is_none_or(|look| look != file.look && self.was_overwritten(file))
@@ -183,12 +186,22 @@ impl<'w> Work<'w> {
 
     /// Processes some databases. Those in use by other programs come last.
     fn share_out(&self, files: &[File]) -> Result<(), Failure> {
-        let mut left = files.to_vec();
-        for turn in [Turn::First, Turn::Second, Turn::Patient] {
-            if !left.is_empty() {
-                left = files::share_out(&left, self.workers, &|file| !self.process(file, turn))?;
-            }
+        let take_turn = |left: &[File], turn| match left {
+            [] => Ok(Vec::new()),
+            _ => files::share_out(left, self.workers, &|file| !self.process(file, turn)),
+        };
+        let mut left = take_turn(&take_turn(files, Turn::First)?, Turn::Second)?;
+        // Databases that stay locked could occupy all workers, in front of one that is soon free.
+        let mut waited = Duration::ZERO;
+        while left.len() > self.workers
+            && self.context.args.verb == Verb::Run
+            && waited < LOCKED_PATIENCE
+        {
+            threads::rest(LOCKED_POLL, &self.context.cancel);
+            waited += LOCKED_POLL;
+            left = take_turn(&left, Turn::Second)?;
         }
+        take_turn(&left, Turn::Patient)?;
         Ok(())
     }
 

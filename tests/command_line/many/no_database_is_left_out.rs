@@ -1,6 +1,11 @@
 //! Over many databases, exit code 0 means all of them, and steering commands reach the whole run.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::without_read_override;
 use crate::many::many_files_are_done_side_by_side::{Tenants, is_filled, tells};
@@ -129,4 +134,67 @@ fn a_sql_file_is_followed_on_every_database() {
         tenants.call("stop mark --db tenants").expect(0);
         running.join().unwrap().expect(4);
     });
+}
+
+/// Starts a run, and returns a function that waits for its next line.
+fn start_run(tenants: &Tenants, flags: &[&str]) -> (Child, impl FnMut() -> String + use<>) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_dotfill"));
+    command.args(["run", "m.toml", "--db", "tenants", "--json"]).args(flags);
+    let mut run = command.current_dir(tenants.0.path("")).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(run.stdout.take().unwrap()).lines();
+    (run, move || lines.next().unwrap().unwrap())
+}
+
+fn lock(tenants: &Tenants, name: &str) -> rusqlite::Connection {
+    let conn = tenants.conn(name);
+    conn.execute_batch("BEGIN IMMEDIATE").unwrap();
+    conn
+}
+
+#[test]
+fn a_signal_after_the_last_database_does_not_hide_a_new_one() {
+    let tenants = Tenants::new(1, 1);
+    // The full pipe holds the run while it reports its only database.
+    let script = r#"head -c 65536 /dev/zero; exec "$0" run m.toml --db tenants --json"#;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_dotfill")]).current_dir(tenants.0.path(""));
+    let run = shell.stdout(Stdio::piped()).spawn().unwrap();
+    eventually("the database is done", || is_filled(&tenants, "tenants/0.db"));
+    // An earlier signal only misses the case.
+    std::thread::sleep(Duration::from_millis(500));
+    fs::copy(tenants.0.path("t.db"), tenants.0.path("tenants/new.db")).unwrap();
+    kill_process(Pid::from_child(&run), Signal::INT).unwrap();
+    let code = run.wait_with_output().unwrap().status.code();
+    assert!(code == Some(4) || is_filled(&tenants, "tenants/new.db"), "{code:?}");
+}
+
+#[test]
+fn a_briefly_locked_database_does_not_wait_behind_one_that_stays_locked() {
+    for names in [["tenants/0.db", "tenants/2.db"], ["tenants/2.db", "tenants/0.db"]] {
+        let tenants = Tenants::new(3, 1);
+        let [brief, lasting] = names.map(|name| lock(&tenants, name));
+        let (mut run, mut next_line) = start_run(&tenants, &["--threads", "1"]);
+        next_line();
+        // A run that has not seen both locks by then only misses the case.
+        std::thread::sleep(Duration::from_millis(300));
+        drop(brief);
+        let second = next_line();
+        drop(lasting);
+        assert!(run.wait().unwrap().success() && second.contains(names[0]), "{second}");
+    }
+}
+
+#[test]
+fn stop_reaches_a_follower_whose_first_databases_are_gone() {
+    let tenants = Tenants::new(0, 1);
+    fs::copy(tenants.0.path("t.db"), tenants.0.path("tenants/more/1.db")).unwrap();
+    let (mut run, mut next_line) = start_run(&tenants, &["--follow"]);
+    next_line();
+    tenants.0.shell("rm tenants/more/1.db; mv t.db tenants").expect(0);
+    while !next_line().contains("t.db") {}
+    let stop = tenants.call("stop m.toml --db tenants");
+    run.kill().unwrap();
+    run.wait().unwrap();
+    stop.expect(0);
+    assert!(!tenants.0.path("tenants/more/.dotfill-runs").exists());
 }
