@@ -25,7 +25,7 @@ fn play(name: &str, count: u32) {
 
 #[test]
 fn guarantees() {
-    play("guarantees", 12);
+    play("guarantees", 20);
 }
 
 #[test]

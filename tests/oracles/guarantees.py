@@ -4,7 +4,9 @@ Limits are judged from outside, by bounds that a slow machine cannot break: a le
 """
 
 import os
+import pwd
 import sqlite3
+import struct
 import subprocess
 import time
 from pathlib import Path
@@ -136,23 +138,114 @@ def rates_and_sizes_hold(history):
     require(run.code == 0 and not count_wrong(db), f"rows are not filled: {run}")
 
 
+def list_transaction_bytes(wal):
+    """Returns the size of each transaction in a write-ahead log that has never restarted."""
+    (page,) = struct.unpack_from(">I", wal, 8)
+    sizes = [0]
+    for frame in range(32, len(wal) - page, 24 + page):
+        sizes[-1] += page
+        # Only the last frame of a transaction has the size of the database.
+        if any(wal[frame + 4 : frame + 8]):
+            sizes.append(0)
+    return sizes
+
+
+def writers_wait_for_one_batch(history):
+    """A writer waits for one transaction. Its duration depends on the machine, so this judges its size."""
+    rows, width, batch = 2400, 1000, history.random.randint(100, 300)
+    db, job = create_table(history, rows, width), write_column(history)
+    (history.folder / "m.sql").write_text("UPDATE t SET label = upper(source);")
+    way = history.random.choice([["m.toml"], ["m.sql", "--in-place"], ["m.sql", "--atomic"]])
+    # This snapshot keeps every transaction in the log.
+    db.executescript("UPDATE t SET n = 0 WHERE id = 1; BEGIN; SELECT * FROM t LIMIT 1")
+    history.run("run", *way, *job[1:], "--batch-rows-max", batch).expect(0)
+    sizes = list_transaction_bytes((history.folder / "app.db-wal").read_bytes())
+    db.execute("COMMIT")
+    require(sum(sizes) >= rows * width and not count_wrong(db), f"the log lacks rows: {sizes}")
+    # Pages are not full, and each transaction also stores its checkpoint.
+    require(max(sizes) <= 2 * batch * width + (128 << 10), f"a transaction has more than one batch: {sizes}")
+
+
+class ReplicatedTable:
+    def __init__(self, history, rows):
+        tool = Path(__file__).parents[2] / "tools/crsqlite"
+        self.extension = os.environ.get("DOTFILL_TEST_CRSQLITE") or subprocess.check_output([tool], text=True).strip()
+        self.history, self.db = history, create_table(history, rows)
+        self.query("ALTER TABLE t DROP COLUMN label; SELECT crsql_as_crr('t')")
+
+    def query(self, sql):
+        command = ["sqlite3", "-bail", "app.db", f'.load "{self.extension}"', sql, "SELECT crsql_finalize()"]
+        return subprocess.check_output(command, cwd=self.history.folder, text=True).split()[:-1]
+
+    def fill(self, limit, budget="", code=0):
+        """Returns the number of change records in each transaction so far."""
+        job = write_column(self.history, more=f'strategy = "replicate"\n[budget]\n{budget}')
+        self.history.run("run", *job, "--records-per-transaction", limit, "--crsqlite", self.extension).expect(code)
+        require(code or not count_wrong(self.db), "rows are not filled")
+        sizes = self.query("SELECT count(*) FROM crsql_changes WHERE cid = 'label' GROUP BY site_id, db_version")
+        return [int(size) for size in sizes]
+
+
 def transactions_have_few_records(history):
-    tool = Path(__file__).parents[2] / "tools/crsqlite"
-    extension = os.environ.get("DOTFILL_TEST_CRSQLITE") or subprocess.check_output([tool], text=True).strip()
-
-    def query(sql):
-        command = ["sqlite3", "-bail", "app.db", f'.load "{extension}"', sql, "SELECT crsql_finalize()"]
-        return subprocess.check_output(command, cwd=history.folder, text=True).split()[:-1]
-
     limit = history.random.choice([1, 7, history.random.randint(1, 200)])
     rows = history.random.randint(limit + 1, 5 * limit)
-    db = create_table(history, rows)
-    query("ALTER TABLE t DROP COLUMN label; SELECT crsql_as_crr('t')")
-    job = write_column(history, more='strategy = "replicate"')
-    history.run("run", *job, "--records-per-transaction", limit, "--crsqlite", extension).expect(0)
-    sizes = [*map(int, query("SELECT count(*) FROM crsql_changes WHERE cid = 'label' GROUP BY site_id, db_version"))]
+    sizes = ReplicatedTable(history, rows).fill(limit)
     require(sum(sizes) == rows and max(sizes) <= limit, f"{rows} rows went in transactions of {sizes} records")
-    require(not count_wrong(db), "rows are not filled")
+
+
+def budgets_of_records_hold(history):
+    random = history.random
+    rows, limit, allowed = random.randint(300, 600), random.randint(20, 50), random.randint(1, 200)
+    key, per_record = random.choice([("wire_bytes_max", 64), ("change_records_per_row_max", 1 / rows)])
+    table = ReplicatedTable(history, rows)
+    # A command that is repeated gets no new budget, but may write one more transaction.
+    for runs in (1, 2):
+        records = sum(table.fill(limit, f"{key} = {allowed * per_record}", code=7))
+        require(records <= allowed + runs * limit, f"{key} allows {allowed} records, and there are {records}")
+    records = sum(table.fill(limit, f"{key} = {round(rows * per_record)}"))
+    require(records == rows, f"{rows} rows have {records} records")
+
+
+def the_proof_finds_an_unseen_write(history):
+    random, rows = history.random, history.random.choice([3000, 10000])
+    db, mirror = create_table(history, rows), create_table(history, rows, name="mirror.db")
+    script = ";".join(["UPDATE t SET label = upper(source)", *random.sample(STATEMENTS[:5], random.randint(0, 2))])
+    history.note(script)
+    (history.folder / "m.sql").write_text(script)
+    job = ["run", "m.sql", "--db", "app.db", "--atomic", "--json"]
+    first, second = random.choice([(["--stage", 60, "--batch-rows-max", rows // 10], []), (["--prepare"], ["--prove"])])
+    history.run(*job, *first).expect(4)
+    # No trigger sees this write to a row that is already copied.
+    key = random.randint(1, rows // 4)
+    for one in (db, mirror):
+        with one.blobopen("t", "source", key) as source:
+            source.write(b"x")
+    run = history.run(*job, *second).expect(0)
+    mirror.executescript(script)
+    require(dump(db) == dump(mirror), f"the switch has lost the write to row {key}: {run}")
+    require(run.json()["copy_proof"] == "passed", f"the switch is not proven: {run}")
+
+
+def another_user_leaves_no_file(history):
+    """Only root can become another user. Anybody else plays one by giving up the right to write the database."""
+    random, folder, nobody = history.random, history.folder, pwd.getpwnam("nobody")
+    db, job = create_table(history, 300), write_column(history)
+    history.run("run", *job).expect(0)
+    if random.random() < 0.7:
+        db.close()
+    for path in folder.iterdir():
+        path.chmod(0o444)
+    folder.parent.chmod(0o755)
+    folder.chmod(random.choice([0o777, 0o777, 0o555]))
+    history.cleanup.callback(folder.chmod, 0o755)
+    user = dict(user=nobody.pw_uid, group=nobody.pw_gid, extra_groups=[]) if os.geteuid() == 0 else {}
+    before = sorted(folder.iterdir())
+    # That user may have no access to the program's folder.
+    with open(history.program, "rb") as program:
+        options = dict(user, executable=f"/proc/self/fd/{program.fileno()}", pass_fds=[program.fileno()])
+        for command in random.sample(["status", "verify", "plan", "wait", "report"], 3):
+            process = history.start(command, *job, **options).expect(0)
+            require(sorted(folder.iterdir()) == before, f"the folder has {os.listdir(folder)}: {process}")
 
 
 def success_compares_every_row(history):
@@ -201,6 +294,10 @@ PROMISES = [
     transactions_have_few_records,
     success_compares_every_row,
     a_migration_is_harmless,
+    writers_wait_for_one_batch,
+    budgets_of_records_hold,
+    the_proof_finds_an_unseen_write,
+    another_user_leaves_no_file,
 ]
 
 

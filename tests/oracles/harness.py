@@ -51,12 +51,12 @@ def eventually(what, condition):
 class Process:
     """A running command. Its output goes to files, so that it never blocks on a pipe."""
 
-    def __init__(self, name, command, folder, logs, env):
+    def __init__(self, name, command, folder, logs, env, **options):
         self.name = name
         self.paths = [logs / f"{name}.out", logs / f"{name}.err"]
         with open(self.paths[0], "wb") as out, open(self.paths[1], "wb") as err:
             self.child = subprocess.Popen(
-                command, cwd=folder, env=os.environ | env, stdin=subprocess.DEVNULL, stdout=out, stderr=err
+                command, cwd=folder, env=os.environ | env, stdin=subprocess.DEVNULL, stdout=out, stderr=err, **options
             )
 
     @property
@@ -116,12 +116,12 @@ class History:
         """Records a step, which is printed if the history fails."""
         self.steps.append(f"{time.monotonic() - self.began:7.2f} {step}")
 
-    def start(self, *arguments, env=None):
-        """Starts dotfill in the history's folder."""
+    def start(self, *arguments, env=None, **options):
+        """Starts dotfill in the history's folder. The `options` are those of `Popen`."""
         arguments = [str(argument) for argument in arguments]
         name = f"p{len(self.processes)}"
         self.note(f"{name}: dotfill {shlex.join(arguments)}")
-        self.processes.append(Process(name, [self.program, *arguments], self.folder, self.logs, env or {}))
+        self.processes.append(Process(name, [self.program, *arguments], self.folder, self.logs, env or {}, **options))
         return self.processes[-1]
 
     def run(self, *arguments, env=None):

@@ -31,6 +31,8 @@ class Service:
         self.history, self.random = history, history.random
         self.rows = self.random.choice([200] * 2 + [1500] * 12 + [10000])
         self.serial = 0
+        # A dead runner is replaced at once, so a lease that outlasts the history only rules out suspensions.
+        self.lease_seconds = 3600 if history.seed % 4 == 1 else 1
         # The exit codes that each running process may end with, besides the verdict.
         self.excuses = {}
         self.suspended, self.controls, self.waiters = [], [], []
@@ -86,7 +88,7 @@ class Service:
 
     def start_run(self, *flags):
         pace = ["--rows-per-second", self.rows * self.random.choice([1, 1, 2, 50]), "--batch-rows-max", self.rows // 10]
-        process = self.start("run", "--lease-seconds", 1, *self.flags, *pace, *flags)
+        process = self.start("run", "--lease-seconds", self.lease_seconds, *self.flags, *pace, *flags)
         self.excuses[process] = {5} if "--no-wait" in flags else set()
         if any(command == "stop" and control.code is None for command, control in self.controls):
             self.excuses[process].add(4)
@@ -100,7 +102,8 @@ class Service:
         self.excuses[self.waiters[-1]] = set(self.early_codes)
 
     def send_signal(self):
-        number = self.random.choice([signal.SIGKILL, signal.SIGSTOP] * 2 + [signal.SIGINT, signal.SIGTERM])
+        suspend = signal.SIGSTOP if self.lease_seconds == 1 else signal.SIGKILL
+        number = self.random.choice([signal.SIGKILL, suspend] * 2 + [signal.SIGINT, signal.SIGTERM])
         # The oldest process is the most likely one to do the work.
         place = self.random.choice([0, 0, 0, 1, 2])
         running = [process for process in self.excuses if process not in self.suspended]

@@ -204,6 +204,10 @@ class Fleet:
             has_begun = self.random.random() < 0.7
             if has_begun:
                 eventually("the others go first", lambda: self.name(first) in self.read_outcomes(runs[0]))
+                if self.history.seed % 3 == 0:
+                    self.history.note(f"{self.name(first)} is overwritten, as by cp")
+                    self.history.counts["overwritten during a run"] += 1
+                    first.install(overwrites=True)
             elif self.random.random() < 0.7:
                 runs.append(self.start_run())
             has_lost = any([self.change_beside(runs, locked) for _ in range(self.random.randint(1, 4))])
