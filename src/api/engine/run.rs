@@ -128,6 +128,14 @@ fn check_and_claim(
     if is_new_file && result.as_ref().is_err_and(is_refusal) {
         super::forget::forget_refused(&call());
     }
+    if options.close && migration.script().is_none() && result.as_ref().is_err_and(is_refusal) {
+        // Another process may have closed it since the look above, which is what this one was asked to do.
+        let conn = db::open(db, Access::Read)?;
+        let row = MigrationRow::read(&conn, migration.id.as_str())?;
+        if row.is_some_and(|row| row.phase == Phase::Closed && row.digest == migration.digest) {
+            return Ok(report_closed(&conn, &call())?.timed(began));
+        }
+    }
     result
 }
 
@@ -269,10 +277,14 @@ fn settled(
             if !conn.is_readonly("main").unwrap_or(true) {
                 rule::restore(conn, db, options)?;
             }
-            let mut report = told(attest(db, migration, &looking(options), monitor)?);
-            engine_of(migration).report_earlier_run(conn, migration, &mut report)?;
-            Ok(Some(report))
+            report_closed(conn, &Call { db, migration, options, monitor }).map(Some)
         }
         _ => Ok(None),
     }
+}
+
+fn report_closed(conn: &Connection, call: &Call<'_>) -> Result<RunReport> {
+    let mut report = told(attest(call.db, call.migration, &looking(call.options), call.monitor)?);
+    engine_of(call.migration).report_earlier_run(conn, call.migration, &mut report)?;
+    Ok(report)
 }

@@ -91,3 +91,10 @@ fn retry_outlasts_a_runner_that_died_before_it_tried() {
         .expect(0);
     assert_eq!(folder.number("SELECT count(*) FROM pragma_index_list('t')"), 1);
 }
+
+#[test]
+fn a_migration_that_was_closed_meanwhile_is_a_success() {
+    let folder = Folder::with_rows(3);
+    run_behind(&folder, "m.toml --close", "", "dotfill run m.toml --db t.db --close");
+    assert_eq!(folder.number("SELECT count(label) FROM t"), 3);
+}
