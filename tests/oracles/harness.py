@@ -163,6 +163,8 @@ def main(play):
     parser.add_argument("--jobs", type=int, default=1, help="how many to play at once")
     parser.add_argument("--keep", action="store_true", help="keep the files of a history that fails")
     options = parser.parse_args()
+    # A shell's background job ignores SIGINT. A program that inherits that loses the signal while it starts.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     seeds = range(options.seed, options.seed + options.count)
     held, counts = 0, collections.Counter()
     pool = concurrent.futures.ProcessPoolExecutor(options.jobs, multiprocessing.get_context("fork"))
