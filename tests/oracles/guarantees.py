@@ -217,9 +217,13 @@ def the_proof_finds_an_unseen_write(history):
     history.run(*job, *first).expect(4)
     # No trigger sees this write to a row that is already copied.
     key = random.randint(1, rows // 4)
-    for one in (db, mirror):
-        with one.blobopen("t", "source", key) as source:
-            source.write(b"x")
+    try:
+        for one in (db, mirror):
+            with one.blobopen("t", "source", key) as source:
+                source.write(b"x")
+    except sqlite3.OperationalError as error:
+        require("indexed column" in str(error), f"the write fails: {error}")
+        history.counts["writes that a temporary index refuses"] += 1
     run = history.run(*job, *second).expect(0)
     mirror.executescript(script)
     require(dump(db) == dump(mirror), f"the switch has lost the write to row {key}: {run}")
