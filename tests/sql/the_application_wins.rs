@@ -296,3 +296,25 @@ fn a_row_that_moves_before_a_statement_is_evaluated_whole_is_copied() {
         assert!(is_copied || at > 1 && left.contains(&"500".to_owned()), "commit {at}: {left:?}");
     }
 }
+
+#[test]
+fn a_joined_value_is_stale_once_its_row_has_another_partner_or_none() {
+    let schema = format!(
+        "{HUNDRED} ALTER TABLE t ADD label; CREATE TABLE k (code INTEGER PRIMARY KEY, title);
+         INSERT INTO k SELECT n, 'title ' || n FROM t"
+    );
+    for (value, write, left) in [
+        ("title", "n = 7", 1),
+        ("title", "n = 777", 1),
+        ("title", "note = 'b'", 0),
+        ("'known'", "n = 7", 0),
+    ] {
+        let file = format!(
+            "UPDATE t SET label = {value} FROM k WHERE label IS NULL AND code = n AND note = 'a'"
+        );
+        let scene = Scene::new(&schema, &file);
+        scene.run_part(50.0);
+        scene.write(&format!("UPDATE t SET {write} WHERE id = 10"));
+        assert_eq!(scene.run().script.unwrap().rows_left_matching, left, "{value}, {write}");
+    }
+}

@@ -154,7 +154,7 @@ impl Judge<'_> {
         key: &Key,
         mark: &RowState,
     ) -> Result<Option<(&'static str, bool)>, DbError> {
-        let Batched { verb, query, own_reads, value_reads, .. } = self.batched;
+        let Batched { verb, query, own_reads, value_reads, join_keys, .. } = self.batched;
         let has_driver = self.batched.driver().is_some();
         if mark.is_gone {
             let was_copied =
@@ -185,8 +185,9 @@ impl Judge<'_> {
         }
 
         // A converted row often no longer matches, as with `WHERE total IS NULL`.
+        let has_other_source = is_unread(value_reads) || is_unread(join_keys);
         let is_concerned =
-            matches || !mark.is_inserted && is_unread(value_reads) && self.has_value(conn, key)?;
+            matches || !mark.is_inserted && has_other_source && self.has_value(conn, key)?;
         Ok((is_concerned && self.may_differ(conn, key)?).then_some((reason, true)))
     }
 

@@ -41,7 +41,8 @@ impl Unmatched<'_> {
         if mark.is_gone || sets.iter().any(|column| mark.changed.contains(&label(column))) {
             return Ok(false);
         }
-        let mut sources = batched.value_reads.iter().filter(|column| !sets.contains(column));
+        let mut sources =
+            batched.value_reads.union(&batched.join_keys).filter(|column| !sets.contains(column));
         // A row that was stale is no longer listed under its new key.
         let has_moved = !batched.converts_own_values()
             && table.key.iter().any(|key| mark.changed.contains(&label(&key.name)));

@@ -12,6 +12,7 @@ pub(crate) mod doubts;
 pub(crate) mod explain;
 pub(crate) mod fallible;
 mod hidden;
+mod join_keys;
 pub(crate) mod joined;
 pub(crate) mod keyless;
 pub(crate) mod lookups;
@@ -71,6 +72,8 @@ pub(crate) struct Batched {
     pub own_reads: BTreeSet<String>,
     /// The columns of the driver, in any row, from which an `UPDATE` computes its values.
     pub value_reads: BTreeSet<String>,
+    /// The columns of the driver that choose the joined row from which those values come.
+    pub join_keys: BTreeSet<String>,
     /// What it reads of other rows, in any table.
     pub other_reads: Reads,
     /// The tables that its rows come from: the driver, or without one all that it reads, except its own.
@@ -161,6 +164,7 @@ fn analyse_clauses(
         sources: Vec::new(),
         own_reads: BTreeSet::new(),
         value_reads: BTreeSet::new(),
+        join_keys: BTreeSet::new(),
         other_reads: reads(scratch, &query.sql(Rows::All, false))?,
         verb,
         clauses,
@@ -248,6 +252,7 @@ impl Batched {
         let over_twin = self.query.sql_over(TWIN).map(|sql| reads(scratch, &sql));
         let checked = super::analyse::order::check(self, &table, scratch);
         let by_values = self.values_over_twin().map(|sql| reads(scratch, &sql));
+        self.join_keys = join_keys::find(self, &table, scratch);
         scratch.execute_batch(&format!("DROP TABLE temp.{TWIN}"))?;
         self.value_reads = match by_values {
             Some(Ok(reads)) => {
@@ -274,13 +279,18 @@ impl Batched {
 
     /// A query that reads what the values of an `UPDATE` read.
     fn values_over_twin(&self) -> Option<String> {
+        self.query.expression_over(TWIN, &self.list_values()?)
+    }
+
+    /// The values of an `UPDATE`, as the columns of a query.
+    fn list_values(&self) -> Option<String> {
         let Body::Update { sets, .. } = &self.clauses.body else { return None };
         // A row of values can be compared, but not selected.
         let values = list(sets.iter().map(|set| match set.columns.len() {
             1 => format!("({})", set.value),
             _ => format!("{0} IS {0}", set.value),
         }));
-        self.query.expression_over(TWIN, &values)
+        Some(values)
     }
 
     /// Everything that it can write, by table: itself, by foreign key actions, and by triggers.

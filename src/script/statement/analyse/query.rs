@@ -206,6 +206,11 @@ impl Query {
             .sql_over(twin)
     }
 
+    /// The same query over the driver alone.
+    pub fn without_joins(&self) -> Self {
+        Self { joins: String::new(), ..self.clone() }
+    }
+
     /// The same query without values: it tells which rows match.
     pub fn keys_only(&self) -> Self {
         let (with, joins, filter) = (self.with.clone(), self.joins.clone(), self.filter.clone());
