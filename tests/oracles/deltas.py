@@ -47,6 +47,8 @@ class Scene:
             self.kind.users_may_empty = False
         self.a, self.b = Replica(self.fleet, "a.db"), Replica(self.fleet, "b.db", self.role != "without source")
         self.chains, self.orphans, self.dirty = {}, no_offers(), set()
+        # All versions of each row that a chain may have. Only a complete apply must end with the last.
+        self.versions = {}
         self.a.watchers.append(self.dirty.add)
         rows = self.random.sample(range(self.fleet.size), self.fleet.size)
         self.insert(rows[8:])
@@ -120,6 +122,7 @@ class Scene:
                 process = self.history.start(*command, "--deltas", name)
         require(self.is_complete(name), f"the chain has no manifest: {process}{self.fleet.description}")
         a.observe()
+        self.versions[name] = offers.copy()
         for n, stored in self.kind.read_stored(a).items():
             is_derived_meanwhile = is_run and stored == a.derived(n) != self.kind.empty
             if self.is_managed(a, n) and (n not in self.dirty or is_derived_meanwhile):
@@ -180,7 +183,7 @@ class Scene:
         is_complete = process.code == 0
         self.history.counts["complete applies" if is_complete else "incomplete applies"] += 1
         for n in range(self.fleet.size + 15):
-            offers = self.chains[name][n]
+            offers = self.chains[name][n] | (set() if is_complete else self.versions[name][n])
             if NOTHING in offers or not is_complete:
                 offers = (offers - {NOTHING}) | self.orphans[n]
             is_certain = is_complete and lives[n] == b.lives[n]
