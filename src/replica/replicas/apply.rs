@@ -10,6 +10,7 @@ mod report;
 pub(crate) mod rows;
 mod sort;
 mod store;
+pub(super) mod strays;
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -34,7 +35,7 @@ use crate::derived::pipeline::check::{Applying, Purpose};
 use crate::derived::pipeline::prepare::{Prepared, prepare};
 use crate::derived::pipeline::{index, seed, tracking};
 use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, Scope};
-use crate::job::error::{Result, RunError, split_stop};
+use crate::job::error::{Result, split_stop};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
@@ -48,8 +49,6 @@ pub use report::ApplyReport;
 
 /// Remembered rows that one transaction looks at, at most.
 const ORPHAN_ROWS: u64 = 2000;
-/// Keys of adds without an object that one transaction looks at.
-const STRAY_KEYS: u64 = 500;
 /// How long the writer rests where there is nothing to write.
 const REST: Duration = Duration::from_millis(1);
 
@@ -325,34 +324,12 @@ impl<'r, 'a> Apply<'r, 'a> {
         Ok(false)
     }
 
-    /// Deletes the adds of ours of objects that are not here any more: no chain tells of them.
     fn clear_strays(&mut self) -> Result<()> {
         if self.replica != Replica::Fed || self.applied.is_none() {
             return Ok(());
         }
-        for Change { ready, applier, .. } in self.changes.iter().filter(|change| change.is_shipped)
-        {
-            let mut after: Option<Vec<Datum>> = None;
-            loop {
-                let conn = self.job.conn();
-                let keys = applier.adds_without_object(conn, after.as_deref(), STRAY_KEYS)?;
-                if keys.is_empty() {
-                    break;
-                }
-                self.job.turn()?;
-                match self
-                    .job
-                    .session
-                    .transact(|conn| applier.clear_adds(conn, &ready.change, &keys))
-                {
-                    Err(RunError::SchemaChanged) => {
-                        self.job.reload_schema(&ready.subject)?;
-                        continue;
-                    }
-                    done => self.job.pace.after_batch(done?, keys.len() as u64, 0),
-                }
-                after = keys.last().cloned();
-            }
+        for Change { ready, .. } in self.changes.iter().filter(|change| change.is_shipped) {
+            strays::clear(self.job, &ready.subject, &ready.change)?;
         }
         Ok(())
     }

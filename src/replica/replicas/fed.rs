@@ -3,6 +3,7 @@
 
 use rusqlite::Connection;
 
+use super::apply::strays;
 use crate::db::Doing;
 use crate::derived::kind::rows::Then;
 use crate::derived::pipeline::DerivedJob;
@@ -130,7 +131,18 @@ pub(crate) fn close(job: &mut DerivedJob<'_>) -> Result<u64> {
     for change in changes.iter().filter(|change| change.strategy.writes_cells()) {
         find_owners(job, change.position)?;
     }
-    let rows = verify(job)?;
+    let rows = match verify(job) {
+        // The adds of objects that were deleted since the last chain count as differences.
+        Err(RunError::Refused { .. }) if job.migration.has_sets() => {
+            for change in &changes {
+                let Some(subject) = job.resolved[change.position].values() else { continue };
+                let subject = subject.without_sources();
+                strays::clear(job, &subject, change)?;
+            }
+            verify(job)?
+        }
+        verified => verified?,
+    };
     job.session.transact_again(|conn| {
         for mut change in ChangeRow::of(conn, id)? {
             conn.execute_batch(&note_schema_drop(change.n)).doing("drop dotfill's triggers")?;

@@ -97,3 +97,19 @@ fn a_late_joiner_without_tables_is_told_how_to_make_them() {
     merge_both_ways(&a, &late);
     assert_eq!(visible(&a), visible(&late));
 }
+
+#[test]
+fn an_object_that_was_deleted_since_the_last_chain_does_not_prevent_close() {
+    let (a, b) = pair();
+    let dir = a.folder().join("deltas");
+    export(&job(&a), &dir);
+    apply(b.path(), &dir);
+    a.run("DELETE FROM projects WHERE id = 7", []);
+    merge(&a, &b);
+    let before = Records::of(&b);
+
+    job(&b).close();
+    before.assert_none_created(&b);
+    assert_eq!(b.count("SELECT count(*) FROM tag_adds"), 29 * 3);
+    assert_eq!(visible(&a), visible(&b));
+}
