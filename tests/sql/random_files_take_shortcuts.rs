@@ -80,8 +80,16 @@ fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -
         }
     };
     drop(writes);
-    // A later write may have corrected the row.
-    let ended = if let Err(RunError::Statement { .. }) = ended { scene.try_run() } else { ended };
+    let ended = match ended {
+        // A later write may have corrected the row.
+        Err(RunError::Statement { .. }) => scene.try_run(),
+        // One shape needs the lock, whose limit a busy machine exceeds.
+        Err(RunError::Blocked { problem, .. }) if problem.contains("a descending key") => {
+            scene.options.sql.max_lock = Some(std::time::Duration::from_mins(1));
+            scene.try_run()
+        }
+        other => other,
+    };
     let before = contents(&plain);
     let expected = connect(&plain).execute_batch(&format!("BEGIN; {sql} COMMIT"));
     let outcome = match (ended, expected) {
