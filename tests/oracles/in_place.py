@@ -93,6 +93,10 @@ class Run:
     def application_wrote(self, tag, old, new, is_replaced):
         cells = changed_cells(old, new)
         self.unconverted[tag] = with_cells(self.unconverted.get(tag, {}), new, cells)
+        if "copies.tag" in old and "copies.tag" not in new:
+            # The deletion also takes the cells that the job had emptied.
+            former = self.unconverted[tag]
+            self.unconverted[tag] = {cell: value for cell, value in former.items() if not cell.startswith("copies")}
         if not self.has_begun:
             return
         self.owned[tag] = {cell for cell in self.owned[tag] | cells if cell.split(".")[0] + ".tag" in new}
