@@ -63,7 +63,7 @@ pub enum Deltas {
 /// Applies a chain of delta segments to one replica.
 ///
 /// # Errors
-/// [`RunError`]. A folder that is damaged, or does not fit, is refused before anything is written.
+/// A folder that is damaged, or does not fit, is refused before anything is written.
 /// What was committed stays, and the same call ends the same.
 pub fn apply(
     db: &Path,
