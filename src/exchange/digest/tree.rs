@@ -46,6 +46,8 @@
 //! # Invariants
 //! Sums do not depend on the order of rows. Trees of parts of a table add up to the table's.
 
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
 use crate::db::Table;
 
 /// Leaves of all changes of a migration together, in a digest that is sent to another replica.
@@ -175,13 +177,34 @@ pub fn shape(table: &Table, name: &str, form: &str, sources: Option<&[String]>) 
     hasher.finalize().to_hex()[..16].to_owned()
 }
 
-/// The leaf, of `leaves`, of the row with an encoded key.
-#[inline]
-pub(crate) fn leaf_of(leaf_key: &[u8; 32], key: &[u8], leaves: usize) -> usize {
-    let hash = blake3::keyed_hash(leaf_key, key);
-    let first = hash.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
-    let leaf = first.checked_shr(64 - leaves.ilog2()).unwrap_or(0);
-    usize::try_from(leaf).unwrap_or(0)
+/// How the leaf and the source hash of a row are computed. Its value hash is always BLAKE3.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Hashing {
+    /// By the definitions above, for a tree that is printed or compared with a printed one.
+    Published,
+    /// By XXH3, for two replicas that one process reads. It is much cheaper for long sources.
+    Local,
+}
+
+impl Hashing {
+    /// The leaf, of `leaves`, of the row with an encoded key.
+    #[inline]
+    pub(crate) fn leaf(self, leaf_key: &[u8; 32], key: &[u8], leaves: usize) -> usize {
+        let first = match self {
+            Self::Published => low(hash(leaf_key, key)).swap_bytes(),
+            Self::Local => xxh3_64(key),
+        };
+        usize::try_from(first.checked_shr(64 - leaves.ilog2()).unwrap_or(0)).unwrap_or(0)
+    }
+
+    /// The source hash of a row.
+    #[inline]
+    pub(crate) fn sources(self, key: &[u8; 32], bytes: &[u8]) -> u128 {
+        match self {
+            Self::Published => hash(key, bytes),
+            Self::Local => xxh3_128(bytes),
+        }
+    }
 }
 
 /// The first 16 bytes of a keyed hash, as u128 LE.

@@ -21,7 +21,7 @@ use crate::db::output::check_output;
 use crate::derived::pipeline::verify::Findings;
 use crate::exchange::digest::DigestReport;
 use crate::exchange::digest::compare::{Compared, compare_leaves};
-use crate::exchange::digest::tree::{Tree, leaves_of};
+use crate::exchange::digest::tree::{Hashing, Tree, leaves_of};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::panics::caught;
@@ -292,7 +292,7 @@ impl Comparing {
 
     /// The local proof of one change, kept in the report, and its tree.
     fn verify_here(&mut self, here: &Replica<'_>, index: usize, leaves: usize) -> Result<Tree> {
-        let (findings, tree) = here.tree(index, self.threads, leaves)?;
+        let (findings, tree) = here.tree(index, self.threads, leaves, Hashing::Published)?;
         self.found(here, index, &findings, tree.sources);
         Ok(tree)
     }

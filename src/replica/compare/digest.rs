@@ -5,7 +5,7 @@ use std::path::Path;
 use super::replica::Replica;
 use crate::db::make_durable;
 use crate::derived::pipeline::verify::Findings;
-use crate::exchange::digest::tree::{leaves_of, root};
+use crate::exchange::digest::tree::{Hashing, leaves_of, root};
 use crate::exchange::digest::{ChangeDigest, DigestReport, Leaf, RangeDigest};
 use crate::job::error::Result;
 use crate::job::monitor::{Monitor, Stage};
@@ -43,7 +43,7 @@ fn digest_once(
     let mut sums = Sums::new(&replica, migration)?;
     let leaves = leaves_of(replica.changes.len());
     for index in 0..replica.changes.len() {
-        let (findings, tree) = replica.tree(index, options.threads, leaves)?;
+        let (findings, tree) = replica.tree(index, options.threads, leaves, Hashing::Published)?;
         sums.add(&replica, index, &findings, tree.sources, tree.leaves);
     }
     read_progress.end();

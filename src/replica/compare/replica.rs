@@ -15,7 +15,7 @@ use crate::derived::pipeline::index::{self, IndexProof};
 use crate::derived::pipeline::tracking;
 use crate::derived::pipeline::verify::range::{Detail, RangeProof};
 use crate::derived::pipeline::verify::{Expected, Facts, Findings, Look, ROUNDS, Task};
-use crate::exchange::digest::tree::Tree;
+use crate::exchange::digest::tree::{Hashing, Tree};
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::Cut;
 use crate::job::progress::ReadProgress;
@@ -202,9 +202,10 @@ impl<'w> Replica<'w> {
         index: usize,
         threads: usize,
         leaves: usize,
+        hashing: Hashing,
     ) -> Result<(Findings, Tree)> {
         self.retry_if_renumbered(index, || {
-            let (mut tree, detail) = (Tree::new(leaves), Detail { leaves, wanted: None });
+            let (mut tree, detail) = (Tree::new(leaves), Detail { leaves, wanted: None, hashing });
             let findings = self.look(index, threads, None, Some(detail), &mut |rows| {
                 tree.add(rows);
                 Ok(())

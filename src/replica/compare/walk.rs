@@ -13,7 +13,7 @@ use crate::derived::kind::Subject;
 use crate::derived::pipeline::verify::range::{Detail, LeafSet};
 use crate::derived::pipeline::verify::{Findings, RANGE_ROWS};
 use crate::exchange::digest::compare::compare_leaves;
-use crate::exchange::digest::tree::RowFacts;
+use crate::exchange::digest::tree::{Hashing, RowFacts};
 use crate::job::error::Result;
 use crate::job::ordered::{Cut, HandOut};
 use crate::job::readers::Readers;
@@ -154,7 +154,8 @@ impl Walk<'_> {
         replica: &Replica<'_>,
         cut: Option<Cut<'_, Range>>,
     ) -> Result<(Examined, Vec<(Range, Sum)>)> {
-        let (mut sums, detail) = (Vec::new(), Some(Detail { leaves: 1, wanted: None }));
+        let (mut sums, detail) =
+            (Vec::new(), Some(Detail { leaves: 1, wanted: None, hashing: Hashing::Local }));
         let findings = replica.look(self.index, self.threads, cut, detail, &mut |rows| {
             sums.push(rows.iter().map(Sum::of).fold(Sum::default(), Sum::with));
             Ok(())
@@ -172,7 +173,7 @@ impl Walk<'_> {
         wanted: &LeafSet,
     ) -> Result<Unmatched> {
         let mut unmatched = Unmatched::new(self.bytes_max);
-        let detail = Some(Detail { leaves, wanted: Some(wanted) });
+        let detail = Some(Detail { leaves, wanted: Some(wanted), hashing: Hashing::Local });
         for (side, replica, cut) in
             [(Side::Here, self.here, here), (Side::There, self.there, there)]
         {
@@ -185,8 +186,8 @@ impl Walk<'_> {
 
     fn by_leaves(&self, differing: &mut Differing<'_>) -> Result<(Examined, Examined)> {
         let (index, threads, leaves) = (self.index, self.threads, self.leaves());
-        let (here, ours) = self.here.tree(index, threads, leaves)?;
-        let (there, theirs) = self.there.tree(index, threads, leaves)?;
+        let (here, ours) = self.here.tree(index, threads, leaves, Hashing::Local)?;
+        let (there, theirs) = self.there.tree(index, threads, leaves, Hashing::Local)?;
         let unlike = compare_leaves(&ours.leaves, &theirs.leaves).differing;
         let unlike: LeafSet = unlike.into_iter().collect();
         if !unlike.is_empty() {

@@ -12,7 +12,7 @@ use crate::derived::kind::rows::{
     Checked, EXAMPLES, Evaluate, Flaws, Holds, RowChecks, ScanOptions, Seen,
 };
 use crate::exchange::digest::RangeDigest;
-use crate::exchange::digest::tree::{RowFacts, change_keys, hash, leaf_of};
+use crate::exchange::digest::tree::{Hashing, RowFacts, change_keys, hash};
 use crate::job::error::{Result, RunError};
 
 /// What the proof of one range found.
@@ -196,14 +196,15 @@ impl<'a> Verifier<'a> {
                 return;
             }
             let values = proof.add_hash(of_values, row);
-            let Some(Detail { leaves, wanted }) = facts else { return };
+            let Some(Detail { leaves, wanted, hashing }) = facts else { return };
             let is_claimed = matches!(row.held, Holds::Claimed | Holds::Refused);
             source.clear();
             source.extend_from_slice(key);
             source.extend_from_slice(row.sources);
             source.push(u8::from(is_claimed));
             source.extend_from_slice(if is_claimed { value } else { &[] });
-            let (leaf, sources) = (leaf_of(of_leaves, key, leaves), hash(of_sources, &source));
+            let (leaf, sources) =
+                (hashing.leaf(of_leaves, key, leaves), hashing.sources(of_sources, &source));
             let is_wanted = wanted.is_some_and(|leaves| leaves.contains(&leaf));
             let (key_bytes, key) = (key.len() as u64, is_wanted.then(|| key.into()));
             rows.push(RowFacts { leaf, sources, values, key_bytes, key });
@@ -248,4 +249,5 @@ pub(crate) struct Detail<'d> {
     pub leaves: usize,
     /// Leaves whose rows' keys are kept.
     pub wanted: Option<&'d LeafSet>,
+    pub hashing: Hashing,
 }
