@@ -134,11 +134,17 @@ impl DotDeriver {
 
     /// Turns to the row with this key: [`Self::element`] gives the dots of its elements.
     pub fn object<'v>(&mut self, key: impl ExactSizeIterator<Item = ValueRef<'v>>) {
+        self.encoded_object(key.len(), &[]);
+        key.for_each(|value| encode(value, &mut self.input));
+        self.object = self.input.len();
+    }
+
+    /// As [`Self::object`], for the encoded values of so many key `columns`.
+    pub(crate) fn encoded_object(&mut self, columns: usize, key: &[u8]) {
         self.input.clear();
         self.input.reserve(256);
-        let columns = u32::try_from(key.len()).unwrap_or(u32::MAX);
-        self.input.extend_from_slice(&columns.to_le_bytes());
-        key.for_each(|value| encode(value, &mut self.input));
+        self.input.extend_from_slice(&u32::try_from(columns).unwrap_or(u32::MAX).to_le_bytes());
+        self.input.extend_from_slice(key);
         self.object = self.input.len();
     }
 

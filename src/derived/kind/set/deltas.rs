@@ -21,7 +21,7 @@ use super::view::ViewStage;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
 use crate::db::quote::{all, ident};
-use crate::db::{Datum, DbError, Doing, Pick, Position, Sql};
+use crate::db::{Datum, DbError, Doing, Pick, Position, Sql, decode_all, encode, encode_row};
 use crate::derived::kind::deltas::{
     Applied, AppliedCount, Exported, ForRow, Overwrite, Ownership, Receiving, Verdict, key,
     refused_value, size,
@@ -31,7 +31,7 @@ use crate::derived::kind::set::mode::add_columns;
 use crate::derived::kind::set::write::Difference;
 use crate::derived::kind::{Kind, Ship, Subject};
 use crate::exchange::digest::dot::{Dot, Life};
-use crate::exchange::segment::set::{join_life, split_life};
+use crate::exchange::segment::set::{each_element, join_life, split_life};
 use crate::exchange::segment::{CELL_BYTES, ROWS_BYTES_MAX, set_elements, set_value};
 use crate::job::error::Result;
 use crate::job::standing::put_back;
@@ -90,34 +90,28 @@ impl Ship for SetTarget {
         found: &mut Exported,
     ) -> rusqlite::Result<Option<Position>> {
         let keys = self.table.key.len();
-        let (mut object, mut dots) = (None::<ObjectAdds>, self.dots.clone());
+        let (mut object, mut dots, mut key) =
+            (ObjectAdds::default(), self.dots.clone(), Vec::new());
         while let Some(row) = rows.next()? {
-            let key = Position::from_row(row, keys)?;
-            if object.as_ref().is_none_or(|object| object.key != key) {
-                if let Some(done) = object.take()
-                    && let Some(at) = done.end(found)
-                {
+            key.clear();
+            encode_row(row, keys, &mut key)?;
+            if key != object.key {
+                if let Some(at) = object.end(found) {
                     return Ok(Some(at));
                 }
-                dots.object(key.0.iter().map(Datum::as_ref));
-                let verdict = if row.get(keys)? { Verdict::Noted } else { Verdict::Ours };
-                object = Some(ObjectAdds { key, verdict, set: Vec::new(), bytes: CELL_BYTES });
+                dots.encoded_object(keys, &key);
+                std::mem::swap(&mut object.key, &mut key);
+                object.is_noted = row.get(keys)?;
             }
             let (element, dot) = (row.get_ref(keys + 1)?, row.get_ref(keys + 2)?);
-            if let (Some(object), Some(dot)) = (&mut object, Dot::stored(dot))
-                && object.verdict == Verdict::Ours
-                && let Some(life) = dots.element(element).life_of(dot)
-            {
-                let element = join_life(element.into(), life);
-                object.bytes =
-                    object.bytes.saturating_add(ELEMENT_BYTES + 2 * size(element.as_ref()));
-                // What no delta can hold is not gathered.
-                if object.bytes <= ROWS_BYTES_MAX {
-                    object.set.push(element);
-                }
+            let dot = Dot::stored(dot).filter(|_| !object.is_noted);
+            match dot.and_then(|dot| dots.element(element).life_of(dot)) {
+                Some(Life::FIRST) => object.push(element),
+                Some(life) => object.push(join_life(element.into(), life).as_ref()),
+                None => {}
             }
         }
-        Ok(object.and_then(|last| last.end(found)))
+        Ok(object.end(found))
     }
 
     fn applier<'c>(
@@ -237,20 +231,41 @@ impl SetTarget {
     }
 }
 
-/// An object whose adds are being read.
+/// The object whose adds are being read. Its buffers serve the next one too.
+#[derive(Default)]
 struct ObjectAdds {
-    key: Position,
-    verdict: Verdict,
-    set: Vec<Datum>,
+    /// Its encoded key; empty before the first object.
+    key: Vec<u8>,
+    is_noted: bool,
+    /// Its encoded elements.
+    set: Vec<u8>,
+    /// What the elements weigh in a block.
     bytes: usize,
 }
 
 impl ObjectAdds {
-    /// Adds it; its key if there is enough then.
-    fn end(self, found: &mut Exported) -> Option<Position> {
-        let value = set_value(self.set);
-        let key = self.key.0.iter().map(Datum::as_ref);
-        found.add(key, self.verdict, ValueRef::Blob(&value), self.bytes);
-        found.is_full().then_some(self.key)
+    fn push(&mut self, element: ValueRef<'_>) {
+        self.bytes = self.bytes.saturating_add(ELEMENT_BYTES + 2 * size(element));
+        // What no delta can hold is not gathered.
+        if self.bytes <= ROWS_BYTES_MAX {
+            encode(element, &mut self.set);
+        }
+    }
+
+    /// Moves it to `found`. Returns its key if that is full then.
+    fn end(&mut self, found: &mut Exported) -> Option<Position> {
+        if self.key.is_empty() {
+            return None;
+        }
+        // The index of the adds usually has the order of a set value.
+        if each_element(&self.set, |_| ()).is_none() {
+            self.set = set_value(decode_all(&self.set).map(Datum::from).collect());
+        }
+        let key: Vec<_> = decode_all(&self.key).collect();
+        let verdict = if self.is_noted { Verdict::Noted } else { Verdict::Ours };
+        let bytes = std::mem::take(&mut self.bytes).saturating_add(CELL_BYTES);
+        found.add(key.iter().copied(), verdict, ValueRef::Blob(&self.set), bytes);
+        self.set.clear();
+        found.is_full().then(|| Position(key.into_iter().map(Datum::from).collect()))
     }
 }
