@@ -13,10 +13,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use rusqlite::params_from_iter;
+use rusqlite::{Connection, params_from_iter};
 
+use super::slices::for_each_slice;
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::numbers::{KeySlice, MARKS_DELETED, SLICE_KEYS, json_array, slices};
+use crate::db::crdt::crsqlite::numbers::{KeySlice, MARKS_DELETED, SLICE_KEYS, json_array};
 use crate::db::{Range, Splitter, Sql, Table};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
@@ -97,48 +98,36 @@ struct Passed {
 /// Takes `steps` for these key numbers.
 fn pass(job: &mut Job<'_>, cr: &CrTable, steps: &[ClockStep], keys: KeySlice) -> Result<Passed> {
     job.pace.stage(Stage::Scanning, 0, keys.1.abs_diff(keys.0));
-    let (readers, threads) = (Arc::clone(&job.pace.readers), job.start_yielding_readers());
     let count = format!("SELECT count(*) FROM {}", cr.keys_in_slice_without(MARKS_DELETED));
-    let cut: Cut<'_, KeySlice> = &|hand_out| {
-        slices(keys).all(hand_out);
-        Ok(())
-    };
-    let read = |slice: KeySlice| {
-        readers.read(|conn| {
-            let (mut cells, mut passed) = (Vec::<Cell>::new(), Passed::default());
-            for (place, step) in steps.iter().enumerate() {
-                let needed = step.find(conn, slice)?;
-                passed.is_sampled |= needed.is_sampled;
-                passed.alive = passed.alive.max(needed.keys.len() as u64);
-                cells.extend(needed.keys.into_iter().map(|key| (key, place)));
-            }
-            if passed.alive < slice.1.abs_diff(slice.0) {
-                passed.alive = conn.value("count cr-sqlite's keys", &count, slice)?;
-            }
-            cells.sort_unstable();
-            Ok((slice, cells, passed))
-        })
+    let read = |conn: &Connection, slice: KeySlice| {
+        let (mut cells, mut passed) = (Vec::<Cell>::new(), Passed::default());
+        for (place, step) in steps.iter().enumerate() {
+            let needed = step.find(conn, slice)?;
+            passed.is_sampled |= needed.is_sampled;
+            passed.alive = passed.alive.max(needed.keys.len() as u64);
+            cells.extend(needed.keys.into_iter().map(|key| (key, place)));
+        }
+        if passed.alive < slice.1.abs_diff(slice.0) {
+            passed.alive = conn.value("count cr-sqlite's keys", &count, slice)?;
+        }
+        cells.sort_unstable();
+        Ok((cells, passed))
     };
 
-    let data_version = job.session.data_version()?;
+    let mut writer = ClockWriter::new(steps, job.session.data_version()?);
+    let mut all = Passed::default();
     job.pace.forget_speed();
-    let passed = std::thread::scope(|scope| {
-        let found = ordered(scope, (threads, 2 * threads), cut, &read)?;
-        job.pace.wal.checkpointer().beside(|| {
-            let mut writer = ClockWriter::new(steps, data_version);
-            let mut all = Passed::default();
-            for read in found {
-                let (slice, cells, passed) = read?;
-                all.alive += passed.alive;
-                all.is_sampled |= passed.is_sampled;
-                writer.write(job, cells, slice.1 == keys.1)?;
-                job.pace.passed(slice.1.abs_diff(slice.0));
-            }
-            Ok(all)
+    let written = job.pace.wal.checkpointer().beside(|| {
+        for_each_slice(job, keys, read, |job, slice, (cells, passed)| {
+            all.alive += passed.alive;
+            all.is_sampled |= passed.is_sampled;
+            writer.write(job, cells, slice.1 == keys.1)?;
+            job.pace.passed(slice.1.abs_diff(slice.0));
+            Ok(())
         })
     });
     job.pace.forget_speed();
-    passed
+    written.map(|()| all)
 }
 
 /// The writer's side of a pass.

@@ -23,6 +23,7 @@ pub(crate) mod rollback;
 pub(crate) mod rule;
 pub(crate) mod seed;
 pub(crate) mod set_view;
+mod slices;
 pub(crate) mod sources;
 mod space;
 pub(crate) mod together;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use rusqlite::Connection;
 
 use super::prepare::Prepared;
+use super::slices::for_each_slice;
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
 use crate::db::{self, Doing, Splitter, Table};
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::notes::note_indexes;
@@ -16,7 +16,6 @@ use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
-use crate::job::ordered::{Cut, ordered};
 use crate::job::state::ChangeRow;
 
 /// Notes that one transaction settles, at most.
@@ -124,26 +123,18 @@ fn seed_clock(
 ) -> Result<()> {
     let end = Seeder::clock_end(job.conn(), cr)?;
     job.pace.stage(Stage::Scanning, 0, end.unsigned_abs());
-    let (readers, threads) = (Arc::clone(&job.pace.readers), job.threads());
-    let cut: Cut<'_, KeySlice> = &|hand_out| {
-        slices((-1, end)).all(hand_out);
-        Ok(())
-    };
     // Our triggers note what is written after a slice was read.
-    let read = |slice| readers.read(|conn| Ok((slice, seeder.slice_has_rows(conn, cr, slice)?)));
-    std::thread::scope(|scope| {
-        for read in ordered(scope, (threads, 2 * threads), cut, &read)? {
-            let (slice, has_rows) = read?;
-            let rows = slice.1.abs_diff(slice.0);
-            if has_rows {
-                job.turn()?;
-                let done = job.session.transact_change(change, |conn, change| {
-                    seeder.seed_slice(conn, cr, slice, change)
-                })?;
-                job.pace.after_scan(done, rows, 0);
-            }
-            job.pace.passed(rows);
+    let read = |conn: &Connection, slice| Ok(seeder.slice_has_rows(conn, cr, slice)?);
+    for_each_slice(job, (-1, end), read, |job, slice, has_rows| {
+        let rows = slice.1.abs_diff(slice.0);
+        if has_rows {
+            job.turn()?;
+            let done = job.session.transact_change(change, |conn, change| {
+                seeder.seed_slice(conn, cr, slice, change)
+            })?;
+            job.pace.after_scan(done, rows, 0);
         }
+        job.pace.passed(rows);
         Ok(())
     })
 }

@@ -1,10 +1,10 @@
 //! Brings the view of a set and its lasting triggers up to date when a job begins. That includes filling the set's copy
 //! of the clock tables, which is too much work for one transaction.
 
-use std::sync::Arc;
+use rusqlite::Connection;
 
+use super::slices::for_each_slice;
 use crate::db::Sql;
-use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::SetTarget;
 use crate::derived::kind::set::clocks::{Part, is_copy_complete};
@@ -12,7 +12,6 @@ use crate::derived::kind::set::earlier::is_earlier_view;
 use crate::derived::kind::set::view::ViewStage;
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::job::ordered::{Cut, ordered};
 
 const WHAT: &str = "copy the lives of a set's objects";
 
@@ -38,18 +37,8 @@ pub(crate) fn update(job: &mut Job<'_>, set: &SetTarget, stage: ViewStage) -> Re
 /// Copies the rows that existed before the triggers did. Readers search for them without the lock.
 fn copy(job: &mut Job<'_>, part: &Part) -> Result<()> {
     let last = job.conn().value(WHAT, &part.last, [])?;
-    let (readers, threads) = (Arc::clone(&job.pace.readers), job.start_yielding_readers());
-    let cut: Cut<'_, KeySlice> = &|hand_out| {
-        slices((0, last)).all(hand_out);
-        Ok(())
-    };
-    let find = |slice: KeySlice| {
-        readers.read(|conn| Ok(conn.all(WHAT, &part.find, slice, |row| row.get(0))?))
-    };
-    std::thread::scope(|scope| {
-        ordered(scope, (threads, 2 * threads), cut, &find)?
-            .try_for_each(|numbers| copy_numbers(job, part, &numbers?))
-    })
+    let find = |conn: &Connection, slice| Ok(conn.all(WHAT, &part.find, slice, |row| row.get(0))?);
+    for_each_slice(job, (0, last), find, |job, _, numbers| copy_numbers(job, part, &numbers))
 }
 
 fn copy_numbers(job: &mut Job<'_>, part: &Part, mut numbers: &[i64]) -> Result<()> {
