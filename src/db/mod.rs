@@ -81,7 +81,7 @@ pub(crate) use open::{
     attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
 };
 pub(crate) use raw_pages::{forget_pages, open_in_memory, without_raw_pages};
-pub(crate) use scan::{Cells, scan};
+pub(crate) use scan::{Cells, scan, scan_values};
 pub(crate) use split::Pick;
 pub use split::{Position, Range, Splitter};
 pub(crate) use sql::{Sql, cells, each_row, encode_row, json_column};

@@ -1,4 +1,4 @@
-//! Reads the rows of a large result in the encoding of [`encode`].
+//! Reads the rows of a large result.
 //!
 //! `rusqlite` asks the statement up to four times for each value, which takes about half of the time of a scan. So a long
 //! scan asks once, through the C interface.
@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::ptr::NonNull;
 
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Params, ffi};
+use rusqlite::{Connection, Params, Row, ffi};
 
-use super::{DbError, each_row, encode};
+use super::{DbError, Doing, encode};
 
 /// The rows after which it pays to look for the statement's handle.
 const LONG_SCAN_ROWS: u64 = 16;
@@ -65,38 +65,59 @@ pub(crate) fn scan(
     values: impl Params,
     more: &mut dyn FnMut(&Cells) -> rusqlite::Result<bool>,
 ) -> Result<(), DbError> {
-    let mut reader = Reader { conn, sql, cells: Cells::default(), rows: 0, handle: None };
-    each_row(conn, (what, sql), values, &mut |row| more(reader.read(row)?))
+    let mut cells = Cells::default();
+    scan_values(conn, (what, sql), values, &mut |row| {
+        if cells.ends.is_empty() {
+            cells.ends.resize(row.row.as_ref().column_count(), 0);
+        }
+        cells.bytes.clear();
+        for (at, end) in cells.ends.iter_mut().enumerate() {
+            encode(row.get(at)?, &mut cells.bytes);
+            *end = cells.bytes.len();
+        }
+        more(&cells)
+    })
 }
 
-/// Reads the rows of one execution of `sql`.
-struct Reader<'r> {
-    conn: &'r Connection,
-    sql: &'r str,
-    cells: Cells,
-    rows: u64,
+/// As [`scan`], without copying the values.
+pub(crate) fn scan_values(
+    conn: &Connection,
+    (what, sql): (&str, &str),
+    values: impl Params,
+    more: &mut dyn FnMut(&ScannedRow<'_>) -> rusqlite::Result<bool>,
+) -> Result<(), DbError> {
+    let mut statement = conn.prepare_cached(sql).doing(what)?;
+    let mut rows = statement.query(values).doing(what)?;
+    let (mut count, mut handle) = (0, None);
+    while let Some(row) = rows.next().doing(what)?
+        && more(&ScannedRow { row, handle }).doing(what)?
+    {
+        count += 1;
+        if count == LONG_SCAN_ROWS {
+            handle = find_handle(conn, sql, true);
+        }
+    }
+    Ok(())
+}
+
+/// The current row of [`scan_values`].
+pub(crate) struct ScannedRow<'r> {
+    row: &'r Row<'r>,
     handle: Option<NonNull<ffi::sqlite3_stmt>>,
 }
 
-impl Reader<'_> {
-    fn read(&mut self, row: &rusqlite::Row<'_>) -> rusqlite::Result<&Cells> {
-        if self.rows == 0 {
-            self.cells.ends.resize(row.as_ref().column_count(), 0);
-        } else if self.rows == LONG_SCAN_ROWS {
-            self.handle = find_handle(self.conn, self.sql, true);
-        }
-        self.rows += 1;
-        let Cells { bytes, ends } = &mut self.cells;
-        bytes.clear();
-        for ((at, end), column) in ends.iter_mut().enumerate().zip(0..) {
-            // SAFETY: the handle is that of the statement which `row` borrows, and the value is copied at once.
-            match self.handle.and_then(|handle| unsafe { value(handle, column) }) {
-                Some(value) => encode(value, bytes),
-                None => encode(row.get_ref(at)?, bytes),
-            }
-            *end = bytes.len();
-        }
-        Ok(&self.cells)
+impl ScannedRow<'_> {
+    #[inline]
+    pub fn get(&self, at: usize) -> rusqlite::Result<ValueRef<'_>> {
+        // SAFETY: the handle is that of the statement which `row` borrows, and the value does not outlive the row.
+        let direct = self.handle.and_then(|handle| unsafe { value(handle, at.try_into().ok()?) });
+        direct.map_or_else(|| self.row.get_ref(at), Ok)
+    }
+
+    /// Appends the values at `places`, in the encoding of [`encode`].
+    #[inline]
+    pub fn encode(&self, mut places: Range<usize>, out: &mut Vec<u8>) -> rusqlite::Result<()> {
+        places.try_for_each(|at| self.get(at).map(|value| encode(value, out)))
     }
 }
 
@@ -123,7 +144,7 @@ pub(super) fn find_handle(
 /// A value of the current row. `None` if `SQLite` gives no pointer: for an empty BLOB, or without memory.
 ///
 /// # Safety
-/// `statement` has a current row, no other thread uses its connection, and the result is dropped before its next use.
+/// `statement` has a current row, no other thread uses its connection, and the result is dropped before its next step.
 #[inline]
 unsafe fn value<'v>(statement: NonNull<ffi::sqlite3_stmt>, column: c_int) -> Option<ValueRef<'v>> {
     // SAFETY: see above. The length is asked for after the pointer, so it is that of the converted text.

@@ -174,7 +174,7 @@ fn run(
     let count = || count_rows(readers, subject.table(), &shared.rows_total);
     let grain = GRAIN_ROWS.min(records_max(job, subject));
     let rows = || ahead.map_or(grain, ReadAhead::rows);
-    let cut: Cut<'_, Range> = &|to| split(readers, subject, start, &rows, to);
+    let cut: Cut<'_, Range> = &|to| split(readers, subject, (start, &shared.rows_total), &rows, to);
     let slots = Slots::new(workers_max(job, subject));
     let read = |range| match ahead {
         Some(ahead) => {
@@ -234,17 +234,24 @@ fn workers_max(job: &Job<'_>, subject: &Subject) -> usize {
 fn split(
     readers: &Readers,
     subject: &Subject,
-    start: Option<&Position>,
+    (start, rows_total): (Option<&Position>, &AtomicU64),
     rows: &dyn Fn() -> u64,
     hand_out: HandOut<'_, Range>,
 ) -> Result<()> {
     // A row may have any number of values in a store. A range with too many would be left to the writer.
     let every = subject.store().map_or(0, |_| 16);
     let mut splitter = Splitter::new(subject.table(), rows(), start.cloned()).weighing(every);
+    // The rows are counted meanwhile. If they have every rowid, cutting needs no further scan.
+    let mut awaits_count = !subject.table().scan.stable;
     while let Some(range) = readers.read(|conn| Ok(splitter.next_range(conn)?))?
         && hand_out(range)
     {
         splitter.resize(rows());
+        let total = rows_total.load(Ordering::Relaxed);
+        if awaits_count && total > 0 {
+            splitter = readers.read(|conn| Ok(splitter.knowing_rows(conn, total)?))?;
+            awaits_count = false;
+        }
     }
     Ok(())
 }

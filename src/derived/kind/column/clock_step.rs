@@ -87,7 +87,10 @@ impl Target {
     /// Its insert does not read the clock table: `SQLite` would first copy the rows to a temporary one.
     fn step_of_adding(&self, cr: &CrTable) -> ClockStep {
         let (clock, column) = (&cr.clock, text(&self.column));
-        let missing = cr.keys_in_slice_without(&format!("col_name = {column} OR {MARKS_DELETED}"));
+        // The first term rejects the rows of other columns with one read of their name.
+        let missing = cr.keys_in_slice_without(&format!(
+            "+col_name IN ({column}, '-1') AND (col_name = {column} OR {MARKS_DELETED})"
+        ));
         let insert = cr.add_managed(&self.column, "value", "json_each(?1)");
         let deleted = format!(
             "json_each(?1) CROSS JOIN {clock} AS life ON life.key = value WHERE {MARKS_DELETED}"

@@ -8,7 +8,9 @@ use super::sql::FillSql;
 use crate::db::absent::has_compared;
 use crate::db::crdt::Layout;
 use crate::db::quote::all;
-use crate::db::{Affinity, Datum, DbError, Doing, Range, Sql, encode, has_table, is_row_error};
+use crate::db::{
+    Affinity, Datum, DbError, Doing, Range, Sql, encode, has_table, is_row_error, scan_values,
+};
 use crate::derived::kind::contents::{Held, contents};
 use crate::derived::kind::deltas::size;
 use crate::derived::kind::rows::{Derived, Evaluate, Flaws, Holds, ScanOptions, Seen, Visit};
@@ -67,25 +69,19 @@ pub(crate) fn scan_columns(
     let last = keys + columns.len();
     columns.push(packed(&verdicts));
     let sql = FillSql::new(first, range).select_with_keys(columns);
-    let mut statement = conn.prepare_cached(&sql).doing(&what)?;
-    let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
     let (mut cell, mut sources) = (Vec::new(), Vec::new());
-    while let Some(row) = rows.next().doing(&what)? {
+    scan_values(conn, (&what, &sql), params_from_iter(range.parameters()), &mut |row| {
         cell.clear();
-        for at in 0..keys {
-            encode(row.get_ref(at).doing(&what)?, &mut cell);
-        }
+        row.encode(0..keys, &mut cell)?;
         let key = cell.len();
-        let verdicts = match row.get_ref(last).doing(&what)? {
+        let verdicts = match row.get(last)? {
             ValueRef::Integer(verdicts) => verdicts,
             _ => 0,
         };
         for (number, (place, default)) in places.iter().enumerate() {
             sources.clear();
-            for at in place.clone() {
-                encode(row.get_ref(at).doing(&what)?, &mut sources);
-            }
-            let value = row.get_ref(place.end).doing(&what)?;
+            row.encode(place.clone(), &mut sources)?;
+            let value = row.get(place.end)?;
             cell.truncate(key);
             encode(value, &mut cell);
             let held = match verdicts >> (2 * number) & 3 {
@@ -97,8 +93,8 @@ pub(crate) fn scan_columns(
             let cells = u64::from(value != ValueRef::Null && Some(value) != *default);
             see(number, &Seen { cell: &cell, key, sources: &sources, cells, held });
         }
-    }
-    Ok(())
+        Ok(true)
+    })
 }
 
 /// One result column for the verdicts of up to 31 cells, two bits each; NULL if all are right. Each is given as the

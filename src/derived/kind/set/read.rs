@@ -8,7 +8,7 @@ use super::elements::{Elements, Flaw};
 use super::sql::SetStore;
 use super::verify::see_objects;
 use super::{OldForm, SetTarget};
-use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, decode, each_row, encode};
+use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, decode, encode, scan_values};
 use crate::derived::kind::contents::{self, Held};
 use crate::derived::kind::rows::{Derived, Flaws, ScanOptions};
 use crate::derived::kind::{Kind, Read, Subject};
@@ -36,7 +36,7 @@ impl SetTarget {
     /// [`RunError::TooMuch`] once they weigh more than `bytes_max`.
     pub fn derive_adds(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Derived> {
         let mut derived = Derived::default();
-        let (mut dots, mut adds) = (self.dots.clone(), Vec::new());
+        let (mut dots, mut adds, mut packed_key) = (self.dots.clone(), Vec::new(), Vec::new());
         let recreated = self.lives().read(conn, Pick::Range(range))?;
         SetStore::new(self).each_object(conn, Pick::Range(range), &mut |key, old| {
             let elements = old.elements();
@@ -51,7 +51,11 @@ impl SetTarget {
             derived.check.add_value(&adds);
             if !adds.is_empty() {
                 let writes = elements.sound.len() as u64;
-                derived.rows.push(&crate::db::encoded(key), ValueRef::Blob(&adds), writes);
+                packed_key.clear();
+                for value in key {
+                    encode(value.as_ref(), &mut packed_key);
+                }
+                derived.rows.push(&packed_key, ValueRef::Blob(&adds), writes);
             }
             if derived.rows.bytes() > bytes_max {
                 return Err(RunError::TooMuch);
@@ -263,17 +267,15 @@ impl StoredAdds {
         let Self { bytes, objects } = &mut stored;
         let sql =
             if let Pick::One(_) = pick { &store.sql().adds } else { &store.target.adds_sql(pick) };
-        each_row(conn, (what, sql), params_from_iter(pick.parameters()), &mut |row| {
-            let Some(dot) = Dot::stored(row.get_ref(keys + 1)?) else { return Ok(true) };
+        scan_values(conn, (what, sql), params_from_iter(pick.parameters()), &mut |row| {
+            let Some(dot) = Dot::stored(row.get(keys + 1)?) else { return Ok(true) };
             let start = bytes.len();
             bytes.reserve(256);
-            for i in 0..keys {
-                encode(row.get_ref(i)?, bytes);
-            }
+            row.encode(0..keys, bytes)?;
             let same = objects.pop_if(|[key, adds, _]| bytes[*key..*adds] == bytes[start..]);
             let [key, adds, end] = same.unwrap_or([start, bytes.len(), bytes.len()]);
             bytes.truncate(end);
-            encode_add((row.get_ref(keys)?, dot), bytes);
+            encode_add((row.get(keys)?, dot), bytes);
             objects.push([key, adds, bytes.len()]);
             Ok(bytes.len() <= bytes_max)
         })?;
@@ -288,6 +290,7 @@ impl StoredAdds {
     }
 }
 
+#[inline]
 pub fn encode_add((element, dot): Add<'_>, out: &mut Vec<u8>) {
     encode(element, out);
     out.extend_from_slice(&dot.0);

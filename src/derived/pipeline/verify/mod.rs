@@ -160,6 +160,8 @@ impl Look<'_> {
         let rows = if has_own_store { RANGE_OBJECTS } else { RANGE_ROWS };
         let hand_out = &mut |range| hand_out((range, Expected::Nothing));
         let splitter = Splitter::new(self.subject.table(), rows, after.clone());
+        // A set is read in the order of its key, which need not be an integer.
+        let splitter = if has_own_store { splitter } else { splitter.estimating_rows() };
         let end = self.readers.split(splitter, hand_out)?;
         if has_own_store {
             hand_out(Range::beyond(end.or(after)));
