@@ -42,6 +42,19 @@ pub struct Condition {
     pub remedy: Option<String>,
 }
 
+/// What helps if a condition does not hold.
+pub(super) enum Remedy {
+    /// A replica must run `dotfill ack`.
+    Ack(String),
+    Other(String),
+}
+
+impl<Text: Into<String>> From<Text> for Remedy {
+    fn from(text: Text) -> Self {
+        Self::Other(text.into())
+    }
+}
+
 /// Conditions, in order, and the names of those whose remedy is an acknowledgement.
 #[derive(Default)]
 pub(super) struct Gate(pub Vec<Condition>, Vec<&'static str>);
@@ -59,15 +72,17 @@ impl Gate {
         name: &'static str,
         holds: bool,
         evidence: impl Into<String>,
-        remedy: impl Into<String>,
+        remedy: impl Into<Remedy>,
     ) {
-        let (evidence, remedy) = (evidence.into(), (!holds).then(|| remedy.into()));
+        let remedy = match remedy.into() {
+            Remedy::Ack(text) => {
+                self.1.push(name);
+                text
+            }
+            Remedy::Other(text) => text,
+        };
+        let (evidence, remedy) = (evidence.into(), (!holds).then_some(remedy));
         self.0.push(Condition { name, holds, evidence, remedy });
-    }
-
-    /// Notes that the remedy of the last condition is an acknowledgement.
-    fn needs_ack(&mut self) {
-        self.1.extend(self.0.last().map(|condition| condition.name));
     }
 
     pub fn without_ack_remedies(self) -> Vec<Condition> {
@@ -79,8 +94,15 @@ impl Gate {
     }
 
     /// A condition that each replica meets, or is named with its problem.
-    fn each(&mut self, acks: &Reports, name: &'static str, texts: [&str; 2], problem: Problem<'_>) {
-        let (total, [well, remedy]) = (acks.len(), texts);
+    fn each(
+        &mut self,
+        acks: &Reports,
+        name: &'static str,
+        well: &str,
+        remedy: impl Into<Remedy>,
+        problem: Problem<'_>,
+    ) {
+        let total = acks.len();
         let named = acks.iter().filter_map(|(one, ack)| Some((one, problem(ack.as_ref())?)));
         let named: Vec<_> = named.map(|(one, what)| format!("replica {one} {what}")).collect();
         let evidence = match named.len() {
@@ -339,8 +361,8 @@ fn listed(gate: &mut Gate, facts: &Facts, acks: &Reports) {
     if replica.is_empty() {
         let evidence = "a plain database has no id of its own, and has not been given a name";
         let give = format!("`dotfill ack {id} --db {} --fleet DIR --replica NAME`", facts.db);
-        gate.check("listed", false, evidence, format!("{give} gives it one"));
-        return gate.needs_ack();
+        gate.check("listed", false, evidence, Remedy::Ack(format!("{give} gives it one")));
+        return;
     }
     let is_listed = acks.iter().any(|(one, _)| one.is(replica));
     let evidence = if is_listed {
@@ -380,17 +402,17 @@ fn same_data(gate: &mut Gate, closes: bool, facts: &Facts, acks: &Reports, joins
         n => format!("do not contradict this one; the old form of {n} is in flight"),
     };
     let remedy = if known().any(has_compacted) {
-        format!(
+        Remedy::Other(format!(
             "`dotfill export {id} --deltas DIR` there, then `dotfill apply DIR --db {db}` here, which \
              brings this replica to where the others are"
-        )
+        ))
     } else {
-        format!(
+        Remedy::Ack(format!(
             "let the replicas merge, then run `dotfill ack {id} --db FILE --fleet DIR` there; `dotfill \
              verify --against` finds what differs"
-        )
+        ))
     };
-    gate.each(acks, "same-data", [&alike, &remedy], &|ack| {
+    gate.each(acks, "same-data", &alike, remedy, &|ack| {
         let problem = match ack? {
             ack if has_compacted(ack) => {
                 "has removed the old form, so this replica cannot derive from it"
@@ -406,9 +428,6 @@ fn same_data(gate: &mut Gate, closes: bool, facts: &Facts, acks: &Reports, joins
         };
         Some(problem.to_owned())
     });
-    if !known().any(has_compacted) {
-        gate.needs_ack();
-    }
 }
 
 /// Refuses a step beside a release up to 2026-12.6 where its rules differ: it gives recreated objects other dots, and
@@ -421,11 +440,10 @@ fn same_rules(gate: &mut Gate, to: Mode, found: &Agreement, acks: &Reports) {
     } else {
         return;
     };
-    let texts = [
-        "run release 2026-12.7 or later",
-        "upgrade dotfill there to 2026-12.7 or later, then repeat `dotfill run` and `dotfill ack` there",
-    ];
-    gate.each(acks, "same-rules", texts, &|ack| {
+    let well = "run release 2026-12.7 or later";
+    let remedy = "upgrade dotfill there to 2026-12.7 or later, then repeat `dotfill run` and \
+                  `dotfill ack` there";
+    gate.each(acks, "same-rules", well, Remedy::Ack(remedy.to_owned()), &|ack| {
         let theirs = &ack?.dotfill_version;
         ack?.predates_lives().then(|| {
             format!(
@@ -433,7 +451,6 @@ fn same_rules(gate: &mut Gate, to: Mode, found: &Agreement, acks: &Reports) {
             )
         })
     });
-    gate.needs_ack();
 }
 
 /// The conditions that the replicas of a fleet have to meet, by their acknowledgements.
@@ -441,18 +458,15 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
     let Ack { migration: id, mode, migration_digest, .. } = &facts.own;
     let ack = |flags: &str| format!("run `dotfill ack {id} --db FILE --fleet DIR{flags}` there");
     listed(gate, facts, acks);
-    let texts = [format!("have acknowledged {mode}"), format!("bring it to {mode}; {}", ack(""))];
-    gate.each(acks, "acknowledged", texts.each_ref().map(String::as_str), &|ack| match ack {
+    let well = format!("have acknowledged {mode}");
+    let remedy = format!("bring it to {mode}; {}", ack(""));
+    gate.each(acks, "acknowledged", &well, Remedy::Ack(remedy), &|ack| match ack {
         None => Some("has not acknowledged".to_owned()),
         Some(ack) if ack.mode == *mode || ack.mode.is_after(*mode) => None,
         Some(ack) => Some(format!("has acknowledged {} only", ack.mode)),
     });
-    gate.needs_ack();
-    let texts = [
-        "acknowledge this migration file",
-        "give every replica the same file; a changed one needs an id of its own",
-    ];
-    gate.each(acks, "same-migration", texts, &|ack| {
+    let remedy = "give every replica the same file; a changed one needs an id of its own";
+    gate.each(acks, "same-migration", "acknowledge this migration file", remedy, &|ack| {
         let is_other = ack?.migration_digest != *migration_digest;
         is_other.then(|| "follows another migration file under that id".to_owned())
     });
@@ -461,7 +475,7 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
     let well = "are verified, agree, and have nothing undecided";
     let remedy =
         format!("`dotfill run {id} --db FILE` there, correct what it names, then {}", ack(""));
-    gate.each(acks, "replicas-ready", [well, &remedy], &|ack| match ack? {
+    gate.each(acks, "replicas-ready", well, Remedy::Ack(remedy), &|ack| match ack? {
         ack if !ack.verified => Some("is not verified".to_owned()),
         _ if joins => None,
         ack if ack.undecided > 0 => {
@@ -470,15 +484,13 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
         ack if ack.disagreements == 0 || ack.is_ahead() => None,
         ack => Some(format!("has {} whose forms differ", object_count(ack.disagreements))),
     });
-    gate.needs_ack();
     if !matches!(to, Mode::ReadNewWriteNew | Mode::CompactOld) {
         return;
     }
     if let Some(minimum) = &facts.minimum_client {
         let well = format!("have seen no client older than {minimum}");
         let remedy = format!("upgrade the clients there, then {}", ack(" --oldest-client VERSION"));
-        gate.each(acks, "clients", [&well, &remedy], &|ack| old_clients(ack?, minimum));
-        gate.needs_ack();
+        gate.each(acks, "clients", &well, Remedy::Ack(remedy), &|ack| old_clients(ack?, minimum));
     } else {
         gate.check("clients", true, "the migration names no minimum_client", "");
     }
@@ -486,17 +498,16 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
         let remedy = format!(
             "`dotfill run {id} --db FILE` there detects that, once all replicas refuse old writes"
         );
-        let texts = ["have found the epoch closed everywhere", &remedy];
-        gate.each(acks, "epoch-closed", texts, &|ack| {
+        gate.each(acks, "epoch-closed", "have found the epoch closed everywhere", remedy, &|ack| {
             ack?.is_closing
                 .then(|| "is still waiting for the other replicas to refuse old writes".to_owned())
         });
         let remedy = format!("once they are true, {}, with the flags that are missing", ack(""));
-        gate.each(acks, "ready-for-compaction", ["state all five conditions", &remedy], &|ack| {
+        let well = "state all five conditions";
+        gate.each(acks, "ready-for-compaction", well, Remedy::Ack(remedy), &|ack| {
             let missing = ack?.readiness.missing();
             (!missing.is_empty()).then(|| format!("does not state {}", missing.join(" ")))
         });
-        gate.needs_ack();
     }
 }
 
@@ -532,7 +543,7 @@ pub(super) fn back(closed: ClosedObjects, facts: &Facts, others: &Reports) -> Ga
     }
     if !others.is_empty() {
         let remedy = "write it again from the new form there, or go forward";
-        gate.each(others, "old-form-kept", ["have the old form still", remedy], &|ack| {
+        gate.each(others, "old-form-kept", "have the old form still", remedy, &|ack| {
             (ack?.mode == Mode::CompactOld).then(|| "has removed the old form".to_owned())
         });
     }
