@@ -1,7 +1,6 @@
 //! One or more migrations as a single file of the engine, with messages in the framework's terms.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
@@ -17,6 +16,7 @@ use crate::ending::Failure;
 use crate::job::monitor::{Monitor, Progress};
 use crate::migration::script::group::Joining;
 use crate::migration::{Migration, MigrationId};
+use crate::script::Concern;
 use crate::script::group::Sources;
 use crate::script::statement::history;
 
@@ -73,11 +73,6 @@ impl<'m> Group<'m> {
             let observer = Observer {
                 group: self,
                 db: &context.db,
-                holds_back: self
-                    .members
-                    .iter()
-                    .any(|one| !one.footprint.cascades.is_empty())
-                    .into(),
                 monitor,
                 sources: Mutex::new(sources),
                 promises: Mutex::default(),
@@ -122,9 +117,6 @@ struct Observer<'a> {
     group: &'a Group<'a>,
     db: &'a Path,
     monitor: &'a dyn Monitor,
-    /// Set until the first commit if the framework's `DROP TABLE` would cascade. The check of the
-    /// file then warns that dotfill's does not.
-    holds_back: AtomicBool,
     /// Until the switch.
     sources: Mutex<Option<(Connection, &'a mut Sources)>>,
     /// Warnings that are untrue if the framework runs the migration after all.
@@ -141,17 +133,19 @@ impl Monitor for Observer<'_> {
     }
 
     fn warn(&self, message: &str) {
-        let message = self.group.translate(message);
-        if self.holds_back.load(Ordering::Relaxed) {
-            self.promises.lock().push(message);
+        self.monitor.warn(&self.group.translate(message));
+    }
+
+    fn warn_about(&self, concern: &str, message: &str) {
+        if concern == Concern::DropWouldCascade.as_str() {
+            self.promises.lock().push(self.group.translate(message));
         } else {
-            self.monitor.warn(&message);
+            self.warn(message);
         }
     }
 
     /// Takes the digests at once, because the application writes while the former rows are removed.
     fn commit(&self, done: bool) {
-        self.holds_back.store(false, Ordering::Relaxed);
         let switched = self.sources.lock().take_if(|(conn, _)| {
             done && history::is_written(conn, self.group.id()).unwrap_or(false)
         });

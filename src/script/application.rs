@@ -24,7 +24,7 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
 use crate::script::statement::analyse::rehearse::{Step, place, refused};
 use crate::script::statement::analyse::{Refusal, nested_json};
-use crate::script::statement::warning::Concern;
+use crate::script::statement::warning::{Concern, RunWarning};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
 /// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
@@ -140,23 +140,14 @@ fn quoted_json<'d>(
 }
 
 /// The warnings of all steps, each with its place in the file.
-pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<String> {
+pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<RunWarning> {
     let allowed = crate::script::statement::warning::allowed(migration);
     let letter_case = Concern::LetterCase.as_str();
     let is_due =
         |warning: &&Warning| warning.name != letter_case || !allowed.contains(&letter_case);
     let placed = |step: &Step| {
         let place = place(migration, &step.statement);
-        let shown = |warning: &Warning| match &warning.name {
-            // These may be intended, so it gives the name by which a file allows them.
-            name if name.starts_with("replicated-")
-                || name.starts_with("lost-")
-                || name == letter_case =>
-            {
-                format!("{place}: warning {name}: {warning}")
-            }
-            _ => format!("{place}: {warning}"),
-        };
+        let shown = |warning: &Warning| RunWarning::at(&place, warning);
         step.warnings.iter().filter(is_due).map(shown).collect::<Vec<_>>()
     };
     steps.iter().flat_map(placed).collect()

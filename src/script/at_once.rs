@@ -173,7 +173,7 @@ impl Shared {
 
         for ((migration, _), (_, steps)) in files.iter().zip(&judged) {
             for warning in &application::warnings(migration, steps) {
-                monitor.warn(warning);
+                warning.send_to(monitor);
             }
         }
         let last = reports.pop().map(|last| RunReport { batches: 1, ..last }.timed(began));

@@ -34,12 +34,12 @@ use crate::script::statement::connection::Equipment;
 use crate::script::statement::history::members::StoredGroup;
 use crate::script::statement::ledger::Ledger;
 use crate::script::statement::ledger::phase::has_no_effect;
-use crate::script::statement::warning::Concern;
+use crate::script::statement::warning::{Concern, RunWarning};
 
 /// What the check before a run has found out.
 #[derive(Default)]
 pub(crate) struct Checked {
-    pub warnings: Vec<String>,
+    pub warnings: Vec<RunWarning>,
     /// The way, whose slow parts the run need not find out again.
     pub(super) decision: Option<Decision>,
 }
@@ -59,10 +59,12 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
             .chain(crate::script::statement::warning::unclosed_comment(migration))
         {
             if !allowed.contains(&warning.name.as_str()) {
-                warnings.push(format!("{}:{}: {warning}", migration.path.display(), warning.line));
+                let place = format!("{}:{}", migration.path.display(), warning.line);
+                warnings.push(RunWarning::at(&place, &warning));
             }
         }
-        warnings.extend(crate::job::application::litestream_warning(&snapshot)?);
+        let litestream = crate::job::application::litestream_warning(&snapshot)?;
+        warnings.extend(litestream.map(|text| RunWarning { concern: None, text }));
         Ok(Checked { warnings, decision: Some(decision) })
     })
 }

@@ -41,6 +41,10 @@ impl Monitor for NamingMonitor<'_> {
         self.1.warn(&self.0.with_member_lines(message));
     }
 
+    fn warn_about(&self, concern: &str, message: &str) {
+        self.1.warn_about(concern, &self.0.with_member_lines(message));
+    }
+
     fn commit(&self, done: bool) {
         self.1.commit(done);
     }

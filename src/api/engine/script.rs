@@ -28,7 +28,8 @@ pub(super) struct ScriptEngine;
 
 impl Engine for ScriptEngine {
     fn check(&self, db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>> {
-        Ok(script::check(db, migration, options)?.warnings)
+        let checked = script::check(db, migration, options)?;
+        Ok(checked.warnings.into_iter().map(|warning| warning.text).collect())
     }
 
     fn plan(&self, call: Call<'_>, options: &PlanOptions) -> Result<Plan> {
@@ -59,7 +60,7 @@ impl Engine for ScriptEngine {
             checked => checked?,
         };
         for warning in &findings.0.warnings {
-            call.monitor.warn(warning);
+            warning.send_to(call.monitor);
         }
         script::take_over(call.db, call.migration, call.options)?;
         Ok(None)

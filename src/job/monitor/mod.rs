@@ -148,6 +148,12 @@ pub trait Monitor: Send + Sync {
     fn warn(&self, message: &str) {
         self.note(message);
     }
+    /// Internal: a warning about a SQL file, with the name that `plan` gives its kind.
+    #[doc(hidden)]
+    fn warn_about(&self, concern: &str, message: &str) {
+        let _ = concern;
+        self.warn(message);
+    }
     /// A write transaction is about to commit (`done` false) or has committed (`done` true).
     fn commit(&self, done: bool) {
         let _ = done;

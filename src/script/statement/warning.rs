@@ -1,5 +1,6 @@
 //! The warnings about a SQL file, and their names. Scripts depend on the names, so none is ever renamed.
 
+use crate::job::monitor::Monitor;
 use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 
@@ -65,6 +66,45 @@ impl Concern {
     /// A warning about the statement in `line`.
     pub fn warning(self, line: usize, message: String, remedy: impl Into<String>) -> Warning {
         Warning { name: self.as_str().to_owned(), line, message, remedy: remedy.into() }
+    }
+
+    /// Whether the author may intend it, so that a run prints the name by which a file allows it.
+    pub(crate) fn may_be_intended(self) -> bool {
+        matches!(
+            self,
+            Self::ReplicatedWrite
+                | Self::ReplicatedUnique
+                | Self::LostIndex
+                | Self::LostTrigger
+                | Self::LostForeignKey
+                | Self::LostChildren
+                | Self::LetterCase
+        )
+    }
+}
+
+/// A warning as a run prints it.
+pub(crate) struct RunWarning {
+    /// `None` if it is about the database, and not about the migration.
+    pub concern: Option<Concern>,
+    pub text: String,
+}
+
+impl RunWarning {
+    pub fn at(place: &str, warning: &Warning) -> Self {
+        let concern = Concern::named(&warning.name);
+        let text = match concern.filter(|concern| concern.may_be_intended()) {
+            Some(name) => format!("{place}: warning {name}: {warning}"),
+            None => format!("{place}: {warning}"),
+        };
+        Self { concern, text }
+    }
+
+    pub fn send_to(&self, monitor: &dyn Monitor) {
+        match self.concern {
+            Some(concern) => monitor.warn_about(concern.as_str(), &self.text),
+            None => monitor.warn(&self.text),
+        }
     }
 }
 
