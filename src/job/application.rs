@@ -93,10 +93,10 @@ impl<'c> Application<'c> {
         }
         let found = unreadable(self.conn, (before, after), self.assumed_version())?;
         let described = found.into_iter().map(|(definition, need)| {
-            let harm = if need.feature.contains("()") || need.feature.starts_with("FTS5") {
-                "its statements that use this definition would fail"
-            } else {
+            let harm = if need.is_syntax {
                 "it could no longer read any table"
+            } else {
+                "its statements that use this definition would fail"
             };
             let (title, feature, version) = (definition.title(), need.feature, need.version);
             let problem = format!("{title} uses {feature}, which needs SQLite {version}");

@@ -51,7 +51,7 @@ const FUNCTIONS: [(u32, &str); 13] = [
 ];
 
 /// Consecutive words, how messages name them, and the minor version that added them.
-const PHRASES: [(&str, &str, u32); 19] = [
+const PHRASES: [(&str, &str, u32); 15] = [
     ("do nothing", "an upsert", 24),
     ("do update", "an upsert", 24),
     (") over", "a window function", 25),
@@ -67,11 +67,11 @@ const PHRASES: [(&str, &str, u32); 19] = [
     ("full join", "FULL JOIN", 39),
     ("full outer join", "FULL JOIN", 39),
     ("distinct from", "IS DISTINCT FROM", 39),
-    ("jsonb_each (", "jsonb_each()", 51),
-    ("jsonb_tree (", "jsonb_tree()", 51),
-    ("json_array_insert (", "json_array_insert()", 53),
-    ("jsonb_array_insert (", "jsonb_array_insert()", 53),
 ];
+
+/// Functions that count wherever a parenthesis follows their name.
+const CALLS: [(&str, u32); 4] =
+    [("jsonb_each", 51), ("jsonb_tree", 51), ("json_array_insert", 53), ("jsonb_array_insert", 53)];
 
 /// Options of FTS5 tables.
 const SEARCH_OPTIONS: [(&str, u32); 5] = [
@@ -87,11 +87,18 @@ const SEARCH_OPTIONS: [(&str, u32); 5] = [
 pub(crate) struct Need {
     pub feature: String,
     pub version: SqliteVersion,
+    /// Whether an older version cannot parse the schema. Otherwise only some statements fail.
+    pub is_syntax: bool,
 }
 
 impl Need {
     fn new(feature: impl Into<String>, minor: u32) -> Self {
-        Self { feature: feature.into(), version: SqliteVersion::minor(minor) }
+        Self { feature: feature.into(), version: SqliteVersion::minor(minor), is_syntax: true }
+    }
+
+    /// A function or an option, which `SQLite` looks up only when a statement uses it.
+    fn on_use(feature: impl Into<String>, minor: u32) -> Self {
+        Self { is_syntax: false, ..Self::new(feature, minor) }
     }
 }
 
@@ -128,7 +135,7 @@ fn needs(definition: &Definition, built_in: &[String]) -> Vec<Need> {
             })
         };
         let set = SEARCH_OPTIONS.into_iter().filter(|(name, _)| is_set(name));
-        return set.map(|(name, minor)| Need::new(format!("FTS5's {name}"), minor)).collect();
+        return set.map(|(name, minor)| Need::on_use(format!("FTS5's {name}"), minor)).collect();
     }
     let mut needs = clauses(&tokens);
     if definition.kind == "table" {
@@ -145,6 +152,8 @@ fn needs(definition: &Definition, built_in: &[String]) -> Vec<Need> {
         let phrases = PHRASES.iter().filter(|(phrase, ..)| begins(phrase));
         needs.extend(phrases.map(|(_, feature, minor)| Need::new(*feature, *minor)));
         let token = word(&tokens, at);
+        let called = CALLS.iter().find(|(name, _)| *name == token && word(&tokens, at + 1) == "(");
+        needs.extend(called.map(|(name, minor)| Need::on_use(format!("{name}()"), *minor)));
         if token.starts_with(|c: char| c.is_ascii_digit() || c == '.') && token.contains('_') {
             needs.push(Need::new("a number with underscores", 46));
         }
@@ -166,15 +175,17 @@ fn call(name: &str, arguments: &[&[Token]], built_in: &[String]) -> Option<Need>
             let is_name = message.len() == 1 && !word(message, 0).starts_with(char::is_numeric);
             (!is_name).then(|| Need::new("RAISE with an expression", 47))?
         }
-        ("iif", [_, _]) => Need::new("iif() with two arguments", 48),
-        ("iif" | "if", [_, _, _, _, ..]) => Need::new(format!("{name}() with several cases"), 49),
-        ("json_valid", [_, _]) => Need::new("json_valid() with two arguments", 45),
+        ("iif", [_, _]) => Need::on_use("iif() with two arguments", 48),
+        ("iif" | "if", [_, _, _, _, ..]) => {
+            Need::on_use(format!("{name}() with several cases"), 49)
+        }
+        ("json_valid", [_, _]) => Need::on_use("json_valid() with two arguments", 45),
         _ if !built_in.iter().any(|one| one == name) || name.ends_with("_array_insert") => None?,
         _ => {
             let added = FUNCTIONS.iter().find(|(_, names)| is_in(names, name));
             let version =
                 added.map_or_else(SqliteVersion::own, |(at, _)| SqliteVersion::minor(*at));
-            Need { feature: format!("{name}()"), version }
+            Need { feature: format!("{name}()"), version, is_syntax: false }
         }
     })
 }
