@@ -10,6 +10,7 @@
 mod hints;
 mod orders;
 mod requests;
+mod says;
 mod service;
 mod summary;
 mod traffic;

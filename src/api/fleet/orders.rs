@@ -224,8 +224,3 @@ pub(super) fn later_release(id: &str, what: &str, sign: &str) -> RunError {
     );
     RunError::refused(id, problem, "upgrade dotfill on this node")
 }
-
-/// The `says` of a node that has reached a share. Readers of format 1 recognise the state by these words.
-pub(super) fn refusing(share: u8) -> String {
-    format!("{share} % refuse old writes")
-}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::says::Topic;
 use super::view::{Fleet, Rows, Standing};
 use crate::db::cluster::Report;
 
@@ -63,7 +64,7 @@ impl Fleet {
             Standing::Failed(_) => (Urgency::Wrong, "failed"),
             Standing::Done if rows == Some(Rows::Differs) => (Urgency::Wrong, "done"),
             Standing::Silent => (Urgency::Silent, "no answer"),
-            Standing::Working if report.says.starts_with("waiting") => (Urgency::Open, "waiting"),
+            Standing::Working if Topic::of(report) == Topic::Waiting => (Urgency::Open, "waiting"),
             Standing::Working => (Urgency::Open, "working"),
             Standing::Done => (Urgency::Done, "done"),
         };

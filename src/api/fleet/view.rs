@@ -4,7 +4,8 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::orders::{End, Order, REMOVED, later_release, not_started, refusing};
+use super::orders::{End, Order, REMOVED, later_release, not_started};
+use super::says::{Topic, refusing};
 use crate::db::cluster::{Answer, FORMAT, Report};
 use crate::db::{self, Access};
 use crate::job::error::Result;
@@ -136,7 +137,7 @@ impl Fleet {
         };
         if is_done {
             Standing::Done
-        } else if phase == Some(Phase::Failed) || report.says.starts_with("migration ") {
+        } else if phase == Some(Phase::Failed) || Topic::of(report) == Topic::Error {
             Standing::Failed(report.says.clone())
         } else {
             Standing::Working

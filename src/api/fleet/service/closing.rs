@@ -23,6 +23,7 @@ use super::job::{Job, State};
 use super::plan::Next;
 use crate::api::engine::{self, LookOptions};
 use crate::api::fleet::orders::{End, Wanted};
+use crate::api::fleet::says;
 use crate::api::fleet::view::name_some;
 use crate::db::DbError;
 use crate::db::cluster::Report;
@@ -65,7 +66,7 @@ impl Node<'_> {
             None => peer.format() == 1 && is_closed(peer),
         };
         if let Some(names) = names(&peers, |peer| !is_ready(peer)) {
-            return Ok(Next::WaitFor(format!("waiting for {names} to be ready to close")));
+            return Ok(Next::WaitFor(says::waiting(&format!("for {names} to be ready to close"))));
         }
         Self::record_position(job, conn, state, Phase::Following)?;
         if !state.attempt.has_derived {
@@ -86,7 +87,7 @@ impl Node<'_> {
             !is_closed(peer) && answer.is_some_and(|answer| answer.rule && !answer.derived)
         };
         Ok(names(&peers, is_deriving).map_or(Next::Act, |names| {
-            Next::WaitFor(format!("waiting for {names} to derive the last rows"))
+            Next::WaitFor(says::waiting(&format!("for {names} to derive the last rows")))
         }))
     }
 
@@ -134,7 +135,7 @@ impl Node<'_> {
     ) -> Result<Option<String>> {
         let peers = self.peers(conn, id)?;
         if let Some(names) = names(&peers, |peer| !is_closed(peer)) {
-            return Ok(Some(format!("waiting for {names} to close")));
+            return Ok(Some(says::waiting(&format!("for {names} to close"))));
         }
         match self.unprotected_peer(conn, id, state, &peers)? {
             Some(problem) => Ok(Some(problem)),
@@ -176,10 +177,13 @@ pub(super) fn missing_writes(
             None => None,
         };
         let Some(position) = position else {
-            return Ok(Some(format!("waiting for {} to agree to close", peer.node)));
+            return Ok(Some(says::waiting(&format!("for {} to agree to close", peer.node))));
         };
         if let Some(writes) = present.lacks(&position, &peer.site) {
-            return Ok(Some(format!("waiting for writes that {} has ({writes})", peer.node)));
+            return Ok(Some(says::waiting(&format!(
+                "for writes that {} has ({writes})",
+                peer.node
+            ))));
         }
     }
     Ok(None)

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::job::State;
+use crate::api::fleet::says::Topic;
 use crate::db::cluster::{Answer, Report};
 use crate::job::state::Phase;
 
@@ -38,7 +39,7 @@ pub(super) fn is_due(state: &State, last: &Report, now: &Report) -> bool {
         return wanted.end.is_some() || !is_working || silence >= cadence.grace();
     }
 
-    let is_progress = |report: &Report| report.says.starts_with(|c: char| c.is_ascii_digit());
+    let is_progress = |report: &Report| Topic::of(report) == Topic::Progress;
     let has_new_reason = last.says != now.says && !(is_progress(last) && is_progress(now));
     if has_new_reason || told.rows != answer.rows {
         // The report that ends the order will carry the digests, and make the reason obsolete.

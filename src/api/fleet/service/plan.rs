@@ -10,6 +10,7 @@ use super::Node;
 use super::job::{Job, Local, State};
 use crate::api::engine;
 use crate::api::fleet::orders::End;
+use crate::api::fleet::says;
 use crate::db::cluster::{Refusing, Report};
 use crate::db::crdt::positions::Position;
 use crate::job::error::Result;
@@ -135,8 +136,8 @@ impl Node<'_> {
         let Some(migration) = &state.migration else { return Ok(Next::Nothing) };
         let Some(step) = next_step(state, local) else {
             if local.mode.is_closing {
-                let what = "waiting until every node refuses old writes and the accepted ones have arrived";
-                return Ok(Next::WaitFor(what.to_owned()));
+                let what = "until every node refuses old writes and the accepted ones have arrived";
+                return Ok(Next::WaitFor(says::waiting(what)));
             }
             let closes = state.order.wanted.end == Some(End::Close);
             return if closes { self.before_closing(job, conn, state) } else { Ok(Next::Nothing) };

@@ -16,6 +16,7 @@ use super::closing::missing_writes;
 use super::job::{Job, State};
 use super::plan::Next;
 use crate::api::engine::{self, Outcome};
+use crate::api::fleet::says;
 use crate::db::cluster::Report;
 use crate::db::crdt::positions::Position;
 use crate::derived::pipeline::rule;
@@ -79,7 +80,7 @@ impl Node<'_> {
             return Ok(Next::WaitFor(format!("the publisher {publisher} was dropped; {remedy}")));
         };
         if !report.answer_to(&state.order.stamp.order).is_some_and(|answer| answer.published) {
-            return Ok(Next::WaitFor(format!("waiting for {publisher} to publish")));
+            return Ok(Next::WaitFor(says::waiting(&format!("for {publisher} to publish"))));
         }
         Ok(missing_writes(conn, &job.id, state, &peers)?.map_or(Next::Act, Next::WaitFor))
     }

@@ -9,7 +9,8 @@ use super::job::{Job, Local, State, Trouble};
 use super::news::{is_due, is_final};
 use super::plan::next_step;
 use super::positions::Audience;
-use crate::api::fleet::orders::{End, REMOVED, refusing};
+use crate::api::fleet::orders::{End, REMOVED};
+use crate::api::fleet::says::{progress, refusing};
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::db::cluster::{Answer, Brief, FORMAT, Milestone, Report};
 use crate::job::error::Result;
@@ -225,10 +226,4 @@ fn says(
         status.filter(|status| status.phase == Phase::Filling).map(progress),
     ];
     reasons.into_iter().flatten().next().unwrap_or_default()
-}
-
-/// The rows that are filled, and the rate.
-fn progress(status: &MigrationStatus) -> String {
-    let rate = status.rows_per_second.map(|rate| format!(", {rate:.0} rows/s"));
-    format!("{} of {} rows{}", status.rows_passed, status.rows_total, rate.unwrap_or_default())
 }
