@@ -9,6 +9,7 @@ use super::{Context, Failure, output, units};
 use crate::api::engine;
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::job::state::Phase;
+use crate::text::message::stored_failure;
 
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -48,7 +49,7 @@ pub fn run(args: &Wait, context: &Context) -> Result<Outcome, Failure> {
             _ => None,
         };
         if let Some(reason) = failed {
-            let failure = Failure::failed(format!("migration {id} has failed: {reason}"));
+            let failure = Failure::failed(stored_failure(&id, reason));
             return Err(verdict::with_switch(failure, &context.db, &id));
         }
         if context.is_cancelled() {

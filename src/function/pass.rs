@@ -19,6 +19,7 @@ use super::remembered::Memory;
 use super::sites::Site;
 use crate::db::{Datum, DbError};
 use crate::text::edit::shorten_middle;
+use crate::text::message::failed_call;
 
 /// Passes beyond the expected ones, for rows that change meanwhile, before calls are made directly.
 const SPARE_PASSES: usize = 4;
@@ -200,7 +201,7 @@ impl State {
                     shorten_middle(&arguments, ARGUMENTS_BYTES_MAX, "[...]"),
                     shorten_middle(&message, MESSAGE_BYTES_MAX, "[...]"),
                 );
-                let message = format!("function {name} failed for {arguments}: {message}");
+                let message = failed_call(name, &arguments, &message);
                 Err(Error::UserFunctionError(message.into()))
             }
             Ok(None) if self.only_recalls => Err(Error::UserFunctionError("no answer".into())),

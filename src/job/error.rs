@@ -10,6 +10,7 @@ use crate::job::diagnosis::Diagnosis;
 use crate::job::state::Phase;
 use crate::job::throttle::TuningError;
 use crate::migration::MigrationError;
+use crate::text::message::{stored_failure, table_row};
 
 /// Why a job failed. The variant tells the caller whether to correct something, to wait or to
 /// repeat.
@@ -62,9 +63,9 @@ pub enum RunError {
     },
     /// The database refuses a value that another replica has.
     #[error(
-        "table {table}, row ({}) rejects its value from the deltas: {message}; fix the cause on \
+        "{} rejects its value from the deltas: {message}; fix the cause on \
          this replica, then repeat the command to continue",
-        shown(key)
+        table_row(table, &shown(key))
     )]
     Value {
         /// The table.
@@ -86,9 +87,9 @@ pub enum RunError {
     },
     /// The expression or a constraint failed for one row.
     #[error(
-        "table {table}, row ({}): {message}; correct the row or the expression, or set \
+        "{}: {message}; correct the row or the expression, or set \
          on_error = \"skip\" (for a SQL file, --skip-errors), then repeat the command (`run` with --retry)",
-        shown(key)
+        table_row(table, &shown(key))
     )]
     Row {
         /// The table.
@@ -110,9 +111,9 @@ pub enum RunError {
     },
     /// The old form holds something that is not an element.
     #[error(
-        "table {table}, row ({}), {source_name}: {reason}; correct the row, or set \
+        "{}, {source_name}: {reason}; correct the row, or set \
          malformed = \"skip\", then repeat the command (`run` with --retry)",
-        shown(key)
+        table_row(table, &shown(key))
     )]
     Malformed {
         /// The table.
@@ -143,7 +144,7 @@ pub enum RunError {
         percent: f64,
     },
     /// The migration has failed permanently, in this process or in the one that ran it.
-    #[error("migration {migration} has failed: {message}")]
+    #[error("{}", stored_failure(migration, message))]
     Failed {
         /// The migration.
         migration: String,

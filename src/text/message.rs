@@ -1,5 +1,6 @@
-//! The notation of messages that exist only as text: those that a database has stored, and those in
-//! a `String` of a released type. This file reads it; the words around it are free to change.
+//! The notation of messages that exist only as text: those that a database has stored, those that
+//! pass through `SQLite`, and those in a `String` of a released type. This file reads it, and writes
+//! the last three forms; the words around it are free to change.
 //!
 //! | notation | meaning |
 //! |---|---|
@@ -8,11 +9,16 @@
 //! | `dotfill VERB NAME --db FILE FLAGS`, in backquotes | a command that may need more flags |
 //! | `migration ID has failed: TEXT` | a stored failure |
 //! | `table NAME, row (KEY): TEXT` | the row that has failed |
+//! | `function NAME ...` | the failure of a user's function |
 
 use std::path::Path;
 
 const DATABASE: &str = " --db FILE";
 pub(crate) const MIGRATION: &str = "MIGRATION";
+const FAILED: &str = " has failed: ";
+const TABLE: &str = "table ";
+const ROW: &str = ", row (";
+const FUNCTION: &str = "function ";
 
 /// A command whose database is a placeholder.
 pub(crate) struct Command<'m> {
@@ -21,6 +27,27 @@ pub(crate) struct Command<'m> {
     pub name: &'m str,
     /// What follows the database.
     pub flags: &'m str,
+}
+
+/// The failure that migration `id` has stored.
+pub(crate) fn stored_failure(id: &str, message: &str) -> String {
+    format!("migration {id}{FAILED}{message}")
+}
+
+/// Names the row that an error is about.
+pub(crate) fn table_row(table: &str, key: &str) -> String {
+    format!("{TABLE}{table}{ROW}{key})")
+}
+
+/// The error that a user's function returns to `SQLite`. `problem` may end in a traceback.
+pub(crate) fn failed_call(function: &str, arguments: &str, problem: &str) -> String {
+    format!("{FUNCTION}{function} failed for {arguments}: {problem}")
+}
+
+/// Splits the message of a [`failed_call`] before its traceback. Returns `None` for other messages.
+pub(crate) fn split_failed_call(message: &str) -> Option<(&str, &str)> {
+    let line_end = message.find('\n').unwrap_or(message.len());
+    message.starts_with(FUNCTION).then(|| message.split_at(line_end))
 }
 
 /// The cause in `message`, without the remedy.
@@ -71,13 +98,13 @@ fn is_plain_name(name: &str) -> bool {
 pub(crate) fn shared_cause(message: &str, path: &Path) -> (String, Option<String>) {
     let path = format!("{}: ", path.display());
     let says = message.rsplit_once(&path).map_or(message, |(_, says)| says);
-    let says = says.split_once(" has failed: ").map_or(says, |(_, why)| why);
-    let says = says.strip_prefix("table ").unwrap_or(says);
+    let says = says.split_once(FAILED).map_or(says, |(_, why)| why);
+    let says = says.strip_prefix(TABLE).unwrap_or(says);
     let is_outside_parentheses =
         |at: &usize| says[..*at].matches('(').count() <= says[..*at].matches(')').count();
     let mut ends = says.match_indices("; ").map(|(at, _)| at);
     let says = &says[..ends.find(is_outside_parentheses).unwrap_or(says.len())];
-    let Some((table, rest)) = says.split_once(", row (") else { return (says.to_owned(), None) };
+    let Some((table, rest)) = says.split_once(ROW) else { return (says.to_owned(), None) };
     match rest.split_once("): ") {
         Some((key, why)) => (format!("{table}: {why}"), Some(format!("row ({key})"))),
         None => (says.to_owned(), None),

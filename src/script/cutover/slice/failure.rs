@@ -10,6 +10,7 @@ use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::tables::rows;
 use crate::script::lineage::index_types::StepId;
+use crate::text::message::table_row;
 
 /// A row for which a statement fails.
 #[derive(Clone, Debug)]
@@ -31,9 +32,7 @@ impl RowFailure {
 
 impl From<RowFailure> for RunError {
     fn from(RowFailure { at, table, key, message }: RowFailure) -> Self {
-        let row = key.map_or(String::new(), |key| {
-            format!("table {}, row ({}): ", ident(&table), shown(&key))
-        });
+        let row = key.map_or(String::new(), |key| table_row(&ident(&table), &shown(&key)) + ": ");
         let remedy = Remedy::CorrectRow { may_be_random: false, keeps_copies: true };
         Class::Statement
             .diagnose(at, row + &message, remedy)

@@ -11,6 +11,7 @@ use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::lineage::index_types::CopyId;
 use crate::script::runner::conflicts::left::LeftRow;
 use crate::script::statement::ledger::Ledger;
+use crate::text::message::table_row;
 
 const WHAT: &str = "list a skipped row";
 
@@ -154,8 +155,9 @@ pub(crate) fn check_may_skip(file: PlannedFile<'_>, skipped: &[Skipped]) -> Resu
         return Ok(());
     }
     let (table, key) = (ident(table), db::quote::shown(key.as_deref().unwrap_or_default()));
+    let row = table_row(&table, &key);
     let problem = format!(
-        "table {table}, row ({key}): {message}; that row is not skipped, because the file would then remove its values; \
+        "{row}: {message}; that row is not skipped, because the file would then remove its values; \
          the application's tables are unchanged: correct the row or the statement, and repeat the command"
     );
     Err(RunError::Blocked { at: at.clone(), problem })

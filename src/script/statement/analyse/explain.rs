@@ -10,6 +10,7 @@ use crate::function::{Functions, restore_names};
 use crate::job::diagnosis::{Class, Diagnosis, Effect};
 use crate::migration::nearest;
 use crate::migration::script::Statement;
+use crate::text::message::split_failed_call;
 use crate::text::tokens::Tokens;
 
 /// The line of the file at which `SQLite` has found the fault that `refusal` describes, if it says so.
@@ -134,10 +135,9 @@ pub(crate) fn explained(
 
 /// The error of a `row` that has failed with `message`. A function's traceback follows the remedy, on lines of its own.
 pub(crate) fn diagnose_row(at: String, row: &str, message: &str, is_editable: bool) -> Diagnosis {
-    let is_call = message.starts_with("function ");
-    let (cause, traceback) =
-        message.split_at(message.find('\n').filter(|_| is_call).unwrap_or(message.len()));
-    let culprit = match (is_call, is_editable) {
+    let call = split_failed_call(message);
+    let (cause, traceback) = call.unwrap_or((message, ""));
+    let culprit = match (call.is_some(), is_editable) {
         (true, _) => "the function or the row",
         (false, true) => "the row or the statement",
         (false, false) => "the row",
