@@ -33,6 +33,7 @@ use crate::script::statement::analyse::Batched;
 use crate::script::statement::analyse::explain::diagnose_row;
 use crate::script::statement::analyse::rehearse::{Step, place};
 use crate::script::statement::key::Key;
+use crate::text::message::table_row;
 
 /// How long the writer waits for further proposals while it has some.
 const GATHER_TIME: Duration = Duration::from_millis(100);
@@ -482,7 +483,7 @@ pub(super) fn row_failure(
 ) -> Result<RunError> {
     let key_shown = db::quote::shown(&shown(runner.job.conn(), driver, key)?);
     let row = match driver {
-        Some(driver) => format!("table {}, row ({key_shown})", ident(&driver.name)),
+        Some(driver) => table_row(&ident(&driver.name), &key_shown),
         None => format!("row {key_shown} of the SELECT"),
     };
     runner.transact(|_, ledger| {

@@ -17,6 +17,7 @@ use crate::migration::Migration;
 use crate::migration::script::MARKER;
 use crate::script::statement::ledger::Ledger;
 use crate::script::statement::ledger::way_back::Kept;
+use crate::text::message::table_row;
 
 const WHAT: &str = "switch back";
 
@@ -53,7 +54,7 @@ pub(super) fn stopping_rows(
         format!("SELECT table_name, key, reason FROM {stops} WHERE kind >= ?1 LIMIT {EXAMPLES}");
     let rows = conn.all(WHAT, &sql, [least as u8], |row| {
         let (table, key, why) = <(String, String, String)>::try_from(row)?;
-        Ok(format!("table {}, row ({key}): {why}", ident(&table)))
+        Ok(format!("{}: {why}", table_row(&ident(&table), &key)))
     })?;
     Ok((!rows.is_empty())
         .then(|| format!("{}; --left FILE lists all rows", shown(&rows.join("; ")))))

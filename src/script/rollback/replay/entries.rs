@@ -17,6 +17,7 @@ use crate::script::runner::log::kept::KEPT;
 use crate::script::statement::analyse::Verb;
 use crate::script::statement::connection::set_foreign_keys;
 use crate::script::statement::ledger::{Ledger, Record};
+use crate::text::message::table_row;
 
 /// The first entry that is undone together with entry `at`, so that the application never misses a replaced row.
 fn find_first_half(block: &Block, at: usize) -> usize {
@@ -189,7 +190,7 @@ impl Replay<'_> {
         let row = self.restorer.leave(conn, ledger, (block, entry), stay)?;
         if is_obstacle && self.obstacle.is_none() {
             self.obstacle =
-                Some(format!("table {}, row ({}): {}", ident(&row.table), row.key, row.reason));
+                Some(format!("{}: {}", table_row(&ident(&row.table), &row.key), row.reason));
         }
         Ok(())
     }
