@@ -1,5 +1,7 @@
 //! A command that did not do what it was asked: how it ended, the message, and what machines get.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -40,6 +42,10 @@ pub(crate) struct Marks {
 }
 
 const MARKS: &str = "_marks";
+
+/// The number of calls of [`caught`] in progress. Only a command needs [`Marks::place`], and the
+/// other marks come from private types, so a failure that an application makes has no marks.
+static COMMANDS_RUNNING: AtomicUsize = AtomicUsize::new(0);
 
 impl Failure {
     /// A command that has ended so.
@@ -106,7 +112,10 @@ impl Failure {
 
 /// Runs a command, or its part for one database or file. A panic becomes its failure.
 pub(crate) fn caught<T>(command: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
-    crate::job::panics::caught("running the command", || Ok(command()))?
+    COMMANDS_RUNNING.fetch_add(1, Ordering::Relaxed);
+    let result = crate::job::panics::caught("running the command", || Ok(command()));
+    COMMANDS_RUNNING.fetch_sub(1, Ordering::Relaxed);
+    result?
 }
 
 impl From<DbError> for Failure {
@@ -133,9 +142,10 @@ impl From<RunError> for Failure {
     fn from(error: RunError) -> Self {
         let message = error.to_string();
         let rest = error.diagnosis().and_then(Diagnosis::bytes_after_unchanged);
+        let is_of_command = COMMANDS_RUNNING.load(Ordering::Relaxed) > 0;
         let marks = Marks {
             kind: error.kind(),
-            place: error.place().map(str::to_owned),
+            place: error.place().filter(|_| is_of_command).map(str::to_owned),
             unchanged_end: rest.map(|rest| message.len() - rest),
             states_fact: false,
         };

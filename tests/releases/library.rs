@@ -76,3 +76,11 @@ fn errors_have_their_released_variants_and_keys() {
     let blocked = dotfill::rollback(db, &load("shout.sql"), options);
     assert!(matches!(blocked, Err(Error::Blocked { .. })), "{blocked:?}");
 }
+
+#[test]
+fn a_failure_has_no_internal_details() {
+    let error = dotfill::MigrationError { at: "a.sql:3".into(), problem: "no such table".into() };
+    let failure = dotfill::cli::Failure::from(error);
+    assert_eq!(failure.message, "a.sql:3: no such table");
+    assert!(failure.details.is_empty(), "{:?}", failure.details);
+}
