@@ -221,24 +221,66 @@ fn a_deleted_insert_withholds_only_the_rows_that_it_has_replaced() {
     assert_eq!(scene.read(REPLACED), "1old,2old,3old");
 }
 
+const UNIQUE_TAGS: [&str; 5] = [
+    "(tag INT PRIMARY KEY, note)",
+    "(id INTEGER PRIMARY KEY, tag UNIQUE, note)",
+    "(id INTEGER PRIMARY KEY, tag, note); CREATE UNIQUE INDEX i ON t (tag + 1) WHERE tag > 0",
+    "(id INTEGER PRIMARY KEY, tag, note, twice AS (tag * 2) UNIQUE)",
+    "(tag UNIQUE, note, PRIMARY KEY (note, tag)) WITHOUT ROWID",
+];
+
+/// A cut-over has replaced the three rows, and inserted those up to tag 300.
+fn replace_by_cut_over(columns: &str, more: &str) -> Scene {
+    let sql = format!("REPLACE INTO t (tag, note) SELECT tag, 'new' FROM new; {more}");
+    let mut scene = replace_three_rows(columns, &sql);
+    scene.write(
+        "WITH s(i) AS (SELECT 4 UNION ALL SELECT i + 1 FROM s WHERE i < 300) INSERT INTO new SELECT i FROM s",
+    );
+    scene.options.sql.atomic = true;
+    scene.options.tuning.batch_rows_max = 100;
+    scene.run();
+    scene
+}
+
 #[test]
-fn a_cut_over_stops_before_it_restores_a_row_whose_successor_is_deleted() {
-    for columns in ["(tag INT PRIMARY KEY, note)", "(id INTEGER PRIMARY KEY, tag UNIQUE, note)"] {
-        let sql = "REPLACE INTO t (tag, note) SELECT tag, 'new' FROM new";
-        let mut scene = replace_three_rows(columns, sql);
-        scene.write(
-            "WITH s(i) AS (SELECT 4 UNION ALL SELECT i + 1 FROM s WHERE i < 300) INSERT INTO new SELECT i FROM s",
-        );
-        scene.options.sql.atomic = true;
-        scene.options.tuning.batch_rows_max = 100;
-        scene.run();
-        let rowid = scene.read("SELECT rowid FROM t WHERE tag = 2");
-        scene.write("DELETE FROM t WHERE tag IN (2, 9)");
-        let error = scene.try_rollback().expect_err("row 2 would return").to_string();
-        assert!(error.contains(&format!("has deleted row ({rowid})")), "{error}");
-        // Row 9 has replaced nothing.
-        scene.write(&format!("INSERT INTO t (rowid, tag, note) VALUES ({rowid}, 2, 'new')"));
-        scene.rollback();
-        assert_eq!(scene.read(REPLACED), "1old,2old,3old");
+fn a_cut_over_stops_before_it_restores_a_row_whose_successor_is_gone() {
+    // In the last table the file changes keys, which has its own refusal.
+    for columns in &UNIQUE_TAGS[..4] {
+        // The second write leaves what a deletion and a new row under the same rowid leave.
+        for write in ["DELETE FROM t WHERE tag = 2", "UPDATE t SET tag = 999 WHERE tag = 2"] {
+            let scene = replace_by_cut_over(columns, "");
+            scene.write(write);
+            let error = scene.try_rollback().expect_err(columns).to_string();
+            assert!(error.contains("2) of \"t\" would return"), "{error}");
+            // Row 9 has replaced nothing.
+            scene.write(
+                "DELETE FROM t WHERE tag IN (9, 999); INSERT INTO t (tag, note) VALUES (2, 'own')",
+            );
+            scene.rollback();
+            assert_eq!(scene.read(REPLACED), "1old,2own,3old", "{columns}");
+        }
     }
+}
+
+#[test]
+fn a_replaced_row_stays_away_if_its_successor_is_deleted_while_a_cut_over_is_rolled_back() {
+    for columns in UNIQUE_TAGS {
+        let scene = replace_by_cut_over(columns, "");
+        let conn = connect(&scene.db);
+        let sql = "DELETE FROM t WHERE tag = 2 AND note = 'new' AND (SELECT count(*) FROM t) < 300";
+        let writer = AfterCommit(parking_lot::Mutex::new(move || conn.execute_batch(sql).unwrap()));
+        let report =
+            dotfill::engine::rollback(&scene.db, &scene.migration(), &scene.options, &writer);
+        let kept = report.unwrap().kept.concat();
+        assert!(kept.contains("2): the row that replaced it"), "{columns}: {kept}");
+        assert_eq!(scene.read(REPLACED), "1old,3old", "{columns}");
+    }
+}
+
+#[test]
+fn a_row_that_a_cut_over_may_have_deleted_does_not_stop_its_rollback() {
+    let scene = replace_by_cut_over(UNIQUE_TAGS[1], "DELETE FROM t WHERE tag = 2");
+    scene.write("DELETE FROM t WHERE tag = 9");
+    assert!(scene.rollback().kept.is_empty());
+    assert_eq!(scene.read(REPLACED), "1old,2old,3old");
 }

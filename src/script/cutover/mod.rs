@@ -50,6 +50,7 @@ pub(crate) use tables::activity::Activity;
 pub(crate) use tables::write_log::backlog;
 pub(crate) use undo::complete_log;
 pub(super) use undo::{
-    INSERTED, Moved, Updates, check_rowids, check_rows_are_known, complete_log_at_once,
-    copied_tables, has_written_copies, list_inserted, list_renumbered, realign, rollback_obstacle,
+    INSERTED, Moved, Updates, check_rowids, check_rows_are_known, check_successors,
+    complete_log_at_once, copied_tables, has_written_copies, list_inserted, list_renumbered,
+    realign, rollback_obstacle,
 };

@@ -266,6 +266,7 @@ pub(crate) fn look_at_later_writes(
             runner.job.id(),
             &runner.ledger,
         )?;
+        crate::script::cutover::check_successors(runner)?;
         crate::script::cutover::list_inserted(runner)
     })
 }

@@ -36,6 +36,7 @@ pub(crate) use self::renumbering::{list_renumbered, realign};
 pub(crate) use self::since::{
     INSERTED, check_rows_are_known, copied_tables, has_written_copies, list_inserted,
 };
+pub(crate) use self::successors::check_successors;
 use super::analyse::file::PlannedFile;
 use super::state::{Pass, Undo};
 use super::tables::CutoverTables;
@@ -161,6 +162,7 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     let id = runner.job.id();
     // The rollback of such a table needs the fingerprints, which go here.
     let moved = Moved::all(runner.job.conn(), id, &runner.ledger)?.pop().map(|one| one.table);
+    successors::pair_remaining(runner)?;
     let later = runner.ledger.later_updates(runner.job.conn())?;
     while let Some(undo) = runner.ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
         runner.job.turn()?;
@@ -202,7 +204,8 @@ impl Next {
             check_usable(conn, id, ledger, pass)?;
             let after = undo.checkpoint.as_deref().and_then(Position::from_text);
             let updates = Updates::to_undo(conn, id, ledger, &pass.shape.table)?;
-            if let Some((block, through)) = pass.next_block(conn, after, later, &updates)? {
+            if let Some((mut block, through)) = pass.next_block(conn, after, later, &updates)? {
+                successors::add_replaced(conn, pass, &mut block)?;
                 record = (!block.entries.is_empty())
                     .then(|| block.encode(true).map(|data| (pass.position, data)))
                     .transpose()?;

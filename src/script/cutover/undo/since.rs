@@ -19,7 +19,7 @@ use crate::script::cutover::state::Pass;
 use crate::script::cutover::tables::rows;
 use crate::script::runner::Runner;
 use crate::script::runner::conflicts::left::LeftRow;
-use crate::script::runner::log::block::{Fingerprint, Shape, Tables};
+use crate::script::runner::log::block::{Shape, Tables};
 use crate::script::runner::log::emptied::Defaults;
 use crate::script::runner::log::later::LaterUpdates;
 use crate::script::statement::analyse::Verb;
@@ -64,7 +64,7 @@ pub(crate) fn check_rows_are_known(conn: &Connection, id: &str, ledger: &Ledger)
         {
             continue;
         }
-        if let Some(key) = pass.find_row(conn, |stored, now| now != Some(stored))? {
+        if let Some(key) = pass.first_written(conn)? {
             let cause = format!(
                 "it is not rolled back: the file has given rows of {} other keys, and the application has since changed or deleted \
                  row ({}), so its former self is unknown",
@@ -77,14 +77,6 @@ pub(crate) fn check_rows_are_known(conn: &Connection, id: &str, ledger: &Ledger)
             );
             let blocked = Class::Blocked.diagnose(format!("migration {id}"), cause, remedy);
             return Err(blocked.with_effect(Effect::Unchanged).into());
-        }
-    }
-    let with_verb = |verb| passes.iter().filter(move |pass| pass.shape.verb == verb);
-    for deleted in with_verb(Verb::Delete) {
-        for inserted in
-            with_verb(Verb::Insert).filter(|pass| pass.shape.table == deleted.shape.table)
-        {
-            super::successors::check(conn, (id, ledger), deleted, inserted)?;
         }
     }
     Ok(())
@@ -301,18 +293,14 @@ impl Pass {
         Ok(!is_same)
     }
 
-    /// The first row with an entry that `is_wanted`, by its fingerprints at the switch and now.
-    pub(super) fn find_row(
-        &self,
-        conn: &Connection,
-        is_wanted: fn(Fingerprint, Option<Fingerprint>) -> bool,
-    ) -> Result<Option<Position>, DbError> {
+    /// The first row with an entry that is no longer as the switch has left it.
+    pub(super) fn first_written(&self, conn: &Connection) -> Result<Option<Position>, DbError> {
         let (mut after, mut tables) = (None, Tables::default());
         while let Some((block, through)) =
             self.next_block(conn, after, &LaterUpdates::default(), &Updates::default())?
         {
             let mut rows = block.entries.iter().zip(block.read_back(conn, &mut tables)?);
-            if let Some((entry, _)) = rows.find(|(entry, now)| is_wanted(entry.fingerprint, *now)) {
+            if let Some((entry, _)) = rows.find(|(entry, now)| *now != Some(entry.fingerprint)) {
                 return Ok(Some(entry.key.position()));
             }
             after = Some(through);

@@ -126,7 +126,7 @@ pub(crate) struct Entry {
     pub fingerprint: Fingerprint,
     /// Where its description begins in [`Block::descriptions`].
     pub description: Option<u32>,
-    /// The keys of the rows that this insert has replaced. Each has an earlier deletion in the log.
+    /// The keys of the rows that its row has replaced. Each has an earlier deletion in the log.
     pub replaced: Box<[Key]>,
 }
 
