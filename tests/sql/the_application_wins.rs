@@ -318,3 +318,33 @@ fn a_joined_value_is_stale_once_its_row_has_another_partner_or_none() {
         assert_eq!(scene.run().script.unwrap().rows_left_matching, left, "{value}, {write}");
     }
 }
+
+#[test]
+fn a_join_key_is_found_in_any_condition_and_by_a_follower() {
+    let schema = format!(
+        "{HUNDRED} ALTER TABLE t ADD label; CREATE TABLE k (code INTEGER PRIMARY KEY, title);
+         INSERT INTO k SELECT n, 'title ' || n FROM t"
+    );
+    for condition in [
+        "label IS NULL AND code = n",
+        "label IS NULL AND (code = n OR code = -n)",
+        "label IS NULL AND code = n OR label = '' AND code = -n",
+        "label IS NULL AND code BETWEEN n AND n + 0.5",
+        "label IS NULL AND n BETWEEN 0 AND code AND code < id / 10 + 1",
+    ] {
+        for follows in [false, true] {
+            let file = format!("UPDATE t SET label = title FROM k WHERE {condition}");
+            let mut scene = Scene::new(&schema, &file);
+            scene.options.follow = follows;
+            scene.run_part(50.0);
+            scene.options.follow = false;
+            if follows {
+                scene.run();
+            }
+            scene
+                .write("UPDATE t SET n = 777 WHERE id = 10; UPDATE t SET note = 'b' WHERE id = 20");
+            scene.run();
+            assert_eq!(scene.keys_left(), ["10"], "{condition}, {follows}");
+        }
+    }
+}
