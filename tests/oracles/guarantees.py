@@ -196,13 +196,18 @@ def transactions_have_few_records(history):
 def budgets_of_records_hold(history):
     random = history.random
     rows, limit, allowed = random.randint(300, 600), random.randint(20, 50), random.randint(1, 200)
-    key, per_record = random.choice([("wire_bytes_max", 64), ("change_records_per_row_max", 1 / rows)])
+    width = random.choice([64, 1000])
+    # A record has its value, and less than 100 other bytes.
+    key, per_record, enough = random.choice(
+        [("wire_bytes_max", width, rows * (width + 100)), ("change_records_per_row_max", 1 / rows, 1)]
+    )
     table = ReplicatedTable(history, rows)
+    table.query(f"UPDATE t SET source = printf('%{width}d', id)")
     # A command that is repeated gets no new budget, but may write one more transaction.
     for runs in (1, 2):
         records = sum(table.fill(limit, f"{key} = {allowed * per_record}", code=7))
         require(records <= allowed + runs * limit, f"{key} allows {allowed} records, and there are {records}")
-    records = sum(table.fill(limit, f"{key} = {round(rows * per_record)}"))
+    records = sum(table.fill(limit, f"{key} = {enough}"))
     require(records == rows, f"{rows} rows have {records} records")
 
 

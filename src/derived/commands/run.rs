@@ -16,6 +16,7 @@ use crate::derived::pipeline::check::check_may_run;
 use crate::derived::pipeline::fill::fill;
 use crate::derived::pipeline::together::{SharedPass, fill_together};
 use crate::derived::pipeline::verify::Findings;
+use crate::derived::pipeline::wire::WireMeter;
 use crate::derived::pipeline::{index, seed};
 use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::report::{ChangeReport, IndexReport, RunReport};
@@ -94,7 +95,7 @@ impl Run<'_, '_> {
     /// What is left to do once every change is verified.
     fn after_proof(&mut self, prepared: &mut [Ready]) -> Result<()> {
         let mut follower = Follower::new(self.job)?;
-        self.settle(&mut follower)?;
+        self.settle(&mut follower, &WireMeter::default())?;
         let shipped = self.ship.as_mut().map_or(Ok(()), |ship| ship.all(self.job, prepared));
         if self.job.options.follow {
             let stopped = shipped.and_then(|()| self.follow(prepared, &mut follower));

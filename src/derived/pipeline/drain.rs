@@ -24,6 +24,7 @@ pub(crate) fn drain_all(
     change: &mut ChangeRow,
 ) -> Result<u64> {
     const ROUNDS: u32 = 10;
+    super::seed::mark_recreated(job, subject)?;
     let n = change.n;
     let mut left = rows_dirty(job.conn(), n)?;
     if left == 0 {

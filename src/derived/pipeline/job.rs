@@ -43,6 +43,8 @@ pub(crate) struct DerivedJob<'a> {
     pub ships: bool,
     /// By the number of a change: rows that were derived again since they were verified.
     pub touched: HashMap<i64, Touched>,
+    /// By the number of a change: the data version at the last search for recreated rows.
+    pub searched: HashMap<i64, i64>,
 }
 
 impl<'a> Planned<'a> {
@@ -100,7 +102,14 @@ impl<'a> Planned<'a> {
             monitor.warn(warning);
         }
         user_triggers::announce(&resolved, monitor);
-        Ok(DerivedJob { job, resolved, order, ships: false, touched: HashMap::new() })
+        Ok(DerivedJob {
+            job,
+            resolved,
+            order,
+            ships: false,
+            touched: HashMap::new(),
+            searched: HashMap::new(),
+        })
     }
 }
 

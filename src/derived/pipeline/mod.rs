@@ -30,6 +30,7 @@ pub(crate) mod together;
 pub(crate) mod tracking;
 pub(crate) mod user_triggers;
 pub(crate) mod verify;
+pub(crate) mod wire;
 pub(crate) mod writer;
 
 pub(crate) use job::{DerivedJob, Planned};

@@ -3,7 +3,7 @@
 use super::change::Ready;
 use super::drain::drain;
 use super::prepare::Prepared;
-use super::seed::seed;
+use super::seed::{mark_recreated, seed};
 use super::{clocks, index, tracking};
 use crate::db::{Splitter, Table};
 use crate::derived::kind::column::Target;
@@ -52,6 +52,7 @@ pub fn take_back(job: &mut DerivedJob<'_>, index: usize, cleared: &mut Cleared) 
         job.with_schema_retry(subject, |job| clear(job, subject, change, &mut cleared.removed))?;
         if let Some(column) = subject.as_column() {
             job.with_schema_retry(subject, |job| clocks::give_back(job, column))?;
+            mark_recreated(job, subject)?;
         }
     }
     cleared.kept.extend(remove(job, ready)?);

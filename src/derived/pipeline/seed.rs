@@ -9,12 +9,13 @@ use super::prepare::Prepared;
 use super::slices::for_each_slice;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::{self, Doing, Splitter, Table};
+use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::notes::note_indexes;
 use crate::derived::kind::column::seed::Seeder;
 use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::state::ChangeRow;
 
@@ -22,9 +23,7 @@ use crate::job::state::ChangeRow;
 const NOTES: u64 = 500;
 /// Rows that one transaction looks at, at most.
 const RANGE_ROWS: u64 = 2000;
-/// The keys that the scan of a snapshot holds in memory. Later ones are left to [`seed`].
-const SNAPSHOT_KEYS_MAX: usize = 500_000;
-/// Those that one transaction stores.
+/// The keys that one transaction stores.
 const BATCH_KEYS: usize = 500;
 
 /// Seeds the users' keys of a column, unless that has been done. Begins again after a stop, which does no harm: a key is
@@ -71,7 +70,6 @@ pub(super) fn restore_triggers(
     let (seeder, what) = (column.ownership_scan(change), "read which cells users own");
     job.session
         .transact_again(|conn| Ok(conn.execute_batch(&note_indexes(column)).doing(what)?))?;
-    let mut keys = Vec::new();
     Arc::clone(&job.pace.readers).read_long(|reader| {
         job.session.transact_again(|conn| {
             if reader.is_autocommit() {
@@ -80,18 +78,43 @@ pub(super) fn restore_triggers(
             restore(conn, change)
         })?;
         let mut splitter = Splitter::new(&column.table, RANGE_ROWS, None);
-        while keys.len() < SNAPSHOT_KEYS_MAX
-            && !job.options.cancel.load(Ordering::Relaxed)
+        while !job.options.cancel.load(Ordering::Relaxed)
             && let Some(range) = splitter.next_range(reader)?
         {
+            let mut keys = Vec::new();
             seeder.find(reader, &range, &mut keys)?;
+            // No turn is taken: it could wait for the WAL, which this snapshot holds.
+            for batch in keys.chunks(BATCH_KEYS) {
+                let done = job.session.transact_again(|conn| Ok(seeder.note_keys(conn, batch)?))?;
+                job.pace.after_transaction(done, 0);
+            }
         }
         Ok(reader.execute_batch("COMMIT").doing(what)?)
-    })?;
-    for batch in keys.chunks(BATCH_KEYS) {
-        let done = job.session.transact_again(|conn| Ok(seeder.note_keys(conn, batch)?))?;
-        job.pace.after_transaction(done, 0);
+    })
+}
+
+/// Marks the rows as dirty whose cell was a user's until a merge recreated them.
+pub(crate) fn mark_recreated(job: &mut DerivedJob<'_>, subject: &Subject) -> Result<()> {
+    let Some(column) = subject.as_column().filter(|_| subject.is_replicated()) else {
+        return Ok(());
+    };
+    let version = job.session.data_version()?;
+    if job.searched.get(&column.n) == Some(&version) {
+        return Ok(());
     }
+    job.with_schema_retry(subject, |job| {
+        let keys = match column.find_recreated(job.conn()) {
+            Err(_) if job.session.schema_changed()? => return Err(RunError::SchemaChanged),
+            keys => keys?,
+        };
+        for batch in keys.chunks(BATCH_KEYS) {
+            job.turn()?;
+            let done = job.session.transact(|conn| Ok(column.mark_dirty(conn, batch)?))?;
+            job.pace.after_transaction(done, 0);
+        }
+        Ok(())
+    })?;
+    job.searched.insert(column.n, version);
     Ok(())
 }
 

@@ -11,6 +11,7 @@ use super::drain::drain;
 use super::fill::count_rows;
 use super::read_ahead::RANGES_MAX;
 use super::verify::trailing::Trailing;
+use super::wire::WireMeter;
 use crate::db::{Range, Sql};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::{Target, together};
@@ -29,9 +30,6 @@ const UNUSED_SHARE: u64 = 20;
 
 /// Beside others, a batch of derived rows may exceed its size by this part.
 const EXCESS_SHARE: u64 = 10;
-
-/// What a change record weighs at least, for the budget: table, key, column, value and clocks.
-const RECORD_BYTES: u64 = 64;
 
 /// What the writer shares with the threads beside it.
 #[derive(Default)]
@@ -87,6 +85,7 @@ impl<'w> Writer<'w> {
 
     /// Writes until the input ends.
     pub fn run(mut self, job: &mut DerivedJob<'_>) -> Result<()> {
+        let mut wire = WireMeter::default();
         loop {
             let rows = job.turn_without_gap()?.min(records_max(job, self.subject));
             // A share of the rows needs their number. A stage from a limits file is known only after the first turn.
@@ -100,7 +99,8 @@ impl<'w> Writer<'w> {
             self.write(job, input, rows)?;
             (0..self.changes.len()).try_for_each(|index| self.drain(job, index))?;
             job.pace.end_after_stage(self.changes[0].counters.rows_passed, total);
-            if let Some(why) = over_budget(job, &self.changes[0].counters) {
+            wire.measure(job, self.subject)?;
+            if let Some(why) = over_budget(job, &self.changes[0].counters, &wire) {
                 job.pace.stop(Stop::Budget(why));
             }
         }
@@ -333,7 +333,7 @@ fn advance(change: &mut ChangeRow, range: &Range, count: Counters, schema: i64) 
 }
 
 /// Why the budget of the migration is passed, if it is.
-pub fn over_budget(job: &Job<'_>, counters: &Counters) -> Option<String> {
+pub fn over_budget(job: &Job<'_>, counters: &Counters, wire: &WireMeter) -> Option<String> {
     let budget = &job.migration.budget;
     #[expect(clippy::cast_precision_loss, reason = "a ratio")]
     if let Some(most) = budget.change_records_per_row_max {
@@ -346,6 +346,6 @@ pub fn over_budget(job: &Job<'_>, counters: &Counters) -> Option<String> {
     if counters.change_records_written == 0 {
         return None;
     }
-    let seen = counters.change_records_written.saturating_mul(RECORD_BYTES);
+    let seen = wire.estimate(counters.change_records_written);
     (seen > most).then(|| format!("wire_bytes_max {seen} > {most} (estimated while running)"))
 }

@@ -177,8 +177,14 @@ impl<'w> Replica<'w> {
 
     /// Keys that wait to be derived again.
     pub(crate) fn rows_dirty(&self) -> Result<u64, DbError> {
-        let noted = self.changes.iter().filter(|change| change.noted);
-        noted.map(|change| rows_dirty(&self.conn, change.subject.n())).sum()
+        let mut rows = 0;
+        for Known { subject, .. } in self.changes.iter().filter(|change| change.noted) {
+            rows += rows_dirty(&self.conn, subject.n())?;
+            if let Some(column) = subject.as_column().filter(|_| self.lost.is_empty()) {
+                rows += column.find_recreated(&self.conn)?.len() as u64;
+            }
+        }
+        Ok(rows)
     }
 
     /// Old-format writes that wait for a decision.

@@ -273,6 +273,15 @@ fn a_budget_of_bytes_ends_the_job() {
 }
 
 #[test]
+fn a_budget_of_bytes_counts_the_values() {
+    let (replica, mut job) = machines(100, "[budget]\nwire_bytes_max = 20_000");
+    replica.run("UPDATE machines SET app = hex(zeroblob(500))", []);
+    job.options.tuning.records_per_transaction = 1;
+    let report = job.run_to(Outcome::Budget, &dotfill::monitor::Quiet);
+    assert_eq!(report.change_records_written, 19);
+}
+
+#[test]
 fn a_cancelled_job_ends_after_its_batch() {
     let (db, mut job) = plain(10_000);
     job.options.tuning.batch_rows_max = 100;

@@ -6,6 +6,7 @@ mod a_damaged_or_foreign_chain_is_refused_and_writes_nothing;
 mod a_digest_does_not_depend_on_where_rows_are_stored;
 mod a_fed_replica_lives_on;
 mod a_kill_while_deltas_are_shipped_is_resumed;
+mod a_recreated_row_is_managed_again;
 mod apply_follows_a_chain_that_grows;
 mod claims_follow_the_rows;
 mod deltas_are_shipped_while_a_run_fills;

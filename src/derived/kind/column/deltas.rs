@@ -77,12 +77,17 @@ impl Ship for Target {
         let Receiving { conn, overwrite, .. } = to;
         let what = "write a shipped value";
         let sql = ApplySql::new(self, overwrite);
-        let mut update = conn.prepare_cached(&sql.update(Filter::now(conn, self)?)).doing(what)?;
+        let filter = Filter::now(conn, self)?;
+        let mut update = conn.prepare_cached(&sql.update(filter)).doing(what)?;
+        let release = (filter.user && !self.layout.is_plain()).then(|| self.release_sql());
         let note = (overwrite == Overwrite::Missing).then(|| sql.note_differing());
         // A row without a value stays known as refused if it was derived.
         let refuse = self.skip_errors.then(|| add_key(self, &self.refused_table()));
         let clock = self.kept_clocks(change).map(|cr| ClockSql::new(cr, self));
         Ok(Box::new(move |rows, i| {
+            if let Some(release) = &release {
+                conn.run(what, release, params_from_iter(key(rows, i)))?;
+            }
             bind(&mut update, rows, i)?;
             let written = match update.raw_execute() {
                 Err(error) if is_row_error(&error) => {

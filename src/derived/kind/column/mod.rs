@@ -14,6 +14,7 @@ pub(crate) mod owner;
 #[cfg(test)]
 pub(crate) mod plans;
 pub(crate) mod read;
+mod recreated;
 pub(crate) mod resolve;
 pub(crate) mod rule;
 pub(crate) mod schema;

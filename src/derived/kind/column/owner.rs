@@ -11,7 +11,7 @@
 //! leaves that does not name the column ([`Target::is_unwritten`]). Every other is a user's.
 //!
 //! The triggers of [`super::rule`] keep every write of a user above version 1, and managed cells at
-//! or below it.
+//! or below it. The table of users' keys only repeats the clock rows; `recreated.rs` has the case in which it lags.
 //!
 //! - A managed cell that is derived keeps its clock row, at version 0: see [`CrTable::lower`].
 //! - Where a full `crsql_commit_alter` may come, a filled cell without a clock row gets one at version, site and
@@ -172,7 +172,11 @@ impl Target {
         let cases = match (ownership, self.layout.crsqlite()) {
             (Ownership::Marks { nulls }, _) => [
                 filter.dirty.then(|| format!("{} THEN 2", side(&self.dirty_table()))),
-                filter.user.then(|| format!("{} THEN 1", side(&self.user_table()))),
+                filter.user.then(|| {
+                    let (user, is_recreated) = (self.user_table(), self.is_recreated());
+                    let row = format!("{user} WHERE {}", has_row_key(&user, &self.table));
+                    format!("{} THEN (SELECT iif({is_recreated}, 2, 1) FROM {row})", side(&user))
+                }),
                 (!nulls).then(|| format!("{empty} THEN 3")),
             ],
             (Ownership::Clock { derived }, Some(cr)) => {

@@ -26,7 +26,8 @@ impl Target {
         // If nothing is noted, what differs is what others wrote.
         // Deletes are not tracked, so the table of users' keys may name rows that are gone.
         let exists = super::notes::owned_row_exists(self);
-        let count = format!("SELECT count(*) FROM {} WHERE {exists}", self.user_table());
+        let (user, is_recreated) = (self.user_table(), self.is_recreated());
+        let count = format!("SELECT count(*) FROM {user} WHERE {exists} AND NOT {is_recreated}");
         let users = if self.is_followed() {
             conn.value("count user-owned cells", &count, [])?
         } else {
