@@ -126,11 +126,12 @@ pub fn verify(
             ReadProgress::new(Stage::Verifying, "verifying", &options.cancel, monitor);
         let replica = Replica::open(db, migration, &read_progress)?;
         replica.must_derive()?;
-        verify_replica(&replica, migration, options, &read_progress)
+        verify_replica(&replica, migration, options, &read_progress, |_| ())
     })
 }
 
-/// As [`verify`], of a replica that was fed; `None` if it cannot derive.
+/// As [`verify`], of a replica that was fed; `None` if it cannot derive. The adds of deleted
+/// objects are no difference: no chain tells of them, and no reader sees them.
 pub(crate) fn verify_fed(
     db: &Path,
     migration: &Migration,
@@ -142,7 +143,11 @@ pub(crate) fn verify_fed(
     if replica.cannot_derive.is_some() {
         return Ok(None);
     }
-    verify_replica(&replica, migration, options, &read_progress).map(Some)
+    let omit_strays = |Findings { proof, .. }: &mut Findings| {
+        proof.unverified = proof.wrong;
+        proof.examples = proof.first_wrong.take().into_iter().collect();
+    };
+    verify_replica(&replica, migration, options, &read_progress, omit_strays).map(Some)
 }
 
 fn verify_replica(
@@ -150,6 +155,7 @@ fn verify_replica(
     migration: &Migration,
     options: &LookOptions,
     read_progress: &ReadProgress<'_>,
+    adjust: fn(&mut Findings),
 ) -> Result<VerifyReport> {
     let began = Instant::now();
     let mut report = VerifyReport::new(migration);
@@ -161,7 +167,8 @@ fn verify_replica(
     report.rows_dirty = replica.rows_dirty()?;
     let mut digest = RangeDigest::default();
     for (index, change) in replica.changes.iter().enumerate() {
-        let findings = replica.verify(index, options.threads)?;
+        let mut findings = replica.verify(index, options.threads)?;
+        adjust(&mut findings);
         digest += findings.proof.digest;
         report.add(&change.subject, &findings);
     }

@@ -131,18 +131,12 @@ pub(crate) fn close(job: &mut DerivedJob<'_>) -> Result<u64> {
     for change in changes.iter().filter(|change| change.strategy.writes_cells()) {
         find_owners(job, change.position)?;
     }
-    let rows = match verify(job) {
-        // The adds of objects that were deleted since the last chain count as differences.
-        Err(RunError::Refused { .. }) if job.migration.has_sets() => {
-            for change in &changes {
-                let Some(subject) = job.resolved[change.position].values() else { continue };
-                let subject = subject.without_sources();
-                strays::clear(job, &subject, change)?;
-            }
-            verify(job)?
-        }
-        verified => verified?,
-    };
+    let rows = verify(job)?;
+    for change in &changes {
+        let Some(subject) = job.resolved[change.position].values() else { continue };
+        let subject = subject.without_sources();
+        strays::clear(job, &subject, change)?;
+    }
     job.session.transact_again(|conn| {
         for mut change in ChangeRow::of(conn, id)? {
             conn.execute_batch(&note_schema_drop(change.n)).doing("drop dotfill's triggers")?;
@@ -167,6 +161,7 @@ fn find_owners(job: &mut DerivedJob<'_>, position: usize) -> Result<()> {
     ready.subject = ready.subject.without_sources();
     tracking::put_back(job, &mut ready)?;
     seed::seed(job, &mut ready)?;
+    seed::mark_recreated(job, &ready.subject)?;
     settle(job, &mut ready)
 }
 

@@ -113,3 +113,21 @@ fn an_object_that_was_deleted_since_the_last_chain_does_not_prevent_close() {
     assert_eq!(b.count("SELECT count(*) FROM tag_adds"), 29 * 3);
     assert_eq!(visible(&a), visible(&b));
 }
+
+#[test]
+fn a_refused_close_deletes_no_add_and_names_an_object_that_exists() {
+    let (a, b) = pair();
+    let dir = a.folder().join("deltas");
+    export(&job(&a), &dir);
+    apply(b.path(), &dir);
+    a.run("DELETE FROM projects WHERE id = 7", []);
+    a.run("INSERT INTO projects (id, tags) VALUES (31, '[1]')", []);
+    merge(&a, &b);
+
+    let job = job(&b);
+    let closed =
+        dotfill::engine::close(&job.db, &job.migration, &job.options, &dotfill::monitor::Quiet);
+    let error = closed.expect_err("object 31 has no add").to_string();
+    assert!(error.contains("1 managed") && error.contains("projects: 31"), "{error}");
+    assert_eq!(b.count("SELECT count(*) FROM tag_adds"), 30 * 3);
+}

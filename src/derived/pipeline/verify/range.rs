@@ -30,6 +30,10 @@ pub struct RangeProof {
     pub skipped: u64,
     /// The keys of some of the unverified rows.
     pub examples: Vec<Position>,
+    /// The unverified rows that exist, unlike the objects of stray adds.
+    pub wrong: u64,
+    /// The key of the first of those.
+    pub first_wrong: Option<Position>,
     /// More, of a set: `unverified` also counts adds of ours without an object there.
     pub set: Flaws,
 }
@@ -40,6 +44,8 @@ impl RangeProof {
         self.digest += other.digest;
         self.cells += other.cells;
         self.unverified += other.unverified;
+        self.wrong += other.wrong;
+        self.first_wrong = self.first_wrong.take().or(other.first_wrong);
         self.differing += other.differing;
         self.skipped += other.skipped;
         let room = EXAMPLES.saturating_sub(self.examples.len());
@@ -57,6 +63,12 @@ impl RangeProof {
             Holds::Wrong | Holds::Stray => {
                 self.differing += 1;
                 self.unverified += 1;
+                if row.held == Holds::Wrong {
+                    self.wrong += 1;
+                    if self.first_wrong.is_none() {
+                        self.first_wrong = Position::decode(&row.cell[..row.key]);
+                    }
+                }
                 if self.examples.len() < EXAMPLES {
                     self.examples.extend(Position::decode(&row.cell[..row.key]));
                 }
