@@ -271,6 +271,8 @@ class Shop:
         """Mostly chooses items of the job's next batch, or of its last one."""
         rng = self.random
         order = [tag for tag, _ in self.db.execute("SELECT tag, note FROM items")]
+        if not order:
+            return []
         front = set(self.front)
         place = max((place for place, tag in enumerate(order) if tag in front), default=0)
         near = [order[(place + offset) % len(order)] for offset in range(-self.size // 12, self.size // 5)]
