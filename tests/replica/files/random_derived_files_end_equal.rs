@@ -114,7 +114,7 @@ impl History {
 
 #[test]
 fn with_writes_in_flight_and_kills() {
-    for seed in 1..=if is_long_run() { 60 } else { 5 } {
+    for seed in 1..=if is_long_run() { 300 } else { 5 } {
         let mut dice = Dice(seed);
         let columns = random_columns(&mut dice);
         let file: String = columns.iter().map(|(sql, _)| format!("{sql}\n")).collect();

@@ -265,7 +265,7 @@ fn cells(replica: &Replica) -> BTreeMap<usize, String> {
 
 #[test]
 fn through_closes_schema_changes_and_a_publication() {
-    for seed in 1..=if is_long_run() { 200 } else { 6 } {
+    for seed in 1..=if is_long_run() { 300 } else { 6 } {
         let mut history = History::new(seed);
         history.steps(50);
         history.close_one_by_one();
