@@ -7,7 +7,7 @@ use std::thread::scope;
 use std::time::Duration;
 
 use crate::cases::Case;
-use crate::common::Client;
+use crate::common::{Client, eventually};
 use crate::scene::Scene;
 use crate::shim::Fault;
 
@@ -125,11 +125,11 @@ fn storm(case: Case) {
             });
         }
         let over = Over(&done);
+        eventually("the storm has begun", || taken.load(Ordering::Relaxed) > 3);
         let ended = scene.call(&stormy, None);
         drop(over);
         assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     });
-    assert!(taken.load(Ordering::Relaxed) > 3, "premise: {taken:?} locks were taken");
     assert_eq!(scene.compare(&stormy, &scene.dump(&still)), None);
 }
 

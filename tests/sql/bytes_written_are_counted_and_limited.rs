@@ -56,7 +56,8 @@ fn the_files_of_a_small_folder_have_the_bytes_that_the_kernel_counts() {
     for (name, text) in [("1.sql", "CREATE TABLE u (n)"), ("2.sql", "INSERT INTO u VALUES (1)")] {
         std::fs::write(scene.file.join(name), text).unwrap();
     }
-    let (code, json, log, kernel) = run(&scene, "");
+    // A file that exceeds the limit would take the usual way.
+    let (code, json, log, kernel) = run(&scene, "--max-lock 1m");
     let files = json["migrations"].as_array().expect(&log);
     assert!(code == 0 && files.len() == 2 && json.to_string().contains("is small"), "{json}");
     let bytes = [0, 1].map(|at| files[at]["bytes_written"].as_u64().expect("a number"));

@@ -1,7 +1,5 @@
 //! Many statements cost in proportion, and many files do not keep a writer waiting.
 
-use std::time::{Duration, Instant};
-
 use crate::program::Program;
 use crate::scene::{HUNDRED, Scene};
 
@@ -25,17 +23,10 @@ fn a_folder_leaves_gaps_for_a_writer_outside_wal_mode() {
     for file in 0..60 {
         program.write(&format!("m/{file}.sql"), &format!("CREATE TABLE t{file} (n)"));
     }
-    let mut running = program.command("run m -q").spawn().unwrap();
-    // Reading the header takes no lock, and its counter tells of each commit.
-    let counter = || std::fs::read(program.path("a.db")).unwrap()[24..28].to_vec();
-    let (first, mut last, mut gaps) = (counter(), (counter(), Instant::now()), 0);
-    while running.try_wait().unwrap().is_none() {
-        std::thread::sleep(Duration::from_millis(2));
-        if counter() != last.0 {
-            gaps += u32::from(last.0 != first && last.1.elapsed() > Duration::from_millis(20));
-            last = (counter(), Instant::now());
-        }
-    }
-    assert!(running.wait().unwrap().success() && gaps > 0);
+    program.ends(0, "run m -q");
+    // Each file records when it began. The first is left out: it also creates dotfill's tables.
+    let gaps = "SELECT (at - lag(at) OVER (ORDER BY at)) * 86400000 AS ms FROM (
+        SELECT julianday(state ->> 'now') AS at FROM _dotfill_scripts ORDER BY at LIMIT -1 OFFSET 1)";
+    assert_eq!(program.ask(&format!("SELECT max(ms) > 20 FROM ({gaps})")), "1");
     assert_eq!(program.ask("SELECT count(*) FROM sqlite_schema WHERE name GLOB 't*'"), "61");
 }

@@ -209,7 +209,8 @@ fn checked_way(
 ) -> Option<String> {
     let about = format!("seed {seed}:\n{schema}\n{sql}");
     let mut scene = Scene::new(schema, sql);
-    scene.options.sql.max_lock = crate::scene::max_lock();
+    // The statements in a switch and the locked way are timed, which must not decide the result.
+    scene.options.sql.max_lock = Some(std::time::Duration::from_mins(1));
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, batch_rows);
     let plain = scene.folder.path().join("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");

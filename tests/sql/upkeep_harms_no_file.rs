@@ -199,6 +199,8 @@ fn a_vacuum_at_every_commit_stops_no_run_in_place_and_leaves_its_rollback() {
     ] {
         let mut scene = Scene::new(&schema, sql);
         (scene.options.sql.in_place, scene.options.tuning.batch_rows_max) = (true, 200);
+        // Beside a writer, the file's own `VACUUM` fails if it exceeds the limit.
+        scene.options.sql.max_lock = Some(Duration::from_mins(1));
         let (before, wanted) = (contents(&scene.db), scene.in_one_go().unwrap());
         let mut commits = 0;
         // The run needs some commits after a change of the schema before it writes again.
