@@ -36,6 +36,8 @@ fn all_advance_together_and_resume_together() {
     let db = database();
     let mut job = job(&db, "n * 2");
     job.options.tuning.stage_percent = Some(30.0);
+    // A measured cost must not move a column to the readers, nor a stall split a batch.
+    (job.options.tuning.threads, job.options.tuning.hold_ms) = (1, 1000);
     let first = job.run_to(Outcome::Interrupted, &Quiet);
     assert_eq!(state(&db, "rows_passed"), "21,21,21");
     assert_eq!(first.rows_written, 21 + 16 + 10);

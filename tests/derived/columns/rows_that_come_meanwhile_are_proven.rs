@@ -75,7 +75,10 @@ fn wherever_they_lie() {
 fn whenever_they_come() {
     let db = database(KEYS[0], 40);
     let monitor = AfterCommit::new(|_| {});
-    job(&db).run_to(Outcome::Complete, &monitor);
+    let mut counted = job(&db);
+    // A stall would split a batch, and add commits that the runs below do not have.
+    counted.options.tuning.hold_ms = 1000;
+    counted.run_to(Outcome::Complete, &monitor);
     // The last commit is the verdict.
     for commit in 1..monitor.commits() {
         check(KEYS[0], 40, commit, commit % 2 == 0);

@@ -6,7 +6,9 @@
 //! Seen: (1) the job went on and completed, with nobody named; (2) it paused, and named nobody.
 
 use std::fs;
+use std::time::Duration;
 
+use crate::common::own_time::ends_within;
 use crate::tool::{Folder, eventually};
 
 const LIMIT: u64 = 4 << 20;
@@ -24,12 +26,13 @@ fn and_the_job_waits_below_its_limit() {
     let reason = || folder.status()["pause_reason"].as_str().unwrap_or_default().to_owned();
     eventually("the reader is named", || reason().contains(&format!("held by process {me}")));
     assert!(reason().starts_with("wal-bytes-max "), "{}", reason());
-    // It waits, and does not grow meanwhile.
-    let wal = || fs::metadata(folder.path("t.db-wal")).unwrap().len();
-    let before = wal();
-    std::thread::sleep(std::time::Duration::from_millis(500));
-    assert_eq!(wal(), before);
-    assert!(before <= LIMIT, "{before} bytes of WAL beside {size} of the database");
+    // It waits and fills no row. Its heartbeat and the reason of the pause still take a few pages.
+    let filled = || folder.number("SELECT count(label) FROM t");
+    let before = filled();
+    assert!(!ends_within(running.id(), Duration::from_secs(1)), "the job has not waited");
+    assert_eq!(filled(), before);
+    let wal = fs::metadata(folder.path("t.db-wal")).unwrap().len();
+    assert!(wal <= LIMIT, "{wal} bytes of WAL beside {size} of the database");
     let percent = folder.status()["percent"].as_f64().unwrap();
     assert!(percent > 0.0 && percent < 99.0, "premise: {percent} %");
 

@@ -64,10 +64,23 @@ fn into_a_plain_table() {
         conn.query_row("SELECT phase FROM _dotfill_migrations", [], |row| row.get(0))
             .unwrap_or_default()
     };
-    eventually("the chain is applied", || filled(&b) == 399_000 && phase(&b) == "applied");
+    // Polling a count of all rows would take a core from the job.
+    let wait_for_row = |id: u32| {
+        eventually(&format!("row {id} is filled"), || {
+            assert!(!runner.is_finished(), "the job has ended before row {id}");
+            let sql = "SELECT target IS NOT NULL FROM t WHERE id = ?1";
+            b.query_row(sql, [id], |row| row.get::<_, bool>(0)).unwrap_or(false)
+        });
+    };
+    // Each step has its own deadline, so a slow job passes and a stuck one fails.
+    for id in (19_000..=399_000).step_by(20_000) {
+        wait_for_row(id);
+    }
+    eventually("the chain is applied", || phase(&b) == "applied" && filled(&b) == 399_000);
     // In one transaction: a row that is there for a moment would be filled.
     let user = "UPDATE t SET target = 'user' WHERE id = 399001";
     b.execute_batch(&format!("BEGIN; {}; {user}; COMMIT", rows(399_001, 399_500))).unwrap();
+    wait_for_row(399_500);
     eventually("new rows are filled", || filled(&b) == 399_499);
     cancel.store(true, Ordering::Relaxed);
     let report = runner.join().unwrap();

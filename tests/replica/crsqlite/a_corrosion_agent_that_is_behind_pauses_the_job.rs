@@ -48,14 +48,15 @@ fn assert_waits(name: &str, migration: &str, node: &Replica) {
     fall_behind(node);
     let slow = ["--rows-per-second", "200", "--batch-rows-max", "10"];
     let args = [name, migration, "--db", node.db(), "--json"];
-    let job = start(&[&args[..], &slow[..]].concat());
+    let mut job = start(&[&args[..], &slow[..]].concat());
     eventually("the job pauses", || pause_reason(node).as_deref() == Some(BEHIND));
     let before = node.machines_rows();
+    // A pause is printed only after it has lasted for a while.
+    job.wait_for(BEHIND);
     std::thread::sleep(std::time::Duration::from_millis(500));
     assert_eq!(node.machines_rows(), before, "a paused {name} writes no row");
     catch_up(node);
-    let report = job.end().expect_complete();
-    assert!(report.stderr.contains(BEHIND), "{}", report.stderr);
+    job.end().expect_complete();
     assert_ne!(node.machines_rows(), before, "premise: {name} paused before it was done");
 }
 
