@@ -86,8 +86,8 @@ fn what_is_done_stays_when_the_caller_is_killed_or_interrupted() {
     let first = scene.start(&[]);
     building(&scene, "e2");
     first.kill();
-    let second = scene.start(&["-v"]);
-    eventually("the second one waits", || {
+    let second = scene.waiters(1, &[]).remove(0);
+    eventually("the build continues", || {
         let seen = scene.status();
         seen.json["migrations"][0]["phase"] == "building"
     });

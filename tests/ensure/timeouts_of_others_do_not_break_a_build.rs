@@ -59,11 +59,13 @@ fn attempts_are_bounded_and_whoever_waits_gets_the_verdict() {
     let mut scene = scene;
     scene.migration(&UNIQUE.replace("lower(email)", "slow(email)"));
     let writer = scene.writer();
-    let callers = scene.callers(3, &[]);
+    let mut callers = vec![scene.start(&[])];
     scene.building();
+    // A caller that arrived after the verdict would make attempts of its own.
+    callers.extend(scene.waiters(2, &[]));
     writer.run("COMMIT");
-    for output in ends(callers) {
-        let output = output.expect_code(1);
+    for caller in callers {
+        let output = caller.end().expect_code(1);
         assert_eq!(output.json["cause"], "effort");
         output.expect_words(&["3 attempts failed", "no builds today", "repeat the command"]);
     }

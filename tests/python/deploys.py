@@ -186,7 +186,9 @@ class Deploys(Loops):
         self.rows("PRAGMA journal_mode = WAL")
         self.deploy(self.REPEATABLE, self.CHANGE, self.REMOVE)
         written: list[str] = []
-        process = self.start(*self.UP, **options(rows_per_second=300))
+        # The deploy cannot end before the old version has made its third insert.
+        is_early = "SELECT count(name) >= 280 AND count(*) < 303 FROM item"
+        process = self.start(*self.UP, **options(rows_per_second=300, pause_when=is_early))
         self.wait_until("SELECT 1 FROM item WHERE id = 280 AND name IS NOT NULL", process)
         with self.old_version(written):
             self.assertNotIn(WARNING, self.finish(process))

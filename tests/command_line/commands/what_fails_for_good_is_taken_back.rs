@@ -78,9 +78,11 @@ fn the_file_may_say_to_keep_it() {
 #[test]
 fn what_users_wrote_into_the_column_stays() {
     let folder = folder(20_000, "");
-    let runner = folder.start("run", &["--rows-per-second", "10000"]);
+    // The run does not reach the failing row until `tune` raises this limit.
+    let runner = folder.start("run", &["--rows-per-second", "200"]);
     eventually("the column is there", || folder.status()["percent"].as_f64() > Some(0.0));
     folder.conn().execute("UPDATE t SET label = 'mine' WHERE id = 7", []).unwrap();
+    folder.run("tune", &["--rows-per-second", "10000"]).expect(0);
     runner.end().expect(1).says(&["column label of table t stays", "others have written it"]);
     assert_eq!(folder.number("SELECT count(label) FROM t"), 1);
     assert_eq!(folder.number("SELECT count(*) FROM t WHERE label = 'mine'"), 1);

@@ -4,6 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 
+use crate::common::own_time::ends_within;
 use crate::tool::{Folder, HELD, Running, call, eventually};
 
 const ROWS: u32 = 60_000;
@@ -54,7 +55,9 @@ fn stop_reaches_it_from_another_process() {
 #[test]
 fn a_second_run_says_who_is_at_it_and_how_far() {
     let folder = Folder::with_rows(ROWS);
-    let running = slow_run(&folder);
+    // The run has to outlast all the commands below.
+    let running = folder.start("run", &["--rows-per-second", "500", "--json"]);
+    eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
     let owner = folder.status()["owner"].as_str().unwrap().to_owned();
     let second = folder.run("run", &["--json", "--no-wait"]).expect(5);
     let said = second.says(&[&owner, "% done", "dotfill stop"]).json();
@@ -154,7 +157,7 @@ fn an_operator_pauses_and_tunes_it_from_another_shell() {
     let watched = folder.start("status", &["--watch", "--json"]);
     let written = || folder.number("SELECT count(*) FROM t WHERE label IS NOT NULL");
     let before = written();
-    std::thread::sleep(std::time::Duration::from_millis(500));
+    assert!(!ends_within(watched.id(), std::time::Duration::from_millis(500)), "it watches");
     assert_eq!(written(), before);
     let tuned = folder.run("tune", &["--rows-per-second", "0"]).expect(0).stdout;
     assert!(tuned.contains("no rows-per-second (set by "), "{tuned}");
@@ -173,8 +176,9 @@ fn an_operator_pauses_and_tunes_it_from_another_shell() {
 #[test]
 fn who_takes_over_after_a_crash_keeps_to_its_limits() {
     let folder = Folder::with_rows(1_500);
-    let running = folder.start("run", &["--rows-per-second", "500"]);
-    eventually("it writes", || {
+    folder.hold(true);
+    let running = folder.start("run", &["--rows-per-second", "500", HELD[0], HELD[1]]);
+    eventually("it has stored its limits", || {
         folder.path("t.db-wal").exists()
             && folder.number("SELECT count(*) FROM sqlite_schema WHERE name = '_dotfill_settings'")
                 > 0
@@ -182,6 +186,7 @@ fn who_takes_over_after_a_crash_keeps_to_its_limits() {
     });
     running.signal(Signal::KILL);
     running.end();
+    folder.hold(false);
     let began = std::time::Instant::now();
     folder.run("run", &[]).expect(0).says(&["rows-per-second 500"]);
     assert!(began.elapsed().as_secs_f64() > 1.0, "{:?}", began.elapsed());

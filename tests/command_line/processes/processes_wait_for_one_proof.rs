@@ -11,19 +11,23 @@ use crate::common::with_enough_time;
 use crate::tool::{Folder, MIGRATION, Running, eventually};
 
 const ROWS: u32 = 40_000;
-const SLOWLY: [&str; 5] = ["--rows-per-second", "10000", "--lease-seconds", "2", "--json"];
+const SLOWLY: [&str; 3] = ["--rows-per-second", "300", "--json"];
 const WRONG: &str = "SELECT count(*) FROM t WHERE label IS NOT 'l-' || a";
 
-/// A run that has written something and is not near its end.
+/// A run that has written something and is far from its end until [`speed_up`].
 fn slow_run(folder: &Folder) -> Running {
     let running = folder.start("run", &SLOWLY);
     eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
     running
 }
 
+fn speed_up(folder: &Folder) {
+    folder.run("tune", &["--rows-per-second", "10000"]).expect(0);
+}
+
 /// A run beside it that has seen it.
 fn beside(folder: &Folder, flags: &[&str]) -> Running {
-    let running = folder.start("run", &[&["--lease-seconds", "2", "--json"], flags].concat());
+    let running = folder.start("run", &[&["--json"], flags].concat());
     ends_within(running.id(), Duration::from_millis(500));
     running
 }
@@ -52,6 +56,7 @@ fn they_return_the_verdict_of_the_runner() {
     let runner = slow_run(&folder);
     let others = [beside(&folder, &[]), beside(&folder, &[])];
     let waiting = folder.start("wait", &["--timeout", "1m", "--json"]);
+    speed_up(&folder);
     let first = runner.end().expect(0).json();
     assert_eq!(first["attached"], false);
     for other in others {
@@ -73,6 +78,7 @@ fn one_takes_over_when_the_runner_dies() {
     let others = [beside(&folder, &[]), beside(&folder, &[])];
     runner.signal(Signal::KILL);
     runner.end();
+    speed_up(&folder);
     assert!(any_ends_within(others.iter().map(Running::id), Duration::from_secs(4 + 5)));
     let reports = others.map(|other| other.end().expect(0).json());
     assert_eq!(folder.number(WRONG), 0);
@@ -87,6 +93,7 @@ fn a_runner_that_was_stopped_past_its_lease_writes_nothing_more() {
     let folder = Folder::with_rows(ROWS);
     let runner = slow_run(&folder);
     stop_between_transactions(&folder, &runner);
+    speed_up(&folder);
     let stopped = Instant::now();
     let other = folder.start_with_clock(1200, "run", &["--lease-seconds", "600", "--json"]);
     assert_eq!(other.end().expect(0).json()["attached"], false);
@@ -154,6 +161,7 @@ fn who_wants_more_goes_on_after_the_runner() {
     let folder = Folder::with_rows(ROWS / 4);
     let runner = slow_run(&folder);
     let closing = beside(&folder, &["--close"]);
+    speed_up(&folder);
     runner.end().expect(0);
     let report = closing.end().expect(0).json();
     assert_eq!((&report["phase"], &report["attached"]), (&"closed".into(), &false.into()));
@@ -171,6 +179,7 @@ fn another_file_under_the_same_id_is_refused_by_the_key_that_differs() {
     let (other, db) = (folder.arg("other.toml"), folder.arg("t.db"));
     let words = ["another file", "value of change 1 (t.label)", "'l-' || a", "'x-' || a"];
     crate::tool::call(&["run", &other, "--db", &db]).expect(2).says(&words);
+    speed_up(&folder);
     runner.end().expect(0);
     for command in ["run", "close", "wait"] {
         crate::tool::call(&[command, &other, "--db", &db]).expect(2).says(&words);

@@ -14,8 +14,15 @@ fn said(folder: &Folder, command: &str, code: i32) -> String {
     let Output { stdout, stderr, .. } =
         folder.shell(&format!("dotfill {command} --db t.db")).expect(code);
     let text = stdout + &stderr;
-    for word in ["deriv", "is filling", "filled", "dirty", "user-owned", "following", "600"] {
+    for word in ["deriv", "is filling", "filled", "dirty", "user-owned", "following"] {
         assert!(!text.contains(word), "{word:?} in {text}");
+    }
+    // Twice the table's rows. A rate, a time or a size may have the same digits.
+    for (at, digits) in text.match_indices("600") {
+        let rest = text[at + digits.len()..].trim_start_matches([',', '0']);
+        let is_measured =
+            [" rows/s", " ms", " B", " KiB"].iter().any(|unit| rest.starts_with(unit));
+        assert!(is_measured, "rows are counted twice in {text}");
     }
     text
 }

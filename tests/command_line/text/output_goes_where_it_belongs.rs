@@ -14,8 +14,12 @@ fn progress_is_lines_where_there_is_no_terminal() {
 #[test]
 fn a_quick_command_says_nothing_of_its_progress() {
     let folder = Folder::with_rows(100);
-    assert_eq!(folder.run("run", &[]).expect(0).stderr, "");
-    assert_eq!(folder.run("verify", &[]).expect(0).stderr, "");
+    for command in ["run", "verify"] {
+        let began = std::time::Instant::now();
+        let said = folder.run(command, &[]).expect(0).stderr;
+        // Progress is due after two seconds.
+        assert!(said.is_empty() || began.elapsed().as_secs() >= 2, "{command}: {said}");
+    }
 }
 
 #[test]
