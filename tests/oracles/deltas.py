@@ -124,7 +124,8 @@ class Scene:
         a.observe()
         self.versions[name] = offers.copy()
         for n, stored in self.kind.read_stored(a).items():
-            is_derived_meanwhile = is_run and stored == a.derived(n) != self.kind.empty
+            # Saving an unchanged source makes the row dirty again, which its value does not show.
+            is_derived_meanwhile = is_run and stored == a.derived(n) != self.kind.empty and n not in a.saved_last
             if self.is_managed(a, n) and (n not in self.dirty or is_derived_meanwhile):
                 offers[n] = {(a.lives[n], a.derived(n))}
         self.chains[name] = offers

@@ -162,6 +162,8 @@ class Replica:
         self.lives, self.sources, self.edits = collections.Counter(), {}, collections.defaultdict(set)
         self.merged, self.shown, self.front = set(), {}, []
         self.writes_left = 0
+        # The rows whose source was last written by `save`.
+        self.saved_last = set()
         # By row and life. A merge that skips a delete leaves the former life's value in the column.
         self.first_shown = {}
         # Each of these functions is called with the number of every row that a client or a merge writes.
@@ -234,6 +236,7 @@ class Replica:
         else:
             self.lives[n] += 1
             self.insert(n, self.sources[n])
+        self.saved_last.discard(n)
         self.wrote(n, f"source {self.sources[n]} in life {self.lives[n]}")
 
     def delete(self, n):
@@ -250,6 +253,7 @@ class Replica:
         """Changes another column, and writes the rest back, as an ORM does."""
         cells = [f"{column} = {column}" for column in columns_of(self.db, "things") if column in ("source", "owner")]
         self.db.execute(f"UPDATE things SET {', '.join([*cells, f'note = {next(self.fleet.numbers)}'])} WHERE n = {n}")
+        self.saved_last.add(n)
         self.wrote(n, "saved")
 
     def edit(self, n):
