@@ -142,7 +142,7 @@ def play_seed(play, options, seed):
         play(history)
     except Exception as error:
         cause = str(error) if isinstance(error, Broken) else traceback.format_exc()
-        failure = "\n".join([f"seed {seed} fails: {cause}", *history.steps[-60:]])
+        failure = "\n".join([*history.steps[-60:], f"seed {seed} fails: {cause}"])
     finally:
         signal.alarm(0)
         for process in history.processes:
