@@ -136,20 +136,59 @@ pub(crate) fn begin(
     monitor: &dyn Monitor,
 ) -> Result<Tuning> {
     let id = migration.id.as_str();
-    let mut settings = Settings::read(conn, id)?;
-    let left = settings.flags.clone();
-    settings.flags.0.extend(Limits::of(&options.tuning).0);
-    let before = settings.asked.clone();
-    settings.asked = options.asked.clone().unwrap_or(settings.asked);
-    if settings.flags != left || settings.asked != before {
+    let with_options = |mut settings: Settings| {
+        settings.flags.0.extend(Limits::of(&options.tuning).0);
+        settings.asked = options.asked.clone().unwrap_or(settings.asked);
+        settings
+    };
+    let mut stored = Settings::read(conn, id)?;
+    if with_options(stored.clone()) != stored {
         let what = "remember the limits";
         let tx = db::begin_unless(conn, TransactionBehavior::Immediate, what, &options.cancel)?;
-        settings.save(&tx, id)?;
+        // An operator may have asked for something while this process waited for the lock.
+        stored = Settings::read(&tx, id)?;
+        with_options(stored.clone()).save(&tx, id)?;
         tx.commit().doing(what)?;
     }
+    let left = &stored.flags;
     if !left.0.is_empty() {
         let lifts = format!("`dotfill tune {id} --reset --db {}` removes them", db.display());
         monitor.warn(&format!("using the limits of the crashed process: {left}; {lifts}"));
     }
-    Ok(settings.flags.over(&options.tuning)?)
+    Ok(with_options(stored).flags.over(&options.tuning)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::job::monitor::Quiet;
+
+    #[test]
+    fn a_request_that_commits_while_a_job_begins_is_kept() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let db = folder.path().join("a.db");
+        let [operator, mut job] = [&db; 2].map(|db| Connection::open(db).expect("a database"));
+        operator.pragma_update(None, "journal_mode", "WAL").expect("WAL mode");
+        state::create_parts(&operator, &[Part::Job]).expect("the tables");
+        let migration = Migration::parse("DELETE FROM t;", Path::new("m.sql")).expect("a file");
+        let mut options = RunOptions::default();
+        options.tuning.batch_rows_max = 7;
+        let asked = Limits::of(&Tuning { batch_rows_max: 3, ..Tuning::default() });
+        let request = Settings { asked, ..Settings::default() };
+
+        operator.execute_batch("BEGIN IMMEDIATE").expect("the lock");
+        request.save(&operator, "m").expect("a request");
+        let committer = std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(200));
+            operator.execute_batch("COMMIT")
+        });
+        begin(&mut job, &db, &migration, &options, &Quiet).expect("a job");
+        committer.join().expect("no panic").expect("a commit");
+
+        let stored = Settings::read(&job, "m").expect("the settings");
+        assert!(!stored.asked.0.is_empty());
+        assert_eq!(stored, Settings { flags: Limits::of(&options.tuning), ..request });
+    }
 }
