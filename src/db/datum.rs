@@ -93,10 +93,16 @@ pub fn decode_all(mut bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
 /// Several values in the encoding of [`encode`]: equal exactly if the stored values are.
 pub fn encoded(values: &[Datum]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(32);
-    for value in values {
-        encode(value.as_ref(), &mut bytes);
-    }
+    encode_all(values, &mut bytes);
     bytes
+}
+
+/// Appends what [`encoded`] returns to `out`.
+#[inline]
+pub(crate) fn encode_all(values: &[Datum], out: &mut Vec<u8>) {
+    for value in values {
+        encode(value.as_ref(), out);
+    }
 }
 
 /// The order of `SQLite`'s BINARY collation; of equal numbers an INTEGER comes first, and -0.0 before 0.0.

@@ -63,7 +63,7 @@ pub use application::SqliteVersion;
 pub(crate) use begin::{begin, begin_unless, end_waits_with, until_free};
 pub(crate) use begin::{begin_snapshot, ensure_snapshot, repair_found};
 pub use datum::{Datum, encode, from_json};
-pub(crate) use datum::{decode, decode_all, encoded, hex, order, to_json, unhex};
+pub(crate) use datum::{decode, decode_all, encode_all, encoded, hex, order, to_json, unhex};
 pub(crate) use default::default_value;
 pub use error::DbError;
 pub(crate) use error::{Doing, is_busy, is_row_error};

@@ -11,7 +11,8 @@ use std::ptr::NonNull;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Params, Row, ffi};
 
-use super::{DbError, Doing, encode};
+use super::sql::each_row;
+use super::{DbError, encode};
 
 /// The rows after which it pays to look for the statement's handle.
 const LONG_SCAN_ROWS: u64 = 16;
@@ -86,18 +87,14 @@ pub(crate) fn scan_values(
     values: impl Params,
     more: &mut dyn FnMut(&ScannedRow<'_>) -> rusqlite::Result<bool>,
 ) -> Result<(), DbError> {
-    let mut statement = conn.prepare_cached(sql).doing(what)?;
-    let mut rows = statement.query(values).doing(what)?;
     let (mut count, mut handle) = (0, None);
-    while let Some(row) = rows.next().doing(what)?
-        && more(&ScannedRow { row, handle }).doing(what)?
-    {
-        count += 1;
+    each_row(conn, (what, sql), values, &mut |row| {
         if count == LONG_SCAN_ROWS {
             handle = find_handle(conn, sql, true);
         }
-    }
-    Ok(())
+        count += 1;
+        more(&ScannedRow { row, handle })
+    })
 }
 
 /// The current row of [`scan_values`].

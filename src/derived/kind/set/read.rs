@@ -8,7 +8,9 @@ use super::elements::{Elements, Flaw};
 use super::sql::SetStore;
 use super::verify::see_objects;
 use super::{OldForm, SetTarget};
-use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, decode, encode, scan_values};
+use crate::db::{
+    Datum, DbError, Doing, Pick, Position, Range, Sql, decode, encode, encode_all, scan_values,
+};
 use crate::derived::kind::contents::{self, Held};
 use crate::derived::kind::rows::{Derived, Flaws, ScanOptions};
 use crate::derived::kind::{Kind, Read, Subject};
@@ -52,9 +54,7 @@ impl SetTarget {
             if !adds.is_empty() {
                 let writes = elements.sound.len() as u64;
                 packed_key.clear();
-                for value in key {
-                    encode(value.as_ref(), &mut packed_key);
-                }
+                encode_all(key, &mut packed_key);
                 derived.rows.push(&packed_key, ValueRef::Blob(&adds), writes);
             }
             if derived.rows.bytes() > bytes_max {

@@ -9,7 +9,7 @@ use super::elements::Elements;
 use super::lives::Recreated;
 use super::read::{StoredAdds, encode_add, encoded_adds};
 use super::sql::SetStore;
-use crate::db::{Datum, DbError, Pick, Position, Range, Sql, encode, has_table};
+use crate::db::{Datum, DbError, Pick, Position, Range, Sql, encode_all, has_table};
 use crate::derived::kind::Kind;
 use crate::derived::kind::rows::{Evaluate, Flaws, Holds, ScanOptions, Seen, Visit};
 use crate::exchange::digest::dot::{Dot, DotDeriver};
@@ -55,9 +55,7 @@ pub(crate) fn see_objects(
     let sql = if needs_old_form { target.sources_sql(pick) } else { target.keys_sql(pick) };
     store.each_selected(conn, &sql, pick, &mut |key, old| {
         cell.clear();
-        for value in key {
-            encode(value.as_ref(), &mut cell);
-        }
+        encode_all(key, &mut cell);
         let (length, adds) = (cell.len(), there.remove(&cell[..]).unwrap_or_default());
         let held = if evaluate == Evaluate::Nothing {
             cell.extend_from_slice(adds);
