@@ -4,7 +4,7 @@
 //! `auto_vacuum`, a `CREATE` or `DROP` moves root pages: read a row in the transaction that writes it back, with no such
 //! statement in between.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use rusqlite::Connection;
 
@@ -104,7 +104,7 @@ pub(crate) fn write_last(conn: &Connection, objects: &[Object]) -> Result<(), Db
 /// Lets `statements` write `sqlite_schema` inside the caller's transaction, and makes every connection read it again.
 ///
 /// # Errors
-/// If `SQLite` cannot read the edited schema. The caller must then roll back.
+/// If `SQLite` cannot read the edited schema, or two objects share a b-tree. The caller must then roll back.
 pub(crate) fn edit(
     conn: &Connection,
     statements: impl FnOnce() -> rusqlite::Result<()>,
@@ -115,12 +115,40 @@ pub(crate) fn edit(
         .and_then(|()| conn.pragma_update(None, "schema_version", version.wrapping_add(1)));
     conn.execute_batch("PRAGMA writable_schema = RESET").and(edited).doing(WHAT)?;
     crate::db::schema::parse(conn).doing(WHAT)?;
-    debug_assert!(has_distinct_roots(conn)?, "each b-tree has one owner");
+    require_distinct_roots(conn)
+}
+
+/// Two objects with one b-tree would overwrite each other, and `SQLite` accepts such a schema.
+fn require_distinct_roots(conn: &Connection) -> Result<(), DbError> {
+    let mut owners = HashMap::new();
+    for Object { name, root_page, .. } in &Objects::of(conn).all()? {
+        if *root_page != 0
+            && let Some(other) = owners.insert(*root_page, name.clone())
+        {
+            let problem = format!("{other} and {name} have the same root page");
+            let corrupt = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
+            return Err(rusqlite::Error::SqliteFailure(corrupt, Some(problem))).doing(WHAT);
+        }
+    }
     Ok(())
 }
 
-fn has_distinct_roots(conn: &Connection) -> Result<bool, DbError> {
-    let mut roots = HashSet::new();
-    let objects = Objects::of(conn).all()?;
-    Ok(objects.iter().all(|object| object.root_page == 0 || roots.insert(object.root_page)))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_tables_may_exchange_their_b_trees_but_not_share_one() {
+        let conn = Connection::open_in_memory().expect("a database");
+        let schema = "BEGIN; CREATE TABLE a (n); CREATE TABLE b (n);
+                      CREATE VIEW v AS SELECT 1; CREATE VIEW w AS SELECT 2";
+        conn.execute_batch(schema).expect("a schema");
+        let set_roots = |page: &str| {
+            let sql = format!("UPDATE sqlite_schema SET rootpage = {page} WHERE type = 'table'");
+            edit(&conn, || conn.execute_batch(&sql))
+        };
+        set_roots("5 - rootpage").expect("an exchange");
+        let error = set_roots("2").expect_err("a shared b-tree").to_string();
+        assert!(error.contains("a and b have the same root page"), "{error}");
+    }
 }
