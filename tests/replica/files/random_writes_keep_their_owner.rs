@@ -16,9 +16,18 @@ const ROWS: usize = 12;
 /// Derived values begin with `m`, and those of users with `a` or `z`: the defaults sort in between.
 const DEFAULTS: [&str; 4] = ["NULL", "''", "'d'", "'p'"];
 
+/// A key and its causal length. cr-sqlite takes the `REPLACE` of a row whose key was changed for a
+/// deletion and an insert, which discard the concurrent writes of every column.
+type Life = (usize, i64);
+
+fn life(replica: &Replica, key: usize) -> Life {
+    let sql = "SELECT max(cl) FROM crsql_changes WHERE pk = crsql_pack_columns(?1)";
+    (key, replica.value(sql, [key]))
+}
+
 /// A write of a user to the new column.
 struct Write {
-    key: usize,
+    row: Life,
     value: String,
     /// The writes that its replica had received.
     past: BTreeSet<usize>,
@@ -83,12 +92,14 @@ impl History {
     fn write(&mut self, on: usize) {
         self.count += 1;
         let fresh = self.count;
-        let rows = cells(&self.scene.replica(on));
+        let replica = self.scene.replica(on);
+        let rows = cells(&replica);
         // Half of the writes go to the newest rows, so that they meet.
         let among = if self.dice.below(2) == 0 { 3 } else { rows.len() };
         let (&key, cell) = rows.iter().nth_back(self.dice.below(among) % rows.len()).unwrap();
         let value = format!("'{}{fresh}'", self.dice.pick(&["a", "z"]));
-        let is_users = self.received[on].iter().any(|write| self.writes[*write].key == key);
+        let row = life(&replica, key);
+        let is_users = self.received[on].iter().any(|write| self.writes[*write].row == row);
         let has_old_clients = self.closed.is_empty();
         let is_closed = self.closed.contains(&on);
 
@@ -129,7 +140,8 @@ impl History {
         self.scene.on(on, &sql);
         self.story.push(format!("{on}: {sql}"));
         if let Some((key, value)) = written {
-            self.writes.push(Write { key, value, past: self.received[on].clone() });
+            let row = life(&replica, key);
+            self.writes.push(Write { row, value, past: self.received[on].clone() });
             self.received[on].insert(self.writes.len() - 1);
         }
     }
@@ -238,7 +250,8 @@ impl History {
         let story = self.story.join("\n");
         let replica = self.scene.replica(0);
         for (key, cell) in cells(&replica) {
-            let of_row = || self.writes.iter().enumerate().filter(move |(_, one)| one.key == key);
+            let row = life(&replica, key);
+            let of_row = || self.writes.iter().enumerate().filter(move |(_, one)| one.row == row);
             let latest = of_row().filter(|(at, _)| of_row().all(|(_, one)| !one.past.contains(at)));
             let mut allowed: Vec<String> = latest.map(|(_, write)| write.value.clone()).collect();
             if allowed.is_empty() {
@@ -265,7 +278,8 @@ fn cells(replica: &Replica) -> BTreeMap<usize, String> {
 
 #[test]
 fn through_closes_schema_changes_and_a_publication() {
-    for seed in 1..=if is_long_run() { 300 } else { 6 } {
+    let first = std::env::var("DOTFILL_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
+    for seed in (first..).take(if is_long_run() { 300 } else { 6 }) {
         let mut history = History::new(seed);
         history.steps(50);
         history.close_one_by_one();
