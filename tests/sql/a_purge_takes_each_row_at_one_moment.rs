@@ -139,10 +139,14 @@ impl History {
             4 => format!("DELETE FROM stars WHERE mail = {id}"),
             _ => format!("DELETE FROM mails WHERE id = {id}; DELETE FROM files WHERE mail = {id}"),
         };
+        let matched = numbers(&self.live, &self.doomed);
         self.live.execute_batch(&sql).and_then(|()| self.twin.execute_batch(&sql)).expect(&sql);
         let doomed = numbers(&self.twin, &self.doomed);
         self.must_go.retain(|other| doomed.contains(other) && *other != id);
-        self.may_go = &doomed | &numbers(&self.live, &self.doomed);
+        // The write can also spare a row in the live table alone, if those ranked before it have gone.
+        let matching = numbers(&self.live, &self.doomed);
+        self.must_go = &self.must_go - &(&matched - &matching);
+        self.may_go = &doomed | &matching;
         self.alive = numbers(&self.live, "SELECT id FROM mails");
     }
 }
