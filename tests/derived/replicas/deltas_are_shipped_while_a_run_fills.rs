@@ -278,6 +278,21 @@ fn a_sink_that_takes_nothing_does_not_keep_a_job_from_being_stopped() {
     assert_eq!(report.delta_rows, 500);
 }
 
+#[test]
+fn a_job_can_be_stopped_while_its_sink_blocks() {
+    let db = database(INTEGER, 500);
+    let job = job(&db);
+    let (sink, cancel) = (Slow::default(), Arc::clone(&job.options.cancel));
+    let stream = Destination::Stream(Box::new(sink.clone()));
+    let runner = thread::spawn(move || run_to(&job, stream, &Quiet).unwrap());
+    eventually("the sink blocks", || sink.waits.load(Ordering::Relaxed));
+    cancel.store(true, Ordering::Relaxed);
+    eventually("the job ends", || runner.is_finished());
+    sink.open.store(true, Ordering::Relaxed);
+    let report = runner.join().unwrap();
+    assert_eq!((report.outcome, report.delta_digest), (Outcome::Interrupted, None));
+}
+
 /// A pipe whose reader goes after some bytes.
 struct Broken(usize);
 

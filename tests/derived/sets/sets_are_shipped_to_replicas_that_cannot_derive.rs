@@ -103,6 +103,27 @@ fn every_format_with_every_key() {
 }
 
 #[test]
+fn elements_that_utf_16_orders_differently() {
+    // The first byte of U+0100 is 0 in this encoding, so the index has it before "z".
+    let a = plain_db(
+        "PRAGMA encoding = 'UTF-16le'; CREATE TABLE objects (k INTEGER PRIMARY KEY, old TEXT);
+         INSERT INTO objects VALUES (1, json_array('z', char(256)))",
+    );
+    let job = Job::new(a.db(), migration("objects", "source = 'old'\nformat = 'json'"));
+    job.run();
+    let dir = a.folder().join("deltas");
+    export(&job, &dir);
+    let b =
+        plain_db("CREATE TABLE objects (k INTEGER PRIMARY KEY); INSERT INTO objects VALUES (1)");
+    apply(b.db(), &dir);
+    let elements = |conn: &Connection| -> String {
+        let sql = "SELECT group_concat(element ORDER BY element) FROM tag_adds";
+        conn.query_row(sql, [], |row| row.get(0)).unwrap()
+    };
+    assert_eq!([elements(&a), elements(&b)], ["\u{100},z", "z,\u{100}"]);
+}
+
+#[test]
 fn a_child_table_and_compound_keys() {
     let schema = "CREATE TABLE objects (a INT NOT NULL, b TEXT NOT NULL, PRIMARY KEY (a, b));";
     let a = plain_db(&format!(
