@@ -4,7 +4,7 @@
 //! `auto_vacuum`, a `CREATE` or `DROP` moves root pages: read a row in the transaction that writes it back, with no such
 //! statement in between.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use rusqlite::Connection;
 
@@ -120,17 +120,16 @@ pub(crate) fn edit(
 
 /// Two objects with one b-tree would overwrite each other, and `SQLite` accepts such a schema.
 fn require_distinct_roots(conn: &Connection) -> Result<(), DbError> {
-    let mut owners = HashMap::new();
-    for Object { name, root_page, .. } in &Objects::of(conn).all()? {
-        if *root_page != 0
-            && let Some(other) = owners.insert(*root_page, name.clone())
-        {
-            let problem = format!("{other} and {name} have the same root page");
-            let corrupt = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
-            return Err(rusqlite::Error::SqliteFailure(corrupt, Some(problem))).doing(WHAT);
-        }
-    }
-    Ok(())
+    let sql = "SELECT min(name) || ' and ' || max(name) FROM main.sqlite_schema \
+               WHERE rootpage <> 0 GROUP BY rootpage HAVING count(*) > 1";
+    let Some(names) = conn.first(WHAT, sql, [], |row| row.get::<_, String>(0))? else {
+        return Ok(());
+    };
+    let problem = format!(
+        "{names} would have the same root page; run PRAGMA integrity_check, and report a bug if that passes"
+    );
+    let internal = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_INTERNAL);
+    Err(rusqlite::Error::SqliteFailure(internal, Some(problem))).doing(WHAT)
 }
 
 #[cfg(test)]
@@ -149,6 +148,6 @@ mod tests {
         };
         set_roots("5 - rootpage").expect("an exchange");
         let error = set_roots("2").expect_err("a shared b-tree").to_string();
-        assert!(error.contains("a and b have the same root page"), "{error}");
+        assert!(error.contains("a and b would have the same root page"), "{error}");
     }
 }
