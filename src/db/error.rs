@@ -137,6 +137,11 @@ impl DbError {
         self.is(is_row_error)
     }
 
+    /// Whether a statement does not compile, or has failed for a row.
+    pub(crate) fn is_statement_error(&self) -> bool {
+        self.is(is_statement_error)
+    }
+
     /// Whether the table refused a value: a constraint, a trigger, a strict type.
     pub fn is_refusal(&self) -> bool {
         let refuses = [ErrorCode::ConstraintViolation, ErrorCode::TypeMismatch];
@@ -205,6 +210,12 @@ pub fn is_busy(error: &rusqlite::Error) -> bool {
 pub fn is_row_error(error: &rusqlite::Error) -> bool {
     use ErrorCode::{ConstraintViolation, TooBig, TypeMismatch, Unknown};
     matches!(error.sqlite_error_code(), Some(Unknown | ConstraintViolation | TypeMismatch | TooBig))
+}
+
+/// Whether a statement does not compile, or has failed for a row. [`is_row_error`] misses the errors
+/// that have a position in the SQL, such as an unknown column, because rusqlite returns no code for them.
+pub(crate) fn is_statement_error(error: &rusqlite::Error) -> bool {
+    is_row_error(error) || matches!(error, rusqlite::Error::SqlInputError { .. })
 }
 
 fn of_file(error: &rusqlite::Error) -> Option<&'static str> {

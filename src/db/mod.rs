@@ -66,7 +66,7 @@ pub use datum::{Datum, encode, from_json};
 pub(crate) use datum::{decode, decode_all, encode_all, encoded, hex, order, to_json, unhex};
 pub(crate) use default::default_value;
 pub use error::DbError;
-pub(crate) use error::{Doing, is_busy, is_row_error};
+pub(crate) use error::{Doing, is_busy, is_row_error, is_statement_error};
 pub(crate) use extension::load_extension;
 pub(crate) use file::{
     beside, file_uri, let_go, make_closed_durable, make_durable, sync_beside, sync_database,

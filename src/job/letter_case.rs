@@ -32,7 +32,7 @@ impl LetterCase {
                 Ok(Self::Unknown) | Err(DbError::Unusable { .. }) => {}
                 Ok(Self::Kept) => known = Self::Kept,
                 // Only the application can evaluate this index.
-                Err(error) if error.is_row_error() => {}
+                Err(error) if error.is_statement_error() => {}
                 other => return other,
             }
         }

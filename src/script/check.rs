@@ -240,7 +240,9 @@ fn check_statements(
 ) -> Result<()> {
     for (at, step) in steps.iter().enumerate() {
         let is_untouched = |table: &str| !steps[..at].iter().any(|earlier| earlier.changes(table));
-        let refusal = check_dangling(conn, step, is_untouched)?;
+        // A child that the file renames is checked at the drop: scripts expect exit code 6 for it.
+        let keeps_name = |table: &str| step.dangling.iter().any(|key| key.child == table);
+        let refusal = check_dangling(conn, step, |table| is_untouched(table) && keeps_name(table))?;
         let refusal = refusal.or_else(|| check_is_other(conn, &step.statement));
         let not_in_place = step.not_in_place.clone().filter(|_| options.sql.in_place);
         if let Some(refusal) = refusal.or(not_in_place) {

@@ -182,7 +182,7 @@ fn has_new_matches(conn: &Connection, ledger: &Ledger, group: &Migration) -> Res
         );
         match conn.has(WHAT, &sql, []) {
             Ok(false) => {}
-            Err(error) if !error.is_row_error() => return Err(error),
+            Err(error) if !error.is_statement_error() => return Err(error),
             _ => return Ok(true),
         }
     }

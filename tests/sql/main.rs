@@ -17,6 +17,7 @@ mod a_file_is_followed;
 mod a_file_repeats;
 mod a_file_rolls_back_and_attaches;
 mod a_join_catches_up_at_any_size;
+mod a_missing_name_is_no_internal_error;
 mod a_prepared_file_meets_changes;
 mod a_purge_takes_each_row_at_one_moment;
 mod a_purge_through_an_agent_is_guarded;

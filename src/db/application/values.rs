@@ -253,7 +253,7 @@ impl<'v> Values<'v> {
         let known = self.searched.borrow().get(key).copied();
         let found = match known.map_or_else(search, Ok) {
             // A table that only the application can read may have any value.
-            Err(error) if error.is_row_error() => true,
+            Err(error) if error.is_statement_error() => true,
             found => found?,
         };
         self.searched.borrow_mut().insert(key.to_owned(), found);

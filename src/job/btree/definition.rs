@@ -156,7 +156,7 @@ impl Definition {
         let key = self.table.scan.terms.iter().map(|term| term.sql.clone());
         let sql = self.select_over(&self.table.sql(), key, |_, name| ident(name));
         match reader.prepare(&sql) {
-            Err(error) if db::is_row_error(&error) => Ok(false),
+            Err(error) if db::is_statement_error(&error) => Ok(false),
             prepared => prepared.map(|_| true).doing(WHAT),
         }
     }

@@ -51,7 +51,7 @@ pub(in crate::script) fn watch_late_blobs(
         let is_found = deleted.lock().contains(&at)
             || match runner.job.conn().has(WHAT, &search, []) {
                 // The file has dropped or renamed the column.
-                Err(error) if error.is_row_error() => false,
+                Err(error) if error.is_statement_error() => false,
                 found => found?,
             };
         if is_found {

@@ -9,7 +9,7 @@ use crate::db::effects::SchemaCopy;
 use crate::db::effects::{Effects, Writes, application_triggers, describe_writes};
 use crate::db::expr::plain;
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Table, fire_triggers, is_row_error};
+use crate::db::{DbError, Doing, Table, fire_triggers, is_statement_error};
 use crate::job::state::Dependency;
 
 /// A trigger of the application that fires on a write of the target column.
@@ -146,11 +146,7 @@ fn check_indexes(conn: &Connection, table: &Table, column: &str) -> rusqlite::Re
 /// Returns `SQLite`'s message if `error` says that a write of the column does not compile.
 pub(crate) fn refusal(error: &DbError) -> Option<String> {
     match error {
-        DbError::Sql { source, .. }
-            if is_row_error(source) || matches!(source, rusqlite::Error::SqlInputError { .. }) =>
-        {
-            Some(plain(source))
-        }
+        DbError::Sql { source, .. } if is_statement_error(source) => Some(plain(source)),
         _ => None,
     }
 }

@@ -153,7 +153,7 @@ fn compute(
         let keys = if fingerprints.is_empty() { &result.rows } else { &fingerprints };
         match encoded.and_then(|()| batcher.finish(slices, keys, &covered)) {
             // A private database may lack a function or a collation that the job's own has.
-            Err(error) if error.is_row_error() => {}
+            Err(error) if error.is_statement_error() => {}
             batches => return as_pages(batches?),
         }
     }

@@ -219,7 +219,7 @@ fn complete_schema(
                         conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
                             .doing(WHAT)?;
                     }
-                    Err(error) if !error.is_row_error() => return Err(error),
+                    Err(error) if !error.is_statement_error() => return Err(error),
                     _ => {}
                 }
                 false

@@ -155,7 +155,7 @@ pub(crate) fn check_references(
         let sql = format!("SELECT 1 FROM {table} {} WHERE {condition}", by.unwrap_or_default());
         let is_found = match conn.has(WHAT, &sql, []) {
             // In a file that runs in place, a statement after this switch creates the table or the column.
-            Err(error) if reference.is_cheap() && error.is_row_error() => false,
+            Err(error) if reference.is_cheap() && error.is_statement_error() => false,
             found => found?,
         };
         if is_found {

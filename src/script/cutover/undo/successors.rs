@@ -221,11 +221,8 @@ fn store_pairs(
         let select = select_pairs(pass, [table, former], index, &removed);
         let sql = format!("INSERT INTO {pairs} {select}");
         // An index may have a function of the application, or fail for a former value.
-        if conn.prepare(&sql).is_err() {
-            return Ok(Unpaired::Unknown);
-        }
         match conn.run(WHAT, &sql, []) {
-            Err(error) if error.is_row_error() => return Ok(Unpaired::Unknown),
+            Err(error) if error.is_statement_error() => return Ok(Unpaired::Unknown),
             done => done?,
         };
     }

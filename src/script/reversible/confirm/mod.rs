@@ -95,7 +95,7 @@ impl<'s> Subject<'s> {
 /// Why a file does not run in the private database. Any other error is returned as it is.
 fn cause_of(error: RunError) -> Result<String> {
     match &error {
-        RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(source) => {
+        RunError::Db(DbError::Sql { source, .. }) if db::is_statement_error(source) => {
             Ok(db::expr::plain(source))
         }
         RunError::Migration(refusal) => Ok(first_clause(&refusal.problem).to_owned()),

@@ -42,7 +42,7 @@ impl Block {
                     }
                     match conn.has("look for a parent", &sql, params_from_iter(&old.0)) {
                         Ok(true) => last = Some(old),
-                        Err(error) if !error.is_row_error() => return Err(error),
+                        Err(error) if !error.is_statement_error() => return Err(error),
                         _ => return Ok(true),
                     }
                 }

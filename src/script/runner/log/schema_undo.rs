@@ -239,7 +239,7 @@ impl Inverse {
             Err(error) if self.drops_constraint() && plain(&error).starts_with("no such") => {
                 Ok(Applied::Done)
             }
-            Err(error) if db::is_row_error(&error) => {
+            Err(error) if db::is_statement_error(&error) => {
                 Ok(Applied::Failed(format!("{what}: {}", plain(&error))))
             }
             Err(source) => {
@@ -289,7 +289,7 @@ fn rename_as_legacy(conn: &Connection, sql: &str, from: &str) -> Result<bool, Db
     let renamed = conn.execute(sql, []);
     conn.pragma_update(None, "legacy_alter_table", false).doing(what)?;
     match renamed {
-        Err(error) if db::is_row_error(&error) => return Ok(false),
+        Err(error) if db::is_statement_error(&error) => return Ok(false),
         renamed => renamed.doing(what)?,
     };
     Ok(!Objects::of(conn).kinds(&["view", "trigger"]).mentioning(&ident(from)).exists()?)

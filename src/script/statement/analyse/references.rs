@@ -7,7 +7,7 @@ use super::doubts::includes_any;
 use super::query::Rows;
 use super::rehearse::Step;
 use crate::db::effects::TableWrites;
-use crate::db::foreign_keys::{self, ForeignKey, references_to};
+use crate::db::foreign_keys::{self, ForeignKey, Reference, references_to};
 use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
@@ -19,9 +19,32 @@ use crate::script::statement::warning::Concern;
 pub(crate) struct Dangling {
     pub child: String,
     pub columns: Vec<String>,
+    /// The same key as the `DROP TABLE` finds it, if later statements rename its table or a column.
+    before_renames: Option<Box<Self>>,
 }
 
 impl Dangling {
+    /// `key` has the names that the steps after the `DROP TABLE` leave.
+    fn new(key: Reference, later_steps: &[Step]) -> Self {
+        let (mut child, mut columns) = (key.child.clone(), key.columns.clone());
+        for ddl in later_steps.iter().rev().filter_map(Step::ddl) {
+            match ddl {
+                Ddl::RenameTable { from, to } if to.eq_ignore_ascii_case(&child) => {
+                    child.clone_from(from);
+                }
+                Ddl::RenameColumn { table, from, to } if table.eq_ignore_ascii_case(&child) => {
+                    for column in columns.iter_mut().filter(|name| name.eq_ignore_ascii_case(to)) {
+                        column.clone_from(from);
+                    }
+                }
+                _ => {}
+            }
+        }
+        let before_renames = (child != key.child || columns != key.columns)
+            .then(|| Box::new(Self { child, columns, before_renames: None }));
+        Self { child: key.child, columns: key.columns, before_renames }
+    }
+
     /// Why `step` must not drop the parent while rows refer to it.
     pub fn refusal(&self, step: &Step) -> Refusal {
         let keep = if step.statement.settings.sets_foreign_keys {
@@ -45,15 +68,14 @@ pub(crate) fn refers(columns: &[String], qualifier: &str) -> String {
 
 /// Notes on each `DROP TABLE` the foreign keys that it leaves dangling. `scratch` has the schema that `steps` leave.
 pub(super) fn mark_dangling(scratch: &Connection, steps: &mut [Step]) -> Result<(), DbError> {
-    for step in steps.iter_mut().filter(|step| step.is_effective) {
-        let Some(table) = step.dropped_table() else { continue };
+    let mut rest = steps;
+    while let [step, later_steps @ ..] = rest {
+        rest = later_steps;
+        let Some(table) = step.dropped_table().filter(|_| step.is_effective) else { continue };
         if db::relation(scratch, table)?.is_none() {
             let mut keys = references_to(scratch, table)?;
             keys.sort_by(|a, b| a.child.cmp(&b.child));
-            step.dangling = keys
-                .into_iter()
-                .map(|key| Dangling { child: key.child, columns: key.columns })
-                .collect();
+            step.dangling = keys.into_iter().map(|key| Dangling::new(key, rest)).collect();
         }
     }
     Ok(())
@@ -116,15 +138,16 @@ pub(crate) fn check_dangling(
     step: &Step,
     is_known: impl Fn(&str) -> bool,
 ) -> Result<Option<Refusal>, DbError> {
+    // The final names count too, because a rebuild moves the rows from the table that has them now.
     let keys =
-        step.dangling.iter().filter(|key| step.statement.foreign_keys && is_known(&key.child));
-    for key in keys {
+        step.dangling.iter().flat_map(|key| key.before_renames.as_deref().into_iter().chain([key]));
+    for key in keys.filter(|key| step.statement.foreign_keys && is_known(&key.child)) {
         let (child, condition) = (ident(&key.child), refers(&key.columns, "t."));
         let sql = format!("SELECT 1 FROM main.{child} AS t WHERE {condition}");
         match conn.has("look for rows that refer to a table", &sql, []) {
             Ok(true) => {}
             // The table or the column does not exist yet.
-            Err(error) if !error.is_row_error() => return Err(error),
+            Err(error) if !error.is_statement_error() => return Err(error),
             _ => continue,
         }
         return Ok(Some(key.refusal(step)));
