@@ -18,16 +18,22 @@ use crate::scene::{Scene, assert_same, connect, contents, has_low_thresholds, se
 
 const ROWS: u64 = 9000;
 
+/// The rows of `kinds`: too many for the switch, and few enough for every slice to load them.
+fn kind_count() -> u64 {
+    if has_low_thresholds() { 15 } else { 300 }
+}
+
 /// Rowids are negative, dense and huge. `late` is missing from all records, and a few rows have
 /// overflow pages.
 fn schema(rows: u64) -> String {
+    let kinds = kind_count();
     format!(
         "CREATE TABLE kinds (id INTEGER PRIMARY KEY, name TEXT);
          CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, kind INT, n, price REAL, body);
          CREATE TABLE docs (name TEXT PRIMARY KEY, n INT, old);
          CREATE TABLE pairs (name TEXT PRIMARY KEY, n, old) WITHOUT ROWID;
          WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {rows})
-         INSERT INTO t SELECT CASE x % 50 WHEN 0 THEN -x WHEN 1 THEN x << 40 ELSE x * 2 END, x % 300,
+         INSERT INTO t SELECT CASE x % 50 WHEN 0 THEN -x WHEN 1 THEN x << 40 ELSE x * 2 END, x % {kinds},
              CASE x % 5 WHEN 0 THEN x % 2 WHEN 1 THEN NULL WHEN 2 THEN x * x * x WHEN 3 THEN -x ELSE 'é' || x END,
              x / 4.0, iif(x % 997, 'row ' || x, zeroblob(x * 9)) FROM c;
          INSERT INTO kinds SELECT DISTINCT kind, 'kind ' || kind FROM t;
@@ -94,7 +100,7 @@ impl Dice {
             0 => format!("DELETE FROM t WHERE id BETWEEN {id} AND {id} + 40"),
             1 => format!("REPLACE INTO t (id, kind, price) VALUES ({id}, 3, 0.5)"),
             2 => format!("INSERT INTO t (kind, n, price) VALUES (4, {id}, 1)"),
-            3 => format!("UPDATE kinds SET name = 'new {id}' WHERE id = {id} % 300"),
+            3 => format!("UPDATE kinds SET name = 'new {id}' WHERE id = {id} % {}", kind_count()),
             4 => format!("UPDATE docs SET n = {id} WHERE rowid = {id} / 2 * 2"),
             5 => format!("REPLACE INTO pairs VALUES ({id}, zeroblob({bytes}), 2)"),
             _ => format!("UPDATE t SET n = 1, body = zeroblob({bytes}) WHERE id = {id} / 2 * 2"),
@@ -212,7 +218,7 @@ fn a_write_that_no_trigger_saw_is_not_hidden_by_what_parts_remember() {
         ("INSERT INTO t (id) VALUES (7007)", true),
         ("INSERT INTO t (kind) VALUES (1)", true),
         ("UPDATE t SET body = zeroblob(8972) || 'x' WHERE id = 1994", true),
-        ("UPDATE kinds SET name = 'other' WHERE id = 299", true),
+        ("UPDATE kinds SET name = 'other' WHERE id = (SELECT max(id) FROM kinds)", true),
         ("UPDATE _dotfill_cut_1_copy0 SET label = 'damaged' WHERE id = 7006", false),
         ("DELETE FROM _dotfill_cut_1_copy0 WHERE id = 7006", false),
     ];

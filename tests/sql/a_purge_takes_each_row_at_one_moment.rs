@@ -361,7 +361,9 @@ fn a_roll_up_by_another_condition_prefers_the_cut_over_in_a_large_database() {
         &(COUNT.replace('@', "sent <= 499") + &DELETE.replace('@', "sent < 500")),
     );
     let rows = scene.read("SELECT count(*) FROM mails");
-    assert_eq!(scene.run().script.unwrap().way.as_deref(), Some("cut-over"));
+    // With low thresholds the table counts as large, and the copy of this upsert cannot catch up.
+    let way = if crate::scene::has_low_thresholds() { "in place" } else { "cut-over" };
+    assert_eq!(scene.run().script.unwrap().way.as_deref(), Some(way));
     assert_eq!(scene.read("SELECT sum(n) + (SELECT count(*) FROM mails) FROM usage"), rows);
 }
 

@@ -76,7 +76,10 @@ fn many_duplicates_end_the_copy_early() {
     let program = program(
         "CREATE TABLE u (id INTEGER PRIMARY KEY, n UNIQUE); INSERT INTO u SELECT id, n / 10 FROM t; DROP TABLE t",
     );
-    program.ends(1, "run m.sql").says(&["table \"t\", row (", "UNIQUE constraint failed: u.n"]);
+    // A copy of pages meets its duplicates only when it builds the index.
+    program
+        .ends(1, "run m.sql --no-pages")
+        .says(&["table \"t\", row (", "UNIQUE constraint failed: u.n"]);
     assert_eq!(program.ask("SELECT count(*) < 100 FROM _dotfill_cut_1_copy0"), "1");
 
     program.ask("UPDATE t SET n = id * 10");

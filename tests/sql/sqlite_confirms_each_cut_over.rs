@@ -413,7 +413,9 @@ fn a_counter_is_right_whether_or_not_its_children_are_loaded() {
         ours.ask(EVENTS);
         let prepared = ours.ends(4, "run m.sql --prepare --json");
         assert_eq!(prepared.json()["copy_proof"], "passed", "{sql}");
-        assert!(!prepared.text.contains("again"), "{}", prepared.text);
+        // The proof of a copy of pages always repeats some parts.
+        let text = prepared.text.replace("parts, which ran again", "");
+        assert!(!text.contains("again"), "{text}");
         ours.ask(later);
         passes(&ours, "");
         connect(&plain.path("a.db")).execute_batch(&format!("{EVENTS}; {later}; {sql}")).unwrap();
