@@ -12,7 +12,11 @@ const SLOWLY: [&str; 3] = ["--rows-per-second", "10000", "--json"];
 
 /// A run that has written something and is not near its end.
 fn slow_run(folder: &Folder) -> Running {
-    let running = folder.start("run", &SLOWLY);
+    begun_run(folder, &SLOWLY)
+}
+
+fn begun_run(folder: &Folder, flags: &[&str]) -> Running {
+    let running = folder.start("run", flags);
     eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
     running
 }
@@ -56,8 +60,7 @@ fn stop_reaches_it_from_another_process() {
 fn a_second_run_says_who_is_at_it_and_how_far() {
     let folder = Folder::with_rows(ROWS);
     // The run has to outlast all the commands below.
-    let running = folder.start("run", &["--rows-per-second", "500", "--json"]);
-    eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
+    let running = begun_run(&folder, &["--rows-per-second", "500", "--json"]);
     let owner = folder.status()["owner"].as_str().unwrap().to_owned();
     let second = folder.run("run", &["--json", "--no-wait"]).expect(5);
     let said = second.says(&[&owner, "% done", "dotfill stop"]).json();
