@@ -69,6 +69,13 @@ fn admit_adds_a_new_element_and_no_removed_one() {
 }
 
 #[test]
+fn after_a_step_back_a_list_removes_a_translated_element() {
+    let late = Write(LAPTOP, 1, Add(Old(Update)));
+    let steps = [late, Send(LAPTOP, 0), Settle, Back, Write(0, 1, Clear(Update)), Settle];
+    check(Storage::Plain, WRITE_NEW, &steps);
+}
+
+#[test]
 fn a_replay_adds_nothing_to_a_later_object_with_the_same_key() {
     let setup = Setup {
         storage: Storage::Plain,

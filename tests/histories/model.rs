@@ -63,6 +63,8 @@ pub struct Model {
     removed_dots: BTreeSet<Dot>,
     /// The adds to plain objects that were deleted while the migration was rolled back. No trigger has ended them.
     abandoned: BTreeSet<(Key, String)>,
+    /// The late child rows that a server has received while their key had no object.
+    orphans: BTreeSet<(Key, String)>,
 }
 
 impl Model {
@@ -114,6 +116,18 @@ impl Model {
         }
     }
 
+    pub fn record_orphans(&mut self, rows: Vec<(Key, String)>) {
+        self.orphans.extend(rows);
+    }
+
+    /// After a step back, the lists decide again whether a translated element stays.
+    pub fn reopen_epoch(&mut self) {
+        for facts in self.facts.values_mut().filter(|facts| facts.late == Late::Accepted) {
+            let is_certain = facts.removal == Removal::Never;
+            facts.late = if is_certain { Late::Never } else { Late::Ambiguous };
+        }
+    }
+
     pub fn agree_on_list(&mut self, object: Object, list: Elements) {
         self.record_list(object, &list);
         self.lists.insert(object, list);
@@ -144,6 +158,9 @@ impl Model {
             return Verdict::Either;
         }
         let Some(facts) = self.facts.get(&(object, element.to_owned())) else {
+            if self.orphans.contains(&(object.0, element.to_owned())) {
+                return Verdict::Either;
+            }
             return Verdict::Hidden("a new object inherits an element");
         };
         if facts.adds.iter().any(|(dot, _)| !self.removed_dots.contains(dot)) {

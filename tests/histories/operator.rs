@@ -288,6 +288,7 @@ impl World {
         self.make_forms_equal(true)?;
         self.return_to(to, "")?;
         (self.epoch, self.partial) = (Epoch::Open, None);
+        self.model.reopen_epoch();
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use crate::common::{ChangeRecord, Records, Replica, try_apply, versions};
 use crate::form::{Elements, Key, quote};
 use crate::history::{LAPTOP, Steering};
 use crate::model::{Dot, Life};
-use crate::node::{Database, Node, Role};
+use crate::node::{Database, Node, Role, Stage};
 use crate::world::{Checked, World, fail};
 
 type Add = (Key, String, Dot);
@@ -112,6 +112,11 @@ impl World {
         receiver.execute("COMMIT");
         receiver.needs_run |= is_new;
         if receiver.role == Role::Server {
+            if receiver.stage >= Stage::WriteNew {
+                let orphans =
+                    "SELECT project, tag FROM tags WHERE project NOT IN (SELECT id FROM projects)";
+                self.model.record_orphans(receiver.query(orphans));
+            }
             for (object, list) in after {
                 let before = before.get(&object).cloned().unwrap_or_default();
                 if before != list {
