@@ -41,6 +41,13 @@ pub(crate) fn parse(conn: &Connection) -> rusqlite::Result<()> {
     conn.execute_batch("SELECT 1 FROM main.sqlite_schema LIMIT 0")
 }
 
+/// The names of two objects that have the same root page.
+pub(crate) fn find_shared_root(conn: &Connection) -> Result<Option<(String, String)>, DbError> {
+    let sql = "SELECT min(name), max(name) FROM main.sqlite_schema \
+               WHERE rootpage <> 0 GROUP BY rootpage HAVING count(*) > 1";
+    conn.first("compare the root pages", sql, [], |row| row.try_into())
+}
+
 /// A row of `sqlite_schema`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Object {

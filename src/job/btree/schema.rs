@@ -120,13 +120,9 @@ pub(crate) fn edit(
 
 /// Two objects with one b-tree would overwrite each other, and `SQLite` accepts such a schema.
 fn require_distinct_roots(conn: &Connection) -> Result<(), DbError> {
-    let sql = "SELECT min(name) || ' and ' || max(name) FROM main.sqlite_schema \
-               WHERE rootpage <> 0 GROUP BY rootpage HAVING count(*) > 1";
-    let Some(names) = conn.first(WHAT, sql, [], |row| row.get::<_, String>(0))? else {
-        return Ok(());
-    };
+    let Some((one, other)) = crate::db::schema::find_shared_root(conn)? else { return Ok(()) };
     let problem = format!(
-        "{names} would have the same root page; run PRAGMA integrity_check, and report a bug if that passes"
+        "{one} and {other} would have the same root page; run PRAGMA integrity_check, and report a bug if that passes"
     );
     let internal = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_INTERNAL);
     Err(rusqlite::Error::SqliteFailure(internal, Some(problem))).doing(WHAT)
