@@ -288,7 +288,10 @@ impl World {
         self.make_forms_equal(true)?;
         self.return_to(to, "")?;
         (self.epoch, self.partial) = (Epoch::Open, None);
-        self.model.reopen_epoch();
+        // Under the other policies, a late element was replayed, and stays like a client's add.
+        if self.setup.policy == "translate" {
+            self.model.reopen_epoch();
+        }
         Ok(())
     }
 
