@@ -98,6 +98,7 @@ impl World {
         }
         if self.stage() >= Stage::WriteNew {
             self.epoch = Epoch::Closed;
+            self.model.close_epoch();
         }
     }
 

@@ -39,6 +39,8 @@ enum Removal {
 pub enum Late {
     #[default]
     Never,
+    /// It was translated, and the fleet has gone a step back. If a list drops it, it may stay until the epoch closes.
+    Reopened,
     Held,
     /// Clients cannot tell whether it came in time, or for which life of the object.
     Ambiguous,
@@ -63,8 +65,8 @@ pub struct Model {
     removed_dots: BTreeSet<Dot>,
     /// The adds to plain objects that were deleted while the migration was rolled back. No trigger has ended them.
     abandoned: BTreeSet<(Key, String)>,
-    /// The late child rows that a server has received while their key had no object.
-    orphans: BTreeSet<(Key, String)>,
+    /// The late child rows that a server has received while their key had no object, each with that server's next object.
+    orphans: BTreeSet<(Object, String)>,
 }
 
 impl Model {
@@ -116,15 +118,21 @@ impl Model {
         }
     }
 
-    pub fn record_orphans(&mut self, rows: Vec<(Key, String)>) {
-        self.orphans.extend(rows);
+    pub fn record_orphan(&mut self, next: Object, element: String) {
+        self.orphans.insert((next, element));
     }
 
     /// After a step back, the lists decide again whether a translated element stays.
     pub fn reopen_epoch(&mut self) {
         for facts in self.facts.values_mut().filter(|facts| facts.late == Late::Accepted) {
             let is_certain = facts.removal == Removal::Never;
-            facts.late = if is_certain { Late::Never } else { Late::Ambiguous };
+            facts.late = if is_certain { Late::Reopened } else { Late::Ambiguous };
+        }
+    }
+
+    pub fn close_epoch(&mut self) {
+        for facts in self.facts.values_mut().filter(|facts| facts.late == Late::Reopened) {
+            facts.late = Late::Never;
         }
     }
 
@@ -158,7 +166,7 @@ impl Model {
             return Verdict::Either;
         }
         let Some(facts) = self.facts.get(&(object, element.to_owned())) else {
-            if self.orphans.contains(&(object.0, element.to_owned())) {
+            if self.orphans.contains(&(object, element.to_owned())) {
                 return Verdict::Either;
             }
             return Verdict::Hidden("a new object inherits an element");
@@ -176,9 +184,10 @@ impl Model {
             (Removal::Never, Late::Accepted) => Verdict::Shown("an accepted late add is lost"),
             (Removal::Never, Late::Held) => Verdict::Listed,
             (Removal::Never, Late::Never) => Verdict::Hidden("an overwritten list still counts"),
-            (Removal::Never | Removal::Concurrent, Late::Ambiguous | Late::Accepted) => {
-                Verdict::Either
-            }
+            (
+                Removal::Never | Removal::Concurrent,
+                Late::Reopened | Late::Ambiguous | Late::Accepted,
+            ) => Verdict::Either,
             (Removal::Concurrent, _) if is_agreed && facts.adds.is_empty() => Verdict::Either,
             _ => Verdict::Hidden("a removed element returns"),
         }

@@ -105,17 +105,16 @@ impl World {
         let read = |node: &Node| -> BTreeMap<_, _> {
             node.read_lists().into_iter().map(|(key, list)| (node.object(key), list)).collect()
         };
-        let before = read(receiver);
+        let (before, orphans) = (read(receiver), read_late_orphans(receiver));
         let is_new = apply(sender, receiver)
             .or_else(|error| fail("a merge fails", 0, format!("{}: {error}", receiver.name)))?;
         let after = read(receiver);
         receiver.execute("COMMIT");
         receiver.needs_run |= is_new;
         if receiver.role == Role::Server {
-            if receiver.stage >= Stage::WriteNew {
-                let orphans =
-                    "SELECT project, tag FROM tags WHERE project NOT IN (SELECT id FROM projects)";
-                self.model.record_orphans(receiver.query(orphans));
+            for (key, element) in orphans.into_iter().chain(read_late_orphans(receiver)) {
+                // The object that this merge has inserted, or else the next one.
+                self.model.record_orphan((key, receiver.object(key).1 | 1), element);
             }
             for (object, list) in after {
                 let before = before.get(&object).cloned().unwrap_or_default();
@@ -126,6 +125,14 @@ impl World {
         }
         Ok(is_new)
     }
+}
+
+/// Reads the child rows without an object, on a server that refuses old writes.
+fn read_late_orphans(node: &Node) -> Vec<(Key, String)> {
+    if node.role != Role::Server || node.stage < Stage::WriteNew {
+        return Vec::new();
+    }
+    node.query("SELECT project, tag FROM tags WHERE project NOT IN (SELECT id FROM projects)")
 }
 
 fn raise_life(node: &mut Node, (key, life): (Key, Life)) {
