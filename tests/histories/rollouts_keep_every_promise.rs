@@ -3,7 +3,7 @@
 use crate::common::is_long_run;
 use crate::form::Form;
 use crate::history::{Setup, Steering, Step, Storage, draw_steps};
-use crate::world::{Failure, Tally, play};
+use crate::world::{Checked, Failure, Tally, fail, play};
 
 #[test]
 fn on_crsqlite() {
@@ -43,7 +43,7 @@ fn play_seeds(storage: Storage, steering: Steering, count: usize) {
         let policy = ["translate", "quarantine", "reject"][seed % 3];
         let setup = Setup { storage, steering, form: Form::ALL[seed % 4], policy };
         let steps = draw_steps(seed);
-        match play(setup, &steps) {
+        match try_play(setup, &steps) {
             Ok(tally) => {
                 for (what, times) in tally {
                     *seen.entry(what).or_default() += times;
@@ -63,6 +63,12 @@ fn play_seeds(storage: Storage, steering: Steering, count: usize) {
     assert!(seen["shown"] > seen.get("only compared").copied().unwrap_or(0), "too few verdicts");
 }
 
+/// Turns a panic into a failure, so that its seed is reported and the later seeds still run.
+fn try_play(setup: Setup, steps: &[Step]) -> Checked<Tally> {
+    std::panic::catch_unwind(|| play(setup, steps))
+        .unwrap_or_else(|_| fail("the history panics", 0, String::new()))
+}
+
 /// Leaves out the writes to other objects, and then ever shorter runs of steps, while the failure keeps its kind.
 fn shrink(setup: Setup, mut steps: Vec<Step>, mut failure: Failure) -> Failure {
     let Some(tries) = read_number("DOTFILL_TEST_SHRINK") else { return failure };
@@ -72,7 +78,7 @@ fn shrink(setup: Setup, mut steps: Vec<Step>, mut failure: Failure) -> Failure {
     );
     let (mut length, mut end) = (64, 0);
     for _ in 0..tries {
-        if let Some(again) = play(setup, &fewer).err().filter(|it| it.kind == failure.kind) {
+        if let Some(again) = try_play(setup, &fewer).err().filter(|it| it.kind == failure.kind) {
             (steps, failure) = (fewer, again);
         }
         if end == 0 {

@@ -168,6 +168,9 @@ fn merge_plain(from: &Node, to: &mut Node) -> rusqlite::Result<bool> {
         for add in &adds - &received {
             rows += to.conn().execute("INSERT OR IGNORE INTO adds VALUES (?1, ?2, ?3)", add)?;
         }
+    }
+    // A rollback drops each of the two tables if it is empty.
+    if from.has_table("removes") && to.has_table("removes") {
         for remove in from.query::<(Dot,)>("SELECT dot FROM removes") {
             rows += to.conn().execute("INSERT OR IGNORE INTO removes VALUES (?1)", remove)?;
         }
