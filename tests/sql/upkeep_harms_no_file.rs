@@ -343,14 +343,21 @@ fn a_vacuum_among_random_writes_changes_no_result_of_the_rollback() {
             "INSERT INTO t SELECT -n, kind, 'copy' FROM t",
             "DELETE FROM t WHERE kind = 2",
         ]);
+        let (mut deleted, mut overwritten) = (Vec::new(), Vec::new());
         let mut writes: Vec<String> = (0..dice.below(6))
             .map(|at| {
                 let (n, new) = (1 + dice.below(690), 1000 + at);
                 match dice.below(4) {
-                    0 => format!("DELETE FROM t WHERE n = {n};"),
+                    0 => {
+                        deleted.push(n);
+                        format!("DELETE FROM t WHERE n = {n};")
+                    }
                     1 => format!("INSERT INTO t VALUES ({new}, 0, 'new');"),
                     2 => format!("UPDATE t SET note = 'mine' WHERE n BETWEEN {n} AND {n} + 2;"),
-                    _ => format!("UPDATE t SET kind = 77 WHERE n = {n};"),
+                    _ => {
+                        overwritten.push(n);
+                        format!("UPDATE t SET kind = 77 WHERE n = {n};")
+                    }
                 }
             })
             .collect();
@@ -369,8 +376,12 @@ fn a_vacuum_among_random_writes_changes_no_result_of_the_rollback() {
         let after = scene.read(ALL);
         if let Ok(report) = scene.try_rollback() {
             // An overwritten row next to a deleted one may be listed as deleted, and as inserted.
-            let count = |text: &str| writes.iter().filter(|write| write.contains(text)).count();
-            let doubtful = if count("DELETE") > 0 { count("kind = 77") } else { 0 };
+            let are_neighbours = |a: u64, b: u64| {
+                let between = format!("n > {} AND n < {}", a.min(b), a.max(b));
+                twin.read(&format!("SELECT count(*) FROM t WHERE {between} AND kind <> 77")) == "0"
+            };
+            let is_doubtful = |a: &&u64| deleted.iter().any(|b| are_neighbours(**a, *b));
+            let doubtful = overwritten.iter().filter(is_doubtful).count();
             let kept = twin.rollback().kept.len();
             assert!((kept..=kept + doubtful).contains(&report.kept.len()), "{sql}; {writes:?}");
             assert_eq!(scene.read(ALL), twin.read(ALL), "{sql}; {writes:?}");
