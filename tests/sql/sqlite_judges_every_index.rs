@@ -1,34 +1,45 @@
 //! `SQLite` itself must find rows through each index that dotfill builds or takes over.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::older::Older;
 use crate::program::Program;
+use crate::scene::is_emulated;
 
 const PEOPLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT, n, old);
     INSERT INTO t SELECT value, 'the name of person ' || value, value, 1 FROM generate_series(1, 5000);";
 const DROP: &str = "ALTER TABLE t DROP COLUMN old;";
 
-/// Compiles `collation.c` to `library`.
-pub fn compile_collation(library: &Path, name: &str, hides: bool) {
+/// Compiles `collation.c` with [`compile_extension`].
+pub fn compile_collation(library: &Path, name: &str, hides: bool) -> PathBuf {
     let flags = [format!("-DNAME=\"{name}\""), format!("-DHIDES={}", u8::from(hides))];
-    compile_extension("collation.c", library, &flags);
+    compile_extension("collation.c", library, &flags)
 }
 
-pub fn compile_extension(source: &str, library: &Path, flags: &[String]) {
-    let mut compiler = Command::new(std::env::var_os("CC").unwrap_or_else(|| "cc".into()));
-    compiler.args(flags).args(["-shared", "-fPIC", "-o"]).arg(library);
-    compiler.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sql").join(source));
-    assert!(compiler.status().expect("a C compiler").success(), "it needs libsqlite3-dev");
+/// Compiles an extension for dotfill to `library`, and returns the file that the application loads. Under emulation
+/// that is another file, because the application runs on the machine's own processor.
+pub fn compile_extension(source: &str, library: &Path, flags: &[String]) -> PathBuf {
+    let compile = |mut compiler: Command, output: &Path| {
+        compiler.args(flags).args(["-shared", "-fPIC", "-o"]).arg(output);
+        compiler.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sql").join(source));
+        assert!(compiler.status().expect("a C compiler").success(), "it needs libsqlite3-dev");
+    };
+    let mut native = library.to_owned();
+    if is_emulated() {
+        compile(Command::new("aarch64-linux-gnu-gcc"), library);
+        native.set_extension("native.so");
+    }
+    compile(Command::new(std::env::var_os("CC").unwrap_or_else(|| "cc".into())), &native);
+    native
 }
 
 /// A database, and its application with another collation `name`.
 fn with_collation(name: &str, hides: bool) -> (Program, Older) {
     let program = Program::new(&format!("PRAGMA journal_mode = WAL; {PEOPLE}"));
-    compile_collation(&program.path("other.so"), name, hides);
+    let native = compile_collation(&program.path("other.so"), name, hides);
     let mut application = Older::open(&program.path("a.db"));
-    application.ask(&format!(".load {}\nSELECT 1", program.path("other.so").display()));
+    application.ask(&format!(".load {}\nSELECT 1", native.display()));
     (program, application)
 }
 

@@ -104,8 +104,8 @@ fn random_files_meet_upkeep_at_every_commit() {
         let mut application = Older::open(&scene.db);
         if let Some(name) = [Some("NOCASE"), None, Some("RTRIM"), None, None][number % 5] {
             let library = scene.folder.path().join("other.so");
-            compile_collation(&library, name, false);
-            application.ask(&format!(".load {}\nSELECT 1", library.display()));
+            let native = compile_collation(&library, name, false);
+            application.ask(&format!(".load {}\nSELECT 1", native.display()));
             scene.options.functions = Functions::builder().extension(library).start().unwrap();
         }
         let backup = scene.folder.path().join("before.db").display().to_string();

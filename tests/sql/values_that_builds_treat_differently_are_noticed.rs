@@ -225,8 +225,8 @@ fn with_letters(converts: bool, statements: &str) -> (Program, Older) {
     let (library, mut application) =
         (program.path("letters.so"), Older::open(&program.path("a.db")));
     if converts {
-        compile_extension("letters.c", &library, &[]);
-        application.ask(&format!(".load {}\nSELECT 1", library.display()));
+        let native = compile_extension("letters.c", &library, &[]);
+        application.ask(&format!(".load {}\nSELECT 1", native.display()));
     }
     application.ask(&format!("{statements} SELECT 1"));
     (program, application)
