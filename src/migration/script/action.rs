@@ -101,6 +101,40 @@ impl Ddl {
             _ => None,
         }
     }
+
+    /// The renaming that undoes it, if it is one.
+    pub fn reverse_rename(&self) -> Option<Rename> {
+        let (table, from, to) = match self.clone() {
+            Self::RenameTable { from, to } => (None, from, to),
+            Self::RenameColumn { table, from, to } => (Some(table), from, to),
+            _ => return None,
+        };
+        Some(Rename { table, from: to, to: from })
+    }
+}
+
+/// The renaming of a table, or of a column of `table`.
+#[derive(Debug)]
+pub(crate) struct Rename {
+    pub table: Option<String>,
+    pub from: String,
+    pub to: String,
+}
+
+impl Rename {
+    pub fn apply_to_table(&self, name: &mut String) {
+        if self.table.is_none() && name.eq_ignore_ascii_case(&self.from) {
+            name.clone_from(&self.to);
+        }
+    }
+
+    pub fn apply_to_column(&self, table: &str, name: &mut String) {
+        if self.table.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(table))
+            && name.eq_ignore_ascii_case(&self.from)
+        {
+            name.clone_from(&self.to);
+        }
+    }
 }
 
 /// What becomes of a statement.

@@ -17,7 +17,7 @@ mod transactions;
 use std::path::Path;
 
 use self::action::Meaning;
-pub(crate) use self::action::{Action, Ddl, Upkeep};
+pub(crate) use self::action::{Action, Ddl, Rename, Upkeep};
 pub(crate) use self::attach::Attachment;
 use self::pragma::{Pragmas, Settings};
 use self::temporary::Temporaries;

@@ -19,10 +19,11 @@ use crate::job::diagnosis::Class;
 use crate::job::error::{Result, RunError};
 use crate::job::report::Cleared;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::migration::script::Rename;
 use crate::script::cutover::{INSERTED, Moved};
 use crate::script::runner::Runner;
 use crate::script::runner::log::block::{Block, Shape, Tables};
-use crate::script::runner::log::schema_undo::{Inverse, Rename};
+use crate::script::runner::log::schema_undo::Inverse;
 use crate::script::statement::analyse::Verb;
 use crate::script::statement::ledger::Ledger;
 

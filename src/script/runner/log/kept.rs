@@ -7,8 +7,9 @@
 use rusqlite::Connection;
 
 use super::block::{Block, Entry};
-use super::schema_undo::{Inverse, Rename};
+use super::schema_undo::Inverse;
 use crate::db::{self, DbError, Sql};
+use crate::migration::script::Rename;
 use crate::script::statement::analyse::Verb;
 use crate::script::statement::key::values;
 use crate::script::statement::ledger::Ledger;

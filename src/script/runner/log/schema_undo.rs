@@ -7,7 +7,7 @@ use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::migration::script::{Ddl, ParsedSql};
+use crate::migration::script::{Ddl, ParsedSql, Rename};
 use crate::script::statement::ledger::Ledger;
 pub(crate) use crate::script::statement::ledger::forms::Inverse;
 use crate::text::tokens::Tokens;
@@ -20,30 +20,6 @@ pub(crate) enum Applied {
     Stays(String),
     /// An obstacle that the user can remove.
     Failed(String),
-}
-
-/// The renaming of a table, or of a column of `table`.
-#[derive(Debug)]
-pub(crate) struct Rename {
-    pub table: Option<String>,
-    pub from: String,
-    pub to: String,
-}
-
-impl Rename {
-    pub fn apply_to_table(&self, name: &mut String) {
-        if self.table.is_none() && name.eq_ignore_ascii_case(&self.from) {
-            name.clone_from(&self.to);
-        }
-    }
-
-    pub fn apply_to_column(&self, table: &str, name: &mut String) {
-        if self.table.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(table))
-            && name.eq_ignore_ascii_case(&self.from)
-        {
-            name.clone_from(&self.to);
-        }
-    }
 }
 
 impl Inverse {

@@ -12,9 +12,9 @@ use crate::db::crdt::crsqlite::{CrTable, check_triggers, follow, misfit};
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
-use crate::migration::script::Ddl;
 use crate::migration::script::crsql::{Control, ControlCall};
-use crate::script::runner::log::schema_undo::{Applied, Inverse, Rename};
+use crate::migration::script::{Ddl, Rename};
+use crate::script::runner::log::schema_undo::{Applied, Inverse};
 use crate::script::statement::analyse::rehearse::Step;
 
 /// A rough upper bound on what the extension needs for each cell of a table that it goes through.

@@ -27,17 +27,10 @@ impl Dangling {
     /// `key` has the names that the steps after the `DROP TABLE` leave.
     fn new(key: Reference, later_steps: &[Step]) -> Self {
         let (mut child, mut columns) = (key.child.clone(), key.columns.clone());
-        for ddl in later_steps.iter().rev().filter_map(Step::ddl) {
-            match ddl {
-                Ddl::RenameTable { from, to } if to.eq_ignore_ascii_case(&child) => {
-                    child.clone_from(from);
-                }
-                Ddl::RenameColumn { table, from, to } if table.eq_ignore_ascii_case(&child) => {
-                    for column in columns.iter_mut().filter(|name| name.eq_ignore_ascii_case(to)) {
-                        column.clone_from(from);
-                    }
-                }
-                _ => {}
+        for rename in later_steps.iter().rev().filter_map(|step| step.ddl()?.reverse_rename()) {
+            rename.apply_to_table(&mut child);
+            for column in &mut columns {
+                rename.apply_to_column(&child, column);
             }
         }
         let before_renames = (child != key.child || columns != key.columns)
