@@ -5,7 +5,8 @@ use crate::history::Client::{Careless, New, Old};
 use crate::history::Edit::{Add, Clear, Delete, Remove, Rename};
 use crate::history::Save::{Replace, Update};
 use crate::history::Step::{
-    Admit, Advance, Back, Canary, Close, Forget, JoinByDeltas, Percent, Run, Send, Settle, Write,
+    Admit, Advance, Back, Canary, Close, Forget, JoinByDeltas, JoinByRun, Percent, Run, Send,
+    Settle, Write,
 };
 use crate::history::{LAPTOP, Setup, Steering, Step, Storage};
 use crate::world::play;
@@ -72,7 +73,8 @@ fn admit_adds_a_new_element_and_no_removed_one() {
 fn after_a_step_back_a_list_removes_a_translated_element() {
     let late = Write(LAPTOP, 1, Add(Old(Update)));
     let steps = [late, Send(LAPTOP, 0), Settle, Back, Write(0, 1, Clear(Update)), Settle];
-    check(Storage::Plain, WRITE_NEW, &steps);
+    let close_epoch = [Advance(0), Advance(1), Settle];
+    check(Storage::Plain, WRITE_NEW, &[&steps[..], &close_epoch].concat());
 }
 
 #[test]
@@ -89,4 +91,15 @@ fn a_replay_adds_nothing_to_a_later_object_with_the_same_key() {
     for end in [[Step::Decide(0), create], [create, Step::Decide(0)]] {
         play(setup, &[WRITE_NEW, &held, &end].concat()).unwrap();
     }
+}
+
+#[test]
+fn a_late_replica_hides_a_child_row_of_a_former_life() {
+    let [delete, create, replace] =
+        [Delete, Add(Old(Update)), Rename(Replace)].map(|edit| Write(LAPTOP, 1, edit));
+    check(
+        Storage::CrSqlite,
+        WRITE_NEW,
+        &[delete, create, Send(LAPTOP, 0), Settle, replace, JoinByRun],
+    );
 }

@@ -44,6 +44,13 @@ impl Dot {
         self
     }
 
+    /// Returns the dot of the removed add that supersedes the derived add with this dot: its first byte is inverted.
+    /// Unlike a remove of this dot, it does not hide an add that has a change record.
+    pub(crate) fn blocker(mut self) -> Self {
+        self.0[0] = !self.0[0];
+        self
+    }
+
     /// Returns the life in which the fact of this first-life dot has the dot `stored`, if there is one.
     pub(crate) fn life_of(self, stored: Self) -> Option<Life> {
         let named = Life(u32::from_be_bytes(*stored.0.last_chunk()?));

@@ -25,7 +25,6 @@ use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Doing, Pick, Splitter, Sql, cells, rows_of};
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::elements::{Element, Elements};
-use crate::derived::kind::set::lives::OtherAdds;
 use crate::derived::kind::set::mode::{EpochSet, visible_adds};
 use crate::derived::kind::set::sql::SetStore;
 use crate::exchange::digest::dot::{DotDeriver, Life};
@@ -191,7 +190,8 @@ impl<'s> Forms<'s> {
         let mut new = self.new_form(conn, key)?;
         if old != new {
             if !self.set.target.is_followed() {
-                found.unaccounted += self.count_unaccounted(conn, key, &old, &new)?;
+                let hidden = old.iter().filter(|element| !new.contains(element)).cloned().collect();
+                found.unaccounted += self.store.find_unaccounted(conn, key, hidden)?.len() as u64;
             } else if self.dirty_is_in_flight
                 && conn.has("look for a dirty object", &self.store.sql().is_noted, key_is())?
             {
@@ -201,27 +201,6 @@ impl<'s> Forms<'s> {
         found.flaws += elements.flaws.len() as u64;
         found.add(&target.table.name, target.dots.clone(), key, &old, &new);
         Ok(())
-    }
-
-    /// Counts the elements of an object's old form that are not shown, although nothing has removed them.
-    fn count_unaccounted(
-        &self,
-        conn: &Connection,
-        key: &[Datum],
-        old: &[Datum],
-        new: &[Datum],
-    ) -> Result<u64> {
-        let target = &self.set.target;
-        let is_removed = format!("SELECT 1 FROM {} WHERE dot = ?1", ident(&target.removes));
-        let hidden = old.iter().filter(|element| !new.contains(element)).cloned().collect();
-        let mut count = 0;
-        for (element, dot) in self.store.with_dots(conn, key, hidden)? {
-            let is_gone = conn.has("look for a remove", &is_removed, [Datum::from(dot)])?
-                || self.store.is_clocked(conn, key, (element.as_ref(), dot))?
-                || target.lives().find_others(conn, key, &element, dot)? != OtherAdds::None;
-            count += u64::from(!is_gone);
-        }
-        Ok(count)
     }
 
     /// Compares the objects of at most `limit` notes again, and lists those that differ; returns

@@ -132,7 +132,8 @@ fn publish(conn: &Connection, db: &Path, row: &QuarantineRow) -> Result<u64> {
     let (mut dots, mut rows) = (set.target.dots.clone(), 0);
     for element in &elements {
         let given_up = lives.dot_in(conn, life, dots.dot(&refs, element.as_ref()))?;
-        if lives.find_others(conn, &key, element, given_up)? == OtherAdds::None {
+        let others = lives.find_others(conn, &key, element, given_up)?;
+        if matches!(others, OtherAdds::None | OtherAdds::Blocker) {
             let dot = dots.fresh_dot(&refs, element.as_ref(), ValueRef::Text(cause.as_bytes()));
             rows += u64::from(records.add(&key, element, dot.in_life(life))?);
         }

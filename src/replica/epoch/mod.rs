@@ -13,6 +13,7 @@ mod fleet;
 mod forms;
 mod gate;
 mod held;
+mod leftovers;
 mod objects;
 mod old_writes;
 mod records;

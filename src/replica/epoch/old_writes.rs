@@ -14,7 +14,8 @@
 //!    `quarantine` those with something that waits, and every policy lists what is malformed.
 //! 3. Each difference between the cell and the frozen list gets a record: a remove for a migration dot that only the
 //!    cell gives, an add for one that only the frozen list gives. A late replica has only the cell, and so derives the
-//!    same set. It may lack what others have, so it publishes no removes.
+//!    same set. It may lack what others have, so it publishes no removes. For child rows that were
+//!    not written in the present life, see [`super::leftovers`].
 //!
 //! # Invariants
 //! Notes, the rows that they lead to, quarantine and counters change in one transaction of the caller.
@@ -27,6 +28,7 @@ use rusqlite::{Connection, params_from_iter};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::leftovers::Leftovers;
 use super::records::Records;
 use crate::db::crdt::environment;
 use crate::db::keys::given;
@@ -277,12 +279,14 @@ struct Decider<'s> {
     store: SetStore<'s>,
     records: Records<'s>,
     deletions: HashMap<Vec<u8>, i64>,
+    leftovers: Option<Leftovers<'s>>,
 }
 
 impl<'s> Decider<'s> {
     fn new(conn: &'s Connection, set: &'s EpochSet) -> Result<Self, DbError> {
         let (records, deletions) = (Records::new(conn, set)?, read_deletions(conn, set)?);
-        Ok(Self { conn, set, store: SetStore::new(&set.target), records, deletions })
+        let leftovers = Leftovers::new(conn, set);
+        Ok(Self { conn, set, store: SetStore::new(&set.target), records, deletions, leftovers })
     }
 
     /// Decides one note; returns how many new elements it brought.
@@ -324,12 +328,17 @@ impl<'s> Decider<'s> {
             return Ok(0);
         }
         let new = if note.why == WRITTEN { self.written(note, life)? } else { 0 };
+        if let Some(leftovers) = &mut self.leftovers {
+            let others = now.iter().filter(|it| !frozen.iter().any(|(element, _)| element == *it));
+            leftovers.hide(&self.store, &mut self.records, (note.id, key), others.cloned())?;
+        }
         for (element, dot) in frozen.into_iter().filter(|(element, _)| !now.contains(element)) {
-            // With a record, a superseded add would be visible again.
-            if target.lives().find_others(conn, key, &element, dot)? == OtherAdds::None {
-                self.records.add(key, &element, dot)?;
-            } else {
-                self.records.remove(dot.into())?;
+            match target.lives().find_others(conn, key, &element, dot)? {
+                OtherAdds::None => _ = self.records.add(key, &element, dot)?,
+                // Only this late replica has derived the leftover.
+                OtherAdds::Blocker => self.store.delete(conn, key, &element, dot)?,
+                // With a record, a superseded add would be visible again.
+                OtherAdds::Removed | OtherAdds::Visible => self.records.remove(dot.into())?,
             }
         }
         Ok(new)
@@ -339,7 +348,9 @@ impl<'s> Decider<'s> {
     /// deletion. The removes that an earlier release's trigger wrote during a merge have no record.
     fn finish_removes(&mut self, note: &Note, is_deleted: bool) -> Result<(), DbError> {
         for (_, dot) in self.store.adds(self.conn, &note.key)? {
-            if (is_deleted && note.why == GONE) || self.is_removed(&dot)? {
+            if (is_deleted && note.why == GONE)
+                || self.set.target.lives().is_removed(self.conn, &dot)?
+            {
                 self.records.remove(dot)?;
             }
         }
@@ -364,11 +375,6 @@ impl<'s> Decider<'s> {
         Ok(current)
     }
 
-    fn is_removed(&self, dot: &Datum) -> Result<bool, DbError> {
-        let sql = format!("SELECT 1 FROM {} WHERE dot = ?1", ident(&self.set.target.removes));
-        self.conn.has("look for a remove", &sql, [dot])
-    }
-
     /// The elements of what was written.
     fn elements<'n>(&self, note: &'n Note) -> Elements<'n> {
         match (&self.set.target.old, &note.source) {
@@ -388,14 +394,14 @@ impl<'s> Decider<'s> {
         has_add: bool,
     ) -> Result<Novelty> {
         let (conn, set) = (self.conn, self.set);
-        let is_given_up = self.is_removed(&dot.into())?
+        let is_given_up = set.target.lives().is_removed(conn, &dot.into())?
             || !has_add && self.store.is_clocked(conn, key, (element.as_ref(), dot))?;
         let novelty = match set.target.lives().find_others(conn, key, element, dot)? {
             OtherAdds::Visible => Novelty::Known,
             OtherAdds::Removed => Novelty::Removed,
-            OtherAdds::None if is_given_up => Novelty::Removed,
-            OtherAdds::None if has_add => Novelty::Known,
-            OtherAdds::None => Novelty::New,
+            OtherAdds::None | OtherAdds::Blocker if is_given_up => Novelty::Removed,
+            OtherAdds::None | OtherAdds::Blocker if has_add => Novelty::Known,
+            OtherAdds::None | OtherAdds::Blocker => Novelty::New,
         };
         if novelty == Novelty::New && set.old_writes == OldWrites::Translate {
             self.records.add(key, element, dot)?;

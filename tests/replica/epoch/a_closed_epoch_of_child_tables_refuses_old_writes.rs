@@ -1,6 +1,6 @@
 //! A set whose old form is the rows of a child table, on real replicas.
 
-use crate::common::{Replica, merge, merge_both_ways};
+use crate::common::{Replica, dotfill, merge, merge_both_ways};
 use crate::epoch::scenario::Scene;
 
 const SCHEMA: &str = "CREATE TABLE projects(id TEXT NOT NULL PRIMARY KEY, name TEXT);
@@ -109,4 +109,56 @@ fn a_row_that_arrives_before_its_object_is_decided() {
         scene.run(&a);
     }
     assert_eq!(shown(&a, "P3"), "c");
+}
+
+const RECREATE: [&str; 2] =
+    ["DELETE FROM projects WHERE id = 'P1'", "INSERT INTO projects VALUES ('P1', '')"];
+
+#[test]
+fn a_late_replica_hides_the_rows_of_a_former_life() {
+    for policy in ["translate", "reject", "quarantine"] {
+        let (a, _, old, scene) = closed(policy);
+        for sql in RECREATE {
+            old.run(sql, []);
+        }
+        merge(&old, &a);
+        scene.run(&a);
+        scene.run(&old);
+        merge_both_ways(&a, &old);
+        assert_eq!([shown(&a, "P1"), shown(&old, "P1")], ["", ""], "{policy}");
+    }
+}
+
+#[test]
+fn a_row_of_a_former_life_does_not_hide_a_later_write_of_its_element() {
+    for policy in ["translate", "quarantine"] {
+        let (a, _, old, scene) = closed(policy);
+        let write_again = ["DELETE FROM tags", "INSERT INTO tags VALUES ('P1', 'b', NULL)"];
+        for sql in [RECREATE, write_again].concat() {
+            old.run(sql, []);
+            merge(&old, &a);
+            scene.run(&a);
+        }
+        if policy == "quarantine" {
+            dotfill(&["quarantine", "replay", "--all", "--db", a.db()]).expect_code(0);
+        }
+        scene.run(&old);
+        merge_both_ways(&a, &old);
+        assert_eq!([shown(&a, "P1"), shown(&old, "P1")], ["b", "b"], "{policy}");
+    }
+}
+
+#[test]
+fn rows_that_arrive_long_after_their_objects_get_no_remove() {
+    let (a, _, old, scene) = closed("translate");
+    old.run(
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1200)
+         INSERT INTO projects SELECT 'N' || i, 'new' FROM n",
+        [],
+    );
+    old.run("INSERT INTO tags SELECT id, 'c', NULL FROM projects WHERE name = 'new'", []);
+    merge(&old, &a);
+    scene.run(&a);
+    assert_eq!(a.count("SELECT count(*) FROM project_tags_visible WHERE element = 'c'"), 1200);
+    assert_eq!(a.count("SELECT count(*) FROM project_tag_removes"), 0);
 }

@@ -75,3 +75,26 @@ fn a_deleted_object_is_no_disagreement() {
     db.execute_batch("DELETE FROM projects WHERE id = 1").unwrap();
     job.advance(Mode::ReadNewWriteNew);
 }
+
+#[test]
+fn a_late_replica_hides_a_row_that_its_object_did_not_count() {
+    let (row, object) =
+        ("INSERT INTO tags VALUES (21, 'c')", "INSERT INTO projects VALUES (21, NULL)");
+    let (db, job) = begin(ROWS, "NULL");
+    job.advance(Mode::ReadNewWriteNew);
+    let merge =
+        format!("INSERT INTO _dotfill_merging VALUES (1); {row}; DELETE FROM _dotfill_merging");
+    for sql in [&merge, object] {
+        db.execute_batch(sql).unwrap();
+        job.run();
+    }
+    let (late, late_job) = begin(ROWS, "NULL");
+    late.execute_batch(&format!("{row}; {object}")).unwrap();
+    late_job.run();
+    for dot in db.texts("SELECT hex(dot) FROM project_tag_removes") {
+        late.execute("INSERT INTO project_tag_removes VALUES (unhex(?1))", [dot]).unwrap();
+    }
+    for replica in [db, late] {
+        assert_eq!(replica.texts("SELECT element FROM project_tags_visible WHERE id = 21"), []);
+    }
+}

@@ -209,7 +209,11 @@ impl Lives<'_> {
         Ok(if is_kept { first } else { first.in_life(life) })
     }
 
-    /// Looks for current adds of an element, apart from the one with `dot`.
+    pub fn is_removed(self, conn: &Connection, dot: &Datum) -> Result<bool, DbError> {
+        conn.value("look for a remove", &format!("SELECT {}", self.is_in_removes("?1")), [dot])
+    }
+
+    /// Looks for current adds of an element, apart from the one with its migration dot `dot`.
     pub fn find_others(
         self,
         conn: &Connection,
@@ -218,16 +222,22 @@ impl Lives<'_> {
         dot: Dot,
     ) -> Result<OtherAdds, DbError> {
         let sql = format!(
-            "SELECT min({}) FROM {} AS a WHERE {} AND a.dot <> ?{} AND {}",
+            "SELECT count(*) > 0, min({}) FILTER (WHERE a.dot <> ?{}) FROM {} AS a \
+             WHERE {} AND a.dot <> ?{} AND {}",
             self.is_in_removes("a.dot"),
+            key.len() + 3,
             ident(self.adds),
             given(self.objects.keys().into_iter().chain(["element".to_owned()])),
             key.len() + 2,
             self.is_current("a")
         );
-        let dot = dot.into();
-        let add = params_from_iter(key.iter().chain([element, &dot]));
-        Ok(match conn.value("look for the adds of an element", &sql, add)? {
+        let [dot, blocker] = [dot, dot.blocker()].map(Datum::from);
+        let add = params_from_iter(key.iter().chain([element, &dot, &blocker]));
+        let what = "look for the adds of an element";
+        let found = conn.first(what, &sql, add, |row| Ok((row.get(0)?, row.get(1)?)))?;
+        let (has_any, are_removed) = found.unwrap_or_default();
+        Ok(match are_removed {
+            None if has_any => OtherAdds::Blocker,
             None => OtherAdds::None,
             Some(true) => OtherAdds::Removed,
             Some(false) => OtherAdds::Visible,
@@ -239,6 +249,8 @@ impl Lives<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OtherAdds {
     None,
+    /// Only that of [`Dot::blocker`], so no client has removed the element.
+    Blocker,
     /// All of them were removed.
     Removed,
     Visible,

@@ -5,6 +5,7 @@ use rusqlite::{Connection, Row, params_from_iter};
 use serde_json::json;
 
 use super::elements::{Elements, Flaw};
+use super::lives::OtherAdds;
 use super::sql::SetStore;
 use super::verify::see_objects;
 use super::{OldForm, SetTarget};
@@ -201,6 +202,25 @@ impl SetStore<'_> {
         let add = [element.into(), dot.into()];
         let add = params_from_iter(key.iter().chain(&add));
         conn.has("look at the clock row of an add", sql, add)
+    }
+
+    /// Of elements without a derived add, returns those that nothing has added or removed, with their migration dots.
+    pub(crate) fn find_unaccounted(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        elements: Vec<Datum>,
+    ) -> Result<Vec<(Datum, Dot)>, DbError> {
+        let (lives, mut found) = (self.target.lives(), Vec::new());
+        for (element, dot) in self.with_dots(conn, key, elements)? {
+            let is_accounted = lives.is_removed(conn, &dot.into())?
+                || self.is_clocked(conn, key, (element.as_ref(), dot))?
+                || lives.find_others(conn, key, &element, dot)? != OtherAdds::None;
+            if !is_accounted {
+                found.push((element, dot));
+            }
+        }
+        Ok(found)
     }
 
     /// The adds of ours, object by object: those with the dot of their fact and without a clock row.
