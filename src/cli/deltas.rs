@@ -86,7 +86,8 @@ fn exported(report: &ExportReport, place: &str, context: &Context) -> String {
     let time = ("time", units::seconds(report.seconds));
     let (state, mut lines, next) = if Outcome::from(report.outcome) == Outcome::Done {
         let next = if report.rows_dirty > 0 {
-            let what = "derives those rows; then export into another folder";
+            let what = "derives those rows; then export into another folder. \
+                        If this replica does not derive, apply newer deltas instead of the run";
             output::next(context.command("run"), what)
         } else {
             let what = "on the replica that lacks the values; OTHER is its database";

@@ -300,10 +300,20 @@ class Scene:
         for n in differing:
             self.fleet.require(False, n, "verify finds a difference between equal replicas")
 
+    def export_from_b(self):
+        """Returns how many rows were skipped as dirty."""
+        shutil.rmtree(self.history.folder / "relayed", ignore_errors=True)
+        return json.loads(self.run(self.b, "export", "job", "--deltas", "relayed", "--json").stdout)["rows_dirty"]
+
     def relay(self):
         """A third replica joins, and gets its values from the second before it has any row."""
         c = Replica(self.fleet, "c.db", self.b.has_source)
-        self.run(self.b, "export", "job", "--deltas", "relayed")
+        if self.export_from_b():
+            # The application has written rows since the last apply. This is the manual's remedy.
+            self.run(self.a, "export", "job", "--deltas", "newer")
+            self.run(self.b, "apply", "newer", *self.fleet.flags)
+            require(not self.export_from_b(), "rows are still dirty after an apply")
+            self.history.counts["repeated exports"] += 1
         (self.history.folder / "none.jsonl").touch()
         self.run(self.b, "export", "job", "--only", "none.jsonl", "--deltas", "empty")
         for name in ("relayed", "empty"):
