@@ -39,38 +39,39 @@
 //!
 //! Modules that are hidden from this documentation serve the command line, tests and programs written against
 //! earlier releases. Their paths keep working.
+//!
+//! This crate owns the interface, the program, the manual and `ensure`. The engines are in the crates `dotfill-storage`,
+//! `dotfill-runtime`, `dotfill-script` and `dotfill-fleet`, which are internal.
 #![cfg_attr(
     not(feature = "cli"),
     allow(dead_code, unused_imports, reason = "parts of the engine are only called by commands")
 )]
 
 #[macro_use]
-pub mod migration;
+extern crate dotfill_storage;
 
 #[cfg(feature = "cli")]
 mod adapter;
+pub mod admit;
 mod api;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod cli;
-mod compat;
 #[doc(hidden)]
 pub mod db;
-mod derived;
 #[cfg(feature = "cli")]
 mod ending;
 #[cfg(feature = "postgres")]
 pub mod ensure;
-mod exchange;
 pub mod function;
 pub mod guide;
-mod job;
 mod legacy_api;
-mod pages;
-mod replica;
-mod script;
-mod shrink;
-mod text;
+pub mod migration;
+
+use dotfill_fleet::{derived, replica};
+use dotfill_runtime::{exchange, job, shrink};
+use dotfill_script as script;
+use dotfill_storage::{compat, pages, text};
 
 #[doc(inline)]
 pub use api::engine::{
@@ -104,8 +105,6 @@ pub use legacy_api::paths::{
 pub use legacy_api::paths::{plan, status};
 #[doc(inline)]
 pub use migration::{Migration, MigrationError};
-#[doc(inline)]
-pub use replica::admit;
 /// The version of `rusqlite` whose errors [`Error`] carries.
 pub use rusqlite;
 #[doc(inline)]

@@ -153,12 +153,12 @@ fn for_framework(error: RunError) -> Failure {
         RunError::Panicked { doing } => {
             Failure::failed(describe_panic(doing, "repeat the command"))
         }
-        RunError::Diagnosed(mut parts) => {
+        RunError::Diagnosed { 0: mut parts, .. } => {
             parts.explains_foreign_keys = false;
             if let diagnosis::Remedy::CorrectRow { keeps_copies, .. } = &mut parts.remedy {
                 *keeps_copies = false;
             }
-            RunError::Diagnosed(parts).into()
+            RunError::from(*parts).into()
         }
         other => other.into(),
     }
@@ -189,7 +189,8 @@ fn options(context: &Context<'_>, members: &[Member]) -> Result<RunOptions, RunE
     // Only a file that keeps its undo log can be abandoned. A cut-over frees it when it is closed.
     sql.no_undo &= !sql.atomic;
     sql.sqlite_version = sql.sqlite_version.or(members[0].sqlite);
-    sql.history = Some(HistoryRow { insert: history_sql(members), delete: None, exists: None });
+    sql.history =
+        Some(literal!(HistoryRow { insert: history_sql(members), delete: None, exists: None }));
     options.close = true;
     Ok(options)
 }

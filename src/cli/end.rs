@@ -96,7 +96,7 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
 
 /// Names the down file that lies beside `migration`, if its rollback was blocked for want of one.
 fn offer_down_file(error: &mut RunError, migration: &Migration, context: &Context) {
-    let RunError::Diagnosed(diagnosis) = error else { return };
+    let RunError::Diagnosed { 0: diagnosis, .. } = error else { return };
     let Remedy::DownFile { offer } = &mut diagnosis.remedy else { return };
     let is_given = context.args.has_down();
     let file = context.advice().file_of(migration.id.as_str());

@@ -67,7 +67,7 @@ impl Context {
     /// Refuses flags for SQL files if none of several files is one.
     pub(super) fn check_flags_apply(&self) -> Result<(), RunError> {
         let Some(sequence) = &self.part.sequence else { return Ok(()) };
-        let sql = SqlOptions { run_again: false, ..self.sql_options() };
+        let sql = literal!(SqlOptions { run_again: false, ..self.sql_options() });
         let options = RunOptions { sql, ..RunOptions::default() };
         let checks = sequence.migrations().map(|file| check_options(file, &options));
         checks.reduce(|first, next| if next.is_ok() { next } else { first }).unwrap_or(Ok(()))

@@ -48,7 +48,8 @@ impl Context {
 
     /// Whether each run of `file` does the work afresh.
     pub(super) fn repeats(&self, file: &Migration) -> bool {
-        SqlOptions { repeat: self.flags().waivers.repeat, ..SqlOptions::default() }.repeats(file)
+        literal!(SqlOptions { repeat: self.flags().waivers.repeat, ..SqlOptions::default() })
+            .repeats(file)
     }
 
     /// The options of a command that looks at rows.
@@ -76,7 +77,7 @@ impl Context {
     /// The choices for SQL files that the flags make.
     pub(super) fn sql_options(&self) -> SqlOptions {
         let flags = self.flags();
-        let options = SqlOptions {
+        let options = literal!(SqlOptions {
             rollback: None,
             preconditions: Vec::new(),
             anyway: match &self.args.command {
@@ -124,7 +125,7 @@ impl Context {
             writes_acks: false,
             request: super::advice::to_remember(&self.args),
             expected: None,
-        };
+        });
         self.with_history(options)
     }
 
@@ -132,8 +133,11 @@ impl Context {
     fn with_history(&self, mut options: SqlOptions) -> SqlOptions {
         let delete = self.flags().unrecord.clone();
         let exists = self.flags().recorded_if.clone();
-        options.history =
-            self.flags().record.clone().map(|insert| HistoryRow { insert, delete, exists });
+        options.history = self
+            .flags()
+            .record
+            .clone()
+            .map(|insert| literal!(HistoryRow { insert, delete, exists }));
         if let Some(folder) = self.part.in_folder.clone() {
             options.history = folder.history;
             let is_assumed = options.foreign_keys.is_none() && folder.foreign_keys.is_some();

@@ -375,8 +375,10 @@ pub(super) fn list_left(context: &Context, id: &str) -> Result<(), Failure> {
     engine::rows_left(&context.db, id, &mut |row| {
         let stored = if let Some(group) = &context.part.group {
             let (file, line) = group.locate(row.line);
-            let row =
-                LeftInGroup { row: engine::LeftRow { line, ..row }, migration: file.id.as_str() };
+            let row = LeftInGroup {
+                row: literal!(engine::LeftRow { line, ..row }),
+                migration: file.id.as_str(),
+            };
             serde_json::to_writer(&mut output, &row)
         } else {
             serde_json::to_writer(&mut output, &row)

@@ -160,7 +160,7 @@ impl From<RunError> for Failure {
                 .with("host", host)
                 .with("pid", pid)
                 .with("percent", percent),
-            RunError::Unproven { migration, problem } => failure
+            RunError::Unproven { migration, problem, .. } => failure
                 .of(migration)
                 .with("copy_proof", "failed")
                 .with("copy_proof_reason", problem),

@@ -20,7 +20,7 @@ pub(super) fn learn(wanted: &IndexChange, place: Place<'_>) -> Result<Index, Fau
         if is_postgres {
             place.session.run("SAVEPOINT empty", &[])?;
         }
-        let mut index = create(&wanted.create("", copy))?;
+        let mut index = create(&create_sql(wanted, "", copy))?;
         if index.terms.is_some_and(|terms| terms != wanted.terms.parts().len()) {
             let problem = format!("an expression is more than one: {}", index.statement);
             return Err(Fault::refused(problem));
@@ -63,42 +63,40 @@ fn read(wanted: &IndexChange, place: Place<'_>, table: &str) -> Result<Vec<Part>
     Ok(vec![Part::whole(place.table, indexes)])
 }
 
-impl IndexChange {
-    /// The statement that creates it on `table`, which is quoted. `how` is empty or `CONCURRENTLY `.
-    pub(super) fn create(&self, how: &str, table: &str) -> String {
-        let unique = if self.unique { "UNIQUE " } else { "" };
-        let using = self.using.as_ref().map(|method| format!("USING {} ", quote::ident(method)));
-        let terms = quote::list(self.terms.parts().iter().map(term_of));
-        let include = quote::list(self.include.iter().map(|name| value_of(&Term::column(name))));
-        let include = if include.is_empty() { include } else { format!(" INCLUDE ({include})") };
-        let nulls = if self.nulls_distinct { "" } else { " NULLS NOT DISTINCT" };
-        let filter = self.filter.as_ref().map(|text| format!(" WHERE ({text}\n)"));
-        format!(
-            "CREATE {unique}INDEX {how}{} ON {table} {}({terms}){include}{nulls}{}",
-            quote::ident(&self.name),
-            using.unwrap_or_default(),
-            filter.unwrap_or_default()
-        )
-    }
+/// The statement that creates it on `table`, which is quoted. `how` is empty or `CONCURRENTLY `.
+pub(super) fn create_sql(index: &IndexChange, how: &str, table: &str) -> String {
+    let unique = if index.unique { "UNIQUE " } else { "" };
+    let using = index.using.as_ref().map(|method| format!("USING {} ", quote::ident(method)));
+    let terms = quote::list(index.terms.parts().iter().map(term_of));
+    let include = quote::list(index.include.iter().map(|name| value_of(&Term::column(name))));
+    let include = if include.is_empty() { include } else { format!(" INCLUDE ({include})") };
+    let nulls = if index.nulls_distinct { "" } else { " NULLS NOT DISTINCT" };
+    let filter = index.filter.as_ref().map(|text| format!(" WHERE ({text}\n)"));
+    format!(
+        "CREATE {unique}INDEX {how}{} ON {table} {}({terms}){include}{nulls}{}",
+        quote::ident(&index.name),
+        using.unwrap_or_default(),
+        filter.unwrap_or_default()
+    )
+}
 
-    /// The query for keys that more than one row of `table` has: the terms as text, and how many
-    /// rows have them. Rows with a NULL among their terms are equal only if the index says so.
-    pub(super) fn duplicates(&self, table: &str, limit: u32) -> String {
-        let terms: Vec<String> = self.terms.parts().iter().map(value_of).collect();
-        let texts = terms.iter().map(|term| format!("coalesce(({term})::text, 'NULL')"));
-        let filled = terms.iter().filter(|_| self.nulls_distinct);
-        let filled = filled.map(|term| format!("({term}) IS NOT NULL"));
-        let filter = self.filter.iter().map(|text| format!("({text}\n)"));
-        let conditions = std::iter::once("true".to_owned()).chain(filled).chain(filter);
-        format!(
-            "/* look for duplicate keys */ SELECT ARRAY[{}] AS key, count(*) AS rows FROM {table} \
-             WHERE {} GROUP BY {} \
-             HAVING count(*) > 1 ORDER BY 2 DESC, 1 LIMIT {limit}",
-            quote::list(texts),
-            conditions.collect::<Vec<_>>().join(" AND "),
-            terms.join(", "),
-        )
-    }
+/// The query for keys that more than one row of `table` has: the terms as text, and how many
+/// rows have them. Rows with a NULL among their terms are equal only if the index says so.
+pub(super) fn duplicates_sql(index: &IndexChange, table: &str, limit: u32) -> String {
+    let terms: Vec<String> = index.terms.parts().iter().map(value_of).collect();
+    let texts = terms.iter().map(|term| format!("coalesce(({term})::text, 'NULL')"));
+    let filled = terms.iter().filter(|_| index.nulls_distinct);
+    let filled = filled.map(|term| format!("({term}) IS NOT NULL"));
+    let filter = index.filter.iter().map(|text| format!("({text}\n)"));
+    let conditions = std::iter::once("true".to_owned()).chain(filled).chain(filter);
+    format!(
+        "/* look for duplicate keys */ SELECT ARRAY[{}] AS key, count(*) AS rows FROM {table} \
+         WHERE {} GROUP BY {} \
+         HAVING count(*) > 1 ORDER BY 2 DESC, 1 LIMIT {limit}",
+        quote::list(texts),
+        conditions.collect::<Vec<_>>().join(" AND "),
+        terms.join(", "),
+    )
 }
 
 #[cfg(test)]
@@ -126,14 +124,14 @@ mod tests {
     #[test]
     fn the_statement_quotes_names_and_survives_comments() {
         assert_eq!(
-            wanted().create("", "\"app\".\"users\"").replace('\n', " "),
+            create_sql(&wanted(), "", "\"app\".\"users\"").replace('\n', " "),
             "CREATE UNIQUE INDEX \"users_email\" ON \"app\".\"users\" (( \"tenant\" ), ( lower(email) \
              -- as typed )) WHERE (gone IS NULL )"
         );
         let all = "columns = ['at DESC', 'name text_pattern_ops']\nusing = 'GiST'\ninclude = ['id']\n\
                    nulls_distinct = false";
         assert_eq!(
-            wanted_as(all).create("", "t"),
+            create_sql(&wanted_as(all), "", "t"),
             "CREATE INDEX \"users_email\" ON t USING \"gist\" (\"at\" DESC, \"name\" text_pattern_ops) \
              INCLUDE (\"id\") NULLS NOT DISTINCT"
         );
@@ -141,7 +139,7 @@ mod tests {
 
     #[test]
     fn duplicates_are_looked_for_as_the_index_does() {
-        let sql = wanted().duplicates("\"users\"", 5).replace('\n', " ");
+        let sql = duplicates_sql(&wanted(), "\"users\"", 5).replace('\n', " ");
         assert!(
             sql.contains("(( \"tenant\" )) IS NOT NULL AND (( lower(email) -- as typed )) IS NOT")
         );
@@ -151,7 +149,7 @@ mod tests {
         );
         assert!(sql.ends_with("LIMIT 5"));
         let equal = wanted_as("columns = ['a']\nunique = true\nnulls_distinct = false");
-        assert!(equal.duplicates("\"users\"", 5).contains("WHERE true GROUP BY \"a\""));
+        assert!(duplicates_sql(&equal, "\"users\"", 5).contains("WHERE true GROUP BY \"a\""));
     }
 
     #[test]

@@ -155,7 +155,7 @@ impl Tree<'_> {
                 format!("CREATE {unique}INDEX {how}{index} ON {table} USING {tail}")
             }
             // What `CockroachDB` prints for an index is not always valid SQL.
-            Dialect::Cockroach => self.wanted.create(how, &table),
+            Dialect::Cockroach => super::index::create_sql(self.wanted, how, &table),
         };
         self.step(n, sql, how.is_empty())
     }

@@ -112,7 +112,7 @@ impl<'a> Wanted<'a> {
     pub fn digest(self) -> String {
         let table = quote::ident(self.table());
         let statement = match self {
-            Self::Index(index) => index.create("", &table),
+            Self::Index(index) => super::index::create_sql(index, "", &table),
             Self::Constraint(change) => {
                 let referenced = quote::ident(self.referenced_table().unwrap_or_default());
                 constraint::add(change, &table, &constraint::clause(change, &referenced))
@@ -162,7 +162,9 @@ impl Learnt<'_> {
     /// The query for at most `limit` [`Example`]s of rows that made a build fail.
     pub fn examples_query(&self, place: Place<'_>, limit: u32) -> Result<String, Fault> {
         match self {
-            Self::Index(wanted, _) => Ok(wanted.duplicates(&place.table.quoted(), limit)),
+            Self::Index(wanted, _) => {
+                Ok(super::index::duplicates_sql(wanted, &place.table.quoted(), limit))
+            }
             Self::Constraint(constraint) => constraint.violations(place, limit),
         }
     }

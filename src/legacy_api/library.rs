@@ -1,19 +1,14 @@
 //! Library names of release 2026-11 that moved or were renamed. `lib.rs` re-exports them,
 //! hidden from the documentation.
-#![allow(missing_docs, non_upper_case_globals, reason = "the deprecation notes say what each is")]
+#![allow(missing_docs, reason = "the deprecation notes say what each is")]
 
 use crate::api::inspect::status::MigrationStatus;
-use crate::derived::plan::Way;
-use crate::job::monitor::Stage;
-use crate::job::state::{self, Phase};
-use crate::migration::Strategy;
-use crate::replica::admit::{Registry, SetEntry};
 
 #[deprecated(note = "use `dotfill::segment`")]
 pub mod delta {
     use std::path::Path;
 
-    pub use crate::exchange::segment::*;
+    pub use crate::legacy_api::paths::segment::*;
 
     /// Verifies every file of the chain in a folder.
     pub fn verify_chain(dir: &Path) -> Result<ChainStats, DeltaError> {
@@ -25,13 +20,13 @@ pub mod delta {
 
 #[deprecated(note = "use `dotfill::digest`")]
 pub mod verify {
-    pub use crate::exchange::digest::*;
     pub use crate::job::state::proof::Proof;
+    pub use crate::legacy_api::paths::digest::*;
 }
 
 #[deprecated(note = "use `dotfill::digest`")]
 pub mod transform {
-    pub use crate::exchange::digest::{cohort, dot};
+    pub use crate::legacy_api::paths::digest::{cohort, dot};
 }
 
 #[deprecated(note = "use `dotfill::db`")]
@@ -56,36 +51,10 @@ pub mod phase {
     }
 }
 
-impl Registry {
-    #[doc(hidden)]
-    pub fn sets(&self) -> impl Iterator<Item = &SetEntry> {
-        self.sets.iter()
-    }
-}
-
 impl MigrationStatus {
     #[doc(hidden)]
     #[deprecated(note = "use `is_verified`")]
     pub fn is_proven(&self) -> bool {
         self.is_verified()
     }
-}
-
-/// Renamed variants, as constants that can also be matched.
-macro_rules! variants {
-    ($($type:ty { $($old:ident = $new:ident),+ })+) => {$(
-        impl $type {$(
-            #[doc(hidden)]
-            #[deprecated = concat!("use `", stringify!($new), "`")]
-            pub const $old: Self = Self::$new;
-        )+}
-    )+};
-}
-
-variants! {
-    Phase { Open = Following }
-    Stage { Seeding = Scanning, Draining = Deriving, Proving = Verifying }
-    Strategy { Virtual = Generated, Elide = Default, Native = Replicate }
-    state::Strategy { Virtual = Generated, Elide = Default, Native = Replicate }
-    Way { Naive = Update, NaiveEverywhere = UpdateEverywhere, Virtual = Generated, Elide = Default, Native = Replicate }
 }

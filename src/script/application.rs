@@ -22,9 +22,9 @@ use crate::job::options::RunOptions;
 use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
-use crate::script::statement::analyse::rehearse::{Step, place, refused};
-use crate::script::statement::analyse::{Refusal, nested_json};
-use crate::script::statement::warning::{Concern, RunWarning};
+use crate::statement::analyse::rehearse::{Step, place, refused};
+use crate::statement::analyse::{Refusal, nested_json};
+use crate::statement::warning::{Concern, RunWarning};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
 /// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
@@ -51,7 +51,7 @@ pub(super) fn check(
         }
     }
     let mut application = Application::of(live, options)?;
-    if crate::script::reversible::is_way_back(&migration.text) {
+    if crate::reversible::is_way_back(&migration.text) {
         application = application.restoring();
     }
     let schema: Vec<&Definition> =
@@ -141,7 +141,7 @@ fn quoted_json<'d>(
 
 /// The warnings of all steps, each with its place in the file.
 pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<RunWarning> {
-    let allowed = crate::script::statement::warning::allowed(migration);
+    let allowed = crate::statement::warning::allowed(migration);
     let letter_case = Concern::LetterCase.as_str();
     let is_due =
         |warning: &&Warning| warning.name != letter_case || !allowed.contains(&letter_case);

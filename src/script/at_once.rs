@@ -33,18 +33,18 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
 use crate::job::throttle::SystemClock;
 use crate::job::throttle::Tuning;
 use crate::migration::Migration;
-use crate::script::runner::log::capture;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::settings;
-use crate::script::statement::history;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::log::capture;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::settings;
+use crate::statement::history;
+use crate::statement::ledger::Ledger;
 
 /// A file with its options.
 type File<'m> = (&'m Migration, RunOptions);
 
 /// Runs the first of `files`, as many as fit this way, and returns their reports once all of them are durable.
 /// Each item is a single file or a group.
-pub(crate) fn run(
+pub fn run(
     db: &Path,
     files: &mut dyn Iterator<Item = Vec<File<'_>>>,
     monitor: &dyn Monitor,

@@ -23,40 +23,38 @@ use crate::job::report::planned::Warning;
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::tools::ForeignKeys;
-use crate::script::runner::conflicts::checks::{check_is_free, lost};
-use crate::script::statement::analyse::Refusal;
-use crate::script::statement::analyse::attached::check_is_other;
-use crate::script::statement::analyse::references::{check_dangling, check_independent_of_keys};
-use crate::script::statement::analyse::rehearse::{
+use crate::runner::conflicts::checks::{check_is_free, lost};
+use crate::statement::analyse::Refusal;
+use crate::statement::analyse::attached::check_is_other;
+use crate::statement::analyse::references::{check_dangling, check_independent_of_keys};
+use crate::statement::analyse::rehearse::{
     Step, copy_schema, place, refused, rehearse, statements,
 };
-use crate::script::statement::connection::Equipment;
-use crate::script::statement::history::members::StoredGroup;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::phase::has_no_effect;
-use crate::script::statement::warning::{Concern, RunWarning};
+use crate::statement::connection::Equipment;
+use crate::statement::history::members::StoredGroup;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::phase::has_no_effect;
+use crate::statement::warning::{Concern, RunWarning};
 
 /// What the check before a run has found out.
 #[derive(Default)]
-pub(crate) struct Checked {
+pub struct Checked {
     pub warnings: Vec<RunWarning>,
     /// The way, whose slow parts the run need not find out again.
     pub(super) decision: Option<Decision>,
 }
 
 /// Refuses a file that cannot run on this database, or cannot continue there. Writes nothing.
-pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Checked> {
+pub fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Checked> {
     let conn = reader(db)?;
     until_cancelled(&conn, &options.cancel, "checking the file", || {
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
         let (_, steps, decision) = judge_with_losses(&snapshot, &mut None, migration, options)?;
         let mut warnings = super::application::warnings(migration, &steps);
-        let allowed = crate::script::statement::warning::allowed(migration);
+        let allowed = crate::statement::warning::allowed(migration);
         let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
-        for warning in states
-            .into_iter()
-            .take(1)
-            .chain(crate::script::statement::warning::unclosed_comment(migration))
+        for warning in
+            states.into_iter().take(1).chain(crate::statement::warning::unclosed_comment(migration))
         {
             if !allowed.contains(&warning.name.as_str()) {
                 let place = format!("{}:{}", migration.path.display(), warning.line);
@@ -70,7 +68,7 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
 }
 
 /// The reversible files of its folder that must be closed before a file can run. Fails as [`check`] does.
-pub(crate) fn ways_back_in_the_way(
+pub fn ways_back_in_the_way(
     db: &Path,
     migration: &Migration,
     options: &RunOptions,
@@ -82,7 +80,7 @@ pub(crate) fn ways_back_in_the_way(
         return Ok(Vec::new());
     }
     let (_, steps, _) = judge(&conn, &mut None, migration, options)?;
-    Ok(crate::script::reversible::holders(&conn, migration, &steps)?
+    Ok(crate::reversible::holders(&conn, migration, &steps)?
         .into_iter()
         .map(|(id, _)| id)
         .collect())
@@ -124,9 +122,7 @@ pub(super) fn judge_with_losses(
     listen(&mut before, Some(&options.cancel))?;
 
     let losses = review::losses(&before, &steps)?;
-    for warning in
-        losses.into_iter().filter(crate::script::statement::warning::is_not_allowed(migration))
-    {
+    for warning in losses.into_iter().filter(crate::statement::warning::is_not_allowed(migration)) {
         if let Some(step) = steps.iter_mut().find(|step| step.statement.line == warning.line) {
             step.warnings.push(warning);
         }
@@ -144,7 +140,7 @@ pub(super) fn judge(
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
     crate::db::marker::check_triggers(conn)?;
     check_may_repeat(migration, options)?;
-    let migration = &*crate::script::runner::replicated::local_share(conn, migration, options)?;
+    let migration = &*crate::runner::replicated::local_share(conn, migration, options)?;
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;
@@ -157,19 +153,14 @@ pub(super) fn judge(
     listen(schema, Some(&options.cancel))?;
     let before = Definition::all(schema)?;
     let mut steps = rehearse(schema, migration, &ledger, options)?;
-    crate::script::reversible::check_reversible(conn, migration, &ledger, &steps)?;
+    crate::reversible::check_reversible(conn, migration, &ledger, &steps)?;
     let closable = ids_of_folder(conn, options)?;
-    crate::script::reversible::check_is_free(conn, migration, &steps, &closable)?;
+    crate::reversible::check_is_free(conn, migration, &steps, &closable)?;
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     check_assumed_keys(conn, schema, migration, &mut steps, options)?;
-    crate::script::runner::replicated::check_sources(conn, schema, migration, &mut steps, options)?;
-    crate::script::runner::replicated::check(
-        (conn, found.as_ref()),
-        migration,
-        &mut steps,
-        options,
-    )?;
+    crate::runner::replicated::check_sources(conn, schema, migration, &mut steps, options)?;
+    crate::runner::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
     super::in_place::crsql::check_locks(conn, migration, &mut steps, options)?;
     if options.follows_rows() || ledger.follows {
         follow::check(migration)?;
@@ -383,7 +374,7 @@ fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) 
     };
     for other in MigrationRow::ids_with_digest(conn, &migration.digest)?.into_iter().filter(is_gone)
     {
-        if !crate::script::statement::history::is_reverted(conn, &other)? {
+        if !crate::statement::history::is_reverted(conn, &other)? {
             return Err(RunError::refused(
                 id,
                 format!(

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-pub(crate) use self::separate::Share;
+pub use self::separate::Share;
 use super::check::judge;
 use super::cutover::{copied_tables, has_written_copies};
 use super::group::{self, Division};
@@ -21,12 +21,12 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, ParsedSql};
-use crate::script::rollback::rollback_obstacle;
-use crate::script::runner::log::block::{Block, Shape, Tables};
-use crate::script::runner::log::schema_undo::{Inverse, is_written};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::rehearse::statements;
-use crate::script::statement::ledger::Ledger;
+use crate::rollback::rollback_obstacle;
+use crate::runner::log::block::{Block, Shape, Tables};
+use crate::runner::log::schema_undo::{Inverse, is_written};
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rehearse::statements;
+use crate::statement::ledger::Ledger;
 use crate::text::clauses::Body;
 
 const WHAT: &str = "look for writes since the switch";
@@ -35,7 +35,7 @@ const WHAT: &str = "look for writes since the switch";
 ///
 /// # Errors
 /// [`crate::job::error::RunError::Blocked`] if files depend on each other, and cannot be a group.
-pub(crate) fn divide(db: &Path, files: &[&Migration], options: &RunOptions) -> Result<Division> {
+pub fn divide(db: &Path, files: &[&Migration], options: &RunOptions) -> Result<Division> {
     // A file that repeats joins no group, and must not separate files that would form one.
     let once = files.iter().take_while(|file| !options.sql.repeats(file)).count();
     let (files, rest) = files.split_at(once);
@@ -66,10 +66,7 @@ pub(crate) fn divide(db: &Path, files: &[&Migration], options: &RunOptions) -> R
 /// Whether the application has made a write since the switch of `group` that a rollback and another
 /// run of its files would change or fail on. `None` if the group has not run as a cut-over that its
 /// undo log can roll back.
-pub(crate) fn has_later_writes(
-    conn: &Connection,
-    group: &Migration,
-) -> Result<Option<bool>, DbError> {
+pub fn has_later_writes(conn: &Connection, group: &Migration) -> Result<Option<bool>, DbError> {
     let Some(ledger) = undoable_switch(conn, group)? else { return Ok(None) };
     let mut tables = Tables::default();
     for end in &ledger.table_ends {

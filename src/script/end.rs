@@ -11,12 +11,12 @@ use crate::job::known::check_unedited;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
-use crate::script::rollback::purge_log;
-use crate::script::rollback::rollback_obstacle;
-use crate::script::runner::conflicts::checks::check_intact;
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::phase::not_finished;
+use crate::rollback::purge_log;
+use crate::rollback::rollback_obstacle;
+use crate::runner::conflicts::checks::check_intact;
+use crate::runner::conflicts::rules::RowStates;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::phase::not_finished;
 
 /// How often a followed file tries to find a moment without new writes.
 const TRIES: u32 = 200;
@@ -30,7 +30,7 @@ pub(super) fn pack(runner: &mut Runner<'_, '_>) -> Result<()> {
 }
 
 /// Closes a file under its lease; returns the rows that were verified.
-pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
+pub fn close(job: &mut Job<'_>) -> Result<u64> {
     let id = job.id();
     let row =
         MigrationRow::read(job.conn(), id)?.ok_or_else(|| RunError::never_run(id, &job.db))?;
@@ -116,7 +116,7 @@ fn close_and_empty_log(runner: &mut Runner<'_, '_>) -> Result<()> {
 }
 
 /// Why an unfinished file may be forgotten: it cannot be rolled back, or cannot continue.
-pub(crate) fn why_only_forget(conn: &Connection, migration: &Migration) -> Result<Option<String>> {
+pub fn why_only_forget(conn: &Connection, migration: &Migration) -> Result<Option<String>> {
     let Some(ledger) = Ledger::read(conn, migration.id.as_str())? else {
         return Ok(Some("its state is gone".to_owned()));
     };
@@ -135,16 +135,16 @@ pub(crate) fn why_only_forget(conn: &Connection, migration: &Migration) -> Resul
 }
 
 /// Drops what a file, or a rebuild, has in the database. The caller holds a write transaction.
-pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
+pub fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
     crate::job::earlier::rebuilds::forget(conn, id)?;
     crate::job::btree::forget(conn, id)?;
-    crate::script::statement::history::forget(conn, id)?;
+    crate::statement::history::forget(conn, id)?;
     Ledger::read(conn, id)?.map_or(Ok(()), |ledger| remove_all(conn, &ledger))
 }
 
 /// Drops the copies, the triggers and the records of a file. The caller holds a write transaction.
 pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
-    crate::script::reversible::forget(conn, ledger)?;
+    crate::reversible::forget(conn, ledger)?;
     super::cutover::forget(conn, ledger)?;
     ledger.write_logs.iter().try_for_each(|write_log| write_log.remove(conn))?;
     ledger.remove(conn)

@@ -2,10 +2,10 @@
 
 pub(crate) mod afterwards;
 pub(crate) mod deadline;
-pub(crate) mod estimate;
+pub mod estimate;
 pub(crate) mod long;
 mod search_merge;
-pub(crate) mod statement;
+pub mod statement;
 
 use std::time::{Duration, Instant};
 
@@ -13,24 +13,24 @@ use rusqlite::Connection;
 
 pub(crate) use self::deadline::Limit;
 use self::deadline::Timer;
-pub(crate) use self::estimate::estimate;
+pub use self::estimate::estimate;
 use super::runner::Runner;
 use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::job::lasting::LastingTriggers;
 use crate::job::monitor::Stage;
 use crate::job::state::{self, ChangeRow, Counters, Phase};
-use crate::script::reversible::{Gate, SwitchBack};
-use crate::script::runner::conflicts::virtual_tables;
-use crate::script::runner::log::capture;
-use crate::script::runner::replicated;
-use crate::script::statement::analyse::counts::Counts;
-use crate::script::statement::analyse::rehearse::{Step, place, statements};
-use crate::script::statement::analyse::schema_edits::SchemaEdits;
-use crate::script::statement::analyse::{attached, settings};
-use crate::script::statement::connection;
-use crate::script::statement::history;
-use crate::script::statement::ledger::Ledger;
+use crate::reversible::{Gate, SwitchBack};
+use crate::runner::conflicts::virtual_tables;
+use crate::runner::log::capture;
+use crate::runner::replicated;
+use crate::statement::analyse::counts::Counts;
+use crate::statement::analyse::rehearse::{Step, place, statements};
+use crate::statement::analyse::schema_edits::SchemaEdits;
+use crate::statement::analyse::{attached, settings};
+use crate::statement::connection;
+use crate::statement::history;
+use crate::statement::ledger::Ledger;
 
 /// How the locked way has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(crate) fn can_run(conn: &Connection, ledger: &Ledger, steps: &[Step]) -> Res
 ///
 /// # Errors
 /// [`RunError::Statement`] if a statement fails; nothing of `steps` has happened then.
-pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], limit: Limit) -> Result<Locked> {
+pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], limit: Limit) -> Result<Locked> {
     let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
     let attempts = |runner: &mut Runner<'_, '_>, gate: &mut Gate<'_>| loop {
         gate.catch_up(runner)?;
@@ -146,7 +146,7 @@ fn transact(
 
 /// Runs `steps` inside the caller's transaction, except those that run afterwards, and records all of them as done.
 /// Calls `before` ahead of each. Returns how many rows each has written.
-pub(crate) fn apply<'s>(
+pub fn apply<'s>(
     conn: &Connection,
     ledger: &mut Ledger,
     steps: &'s [Step],

@@ -13,15 +13,15 @@ use crate::db::explain::bytecode;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Table};
 use crate::job::report::planned::Warning;
+use crate::locked::afterwards::{blocking_name, vacuum_alternative};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Upkeep};
-use crate::script::locked::afterwards::{blocking_name, vacuum_alternative};
-use crate::script::statement::analyse::creation::Creation;
-use crate::script::statement::analyse::rehearse::{How, Step, run_to_end, statements};
-use crate::script::statement::analyse::schema_edits::SchemaEdits;
-use crate::script::statement::analyse::{attached, settings};
-use crate::script::statement::connection::enforce_foreign_keys;
-use crate::script::statement::warning::Concern;
+use crate::statement::analyse::creation::Creation;
+use crate::statement::analyse::rehearse::{How, Step, run_to_end, statements};
+use crate::statement::analyse::schema_edits::SchemaEdits;
+use crate::statement::analyse::{attached, settings};
+use crate::statement::connection::enforce_foreign_keys;
+use crate::statement::warning::Concern;
 
 /// The warnings of [`review`] that `run` gives too: the result lacks rows, or what protects them.
 const LOSSES: [Concern; 4] =

@@ -27,16 +27,16 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::job::{Job, btree};
 use crate::migration::Migration;
 use crate::migration::script::Action;
-use crate::script::runner::conflicts::checks::check_intact;
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::runner::conflicts::virtual_tables;
-use crate::script::runner::conflicts::write_log;
-use crate::script::runner::log::schema_undo::Inverse;
-use crate::script::runner::log::sets::describe_deleted_sets;
-use crate::script::runner::replicated;
-use crate::script::statement::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
-use crate::script::statement::history::members;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::conflicts::checks::check_intact;
+use crate::runner::conflicts::rules::RowStates;
+use crate::runner::conflicts::virtual_tables;
+use crate::runner::conflicts::write_log;
+use crate::runner::log::schema_undo::Inverse;
+use crate::runner::log::sets::describe_deleted_sets;
+use crate::runner::replicated;
+use crate::statement::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
+use crate::statement::history::members;
+use crate::statement::ledger::Ledger;
 
 impl Runner<'_, '_> {
     /// Runs the statements that are left, and records that the file is verified.
@@ -46,7 +46,7 @@ impl Runner<'_, '_> {
         let mut steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         self.job.guard_matching(&Definition::all(&scratch)?);
         check_intact(self.job.conn(), migration, ledger)?;
-        crate::script::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
+        crate::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
         let (conn, options) = (self.job.conn(), self.job.options);
         let pending = Pending { conn, schema: None, migration, ledger, steps: &steps, options };
         let decision = pending.decide(Occasion::Run(checked))?;
@@ -200,7 +200,7 @@ impl Runner<'_, '_> {
         self.transact(|conn, ledger| {
             // Of two files that have both passed their first check, the one without triggers gives way.
             if ledger.write_logs.is_empty() {
-                crate::script::runner::conflicts::checks::check_is_free(conn, migration, steps)?;
+                crate::runner::conflicts::checks::check_is_free(conn, migration, steps)?;
             }
             rowids::renew_witness(conn, ledger)?;
             ledger.track_writes(conn, &wanted)?;
@@ -238,7 +238,7 @@ impl Runner<'_, '_> {
         let (migration, options) = (self.job.migration, self.job.options);
         let keyless = rowids::list_named_by_rowid(self.job.conn(), &self.ledger)?;
         self.transact(|conn, ledger| {
-            crate::script::statement::history::complete(conn, migration, options)?;
+            crate::statement::history::complete(conn, migration, options)?;
             let is_followed =
                 |table: &str| followed.iter().any(|other| other.eq_ignore_ascii_case(table));
             let (kept, ended): (Vec<_>, Vec<_>) =
@@ -255,12 +255,12 @@ impl Runner<'_, '_> {
             )?;
             Ok(proof.save(conn, id, Phase::Following)?)
         })?;
-        if self.ledger.keeps_undo { Ok(()) } else { crate::script::rollback::purge_log(self) }
+        if self.ledger.keeps_undo { Ok(()) } else { crate::rollback::purge_log(self) }
     }
 }
 
 /// Runs a SQL file under its lease: then follows or closes it, where the options ask for that.
-pub(crate) fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> Result<()> {
+pub fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> Result<()> {
     if statements(job.migration).is_empty() {
         job.monitor.warn(&format!("{} has no statement to run", job.migration.path.display()));
     }
@@ -313,7 +313,7 @@ fn run_once(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> 
 }
 
 /// Asks a run that only prepares this file to stop, and waits until it has given its lease back.
-pub(crate) fn take_over(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
+pub fn take_over(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
     let (id, conn, began) =
         (migration.id.as_str(), db::open(db, db::Access::Read)?, Instant::now());
     let preparing = Ledger::read(&conn, id)?
@@ -345,7 +345,7 @@ fn summarise(
     ledger: &Ledger,
 ) -> Result<ScriptReport, DbError> {
     let changes = ChangeRow::of(conn, migration.id.as_str())?;
-    let mut report = ScriptReport {
+    let mut report = literal!(ScriptReport {
         can_roll_back: ledger.can_roll_back() || ledger.way_back.is_some(),
         is_reversible: ledger.way_back.is_some(),
         dropped_at_line: ledger.dropped_at,
@@ -372,7 +372,7 @@ fn summarise(
         }),
         proof: super::status::copy_proof(conn, ledger)?,
         ..ScriptReport::default()
-    };
+    });
     for (position, statement) in statements(migration).iter().enumerate() {
         let change = changes.iter().find(|change| change.position == position);
         let counters = change.map(|change| change.counters).unwrap_or_default();
@@ -380,7 +380,7 @@ fn summarise(
             if change.is_some() { ledger.count_left(conn, position)? } else { (0, 0) };
         report.rows_left += rows_left;
         report.rows_left_matching += rows_left_matching;
-        report.statements.push(StatementReport {
+        report.statements.push(literal!(StatementReport {
             line: statement.line,
             sql: statement.summary(),
             verb: change.and_then(ChangeRow::verb).map(str::to_owned),
@@ -391,13 +391,13 @@ fn summarise(
             rows_skipped: counters.rows_skipped,
             rows_left,
             rows_left_matching,
-        });
+        }));
     }
     Ok(report)
 }
 
 /// Adds to `report` what the database has recorded of a SQL file, over all runs.
-pub(crate) fn report(
+pub fn report(
     conn: &Connection,
     migration: &Migration,
     report: &mut RunReport,
@@ -468,7 +468,7 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         ledger.adopt(conn, id, options)?;
         ledger.follows |= options.follows_rows() && !ledger.is_cutting_over();
         ledger.save(conn)?;
-        crate::script::statement::history::begin(conn, id, options)?;
+        crate::statement::history::begin(conn, id, options)?;
         let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
         conn.run("record the file", sql, (id, migration.digest, &migration.text))?;
         if !is_finished {

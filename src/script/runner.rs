@@ -16,11 +16,11 @@ use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;
 use crate::job::session::Committed;
 use crate::job::{Job, restart};
-use crate::script::runner::conflicts::rules::{Pass, RowStates, drain_all};
-use crate::script::runner::conflicts::write_log;
-use crate::script::runner::log::capture;
-use crate::script::runner::replicated::Route;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::conflicts::rules::{Pass, RowStates, drain_all};
+use crate::runner::conflicts::write_log;
+use crate::runner::log::capture;
+use crate::runner::replicated::Route;
+use crate::statement::ledger::Ledger;
 
 /// A job that works on a SQL file.
 pub(super) struct Runner<'r, 'a> {
@@ -51,7 +51,7 @@ impl<'r, 'a> Runner<'r, 'a> {
         let conn = job.session.conn_mut();
         equipment.equip(conn)?;
         write_log::hide_own_writes(conn, &ledger)?;
-        crate::script::statement::analyse::settings::delete_securely(conn, job.migration)?;
+        crate::statement::analyse::settings::delete_securely(conn, job.migration)?;
         // The application's triggers fire unless they are skipped, and other migrations see these writes as the application's.
         job.session.set_fire_triggers(false, false)?;
         if equipment.skips_triggers {

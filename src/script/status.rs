@@ -9,11 +9,11 @@ use crate::job::monitor::Progress;
 use crate::job::report::CopyProof;
 use crate::job::state::Phase;
 use crate::migration::Migration;
-use crate::script::reversible::WayBackStatus;
-use crate::script::statement::analyse::rehearse::statements;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::proof::{Outcome, Record};
-use crate::script::way::Way;
+use crate::reversible::WayBackStatus;
+use crate::statement::analyse::rehearse::statements;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::proof::{Outcome, Record};
+use crate::way::Way;
 
 /// How a SQL file runs.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -57,7 +57,8 @@ pub struct WayStatus {
 
 impl WayStatus {
     /// `None` for a TOML migration, and for a file that an earlier release has run.
-    pub(crate) fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
+    #[doc(hidden, alias = "internal")]
+    pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
         let Some(ledger) = Ledger::read(conn, id)? else { return Ok(None) };
         let proof = copy_proof(conn, &ledger)?;
         let way_back = WayBackStatus::read(conn, &ledger)?;
@@ -129,7 +130,7 @@ pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof
         (true, Some(_)) => ("parts", "changed parts"),
     };
     let has_method = has_run && record.outcome != Outcome::Skipped;
-    Ok(CopyProof {
+    Ok(literal!(CopyProof {
         predates_proofs,
         outcome: Some(record.outcome.as_str()),
         reason: Some(record.reason),
@@ -141,11 +142,11 @@ pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof
         seconds: has_run.then_some(record.seconds),
         scratch_bytes: has_run.then_some(record.scratch_bytes),
         rows_after,
-    })
+    }))
 }
 
 /// Why `verify` cannot confirm a file of which it compares no row: its copies were not proven, although they could have been.
-pub(crate) fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
+pub fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
     let proof = Ledger::read(conn, id)?.and_then(|ledger| ledger.cutover?.proof);
     let unproven =
         proof.filter(|record| !matches!(record.outcome, Outcome::Passed | Outcome::NotNeeded));
@@ -157,7 +158,7 @@ pub(crate) fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>
 }
 
 /// Whether a file that takes effect at one moment has done so, and is not being rolled back.
-pub(crate) fn has_switched(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn has_switched(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let Some(ledger) = Ledger::read(conn, id)? else { return Ok(false) };
     Ok(!ledger.done.is_empty()
         && !ledger.is_cutting_over()
@@ -166,10 +167,7 @@ pub(crate) fn has_switched(conn: &Connection, id: &str) -> Result<bool, DbError>
 }
 
 /// How far a file is, and what the application sees of it: a clause that follows "while".
-pub(crate) fn stage_in_words(
-    conn: &Connection,
-    migration: &Migration,
-) -> Result<&'static str, DbError> {
+pub fn stage_in_words(conn: &Connection, migration: &Migration) -> Result<&'static str, DbError> {
     let all = statements(migration).len();
     Ok(match Ledger::read(conn, migration.id.as_str())? {
         Some(ledger) if ledger.done.len() == all => {

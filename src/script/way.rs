@@ -8,7 +8,8 @@ mod preferred;
 use rusqlite::Connection;
 
 pub(crate) use self::at_one_moment::{cut_over_or_lock, run_locked, try_cut_over};
-pub(crate) use self::decision::{Decision, Fallback, Reason};
+pub use self::decision::Fallback;
+pub(crate) use self::decision::{Decision, Reason};
 pub(crate) use self::in_place::why_not_in_place;
 use super::cutover::{self, Shortcuts, Survey};
 use super::in_place::cascade::Cascade;
@@ -24,16 +25,17 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::Action;
-use crate::script::runner::log::sets::find_ended_sets;
-use crate::script::runner::replicated;
-use crate::script::statement::analyse::Refusal;
-use crate::script::statement::analyse::counts;
-use crate::script::statement::analyse::rehearse::{Step, place, refused};
-use crate::script::statement::ledger::Ledger;
-pub(crate) use crate::script::statement::ledger::way::{Recorded, Way};
+use crate::runner::log::sets::find_ended_sets;
+use crate::runner::replicated;
+use crate::statement::analyse::Refusal;
+use crate::statement::analyse::counts;
+use crate::statement::analyse::rehearse::{Step, place, refused};
+use crate::statement::ledger::Ledger;
+pub(crate) use crate::statement::ledger::way::Recorded;
+pub use crate::statement::ledger::way::Way;
 
 /// The statements of a file that are left to run, with all that their way depends on.
-pub(crate) struct Pending<'p> {
+pub struct Pending<'p> {
     pub conn: &'p Connection,
     /// An empty database with the schema that the statements find, if that is not the one of `conn`.
     pub schema: Option<&'p Connection>,
@@ -202,7 +204,7 @@ impl Pending<'_> {
             return lock(step, "it attaches another database file");
         }
 
-        let shortcuts = if crate::script::reversible::is_way_back(&self.migration.text) {
+        let shortcuts = if crate::reversible::is_way_back(&self.migration.text) {
             Shortcuts::Forbidden
         } else {
             Shortcuts::of_file(ledger, options)

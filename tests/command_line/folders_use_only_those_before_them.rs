@@ -1,5 +1,5 @@
 //! The guide lists the parts of `src` in an order in which each uses only its own row and those before it. A part is a folder or a file,
-//! at any depth. The two engines share only the row in a tool's history.
+//! at any depth. The compiler enforces the order of the crates, and this test the order within each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -33,6 +33,22 @@ fn module_of(file: &Path) -> Vec<String> {
     names.filter(|name| name != "mod").collect()
 }
 
+const INNER_CRATES: [&str; 4] = ["storage", "runtime", "script", "fleet"];
+
+fn has_module(folder: &Path, name: &str) -> bool {
+    folder.join(name).join("mod.rs").exists() || folder.join(name).with_extension("rs").exists()
+}
+
+/// Whether `path` begins with a module that the root of its crate imports from a lower crate.
+fn is_of_lower_crate(src: &Path, path: &[String]) -> bool {
+    let (root, name) = match path {
+        [inner, name, ..] if INNER_CRATES.contains(&inner.as_str()) => (src.join(inner), name),
+        _ => (src.to_owned(), &path[0]),
+    };
+    !has_module(&root, name)
+        && ["storage", "runtime", "fleet"].iter().any(|lower| has_module(&src.join(lower), name))
+}
+
 /// The text of a source file without its comment lines and its unit tests.
 fn product_code(file: &Path) -> String {
     let text = std::fs::read_to_string(file).expect("its text");
@@ -55,7 +71,7 @@ fn queries_schema(code: &str) -> bool {
     })
 }
 
-/// The paths from the root of the crate that `code`, the text of `module`, names through `crate::` or `super::`.
+/// The paths from `src` that `code`, the text of `module`, names through `crate::` or `super::`.
 fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
     let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
@@ -68,7 +84,9 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
             let mut path = module.to_vec();
             for name in head.split("::").chain(item.trim().split("::")) {
                 match name {
-                    "crate" => path.clear(),
+                    "crate" => {
+                        path.truncate(usize::from(INNER_CRATES.contains(&module[0].as_str())))
+                    }
                     "super" => drop(path.pop()),
                     "" => {}
                     _ => path.push(name.to_owned()),
@@ -98,11 +116,8 @@ fn each_part_uses_only_those_before_it() {
         let own = place(&module).unwrap_or_else(|| panic!("not listed: {}", name.display()));
         for used in imports(&module, &product_code(&file)) {
             checked += 1;
-            let crosses_engines = module[0] == "derived"
-                && used[0] == "script"
-                && !(module[1] == "commands" && used.iter().any(|part| part == "history"));
             // What is in no part is a re-export of `lib.rs`, which would hide the part that it comes from.
-            if crosses_engines || place(&used).is_none_or(|other| other > own) {
+            if !is_of_lower_crate(&src, &used) && place(&used).is_none_or(|other| other > own) {
                 wrong.push(format!("{} uses {}", name.display(), used.join("::")));
             }
         }
@@ -119,10 +134,14 @@ fn only_db_and_the_proof_query_the_schema() {
         let name = file.strip_prefix(&src).expect("below src").with_extension("");
         !name.iter().any(|part| part == "tests") && queries_schema(&product_code(file))
     });
-    assert!(readers.contains(&src.join("db/schema.rs")), "the search misses the reader itself");
+    assert!(
+        readers.contains(&src.join("storage/db/schema.rs")),
+        "the search misses the reader itself"
+    );
 
-    readers
-        .retain(|file| !["db", "script/proof"].iter().any(|part| file.starts_with(src.join(part))));
+    readers.retain(|file| {
+        !["storage/db", "script/proof"].iter().any(|part| file.starts_with(src.join(part)))
+    });
     assert!(readers.is_empty(), "use `db::schema::Objects` in {readers:#?}");
 }
 

@@ -1,5 +1,5 @@
 //! `--functions`, `--function` and `--load-extension`, with real workers. Values and the order of
-//! calls are tested in `src/function/tests.rs`.
+//! calls are tested in `src/runtime/function/tests.rs`.
 
 use std::fs;
 use std::process::Command;

@@ -13,11 +13,19 @@ mod stored;
 mod stored_sql_files;
 
 /// Every release, oldest first.
-const RELEASES: [&str; 7] =
-    ["2026-11", "2026-12", "2026-12.2", "2026-12.3", "2026-12.4", "2026-12.5", "2026-12.6"];
+const RELEASES: [&str; 8] = [
+    "2026-11",
+    "2026-12",
+    "2026-12.2",
+    "2026-12.3",
+    "2026-12.4",
+    "2026-12.5",
+    "2026-12.6",
+    "2026-12.7",
+];
 
 /// The next release. Until it is published, only the databases of its SQL files are recorded.
-const NEXT: &str = "2026-12.7";
+const NEXT: &str = "2027-01";
 
 #[test]
 fn every_recorded_release_is_tested() {

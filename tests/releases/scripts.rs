@@ -60,7 +60,7 @@ fn no_flag_disappears() {
 #[test]
 fn no_key_word_or_exit_code_disappears() {
     let mut lost = Vec::new();
-    for (release, compat) in RELEASES.into_iter().zip(["2026-11", "", "", "", "", "", ""]) {
+    for (release, compat) in RELEASES.into_iter().zip(["2026-11", "", "", "", "", "", "", ""]) {
         let mut scene = Scene::with("app.sql");
         scene.compat = compat;
         for db in ["other.db", "late.db"] {

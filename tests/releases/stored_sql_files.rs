@@ -91,11 +91,11 @@ fn the_members_of_a_group_are_applied_once() {
 
 #[test]
 fn a_file_that_close_has_spared_can_be_rolled_back_or_forgotten() {
-    let scene = Scene::stored(NEXT, "group-spared");
+    let scene = Scene::stored("2026-12.7", "group-spared");
     scene.done("rollback zone");
     assert_eq!(scene.rows("SELECT * FROM people WHERE id = 1"), "1:Ada!");
 
-    let scene = Scene::stored(NEXT, "group-spared");
+    let scene = Scene::stored("2026-12.7", "group-spared");
     scene.done("forget mark");
     scene.done("forget zone");
     assert_eq!(scene.rows("SELECT * FROM people WHERE id = 1"), "1:Ada!:eu-Ada!");

@@ -60,7 +60,8 @@ class Contents(NamedTuple):
 
 
 def manifest() -> dict[str, str]:
-    package: dict[str, str] = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))["package"]
+    whole = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))
+    package: dict[str, str] = whole["package"] | whole["workspace"]["package"]
     return package
 
 

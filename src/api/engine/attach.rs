@@ -18,7 +18,6 @@ use rusqlite::Connection;
 
 use super::{Attested, attest};
 use crate::db::{self, Access, DbError, Doing, NamedFile};
-use crate::derived::commands::revert::{failed, outstanding};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::known::{check_same, rolled_back};
 use crate::job::monitor::{Monitor, Progress, Stage};
@@ -31,6 +30,7 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Phase, percent};
 use crate::job::throttle::Clock;
 use crate::migration::Migration;
 use crate::replica::epoch::rows_waiting;
+use dotfill_fleet::commands::revert::{failed, outstanding};
 
 /// How rows are counted again.
 pub(super) fn looking(options: &RunOptions) -> LookOptions {

@@ -80,7 +80,7 @@ pub fn attest(
         (Some(proof), phase @ (Phase::Following | Phase::Closed | Phase::Applied)) => {
             (proof, phase)
         }
-        (_, Phase::Failed) => return Err(crate::derived::commands::revert::failed(&conn, id)?),
+        (_, Phase::Failed) => return Err(dotfill_fleet::commands::revert::failed(&conn, id)?),
         (_, phase) => return Err(engine_of(migration).not_finished(&conn, id, phase)?),
     };
     let pending = (rows_waiting(&conn, id)?, crate::replica::epoch::undecided(&conn, id)?);

@@ -8,7 +8,6 @@ use super::choice::{Call, Engine, Findings};
 use super::run::begin_again_after_rollback;
 use super::{CloseReport, RollbackReport};
 use crate::db::{self, Access};
-use crate::derived::commands::{at_once, close, preflight, revert, rollback, run};
 use crate::derived::pipeline::check::{Purpose, check_has_changes};
 use crate::derived::pipeline::{Planned, gone, sources};
 use crate::derived::plan::{self, Plan, PlanOptions};
@@ -26,6 +25,8 @@ use crate::migration::Migration;
 use crate::replica::compare::verify::{VerifyReport, verify};
 use crate::replica::replicas::export::Destination;
 use crate::replica::replicas::ship;
+use crate::script::statement::history;
+use dotfill_fleet::commands::{at_once, close, preflight, revert, rollback, run};
 
 /// As [`crate::api::engine::run()`] if nobody else has the lease, and exports the values once they are verified: the folder
 /// or stream has every managed cell when the run is complete. A folder is continued where an earlier run was
@@ -100,8 +101,8 @@ impl Engine for DerivedEngine {
     fn roll_back(&self, call: Call<'_>, cleared: &mut Cleared) -> Result<RollbackReport> {
         let planned = Planned::new(Purpose::RollBack, call.db, call.migration, call.options)?;
         let mut job = planned.begin(call.monitor)?;
-        let result =
-            rollback::roll_back(&mut job, cleared).map_err(|error| job.blame_triggers(error));
+        let result = rollback::roll_back(&mut job, cleared, history::roll_back)
+            .map_err(|error| job.blame_triggers(error));
         super::rollback::end(&mut job, result, cleared)
     }
 

@@ -16,7 +16,7 @@ pub(super) fn in_error(group: &Migration, mut error: RunError) -> RunError {
     | RunError::Migration(MigrationError { problem, .. }) = &mut error
     {
         *problem = group.with_member_lines(problem);
-    } else if let RunError::Diagnosed(diagnosis) = &mut error {
+    } else if let RunError::Diagnosed { 0: diagnosis, .. } = &mut error {
         diagnosis.cause = group.with_member_lines(&diagnosis.cause);
         if let Remedy::Text(remedy) = &mut diagnosis.remedy {
             *remedy = group.with_member_lines(remedy);
@@ -96,7 +96,7 @@ fn member_script(
     }
     let dropped = whole.dropped_at_line.map(|line| group.locate(line));
 
-    ScriptReport {
+    literal!(ScriptReport {
         rows_left: statements.iter().map(|statement| statement.rows_left).sum(),
         rows_left_matching: statements.iter().map(|statement| statement.rows_left_matching).sum(),
         statements,
@@ -109,5 +109,5 @@ fn member_script(
         undo_bytes: if is_last { whole.undo_bytes } else { 0 },
         group: Some(group.id.to_string()),
         ..whole.clone()
-    }
+    })
 }

@@ -29,9 +29,6 @@ pub use crate::replica::compare::verify::{ChangeVerdict, IndexVerdict, Verdict, 
 pub use crate::replica::replicas::apply::ApplyReport;
 pub use crate::replica::replicas::apply::{Deltas, apply};
 
-pub(crate) use crate::derived::commands::at_once::may_run_at_once;
-pub(crate) use crate::derived::commands::close::derive_dirty_rows;
-pub use crate::derived::commands::revert::failure;
 #[doc(hidden)]
 pub use crate::job::state::percent;
 pub use crate::replica::replicas::export::{Destination, ExportOptions, ExportReport, export};
@@ -43,6 +40,9 @@ pub use choice::verify;
 pub(crate) use choice::{check_options, check_runnable, plan};
 pub use close::{CloseReport, close};
 pub use derived::run_with_deltas;
+pub(crate) use dotfill_fleet::commands::at_once::may_run_at_once;
+pub(crate) use dotfill_fleet::commands::close::derive_dirty_rows;
+pub use dotfill_fleet::commands::revert::failure;
 pub use forget::{ForgetReport, forget, forget_with};
 pub(crate) use history::record_as_applied;
 pub(crate) use member_names::member_reports;

@@ -17,7 +17,6 @@ use self::scan::{Pending, find_pending};
 use crate::db::cluster::Milestone;
 use crate::db::crdt::crsqlite::publication::{CellSet, Publication, Survey};
 use crate::db::crdt::crsqlite::record::Records;
-use crate::derived::commands::others;
 use crate::derived::pipeline::rule;
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop, split_stop};
@@ -27,6 +26,7 @@ use crate::job::panics::caught;
 use crate::job::report::Outcome;
 use crate::job::{Job, Start, Unclaimed, publication};
 use crate::migration::Migration;
+use dotfill_fleet::commands::others;
 
 /// Passes over the tables before the job gives up. The second one normally finds nothing.
 const PASSES_MAX: u32 = 10;

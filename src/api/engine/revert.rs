@@ -52,12 +52,12 @@ pub(crate) fn revert(
     };
     let record = rows.chain([(id, options.sql.history.as_ref())]).map(undo);
     let record = record.collect::<Vec<_>>().join(";\n");
-    let sql = SqlOptions {
+    let sql = literal!(SqlOptions {
         history: Some(HistoryRow::new(record)),
         atomic: true,
         folder: None,
         ..options.sql.clone()
-    };
+    });
     let options = RunOptions { sql, close: true, ..options.clone() };
     let report = super::run_diagnosed(db, &down, &options, monitor).inspect_err(|_| {
         // A way down that has failed leaves no record. Its own error matters more than that of the removal.

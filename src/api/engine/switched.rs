@@ -78,7 +78,7 @@ fn is_about_file(migration: &Migration, error: &RunError) -> bool {
 /// If the error has no text of its own, the fact becomes a warning.
 fn with_fact(mut error: RunError, fact: &'static str, monitor: &dyn Monitor) -> CommandError {
     match &mut error {
-        RunError::Diagnosed(diagnosis) => diagnosis.facts.push(fact),
+        RunError::Diagnosed { 0: diagnosis, .. } => diagnosis.facts.push(fact),
         RunError::Statement { problem: text, .. }
         | RunError::Blocked { problem: text, .. }
         | RunError::Index { problem: text, .. }

@@ -91,7 +91,8 @@ fn run_back(job: &Job<'_>, migration: &Migration, options: &RunOptions) -> Resul
 
 /// The options of the migration that goes back.
 fn own_options(options: &RunOptions) -> RunOptions {
-    let sql = SqlOptions { atomic: true, run_again: true, ..options.sql.for_toml_files() };
+    let sql =
+        literal!(SqlOptions { atomic: true, run_again: true, ..options.sql.for_toml_files() });
     RunOptions { sql, close: false, follow: false, user_triggers_skipped: false, ..options.clone() }
 }
 

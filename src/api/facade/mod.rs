@@ -13,7 +13,6 @@ use crate::api::engine::{
     self, CloseReport, ForgetReport, Outcome, RollbackReport, RunReport, Verdict, VerifyReport,
 };
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
-use crate::db::DbError;
 use crate::derived::plan::Plan;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::panics::caught;
@@ -176,23 +175,6 @@ pub fn shrink(db: impl AsRef<Path>, options: &Options) -> Result<ShrinkReport> {
             options.monitor.as_ref(),
         )
     })
-}
-
-impl RunError {
-    /// Whether repeating the call, with no correction, can continue the work: it was stopped, the database was
-    /// busy, or another process was running it. An exceeded budget must be raised first, so it is not resumable.
-    pub fn is_resumable(&self) -> bool {
-        match self {
-            Self::Stopped(stop) => !matches!(stop, Stop::Budget(_)),
-            Self::Db(error) => error.is_busy() || matches!(error, DbError::Interrupted { .. }),
-            Self::Interrupted { .. }
-            | Self::Held { .. }
-            | Self::Replaced
-            | Self::Altered { .. }
-            | Self::SchemaChanged => true,
-            _ => false,
-        }
-    }
 }
 
 /// Turns an early end, which the engine returns as a report, into an error.

@@ -15,6 +15,7 @@ pub(in crate::ensure) fn clause(change: &ConstraintChange, referenced: &str) -> 
         // The condition may end in a comment.
         Rule::Check(condition) => format!("CHECK ({condition}\n)"),
         Rule::ForeignKey(key) => foreign_key(key, referenced, &key.referenced_columns),
+        other => unreachable!("a migration file has no other rule: {other:?}"),
     }
 }
 

@@ -15,10 +15,10 @@ use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::application::Mismatch;
 use crate::job::error::Result;
-use crate::script::runner::Runner;
-use crate::script::runner::log::capture::drop_temporary;
-use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::way::{Decision, Way};
+use crate::runner::Runner;
+use crate::runner::log::capture::drop_temporary;
+use crate::statement::analyse::rehearse::{Step, place};
+use crate::way::{Decision, Way};
 
 const WHAT: &str = "look for a BLOB that a statement matches";
 const TRIGGERS: &str = "_dotfill_matched_";
@@ -27,7 +27,7 @@ const TRIGGERS: &str = "_dotfill_matched_";
 type Matched<'s> = BTreeMap<(String, String), (&'s Step, String)>;
 
 /// Calls `run`, which runs `steps` as decided, and warns afterwards.
-pub(in crate::script) fn watch_late_blobs(
+pub(crate) fn watch_late_blobs(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     decision: Decision,

@@ -9,7 +9,7 @@ use crate::db::application::values::Values;
 use crate::db::sql_tokens::{Token, tokens};
 use crate::job::application::{Application, Mismatch};
 use crate::migration::script::{Action, Ddl, ParsedSql};
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::rehearse::Step;
 
 /// Returns each warning with the position of its step. A definition is warned of only once.
 /// `schema` has the definitions before and after them.

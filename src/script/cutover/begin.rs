@@ -14,9 +14,9 @@ use super::verify::drift;
 use super::{clean_up, copy, pace};
 use crate::db::Sql;
 use crate::job::error::Result;
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::connection::{Equipment, read_clock, set_instant};
+use crate::runner::Runner;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::connection::{Equipment, read_clock, set_instant};
 
 /// A run catches up with fewer images than these, however small the tables are.
 const SHORT_BACKLOG: u64 = 20_000;
@@ -29,7 +29,7 @@ pub(super) struct Begun<'c> {
 
 /// The run that has begun the copies.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub enum Origin {
     ThisRun,
     EarlierRun,
 }
@@ -44,7 +44,7 @@ pub(super) fn initial_state(
 ) -> State {
     let (plan, options) = (&survey.plan, runner.job.options);
     let is_undoable =
-        scope == Scope::File && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
+        scope == Scope::File && crate::locked::can_roll_back_after(&runner.ledger, steps);
     State {
         version: VERSION,
         scope,
@@ -167,7 +167,7 @@ fn begin_new<'c>(
     let mut counters = Counters::new(file, &state);
     runner.job.turn()?;
     let done = runner.transact(|conn, ledger| {
-        crate::script::runner::conflicts::checks::check_is_free(conn, file.migration, file.steps)?;
+        crate::runner::conflicts::checks::check_is_free(conn, file.migration, file.steps)?;
         ledger.renew_witnesses(conn)?;
         tables.create(conn)?;
         tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?;

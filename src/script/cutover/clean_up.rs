@@ -8,8 +8,8 @@ use crate::db::schema::Objects;
 use crate::db::{DbError, Doing};
 use crate::job::error::Result;
 use crate::job::{btree, track};
-use crate::script::runner::Runner;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "remove the copies";
 
@@ -23,7 +23,7 @@ fn helper_indexes(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbErro
 }
 
 /// Removes everything: a cut-over that has not switched leaves no trace, and one that has can no longer be rolled back.
-pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
+pub fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
     if !runner.ledger.table_ends.is_empty() {
         runner.transact(|_, ledger| {
             ledger.table_ends.clear();
@@ -48,7 +48,7 @@ pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
 }
 
 /// Removes what a cut-over that has switched, or is given up, no longer needs.
-pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
+pub fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Some(state) = runner.ledger.cutover.clone().filter(|state| !state.is_open()) else {
         return Ok(());
     };
@@ -85,7 +85,7 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
 }
 
 /// Drops everything at once, inside the caller's transaction.
-pub(crate) fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+pub fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     let prefix = prefix(ledger.n);
     track::drop_all(conn, &prefix)?;
     let drop_all = |kind: &str, names: Vec<String>| {

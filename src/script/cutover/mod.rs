@@ -41,9 +41,9 @@ mod tables;
 mod undo;
 mod verify;
 
-pub(crate) use analyse::survey::Survey;
-pub(crate) use clean_up::{discard, forget, tidy};
-pub(crate) use run::{Outcome, run};
+pub use analyse::survey::Survey;
+pub use clean_up::{discard, forget, tidy};
+pub use run::{Outcome, run};
 pub(crate) use shortcut::Shortcuts;
 pub(crate) use state::{Scope, Stage, State};
 pub(crate) use tables::activity::Activity;

@@ -10,7 +10,7 @@ use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::Ordered;
-use crate::script::runner::Runner;
+use crate::runner::Runner;
 
 /// Runs one small transaction when it is the job's turn.
 pub(crate) fn transact<T>(

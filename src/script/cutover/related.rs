@@ -6,7 +6,7 @@ use super::analyse::flow::{Dependents, Flow, Selection, VALUES};
 use super::analyse::plan::Plan;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, Sql};
-use crate::script::reversible::related::{Images, Load, RelatedRows};
+use crate::reversible::related::{Images, Load, RelatedRows};
 
 const WHAT: &str = "find the rows that a write affects";
 

@@ -24,17 +24,17 @@ use super::{clean_up, copy};
 use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
-use crate::script::proof::Memory;
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::statement::ledger::proof::{self, Record};
+use crate::proof::Memory;
+use crate::runner::Runner;
+use crate::statement::analyse::rehearse::{Step, place};
+use crate::statement::ledger::proof::{self, Record};
 
 /// How often the stages run for a later instant, and how often after a failure that has vanished.
 const ATTEMPTS_MAX: usize = 3;
 
 /// How a cut-over has ended.
 #[must_use]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Switched,
     /// The application kept writing what the copies depend on. They are discarded.
     Overtaken,
@@ -54,7 +54,7 @@ enum Attempt {
 ///
 /// # Errors
 /// [`RunError::Stopped`] before the switch for `--prepare` and `--stage`.
-pub(crate) fn run(
+pub fn run(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     survey: &Survey,

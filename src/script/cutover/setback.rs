@@ -1,7 +1,7 @@
 //! Why one pass through the stages of a cut-over ends early, although nothing has failed.
 
 use crate::job::error::RunError;
-use crate::script::lineage::index_types::StepId;
+use crate::lineage::index_types::StepId;
 
 /// The rows have contradicted the plan. [`super::run()`] corrects it, and begins another pass.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -21,12 +21,12 @@ pub(super) enum Setback {
 impl Setback {
     /// The error that carries it out of open transactions and threads.
     pub fn unwind(self) -> RunError {
-        RunError::Unwinding(Box::new(self))
+        RunError::unwinding(self)
     }
 
     /// The setback that `error` carries, if it is not a failure.
     pub fn carried_by(error: &RunError) -> Option<Self> {
-        let RunError::Unwinding(reason) = error else { return None };
+        let RunError::Unwinding { 0: reason, .. } = error else { return None };
         reason.downcast_ref().copied()
     }
 }

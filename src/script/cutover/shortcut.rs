@@ -5,7 +5,7 @@
 use crate::compat::Release;
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::ledger::Ledger;
 
 /// Whether a plan may take a shortcut.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use super::tables::activity::{Activity, ProgressOf};
 use crate::job::error::Result;
-use crate::script::runner::Runner;
-pub(crate) use crate::script::statement::ledger::cutover::*;
+use crate::runner::Runner;
+pub(crate) use crate::statement::ledger::cutover::*;
 
-pub(crate) fn of<'r>(runner: &'r Runner<'_, '_>) -> &'r State {
+pub fn of<'r>(runner: &'r Runner<'_, '_>) -> &'r State {
     runner.ledger.cutover.as_ref().expect("a cut-over that has begun has a state")
 }
 

@@ -2,12 +2,12 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::Updates;
 use crate::db::{self, DbError, Doing, Table};
 use crate::migration::script::Statement;
-use crate::script::cutover::Updates;
-use crate::script::runner::log::block::{Block, Shape, Tables, fingerprint, read_rows};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::values;
+use crate::runner::log::block::{Block, Shape, Tables, fingerprint, read_rows};
+use crate::statement::analyse::Verb;
+use crate::statement::key::values;
 
 const WHAT: &str = "divide the undo log";
 

@@ -7,7 +7,9 @@
 use rusqlite::Connection;
 
 use super::entries::divide_entries;
+use crate::cutover::{self, Moved};
 use crate::db::{DbError, Doing, Sql};
+use crate::group::{ColumnName, Columns};
 use crate::job::Job;
 use crate::job::btree::{self, schema, twin};
 use crate::job::error::{Result, RunError};
@@ -15,23 +17,21 @@ use crate::job::state::proof::Proof;
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Statement};
-use crate::script::cutover::{self, Moved};
-use crate::script::group::{ColumnName, Columns};
-use crate::script::rollback::look_at_later_writes;
-use crate::script::runner::Runner;
-use crate::script::runner::log::block::{Block, Shape};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::rehearse::statements;
-use crate::script::statement::history;
-use crate::script::statement::ledger::cutover::prefix;
-use crate::script::statement::ledger::{Ledger, Record, UNDO_COLUMNS};
-use crate::script::way::Recorded;
+use crate::rollback::look_at_later_writes;
+use crate::runner::Runner;
+use crate::runner::log::block::{Block, Shape};
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rehearse::statements;
+use crate::statement::history;
+use crate::statement::ledger::cutover::prefix;
+use crate::statement::ledger::{Ledger, Record, UNDO_COLUMNS};
 use crate::text::clauses::Body;
+use crate::way::Recorded;
 
 const WHAT: &str = "take a file out of its group";
 
 /// What only the newest file of a group has written.
-pub(crate) struct Share {
+pub struct Share {
     /// The position of its first statement.
     start: i64,
     has_all_rows: bool,

@@ -9,11 +9,11 @@ use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::{Result, RunError};
 use crate::job::options::{RunOptions, SqlOptions};
 use crate::migration::Migration;
-use crate::script::statement::analyse::rehearse::statements;
+use crate::statement::analyse::rehearse::statements;
 
 /// Why migrations cannot take effect together.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Obstacle {
+pub enum Obstacle {
     /// They have no cut-over, and replicas agree on each by its own id.
     Replicated,
     NotSql,
@@ -31,7 +31,7 @@ pub(crate) enum Obstacle {
 
 /// What decides beside the obstacle and the risk.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Situation {
+pub struct Situation {
     /// The database is small and idle. If that run is interrupted, the next command looks for writes.
     pub is_idle: bool,
     /// A stage ends the command before the first online migration takes effect, and the next

@@ -12,10 +12,10 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, Statement};
 use crate::migration::{Change, Migration};
-use crate::script::statement::analyse::creation::Creation;
-use crate::script::statement::analyse::rehearse::{copy_schema, rehearse, run_to_end, statements};
-use crate::script::statement::analyse::settings;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::creation::Creation;
+use crate::statement::analyse::rehearse::{copy_schema, rehearse, run_to_end, statements};
+use crate::statement::analyse::settings;
+use crate::statement::ledger::Ledger;
 
 /// What the pending files use.
 #[derive(Default)]
@@ -125,7 +125,7 @@ fn follow(
 }
 
 /// The migrations that depend on each other, with those between them. `given` ranges stay together.
-pub(crate) fn find_groups(usages: &[&Usage], mut given: Vec<Range<usize>>) -> Vec<Range<usize>> {
+pub fn find_groups(usages: &[&Usage], mut given: Vec<Range<usize>>) -> Vec<Range<usize>> {
     given.extend(spans(usages.len(), |later, earlier| usages[later].depends_on(usages[earlier])));
     merge(given)
 }

@@ -21,7 +21,7 @@ const READS: &str =
 const LOOKUPS: [&str; 5] = ["filter", "exclude", "where", "get", "getorcreate"];
 
 /// The words of one step of a migration, in lower case and without underscores.
-pub(crate) struct Code {
+pub struct Code {
     words: Vec<String>,
     /// For each word, whether it is an argument of one of [`LOOKUPS`].
     is_lookup: Vec<bool>,

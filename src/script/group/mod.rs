@@ -16,14 +16,14 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-pub(crate) use self::apart::{Obstacle, Situation};
+pub use self::apart::{Obstacle, Situation};
 use self::apart::{has_toml_file, names_replicated_table};
-pub(crate) use self::dependencies::find_groups;
+pub use self::dependencies::find_groups;
 use self::dependencies::{Rehearsed, find_file_groups, merge, rehearse_file};
-pub(crate) use self::foresight::Code;
-pub(crate) use self::sources::{Keys, Loss, SavedSource, Source, Sources};
-pub(crate) use self::tracker::Tracker;
-pub(crate) use self::usage::{ColumnName, Columns, Risk, Tables, Usage, worst_risk};
+pub use self::foresight::Code;
+pub use self::sources::{Keys, Loss, SavedSource, Source, Sources};
+pub use self::tracker::Tracker;
+pub use self::usage::{ColumnName, Columns, Risk, Tables, Usage, worst_risk};
 use crate::compat::Release;
 use crate::db::crdt::reader;
 use crate::db::schema::Objects;
@@ -36,10 +36,10 @@ use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
 use crate::migration::script::{Action, Statement};
-use crate::script::statement::analyse::rehearse::{copy_schema, statements};
-use crate::script::statement::history::members::{StoredGroup, has_taken_effect};
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::way::Way;
+use crate::statement::analyse::rehearse::{copy_schema, statements};
+use crate::statement::history::members::{StoredGroup, has_taken_effect};
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::way::Way;
 
 /// Says whether a group has an online way. Its second argument is an empty database with the schema
 /// that the group will find, unless that is the present one.
@@ -47,7 +47,7 @@ pub(super) type HasOnlineWay = fn(&Connection, Option<Connection>, &Migration, &
 
 /// The groups among the first pending files.
 #[derive(Debug, Default)]
-pub(crate) struct Division {
+pub struct Division {
     pub groups: Vec<Group>,
     /// How many files this covers. The others are divided once these have run.
     pub judged: usize,
@@ -59,7 +59,7 @@ pub(crate) struct Division {
 
 /// Files that take effect together.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub struct Group {
     /// Their indexes among the pending files.
     pub files: Range<usize>,
     pub migration: Migration,
@@ -68,12 +68,12 @@ pub(crate) struct Group {
 }
 
 /// The index of the member whose statement has failed.
-pub(crate) fn failed_member(group: &Migration, error: &RunError) -> Option<usize> {
+pub fn failed_member(group: &Migration, error: &RunError) -> Option<usize> {
     group.roster()?.member_at(error.place().filter(|_| error.is_of_statement())?)
 }
 
 /// The value of `SqlOptions::deploy` for these files.
-pub(crate) fn digest<'m>(files: impl Iterator<Item = &'m Migration>) -> String {
+pub fn digest<'m>(files: impl Iterator<Item = &'m Migration>) -> String {
     let digests: Vec<u8> = files.flat_map(|file| file.digest).collect();
     blake3::hash(&digests).to_hex()[..16].to_owned()
 }

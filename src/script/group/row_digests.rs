@@ -9,7 +9,7 @@ use crate::db::{self, DbError, Doing, Sql, Table};
 
 const WHAT: &str = "compare the rows of a table";
 
-pub(crate) struct RowDigests {
+pub struct RowDigests {
     /// Selects the compared columns and the key.
     query: String,
     store: Connection,

@@ -29,7 +29,7 @@ enum Since {
 
 /// How to find the keys of the rows that the application has written.
 #[derive(Default)]
-pub(crate) enum Keys {
+pub enum Keys {
     #[default]
     Unknown,
     /// A query of a loop's notes.
@@ -38,7 +38,7 @@ pub(crate) enum Keys {
 }
 
 /// One table that one migration has used, and the columns that it has read there.
-pub(crate) struct Source {
+pub struct Source {
     pub migration: String,
     pub table: String,
     pub columns: Columns,
@@ -52,7 +52,7 @@ pub(crate) struct Source {
 
 /// A [`Source`] for a later command. It has no digest if the application has written it.
 #[derive(Clone, Deserialize, Serialize)]
-pub(crate) struct SavedSource {
+pub struct SavedSource {
     pub migration: String,
     table: String,
     columns: Vec<String>,
@@ -61,13 +61,13 @@ pub(crate) struct SavedSource {
 
 /// Why a migration must not run.
 #[derive(Clone)]
-pub(crate) struct Loss {
+pub struct Loss {
     pub migration: String,
     pub message: String,
 }
 
 #[derive(Default)]
-pub(crate) struct Sources {
+pub struct Sources {
     /// The tables at the start of the command. The running application writes no others.
     pub tables: Tables,
     list: Vec<Source>,

@@ -22,7 +22,7 @@ use crate::migration::script::{Action, ParsedSql};
 
 /// What the earlier statements of a deploy mean for the later ones.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tracker {
+pub struct Tracker {
     /// The names under which the application's rows are, or have been.
     live: Tables,
     /// Whether the application may write the new tables too.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 /// In lower case. An empty `column` stands for the rows of the table, as `count(*)` reads them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ColumnName {
+pub struct ColumnName {
     pub table: String,
     pub column: String,
 }
@@ -33,14 +33,14 @@ impl std::fmt::Display for ColumnName {
     }
 }
 
-pub(crate) type Columns = BTreeSet<ColumnName>;
+pub type Columns = BTreeSet<ColumnName>;
 
 /// Names of tables and views, in lower case.
-pub(crate) type Tables = BTreeSet<String>;
+pub type Tables = BTreeSet<String>;
 
 /// What can happen to a write of the application between two migrations, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Risk {
+pub enum Risk {
     None,
     /// Every value survives, but the later migration may compute from an unconverted row.
     Stale,
@@ -52,7 +52,7 @@ pub(crate) enum Risk {
 
 /// Filled by [`super::Tracker`], which leaves out the harmless statements.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Usage {
+pub struct Usage {
     pub tables: Tables,
     /// Those among them that it uses in any other way than these: it looks rows up, inserts given
     /// values, or updates one row by a unique key.
@@ -256,7 +256,7 @@ impl Usage {
 }
 
 /// The worst risk between any two of `usages`, which are in their order.
-pub(crate) fn worst_risk<'u>(usages: impl IntoIterator<Item = &'u Usage>) -> Risk {
+pub fn worst_risk<'u>(usages: impl IntoIterator<Item = &'u Usage>) -> Risk {
     let usages = Vec::from_iter(usages);
     let risks = usages
         .iter()

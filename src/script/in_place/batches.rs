@@ -20,17 +20,17 @@ use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::state::{ChangeRow, Counters, Phase};
 use crate::migration::script::ParsedSql;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::rules::{Pass, RowStates};
-use crate::script::runner::conflicts::write_log;
-use crate::script::runner::log::capture;
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::constants::constants;
-use crate::script::statement::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
-use crate::script::statement::analyse::{Batched, Reads, Refusal, Verb, analyse};
-use crate::script::statement::connection::enforce_foreign_keys;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::{Current, Ledger};
+use crate::runner::Runner;
+use crate::runner::conflicts::rules::{Pass, RowStates};
+use crate::runner::conflicts::write_log;
+use crate::runner::log::capture;
+use crate::runner::reading::Reading;
+use crate::statement::analyse::constants::constants;
+use crate::statement::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
+use crate::statement::analyse::{Batched, Reads, Refusal, Verb, analyse};
+use crate::statement::connection::enforce_foreign_keys;
+use crate::statement::key::Key;
+use crate::statement::ledger::{Current, Ledger};
 
 /// The rows of the first ranges, and of the largest.
 const GRAIN_FIRST: u64 = 16;
@@ -47,10 +47,10 @@ const PATIENCE: Duration = Duration::from_millis(50);
 /// Calls its last argument, which writes the rows of a statement, and may advise the user meanwhile.
 pub(crate) type Advise =
     fn(&mut Runner<'_, '_>, (&Step, &Batched, &ChangeRow), Work<'_>) -> Result<()>;
-pub(crate) type Work<'w> = &'w mut dyn FnMut(&mut Runner<'_, '_>) -> Result<()>;
+pub type Work<'w> = &'w mut dyn FnMut(&mut Runner<'_, '_>) -> Result<()>;
 
 /// Runs the first of `steps`, whose rehearsal is `rehearsed`.
-pub(crate) fn run(
+pub fn run(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     rehearsed: &Batched,
@@ -58,7 +58,7 @@ pub(crate) fn run(
     advise: Advise,
 ) -> Result<()> {
     let step = &steps[0];
-    crate::script::statement::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
+    crate::statement::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
     let pins = Pins::of(runner.job.conn(), &runner.ledger, steps, rehearsed)?;
     let batched = begin(runner, steps, rehearsed, create, pins.needs_snapshot())?;
     batched.query.calls.register(runner.job.conn()).doing("register functions")?;
@@ -119,7 +119,7 @@ pub(super) fn prepare_target(
 ) -> Result<(), DbError> {
     let step = &steps[0];
     if let Some(create) = create {
-        crate::script::locked::statement::change_schema(
+        crate::locked::statement::change_schema(
             conn,
             ledger,
             step,
@@ -130,9 +130,9 @@ pub(super) fn prepare_target(
         ledger.anchor_written(conn, &steps[..1])?;
     }
     if batched.verb == Verb::Insert {
-        crate::script::locked::statement::start_counter(conn, &batched.clauses.table)?;
+        crate::locked::statement::start_counter(conn, &batched.clauses.table)?;
     }
-    crate::script::locked::statement::note_unrecorded(conn, ledger, step, &batched.clauses.table)
+    crate::locked::statement::note_unrecorded(conn, ledger, step, &batched.clauses.table)
 }
 
 /// Fixes the text of a statement and decides how it is evaluated, unless an earlier run has.
@@ -214,12 +214,9 @@ pub(super) fn with_constants(
         return Ok(step.sql.clone());
     }
     let scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
-    let (sql, calls) = crate::script::statement::analyse::calls::find(
-        &scratch,
-        &runner.job.options.functions,
-        &step.sql,
-    )
-    .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
+    let (sql, calls) =
+        crate::statement::analyse::calls::find(&scratch, &runner.job.options.functions, &step.sql)
+            .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
     let tokens = sql.tokens();
     let constants = constants(&scratch, &tokens, with);
     let reading = Reading::new(runner);
@@ -286,11 +283,7 @@ fn accept_correction(
             marks.put(
                 conn,
                 &key,
-                &crate::script::runner::conflicts::rules::RowState {
-                    is_held: false,
-                    hold: None,
-                    ..mark
-                },
+                &crate::runner::conflicts::rules::RowState { is_held: false, hold: None, ..mark },
             )?;
         }
         ledger.current.iter_mut().for_each(|current| current.failed_row = None);
@@ -310,7 +303,7 @@ struct Walk<'w> {
     keeps_undo: bool,
     /// If the statement calls the user's functions.
     supply: Option<Supply>,
-    /// See [`Query::called_value`](crate::script::statement::analyse::query::Query::called_value).
+    /// See [`Query::called_value`](crate::statement::analyse::query::Query::called_value).
     called_value: Option<usize>,
     /// The rows of the next range, and their limit.
     grain: AtomicU64,

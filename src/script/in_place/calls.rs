@@ -11,10 +11,10 @@ use crate::function::{AskOptions, Calls, Functions, Journal, Work};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::monitor::Bottleneck;
-use crate::script::runner::Runner;
-use crate::script::runner::log::block::{compress, decompress};
-use crate::script::runner::reading::Reading;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::runner::log::block::{compress, decompress};
+use crate::runner::reading::Reading;
+use crate::statement::ledger::Ledger;
 
 /// The most readers of a statement with calls. They mostly wait, and each can keep many workers busy.
 const READERS_MAX: usize = 8;
@@ -80,7 +80,7 @@ impl Balance {
 }
 
 /// Shows what limits the pace in the progress, and stores it for `status` if it has changed.
-pub(crate) fn record(runner: &mut Runner<'_, '_>, bottleneck: Option<Bottleneck>) -> Result<()> {
+pub fn record(runner: &mut Runner<'_, '_>, bottleneck: Option<Bottleneck>) -> Result<()> {
     runner.job.pace.set_bottleneck(bottleneck);
     if runner.ledger.current.as_ref().is_some_and(|current| current.bottleneck != bottleneck) {
         runner.transact(|_, ledger| {
@@ -92,7 +92,7 @@ pub(crate) fn record(runner: &mut Runner<'_, '_>, bottleneck: Option<Bottleneck>
 }
 
 /// What last limited the pace of the statement that has begun, if it calls functions.
-pub(crate) fn bottleneck(conn: &Connection, id: &str) -> Result<Option<Bottleneck>, DbError> {
+pub fn bottleneck(conn: &Connection, id: &str) -> Result<Option<Bottleneck>, DbError> {
     Ok(Ledger::read(conn, id)?.and_then(|ledger| ledger.current?.bottleneck))
 }
 

@@ -10,10 +10,10 @@ use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::job::options::RunOptions;
+use crate::locked::{deadline, estimate};
 use crate::migration::script::ParsedSql;
-use crate::script::locked::{deadline, estimate};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::{Batched, Verb};
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::{Batched, Verb};
 use crate::text::clauses::Body;
 
 /// A shorter lock is not worth a word.
@@ -26,7 +26,7 @@ const WHAT: &str = "count children";
 
 /// Which foreign keys are followed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Search {
+pub enum Search {
     /// Those with an index, so that a run begins soon.
     Quick,
     /// All, and one from a table to itself through any number of levels.

@@ -14,21 +14,21 @@ use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
 use crate::job::track;
+use crate::locked::deadline::Timer;
+use crate::locked::statement::{check_drop, failure, record};
+use crate::locked::{self, Limit, long};
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::{Control, ControlCall};
-use crate::script::locked::deadline::Timer;
-use crate::script::locked::statement::{check_drop, failure, record};
-use crate::script::locked::{self, Limit, long};
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::write_log;
-use crate::script::runner::log::capture;
-use crate::script::runner::log::schema_undo::Inverse;
-use crate::script::runner::replicated::{self, ReplicatedTables, Unit};
-use crate::script::statement::analyse::rehearse::{Step, place, run_to_end};
-use crate::script::statement::analyse::settings;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::warning::Concern;
+use crate::runner::Runner;
+use crate::runner::conflicts::write_log;
+use crate::runner::log::capture;
+use crate::runner::log::schema_undo::Inverse;
+use crate::runner::replicated::{self, ReplicatedTables, Unit};
+use crate::statement::analyse::rehearse::{Step, place, run_to_end};
+use crate::statement::analyse::settings;
+use crate::statement::ledger::Ledger;
+use crate::statement::warning::Concern;
 
 /// Warns of each unit that is expected to exceed `--max-lock`. Refuses the file before its first
 /// write if one has no chance to keep to a limit that the user has given.
@@ -71,7 +71,7 @@ fn too_long(migration: &Migration, step: &Step, needed: Duration, state: Effect)
 }
 
 /// Runs the unit with which `steps` begin; returns the number of its statements.
-pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
+pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
     let (migration, options, id) = (runner.job.migration, runner.job.options, runner.job.id());
     let unit = Unit::first(runner.job.conn(), steps);
     let wanted = write_log::wanted(&steps[unit.steps.len()..]);

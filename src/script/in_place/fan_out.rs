@@ -12,12 +12,12 @@ use crate::compat::Release;
 use crate::db;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::locked::{self, Limit};
 use crate::migration::Migration;
-use crate::script::locked::{self, Limit};
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::statement::warning::Concern;
+use crate::runner::Runner;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rehearse::{Step, place};
+use crate::statement::warning::Concern;
 
 /// Fewer dependent rows are not worth a word.
 const ROWS_MIN: u32 = 5000;
@@ -28,7 +28,7 @@ const REMEDY: &str =
     "change the dependent rows first, with a statement of their own, or pass --atomic";
 
 /// Before the first write: warns of each large cascade, or refuses it.
-pub(crate) fn check(
+pub fn check(
     cascades: &[Cascade],
     migration: &Migration,
     steps: &mut [Step],

@@ -12,15 +12,15 @@ use std::time::Instant;
 
 use rusqlite::Connection;
 
-pub(crate) use self::delete::Delete;
+pub use self::delete::Delete;
 use self::insert::Insert;
-pub(crate) use self::update::Update;
+pub use self::update::Update;
 use super::proposal::Piece;
 use super::write::Source;
 use crate::db::DbError;
-use crate::script::runner::log::block::dense;
-use crate::script::runner::log::sets::read_set_endings;
-use crate::script::statement::analyse::{Batched, Verb};
+use crate::runner::log::block::dense;
+use crate::runner::log::sets::read_set_endings;
+use crate::statement::analyse::{Batched, Verb};
 
 /// The most columns of a statement that is fed: `SQLite` limits arguments and parameters.
 const COLUMNS_MAX: usize = 99;

@@ -17,19 +17,19 @@ use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::migration::script::{Action, Statement};
 use crate::migration::{Migration, MigrationError};
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::left::shown;
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::constants::with_one_instant;
-use crate::script::statement::analyse::creation::Creation;
-use crate::script::statement::analyse::rehearse::{
+use crate::runner::Runner;
+use crate::runner::conflicts::left::shown;
+use crate::runner::conflicts::rules::RowStates;
+use crate::runner::reading::Reading;
+use crate::statement::analyse::constants::with_one_instant;
+use crate::statement::analyse::creation::Creation;
+use crate::statement::analyse::rehearse::{
     How, Step, copy_schema, place, prepared, refused, statements,
 };
-use crate::script::statement::analyse::{Batched, Refusal, analyse};
-use crate::script::statement::connection::enforce_foreign_keys;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::{Batched, Refusal, analyse};
+use crate::statement::connection::enforce_foreign_keys;
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Body, Clauses};
 
 /// The time between two looks for new writes.
@@ -49,12 +49,12 @@ fn updates(migration: &Migration) -> Vec<(usize, &Statement, &Clauses)> {
 }
 
 /// The tables that following a file tracks.
-pub(crate) fn tables(migration: &Migration) -> Vec<String> {
+pub fn tables(migration: &Migration) -> Vec<String> {
     updates(migration).into_iter().map(|(.., clauses)| clauses.table.clone()).collect()
 }
 
 /// Refuses a file that cannot be followed.
-pub(crate) fn check(migration: &Migration) -> Result<()> {
+pub fn check(migration: &Migration) -> Result<()> {
     let updates = updates(migration);
     let Some((first, ..)) = updates.first() else {
         let problem =
@@ -96,7 +96,7 @@ pub(crate) fn check_settled(
 ) -> Result<()> {
     let batched = writer.batched;
     let driver = batched.driver().filter(|_| {
-        runner.ledger.follows && batched.verb == crate::script::statement::analyse::Verb::Update
+        runner.ledger.follows && batched.verb == crate::statement::analyse::Verb::Update
     });
     let Some(marks) = driver.and_then(|driver| RowStates::of(&runner.marks, &driver.name)) else {
         return Ok(());
@@ -109,7 +109,7 @@ pub(crate) fn check_settled(
             return Ok(true);
         }
         // The application may have written the old form again.
-        let is_ours = |mark: crate::script::runner::conflicts::rules::RowState| {
+        let is_ours = |mark: crate::runner::conflicts::rules::RowState| {
             !mark.is_held && mark.follow_from > position
         };
         Ok(marks.has_note(conn, key)? || !marks.get(conn, key)?.is_none_or(is_ours))
@@ -193,7 +193,7 @@ pub(super) fn analyse_again(
 
 /// Whether the application has written rows that a followed file has yet to see. False for any
 /// other migration.
-pub(crate) fn has_pending_rows(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn has_pending_rows(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let Some(ledger) = Ledger::read(conn, id)?.filter(|ledger| ledger.follows) else {
         return Ok(false);
     };
@@ -251,16 +251,14 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         let from =
             steps[..number].iter().rfind(is_same_table).map_or(0, |earlier| earlier.position + 1);
         enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
-        runner.route(
-            crate::script::runner::replicated::written(runner.job.conn(), step)?.is_some(),
-        )?;
+        runner.route(crate::runner::replicated::written(runner.job.conn(), step)?.is_some())?;
         let mut writer = Writer::new(runner, step, batched, Source::Followed)?;
         let condition = format!("follow BETWEEN {from} AND {}", step.position);
         is_behind |= verifying(runner, &mut writer, |runner, writer| {
             store_picked(runner, writer, reading, &condition, ROUNDS)
         })?
         .0;
-        crate::script::runner::log::capture::uninstall(runner.job.conn())?;
+        crate::runner::log::capture::uninstall(runner.job.conn())?;
         if !steps[number + 1..].iter().any(|later| is_same_table(&later)) {
             let sql = format!("DELETE FROM {} WHERE follow > ?1", marks.write_log.marks());
             runner.transact(|conn, ledger| {
@@ -270,7 +268,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         }
     }
     if !runner.ledger.keeps_undo {
-        crate::script::rollback::purge_log(runner)?;
+        crate::rollback::purge_log(runner)?;
     }
     Ok(is_behind)
 }

@@ -2,13 +2,13 @@
 
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
+use crate::locked;
+use crate::locked::statement::{change_schema, failure};
 use crate::migration::script::Ddl;
-use crate::script::locked;
-use crate::script::locked::statement::{change_schema, failure};
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::runner::conflicts::write_log;
-use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::runner::Runner;
+use crate::runner::conflicts::rules::RowStates;
+use crate::runner::conflicts::write_log;
+use crate::statement::analyse::rehearse::{Step, place};
 
 /// Runs the first of `steps` if it creates an index that is to be built online. Returns whether it has.
 pub(super) fn build_online(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bool> {

@@ -11,13 +11,13 @@ use rusqlite::Connection;
 use crate::db::Sql;
 use crate::job::error::Result;
 use crate::job::state::{ChangeRow, Phase};
-use crate::script::locked::statement::start_counter;
-use crate::script::locked::{self, deadline};
-use crate::script::runner::Runner;
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::query::Rows;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::locked::statement::start_counter;
+use crate::locked::{self, deadline};
+use crate::runner::Runner;
+use crate::runner::reading::Reading;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::query::Rows;
+use crate::statement::analyse::rehearse::Step;
 
 /// How long the search may take. Without an index, the batches read the table instead.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(100);

@@ -11,15 +11,15 @@ use crate::db::quote::{chain, ident};
 use crate::db::{DbError, Pick, Range, Sql};
 use crate::job::error::{Result, RunError};
 use crate::migration::script::Action;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::left::{LeftRow, shown};
-use crate::script::runner::conflicts::rules::{RowState, RowStates};
-use crate::script::runner::conflicts::write_log::label;
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::rehearse::{Step, copy_schema, statements};
-use crate::script::statement::analyse::{Batched, Verb};
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::runner::conflicts::left::{LeftRow, shown};
+use crate::runner::conflicts::rules::{RowState, RowStates};
+use crate::runner::conflicts::write_log::label;
+use crate::runner::reading::Reading;
+use crate::statement::analyse::rehearse::{Step, copy_schema, statements};
+use crate::statement::analyse::{Batched, Verb};
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Assignment, Body};
 
 const WHAT: &str = "look for stale rows";
@@ -34,7 +34,7 @@ const KEYS: usize = 128;
 
 /// Lists such rows for all finished statements. Call it at the end of the file, and before a name
 /// that they use disappears.
-pub(crate) fn list(runner: &mut Runner<'_, '_>) -> Result<()> {
+pub fn list(runner: &mut Runner<'_, '_>) -> Result<()> {
     if runner.ledger.done.is_empty()
         || !super::follow::is_any_pending(runner.job.conn(), &runner.marks)?
     {

@@ -11,8 +11,8 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident};
 use crate::db::replace::unique_keys;
 use crate::db::{DbError, Sql, Table};
-use crate::script::statement::analyse::Batched;
-use crate::script::statement::key::values;
+use crate::statement::analyse::Batched;
+use crate::statement::key::values;
 
 /// The foreign keys of a statement's table whose values it proposes, and whose parents it does not write itself.
 #[derive(Clone, Default)]

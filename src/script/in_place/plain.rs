@@ -8,17 +8,17 @@ use crate::job::btree::{self, LargeIndexes};
 use crate::job::diagnosis::Effect;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
+use crate::locked::deadline::Timer;
+use crate::locked::statement::{check_drop, failure, run_one};
+use crate::locked::{self, Limit, Locked, long};
 use crate::migration::script::Ddl;
-use crate::script::locked::deadline::Timer;
-use crate::script::locked::statement::{check_drop, failure, run_one};
-use crate::script::locked::{self, Limit, Locked, long};
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::runner::conflicts::write_log;
-use crate::script::runner::log::capture;
-use crate::script::runner::replicated::{self, Route};
-use crate::script::statement::analyse::rehearse::{How, Step};
-use crate::script::statement::analyse::settings;
+use crate::runner::Runner;
+use crate::runner::conflicts::rules::RowStates;
+use crate::runner::conflicts::write_log;
+use crate::runner::log::capture;
+use crate::runner::replicated::{self, Route};
+use crate::statement::analyse::rehearse::{How, Step};
+use crate::statement::analyse::settings;
 
 /// How many of the first `steps` share a transaction. An index takes long, so it gets its own, unless it belongs to a
 /// table that has just been replaced: the application must not see that table without its constraints.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::db::Range;
 use crate::function::Resolver;
-use crate::script::statement::key::Key;
+use crate::statement::key::Key;
 
 /// One proposed change. Its values are in [`Proposals::bytes`].
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ impl Proposals {
 
 /// Why a proposal is not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     /// Another pass deals with the row, or nothing is to be done for it.
     Skipped,
     /// The row is left as it is, for this reason.

@@ -12,9 +12,9 @@ use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use crate::db::expr::row_error;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range};
 use crate::function;
-use crate::script::statement::analyse::query::{Query, Rows};
-use crate::script::statement::connection::register_once;
-use crate::script::statement::key::{Key, take};
+use crate::statement::analyse::query::{Query, Rows};
+use crate::statement::connection::register_once;
+use crate::statement::key::{Key, take};
 
 /// The size at which a range is cut short, in bytes. One row may have more.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
@@ -222,7 +222,7 @@ fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
         match (*width, row.value(column)) {
             (1, value) => add(value),
             (_, ValueRef::Blob(packed)) => {
-                crate::script::statement::key::values(packed).for_each(&mut add);
+                crate::statement::key::values(packed).for_each(&mut add);
             }
             (width, _) => (0..width).for_each(|_| add(ValueRef::Null)),
         }

@@ -2,19 +2,19 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::{self, Outcome, Survey};
 use crate::db::Table;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::locked::statement::check_no_write_is_lost;
 use crate::migration::Migration;
-use crate::script::cutover::{self, Outcome, Survey};
-use crate::script::locked::statement::check_no_write_is_lost;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::rules::drain_all;
-use crate::script::runner::conflicts::write_log;
-use crate::script::statement::analyse::Refusal;
-use crate::script::statement::analyse::rebuild::Part;
-use crate::script::statement::analyse::rehearse::{Step, place, refused};
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::runner::conflicts::rules::drain_all;
+use crate::runner::conflicts::write_log;
+use crate::statement::analyse::Refusal;
+use crate::statement::analyse::rebuild::Part;
+use crate::statement::analyse::rehearse::{Step, place, refused};
+use crate::statement::ledger::Ledger;
 
 /// The steps of the rebuild that begins with the first of `steps`, its copy, and the later steps.
 fn group<'s>(steps: &'s [Step], part: &Part) -> (&'s [Step], &'s Step, &'s [Step]) {
@@ -47,7 +47,7 @@ fn survey(
 }
 
 /// Refuses a file that begins with a rebuild that cannot run now. Later ones are judged when their turn comes.
-pub(crate) fn check(
+pub fn check(
     conn: &Connection,
     migration: &Migration,
     ledger: &Ledger,
@@ -60,7 +60,7 @@ pub(crate) fn check(
 }
 
 /// Plans the rebuild that consists of `group`.
-pub(crate) fn plan(
+pub fn plan(
     conn: &Connection,
     ledger: &Ledger,
     group: &[Step],
@@ -70,7 +70,7 @@ pub(crate) fn plan(
 }
 
 /// Runs the rebuild that begins with the first of `steps`; returns how many statements it has.
-pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> Result<usize> {
+pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> Result<usize> {
     let ((group, copy, later), table) = (group(steps, part), part.table.as_str());
     let (migration, options) = (runner.job.migration, runner.job.options);
     crate::job::earlier::rebuilds::discard(runner.job)?;

@@ -15,10 +15,10 @@ use super::proposal::{Piece, Proposals, Verdict};
 use super::propose::Evaluation;
 use crate::db::quote::all;
 use crate::db::{DbError, Pick, Range};
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::statement::analyse::query::{Query, Rows};
-use crate::script::statement::analyse::{Batched, Verb};
-use crate::script::statement::key::Key;
+use crate::runner::conflicts::rules::RowStates;
+use crate::statement::analyse::query::{Query, Rows};
+use crate::statement::analyse::{Batched, Verb};
+use crate::statement::key::Key;
 
 pub(super) const NO_LONGER: &str =
     "the application has written rows that decide whether it is deleted";

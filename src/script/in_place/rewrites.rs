@@ -8,16 +8,16 @@ use crate::job::error::Result;
 use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::runner::replicated::Route;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::rehearse::{Step, place, statements};
-use crate::script::statement::warning::{self, Concern};
+use crate::runner::Runner;
+use crate::runner::conflicts::rules::RowStates;
+use crate::runner::replicated::Route;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rehearse::{Step, place, statements};
+use crate::statement::warning::{self, Concern};
 use crate::text::clauses::Body;
 
 /// The warning for `step` if it runs in place, unless the file allows that.
-pub(crate) fn warning(migration: &Migration, step: &Step) -> Option<Warning> {
+pub fn warning(migration: &Migration, step: &Step) -> Option<Warning> {
     let batched = step.batched().filter(|_| step.rebuild.is_none())?;
     let table = &batched.target.as_ref()?.name;
     let earlier = &statements(migration)[..step.position];

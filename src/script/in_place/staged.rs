@@ -26,14 +26,14 @@ use crate::db::{self, DbError, Pick, Range, Splitter, Sql};
 use crate::function;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::left::{LeftRow, shown};
-use crate::script::runner::conflicts::rules::{RowState, RowStates};
-use crate::script::runner::log::block::{compress, decompress};
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::query::Rows;
-use crate::script::statement::analyse::rehearse::place;
-use crate::script::statement::key::{Key, take};
+use crate::runner::Runner;
+use crate::runner::conflicts::left::{LeftRow, shown};
+use crate::runner::conflicts::rules::{RowState, RowStates};
+use crate::runner::log::block::{compress, decompress};
+use crate::runner::reading::Reading;
+use crate::statement::analyse::query::Rows;
+use crate::statement::analyse::rehearse::place;
+use crate::statement::key::{Key, take};
 
 /// The proposals of one stored row, unless they are large.
 pub(super) const FRAME_ROWS: usize = 2000;
@@ -103,11 +103,7 @@ fn decode(frame: &[u8]) -> Option<Proposals> {
 }
 
 /// Stores the proposals unless an earlier run has, and writes those after the checkpoint.
-pub(crate) fn run(
-    runner: &mut Runner<'_, '_>,
-    writer: &mut Writer<'_>,
-    reading: &Reading,
-) -> Result<()> {
+pub fn run(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<()> {
     let others_seen = match runner.ledger.current.as_ref().and_then(|current| current.staged) {
         Some((_, others_seen)) => others_seen,
         None => stage(runner, writer, reading)?,
@@ -313,7 +309,7 @@ fn evaluate(
 }
 
 /// The first row of the driver for which the statement fails, or all of them.
-pub(crate) fn failing_rows(
+pub fn failing_rows(
     conn: &Connection,
     evaluation: Evaluation<'_>,
     finds_all: bool,

@@ -9,14 +9,14 @@ use super::overtaken::Judge;
 use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::left::{self, LeftRow};
-use crate::script::runner::conflicts::rules::{RowState, RowStates};
-use crate::script::runner::conflicts::write_log::label;
-use crate::script::statement::analyse::Batched;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::runner::conflicts::left::{self, LeftRow};
+use crate::runner::conflicts::rules::{RowState, RowStates};
+use crate::runner::conflicts::write_log::label;
+use crate::statement::analyse::Batched;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 
 const REASON: &str = "stale: a cell that the statement reads has changed since, and the row no longer matches the WHERE";
 const WHAT: &str = "look for stale rows";
@@ -74,7 +74,7 @@ impl Unmatched<'_> {
 }
 
 /// Warns if the file has stale rows. Returns whether it has.
-pub(crate) fn warn(runner: &Runner<'_, '_>) -> Result<bool> {
+pub fn warn(runner: &Runner<'_, '_>) -> Result<bool> {
     let sql = format!(
         "SELECT count(*), line, table_name, key FROM {} WHERE reason = ?1 HAVING count(*) > 0",
         runner.ledger.table("left")

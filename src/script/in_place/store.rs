@@ -19,13 +19,13 @@ use crate::db::expr::row_error;
 use crate::db::{DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
-use crate::script::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates, drain_all};
-use crate::script::runner::conflicts::write_log::label;
-use crate::script::runner::log::capture::{Capture, Event, SideEffect, take_events};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::{Batched, Verb};
-use crate::script::statement::key::{Key, bind};
-use crate::script::statement::ledger::Ledger;
+use crate::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates, drain_all};
+use crate::runner::conflicts::write_log::label;
+use crate::runner::log::capture::{Capture, Event, SideEffect, take_events};
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::{Batched, Verb};
+use crate::statement::key::{Key, bind};
+use crate::statement::ledger::Ledger;
 
 pub(super) const CHANGED_SINCE: &str = "changed after the statement read it";
 const PARENT_GONE: &str = "the application has deleted the row that it would refer to";
@@ -35,7 +35,7 @@ pub(super) const OVERWRITES: &str =
 
 /// What a transaction has done, or had done when it was rolled back.
 #[derive(Debug, Default)]
-pub(crate) struct Stored {
+pub struct Stored {
     /// For each piece from the first on, the end of the proposals that are dealt with.
     pub ends: Vec<usize>,
     /// Proposals that it has tried to store, and the rows that they come from.
@@ -52,7 +52,7 @@ pub(crate) struct Stored {
 }
 
 /// One transaction.
-pub(crate) struct Batch<'b> {
+pub struct Batch<'b> {
     pub step: &'b Step,
     pub batched: &'b Batched,
     pub pins: &'b Pins,

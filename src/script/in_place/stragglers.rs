@@ -11,12 +11,12 @@ use super::recheck::{matching, others_seen};
 use super::write::{Source, Writer};
 use crate::db::{DbError, Pick, Range};
 use crate::job::error::Result;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::left::{LeftRow, shown};
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::Batched;
-use crate::script::statement::key::Key;
+use crate::runner::Runner;
+use crate::runner::conflicts::left::{LeftRow, shown};
+use crate::runner::conflicts::rules::RowStates;
+use crate::runner::reading::Reading;
+use crate::statement::analyse::Batched;
+use crate::statement::key::Key;
 
 /// The rows that are picked at once.
 const KEYS: usize = 256;
@@ -108,7 +108,7 @@ pub(crate) fn visit(
 }
 
 /// Lists the rows that the statement leaves alone, with whether they match it now, and has later statements leave them too.
-pub(crate) fn list_left(
+pub fn list_left(
     runner: &mut Runner<'_, '_>,
     writer: &Writer<'_>,
     reading: &Reading,
@@ -116,7 +116,7 @@ pub(crate) fn list_left(
     let (batched, step) = (writer.batched, writer.step);
     let marks = RowStates::of_driver(&runner.marks, batched).cloned();
     let (Some(marks), Some(pass)) = (marks, &writer.pass) else { return Ok(()) };
-    let is_left = |mark: &crate::script::runner::conflicts::rules::RowState| {
+    let is_left = |mark: &crate::runner::conflicts::rules::RowState| {
         pass.why_left(mark).filter(|_| mark.done_by != Some(pass.position))
     };
     let Some(last) = marks.last_key(runner.job.conn())? else { return Ok(()) };

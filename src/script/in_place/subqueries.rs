@@ -12,9 +12,9 @@ use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::job::error::Result;
 use crate::migration::script::{Action, Ddl};
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::constants::uncorrelated;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::runner::Runner;
+use crate::statement::analyse::constants::uncorrelated;
+use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::Body;
 use crate::text::tokens::Tokens;
 

@@ -7,20 +7,16 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError};
 use crate::job::options::RunOptions;
-use crate::script::locked::estimate;
-use crate::script::statement::analyse::references::changes_parents;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::warning::Concern;
+use crate::locked::estimate;
+use crate::statement::analyse::references::changes_parents;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::warning::Concern;
 
 /// No table of a smaller database takes long to read.
 const DATABASE_BYTES_MIN: u64 = 64 << 10;
 
 /// Adds a warning to each of `steps` that cannot keep to `--max-lock` even with one row in a transaction.
-pub(crate) fn warn(
-    conn: &Connection,
-    steps: &mut [Step],
-    options: &RunOptions,
-) -> Result<(), DbError> {
+pub fn warn(conn: &Connection, steps: &mut [Step], options: &RunOptions) -> Result<(), DbError> {
     let limit = options.sql.effective_max_lock();
     if limit.is_zero() || db::used_bytes(conn)? < DATABASE_BYTES_MIN {
         return Ok(());

@@ -11,10 +11,10 @@ use super::proposal::{Piece, Verdict};
 use crate::db::quote::chain;
 use crate::db::replace::{Collisions, removes_unnoticed};
 use crate::db::{DbError, Doing, Sql, Table};
-use crate::script::runner::conflicts::write_log::{WriteLog, label};
-use crate::script::runner::log::block::{Shape, read_rows};
-use crate::script::statement::analyse::{Batched, Verb};
-use crate::script::statement::key::Key;
+use crate::runner::conflicts::write_log::{WriteLog, label};
+use crate::runner::log::block::{Shape, read_rows};
+use crate::statement::analyse::{Batched, Verb};
+use crate::statement::key::Key;
 
 const WHAT: &str = "look for replaced rows";
 

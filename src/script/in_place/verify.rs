@@ -28,15 +28,15 @@ use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
 use crate::job::verifiers::Verifiers;
 use crate::migration::Migration;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::left::shown;
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::runner::log::block::{Block, Entry, Tables};
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::{Batched, Verb};
-use crate::script::statement::key::{Key, values};
-use crate::script::statement::ledger::phase::not_finished;
-use crate::script::statement::ledger::{Ledger, Record};
+use crate::runner::Runner;
+use crate::runner::conflicts::left::shown;
+use crate::runner::conflicts::rules::RowStates;
+use crate::runner::log::block::{Block, Entry, Tables};
+use crate::runner::reading::Reading;
+use crate::statement::analyse::{Batched, Verb};
+use crate::statement::key::{Key, values};
+use crate::statement::ledger::phase::not_finished;
+use crate::statement::ledger::{Ledger, Record};
 
 /// How many rows that differ a thread collects before it looks for their later records.
 const SUSPECTS_MAX: usize = 1 << 16;
@@ -262,7 +262,7 @@ pub(super) fn verifying_all<T>(
 
 /// What checking the record of a finished file has found.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Checked {
+pub struct Checked {
     pub proof: Proof,
     /// Rows that were read back, and how many of them have changed since they were written.
     pub rows: u64,
@@ -272,11 +272,7 @@ pub(crate) struct Checked {
 }
 
 /// Checks the record of a finished file.
-pub(crate) fn verify_record(
-    db: &Path,
-    migration: &Migration,
-    options: &LookOptions,
-) -> Result<Checked> {
+pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) -> Result<Checked> {
     let (id, readers) = (migration.id.as_str(), Readers::new(db));
     let (mut checked, log) = readers.read(|conn| {
         let conn = conn.unchecked_transaction().doing("begin a snapshot")?;

@@ -17,14 +17,14 @@ use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
 use crate::job::state::{self, ChangeRow, Phase};
+use crate::locked::deadline;
+use crate::locked::statement::{failure, note_unrecorded};
 use crate::migration::script::{Action, ParsedSql, Temporary};
-use crate::script::locked::deadline;
-use crate::script::locked::statement::{failure, note_unrecorded};
-use crate::script::runner::Runner;
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::rehearse::{How, Step};
-use crate::script::statement::analyse::{Verb, counts, settings};
-use crate::script::statement::ledger::{Current, Ledger};
+use crate::runner::Runner;
+use crate::runner::reading::Reading;
+use crate::statement::analyse::rehearse::{How, Step};
+use crate::statement::analyse::{Verb, counts, settings};
+use crate::statement::ledger::{Current, Ledger};
 use crate::text::clauses::Body;
 
 const WHAT: &str = "run a statement on a virtual table";
@@ -75,13 +75,13 @@ pub(crate) fn mark(
 }
 
 /// The verb of a marked `step`, and the number of rows that it matches now.
-pub(crate) fn count(conn: &Connection, step: &Step) -> Result<(Verb, u64), DbError> {
+pub fn count(conn: &Connection, step: &Step) -> Result<(Verb, u64), DbError> {
     let walk = Walk::of(step).expect("the step is marked");
     Ok((walk.verb, walk.survey(conn)?.0))
 }
 
 /// Runs a marked `step`, from its checkpoint.
-pub(crate) fn run(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+pub fn run(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     let walk = Walk::of(step).expect("the step is marked");
     let done = runner.job.pace.wal.checkpointer().beside(|| walk.run(runner));
     runner.forget_counters();

@@ -22,17 +22,17 @@ use crate::job::budget::{TransactionBudget, rows_within};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
 use crate::job::state::ChangeRow;
-use crate::script::locked::Limit;
-use crate::script::locked::deadline::Timer;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::left::shown;
-use crate::script::runner::conflicts::rules::{Frontier, Pass};
-use crate::script::runner::log::capture::{self, Capture};
-use crate::script::runner::replicated::{Route, records_per_row};
-use crate::script::statement::analyse::Batched;
-use crate::script::statement::analyse::explain::diagnose_row;
-use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::statement::key::Key;
+use crate::locked::Limit;
+use crate::locked::deadline::Timer;
+use crate::runner::Runner;
+use crate::runner::conflicts::left::shown;
+use crate::runner::conflicts::rules::{Frontier, Pass};
+use crate::runner::log::capture::{self, Capture};
+use crate::runner::replicated::{Route, records_per_row};
+use crate::statement::analyse::Batched;
+use crate::statement::analyse::explain::diagnose_row;
+use crate::statement::analyse::rehearse::{Step, place};
+use crate::statement::key::Key;
 use crate::text::message::table_row;
 
 /// How long the writer waits for further proposals while it has some.
@@ -47,7 +47,7 @@ const UNLIMITED: Duration = Duration::from_hours(1);
 
 /// Where proposals come from, which decides what the checkpoint is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub enum Source {
     /// Ranges of the driver; the checkpoint is a position in it.
     Ranges,
     /// Stored proposals; the checkpoint is their number.
@@ -58,7 +58,7 @@ pub(crate) enum Source {
     Followed,
 }
 
-pub(crate) struct Writer<'w> {
+pub struct Writer<'w> {
     pub step: &'w Step,
     pub batched: &'w Batched,
     pub source: Source,

@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::ledger::cutover::CopyProgress;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::ledger::cutover::CopyProgress;
 
 macro_rules! index_type {
     ($(#[$attribute:meta])* $name:ident) => {
         $(#[$attribute])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub(crate) struct $name(usize);
+        pub struct $name(usize);
 
         impl From<usize> for $name {
             fn from(index: usize) -> Self {

@@ -38,16 +38,17 @@ use typed_index_collections::TiVec;
 
 pub(crate) use self::file::trace;
 pub(crate) use self::ids::{IdPolicy, Numbering};
-pub(crate) use self::model::{
-    Anchor, Column, Counter, Key, Kind, Node, Object, Operation, Part, Reach, Role, RowAccess,
-    Source, Sources, TableShape, Use,
+pub(crate) use self::model::{Anchor, Reach, RowAccess, TableShape, Use};
+pub use self::model::{
+    Column, Counter, Key, Kind, Node, Object, Operation, Part, Role, Source, Sources,
 };
-pub(crate) use self::risks::{Cause, Risk};
-pub(crate) use self::search::{Search, why_not_copied};
+pub use self::risks::{Cause, Risk};
+pub use self::search::Search;
+pub(crate) use self::search::why_not_copied;
 pub(crate) use self::seed::Seed;
-use crate::script::lineage::index_types::{ObjectId, StepId};
+use crate::lineage::index_types::{ObjectId, StepId};
 
-pub(crate) use crate::script::statement::ledger::cutover::{DriverChoice, Facts};
+pub(crate) use crate::statement::ledger::cutover::{DriverChoice, Facts};
 
 /// The choices with which a file is traced.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Lets all slices agree on the random values that other rows read, such as the ids of a new parent table.
 //!
-//! A statement is [seeded](crate::script::statement::connection::seeded) if a key of each of its tables tells its rows apart. It is then
+//! A statement is [seeded](crate::statement::connection::seeded) if a key of each of its tables tells its rows apart. It is then
 //! traced like any statement without random values, so the tracing also decides whether all slices agree on those keys.
 
 use rusqlite::Connection;
@@ -13,8 +13,8 @@ use super::volatile::{check_random, outermost_values};
 use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Sql};
 use crate::migration::script::ParsedSql;
-use crate::script::statement::connection::seeded::Seeding;
-use crate::script::statement::ledger::cutover::Facts;
+use crate::statement::connection::seeded::Seeding;
+use crate::statement::ledger::cutover::Facts;
 
 /// The secret of one cut-over from which its random values derive, as a list of SQL values.
 #[derive(Clone)]

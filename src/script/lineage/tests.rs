@@ -5,11 +5,11 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::{Anchor, Cause, Facts, Object, Reach, Role, RowAccess, Trace, TraceOptions, trace};
+use crate::check::judge;
 use crate::function::AskOptions;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::script::check::judge;
-use crate::script::statement::analyse::rehearse::copy_schema;
+use crate::statement::analyse::rehearse::copy_schema;
 
 const SCHEMA: &str = "
     CREATE TABLE u (id TEXT PRIMARY KEY, word TEXT, extra TEXT);

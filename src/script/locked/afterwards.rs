@@ -16,14 +16,14 @@ use crate::job::diagnosis::{Class, Diagnosis, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::session::without_waiting;
+use crate::locked;
 use crate::migration::Migration;
 use crate::migration::script::Upkeep;
-use crate::script::locked;
-use crate::script::reversible::keeping_statistics;
-use crate::script::runner::Runner;
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::rehearse::{Step, place, run_to_end};
-use crate::script::statement::analyse::settings;
+use crate::reversible::keeping_statistics;
+use crate::runner::Runner;
+use crate::runner::reading::Reading;
+use crate::statement::analyse::rehearse::{Step, place, run_to_end};
+use crate::statement::analyse::settings;
 
 /// The pages that one transaction of `incremental_vacuum` frees.
 const PAGES_PER_STEP: u64 = 128;
@@ -35,7 +35,7 @@ const WHAT: &str = "run a statement";
 
 /// Runs those of `steps` that are [`Step::upkeep`], in order. One that is the ledger's next statement is recorded as
 /// done; the caller has recorded those that stand before other statements.
-pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
+pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     for step in steps {
         let Some(upkeep) = step.upkeep() else { continue };
         runner.route(false)?;
@@ -205,10 +205,8 @@ fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
 /// Warns that old values, which are deleted only later, keep a file from shrinking.
 fn why_file_stays_large(runner: &Runner<'_, '_>) -> Result<Option<String>> {
     let (conn, ledger) = (runner.job.conn(), &runner.ledger);
-    let former = ledger
-        .cutover
-        .as_ref()
-        .map_or(0, crate::script::statement::ledger::cutover::State::kept_bytes);
+    let former =
+        ledger.cutover.as_ref().map_or(0, crate::statement::ledger::cutover::State::kept_bytes);
     let kept = ledger.summarise_log(conn)?.1 + former;
     let matters = ledger.keeps_undo && kept >= (db::used_bytes(conn)? / 10).max(NEGLIGIBLE_BYTES);
     Ok(matters.then(|| format!(
@@ -217,7 +215,7 @@ fn why_file_stays_large(runner: &Runner<'_, '_>) -> Result<Option<String>> {
 }
 
 /// Refuses a `VACUUM` that is expected to block writers for longer than they may be blocked.
-pub(crate) fn check(
+pub fn check(
     conn: &Connection,
     migration: &Migration,
     steps: &[Step],

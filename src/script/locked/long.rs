@@ -17,14 +17,14 @@ use crate::job::options::RunOptions;
 use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Temporary, Upkeep};
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::statement::warning::Concern;
+use crate::runner::Runner;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rehearse::{Step, place};
+use crate::statement::warning::Concern;
 use crate::text::clauses::Body;
 
 /// A statement that is expected to exceed the limit.
-pub(crate) struct LongLock {
+pub struct LongLock {
     /// Its number among the steps.
     pub at: usize,
     needed: Duration,
@@ -162,11 +162,10 @@ fn search_of(step: &Step) -> Option<String> {
 }
 
 /// One try of a transaction.
-pub(crate) type Attempt<'f, 'r, 'a> =
-    &'f mut dyn FnMut(&mut Runner<'r, 'a>, Limit) -> Result<Locked>;
+pub type Attempt<'f, 'r, 'a> = &'f mut dyn FnMut(&mut Runner<'r, 'a>, Limit) -> Result<Locked>;
 
 /// Has `attempt` run `steps`, which share a transaction. `state` tells the user what has happened if they are refused.
-pub(crate) fn run<'r, 'a>(
+pub fn run<'r, 'a>(
     runner: &mut Runner<'r, 'a>,
     steps: &[Step],
     state: Effect,

@@ -10,19 +10,17 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Temporary};
-use crate::script::runner::conflicts::rules::{RowState, RowStates};
-use crate::script::runner::conflicts::virtual_tables;
-use crate::script::runner::conflicts::write_log::label;
-use crate::script::runner::log::capture::{self, Capture};
-use crate::script::runner::log::schema_undo::Inverse;
-use crate::script::statement::analyse::counts::{self, Counts};
-use crate::script::statement::analyse::creation::Creation;
-use crate::script::statement::analyse::references::check_dangling;
-use crate::script::statement::analyse::rehearse::{Step, place, run_to_end};
-use crate::script::statement::analyse::{
-    Refusal, attached, queries, rolled_back, settings, strict,
-};
-use crate::script::statement::ledger::Ledger;
+use crate::runner::conflicts::rules::{RowState, RowStates};
+use crate::runner::conflicts::virtual_tables;
+use crate::runner::conflicts::write_log::label;
+use crate::runner::log::capture::{self, Capture};
+use crate::runner::log::schema_undo::Inverse;
+use crate::statement::analyse::counts::{self, Counts};
+use crate::statement::analyse::creation::Creation;
+use crate::statement::analyse::references::check_dangling;
+use crate::statement::analyse::rehearse::{Step, place, run_to_end};
+use crate::statement::analyse::{Refusal, attached, queries, rolled_back, settings, strict};
+use crate::statement::ledger::Ledger;
 
 /// Stops before `step` drops writes that the file has not seen, or a table to which rows refer.
 pub(crate) fn check_drop(
@@ -48,7 +46,7 @@ pub(crate) fn check_drop(
 }
 
 /// Names the statement in an error that it has caused.
-pub(crate) fn failure(migration: &Migration, step: &Step, error: RunError) -> RunError {
+pub fn failure(migration: &Migration, step: &Step, error: RunError) -> RunError {
     name_statement(migration, step, error, "earlier statements are kept")
 }
 
@@ -223,7 +221,7 @@ pub(crate) fn note_unrecorded(
     record(conn, ledger, step, &Inverse::Impossible(what))
 }
 
-pub(crate) fn record(
+pub fn record(
     conn: &Connection,
     ledger: &Ledger,
     step: &Step,
@@ -313,7 +311,7 @@ pub(crate) fn check_no_write_is_lost(
                 || format!("table {}", ident(table)),
                 |column| format!("column {}.{}", ident(table), ident(column)),
             );
-            let key = db::quote::shown(&crate::script::runner::conflicts::left::shown(
+            let key = db::quote::shown(&crate::runner::conflicts::left::shown(
                 conn,
                 Some(&marks.table),
                 &key,

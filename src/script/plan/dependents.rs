@@ -10,11 +10,11 @@ use super::trial::scaled;
 use super::written::built_indexes;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Table, size};
+use crate::in_place::cascade::Cascade;
 use crate::job::options::RunOptions;
-use crate::script::in_place::cascade::Cascade;
-use crate::script::locked::estimate::ratio;
-use crate::script::runner::log::block::compress;
-use crate::script::statement::analyse::{Batched, Verb};
+use crate::locked::estimate::ratio;
+use crate::runner::log::block::compress;
+use crate::statement::analyse::{Batched, Verb};
 
 /// What the undo log takes for a row whose reference changes: its key, the old value and a fingerprint.
 const UPDATE_BYTES: u64 = 8;

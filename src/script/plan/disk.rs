@@ -7,19 +7,19 @@ use rusqlite::Connection;
 use super::sample::Sample;
 use super::trial::scaled;
 use super::written::built_indexes;
+use crate::cutover::Survey;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Table, size};
+use crate::in_place::rebuild;
 use crate::job::disk::unused_bytes;
 use crate::job::options::RunOptions;
 use crate::job::report::planned::StatementPlan;
 use crate::job::wal;
+use crate::locked::estimate::{self, ratio};
 use crate::migration::script::Upkeep;
-use crate::script::cutover::Survey;
-use crate::script::in_place::rebuild;
-use crate::script::locked::estimate::{self, ratio};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::ledger::Ledger;
-use crate::script::way::Decision;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::ledger::Ledger;
+use crate::way::Decision;
 
 /// What dotfill's own tables add to the WAL of a short run in batches, and what a cut-over adds to that.
 const BOOKKEEPING_BYTES: u64 = 400 << 10;

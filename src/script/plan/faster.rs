@@ -2,11 +2,11 @@
 
 use rusqlite::Connection;
 
+use crate::check::judge;
 use crate::job::options::RunOptions;
 use crate::job::report::planned::{ScriptPlan, StatementPlan};
 use crate::migration::Migration;
-use crate::script::check::judge;
-use crate::script::way::{Decision, Way};
+use crate::way::{Decision, Way};
 
 /// With fewer written rows, either way takes a fraction of a second.
 const ROWS_MIN: u64 = 50_000;

@@ -7,10 +7,10 @@ use rusqlite::Connection;
 use super::sample::{Sample, TimeLimit};
 use crate::db::{self, DbError, Table};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::script::statement::analyse::Batched;
-use crate::script::statement::analyse::query::Rows;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::key::Key;
+use crate::statement::analyse::Batched;
+use crate::statement::analyse::query::Rows;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::key::Key;
 
 /// With so many matches, the sample suffices.
 const SAMPLED_MIN: u64 = 200;

@@ -41,12 +41,12 @@ use crate::job::progress::listen;
 use crate::job::report::planned::{ScriptPlan, StatementPlan, Warning};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Temporary};
-use crate::script::statement::analyse::counts;
-use crate::script::statement::analyse::rehearse::{Step, copy_schema};
-use crate::script::statement::analyse::schema_edits::SchemaEdits;
-use crate::script::statement::analyse::{attached, settings};
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::warning::Concern;
+use crate::statement::analyse::counts;
+use crate::statement::analyse::rehearse::{Step, copy_schema};
+use crate::statement::analyse::schema_edits::SchemaEdits;
+use crate::statement::analyse::{attached, settings};
+use crate::statement::ledger::Ledger;
+use crate::statement::warning::Concern;
 
 /// The assumed lock of a batch in which a full-text table merges a part of its index.
 const MERGE_SECONDS: f64 = 0.025;
@@ -67,7 +67,7 @@ pub fn plan(
 }
 
 /// Plans each file on what the files before it leave. The list ends with the first file that is refused.
-pub(crate) fn plan_in_order(
+pub fn plan_in_order(
     db: &Path,
     migrations: &[&Migration],
     options: &RunOptions,
@@ -125,8 +125,7 @@ fn plan_each(
             plans.push(planned.and_then(|mut plan| {
                 tried.describe(&decision, &mut plan)?;
                 plan.warnings.extend(reviewed);
-                plan.warnings
-                    .extend(crate::script::statement::warning::unclosed_comment(migration));
+                plan.warnings.extend(crate::statement::warning::unclosed_comment(migration));
                 // Later files would find other tables than the database has now.
                 plan.is_faster_with_atomic =
                     is_first && faster::is_faster_as_cut_over(conn, migration, options, &plan);
@@ -134,13 +133,13 @@ fn plan_each(
                 let mut seen = std::collections::BTreeSet::new();
                 plan.warnings.retain(|warning| seen.insert((warning.line, warning.to_string())));
                 plan.warnings.sort_by_key(|warning| warning.line);
-                plan.warnings.retain(crate::script::statement::warning::is_not_allowed(migration));
-                Ok(ScriptPlan {
+                plan.warnings.retain(crate::statement::warning::is_not_allowed(migration));
+                Ok(literal!(ScriptPlan {
                     migration: migration.id.to_string(),
                     database: db.display().to_string(),
                     switches_to_wal: !db::is_in_wal_mode(db),
                     ..plan
-                })
+                }))
             }));
         }
     }
@@ -155,7 +154,8 @@ fn plan_file(
     (mut ledger, steps, decision): (Ledger, &[Step], &Decision),
     options: &RunOptions,
 ) -> Result<ScriptPlan> {
-    let mut plan = ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() };
+    let mut plan =
+        literal!(ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() });
     let conn = live.conn;
     let mut stages = Stages::new(conn, &ledger, (steps, decision), options);
     let (way, locks) = (decision.way(), estimated_locks(conn, steps)?);
@@ -227,10 +227,10 @@ fn plan_file(
     }
     settings::drop_temporary_objects(&sample.conn)?;
     attached::detach_all(&sample.conn)?;
-    Ok(ScriptPlan {
+    Ok(literal!(ScriptPlan {
         point_of_no_return: ledger.dropped_at.filter(|_| !ledger.is_reversible),
         ..plan
-    })
+    }))
 }
 
 /// For each of `steps` that goes through rows which no sample has, the seconds for which it holds the lock.
@@ -325,14 +325,14 @@ fn warning(
 }
 
 fn describe(step: &Step) -> StatementPlan {
-    let mut planned = StatementPlan {
+    let mut planned = literal!(StatementPlan {
         line: step.statement.line,
         sql: step.statement.summary(),
         is_exact: true,
         is_upkeep: step.upkeep().is_some(),
         merges_search_index: step.merged_search_index().is_some(),
         ..StatementPlan::default()
-    };
+    });
     let Some(effects) = step.effects() else { return planned };
     planned.triggers = effects
         .triggers

@@ -15,13 +15,13 @@ use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, Datum, DbError, Doing, KeyKind, Splitter, Sql, Table};
+use crate::locked::deadline;
+use crate::locked::estimate::ratio;
 use crate::migration::script::ParsedSql;
-use crate::script::locked::deadline;
-use crate::script::locked::estimate::ratio;
-use crate::script::statement::analyse::rehearse::{How, Step, copy_schema};
-use crate::script::statement::connection::Equipment;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::AddedColumn;
+use crate::statement::analyse::rehearse::{How, Step, copy_schema};
+use crate::statement::connection::Equipment;
+use crate::statement::key::Key;
+use crate::statement::ledger::AddedColumn;
 
 /// The rows that are copied of a table, in so many runs of neighbours.
 const ROWS: u64 = 4000;
@@ -97,7 +97,7 @@ fn runs(source: &Connection, table: &Table, rows: u64, search: Option<&mut TimeL
     search.and_then(|limit| limit.run(source, split)).unwrap_or_else(|| vec![Run::default()])
 }
 
-pub(crate) struct Sample {
+pub struct Sample {
     pub conn: Connection,
     /// Whether it has all rows of the tables that are used.
     pub is_whole: bool,
@@ -133,7 +133,7 @@ impl Sample {
             unseen: Unseen::default(),
             scales: HashMap::new(),
         };
-        crate::script::statement::connection::enforce_foreign_keys(&sample.conn, false)?;
+        crate::statement::connection::enforce_foreign_keys(&sample.conn, false)?;
         db::fire_triggers(&sample.conn, false)?;
         let (mut changed, mut looked_up): (Vec<String>, Vec<String>) = Default::default();
         for step in steps {

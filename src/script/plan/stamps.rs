@@ -17,8 +17,8 @@ use crate::db::{self, Affinity, Column, Datum, DbError, Doing, Sql, Table};
 use crate::job::report::planned::FleetCost;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::Control;
-use crate::script::runner::replicated::{RECORD_BYTES, Stamping};
-use crate::script::statement::analyse::rehearse::Step;
+use crate::runner::replicated::{RECORD_BYTES, Stamping};
+use crate::statement::analyse::rehearse::Step;
 
 const WHAT: &str = "count the change records of a schema change";
 

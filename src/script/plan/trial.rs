@@ -15,25 +15,25 @@ use crate::db::expr::row_error;
 use crate::db::quote::ident;
 use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
 use crate::function::AskOptions;
+use crate::in_place::cascade::Cascade;
+use crate::in_place::feed::Feed;
+use crate::in_place::proposal::{Proposal, Proposals};
+use crate::in_place::propose::Evaluation;
+use crate::in_place::staged::failing_rows;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::report::planned::{IndexWays, SampleRow, StatementPlan};
+use crate::locked::estimate::ratio;
 use crate::migration::script::{Action, Ddl, Temporary};
-use crate::script::in_place::cascade::Cascade;
-use crate::script::in_place::feed::Feed;
-use crate::script::in_place::proposal::{Proposal, Proposals};
-use crate::script::in_place::propose::Evaluation;
-use crate::script::in_place::staged::failing_rows;
-use crate::script::locked::estimate::ratio;
-use crate::script::runner::conflicts::left::shown;
-use crate::script::runner::log::capture::{self, Capture};
-use crate::script::statement::analyse::creation::Creation;
-use crate::script::statement::analyse::crsql::with_stand_ins;
-use crate::script::statement::analyse::query::Rows;
-use crate::script::statement::analyse::rehearse::{Step, run_to_end};
-use crate::script::statement::analyse::{Batched, Verb, attached, queries};
-use crate::script::statement::key::{bind, values};
-use crate::script::statement::ledger::AddedColumn;
+use crate::runner::conflicts::left::shown;
+use crate::runner::log::capture::{self, Capture};
+use crate::statement::analyse::creation::Creation;
+use crate::statement::analyse::crsql::with_stand_ins;
+use crate::statement::analyse::query::Rows;
+use crate::statement::analyse::rehearse::{Step, run_to_end};
+use crate::statement::analyse::{Batched, Verb, attached, queries};
+use crate::statement::key::{bind, values};
+use crate::statement::ledger::AddedColumn;
 
 /// The rows that are shown of each statement.
 const SHOWN: usize = 3;
@@ -274,12 +274,12 @@ fn shown_rows(
     let rows: Vec<_> = proposals.rows.iter().filter(changes).take(SHOWN).collect();
     let mut sample = Vec::new();
     for row in rows {
-        let mut one = SampleRow {
+        let mut one = literal!(SampleRow {
             key: batched.driver().map(|driver| shown(conn, Some(driver), &row.key)).transpose()?,
             columns: batched.query.sets.clone(),
             before: values(proposals.old(row)).map(Datum::from).collect(),
             after: values(proposals.new_values(row)).map(Datum::from).collect(),
-        };
+        });
         if let Some(table) = batched.driver().filter(|_| batched.verb == Verb::Delete) {
             let sql = format!("SELECT * FROM {} WHERE {}", table.sql(), table.scan.is_at());
             one.columns = table.columns.iter().map(|column| column.name.clone()).collect();

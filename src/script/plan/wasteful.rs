@@ -8,15 +8,15 @@ use super::sample::{Extent, Sample};
 use super::trial::{Counted, try_batched};
 use super::written::indexes;
 use crate::db::{self, Access, KeyKind, threads};
+use crate::in_place::batches::Work;
 use crate::job::error::Result;
 use crate::job::panics::caught;
 use crate::job::report::planned::StatementPlan;
 use crate::job::state::ChangeRow;
-use crate::script::in_place::batches::Work;
-use crate::script::runner::Runner;
-use crate::script::runner::replicated::Route;
-use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::statement::analyse::{Batched, Verb};
+use crate::runner::Runner;
+use crate::runner::replicated::Route;
+use crate::statement::analyse::rehearse::{Step, place};
+use crate::statement::analyse::{Batched, Verb};
 
 /// With fewer rows, the estimate costs about as much as the statement.
 const ROWS_MIN: u64 = 10_000;

@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use crate::check::intermediate_states;
+use crate::cutover::Survey;
+use crate::in_place::rewrites;
 use crate::job::btree::Method;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::ScriptPlan;
+use crate::locked;
+use crate::locked::long::LongLock;
 use crate::migration::Migration;
-use crate::script::check::intermediate_states;
-use crate::script::cutover::Survey;
-use crate::script::in_place::rewrites;
-use crate::script::locked;
-use crate::script::locked::long::LongLock;
-use crate::script::runner::replicated;
-use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::statement::connection::Equipment;
-use crate::script::statement::warning::Concern;
-use crate::script::way::{Decision, Reason};
+use crate::runner::replicated;
+use crate::statement::analyse::rehearse::{Step, place};
+use crate::statement::connection::Equipment;
+use crate::statement::warning::Concern;
+use crate::way::{Decision, Reason};
 
 /// The time of a cut-over whose rows are computed once and placed as pages, as a share of the
 /// estimate for rows and their proof.

@@ -23,11 +23,11 @@ use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::job::report::planned::Warning;
 use crate::job::throttle::{Politeness, Tuning};
 use crate::migration::script::Upkeep;
-use crate::script::runner::log::block::Block;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::{Batched, Verb};
-use crate::script::statement::key::Key;
-use crate::script::statement::warning::Concern;
+use crate::runner::log::block::Block;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::{Batched, Verb};
+use crate::statement::key::Key;
+use crate::statement::warning::Concern;
 
 /// What the writer takes for a row in one b-tree, and for a page that it dirties. They give the size of a batch.
 const ROW_SECONDS: f64 = 1e-6;

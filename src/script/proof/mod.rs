@@ -48,27 +48,30 @@ use std::sync::Arc;
 
 use rusqlite::{Connection, ErrorCode};
 
-pub(crate) use self::cost::{Cost, Measured};
+pub use self::cost::Cost;
+pub(crate) use self::cost::Measured;
 use self::coverage::{Coverage, Results};
-pub(crate) use self::decide::{Method, Resources};
-pub(crate) use self::differences::{Difference, Differences};
+pub use self::decide::Method;
+pub(crate) use self::decide::Resources;
+pub use self::differences::Difference;
+pub(crate) use self::differences::Differences;
 pub(crate) use self::narrowed::{NarrowedStep, with_sorted_sets};
 pub(crate) use self::parts::{CopyMaker, Memory, PartMaker, Rewrites};
 use self::scratch::Source;
 use self::usage::{TableId, Usage};
 use self::watch::SnapshotGuard;
-pub(crate) use self::watch::Watch;
+pub use self::watch::Watch;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Overlay, Snapshot, Sql};
 use crate::function::{FunctionError, Remembered};
 use crate::job::error::{Result, RunError};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::connection::Equipment;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::connection::Equipment;
 
 const WHAT: &str = "prove the copies";
 
 /// The author's file.
-pub(crate) struct File<'f> {
+pub struct File<'f> {
     pub steps: &'f [Step],
     pub equipment: &'f Equipment,
     pub functions: &'f Remembered,
@@ -114,7 +117,7 @@ pub(crate) enum Ids {
 }
 
 /// What a proof has found.
-pub(crate) enum Verdict {
+pub enum Verdict {
     Equal {
         /// The columns that were not compared, as `table.column`.
         left_out: Vec<String>,
@@ -194,7 +197,7 @@ enum SnapshotState {
 }
 
 /// One proof. It can move from thread to thread.
-pub(crate) struct Proof<'p> {
+pub struct Proof<'p> {
     file: &'p File<'p>,
     candidate: &'p Candidate,
     /// A second connection that has the application's database as `live`.

@@ -16,10 +16,10 @@ use crate::db::{self, DbError, Doing, Overlay};
 use crate::job::error::RunError;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::{Action, Ddl, ParsedSql};
-use crate::script::statement::analyse::creation::Creation;
-use crate::script::statement::analyse::lookups::LookupIndexes;
-use crate::script::statement::analyse::rehearse::{Step, run_to_end};
-use crate::script::statement::analyse::settings;
+use crate::statement::analyse::creation::Creation;
+use crate::statement::analyse::lookups::LookupIndexes;
+use crate::statement::analyse::rehearse::{Step, run_to_end};
+use crate::statement::analyse::settings;
 
 /// The page cache in KiB. A sorter takes as much again, so a statement that sorts gets half.
 pub(super) const CACHE_KIB: u32 = 56 << 10;

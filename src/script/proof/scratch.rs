@@ -11,7 +11,7 @@ use super::usage::{TableId, Usage};
 use super::{File, Halt, Measured, WHAT};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Overlay, Sql};
-use crate::script::statement::analyse::rehearse::copy_schema_to;
+use crate::statement::analyse::rehearse::copy_schema_to;
 
 /// A table whose rows the file needs.
 pub(super) struct Source {

@@ -13,7 +13,7 @@ use super::usage::{COPIES_RECORD, Instruction};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::schema::{Object, replace};
-use crate::script::statement::analyse::keyless::without_keys;
+use crate::statement::analyse::keyless::without_keys;
 
 /// The threads that sort beside the one that reads and writes.
 const SORTER_THREADS: u64 = 1;
@@ -128,7 +128,7 @@ fn checks_each_row(conn: &Connection, sql: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::proof::usage::explain;
+    use crate::proof::usage::explain;
 
     const SCHEMA: &str = "PRAGMA foreign_keys = ON;
         CREATE TABLE s (k TEXT PRIMARY KEY, v INT); INSERT INTO s VALUES ('c', 1), ('a', 2), ('b', 2);

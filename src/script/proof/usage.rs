@@ -17,8 +17,8 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::migration::script::Ddl;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::settings;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::settings;
 use crate::text::tokens::Tokens;
 
 /// A table, whatever its name is at one statement. It indexes [`Usage::tables`].

@@ -13,7 +13,7 @@ use crate::db::{DbError, Doing};
 const INSTRUCTIONS: u16 = 5000;
 
 #[derive(Default)]
-pub(crate) struct Watch {
+pub struct Watch {
     /// Ends the proof early.
     pub leave: Arc<AtomicBool>,
     gate: Mutex<()>,

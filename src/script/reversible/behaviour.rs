@@ -14,7 +14,7 @@ use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::db::quote::{all, chain, ident, text};
 use crate::db::{DbError, Sql};
 use crate::migration::script::{self, Ddl, ParsedSql};
-use crate::script::statement::analyse::rehearse::statements;
+use crate::statement::analyse::rehearse::statements;
 use crate::text::clauses::Body;
 
 /// What the trigger on the log of new table number `new` does about changed triggers.

@@ -9,12 +9,12 @@ use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Table};
 use crate::job::error::{Result, RunError};
 use crate::migration::Migration;
-use crate::script::statement::analyse::Refusal;
-use crate::script::statement::analyse::rehearse::{Step, refused};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::Refusal;
+use crate::statement::analyse::rehearse::{Step, refused};
+use crate::statement::ledger::Ledger;
 
 /// Refuses `steps`, which are the ledger's next statements, if the file is reversible and they could not be undone.
-pub(in crate::script) fn check_reversible(
+pub(crate) fn check_reversible(
     conn: &Connection,
     migration: &Migration,
     ledger: &Ledger,
@@ -28,7 +28,7 @@ pub(in crate::script) fn check_reversible(
                    put them into a new file";
         return refuse(first, why.to_owned());
     }
-    if crate::script::runner::log::kept::has_kept_records(conn, migration.id.as_str())? {
+    if crate::runner::log::kept::has_kept_records(conn, migration.id.as_str())? {
         let why = "the file cannot be reversible while the undo log of its last rollback keeps values; \
                    repeat that rollback, or give them up with `dotfill forget`";
         return refuse(first, why.to_owned());

@@ -20,10 +20,10 @@ use crate::job::options::RunOptions;
 use crate::job::state::MigrationRow;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
-use crate::script::statement::analyse::rehearse::{Step, copy_schema, place, rehearse, statements};
-use crate::script::statement::connection::Equipment;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::way_back::{Kept, OldTable, Successor};
+use crate::statement::analyse::rehearse::{Step, copy_schema, place, rehearse, statements};
+use crate::statement::connection::Equipment;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::way_back::{Kept, OldTable, Successor};
 
 /// A rollback as far as the schemas tell it.
 pub(super) struct Down<'d> {

@@ -11,8 +11,8 @@ use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::job::report::Cleared;
 use crate::job::{Job, btree, track};
-use crate::script::runner::Runner;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "remove the tables of a rollback";
 
@@ -43,10 +43,7 @@ impl std::fmt::Display for WayBackStatus {
 }
 
 impl WayBackStatus {
-    pub(in crate::script) fn read(
-        conn: &Connection,
-        ledger: &Ledger,
-    ) -> Result<Option<Self>, DbError> {
+    pub(crate) fn read(conn: &Connection, ledger: &Ledger) -> Result<Option<Self>, DbError> {
         let is_over =
             |kept: &&super::Kept| kept.rollback.as_ref().is_some_and(|one| one.has_switched);
         let Some(kept) = ledger.way_back.as_ref().filter(|kept| !is_over(kept)) else {
@@ -130,7 +127,7 @@ fn list_stops(runner: &mut Runner<'_, '_>, least: Stop) -> Result<()> {
 }
 
 /// Gives up a rollback that has not switched, and lists the rows that have stopped it. The way back stays.
-pub(crate) fn abandon(job: &mut Job<'_>) -> Result<()> {
+pub fn abandon(job: &mut Job<'_>) -> Result<()> {
     runner(job)?.retry_on_schema_change(|runner| {
         list_stops(runner, Stop::Cell)?;
         drop_work(runner)
@@ -138,7 +135,7 @@ pub(crate) fn abandon(job: &mut Job<'_>) -> Result<()> {
 }
 
 /// After the switch back: lists the writes that were lost, says the rest in `cleared`, and gives the way back up.
-pub(in crate::script) fn finish(runner: &mut Runner<'_, '_>, cleared: &mut Cleared) -> Result<()> {
+pub(crate) fn finish(runner: &mut Runner<'_, '_>, cleared: &mut Cleared) -> Result<()> {
     if let Some(rollback) = runner.ledger.way_back.as_ref().and_then(|kept| kept.rollback.as_ref())
     {
         (cleared.removed, cleared.kept) = (rollback.rows, rollback.notes.clone());
@@ -148,7 +145,7 @@ pub(in crate::script) fn finish(runner: &mut Runner<'_, '_>, cleared: &mut Clear
 }
 
 /// Stops recording writes and gives the way back up. The cut-over then removes the former rows and the logs.
-pub(in crate::script) fn release(runner: &mut Runner<'_, '_>) -> Result<()> {
+pub(crate) fn release(runner: &mut Runner<'_, '_>) -> Result<()> {
     if runner.ledger.way_back.is_some() {
         drop_work(runner)?;
         runner.transact(|conn, ledger| {
@@ -160,7 +157,7 @@ pub(in crate::script) fn release(runner: &mut Runner<'_, '_>) -> Result<()> {
 }
 
 /// Drops the triggers and the tables of a rollback at once, inside the caller's transaction.
-pub(in crate::script) fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+pub(crate) fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     let names = Names(ledger.n);
     track::drop_all(conn, &names.trigger(""))?;
     work_tables(conn, names)?

@@ -12,10 +12,10 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::{Action, Ddl};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::anchors::list_keyless;
-use crate::script::statement::ledger::way_back::{Kept, OldTable, Successor, VERSION};
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::anchors::list_keyless;
+use crate::statement::ledger::way_back::{Kept, OldTable, Successor, VERSION};
 
 const WHAT: &str = "keep the former tables";
 
@@ -46,7 +46,7 @@ pub(crate) struct Keeper {
 
 impl Keeper {
     /// Called at the beginning of the switch of `steps`. `bytes` is about the size of the former rows.
-    pub(in crate::script) fn begin(
+    pub(crate) fn begin(
         conn: &Connection,
         ledger: &Ledger,
         steps: &[Step],
@@ -98,11 +98,7 @@ impl Keeper {
     }
 
     /// Called at the end of the switch: starts the logs, and stores the rest in `ledger`.
-    pub(in crate::script) fn finish(
-        self,
-        conn: &Connection,
-        ledger: &mut Ledger,
-    ) -> Result<(), DbError> {
+    pub(crate) fn finish(self, conn: &Connection, ledger: &mut Ledger) -> Result<(), DbError> {
         let (Self { names, schema: before, mut kept }, after) = (self, definitions(conn)?);
         for old in &kept.tables {
             if !old.rows.as_ref().map_or(Ok(true), |twin| db::has_table(conn, twin))? {

@@ -7,7 +7,7 @@ use super::log::Log;
 use crate::db::DbError;
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::migration::script::{self, Ddl};
-use crate::script::statement::analyse::rehearse::statements;
+use crate::statement::analyse::rehearse::statements;
 
 /// A stored column of a table after the file.
 pub(super) struct Meaning<'m> {

@@ -26,7 +26,7 @@
 //! | [`taken`] | names the rows for which a unique key has refused that migration |
 //! | [`prepare`], [`switch`], [`end`] | before that migration, in its switch, and after it |
 //!
-//! [`crate::script::statement::ledger::way_back`] specifies what is stored.
+//! [`crate::statement::ledger::way_back`] specifies what is stored.
 
 mod behaviour;
 mod check;
@@ -57,25 +57,25 @@ mod unexplained;
 
 use rusqlite::Connection;
 
-pub(in crate::script) use self::check::{check_is_free, check_reversible, holders};
-pub(in crate::script) use self::confirm::Gate;
-pub(crate) use self::confirm::confirm;
+pub(crate) use self::check::{check_is_free, check_reversible, holders};
+pub(crate) use self::confirm::Gate;
+pub use self::confirm::confirm;
 pub use self::end::WayBackStatus;
-pub(crate) use self::end::abandon;
-pub(in crate::script) use self::end::{finish, forget, release};
-pub(in crate::script) use self::keep::{Former, Keeper, Touched};
-pub(in crate::script) use self::prepare::runner;
-pub(crate) use self::prepare::{prepare, prepared};
-pub(crate) use self::script::{file_undone_by, is_way_back, migration, path};
-pub(in crate::script) use self::statistics::keeping_statistics;
-pub(in crate::script) use self::switch::SwitchBack;
-pub(crate) use self::taken::blame_taken_keys;
+pub use self::end::abandon;
+pub(crate) use self::end::{finish, forget, release};
+pub(crate) use self::keep::{Former, Keeper, Touched};
+pub(crate) use self::prepare::runner;
+pub use self::prepare::{prepare, prepared};
+pub use self::script::{file_undone_by, is_way_back, migration, path};
+pub(crate) use self::statistics::keeping_statistics;
+pub(crate) use self::switch::SwitchBack;
+pub use self::taken::blame_taken_keys;
 use crate::db::DbError;
 use crate::job::diagnosis::{Class, Effect, Remedy};
 use crate::job::error::RunError;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::way_back::Kept;
-pub(crate) use crate::script::statement::ledger::way_back::Rollback;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::way_back::Kept;
+pub use crate::statement::ledger::way_back::Rollback;
 
 /// The names of what the file with this number keeps.
 #[derive(Clone, Copy)]
@@ -84,7 +84,7 @@ struct Names(i64);
 impl Names {
     /// A table that exists from the switch on.
     fn kept(self, what: &str) -> String {
-        format!("{}back_{what}", crate::script::statement::ledger::cutover::prefix(self.0))
+        format!("{}back_{what}", crate::statement::ledger::cutover::prefix(self.0))
     }
 
     /// A table of a rollback.
@@ -101,25 +101,24 @@ impl Names {
 const WORK: &str = "__dotfill_back_";
 
 /// Whether the file `id` keeps its way back, and no rollback has switched back yet.
-#[cfg(feature = "cli")]
-pub(crate) fn is_in_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn is_in_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let kept = Ledger::read(conn, id)?.and_then(|ledger| ledger.way_back);
     Ok(kept.is_some_and(|kept| kept.rollback.is_none_or(|rollback| !rollback.has_switched)))
 }
 
 /// Whether the file `id` has switched reversibly, and is neither closed nor completely rolled back.
-pub(crate) fn is_kept(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn is_kept(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.way_back.is_some()))
 }
 
 /// Whether the file `id` has switched reversibly, even if it is closed or rolled back.
-pub(crate) fn was_reversible(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn was_reversible(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(Ledger::read(conn, id)?
         .is_some_and(|ledger| ledger.is_reversible && !ledger.needs_way_back()))
 }
 
 /// The error of a rollback that has no known right answer.
-pub(crate) fn blocked(id: &str, cause: impl Into<String>, remedy: impl Into<Remedy>) -> RunError {
+pub fn blocked(id: &str, cause: impl Into<String>, remedy: impl Into<Remedy>) -> RunError {
     let blocked = Class::Blocked.diagnose(format!("migration {id}"), cause, remedy);
     blocked.with_effect(Effect::NotRolledBack).into()
 }

@@ -23,14 +23,14 @@ use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
 use crate::job::track::{self, Triggers};
-use crate::script::runner::Runner;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::way_back::RULES;
+use crate::runner::Runner;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::way_back::RULES;
 
 const WHAT: &str = "store what the down file cannot restore";
 
 /// Reads the ledger again: the migration that goes back changes it, and the schema, on another connection.
-pub(in crate::script) fn runner<'r, 'a>(job: &'r mut Job<'a>) -> Result<Runner<'r, 'a>> {
+pub(crate) fn runner<'r, 'a>(job: &'r mut Job<'a>) -> Result<Runner<'r, 'a>> {
     job.session.accept_schema()?;
     job.session.accept_triggers()?;
     let ledger = Ledger::read(job.conn(), job.id())?;
@@ -43,14 +43,14 @@ fn down_digest(job: &Job<'_>) -> Option<String> {
 }
 
 /// The rollback that an earlier command has prepared, if it has switched or still fits the schema and the down file.
-pub(crate) fn prepared(job: &mut Job<'_>) -> Result<Option<Rollback>> {
+pub fn prepared(job: &mut Job<'_>) -> Result<Option<Rollback>> {
     let mut runner = runner(job)?;
     let names = Names(runner.ledger.n);
     let rollback = kept_of(&runner.ledger).rollback.clone();
     if rollback.as_ref().is_some_and(|one| one.has_switched) {
         return Ok(rollback);
     }
-    crate::script::statement::history::check_roll_back(runner.job)?;
+    crate::statement::history::check_roll_back(runner.job)?;
     intact_logs(runner.job.conn(), runner.job.id(), &runner.ledger)?;
     let (down, schema) = (down_digest(runner.job), schema::digest(runner.job.conn(), names)?);
     let rules = (RULES, runner.job.options.sql.assume_foreign_keys);
@@ -75,7 +75,7 @@ pub(crate) fn prepared(job: &mut Job<'_>) -> Result<Option<Rollback>> {
 ///
 /// # Errors
 /// [`RunError::Blocked`] if it has no known right answer.
-pub(crate) fn prepare(job: &mut Job<'_>) -> Result<Rollback> {
+pub fn prepare(job: &mut Job<'_>) -> Result<Rollback> {
     job.pace.stage(Stage::Preparing, 0, 0);
     let options = job.options;
     let done = runner(job)?.retry_on_schema_change(|runner| {

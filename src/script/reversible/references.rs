@@ -13,7 +13,7 @@ use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{DbError, Sql};
 use crate::job::options::RunOptions;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::ledger::Ledger;
 
 /// The most rows that one `REPLACE` is expected to delete, one for each unique key.
 const REPLACED_MAX: u32 = 8;

@@ -6,7 +6,7 @@ use super::{Names, WORK, is_same};
 use crate::db::application::Definition;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::Ddl;
-use crate::script::statement::ledger::way_back::{Kept, OldTable, Successor};
+use crate::statement::ledger::way_back::{Kept, OldTable, Successor};
 
 const WHAT: &str = "read the schema";
 

@@ -14,8 +14,8 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::Action;
-use crate::script::statement::analyse::rehearse::{Step, copy_schema_to, run_to_end};
-use crate::script::statement::analyse::settings;
+use crate::statement::analyse::rehearse::{Step, copy_schema_to, run_to_end};
+use crate::statement::analyse::settings;
 
 pub(super) const WHAT: &str = "compare the former rows with those of the down file";
 

@@ -16,7 +16,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, Table};
 use crate::migration::script::MARKER;
 use crate::migration::{Migration, MigrationError};
-use crate::script::statement::analyse::rehearse::{Step, statements};
+use crate::statement::analyse::rehearse::{Step, statements};
 
 /// Its first line.
 const HEADER: &str = "-- dotfill way back 1\n";
@@ -25,28 +25,25 @@ const HEADER: &str = "-- dotfill way back 1\n";
 const LOOKUPS_MAX: usize = 4;
 
 /// Whether the stored text of a migration is that of a way back.
-pub(crate) fn is_way_back(text: &str) -> bool {
+pub fn is_way_back(text: &str) -> bool {
     text.strip_prefix(MARKER).is_some_and(|sql| sql.starts_with(HEADER))
 }
 
 const SUFFIX: &str = "-way-back";
 
 /// The id of the reversible file whose way back is the migration `id`, if there is one.
-pub(crate) fn file_undone_by<'i>(
-    conn: &Connection,
-    id: &'i str,
-) -> Result<Option<&'i str>, DbError> {
+pub fn file_undone_by<'i>(conn: &Connection, id: &'i str) -> Result<Option<&'i str>, DbError> {
     let Some(file) = id.strip_suffix(SUFFIX) else { return Ok(None) };
     Ok(super::is_kept(conn, file)?.then_some(file))
 }
 
 /// The name under which the way back from the file `id` runs.
-pub(crate) fn path(id: &str) -> PathBuf {
+pub fn path(id: &str) -> PathBuf {
     PathBuf::from(format!("{id}{SUFFIX}.sql"))
 }
 
 /// The way back from the file `id`, from the text that [`Script::write`] has given.
-pub(crate) fn migration(id: &str, sql: &str) -> Result<Migration, MigrationError> {
+pub fn migration(id: &str, sql: &str) -> Result<Migration, MigrationError> {
     Migration::parse(&format!("{MARKER}{sql}"), &path(id))
 }
 

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use super::Names;
 use crate::db::statistics::TABLES;
 use crate::db::{self, DbError, Doing, Sql};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "keep the former statistics";
 
@@ -15,7 +15,7 @@ const WHAT: &str = "keep the former statistics";
 const ANALYSED: &str = "analysed";
 
 /// Runs `analyse` inside the caller's transaction. For a file with a way back, keeps the statistics before and after.
-pub(in crate::script) fn keeping_statistics(
+pub(crate) fn keeping_statistics(
     conn: &Connection,
     ledger: &Ledger,
     analyse: impl FnOnce() -> Result<(), DbError>,

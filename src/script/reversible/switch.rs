@@ -15,8 +15,8 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::job::track;
 use crate::migration::Migration;
 use crate::migration::script::MARKER;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::way_back::Kept;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::way_back::Kept;
 use crate::text::message::table_row;
 
 const WHAT: &str = "switch back";
@@ -101,7 +101,7 @@ pub(super) fn check_schema(
 }
 
 /// The file that a migration takes back, during that migration's switch.
-pub(in crate::script) struct SwitchBack {
+pub(crate) struct SwitchBack {
     id: String,
     ledger: Ledger,
     /// `sqlite_sequence` as the switch has found it.
@@ -142,7 +142,7 @@ impl SwitchBack {
             .doing(WHAT)?;
         ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
         MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
-        crate::script::statement::history::roll_back(conn, id)?;
+        crate::statement::history::roll_back(conn, id)?;
         state::event(
             conn,
             id,

@@ -14,7 +14,7 @@ use crate::job::error::{Result, RunError};
 const WHAT: &str = "look for keys that the application has taken";
 
 /// After a unique key has refused a row of the way back: notes such rows, and returns an error that names them.
-pub(crate) fn blame_taken_keys(job: &mut Job<'_>) -> Result<Option<RunError>> {
+pub fn blame_taken_keys(job: &mut Job<'_>) -> Result<Option<RunError>> {
     let mut runner = runner(job)?;
     let (ledger, id) = (runner.ledger.clone(), runner.job.id());
     if kept_of(&ledger).rollback.is_none() {

@@ -4,8 +4,8 @@ use super::shape::{Index, Shape};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::migration::script::{Action, Ddl};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::warning::Concern;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::warning::Concern;
 use crate::text::clauses::{Body, RowByRow, selects};
 use crate::text::tokens::Tokens;
 

@@ -9,8 +9,8 @@ use rusqlite::types::ValueRef;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::db::Datum;
-use crate::script::runner::log::block::Shape;
-use crate::script::statement::key::values;
+use crate::runner::log::block::Shape;
+use crate::statement::key::values;
 
 /// The rows of one table that have lost their values in the same columns.
 #[derive(Debug)]

@@ -10,11 +10,11 @@ use rusqlite::Connection;
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
-use crate::script::runner::log::block::Shape;
-use crate::script::runner::log::later::LaterFile;
-use crate::script::runner::log::schema_undo::Inverse;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::log::block::Shape;
+use crate::runner::log::later::LaterFile;
+use crate::runner::log::schema_undo::Inverse;
+use crate::statement::analyse::Verb;
+use crate::statement::ledger::Ledger;
 
 /// A later file, and what it uses.
 pub(super) struct Dependent {

@@ -5,8 +5,8 @@ use crate::db::application::entries::Written;
 use crate::db::application::values::Values;
 use crate::job::application::Application;
 use crate::job::error::{Result, RunError};
-use crate::script::runner::Runner;
-use crate::script::runner::log::schema_undo::Inverse;
+use crate::runner::Runner;
+use crate::runner::log::schema_undo::Inverse;
 use crate::text::tokens::Tokens;
 
 /// Refuses or warns before the rollback writes. It also guards the rows that it restores.

@@ -13,6 +13,7 @@ pub(super) mod rowids;
 use rusqlite::Connection;
 
 use self::restore::ROLLBACK;
+use crate::cutover::{INSERTED, Moved};
 use crate::db::{self, DbError, Sql};
 use crate::job::Job;
 use crate::job::diagnosis::Class;
@@ -20,12 +21,11 @@ use crate::job::error::{Result, RunError};
 use crate::job::report::Cleared;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::script::Rename;
-use crate::script::cutover::{INSERTED, Moved};
-use crate::script::runner::Runner;
-use crate::script::runner::log::block::{Block, Shape, Tables};
-use crate::script::runner::log::schema_undo::Inverse;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::runner::log::block::{Block, Shape, Tables};
+use crate::runner::log::schema_undo::Inverse;
+use crate::statement::analyse::Verb;
+use crate::statement::ledger::Ledger;
 
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;
@@ -94,7 +94,7 @@ fn find_obstacle(
         return Ok(Some(format!("table {table} was dropped")));
     }
     why_renumbered(conn, ledger)?.map_or_else(
-        || crate::script::cutover::rollback_obstacle(conn, ledger, realigned),
+        || crate::cutover::rollback_obstacle(conn, ledger, realigned),
         |why| Ok(Some(why)),
     )
 }
@@ -142,7 +142,7 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         if let Some(ledger) = ledger.filter(|one| one.can_roll_back())
             && ledger.missing_table(conn)?.is_none()
         {
-            crate::script::cutover::check_rowids(conn, id, ledger)?;
+            crate::cutover::check_rowids(conn, id, ledger)?;
             if ledger.cuts_over() && why_renumbered(conn, ledger)?.as_ref() == Some(&why) {
                 return Err(Class::Blocked.no_rollback(id, &why, remedy));
             }
@@ -170,7 +170,7 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
 
 /// Rolls a file back under its lease, and says in `cleared` what it has done. If it was rolled back earlier, tries again
 /// to restore what stayed.
-pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+pub fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     let (id, phase) = (job.id(), job.phase()?);
     let ledger = Ledger::read(job.conn(), id)?;
     if let Some(ledger) = ledger.as_ref().filter(|_| phase == Some(Phase::RolledBack))
@@ -179,14 +179,14 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
         return Ok(list_left(job.conn(), ledger, cleared)?);
     }
     check(job.conn(), id, phase, ledger.as_ref())?;
-    crate::script::statement::history::check_roll_back(job)?;
+    crate::statement::history::check_roll_back(job)?;
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
         indexes::check(&mut runner)?;
         rowids::with_anchors(&mut runner, |runner| replay_log(runner, phase, cleared))?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }
-    crate::script::runner::replicated::release(job)?;
+    crate::runner::replicated::release(job)?;
     let detail = [format!("{} rows restored", cleared.removed)]
         .into_iter()
         .chain(cleared.kept.clone())
@@ -195,7 +195,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     job.session.transact_again(|conn| {
         ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
         MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
-        crate::script::statement::history::roll_back(conn, id)?;
+        crate::statement::history::roll_back(conn, id)?;
         Ok(state::event(conn, id, "rolled-back", &detail)?)
     })?;
     Ok(())
@@ -216,7 +216,7 @@ fn replay_log(
     if runner.ledger.cutover.is_some()
         && (is_replicated || Moved::all(runner.job.conn(), id, &runner.ledger)?.is_empty())
     {
-        runner.retry_on_schema_change(crate::script::cutover::complete_log)?;
+        runner.retry_on_schema_change(crate::cutover::complete_log)?;
         check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
     }
     // Refused before the first write if it cannot be replicated.
@@ -238,14 +238,14 @@ fn replay_log(
         })?;
     }
     done?;
-    crate::script::cutover::discard(runner)
+    crate::cutover::discard(runner)
 }
 
 /// Completes the rollback of a reversible file after it has switched back: frees what was kept, and reports what is lost.
-pub(crate) fn finish_way_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
-    let mut runner = crate::script::reversible::runner(job)?;
+pub fn finish_way_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+    let mut runner = crate::reversible::runner(job)?;
     runner.retry_on_schema_change(|runner| {
-        crate::script::reversible::finish(runner, cleared)?;
+        crate::reversible::finish(runner, cleared)?;
         purge_log(runner)
     })?;
     Ok(list_left(runner.job.conn(), &runner.ledger, cleared)?)
@@ -262,13 +262,9 @@ pub(crate) fn look_at_later_writes(
         runner.transact(|conn, _| Ok(conn.run("update the list of rows", &sql, [])?))?;
     }
     runner.retry_on_schema_change(|runner| {
-        crate::script::cutover::check_rows_are_known(
-            runner.job.conn(),
-            runner.job.id(),
-            &runner.ledger,
-        )?;
-        crate::script::cutover::check_successors(runner)?;
-        crate::script::cutover::list_inserted(runner)
+        crate::cutover::check_rows_are_known(runner.job.conn(), runner.job.id(), &runner.ledger)?;
+        crate::cutover::check_successors(runner)?;
+        crate::cutover::list_inserted(runner)
     })
 }
 
@@ -292,8 +288,8 @@ fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Resul
 
 /// Deletes the undo log and the former rows of a cut-over, after which no rollback is possible.
 pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
-    crate::script::reversible::release(runner)?;
-    crate::script::cutover::discard(runner)?;
+    crate::reversible::release(runner)?;
+    crate::cutover::discard(runner)?;
     rowids::release(runner)?;
     runner.empty_in_batches(&runner.ledger.table("undo"))?;
     runner.transact(|conn, ledger| {

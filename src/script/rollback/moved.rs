@@ -4,10 +4,10 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::{Moved, complete_log_at_once};
 use crate::db::quote::{ident, shown};
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::{Moved, complete_log_at_once};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::ledger::Ledger;
 
 /// Checks the children, and completes the undo log.
 pub(super) fn prepare(

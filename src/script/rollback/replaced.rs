@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::script::runner::log::schema_undo::Inverse;
+use crate::runner::log::schema_undo::Inverse;
 
 /// A table, or a column of it, in lower case.
 type Name = (String, Option<String>);

@@ -1,5 +1,5 @@
 //! Goes through the undo log from its end. A record is deleted, or says how many of its entries are done, in the
-//! transaction that undoes them; that transaction also keeps the entries that stay ([`crate::script::runner::log::kept`]).
+//! transaction that undoes them; that transaction also keeps the entries that stay ([`crate::runner::log::kept`]).
 //!
 //! After an obstacle the rest of that statement is undone, and no earlier one: those may rely on what is missing.
 //!
@@ -17,22 +17,22 @@ use super::moved;
 use super::replaced::replacements;
 use super::restore::{Cycles, ROLLBACK, Restorer};
 use crate::compat::rollback::is_lenient;
+use crate::cutover::Moved;
 use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Sql};
 use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
-use crate::script::cutover::Moved;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::left::LeftRow;
-use crate::script::runner::log::block::Block;
-use crate::script::runner::log::kept::KEPT;
-use crate::script::runner::log::schema_undo::{Applied, Inverse};
-use crate::script::runner::log::sets::describe_lost_sets;
-use crate::script::runner::replicated::Route;
-use crate::script::statement::connection::set_foreign_keys;
-use crate::script::statement::ledger::{Ledger, Record};
+use crate::runner::Runner;
+use crate::runner::conflicts::left::LeftRow;
+use crate::runner::log::block::Block;
+use crate::runner::log::kept::KEPT;
+use crate::runner::log::schema_undo::{Applied, Inverse};
+use crate::runner::log::sets::describe_lost_sets;
+use crate::runner::replicated::Route;
+use crate::statement::connection::set_foreign_keys;
+use crate::statement::ledger::{Ledger, Record};
 
 /// How often entries that wait for others are tried again, while that helps.
 const RETRIES: u32 = 16;
@@ -424,7 +424,7 @@ impl Replay<'_> {
             if let Some(name) = inverse.dropped_index() {
                 self.large.take_entries(conn, self.id, name)?;
             }
-            match crate::script::runner::replicated::undo_schema(conn, &inverse)? {
+            match crate::runner::replicated::undo_schema(conn, &inverse)? {
                 Applied::Done => {
                     ledger.adapt_kept(conn, &inverse)?;
                     inverse

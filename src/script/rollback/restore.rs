@@ -20,13 +20,13 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Position, Sql};
 use crate::migration::script::Rename;
-use crate::script::runner::conflicts::left::{LeftRow, shown};
-use crate::script::runner::log::block::{Block, Entry, Shape, Tables};
-use crate::script::runner::log::likeness::Recogniser;
-use crate::script::runner::log::sets::RestorableSets;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::{Key, values};
-use crate::script::statement::ledger::Ledger;
+use crate::runner::conflicts::left::{LeftRow, shown};
+use crate::runner::log::block::{Block, Entry, Shape, Tables};
+use crate::runner::log::likeness::Recogniser;
+use crate::runner::log::sets::RestorableSets;
+use crate::statement::analyse::Verb;
+use crate::statement::key::{Key, values};
+use crate::statement::ledger::Ledger;
 
 /// The position under which the list of left rows has those of a rollback.
 pub(crate) const ROLLBACK: i64 = -1;
@@ -47,9 +47,9 @@ const LOST_PARENT: &str = "the row that it refers to was not restored";
 pub(super) enum Stay {
     /// A write of the application wins.
     Overtaken(String),
-    /// Its cell is still empty, but the row may be a new one ([`crate::script::runner::log::emptied`]).
+    /// Its cell is still empty, but the row may be a new one ([`crate::runner::log::emptied`]).
     Unsure,
-    /// It has the file's values, but its other cells suggest a new row ([`crate::script::runner::log::likeness`]).
+    /// It has the file's values, but its other cells suggest a new row ([`crate::runner::log::likeness`]).
     Unlike,
     /// Another entry about its row stays, and is listed.
     Held,
@@ -366,7 +366,10 @@ impl Restorer {
             .iter()
             .filter(|key| is_deleted && key.parent.eq_ignore_ascii_case(&shape.table));
         let lost = referring.filter_map(|key| {
-            Some(key.lost(&shape.old_values(old, key.columns.iter().map(|(_, parent)| parent))?))
+            Some(lost_parent(
+                key,
+                &shape.old_values(old, key.columns.iter().map(|(_, parent)| parent))?,
+            ))
         });
         let mut lost: Vec<Parent> = lost.collect();
         // The rows of a table that refers to itself may wait for each other's keys, and are then restored together.
@@ -428,7 +431,7 @@ impl Restorer {
     ) -> Result<bool, DbError> {
         for key in self.foreign_keys.iter().filter(|key| key.child == shape.table) {
             if let Some(values) = shape.old_values(old, key.columns.iter().map(|(child, _)| child))
-                && note(conn, ledger, LOST_PARENTS, &key.lost(&values))?.is_some()
+                && note(conn, ledger, LOST_PARENTS, &lost_parent(key, &values))?.is_some()
             {
                 return Ok(true);
             }
@@ -455,14 +458,12 @@ fn note(
     conn.first(WHAT, &sql, (position, table, key), |row| row.get(0))
 }
 
-impl ForeignKey {
-    /// How the list names the parent that has these values.
-    fn lost(&self, values: &Position) -> (String, String) {
-        let columns = list(self.columns.iter().map(|(_, parent)| ident(parent)));
-        // A child may hold a number as a text.
-        (
-            format!("{}({columns})", ident(&self.parent)).to_ascii_lowercase(),
-            values.to_string().replace('\'', ""),
-        )
-    }
+/// How the list names the parent that has these values.
+fn lost_parent(key: &ForeignKey, values: &Position) -> (String, String) {
+    let columns = list(key.columns.iter().map(|(_, parent)| ident(parent)));
+    // A child may hold a number as a text.
+    (
+        format!("{}({columns})", ident(&key.parent)).to_ascii_lowercase(),
+        values.to_string().replace('\'', ""),
+    )
 }

@@ -1,22 +1,22 @@
 //! Keeps a `VACUUM` from stopping the rollback of a table without a key, whose rows the records name by their rowids.
 //!
-//! The table has an [anchor](crate::script::statement::ledger::anchors) while the file or its rollback runs. If its rows were renumbered
+//! The table has an [anchor](crate::statement::ledger::anchors) while the file or its rollback runs. If its rows were renumbered
 //! before, the fingerprints of a cut-over find them again.
 
 use rusqlite::Connection;
 
 use super::{list_renames, shapes, shapes_in, why_renumbered};
+use crate::cutover;
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Table, witness};
 use crate::job::diagnosis::Class;
 use crate::job::error::Result;
 use crate::job::state::Phase;
-use crate::script::cutover;
-use crate::script::runner::Runner;
-use crate::script::runner::log::block::{Block, Shape, Tables, vacant_key};
-use crate::script::runner::log::schema_undo::Inverse;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::runner::log::block::{Block, Shape, Tables, vacant_key};
+use crate::runner::log::schema_undo::Inverse;
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 
 /// The renumbered tables whose rows can be found again, because no undo record has their former rowids yet.
 pub(super) fn list_realignable(conn: &Connection, ledger: &Ledger) -> Result<Vec<String>, DbError> {

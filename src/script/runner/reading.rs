@@ -12,14 +12,14 @@ use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
-use crate::script::statement::connection::Equipment;
+use crate::statement::connection::Equipment;
 
 /// Instructions of `SQLite` between two looks at the flags that end a reader.
 const INSTRUCTIONS: i32 = 10_000;
 
 /// How the readers of a statement get at the database.
 #[derive(Clone)]
-pub(crate) struct Reading {
+pub struct Reading {
     readers: Arc<Readers>,
     equipment: Equipment,
     cancel: Arc<AtomicBool>,

@@ -21,13 +21,15 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-pub(crate) use self::alter::{Stamping, Unit, begins_unit, follow_columns, undo_schema};
-pub(crate) use self::check::check;
-pub(crate) use self::derive::derive;
-pub(crate) use self::once::{claim, release, release_forgotten};
+pub use self::alter::Unit;
+pub(crate) use self::alter::{Stamping, begins_unit, follow_columns, undo_schema};
+pub use self::check::check;
+pub use self::derive::derive;
+pub use self::once::{claim, release, release_forgotten};
 use self::relay::Relay;
-pub(crate) use self::relay::{literal, require_if_written};
-pub(crate) use self::share::local_share;
+pub use self::relay::literal;
+pub(crate) use self::relay::require_if_written;
+pub use self::share::local_share;
 pub(crate) use self::sources::{check as check_sources, release_target};
 pub(crate) use self::tables::ReplicatedTables;
 use crate::db::cluster::agent_of;
@@ -39,15 +41,15 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::FleetCost;
 use crate::job::session::Committed;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::{Batched, Refusal, Verb};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::{Batched, Refusal, Verb};
+use crate::statement::ledger::Ledger;
 
 /// The fields of a change record besides its table, key, column and value: versions, site, sequence and time.
 pub(crate) const RECORD_BYTES: u64 = 56;
 
 /// The first replicated table that a statement writes.
-pub(crate) fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'s str>, DbError> {
+pub fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'s str>, DbError> {
     for table in step.written_tables() {
         if CrTable::exists(conn, table)? {
             return Ok(Some(table));
@@ -74,7 +76,7 @@ fn way(conn: &Connection, options: &RunOptions) -> Result<Option<Relay>, Refusal
 
 /// How rows are written.
 #[derive(Debug)]
-pub(crate) enum Route {
+pub enum Route {
     /// They are not replicated.
     Local,
     /// On our connection, where cr-sqlite's extension records them.
@@ -110,7 +112,7 @@ impl Route {
 }
 
 /// Has the writes of a job replicated.
-pub(crate) fn prepare(job: &Job<'_>) -> Result<Route> {
+pub fn prepare(job: &Job<'_>) -> Result<Route> {
     let relay = way(job.conn(), job.options).map_err(|Refusal(problem)| {
         RunError::refused(job.id(), "it writes a replicated table", problem)
     })?;
@@ -154,10 +156,10 @@ pub(crate) fn cost(
 ) -> FleetCost {
     let records = records_per_row(batched);
     let names = batched.clauses.table.len() + batched.query.sets.first().map_or(8, String::len);
-    FleetCost {
+    literal!(FleetCost {
         change_records: rows * records,
         wire_bytes_per_replica: rows
             * (value_bytes + records * (RECORD_BYTES + key_bytes + names as u64)),
         could_be_derived: derive::has_derivable_values(batched),
-    }
+    })
 }

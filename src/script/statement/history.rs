@@ -7,7 +7,7 @@
 //! `_dotfill_history(migration, insert_sql, delete_sql, exists_sql, is_written)` keeps the caller's statements from the
 //! file's start, so that a command that names the file only by its id writes and deletes the row too.
 
-pub(crate) mod members;
+pub mod members;
 
 use rusqlite::Connection;
 
@@ -29,7 +29,7 @@ const CREATE: &str = "CREATE TABLE IF NOT EXISTS _dotfill_history (/* version 1 
 ) WITHOUT ROWID";
 
 /// Stores the statements that `options` has for the row. The caller holds a write transaction.
-pub(crate) fn begin(conn: &Connection, id: &str, options: &RunOptions) -> Result<(), DbError> {
+pub fn begin(conn: &Connection, id: &str, options: &RunOptions) -> Result<(), DbError> {
     options.sql.member_history.iter().try_for_each(|(member, row)| store(conn, member, row))?;
     options.sql.history.iter().try_for_each(|row| store(conn, id, row))
 }
@@ -44,11 +44,7 @@ fn store(conn: &Connection, id: &str, row: &HistoryRow) -> Result<(), DbError> {
 
 /// Writes the history row, if the file has one that is not written yet. The caller holds the write transaction that
 /// completes the file.
-pub(crate) fn complete(
-    conn: &Connection,
-    migration: &Migration,
-    options: &RunOptions,
-) -> Result<()> {
+pub fn complete(conn: &Connection, migration: &Migration, options: &RunOptions) -> Result<()> {
     let id = migration.id.as_str();
     begin(conn, id, options)?;
     members::record_done(conn, migration, usize::MAX)?;
@@ -62,7 +58,7 @@ fn write(conn: &Connection, id: &str) -> Result<(), DbError> {
 }
 
 /// Writes a row into the tool's table, unless it is there.
-pub(crate) fn insert(conn: &Connection, row: &HistoryRow) -> Result<(), DbError> {
+pub fn insert(conn: &Connection, row: &HistoryRow) -> Result<(), DbError> {
     if row.is_present(conn)? != Some(true) {
         conn.execute_batch(&row.insert).doing("write the history row")?;
     }
@@ -70,7 +66,7 @@ pub(crate) fn insert(conn: &Connection, row: &HistoryRow) -> Result<(), DbError>
 }
 
 /// Whether dotfill has written the file's history row. The tool may have removed it since.
-pub(crate) fn is_written(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn is_written(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(read(conn, id)?.is_some_and(|(_, is_written)| is_written))
 }
 
@@ -128,7 +124,7 @@ fn set_written(conn: &Connection, id: &str, is_written: bool) -> Result<(), DbEr
 }
 
 /// Deletes the history row. The caller holds the write transaction that completes the rollback.
-pub(crate) fn roll_back(conn: &Connection, id: &str) -> Result<(), DbError> {
+pub fn roll_back(conn: &Connection, id: &str) -> Result<(), DbError> {
     members::roll_back(conn, id)?;
     delete(conn, id)
 }
@@ -145,7 +141,7 @@ fn delete(conn: &Connection, id: &str) -> Result<(), DbError> {
 }
 
 /// Removes the stored statements; the history row stays.
-pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
+pub fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
     if db::has_table(conn, TABLE)? {
         conn.run("forget a migration", "DELETE FROM _dotfill_history WHERE migration = ?1", [id])?;
     }
@@ -161,7 +157,7 @@ fn read(conn: &Connection, id: &str) -> Result<Option<(HistoryRow, bool)>, DbErr
                WHERE migration = ?1";
     conn.first("read the history row", sql, [id], |row| {
         let statements =
-            HistoryRow { insert: row.get(0)?, delete: row.get(1)?, exists: row.get(2)? };
+            literal!(HistoryRow { insert: row.get(0)?, delete: row.get(1)?, exists: row.get(2)? });
         Ok((statements, row.get(3)?))
     })
 }

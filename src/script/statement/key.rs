@@ -9,7 +9,7 @@ use crate::db::{self, Datum, Position};
 
 /// Where a row is stored: its rowid, or the encoded primary key of a table without one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Key {
+pub enum Key {
     Integer(i64),
     Encoded(Box<[u8]>),
 }
@@ -82,23 +82,19 @@ impl Key {
 
 /// Takes one encoded value from the beginning of `bytes`.
 #[inline]
-pub(crate) fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
+pub fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
     let (value, rest) = db::decode(bytes)?;
     *bytes = rest;
     Some(value)
 }
 
 /// The values that are encoded in `bytes`.
-pub(crate) fn values(mut bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
+pub fn values(mut bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
     std::iter::from_fn(move || take(&mut bytes))
 }
 
 /// Binds encoded values from parameter `first` on; returns the number of the next parameter.
-pub(crate) fn bind(
-    statement: &mut Statement<'_>,
-    first: usize,
-    bytes: &[u8],
-) -> rusqlite::Result<usize> {
+pub fn bind(statement: &mut Statement<'_>, first: usize, bytes: &[u8]) -> rusqlite::Result<usize> {
     values(bytes).try_fold(first, |at, value| {
         statement
             .raw_bind_parameter(at, rusqlite::types::ToSqlOutput::Borrowed(value))

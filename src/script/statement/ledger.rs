@@ -4,15 +4,15 @@
 //! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
 //!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
 //! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
-//!   without gaps. `data` is a [`crate::script::runner::log::block`] if `kind` is `rows`, else a [`crate::script::runner::log::schema_undo::Inverse`] as JSON.
+//!   without gaps. `data` is a [`crate::runner::log::block`] if `kind` is `rows`, else a [`crate::runner::log::schema_undo::Inverse`] as JSON.
 //!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries, and keeps
-//!   what it does not restore under negative ids ([`crate::script::runner::log::kept`]).
-//! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`crate::script::in_place::pins`]).
+//!   what it does not restore under negative ids ([`crate::runner::log::kept`]).
+//! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`crate::in_place::pins`]).
 //! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole; or the keys of a purge.
 //! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
 //!   the blocks of a [`crate::function::Journal`].
-//! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::script::runner::conflicts::left`]).
-//! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`crate::script::runner::conflicts::write_log`]).
+//! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::runner::conflicts::left`]).
+//! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`crate::runner::conflicts::write_log`]).
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]). [`anchors`] make it harmless.
 //!
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
@@ -26,10 +26,10 @@ pub(crate) mod cutover;
 mod digests;
 pub(crate) mod forms;
 pub(crate) mod packed;
-pub(crate) mod phase;
-pub(crate) mod proof;
-pub(crate) mod way;
-pub(crate) mod way_back;
+pub mod phase;
+pub mod proof;
+pub mod way;
+pub mod way_back;
 
 use std::collections::BTreeMap;
 
@@ -85,7 +85,7 @@ pub(crate) struct Ledger {
     pub moved_parent: Option<String>,
     #[serde(rename = "watches")]
     pub write_logs: Vec<WriteLog>,
-    /// Since version 4: see [`crate::script::runner::conflicts::virtual_tables`].
+    /// Since version 4: see [`crate::runner::conflicts::virtual_tables`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub virtual_digests: BTreeMap<String, String>,
     /// How it runs, and why.
@@ -120,7 +120,7 @@ pub(crate) struct Ledger {
     /// Empty in a cut-over, whose switch treats new columns like any other, as its copies do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added_columns: Vec<AddedColumn>,
-    /// The positions of the statements that are known to have changed no orphans ([`crate::script::runner::log::orphans`]).
+    /// The positions of the statements that are known to have changed no orphans ([`crate::runner::log::orphans`]).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub had_parents: Vec<i64>,
     /// Whether this run of the file is one of many.
@@ -145,7 +145,7 @@ pub(crate) struct Ledger {
 
 /// A table that the file has created. Dropping it destroys nothing that a rollback would restore.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Created {
+pub struct Created {
     pub table: String,
     /// The last record of the undo log before it got that name, and before it was dropped.
     pub since: i64,
@@ -185,7 +185,7 @@ impl AddedColumn {
 
 /// A statement that has begun to run in batches.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Current {
+pub struct Current {
     pub digest: String,
     /// Its text, with its constants in place.
     pub sql: String,
@@ -211,7 +211,7 @@ pub(crate) struct Current {
 
 /// A row of the undo log.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub struct Record {
     pub id: i64,
     /// The position of its statement.
     pub position: i64,

@@ -2,7 +2,7 @@
 
 pub(super) mod analyse;
 pub(super) mod connection;
-pub(crate) mod history;
+pub mod history;
 pub(super) mod key;
 pub(super) mod ledger;
 pub(super) mod warning;

@@ -65,7 +65,7 @@ words! {
 impl Concern {
     /// A warning about the statement in `line`.
     pub fn warning(self, line: usize, message: String, remedy: impl Into<String>) -> Warning {
-        Warning { name: self.as_str().to_owned(), line, message, remedy: remedy.into() }
+        literal!(Warning { name: self.as_str().to_owned(), line, message, remedy: remedy.into() })
     }
 
     /// Whether the author may intend it, so that a run prints the name by which a file allows it.
@@ -84,7 +84,7 @@ impl Concern {
 }
 
 /// A warning as a run prints it.
-pub(crate) struct RunWarning {
+pub struct RunWarning {
     /// `None` if it is about the database, and not about the migration.
     pub concern: Option<Concern>,
     pub text: String,

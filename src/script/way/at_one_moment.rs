@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use super::{Reason, Way, has_run_locked};
+use crate::cutover::{self, Outcome, Survey};
 use crate::db;
 use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError, Stop};
+use crate::locked::{self, Limit, Locked, long};
 use crate::migration::script::Action;
-use crate::script::cutover::{self, Outcome, Survey};
-use crate::script::locked::{self, Limit, Locked, long};
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::counts;
-use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::runner::Runner;
+use crate::statement::analyse::counts;
+use crate::statement::analyse::rehearse::{Step, place};
 
 /// Runs `steps`, which have no online way, under the lock. `warning` is given before that.
 pub(crate) fn run_locked(

@@ -1,9 +1,9 @@
 //! How a file runs, as one value: `plan` describes it, and `run` carries it out.
 
-use crate::script::cutover::Survey;
-use crate::script::in_place::cascade::Cascade;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::ledger::way::{Cause, Recorded, Way};
+use crate::cutover::Survey;
+use crate::in_place::cascade::Cascade;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::ledger::way::{Cause, Recorded, Way};
 
 /// The way of a file, with its plan and the reason for it.
 pub(crate) enum Decision {
@@ -24,7 +24,7 @@ pub(crate) enum Decision {
 
 /// How a file runs if its copies cannot catch up.
 #[derive(Clone, Copy)]
-pub(crate) enum Fallback {
+pub enum Fallback {
     /// Its statements must take effect together.
     Locked,
     /// The cut-over was only preferred: see [`super::preferred`].

@@ -3,9 +3,9 @@
 use super::{Pending, Reason};
 use crate::db::quote::ident;
 use crate::migration::script::{Action, Ddl, Temporary};
-use crate::script::statement::analyse::doubts::Doubt;
-use crate::script::statement::analyse::references::has_affected_children;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::doubts::Doubt;
+use crate::statement::analyse::references::has_affected_children;
+use crate::statement::analyse::rehearse::Step;
 
 impl Pending<'_> {
     /// The first statement that is not known to be safe in place, by its text and the schema.

@@ -4,14 +4,14 @@
 use super::{Decision, Fallback, Pending, Reason};
 use crate::compat::Release;
 use crate::db::quote::ident;
+use crate::in_place::cascade::Cascade;
+use crate::in_place::{no_match, purge};
 use crate::job::disk::space_for_rows;
 use crate::job::error::Result;
 use crate::job::journal::is_small_and_idle;
 use crate::migration::script::Ddl;
-use crate::script::in_place::cascade::Cascade;
-use crate::script::in_place::{no_match, purge};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::ledger::way::Cause;
+use crate::statement::analyse::Verb;
+use crate::statement::ledger::way::Cause;
 
 impl Pending<'_> {
     /// The cascade of a deleted row that would exceed an explicit `--max-lock` in place.

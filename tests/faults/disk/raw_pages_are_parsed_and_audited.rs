@@ -1,8 +1,8 @@
 //! No page makes the parser of `shrink` panic, and its audit notices every wrong byte.
 
-#[path = "../../../src/pages/audit.rs"]
+#[path = "../../../src/storage/pages/audit.rs"]
 mod audit;
-#[path = "../../../src/pages/format.rs"]
+#[path = "../../../src/storage/pages/format.rs"]
 #[allow(dead_code, reason = "the product reads the other fields")]
 mod format;
 

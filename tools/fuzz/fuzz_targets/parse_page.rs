@@ -2,9 +2,9 @@
 #![no_main]
 #![allow(dead_code)]
 
-#[path = "../../../src/pages/audit.rs"]
+#[path = "../../../src/storage/pages/audit.rs"]
 mod audit;
-#[path = "../../../src/pages/format.rs"]
+#[path = "../../../src/storage/pages/format.rs"]
 mod format;
 
 libfuzzer_sys::fuzz_target!(|page: &[u8]| {

@@ -69,8 +69,8 @@ impl Case<'_, '_> {
             Change::OrSet(change) => {
                 resolve_set(conn, at, change, origin).map(|set| self.set(set, position))
             }
-            Change::Constraint(_) => Err(at.needs_server()),
             Change::Index(change) => resolve_index(conn, at, change).map(|index| self.index(index)),
+            _ => Err(at.needs_server()),
         };
         match examined {
             Ok(done) => done,

@@ -1,5 +1,5 @@
 //! Finds the operations that can fail for rows of which no copy would show it: the file later deletes or changes those
-//! rows, drops their table or its index, or reads only some of them. [`crate::script::cutover::catch_up::checking`] runs them.
+//! rows, drops their table or its index, or reads only some of them. [`crate::cutover::catch_up::checking`] runs them.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use rusqlite::Connection;
 use super::flow::Flow;
 use super::plan::{CopyPlan, Plan};
 use crate::db::DbError;
-use crate::script::lineage::index_types::SourceId;
-use crate::script::lineage::{Anchor, Cause, Facts, Node, Part, Reach, Risk, Role, Use};
-use crate::script::statement::analyse::fallible::index_may_fail;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::lineage::index_types::SourceId;
+use crate::lineage::{Anchor, Cause, Facts, Node, Part, Reach, Risk, Role, Use};
+use crate::statement::analyse::fallible::index_may_fail;
+use crate::statement::analyse::rehearse::Step;
 
 /// An operation that runs only to see whether it fails.
 #[derive(Debug)]
-pub(crate) struct Check {
+pub struct Check {
     pub operation: usize,
     pub uses: BTreeSet<Use>,
     pub sources: BTreeSet<SourceId>,
@@ -44,7 +44,7 @@ fn always_loads(flow: &Flow, node: &Node) -> bool {
 
 impl Plan {
     /// The checks that this run makes.
-    pub(crate) fn checks(&self) -> impl Iterator<Item = &Check> {
+    pub fn checks(&self) -> impl Iterator<Item = &Check> {
         self.all_checks.iter().filter(|check| !(self.skips_errors && check.is_skippable))
     }
 

@@ -12,7 +12,7 @@ use super::plan::{Plan, PlanInput};
 use crate::db::Sql;
 use crate::db::quote::list;
 use crate::job::error::Result;
-use crate::script::lineage::{DriverChoice, Facts, Node, Reach};
+use crate::lineage::{DriverChoice, Facts, Node, Reach};
 
 /// The most other plans that are made for one file.
 const TRIES_MAX: usize = 16;

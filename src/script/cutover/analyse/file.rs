@@ -1,10 +1,10 @@
 //! A plan together with the statements to which it refers.
 
 use super::plan::{CopyPlan, Plan};
+use crate::lineage::Use;
+use crate::lineage::index_types::StepId;
 use crate::migration::Migration;
-use crate::script::lineage::Use;
-use crate::script::lineage::index_types::StepId;
-use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::statement::analyse::rehearse::{Step, place};
 
 #[derive(Clone, Copy)]
 pub(crate) struct PlannedFile<'f> {

@@ -6,14 +6,12 @@
 use rusqlite::Connection;
 
 use super::matching::{Direction, filter, matching, reached, transitive};
+use crate::cutover::tables::rows::RowBuffer;
 use crate::db::quote::{ident, list};
 use crate::db::{COLLATIONS, DbError, KeyKind, Range, Sql};
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::lineage::index_types::SourceId;
-use crate::script::lineage::{
-    Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape,
-};
+use crate::lineage::index_types::SourceId;
+use crate::lineage::{Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape};
 
 /// The table that holds the values of the partition key in a slice.
 pub(crate) const VALUES: &str = "temp._dotfill_values";
@@ -61,7 +59,7 @@ pub(crate) struct Lookup {
 
 /// The source rows on which one result depends, and how the result is partitioned.
 #[derive(Clone, Debug)]
-pub(crate) struct Flow {
+pub struct Flow {
     /// The keys of a root say what the partition key is in its table.
     pub nodes: Vec<Node>,
     /// The columns of the partition key. Without any, the result can only be computed whole.

@@ -6,21 +6,21 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::plan::Plan;
+use crate::lineage::index_types::ObjectId;
+use crate::lineage::{Kind, Operation, Role};
 use crate::migration::script::ParsedSql;
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::lineage::{Kind, Operation, Role};
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::rehearse::Step;
 
 /// The beginnings of the names by which SQL can read a table without naming it.
 const CATALOGS: [&str; 3] = ["sqlite_", "pragma_", "dbstat"];
 
 /// One group. The default is that of a file which is not split.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Group(usize);
+pub struct Group(usize);
 
 /// The groups of the operations and the names of a plan.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Groups {
+pub struct Groups {
     /// The members are the operations by their numbers, and then these names, in lower case.
     names: HashMap<String, usize>,
     /// For each member, an earlier one of its group, or itself if it is the first.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::plan::{Obstacle, Plan};
 use crate::db::quote::ident;
-use crate::script::lineage::index_types::{ObjectId, StepId};
-use crate::script::lineage::{Kind, Operation, Role};
-use crate::script::statement::analyse::rehearse::Step;
+use crate::lineage::index_types::{ObjectId, StepId};
+use crate::lineage::{Kind, Operation, Role};
+use crate::statement::analyse::rehearse::Step;
 
 /// The pragmas whose tables read the rows of the application's tables.
 const CHECKS: [&str; 3] =

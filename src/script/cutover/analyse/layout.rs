@@ -6,19 +6,19 @@ use rusqlite::Connection;
 
 use super::flow::{Flow, Slicing};
 use super::plan::{CopyLayout, CopyPlan, Plan, Prebuilt};
+use crate::cutover::special::inherited_indexes::Inheritance;
+use crate::cutover::special::{assigned_ids, search_index};
+use crate::cutover::tables::storage::Storage;
 use crate::db::quote::ident;
 use crate::db::{self, Doing};
 use crate::job::btree::schema;
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
+use crate::lineage::index_types::{ObjectId, StepId};
+use crate::lineage::{Facts, Kind, Operation, Role, TableShape, Use};
 use crate::migration::script::ParsedSql;
-use crate::script::cutover::special::inherited_indexes::Inheritance;
-use crate::script::cutover::special::{assigned_ids, search_index};
-use crate::script::cutover::tables::storage::Storage;
-use crate::script::lineage::index_types::{ObjectId, StepId};
-use crate::script::lineage::{Facts, Kind, Operation, Role, TableShape, Use};
-use crate::script::statement::analyse::rehearse::copy_schema;
-use crate::script::statement::connection::Equipment;
+use crate::statement::analyse::rehearse::copy_schema;
+use crate::statement::connection::Equipment;
 
 impl Plan {
     pub(crate) fn add_copies(

@@ -5,7 +5,7 @@ use rusqlite::Connection;
 use crate::db::DbError;
 use crate::db::explain::{PlanLine, query_plan};
 use crate::db::quote::{all, ident, list};
-use crate::script::lineage::{Key, Node, Reach, Source};
+use crate::lineage::{Key, Node, Reach, Source};
 
 /// The direction in which a key is followed.
 #[derive(Clone, Copy)]

@@ -11,29 +11,29 @@ use super::checks::Check;
 use super::flow::Flow;
 use super::groups::Groups;
 use super::variant::Variant;
+use crate::cutover::shortcut::Shortcuts;
+use crate::cutover::special::assigned_ids;
+use crate::cutover::special::dangling::Reference;
+use crate::cutover::special::few_changes::{self, Narrowed};
+use crate::cutover::special::indexed_writes::IndexedWrites;
+use crate::cutover::special::inherited_indexes::Inheritance;
+use crate::cutover::special::kept_records::{self, KeptRecords};
+use crate::cutover::special::roll_ups::RollUp;
+use crate::cutover::special::row_counts::CountQuery;
+use crate::cutover::tables::storage::Storage;
 use crate::db::schema::Objects;
 use crate::db::{self, Doing, Table};
 use crate::function::Remembered;
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
-use crate::migration::script::{ParsedSql, Temporary};
-use crate::script::cutover::shortcut::Shortcuts;
-use crate::script::cutover::special::assigned_ids;
-use crate::script::cutover::special::dangling::Reference;
-use crate::script::cutover::special::few_changes::{self, Narrowed};
-use crate::script::cutover::special::indexed_writes::IndexedWrites;
-use crate::script::cutover::special::inherited_indexes::Inheritance;
-use crate::script::cutover::special::kept_records::{self, KeptRecords};
-use crate::script::cutover::special::roll_ups::RollUp;
-use crate::script::cutover::special::row_counts::CountQuery;
-use crate::script::cutover::tables::storage::Storage;
-use crate::script::lineage::index_types::{CopyId, ObjectId, SourceId, StepId};
-use crate::script::lineage::{
+use crate::lineage::index_types::{CopyId, ObjectId, SourceId, StepId};
+use crate::lineage::{
     self, Anchor, DriverChoice, Facts, Numbering, Object, Operation, Role, Search, Sources,
     TableShape, Trace, TraceOptions, Use,
 };
-use crate::script::statement::analyse::rehearse::{Step, copy_schema};
-use crate::script::statement::connection::Equipment;
+use crate::migration::script::{ParsedSql, Temporary};
+use crate::statement::analyse::rehearse::{Step, copy_schema};
+use crate::statement::connection::Equipment;
 use crate::text::tokens::Tokens;
 
 /// The most rows of a table that a statement may go through in the switch.
@@ -42,19 +42,19 @@ pub(crate) const SMALL_ROWS_MAX: u64 = crate::job::thresholds::Thresholds::USUAL
 /// A table that the file leaves, and that is built beside the application's.
 #[derive(Clone, Debug)]
 pub(crate) struct CopyPlan {
-    pub(crate) object: ObjectId,
+    pub object: ObjectId,
     /// Its name after the file.
     pub name: String,
     /// Its name before the file, if it exists then.
     pub(crate) former_name: Option<String>,
-    pub(crate) shape: TableShape,
-    pub(crate) layout: CopyLayout,
+    pub shape: TableShape,
+    pub layout: CopyLayout,
     /// The numbers of the columns that are stored, those of the key first.
-    pub(crate) columns: Vec<usize>,
+    pub columns: Vec<usize>,
     pub(crate) flow: Flow,
     pub(crate) inheritance: Inheritance,
     /// Set if it stays empty, because its table keeps its records.
-    pub(crate) kept: Option<KeptRecords>,
+    pub kept: Option<KeptRecords>,
     pub(crate) roll_up: Option<RollUp>,
     /// Why it cannot catch up row by row, if it cannot: the step, and the reason.
     pub why_whole: Option<(StepId, &'static str)>,
@@ -110,37 +110,37 @@ impl SchemaEntry {
 }
 
 /// Why a file cannot cut over: the number of the step, and the reason.
-pub(crate) type Obstacle = (StepId, String);
+pub type Obstacle = (StepId, String);
 
 #[derive(Debug)]
-pub(crate) struct Plan {
-    pub(crate) sources: Sources,
-    pub(crate) objects: TiVec<ObjectId, Object>,
-    pub(crate) operations: Vec<Operation>,
+pub struct Plan {
+    pub sources: Sources,
+    pub objects: TiVec<ObjectId, Object>,
+    pub operations: Vec<Operation>,
     pub(crate) volatile: BTreeSet<usize>,
     pub(crate) numberings: Vec<Numbering>,
     /// The choices of driving tables that it follows, and the other possible ones: see [`super::drivers`].
     pub(super) drivers: Vec<DriverChoice>,
     pub(super) other_drivers: Vec<DriverChoice>,
     /// The tables whose rows come from slices: see [`super::computed`].
-    pub(crate) computed: BTreeSet<ObjectId>,
+    pub computed: BTreeSet<ObjectId>,
     pub copies: TiVec<CopyId, CopyPlan>,
     /// The statements on large tables that run in the switch. A plan that has any has no copies.
-    pub(crate) narrowed: Vec<Narrowed>,
+    pub narrowed: Vec<Narrowed>,
     /// The same for statements that indexes make quick, and for queries whose number the switch is given.
-    pub(crate) indexed: IndexedWrites,
-    pub(crate) counted: Vec<CountQuery>,
+    pub indexed: IndexedWrites,
+    pub counted: Vec<CountQuery>,
     pub(crate) all_checks: Vec<Check>,
     pub(crate) skips_errors: bool,
     pub(crate) prebuilt: Vec<Prebuilt>,
-    pub(crate) references: Vec<Reference>,
+    pub references: Vec<Reference>,
     /// The definitions of the objects before the file, and of all views and triggers.
-    pub(crate) definitions: Vec<SchemaEntry>,
+    pub definitions: Vec<SchemaEntry>,
     /// For each source, the columns that slices need not load.
-    pub(crate) unused: TiVec<SourceId, BTreeSet<usize>>,
-    pub(crate) groups: Groups,
+    pub unused: TiVec<SourceId, BTreeSet<usize>>,
+    pub groups: Groups,
     /// The most rows of a table that counts as small.
-    pub(crate) small: u64,
+    pub small: u64,
     pub obstacle: Option<Obstacle>,
 }
 
@@ -169,7 +169,7 @@ pub(crate) struct PlanInput<'i> {
 
 impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
-    pub(crate) fn new(input: &PlanInput<'_>, small: u64, facts: &mut Facts) -> Result<Self> {
+    pub fn new(input: &PlanInput<'_>, small: u64, facts: &mut Facts) -> Result<Self> {
         let is_begun = *facts != Facts::default();
         Self::best_variant(input, small, facts)?.or_with_other_drivers(input, is_begun, facts)
     }
@@ -387,7 +387,7 @@ impl Plan {
     }
 
     /// The names of the tables whose writes are tracked, or that are replaced.
-    pub(crate) fn tables(&self) -> Vec<String> {
+    pub fn tables(&self) -> Vec<String> {
         let computed = self.computed.iter().filter_map(|at| self.objects[*at].source);
         let all: BTreeSet<SourceId> = self.tracked().into_keys().chain(computed).collect();
         let names = all.into_iter().map(|at| &self.sources[at].table.name);
@@ -405,7 +405,7 @@ impl Plan {
     }
 
     /// A hash of all that the copies depend on. If it changes, they begin again.
-    pub(crate) fn digest(&self, steps: &[Step], equipment: &Equipment) -> String {
+    pub fn digest(&self, steps: &[Step], equipment: &Equipment) -> String {
         let operations = self.operations.iter().map(|operation| operation.sql.to_string());
         let definitions =
             self.definitions.iter().filter(|one| one.kind != "view" || self.uses_view(&one.name));

@@ -7,6 +7,12 @@ use std::sync::Arc;
 use rusqlite::Connection;
 
 use super::plan::{Plan, PlanInput, SMALL_ROWS_MAX};
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::copy;
+use crate::cutover::shortcut::{self, Shortcuts};
+use crate::cutover::special::inherited_indexes;
+use crate::cutover::state::{self, UnchangedIndexes};
+use crate::cutover::verify::prove;
 use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
@@ -15,19 +21,13 @@ use crate::function::{AskOptions, Remembered};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
+use crate::lineage::index_types::{ObjectId, StepId};
+use crate::lineage::{Facts, Role};
 use crate::migration::Migration;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::copy;
-use crate::script::cutover::shortcut::{self, Shortcuts};
-use crate::script::cutover::special::inherited_indexes;
-use crate::script::cutover::state::{self, UnchangedIndexes};
-use crate::script::cutover::verify::prove;
-use crate::script::lineage::index_types::{ObjectId, StepId};
-use crate::script::lineage::{Facts, Role};
-use crate::script::proof::{Cost, File, Proof};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::connection::Equipment;
-use crate::script::statement::ledger::Ledger;
+use crate::proof::{Cost, File, Proof};
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::connection::Equipment;
+use crate::statement::ledger::Ledger;
 
 /// The room for the WAL that copies need, unless they are smaller.
 const WAL_BYTES: u64 = 64 << 20;
@@ -43,14 +43,14 @@ pub(crate) fn without_wal(disk_bytes: u64) -> u64 {
 }
 
 /// The plan of a cut-over, with what decides it.
-pub(crate) struct Survey {
+pub struct Survey {
     pub plan: Plan,
-    pub(crate) facts: Facts,
-    pub(crate) waits: bool,
+    pub facts: Facts,
+    pub waits: bool,
     indexes: UnchangedIndexes,
-    pub(crate) functions: Remembered,
+    pub functions: Remembered,
     /// Whether a cut-over has begun with it.
-    pub(crate) has_begun: Cell<bool>,
+    pub has_begun: Cell<bool>,
     basis: Option<Basis>,
     may_drop_rows: bool,
     /// How the triggers of the loops begin that end in the switch.
@@ -342,8 +342,7 @@ impl Survey {
         conn: &Connection,
         ledger: &Ledger,
     ) -> Result<Option<String>> {
-        if self.may_drop_rows
-            || ledger.cutover.as_ref().is_some_and(crate::script::cutover::State::is_open)
+        if self.may_drop_rows || ledger.cutover.as_ref().is_some_and(crate::cutover::State::is_open)
         {
             return Ok(None);
         }

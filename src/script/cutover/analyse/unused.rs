@@ -14,12 +14,12 @@ use typed_index_collections::TiVec;
 
 use super::plan::{Plan, SchemaEntry};
 use crate::db::{Affinity, COLLATIONS};
+use crate::lineage::index_types::{ObjectId, SourceId};
+use crate::lineage::{Anchor, Node, Role, Source};
 use crate::migration::script::ParsedSql;
-use crate::script::lineage::index_types::{ObjectId, SourceId};
-use crate::script::lineage::{Anchor, Node, Role, Source};
 
 /// For each source, the numbers of its unused columns.
-pub(crate) fn columns(plan: &Plan) -> TiVec<SourceId, BTreeSet<usize>> {
+pub fn columns(plan: &Plan) -> TiVec<SourceId, BTreeSet<usize>> {
     plan.sources.keys().map(|number| of_source(plan, number).unwrap_or_default()).collect()
 }
 

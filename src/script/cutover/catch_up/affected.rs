@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::input::SliceLimit;
+use crate::cutover::special::assigned_ids::{IdTracker, SpentRange};
+use crate::cutover::special::{cutoffs, instant, utf16};
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::write_log::{self, Dirty, Images};
 use crate::job::error::Result;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::input::SliceLimit;
-use crate::script::cutover::special::assigned_ids::{IdTracker, SpentRange};
-use crate::script::cutover::special::{cutoffs, instant, utf16};
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::write_log::{self, Dirty, Images};
-use crate::script::lineage::index_types::CopyId;
+use crate::lineage::index_types::CopyId;
 
 /// The work of one round.
 pub(super) struct Affected<'t> {

@@ -1,4 +1,4 @@
-//! Runs the [checks](crate::script::cutover::analyse::checks): with all rows at first, and then on slices of the rows that the application writes.
+//! Runs the [checks](crate::cutover::analyse::checks): with all rows at first, and then on slices of the rows that the application writes.
 //!
 //! If slices cannot decide, or one fails, the checks run with all rows again. A steady writer can make that endless. That
 //! check is then given up with a warning, and the next run begins it again.
@@ -10,20 +10,20 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::last_round::LAST_IMAGES;
+use crate::cutover::analyse::checks::Check;
+use crate::cutover::analyse::flow::{Flow, Selection};
+use crate::cutover::pace;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::blame::name_row;
+use crate::cutover::slice::failure::RowFailure;
+use crate::cutover::slice::input::{SliceInput, SliceLimit};
+use crate::cutover::state::{self, Verification, Work};
+use crate::cutover::tables::rows::RowBuffer;
+use crate::cutover::tables::write_log::{self, Dirty, Images, SourceLog};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::job::throttle::SystemClock;
-use crate::script::cutover::analyse::checks::Check;
-use crate::script::cutover::analyse::flow::{Flow, Selection};
-use crate::script::cutover::pace;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::blame::name_row;
-use crate::script::cutover::slice::failure::RowFailure;
-use crate::script::cutover::slice::input::{SliceInput, SliceLimit};
-use crate::script::cutover::state::{self, Verification, Work};
-use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::cutover::tables::write_log::{self, Dirty, Images, SourceLog};
-use crate::script::runner::Runner;
+use crate::runner::Runner;
 
 /// How long the slices of one check may take in a round, and those of all checks under the lock.
 const ROUND_TIME: Duration = Duration::from_secs(2);

@@ -3,20 +3,20 @@
 use parking_lot::Mutex;
 
 use super::{CatchUp, repeat};
+use crate::cutover::pace;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::state::{self, Work};
+use crate::cutover::tables::rows::RowBuffer;
+use crate::cutover::tables::unique::{UniqueIndex, UniqueIndexes};
+use crate::cutover::tables::unique_search::FOUND_MAX;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
 use crate::job::unordered::share;
-use crate::script::cutover::pace;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::state::{self, Work};
-use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::cutover::tables::unique::{UniqueIndex, UniqueIndexes};
-use crate::script::cutover::tables::unique_search::FOUND_MAX;
-use crate::script::runner::Runner;
+use crate::runner::Runner;
 
 /// Makes every duplicate a suspect, which the next last round decides. Returns false if the copies cannot catch up.
-pub(crate) fn search(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
+pub fn search(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
     while state::of(runner).duplicate_search == Work::Due {
         let search = find_suspects(runner.job, catch_up.slices, &catch_up.tables.unique)?;
         state::update(runner, |state| state.duplicate_search = search)?;

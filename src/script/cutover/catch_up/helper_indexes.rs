@@ -1,14 +1,14 @@
 //! Builds temporary indexes, without which each round, or the switch, would scan a large table.
 
+use crate::cutover::analyse::flow::{Flow, Lookup};
+use crate::cutover::analyse::matching::is_indexed;
+use crate::cutover::analyse::plan::Plan;
+use crate::cutover::tables::CutoverTables;
 use crate::db::quote::ident;
 use crate::job::Job;
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::Result;
-use crate::script::cutover::analyse::flow::{Flow, Lookup};
-use crate::script::cutover::analyse::matching::is_indexed;
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::lineage::Sources;
+use crate::lineage::Sources;
 
 pub(super) fn build(job: &mut Job<'_>, plan: &Plan, tables: &CutoverTables<'_>) -> Result<()> {
     let prefix = &tables.prefix;

@@ -6,23 +6,23 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::affected::{Affected, remove_images};
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::failure::{OnFailure, RowFailure, describe_partition};
+use crate::cutover::slice::input::{SliceInput, SliceLimit};
+use crate::cutover::slice::partitions::compute_partitions;
+use crate::cutover::special::assigned_ids::{self, IdTracker};
+use crate::cutover::special::kept_records;
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::rows::{self, RowBuffer};
+use crate::cutover::tables::write_log::Dirty;
+use crate::cutover::tables::writer::CopyWriter;
 use crate::db::quote::ident;
 use crate::db::{self, Datum, Range};
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
 use crate::job::throttle::SystemClock;
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::failure::{OnFailure, RowFailure, describe_partition};
-use crate::script::cutover::slice::input::{SliceInput, SliceLimit};
-use crate::script::cutover::slice::partitions::compute_partitions;
-use crate::script::cutover::special::assigned_ids::{self, IdTracker};
-use crate::script::cutover::special::kept_records;
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::cutover::tables::write_log::Dirty;
-use crate::script::cutover::tables::writer::CopyWriter;
-use crate::script::lineage::index_types::CopyId;
+use crate::lineage::index_types::CopyId;
 
 /// What the last round may take on, which runs under the write lock.
 pub(crate) const LAST_IMAGES: u64 = 256;

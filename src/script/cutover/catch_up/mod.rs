@@ -28,12 +28,12 @@ use super::tables::skipped::check_may_skip;
 use super::tables::write_log::Dirty;
 use super::tables::writer::{CopyWriter, Purpose, check_same};
 use super::{copy, pace};
+use crate::cutover::setback::Setback;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::setback::Setback;
-use crate::script::lineage::index_types::CopyId;
-use crate::script::runner::Runner;
+use crate::lineage::index_types::CopyId;
+use crate::runner::Runner;
 
 /// What one round has done.
 struct Round {

@@ -2,13 +2,13 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::state::{self, Stage};
+use crate::cutover::tables::CutoverTables;
 use crate::db;
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::state::{self, Stage};
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::runner::Runner;
+use crate::runner::Runner;
 
 pub(crate) fn build_indexes(runner: &mut Runner<'_, '_>, tables: &CutoverTables<'_>) -> Result<()> {
     let own = missing(runner.job.conn(), &tables.copy_indexes)?;

@@ -2,15 +2,15 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::state::CopyProgress;
 use crate::db::KeyKind;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
 use crate::job::throttle::Tuning;
 use crate::pages;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::state::CopyProgress;
 
 /// A transaction of pages has whole leaves, so it cannot keep to a lower `--batch-rows-max`.
 const BATCH_ROWS_MIN: u64 = 8192;

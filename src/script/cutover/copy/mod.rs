@@ -35,10 +35,10 @@ use super::verify::prove;
 use crate::job::btree::schema::Object;
 use crate::job::error::Result;
 use crate::job::monitor;
+use crate::lineage::index_types::CopyId;
 use crate::pages::Format;
-use crate::script::lineage::index_types::CopyId;
-use crate::script::proof::{File, Memory, PartMaker, Watch};
-use crate::script::runner::Runner;
+use crate::proof::{File, Memory, PartMaker, Watch};
+use crate::runner::Runner;
 
 /// Fills every copy, from its checkpoint on. Returns what the proof need not compute again.
 pub(super) fn fill(

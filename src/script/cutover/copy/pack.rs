@@ -5,15 +5,15 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::special::counters::Counts;
+use crate::cutover::tables::copy_table::{CopyTable, WHAT};
+use crate::cutover::tables::rows::{self, RowBuffer};
+use crate::cutover::tables::storage::Twin;
+use crate::cutover::undo::Fingerprints;
 use crate::db::{Datum, DbError, Doing, KeyKind, Position};
 use crate::job::btree::schema::Object;
 use crate::pages::{self, Format, Keys, Leaves, Packer, PageReader};
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::special::counters::Counts;
-use crate::script::cutover::tables::copy_table::{CopyTable, WHAT};
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::cutover::tables::storage::Twin;
-use crate::script::cutover::undo::Fingerprints;
 
 /// About the size of one batch. Beside an application, a transaction has a few of them.
 const BATCH_BYTES: usize = 60 << 10;

@@ -1,4 +1,4 @@
-//! Computes the ranges of a copy by the parts of its [proof](crate::script::proof), so that each
+//! Computes the ranges of a copy by the parts of its [proof](crate::proof), so that each
 //! row is computed once.
 //!
 //! That needs two independent findings: the lineage says that each row of the copy has the key of
@@ -12,23 +12,23 @@ use std::sync::atomic::Ordering::Relaxed;
 use rusqlite::Connection;
 
 use super::pack::{Batch, Batcher, Covered};
+use crate::cutover::analyse::plan::Plan;
+use crate::cutover::pace;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::special::counters::{Counts, Passed};
+use crate::cutover::special::utf16;
+use crate::cutover::tables::copy_table::CopyTable;
+use crate::cutover::tables::rows::RowBuffer;
+use crate::cutover::undo::Fingerprints;
 use crate::db::record::RecordReader;
 use crate::db::{KeyKind, Range};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::Result;
+use crate::lineage::Role;
+use crate::lineage::index_types::ObjectId;
 use crate::pages::Format;
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::pace;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::special::counters::{Counts, Passed};
-use crate::script::cutover::special::utf16;
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::cutover::undo::Fingerprints;
-use crate::script::lineage::Role;
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::proof::{Candidate, CopyMaker, File, Memory, PartMaker, Proof, Rewrites, Watch};
+use crate::proof::{Candidate, CopyMaker, File, Memory, PartMaker, Proof, Rewrites, Watch};
 
 /// After so many failed parts, slices compute all further ranges.
 const FAILURES_MAX: u32 = 4;

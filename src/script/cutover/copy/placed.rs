@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rusqlite::{Connection, params_from_iter};
 
+use crate::cutover::pace;
 use crate::db::quote::{all, ident};
 use crate::db::{DbError, Doing, KeyKind, Range, Splitter, Sql, Table};
 use crate::job::Job;
@@ -16,7 +17,6 @@ use crate::job::btree::schema::Object;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::{HandOut, ordered};
 use crate::pages;
-use crate::script::cutover::pace;
 
 const WHAT: &str = "check the pages of a copy";
 /// The walk finds the pages of so many ordinary rows in the cache, after the query has read them.

@@ -2,17 +2,17 @@
 
 use rusqlite::{Connection, params_from_iter};
 
+use crate::cutover::analyse::flow::{Lookup, Selection};
+use crate::cutover::analyse::matching::is_indexed;
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::state::CopyProgress;
 use crate::db::{Doing, Splitter};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::analyse::flow::{Lookup, Selection};
-use crate::script::cutover::analyse::matching::is_indexed;
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::state::CopyProgress;
-use crate::script::lineage::index_types::SourceId;
-use crate::script::lineage::{Anchor, Reach};
+use crate::lineage::index_types::SourceId;
+use crate::lineage::{Anchor, Reach};
 
 /// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
 pub(crate) fn initial_progress(

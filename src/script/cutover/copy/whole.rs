@@ -1,16 +1,16 @@
 //! Computes copies from all source rows, in one private database, and writes the rows that differ in key order.
 
 use super::sizing;
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::pace;
+use crate::cutover::slice::blame::compute_whole;
+use crate::cutover::slice::{Slice, SliceRunner};
+use crate::cutover::tables::rows;
+use crate::cutover::tables::writer::{CopyWriter, Purpose, read_back};
 use crate::db::{Range, Splitter};
 use crate::job::error::Result;
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::pace;
-use crate::script::cutover::slice::blame::compute_whole;
-use crate::script::cutover::slice::{Slice, SliceRunner};
-use crate::script::cutover::tables::rows;
-use crate::script::cutover::tables::writer::{CopyWriter, Purpose, read_back};
-use crate::script::lineage::index_types::CopyId;
-use crate::script::runner::Runner;
+use crate::lineage::index_types::CopyId;
+use crate::runner::Runner;
 
 pub(crate) fn copy_whole(
     runner: &mut Runner<'_, '_>,

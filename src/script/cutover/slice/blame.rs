@@ -9,13 +9,13 @@ use super::input::{SliceInput, SliceLimit};
 use super::orphans::blame_orphan;
 use super::range::halves;
 use super::{Slice, SliceRunner};
+use crate::cutover::analyse::flow::{Flow, Selection};
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::tables::rows::RowBuffer;
 use crate::db::Range;
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::flow::{Flow, Selection};
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::lineage::index_types::SourceId;
-use crate::script::lineage::{Anchor, Node, Part, Reach};
+use crate::lineage::index_types::SourceId;
+use crate::lineage::{Anchor, Node, Part, Reach};
 
 /// The most rows of a table that each try may load whole.
 const WHOLE_ROWS_MAX: u64 = 50_000;

@@ -7,17 +7,17 @@ use rusqlite::config::DbConfig;
 
 use super::failure::name_statement;
 use super::{Slice, SliceRunner, WHAT};
+use crate::cutover::special::{assigned_ids, autoincrement};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::function::FunctionError;
 use crate::job::error::{Result, RunError};
+use crate::lineage::index_types::{ObjectId, StepId};
+use crate::lineage::{Operation, Role, Use};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::script::cutover::special::{assigned_ids, autoincrement};
-use crate::script::lineage::index_types::{ObjectId, StepId};
-use crate::script::lineage::{Operation, Role, Use};
-use crate::script::statement::analyse::lookups::LookupIndexes;
-use crate::script::statement::analyse::rehearse::run_to_end;
-use crate::script::statement::analyse::settings;
+use crate::statement::analyse::lookups::LookupIndexes;
+use crate::statement::analyse::rehearse::run_to_end;
+use crate::statement::analyse::settings;
 
 /// A statement's failure.
 struct Failed(RunError);

@@ -1,15 +1,15 @@
 //! The failure of a statement, with the row that has caused it.
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::tables::rows;
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Position, Table};
 use crate::job::diagnosis::{Class, Effect, Kind, Remedy};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
+use crate::lineage::index_types::StepId;
 use crate::migration::script::ParsedSql;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::tables::rows;
-use crate::script::lineage::index_types::StepId;
 use crate::text::message::table_row;
 
 /// A row for which a statement fails.
@@ -49,7 +49,7 @@ pub(crate) fn advise_on_random_values(file: PlannedFile<'_>, mut error: RunError
     let is_seeded = file.plan.operations.iter().any(|one| one.seeding().is_some());
     let definitions = file.plan.definitions.iter().map(|one| &one.sql);
     let mut texts = file.steps.iter().map(|step| &step.sql).chain(definitions);
-    if let RunError::Diagnosed(diagnosis) = &mut error
+    if let RunError::Diagnosed { 0: diagnosis, .. } = &mut error
         && let Remedy::CorrectRow { may_be_random, .. } = &mut diagnosis.remedy
     {
         *may_be_random = is_seeded
@@ -62,7 +62,7 @@ pub(crate) fn advise_on_random_values(file: PlannedFile<'_>, mut error: RunError
 
 /// What happens to a row for which a statement fails.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnFailure {
+pub enum OnFailure {
     Stop,
     Skip,
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::cutover::analyse::checks::Check;
+use crate::cutover::analyse::flow::{Flow, IdOrigin, Selection};
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::tables::rows::RowBuffer;
 use crate::job::error::RunError;
 use crate::job::throttle::Clock;
-use crate::script::cutover::analyse::checks::Check;
-use crate::script::cutover::analyse::flow::{Flow, IdOrigin, Selection};
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::tables::rows::RowBuffer;
 
 /// The source rows of a slice.
 #[derive(Clone, Copy)]

@@ -9,21 +9,21 @@ use super::failure::name_statement;
 use super::input::{SliceInput, SliceLimit};
 use super::table::{Loading, RowTally, SliceTable};
 use super::{Capacity, Slice, SliceRunner, Statements, WHAT};
+use crate::cutover::analyse::checks::Check;
+use crate::cutover::analyse::flow::{Flow, Selection, VALUES};
+use crate::cutover::analyse::groups::Group;
+use crate::cutover::analyse::plan::{Plan, SchemaEntry};
+use crate::cutover::analyse::unused::{filler, first_column};
+use crate::cutover::special::assigned_ids::SliceIds;
+use crate::cutover::tables::rows::RowBuffer;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::checks::Check;
-use crate::script::cutover::analyse::flow::{Flow, Selection, VALUES};
-use crate::script::cutover::analyse::groups::Group;
-use crate::script::cutover::analyse::plan::{Plan, SchemaEntry};
-use crate::script::cutover::analyse::unused::{filler, first_column};
-use crate::script::cutover::special::assigned_ids::SliceIds;
-use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::lineage::index_types::{SourceId, StepId};
-use crate::script::lineage::{Reach, Role, Use};
-use crate::script::statement::key::bind;
+use crate::lineage::index_types::{SourceId, StepId};
+use crate::lineage::{Reach, Role, Use};
+use crate::statement::key::bind;
 
 /// A private database with `input`, before the file; and what must run there.
 pub(super) fn prepare<'s>(

@@ -38,10 +38,10 @@ use crate::job::awaited::Awaited;
 use crate::job::error::Result;
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
+use crate::lineage::index_types::StepId;
 use crate::migration::Migration;
-use crate::script::lineage::index_types::StepId;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::connection::Equipment;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::connection::Equipment;
 
 pub(crate) const WHAT: &str = "compute a slice of the rows";
 

@@ -10,13 +10,13 @@ use rusqlite::Connection;
 use super::failure::RowFailure;
 use super::input::{SliceInput, SliceLimit};
 use super::{SliceRunner, Statements, execute, load};
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::special::inherited_indexes::SliceCheck;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::{self, DbError, Doing, Position, Sql, Table};
 use crate::job::error::Result;
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::special::inherited_indexes::SliceCheck;
-use crate::script::lineage::{Object, Use};
+use crate::lineage::{Object, Use};
 
 const WHAT: &str = "look for a row without its parent";
 /// The references that had no parent before the file.

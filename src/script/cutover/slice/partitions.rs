@@ -8,13 +8,13 @@ use super::blame::is_caused_by_a_root;
 use super::failure::{OnFailure, RowFailure, describe_key, describe_partition};
 use super::input::{SliceInput, SliceLimit};
 use super::{Slice, SliceRunner, Statements, load};
+use crate::cutover::analyse::flow::Selection;
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::tables::copy_table::CopyTable;
+use crate::cutover::tables::rows::{self, RowBuffer, RowChange};
+use crate::cutover::tables::skipped::Skipped;
 use crate::db::Sql;
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::flow::Selection;
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::rows::{self, RowBuffer, RowChange};
-use crate::script::cutover::tables::skipped::Skipped;
 
 /// How far a slice follows the look-ups of the rows that it looks up, and how many values it may then have.
 const CLOSURE_LEVELS: usize = 64;

@@ -4,13 +4,13 @@ use super::blame::{bisect_range, is_caused_by_a_root};
 use super::failure::{OnFailure, RowFailure, describe_key};
 use super::input::{SliceInput, SliceLimit};
 use super::{SliceRunner, Statements};
+use crate::cutover::analyse::flow::Selection;
+use crate::cutover::special::counters::{Counts, Passed};
+use crate::cutover::tables::copy_table::CopyTable;
+use crate::cutover::tables::rows::RowBuffer;
+use crate::cutover::tables::skipped::Skipped;
 use crate::db::{Position, Range, Table};
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::flow::Selection;
-use crate::script::cutover::special::counters::{Counts, Passed};
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::cutover::tables::skipped::Skipped;
 
 type Halves = (Range, Range);
 

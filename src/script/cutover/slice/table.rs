@@ -13,13 +13,13 @@ use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
 
 use super::WHAT;
+use crate::cutover::analyse::plan::Plan;
+use crate::cutover::tables::storage::{Storage, Twin};
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, Range};
 use crate::job::btree::schema;
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::tables::storage::{Storage, Twin};
-use crate::script::lineage::index_types::SourceId;
-use crate::script::lineage::{Source, TableShape};
+use crate::lineage::index_types::SourceId;
+use crate::lineage::{Source, TableShape};
 
 /// How the rows get into their table.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,16 +8,16 @@ use rusqlite::Connection;
 
 use super::SliceRunner;
 use super::input::{SliceInput, SliceLimit};
+use crate::check::judge;
+use crate::cutover::State;
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::tables::CutoverTables;
 use crate::job::claim::Claiming;
 use crate::job::monitor::Quiet;
 use crate::job::options::RunOptions;
 use crate::job::throttle::SimulatedClock;
 use crate::job::{Start, Unclaimed, session};
 use crate::migration::Migration;
-use crate::script::check::judge;
-use crate::script::cutover::State;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::tables::CutoverTables;
 
 const TABLE: &str = "(id TEXT PRIMARY KEY NOT NULL, n INT, note TEXT)";
 const UPDATE: &str = "UPDATE t SET note = lower(note)";

@@ -7,20 +7,20 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::copy_table::CopyTable;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Sql, Table};
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::lineage::{Counter, Operation, Role, RowAccess};
-use crate::script::locked::statement;
-use crate::script::statement::ledger::Ledger;
+use crate::lineage::index_types::ObjectId;
+use crate::lineage::{Counter, Operation, Role, RowAccess};
+use crate::locked::statement;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "keep the counter of an AUTOINCREMENT table";
 
 /// Why operation number `at`, which is `rows`, would find or leave other counters in a cut-over than in one go.
-pub(crate) fn obstacle(plan: &Plan, at: usize, rows: &RowAccess) -> Option<&'static str> {
+pub fn obstacle(plan: &Plan, at: usize, rows: &RowAccess) -> Option<&'static str> {
     let operation = &plan.operations[at];
     let takes_ids = |later: usize| {
         let one = &plan.operations[later];

@@ -5,17 +5,17 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::special::instant;
+use crate::cutover::tables::write_log::Images;
 use crate::db::Sql;
 use crate::db::quote::ident;
 use crate::job::error::Result;
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::special::instant;
-use crate::script::cutover::tables::write_log::Images;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::constants::with_literal_instant;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::connection::read_clock;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::constants::with_literal_instant;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::connection::read_clock;
 use crate::text::clauses::Body;
 use crate::text::select::{Membership, Select, normalize};
 

@@ -5,6 +5,11 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::matching::indexed_by;
+use crate::cutover::analyse::plan::Plan;
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::verify::drift;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, Doing, Sql};
@@ -12,20 +17,15 @@ use crate::job::Job;
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::matching::indexed_by;
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::verify::drift;
-use crate::script::lineage::index_types::{CopyId, StepId};
-use crate::script::statement::analyse::references::{Dangling, refers};
-use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::lineage::index_types::{CopyId, StepId};
+use crate::statement::analyse::references::{Dangling, refers};
+use crate::statement::analyse::rehearse::{Step, place};
 
 const WHAT: &str = "look for rows that refer to a dropped table";
 
 /// A foreign key to a table that the file drops with foreign keys on.
 #[derive(Debug)]
-pub(crate) struct Reference {
+pub struct Reference {
     /// The number of the step that drops the parent.
     step: StepId,
     key: Dangling,

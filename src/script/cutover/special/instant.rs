@@ -12,22 +12,22 @@ use std::collections::HashMap;
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::setback::Setback;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::input::SliceLimit;
+use crate::cutover::slice::partitions::compute_partitions;
+use crate::cutover::special::assigned_ids;
+use crate::cutover::tables::copy_table::CopyTable;
+use crate::cutover::tables::rows::{self, RowBuffer};
+use crate::cutover::tables::write_log::{Dirty, Images};
 use crate::db::DbError;
 use crate::job::error::Result;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::setback::Setback;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::input::SliceLimit;
-use crate::script::cutover::slice::partitions::compute_partitions;
-use crate::script::cutover::special::assigned_ids;
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::cutover::tables::write_log::{Dirty, Images};
-use crate::script::lineage::Use;
-use crate::script::lineage::index_types::StepId;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::connection::{Equipment, read_clock, set_instant};
+use crate::lineage::Use;
+use crate::lineage::index_types::StepId;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::connection::{Equipment, read_clock, set_instant};
 
 /// Why such a file has no online way beside this application.
 pub(crate) const OUTDATED: &str =

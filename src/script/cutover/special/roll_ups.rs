@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::tables::write_log::Images;
 use crate::db::quote::ident;
 use crate::db::{COLLATIONS, DbError, ROWID, Sql};
+use crate::lineage::index_types::{SourceId, StepId};
+use crate::lineage::{Source, Use};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::tables::write_log::Images;
-use crate::script::lineage::index_types::{SourceId, StepId};
-use crate::script::lineage::{Source, Use};
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::Body;
 use crate::text::select::{Select, join_terms};
 

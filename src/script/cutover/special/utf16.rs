@@ -4,14 +4,14 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::slice::failure::RowFailure;
+use crate::cutover::tables::write_log::SourceLog;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, Datum, DbError, KeyKind, Position, Sql};
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::slice::failure::RowFailure;
-use crate::script::cutover::tables::write_log::SourceLog;
-use crate::script::lineage::index_types::StepId;
+use crate::lineage::index_types::StepId;
 
 const WHAT: &str = "look for invalid UTF-16";
 const PROBLEM: &str =
@@ -80,7 +80,7 @@ pub(crate) fn equal_exactly<'t>(
 
 /// The rows of a table whose keys are checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keys {
+pub enum Keys {
     All,
     Logged,
 }

@@ -2,13 +2,13 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::plan::Plan;
 use crate::db::{DbError, KeyKind};
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::lineage::{Kind, Object, Role};
-use crate::script::reversible::{Former, Keeper, Touched};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::cutover::prefix;
+use crate::lineage::{Kind, Object, Role};
+use crate::reversible::{Former, Keeper, Touched};
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::cutover::prefix;
 
 impl Plan {
     /// Called at the beginning of the switch. `None` unless the file is reversible.
@@ -43,7 +43,7 @@ impl Plan {
             Some(Touched { name, former, may_move_rows: self.may_move_rows(object) })
         });
         let disk = ledger.cutover.as_ref().and_then(|state| state.disk_bytes);
-        let bytes = crate::script::cutover::analyse::survey::without_wal(disk.unwrap_or(0));
+        let bytes = crate::cutover::analyse::survey::without_wal(disk.unwrap_or(0));
         Keeper::begin(conn, ledger, steps, touched.collect(), bytes).map(Some)
     }
 

@@ -5,14 +5,14 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::tables::CutoverTables;
 use crate::db::DbError;
 use crate::job::btree::schema::Hidden;
 use crate::job::thresholds::thresholds;
+use crate::lineage::Kind;
+use crate::lineage::index_types::StepId;
 use crate::migration::script::Ddl;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::lineage::Kind;
-use crate::script::lineage::index_types::StepId;
 
 pub(super) struct Hiding {
     /// For each step, whether the tables are hidden from it.

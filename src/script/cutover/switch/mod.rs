@@ -16,13 +16,13 @@ use super::pace;
 use super::special::instant;
 use crate::db::{self, Doing, Sql};
 use crate::job::error::Result;
-use crate::script::lineage::index_types::StepId;
-use crate::script::locked::statement;
-use crate::script::reversible::Gate;
-use crate::script::runner::Runner;
-use crate::script::runner::log::capture;
-use crate::script::statement::connection::read_clock;
-use crate::script::statement::ledger::Ledger;
+use crate::lineage::index_types::StepId;
+use crate::locked::statement;
+use crate::reversible::Gate;
+use crate::runner::Runner;
+use crate::runner::log::capture;
+use crate::statement::connection::read_clock;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "switch to the copies";
 

@@ -11,6 +11,15 @@ use rusqlite::Connection;
 
 use super::WHAT;
 use super::hiding::Hiding;
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::layout::stored_index;
+use crate::cutover::analyse::plan::CopyLayout;
+use crate::cutover::special::instant;
+use crate::cutover::special::{autoincrement, dangling, kept_records, search_index};
+use crate::cutover::state::{Rollback, Stage, Undo};
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::copy_table::CopyTable;
+use crate::cutover::tables::storage::{Heir, retire};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
@@ -19,24 +28,15 @@ use crate::job::error::Result;
 use crate::job::lasting::LastingTriggers;
 use crate::job::options::RunOptions;
 use crate::job::track;
+use crate::lineage::index_types::{ObjectId, StepId};
+use crate::lineage::{Kind, Operation, Role};
+use crate::locked::statement;
 use crate::migration::script::Temporary;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::layout::stored_index;
-use crate::script::cutover::analyse::plan::CopyLayout;
-use crate::script::cutover::special::instant;
-use crate::script::cutover::special::{autoincrement, dangling, kept_records, search_index};
-use crate::script::cutover::state::{Rollback, Stage, Undo};
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::storage::{Heir, retire};
-use crate::script::lineage::index_types::{ObjectId, StepId};
-use crate::script::lineage::{Kind, Operation, Role};
-use crate::script::locked::statement;
-use crate::script::reversible::SwitchBack;
-use crate::script::statement::analyse::counts::Counts;
-use crate::script::statement::analyse::rehearse::{Step, run_to_end, statements};
-use crate::script::statement::analyse::settings;
-use crate::script::statement::ledger::Ledger;
+use crate::reversible::SwitchBack;
+use crate::statement::analyse::counts::Counts;
+use crate::statement::analyse::rehearse::{Step, run_to_end, statements};
+use crate::statement::analyse::settings;
+use crate::statement::ledger::Ledger;
 
 pub(super) struct Switch<'s> {
     conn: &'s Connection,
@@ -156,7 +156,7 @@ impl<'s> Switch<'s> {
             == ledger.done.len()
                 + self.file.steps.iter().rev().take_while(|step| step.upkeep().is_some()).count()
         {
-            crate::script::statement::history::complete(self.conn, self.file.migration, options)?;
+            crate::statement::history::complete(self.conn, self.file.migration, options)?;
         }
         Ok(())
     }

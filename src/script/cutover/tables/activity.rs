@@ -2,8 +2,8 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::state::{self};
 use crate::db::{self, DbError, Doing, Sql};
-use crate::script::cutover::state::{self};
 
 const WHAT: &str = "record the progress of a cut-over";
 
@@ -38,16 +38,16 @@ impl Activity {
         Self(format!("{}activity", state::prefix(n)))
     }
 
-    pub(crate) fn exists(&self, conn: &Connection) -> Result<bool, DbError> {
+    pub fn exists(&self, conn: &Connection) -> Result<bool, DbError> {
         db::has_table(conn, &self.0)
     }
 
-    pub(crate) fn create(&self, conn: &Connection) -> Result<(), DbError> {
+    pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
         let columns = "0 AS caught_up, 0 AS is_proving, 0 AS rows_done, 0 AS rows_total, 0.0 AS rows_per_second";
         conn.execute_batch(&format!("CREATE TABLE {} AS SELECT {columns}", self.0)).doing(WHAT)
     }
 
-    pub(crate) fn count(&self, conn: &Connection, rows: usize) -> Result<(), DbError> {
+    pub fn count(&self, conn: &Connection, rows: usize) -> Result<(), DbError> {
         conn.run(WHAT, &format!("UPDATE {} SET caught_up = caught_up + ?1", self.0), [rows])
             .map(drop)
     }

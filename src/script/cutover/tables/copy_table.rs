@@ -6,17 +6,17 @@ use typed_index_collections::TiVec;
 use super::appends::Appends;
 use super::rows::{self, RowBuffer, RowChange};
 use super::storage::Twin;
+use crate::cutover::analyse::plan::{CopyLayout, CopyPlan};
+use crate::cutover::special::autoincrement;
+use crate::cutover::special::search_index::Finder;
+use crate::cutover::undo::Fingerprints;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::job::btree::{NewIndex, schema};
 use crate::job::error::RunError;
-use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
-use crate::script::cutover::special::autoincrement;
-use crate::script::cutover::special::search_index::Finder;
-use crate::script::cutover::undo::Fingerprints;
-use crate::script::lineage::index_types::CopyId;
-use crate::script::statement::key::bind;
+use crate::lineage::index_types::CopyId;
+use crate::statement::key::bind;
 
 pub(crate) const WHAT: &str = "write the copy of a table";
 
@@ -295,7 +295,7 @@ impl<'p> CopyTable<'p> {
 }
 
 /// What has become of a change.
-pub(crate) enum Applied<'c> {
+pub enum Applied<'c> {
     Deleted,
     /// The row with this key is new, or has new values.
     Stored(Vec<u8>),

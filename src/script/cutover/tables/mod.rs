@@ -29,8 +29,8 @@ use super::undo::Fingerprints;
 use crate::db::{self, DbError, Doing};
 use crate::job::btree::NewIndex;
 use crate::job::error::Result;
-use crate::script::lineage::index_types::CopyId;
-use crate::script::statement::ledger::Ledger;
+use crate::lineage::index_types::CopyId;
+use crate::statement::ledger::Ledger;
 
 /// The names and definitions of those objects, which follow from the plan.
 pub(crate) struct CutoverTables<'p> {

@@ -3,20 +3,20 @@
 use rusqlite::Connection;
 
 use super::rows::RowBuffer;
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::slice::failure::RowFailure;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::slice::failure::RowFailure;
-use crate::script::lineage::index_types::CopyId;
-use crate::script::runner::conflicts::left::LeftRow;
-use crate::script::statement::ledger::Ledger;
+use crate::lineage::index_types::CopyId;
+use crate::runner::conflicts::left::LeftRow;
+use crate::statement::ledger::Ledger;
 use crate::text::message::table_row;
 
 const WHAT: &str = "list a skipped row";
 
 /// A source row that a copy has left as it was.
-pub(crate) struct Skipped {
+pub struct Skipped {
     /// Its key in the write log, which may be a hidden rowid instead of the declared key.
     pub key: Vec<u8>,
     pub failure: RowFailure,

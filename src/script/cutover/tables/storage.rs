@@ -8,7 +8,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::{self, Hidden, Object};
 use crate::job::btree::twin::{Index, swapped, unsound};
-use crate::script::lineage::{Column, TableShape};
+use crate::lineage::{Column, TableShape};
 use crate::text::tokens::Tokens;
 
 pub(crate) const WHAT: &str = "exchange a table with its copy";

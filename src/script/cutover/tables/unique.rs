@@ -6,14 +6,14 @@
 use rusqlite::{Connection, params_from_iter};
 
 use super::rows;
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::slice::failure::RowFailure;
+use crate::cutover::special::utf16;
 use crate::db::quote::{ident, list, shown};
 use crate::db::{self, DbError, Position, Sql, Table};
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::slice::failure::RowFailure;
-use crate::script::cutover::special::utf16;
-use crate::script::lineage::index_types::{CopyId, StepId};
+use crate::lineage::index_types::{CopyId, StepId};
 
 pub(super) const WHAT: &str = "look for duplicates";
 

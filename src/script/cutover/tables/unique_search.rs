@@ -7,10 +7,10 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::rows::RowBuffer;
 use super::unique::{UniqueIndex, WHAT};
+use crate::cutover::analyse::matching::indexed_by;
+use crate::cutover::special::utf16;
 use crate::db::quote::{all, ident, list};
 use crate::db::{Datum, DbError, Range, Sql, Table};
-use crate::script::cutover::analyse::matching::indexed_by;
-use crate::script::cutover::special::utf16;
 
 /// The most duplicates that the search of one part returns.
 pub(crate) const FOUND_MAX: usize = 64;
@@ -21,7 +21,7 @@ const PARTS_MAX: u64 = 64;
 const SAMPLED_ROWS: u64 = 64;
 
 /// The entries whose first term is at least `from`, and less than `below`.
-pub(crate) struct Part {
+pub struct Part {
     from: Option<Datum>,
     below: Option<Datum>,
 }
@@ -92,7 +92,7 @@ impl UniqueIndex<'_> {
 mod tests {
     use super::*;
     use crate::job::btree::twin::Index;
-    use crate::script::lineage::index_types::StepId;
+    use crate::lineage::index_types::StepId;
 
     /// Each value is in two rows, so a bound is always a duplicate too.
     const ROWS: &str = "WITH n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 99),

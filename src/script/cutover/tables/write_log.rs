@@ -8,17 +8,17 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::rows::RowBuffer;
+use crate::cutover::analyse::flow::{Dependents, Flow};
+use crate::cutover::analyse::matching::{Direction, compared, filter};
+use crate::cutover::special::utf16;
+use crate::cutover::state;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::job::track::{self, Triggers};
-use crate::script::cutover::analyse::flow::{Dependents, Flow};
-use crate::script::cutover::analyse::matching::{Direction, compared, filter};
-use crate::script::cutover::special::utf16;
-use crate::script::cutover::state;
-use crate::script::lineage::index_types::SourceId;
-use crate::script::lineage::{Anchor, Key, Node, Reach, Source, Sources};
+use crate::lineage::index_types::SourceId;
+use crate::lineage::{Anchor, Key, Node, Reach, Source, Sources};
 
 const WHAT: &str = "read the application's writes";
 

@@ -8,23 +8,23 @@ use super::CutoverTables;
 use super::copy_table::{Applied, CopyTable};
 use super::rows::{self, RowBuffer, RowChange};
 use super::skipped::Skipped;
+use crate::cutover::pace;
+use crate::cutover::special::counters::Counters;
+use crate::cutover::special::search_index;
 use crate::db::{DbError, Range};
 use crate::job::Job;
 use crate::job::btree::BlobGuard;
 use crate::job::budget::rows_within;
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::pace;
-use crate::script::cutover::special::counters::Counters;
-use crate::script::cutover::special::search_index;
-use crate::script::lineage::index_types::CopyId;
-use crate::script::runner::Runner;
+use crate::lineage::index_types::CopyId;
+use crate::runner::Runner;
 
 /// By how much transactions may exceed their target time while catching up does not gain on the application.
 const URGENCY_MAX: u32 = 16;
 
 /// Why rows are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// Only these rows count as progress, and against a limit on rows.
     FirstCopy,
     CatchUp,
@@ -211,11 +211,7 @@ pub(crate) fn read_back(
 }
 
 /// Fails if a copy needs any of `changes` although it has just been written.
-pub(crate) fn check_same(
-    id: &str,
-    copy_table: &CopyTable<'_>,
-    changes: &[RowChange],
-) -> Result<()> {
+pub fn check_same(id: &str, copy_table: &CopyTable<'_>, changes: &[RowChange]) -> Result<()> {
     let Some(first) = changes.first() else { return Ok(()) };
     Err(RunError::Unverified {
         migration: id.to_owned(),

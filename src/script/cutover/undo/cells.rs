@@ -7,6 +7,7 @@ use std::path::Path;
 
 use rusqlite::{Connection, params_from_iter};
 
+use crate::cutover::tables::rows;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, Table};
@@ -15,12 +16,11 @@ use crate::job::state::MigrationRow;
 use crate::migration::Migration;
 use crate::migration::script::group::{Joining, Roster};
 use crate::migration::script::{Action, Statement};
-use crate::script::cutover::tables::rows;
-use crate::script::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
-use crate::script::runner::log::emptied::Defaults;
-use crate::script::statement::analyse::rehearse::statements;
-use crate::script::statement::key::{Key, values};
-use crate::script::statement::ledger::Ledger;
+use crate::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::runner::log::emptied::Defaults;
+use crate::statement::analyse::rehearse::statements;
+use crate::statement::key::{Key, values};
+use crate::statement::ledger::Ledger;
 use crate::text::clauses::Body;
 
 /// The `UPDATE`s of one table, each with the columns that it sets.
@@ -28,7 +28,7 @@ use crate::text::clauses::Body;
 pub(crate) struct Updates(Vec<(String, Vec<String>)>);
 
 /// The encoded guards and columns of a row that has changed since the switch.
-pub(crate) struct Changed {
+pub struct Changed {
     pub stored: Vec<u8>,
     now: Vec<u8>,
 }

@@ -1,5 +1,5 @@
 //! Gives a row in which a cut-over has emptied a cell the record that it would get in place: one whose fingerprint also
-//! covers its other cells ([`crate::script::runner::log::emptied`]). Each rollback then judges the row as it finds it.
+//! covers its other cells ([`crate::runner::log::emptied`]). Each rollback then judges the row as it finds it.
 //!
 //! A row that looks like a new one under a reused key gets such a record too, so that it stays.
 //!
@@ -11,15 +11,15 @@ use rusqlite::Connection;
 
 use super::WHAT;
 use super::fingerprints::number;
+use crate::cutover::state::Pass;
+use crate::cutover::tables::rows;
 use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, Table};
-use crate::script::cutover::state::Pass;
-use crate::script::cutover::tables::rows;
-use crate::script::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
-use crate::script::runner::log::emptied::Defaults;
-use crate::script::runner::log::later::LaterUpdates;
-use crate::script::runner::log::likeness::{END_ROWS_MAX, Reuse, Signs, reuses_ids};
-use crate::script::statement::key::{Key, values};
+use crate::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::runner::log::emptied::Defaults;
+use crate::runner::log::later::LaterUpdates;
+use crate::runner::log::likeness::{END_ROWS_MAX, Reuse, Signs, reuses_ids};
+use crate::statement::key::{Key, values};
 
 /// What the switch has stored in a row.
 #[derive(Clone, Copy)]

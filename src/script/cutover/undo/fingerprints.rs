@@ -4,13 +4,13 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::WHAT;
+use crate::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
+use crate::cutover::tables::appends::Appends;
+use crate::cutover::tables::rows::{self, RowBuffer};
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
-use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
-use crate::script::cutover::tables::appends::Appends;
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::runner::log::block::fingerprint;
-use crate::script::statement::analyse::query::guards;
+use crate::runner::log::block::fingerprint;
+use crate::statement::analyse::query::guards;
 
 /// The table `(k1, .., whole, written)` that has two fingerprints for each row of a copy: of all its columns, and of those
 /// that the file may have updated. If the file changes hidden rowids, the declared key follows as `d1, ..`.

@@ -9,12 +9,12 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::WHAT;
 use super::emptied::has_fingerprint;
+use crate::cutover::state::Pass;
 use crate::db::quote::{all, ident};
 use crate::db::{DbError, Doing, KeyKind, Range, Sql, Table};
-use crate::script::cutover::state::Pass;
-use crate::script::runner::log::block::{Shape, read_rows, vacant_key};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::Key;
+use crate::runner::log::block::{Shape, read_rows, vacant_key};
+use crate::statement::analyse::Verb;
+use crate::statement::key::Key;
 
 /// Where the row of an entry is now.
 #[derive(Clone, Copy)]

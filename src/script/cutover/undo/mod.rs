@@ -4,7 +4,7 @@
 //! fingerprints says what the switch has stored. The run therefore writes no undo records for copies. A rollback first
 //! turns the difference into ordinary records, and then replays the log as it does for any file.
 //!
-//! # Why [`crate::script::reversible`] does not replace this
+//! # Why [`crate::reversible`] does not replace this
 //! A reversible file uses none of this module. For any other file, the way back lacks its input and has another contract:
 //!
 //! - It rewinds a log of writes to get the rows that the switch has stored. Without `--reversible` no trigger stays, so
@@ -47,13 +47,13 @@ use crate::job::diagnosis::Class;
 use crate::job::error::{Result, RunError};
 use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
-use crate::script::runner::Runner;
-use crate::script::runner::log::block::Shape;
-use crate::script::runner::log::later::LaterUpdates;
-use crate::script::runner::log::schema_undo::Inverse;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::query::guards;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::runner::log::block::Shape;
+use crate::runner::log::later::LaterUpdates;
+use crate::runner::log::schema_undo::Inverse;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::query::guards;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "record what a cut-over has changed";
 

@@ -11,16 +11,16 @@ use rusqlite::Connection;
 use super::cells::Updates;
 use super::fingerprints::number;
 use super::{WHAT, check_usable};
+use crate::cutover::analyse::plan::SMALL_ROWS_MAX;
+use crate::cutover::state::{Pass, Undo};
+use crate::cutover::tables::rows::RowBuffer;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Sql, Table};
 use crate::job::error::Result;
-use crate::script::cutover::analyse::plan::SMALL_ROWS_MAX;
-use crate::script::cutover::state::{Pass, Undo};
-use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::runner::log::later::LaterUpdates;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::log::later::LaterUpdates;
+use crate::statement::analyse::Verb;
+use crate::statement::ledger::Ledger;
 
 /// A table in which a row may have the key that another had before, and to which rows refer.
 pub(crate) struct Moved {

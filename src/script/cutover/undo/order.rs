@@ -6,10 +6,10 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::state::Pass;
 use crate::db::{DbError, Sql};
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::state::Pass;
-use crate::script::statement::analyse::Verb;
+use crate::statement::analyse::Verb;
 
 const WHAT: &str = "order the undo log";
 

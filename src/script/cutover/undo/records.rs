@@ -9,15 +9,15 @@ use super::emptied::{Emptied, Stored};
 use super::fingerprints::{number, of_number};
 use super::keys::{Place, is_as_stored};
 use super::renumbering::Renumbering;
+use crate::cutover::state::Pass;
+use crate::cutover::tables::rows::{self, RowBuffer};
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Position, Range, Splitter, Table};
-use crate::script::cutover::state::Pass;
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::runner::log::block::{Block, Shape};
-use crate::script::runner::log::emptied::Defaults;
-use crate::script::runner::log::later::LaterUpdates;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::Key;
+use crate::runner::log::block::{Block, Shape};
+use crate::runner::log::emptied::Defaults;
+use crate::runner::log::later::LaterUpdates;
+use crate::statement::analyse::Verb;
+use crate::statement::key::Key;
 
 /// The rows that one record of the undo log covers at most.
 const BLOCK_ROWS: u64 = 1000;

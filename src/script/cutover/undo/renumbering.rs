@@ -12,16 +12,16 @@ use super::fingerprints::number;
 use super::keys::Place;
 use super::moved::undo_of;
 use super::{WHAT, is_renumbered, refuse_renumbered};
+use crate::cutover::state::Pass;
 use crate::db::crdt::reader;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Range, Sql, Table};
 use crate::job::btree;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::Result;
-use crate::script::cutover::state::Pass;
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::statement::analyse::Verb;
+use crate::statement::ledger::Ledger;
 
 /// The runs that one transaction stores.
 const BATCH_RUNS: usize = 2000;

@@ -10,6 +10,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::moved::undo_of;
 use super::{WHAT, check_usable};
+use crate::cutover::state::Pass;
 use crate::db::effects::application_triggers;
 use crate::db::foreign_keys::{self, ForeignKey};
 use crate::db::quote::{all, ident, list, shown};
@@ -21,12 +22,11 @@ use crate::job::error::Result;
 use crate::job::state::MigrationRow;
 use crate::migration::Migration;
 use crate::migration::script::Action;
-use crate::script::cutover::state::Pass;
-use crate::script::runner::Runner;
-use crate::script::runner::log::block::Block;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::rehearse::statements;
-use crate::script::statement::key::Key;
+use crate::runner::Runner;
+use crate::runner::log::block::Block;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rehearse::statements;
+use crate::statement::key::Key;
 use crate::text::clauses::Body;
 use crate::text::parsed::ParsedSql;
 

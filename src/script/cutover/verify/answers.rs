@@ -3,15 +3,15 @@
 //!
 //! The table `answers` has the blocks of [`crate::function::Remembered::take_unsaved`].
 
+use crate::cutover::begin::Origin;
+use crate::cutover::pace;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::state::{self, State};
 use crate::db::{self, Doing, Sql};
 use crate::function::Remembered;
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::script::cutover::begin::Origin;
-use crate::script::cutover::pace;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::state::{self, State};
-use crate::script::runner::Runner;
+use crate::runner::Runner;
 
 const WHAT: &str = "keep the answers of functions";
 

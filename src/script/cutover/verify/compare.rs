@@ -6,20 +6,20 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use rusqlite::params_from_iter;
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::matching::filter;
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::input::SliceLimit;
+use crate::cutover::slice::range::compute_range;
+use crate::cutover::tables::copy_table::CopyTable;
+use crate::cutover::tables::rows::{self, RowBuffer, RowChange};
+use crate::cutover::{copy, pace};
 use crate::db::quote::list;
 use crate::db::{Range, Splitter};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::ordered::{HandOut, ordered};
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::matching::filter;
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::input::SliceLimit;
-use crate::script::cutover::slice::range::compute_range;
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::rows::{self, RowBuffer, RowChange};
-use crate::script::cutover::{copy, pace};
 
 /// One of so many slices also loads the columns that seem to be unused, which checks that they are.
 const ALL_COLUMNS_EVERY: u64 = 16;

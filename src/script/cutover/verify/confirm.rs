@@ -4,18 +4,18 @@
 use std::sync::Arc;
 
 use super::supervisor::Supervisor;
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::plan::Obstacle;
+use crate::cutover::analyse::survey::Survey;
 use crate::db::{self, Sql};
 use crate::job::cancellable::run_cancellable;
 use crate::job::diagnosis::{Diagnosis, Kind};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::{Job, monitor};
 use crate::migration::Migration;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::plan::Obstacle;
-use crate::script::cutover::analyse::survey::Survey;
-use crate::script::proof::{Candidate, File, Ids, Method, Proof, Resources, Watch};
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::rehearse::{Step, place};
+use crate::proof::{Candidate, File, Ids, Method, Proof, Resources, Watch};
+use crate::runner::Runner;
+use crate::statement::analyse::rehearse::{Step, place};
 
 /// Whether `error` is the failure of a slice, and the file is known to succeed on all rows.
 pub(crate) fn is_refuted(

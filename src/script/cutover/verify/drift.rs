@@ -5,16 +5,16 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::state::{Filled, State, Verification, Work};
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::write_log::SourceLog;
 use crate::db::quote::list;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::Object;
+use crate::lineage::Source;
 use crate::migration::script::ParsedSql;
-use crate::script::cutover::state::{Filled, State, Verification, Work};
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::write_log::SourceLog;
-use crate::script::lineage::Source;
 
 const WHAT: &str = "look for changes of the schema";
 

@@ -2,6 +2,10 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::pace;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::storage::Storage;
 use crate::db::crdt::reader;
 use crate::db::imposter::create_imposter;
 use crate::db::quote::ident;
@@ -11,12 +15,8 @@ use crate::job::Job;
 use crate::job::btree::twin::Index;
 use crate::job::error::{Result, RunError};
 use crate::job::progress::listen;
-use crate::script::cutover::pace;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::storage::Storage;
-use crate::script::lineage::TableShape;
-use crate::script::lineage::index_types::StepId;
+use crate::lineage::TableShape;
+use crate::lineage::index_types::StepId;
 
 const IMPOSTER: &str = "_dotfill_checked";
 /// What helps if `SQLite` does not find a row through an index.

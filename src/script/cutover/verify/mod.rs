@@ -30,8 +30,8 @@ use super::tables::writer::{Purpose, check_same};
 use crate::db::Doing;
 use crate::job::error::Result;
 use crate::job::monitor;
-use crate::script::lineage::index_types::CopyId;
-use crate::script::runner::Runner;
+use crate::lineage::index_types::CopyId;
+use crate::runner::Runner;
 
 /// Verifies every copy, unless that is done. Rows that differ are computed again, once.
 pub(super) fn verify_rows(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<()> {

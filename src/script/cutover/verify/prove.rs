@@ -1,4 +1,4 @@
-//! The stage that has [`crate::script::proof`] confirm the copies: when it runs, how it obeys the job's limits, and what
+//! The stage that has [`crate::proof`] confirm the copies: when it runs, how it obeys the job's limits, and what
 //! follows from its verdict.
 
 use std::sync::Arc;
@@ -7,30 +7,30 @@ use std::time::Instant;
 use super::answers::Answers;
 use super::supervisor::{Supervisor, WAL_IS_FULL};
 use super::{repair, sample};
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::catch_up::CatchUp;
+use crate::cutover::setback::Setback;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::blame::find_failing_row;
+use crate::cutover::slice::failure::RowFailure;
+use crate::cutover::special::{assigned_ids, few_changes, search_index};
+use crate::cutover::state::{self, Stage, Verification};
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::activity::ProgressOf;
+use crate::cutover::{pace, switch};
 use crate::db;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::thresholds::thresholds;
 use crate::job::{Job, monitor};
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::catch_up::CatchUp;
-use crate::script::cutover::setback::Setback;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::blame::find_failing_row;
-use crate::script::cutover::slice::failure::RowFailure;
-use crate::script::cutover::special::{assigned_ids, few_changes, search_index};
-use crate::script::cutover::state::{self, Stage, Verification};
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::activity::ProgressOf;
-use crate::script::cutover::{pace, switch};
-use crate::script::lineage::index_types::{CopyId, StepId};
-use crate::script::proof::{
+use crate::lineage::index_types::{CopyId, StepId};
+use crate::proof::{
     Candidate, CopiedTable, File, Halt, Ids, Measured, Memory, Method, Proof, Resources, Verdict,
     Watch,
 };
-use crate::script::runner::Runner;
-use crate::script::runner::wal_limit::SNAPSHOTS_MAX;
-use crate::script::statement::ledger::proof::{NO_PROOF, Outcome, Record};
+use crate::runner::Runner;
+use crate::runner::wal_limit::SNAPSHOTS_MAX;
+use crate::statement::ledger::proof::{NO_PROOF, Outcome, Record};
 
 /// How one attempt has ended.
 enum Attempt {
@@ -414,7 +414,7 @@ fn refuse_unproven(slices: &SliceRunner<'_>, Record { outcome, reason, .. }: &Re
 }
 
 fn unproven(job: &Job<'_>, problem: String) -> RunError {
-    RunError::Unproven { migration: job.id().to_owned(), problem }
+    RunError::unproven(job.id(), problem)
 }
 
 #[cfg(test)]

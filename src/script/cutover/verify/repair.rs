@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 
 use typed_index_collections::TiVec;
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::plan::{CopyLayout, CopyPlan};
+use crate::cutover::catch_up::CatchUp;
+use crate::cutover::pace;
+use crate::cutover::special::assigned_ids;
+use crate::cutover::state::{self, Verification};
+use crate::cutover::tables::rows::RowBuffer;
 use crate::db::{self, Datum, Doing, Sql};
 use crate::job::btree;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
-use crate::script::cutover::catch_up::CatchUp;
-use crate::script::cutover::pace;
-use crate::script::cutover::special::assigned_ids;
-use crate::script::cutover::state::{self, Verification};
-use crate::script::cutover::tables::rows::RowBuffer;
-use crate::script::lineage::index_types::{CopyId, StepId};
-use crate::script::proof::{Difference, Differences};
-use crate::script::runner::Runner;
-use crate::script::statement::ledger::cutover::differences_table;
+use crate::lineage::index_types::{CopyId, StepId};
+use crate::proof::{Difference, Differences};
+use crate::runner::Runner;
+use crate::statement::ledger::cutover::differences_table;
 
 const WHAT: &str = "list the rows that differ";
 

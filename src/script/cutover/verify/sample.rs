@@ -4,10 +4,10 @@
 //! took rows for independent, the rows beside a cut are those that would differ.
 
 use super::compare;
+use crate::cutover::catch_up::CatchUp;
 use crate::job::error::Result;
-use crate::script::cutover::catch_up::CatchUp;
-use crate::script::proof::Memory;
-use crate::script::runner::Runner;
+use crate::proof::Memory;
+use crate::runner::Runner;
 
 /// Whether slices give the rows that the copies have, except where a logged write explains that.
 pub(super) fn agrees(

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use crate::job::Job;
 use crate::job::checkpointer::count_pages;
 use crate::job::error::{Result, RunError, Stop};
-use crate::script::proof::{Cost, Watch};
-use crate::script::runner::wal_limit::WalLimit;
+use crate::proof::{Cost, Watch};
+use crate::runner::wal_limit::WalLimit;
 
 /// Why a snapshot was given up.
 pub(super) const WAL_IS_FULL: Stop = Stop::Window(String::new());

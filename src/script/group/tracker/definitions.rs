@@ -3,9 +3,9 @@
 use super::{Noting, all_columns, names, reach};
 use crate::db::Table;
 use crate::db::schema::Object;
+use crate::group::usage::{ColumnName, Columns, Tables};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::script::group::usage::{ColumnName, Columns, Tables};
-use crate::script::statement::analyse::references::children_with_actions;
+use crate::statement::analyse::references::children_with_actions;
 
 impl Noting<'_> {
     pub(super) fn define(&mut self, ddl: &Ddl) {

@@ -4,9 +4,9 @@ use super::{Noting, all_columns, is_inner_table, names, reach};
 use crate::db::effects::{Effects, Writes};
 use crate::db::explain::bytecode;
 use crate::db::schema::Object;
+use crate::group::usage::{ColumnName, Columns, Tables};
 use crate::migration::script::ParsedSql;
-use crate::script::group::usage::{ColumnName, Columns, Tables};
-use crate::script::statement::analyse;
+use crate::statement::analyse;
 use crate::text::tokens::{Span, Tokens};
 
 /// What a statement reads and writes, with its triggers and the actions of foreign keys.

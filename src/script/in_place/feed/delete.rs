@@ -7,10 +7,10 @@ use rusqlite::Connection;
 
 use super::Written;
 use crate::db::{DbError, Doing, KeyKind, Sql, Table};
-use crate::script::in_place::proposal::Proposals;
-use crate::script::runner::log::block::{Block, Entry, Fingerprint, Shape, read_rows};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::Key;
+use crate::in_place::proposal::Proposals;
+use crate::runner::log::block::{Block, Entry, Fingerprint, Shape, read_rows};
+use crate::statement::analyse::Verb;
+use crate::statement::key::Key;
 
 /// The most rows that are deleted between two looks at the clock.
 const STEP_ROWS_MAX: usize = 128;
@@ -18,7 +18,7 @@ const STEP_ROWS_MAX: usize = 128;
 const WHAT: &str = "delete rows";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Delete {
+pub struct Delete {
     table: Table,
     shape: Shape,
     /// Deletes the row at a key.

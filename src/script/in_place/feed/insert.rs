@@ -11,11 +11,11 @@ use rusqlite::types::ValueRef;
 use super::{COLUMNS_MAX, Written};
 use crate::db::quote::list;
 use crate::db::{Affinity, DbError, Doing, KeyKind, Table};
-use crate::script::in_place::proposal::Proposals;
-use crate::script::in_place::propose::encode_as_stored;
-use crate::script::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
-use crate::script::statement::analyse::{Batched, Verb};
-use crate::script::statement::key::{Key, bind, values};
+use crate::in_place::proposal::Proposals;
+use crate::in_place::propose::encode_as_stored;
+use crate::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::statement::analyse::{Batched, Verb};
+use crate::statement::key::{Key, bind, values};
 use crate::text::clauses::Body;
 
 /// The rows of the statements. Larger ones take longer to compile, and gain nothing.
@@ -27,7 +27,7 @@ const WHAT: &str = "insert rows";
 type Given = (usize, Affinity);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Insert {
+pub struct Insert {
     table: Table,
     shape: Shape,
     /// For each of [`STATEMENT_ROWS`].

@@ -12,22 +12,22 @@ use super::{COLUMNS_MAX, Written};
 use crate::db::feed::Fed;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, KeyKind, Sql, Table};
-use crate::script::in_place::proposal::Proposals;
-use crate::script::runner::log::block::{Block, Shape, Tables, fingerprint};
-use crate::script::runner::log::emptied::Defaults;
-use crate::script::runner::log::likeness::Describer;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::query::Query;
-use crate::script::statement::connection::register_once;
-use crate::script::statement::key::{Key, take, values};
-use crate::script::statement::ledger::AddedColumn;
+use crate::in_place::proposal::Proposals;
+use crate::runner::log::block::{Block, Shape, Tables, fingerprint};
+use crate::runner::log::emptied::Defaults;
+use crate::runner::log::likeness::Describer;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::query::Query;
+use crate::statement::connection::register_once;
+use crate::statement::key::{Key, take, values};
+use crate::statement::ledger::AddedColumn;
 
 /// The proposals that the statement of this thread stores.
 #[derive(Default)]
 struct FedProposals {
     /// See [`Proposals::bytes`].
     bytes: Arc<Vec<u8>>,
-    /// The rowid of each proposal and its [`Proposal::bounds`](crate::script::in_place::proposal::Proposal::bounds), by rowid.
+    /// The rowid of each proposal and its [`Proposal::bounds`](crate::in_place::proposal::Proposal::bounds), by rowid.
     rows: Vec<(i64, [usize; 4])>,
     /// The element of `rows` that was found last.
     at: usize,
@@ -82,7 +82,7 @@ fn register(conn: &Connection) -> rusqlite::Result<()> {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Update {
+pub struct Update {
     sql: String,
     shape: Shape,
     defaults: Defaults,
@@ -113,7 +113,7 @@ impl Update {
         })
     }
 
-    /// Has its blocks get [likenesses](crate::script::runner::log::likeness), if they need any.
+    /// Has its blocks get [likenesses](crate::runner::log::likeness), if they need any.
     pub fn add_likenesses(
         &mut self,
         conn: &Connection,

@@ -12,9 +12,9 @@ use super::ties::Link;
 use crate::db::Sql;
 use crate::db::quote::ident;
 use crate::job::journal::is_small_and_idle;
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::statement::analyse::{Batched, Reads, Verb};
+use crate::runner::Runner;
+use crate::statement::analyse::rehearse::{Step, place};
+use crate::statement::analyse::{Batched, Reads, Verb};
 
 /// The most rows of a group that cannot be divided, and the most children of one row in one table.
 const GROUP_ROWS_MAX: u64 = 10_000;

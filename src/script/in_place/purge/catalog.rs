@@ -8,7 +8,7 @@ use crate::db::quote::ident;
 use crate::db::replace::unique_keys;
 use crate::db::{self, Affinity, Table};
 use crate::migration::script::ParsedSql;
-use crate::script::statement::analyse::query::is_aggregate;
+use crate::statement::analyse::query::is_aggregate;
 use crate::text::clauses::{Clauses, aggregates};
 use crate::text::select::{ColumnName, Select, Source, normalize, unqualify};
 use crate::text::tokens::Tokens;

@@ -8,10 +8,10 @@ use super::selection::BATCH;
 use crate::db::quote::list;
 use crate::db::{DbError, Sql, Table};
 use crate::migration::script::ParsedSql;
-use crate::script::runner::Runner;
-use crate::script::runner::replicated::{Route, literal, require_if_written};
-use crate::script::statement::analyse::constants::with_literal_instant;
-use crate::script::statement::analyse::rehearse::place;
+use crate::runner::Runner;
+use crate::runner::replicated::{Route, literal, require_if_written};
+use crate::statement::analyse::constants::with_literal_instant;
+use crate::statement::analyse::rehearse::place;
 
 /// Whether the batches go through an agent that can evaluate their queries. Warns if it cannot.
 pub(super) fn are_possible(runner: &Runner<'_, '_>, work: &Work<'_>) -> Result<bool, DbError> {

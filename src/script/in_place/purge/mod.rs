@@ -31,24 +31,20 @@ use crate::db::DbError;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::state::{ChangeRow, Phase};
+use crate::locked::statement::failure;
 use crate::migration::script::ParsedSql;
-use crate::script::locked::statement::failure;
-use crate::script::runner::Runner;
-use crate::script::runner::log::capture;
-use crate::script::runner::reading::Reading;
-use crate::script::runner::replicated;
-use crate::script::statement::analyse::rehearse::{How, Step};
-use crate::script::statement::analyse::{Verb, settings};
-use crate::script::statement::ledger::Current;
-use crate::script::statement::ledger::forms::Picks;
+use crate::runner::Runner;
+use crate::runner::log::capture;
+use crate::runner::reading::Reading;
+use crate::runner::replicated;
+use crate::statement::analyse::rehearse::{How, Step};
+use crate::statement::analyse::{Verb, settings};
+use crate::statement::ledger::Current;
+use crate::statement::ledger::forms::Picks;
 
 /// Runs the purge with which `steps` begin, and returns the number of its statements. `None` if the first step is to
 /// run by itself, as one does that has begun that way.
-pub(crate) fn run(
-    runner: &mut Runner<'_, '_>,
-    steps: &[Step],
-    advise: Advise,
-) -> Result<Option<usize>> {
+pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], advise: Advise) -> Result<Option<usize>> {
     let Some(purge) = find(runner, steps)? else { return Ok(None) };
     settings::set_up(runner.job.conn(), &steps[0].statement)?;
     let mut progress = Progress::read(runner, &purge)?;

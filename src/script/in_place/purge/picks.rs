@@ -11,11 +11,11 @@ use super::plan::Sweep;
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing};
 use crate::function;
+use crate::in_place::proposal::{Proposal, Proposals};
+use crate::in_place::staged::{self, FRAME_ROWS, Spill};
 use crate::job::error::Result;
-use crate::script::in_place::proposal::{Proposal, Proposals};
-use crate::script::in_place::staged::{self, FRAME_ROWS, Spill};
-use crate::script::runner::Runner;
-use crate::script::statement::key::Key;
+use crate::runner::Runner;
+use crate::statement::key::Key;
 use crate::text::select::join_terms;
 
 /// The rows after which a group is divided, if it may be.

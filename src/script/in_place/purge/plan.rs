@@ -10,9 +10,9 @@ use super::ties::{Link, Tie, Tied};
 use crate::db::Sql;
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::migration::script::ParsedSql;
-use crate::script::statement::analyse::query::Rows;
-use crate::script::statement::analyse::rehearse::{How, Step};
-use crate::script::statement::analyse::{Batched, Reads, Verb};
+use crate::statement::analyse::query::Rows;
+use crate::statement::analyse::rehearse::{How, Step};
+use crate::statement::analyse::{Batched, Reads, Verb};
 use crate::text::clauses::Body;
 use crate::text::select::{Membership, Select, join_terms, normalize, parse_exists};
 

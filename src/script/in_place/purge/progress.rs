@@ -6,10 +6,10 @@ use super::plan::Purge;
 use crate::db::{DbError, Position, Sql};
 use crate::job::error::Result;
 use crate::job::state::ChangeRow;
-use crate::script::runner::Runner;
-use crate::script::runner::replicated::records_per_row;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::Runner;
+use crate::runner::replicated::records_per_row;
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 
 #[derive(Clone)]
 pub(super) struct Progress {

@@ -10,9 +10,9 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, Table};
 use crate::migration::script::ParsedSql;
-use crate::script::statement::analyse::order::assigns_ids;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::{Batched, Verb};
+use crate::statement::analyse::order::assigns_ids;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::{Batched, Verb};
 use crate::text::clauses::Body;
 use crate::text::select::{
     ColumnName, Membership, Select, Source, join_terms, normalize, parse_exists, split_list,

@@ -16,17 +16,17 @@ use crate::db::quote::chain;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::function::{self, Remembered, Resolver};
+use crate::in_place::pins::number;
+use crate::in_place::recheck;
 use crate::job::error::{Result, RunError};
-use crate::script::in_place::pins::number;
-use crate::script::in_place::recheck;
-use crate::script::runner::Runner;
-use crate::script::runner::conflicts::rules::RowStates;
-use crate::script::runner::conflicts::write_log::label;
-use crate::script::runner::reading::Reading;
-use crate::script::statement::analyse::Batched;
-use crate::script::statement::analyse::query::with_definitions;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::forms::LastNotes;
+use crate::runner::Runner;
+use crate::runner::conflicts::rules::RowStates;
+use crate::runner::conflicts::write_log::label;
+use crate::runner::reading::Reading;
+use crate::statement::analyse::Batched;
+use crate::statement::analyse::query::with_definitions;
+use crate::statement::key::Key;
+use crate::statement::ledger::forms::LastNotes;
 
 const WHAT: &str = "evaluate the condition";
 

@@ -7,12 +7,12 @@ use rusqlite::Connection;
 
 use super::{Batch, OVERWRITES};
 use crate::db::{DbError, Sql};
+use crate::in_place::proposal::{Piece, Verdict};
+use crate::in_place::stale::Unmatched;
+use crate::in_place::write::Source;
 use crate::job::state::ChangeRow;
-use crate::script::in_place::proposal::{Piece, Verdict};
-use crate::script::in_place::stale::Unmatched;
-use crate::script::in_place::write::Source;
-use crate::script::runner::conflicts::left::{LeftRow, shown};
-use crate::script::runner::conflicts::rules::{RowState, RowStates};
+use crate::runner::conflicts::left::{LeftRow, shown};
+use crate::runner::conflicts::rules::{RowState, RowStates};
 
 impl Batch<'_> {
     /// Records the verdicts before `end`, and moves the checkpoint there.

@@ -10,10 +10,10 @@ use rusqlite::Connection;
 
 use super::{block_of, differing, folded};
 use crate::db::DbError;
-use crate::script::runner::log::block::{Block, Entry, Tables};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::log::block::{Block, Entry, Tables};
+use crate::statement::analyse::Verb;
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 
 /// How many rows that differ are in memory at once. With more of them, a statement's records are read several times.
 const ROWS_MAX: u64 = 1 << 20;

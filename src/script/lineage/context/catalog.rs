@@ -14,14 +14,14 @@ use super::super::model::{Class, IdOf, Kind, Object, Part, Source, Sources, Tabl
 use super::super::seed::Seed;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
+use crate::lineage::index_types::{ObjectId, SourceId};
 use crate::migration::script::ParsedSql;
-use crate::script::lineage::index_types::{ObjectId, SourceId};
-use crate::script::statement::ledger::cutover::{DriverChoice, Facts};
+use crate::statement::ledger::cutover::{DriverChoice, Facts};
 
 /// Rows are counted up to this number.
 const COUNTED_MAX: u64 = 100_000;
 
-pub(crate) struct Catalog<'a> {
+pub struct Catalog<'a> {
     /// Holds the syntax trees.
     pub arena: &'a Bump,
     /// The application's database, which is only read.

@@ -4,7 +4,7 @@
 
 use super::super::model::Part;
 use super::catalog::Catalog;
-use crate::script::statement::ledger::cutover::DriverChoice;
+use crate::statement::ledger::cutover::DriverChoice;
 
 impl Catalog<'_> {
     /// Moves the item that the stored choices prefer to the front of `items`, and notes the choices that remain.

@@ -12,13 +12,13 @@ use super::super::error::{Opaque, TraceError};
 use super::super::model::{Binding, Relative, TableShape, Target};
 use super::super::syntax::resolves;
 use super::statement::StatementState;
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 
 pub(crate) const READS_OTHER_ROWS: TraceError = Opaque("it reads what it writes for other rows");
 
 /// What the statement that is being traced has read so far.
 #[derive(Clone, Default)]
-pub(crate) struct Order {
+pub struct Order {
     /// The table and the columns of an `UPDATE`, while its values are traced.
     pub setting: Option<SetColumns>,
     /// Whether those values read such a column in the row's group.

@@ -13,9 +13,9 @@ use super::nesting::Nesting;
 use super::order::Order;
 use crate::db::KeyKind;
 use crate::db::foreign_keys::ForeignKey;
+use crate::lineage::index_types::ObjectId;
 use crate::migration::script::ParsedSql;
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::rehearse::Step;
 
 /// Something that `SQLite` runs for each row that a statement writes.
 #[derive(Clone, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use crate::db::authorizer::list_accesses;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::migration::script::ParsedSql;
-use crate::script::statement::analyse;
-use crate::script::statement::analyse::accesses::Accesses;
+use crate::statement::analyse;
+use crate::statement::analyse::accesses::Accesses;
 use crate::text::tokens::Tokens;
 
 const WHAT: &str = "rehearse a statement";

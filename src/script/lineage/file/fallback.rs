@@ -9,7 +9,7 @@ use super::super::risks::Risks;
 use super::super::volatile::Volatility;
 use crate::db::DbError;
 use crate::db::quote::ident;
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 use crate::text::clauses::{Body, Clauses};
 
 /// Makes every row that the statement can write depend on every row that it can read. It goes `through` these views and

@@ -30,11 +30,11 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, ROWID};
 use crate::function::Remembered;
 use crate::job::error::RunError;
+use crate::lineage::index_types::{ObjectId, StepId};
 use crate::migration::script::{Action, ParsedSql};
-use crate::script::lineage::index_types::{ObjectId, StepId};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::settings;
-use crate::script::statement::ledger::cutover::Facts;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::settings;
+use crate::statement::ledger::cutover::Facts;
 use crate::text::clauses::{Body, Clauses};
 
 struct FileTracer<'a> {

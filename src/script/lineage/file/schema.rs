@@ -7,9 +7,9 @@ use super::FileTracer;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing};
+use crate::lineage::index_types::{ObjectId, StepId};
 use crate::migration::script::{Ddl, ParsedSql, Temporary};
-use crate::script::lineage::index_types::{ObjectId, StepId};
-use crate::script::statement::analyse::strict;
+use crate::statement::analyse::strict;
 
 const WHAT: &str = "rehearse a change of the schema";
 

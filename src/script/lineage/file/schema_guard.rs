@@ -14,7 +14,7 @@ use crate::db::DbError;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::migration::script::{ParsedSql, Temporary};
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::{Body, Clauses};
 use crate::text::tokens::Tokens;
 

@@ -11,8 +11,8 @@ use super::super::syntax::{column_name, operands};
 use super::counter::has_counter;
 use super::numbering::note_assigning;
 use crate::db::KeyKind;
+use crate::lineage::index_types::ObjectId;
 use crate::migration::script::ParsedSql;
-use crate::script::lineage::index_types::ObjectId;
 
 /// Marks the rowids that `SQLite` assigns to the written rows `added`, for which an `INSERT` names `columns`.
 pub(crate) fn mark_assigned(

@@ -3,7 +3,7 @@
 use super::super::context::Catalog;
 use super::super::model::{Counter, Part, TableShape};
 use crate::db::{DbError, KeyKind};
-use crate::script::lineage::index_types::{ObjectId, SourceId};
+use crate::lineage::index_types::{ObjectId, SourceId};
 
 /// Whether a table has `AUTOINCREMENT`.
 pub(crate) fn has_counter(catalog: &Catalog<'_>, object: ObjectId) -> Result<bool, DbError> {

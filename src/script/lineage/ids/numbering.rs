@@ -1,6 +1,6 @@
 //! Ids that `SQLite` assigns to many rows and that later statements read, as when a column becomes a lookup table.
 //!
-//! Such an id depends on all rows before it. Once it is kept for its row (see [`crate::script::cutover::special::assigned_ids::kept`]), it only
+//! Such an id depends on all rows before it. Once it is kept for its row (see [`crate::cutover::special::assigned_ids::kept`]), it only
 //! depends on the columns that identify that row.
 
 use super::super::context::{Catalog, StatementState};
@@ -12,7 +12,7 @@ use crate::db::KeyKind;
 use crate::db::foreign_keys::references_to;
 use crate::db::quote::ident;
 use crate::job::thresholds::thresholds;
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 
 /// The statements that have let `SQLite` assign the ids of a table.
 #[derive(Clone, Debug)]

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::lineage::index_types::{ObjectId, SourceId, StepId};
 use crate::migration::script::ParsedSql;
-use crate::script::lineage::index_types::{ObjectId, SourceId, StepId};
-use crate::script::statement::connection::seeded::Seeding;
+use crate::statement::connection::seeded::Seeding;
 
 /// What must run or exist for the rows of an object to be right.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,7 +19,7 @@ pub(crate) enum Use {
 
 /// One statement as a private database runs it. A step of the file has any number of them.
 #[derive(Clone, Debug)]
-pub(crate) struct Operation {
+pub struct Operation {
     pub step: StepId,
     pub sql: ParsedSql,
     pub role: Role,
@@ -52,7 +52,7 @@ impl Operation {
 /// What an operation does.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a file has few operations")]
-pub(crate) enum Role {
+pub enum Role {
     /// Creates or alters a table. `visits_rows` if it checks or rewrites them.
     Define {
         object: ObjectId,
@@ -116,7 +116,7 @@ pub(crate) struct RowAccess {
 
 /// A row of `sqlite_sequence` that an `INSERT` raises.
 #[derive(Clone, Debug)]
-pub(crate) struct Counter {
+pub struct Counter {
     pub object: ObjectId,
     /// The table's name at that statement.
     pub name: String,

@@ -11,7 +11,7 @@ use super::super::error::{Opaque, TraceError};
 use super::sorting::SortKey;
 use super::table::{Source, Sources};
 use super::value::Value;
-use crate::script::lineage::index_types::SourceId;
+use crate::lineage::index_types::SourceId;
 
 /// The most nodes of one part. A chain of statements can double them at each step.
 const NODES_MAX: usize = 64;
@@ -31,7 +31,7 @@ pub(crate) enum Anchor {
 
 /// An equality between an expression over the anchor's row and one over the node's row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Key {
+pub struct Key {
     pub from: String,
     pub to: String,
     pub collation: String,
@@ -67,7 +67,7 @@ pub(crate) enum Reach {
 
 /// Rows of one source table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Node {
+pub struct Node {
     pub source: SourceId,
     pub anchor: Anchor,
     pub keys: Vec<Key>,
@@ -78,7 +78,7 @@ pub(crate) struct Node {
 
 /// How the root of one part is reached from another part.
 #[derive(Clone, Debug)]
-pub(crate) struct Link {
+pub struct Link {
     keys: Vec<(usize, Key)>,
     /// Whether a key converts values, so that different ones may match the same.
     converts: bool,
@@ -153,7 +153,7 @@ impl Link {
 
 /// Some of the rows of a table or a query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Part {
+pub struct Part {
     /// The source rows that one row needs. Each node comes after its anchor, so the root is the first, if there is one.
     pub nodes: Vec<Node>,
     /// One value for each column. The part of a table has one more for a hidden rowid.

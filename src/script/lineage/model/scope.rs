@@ -7,11 +7,11 @@ use super::expression::lineage_of;
 use super::part::Part;
 use super::value::{Collation, Lineage, Value};
 use crate::db::ROWID;
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 
 /// The rows of a table or a query.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Relation {
+pub struct Relation {
     pub names: Vec<String>,
     pub parts: Vec<Part>,
     /// `None` unless these are the rows of a stored table.
@@ -77,7 +77,7 @@ impl Binding {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Scope<'s> {
+pub struct Scope<'s> {
     pub bindings: Vec<Binding>,
     /// The aliases of result columns.
     pub aliases: Vec<(String, Value)>,
@@ -85,7 +85,7 @@ pub(crate) struct Scope<'s> {
 }
 
 /// What a name stands for.
-pub(crate) enum Found<'f> {
+pub enum Found<'f> {
     Column(&'f Binding, usize),
     Alias(&'f Value),
 }

@@ -13,16 +13,16 @@ use super::value::Column;
 use crate::db::quote::ident;
 use crate::db::{self, Affinity, DbError, Doing, KeyKind, ROWID, Sql, Table};
 use crate::job::thresholds::thresholds;
-use crate::script::lineage::index_types::SourceId;
+use crate::lineage::index_types::SourceId;
 
 /// The columns of a unique key, each with its collation. `None` for an index with an expression or a condition.
 pub(crate) type UniqueKey = Option<Vec<(usize, String)>>;
 
-pub(crate) type Sources = TiVec<SourceId, Source>;
+pub type Sources = TiVec<SourceId, Source>;
 
 /// A table before the file.
 #[derive(Clone, Debug)]
-pub(crate) struct Source {
+pub struct Source {
     pub table: Table,
     /// Its columns; then its hidden rowid, if it has one.
     pub columns: Vec<Column>,
@@ -77,7 +77,7 @@ impl Source {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Kind {
+pub enum Kind {
     Table,
     /// An FTS5 table that the file creates, rebuilds or refills. A private database has an ordinary table in its place.
     Search(Search),
@@ -90,7 +90,7 @@ pub(crate) enum Kind {
 /// A table while the file runs.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(crate) struct Object {
+pub struct Object {
     /// Its latest name.
     pub name: String,
     pub kind: Kind,

@@ -10,11 +10,11 @@ use super::part::Part;
 use super::scope::Relation;
 use super::table::TableShape;
 use crate::db::ROWID;
+use crate::lineage::index_types::ObjectId;
 use crate::migration::script::ParsedSql;
-use crate::script::lineage::index_types::ObjectId;
 
 /// The table that a statement writes.
-pub(crate) struct Target<'t> {
+pub struct Target<'t> {
     pub object: ObjectId,
     pub shape: TableShape,
     pub alias: String,
@@ -36,7 +36,7 @@ impl Target<'_> {
 }
 
 /// What a statement does to a row. An update has the numbers of the columns that it sets.
-pub(crate) enum Event {
+pub enum Event {
     Insert,
     Update(Vec<usize>),
     Delete,
@@ -48,7 +48,7 @@ impl Event {
     }
 }
 
-pub(crate) struct Trigger<'a> {
+pub struct Trigger<'a> {
     /// In lower case.
     pub name: String,
     pub sql: ParsedSql,

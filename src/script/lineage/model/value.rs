@@ -1,12 +1,12 @@
 //! What is known of one value: of which source row it is a function, and how it compares.
 
 use crate::db::Affinity;
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 use crate::text::tokens::Tokens;
 
 /// What a value is stored as, apart from NULL, blobs, and text that is no number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Class {
+pub enum Class {
     Null,
     Text,
     Number,
@@ -131,7 +131,7 @@ impl Collation {
 
 /// A column of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Column {
+pub struct Column {
     pub name: String,
     pub affinity: Affinity,
     /// Upper case.
@@ -188,7 +188,7 @@ impl IdOf {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Value {
+pub struct Value {
     pub lineage: Option<Lineage>,
     pub collation: Collation,
     /// Whether `SQLite` has chosen it as a rowid, so that it depends on all other rows.
@@ -303,7 +303,7 @@ impl Value {
 }
 
 /// The value of a column that an `INSERT` does not name, or that is added.
-pub(crate) fn default_of(column: &Column) -> Value {
+pub fn default_of(column: &Column) -> Value {
     let value = match column.default.as_deref() {
         _ if column.is_generated => Value::default(),
         None => Value::null(),

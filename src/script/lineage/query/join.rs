@@ -13,7 +13,7 @@ use super::subquery::Usage;
 
 /// One table of a `FROM` clause.
 #[derive(Clone)]
-pub(crate) struct Item<'a> {
+pub struct Item<'a> {
     pub alias: String,
     pub relation: Relation,
     pub is_outer: bool,

@@ -12,7 +12,7 @@ use super::super::error::TraceError;
 use super::super::syntax::{aliases, arms, column_name, operands, unquoted};
 use super::QueryTracer;
 use crate::db::Sql;
-use crate::script::lineage::index_types::SourceId;
+use crate::lineage::index_types::SourceId;
 
 impl<'a> QueryTracer<'_, 'a> {
     /// Traces `select` by `work`. If each of its arms is a seek, it adds nothing to the size of the statement.

@@ -10,7 +10,7 @@ use super::super::model::{
 use super::super::syntax::resolves;
 use super::{Cause, Risk, Risks, new_risk};
 use crate::db::{DbError, Sql};
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 
 const WHAT: &str = "list unique indexes";
 

@@ -12,15 +12,15 @@ use super::context::{Catalog, StatementState};
 use super::model::{Part, Role, RowAccess, Use, sources_of};
 use crate::db::DbError;
 use crate::db::foreign_keys::ForeignKey;
+use crate::lineage::index_types::{ObjectId, SourceId};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::script::lineage::index_types::{ObjectId, SourceId};
-use crate::script::statement::analyse::fallible::calls_what_may_fail;
+use crate::statement::analyse::fallible::calls_what_may_fail;
 
 /// The words in the definition of a table that can refuse a row.
 const CONSTRAINTS: [&str; 7] = ["as", "check", "not", "primary", "references", "strict", "unique"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub enum Cause {
     /// An expression, a trigger or a constraint fails for a row.
     Row,
     /// Two rows have the same unique key afterwards.
@@ -30,7 +30,7 @@ pub(crate) enum Cause {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Risk {
+pub struct Risk {
     pub operation: usize,
     pub object: ObjectId,
     pub cause: Cause,

@@ -13,13 +13,13 @@ pub(super) use self::refill::{
     Refill, Refills, Triggers, find_refills, leave_out_refilled_triggers, needed_refills,
 };
 use self::table::Command;
-pub(crate) use self::table::Search;
+pub use self::table::Search;
 pub(super) use self::triggers::leave_out_idle_triggers;
 use super::context::Catalog;
 use super::model::{Kind, Object, TableShape};
 use crate::db::{DbError, Doing};
+use crate::lineage::index_types::ObjectId;
 use crate::migration::script::ParsedSql;
-use crate::script::lineage::index_types::ObjectId;
 use crate::text::clauses::{Body, Filter};
 
 const WHAT: &str = "rehearse a change of the schema";

@@ -29,9 +29,9 @@ use super::triggers::finds_nothing;
 use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError};
+use crate::lineage::index_types::ObjectId;
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::Body;
 
 const OTHER_TRIGGERS: &str =
@@ -62,7 +62,7 @@ pub(crate) struct Refill {
 pub(crate) type Refills = BTreeMap<ObjectId, Result<Refill, &'static str>>;
 
 /// The application's triggers by their names, in lower case.
-pub(crate) struct Triggers(BTreeMap<String, ParsedSql>);
+pub struct Triggers(BTreeMap<String, ParsedSql>);
 
 impl Triggers {
     pub fn read(conn: &Connection) -> Result<Self, DbError> {

@@ -18,7 +18,7 @@ const OTHER_OPTIONS: [&str; 7] =
     ["rank", "automerge", "crisismerge", "usermerge", "deletemerge", "hashsize", "insttoken"];
 
 #[derive(Clone, Debug)]
-pub(crate) struct Search {
+pub struct Search {
     pub(super) columns: Vec<String>,
     /// The table that has its content, and that table's key.
     pub(super) content: Option<(String, String)>,

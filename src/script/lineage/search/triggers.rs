@@ -20,7 +20,7 @@ use super::refill::is_unfilled;
 use super::table::Search;
 use crate::db::quote::{all, ident, list};
 use crate::db::{ROWID, Sql};
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 
 /// Columns of an index in lower case, each with an expression over the source row. They are sorted.
 pub(super) type Values = Vec<(String, String)>;

@@ -12,7 +12,7 @@ use super::super::query::{Item, Join, Usage};
 use super::super::risks::note_updated_keys;
 use super::super::syntax::unquoted;
 use super::{WriteTracer, store_parts};
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 
 /// Which rows of a part a statement updates or deletes.
 pub(super) enum Chosen {

@@ -7,9 +7,9 @@ use super::change::Chosen;
 use super::parents::{Direction, Orphaning, Reference, find_references, links_by_key};
 use super::{WriteTracer, store_parts};
 use crate::db::foreign_keys::Action;
+use crate::lineage::index_types::ObjectId;
 use crate::migration::script::Ddl;
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::rehearse::Step;
 
 impl WriteTracer<'_, '_> {
     /// Makes written rows depend on the parents and children that decide whether they may be written.

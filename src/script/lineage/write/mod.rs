@@ -25,7 +25,7 @@ use super::query::QueryTracer;
 use super::risks::Risks;
 use super::syntax::unquoted;
 use super::volatile::{Volatility, check_random_statement};
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 
 pub(crate) struct WriteTracer<'w, 'a> {
     pub catalog: &'w mut Catalog<'a>,

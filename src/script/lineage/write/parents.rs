@@ -11,7 +11,7 @@ use super::super::model::{
 use super::store_parts;
 use crate::db::DbError;
 use crate::db::foreign_keys::{Action, ForeignKey};
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Direction {

@@ -17,7 +17,7 @@ use super::super::syntax::unquoted;
 use super::super::volatile::note_random_trigger;
 use super::{WriteTracer, find_target};
 use crate::db::Sql;
-use crate::script::lineage::index_types::ObjectId;
+use crate::lineage::index_types::ObjectId;
 
 impl<'a> WriteTracer<'_, 'a> {
     /// Makes written rows depend on what decides whether they may be written, and whether their triggers fire.

@@ -7,9 +7,9 @@ use rusqlite::Connection;
 use super::{BYTES_MAX, Sample, TimeLimit, WHAT};
 use crate::db::quote::{chain, ident};
 use crate::db::{DbError, Sql, Table};
-use crate::script::locked::estimate::ratio;
-use crate::script::plan::trial::scaled;
-use crate::script::statement::key::Key;
+use crate::locked::estimate::ratio;
+use crate::plan::trial::scaled;
+use crate::statement::key::Key;
 
 /// A large row exceeds a page, and this multiple of the median.
 const MULTIPLE: u64 = 8;

@@ -8,13 +8,13 @@ use super::WHAT;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql, Table};
 use crate::migration::script::Ddl;
-use crate::script::plan::disk::Footprint;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::key::Key;
+use crate::plan::disk::Footprint;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::key::Key;
 
 #[derive(Default)]
-pub(in crate::script::plan) struct Unseen(Vec<Value>);
+pub(in crate::plan) struct Unseen(Vec<Value>);
 
 struct Value {
     table: String,

@@ -22,9 +22,9 @@ use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
 use crate::job::unordered::share;
 use crate::pages::{self, Format, Packer, PageSource};
-use crate::script::proof::copies::{CopyReader, Digests};
-use crate::script::proof::usage::TableId;
-use crate::script::proof::{Halt, Proof, WHAT};
+use crate::proof::copies::{CopyReader, Digests};
+use crate::proof::usage::TableId;
+use crate::proof::{Halt, Proof, WHAT};
 
 /// The file runs again on the first chunk of one of so many spans, whether it has changed or not.
 const SAMPLED_SPAN_EVERY: usize = 8;
@@ -32,7 +32,7 @@ const SAMPLED_SPAN_EVERY: usize = 8;
 const RANGES_PER_TASK: usize = 128;
 
 /// A copy that has a memory.
-pub(in crate::script::proof) struct Remembered<'r> {
+pub(in crate::proof) struct Remembered<'r> {
     /// Its place among the subjects.
     subject: usize,
     source: TableId,
@@ -42,7 +42,7 @@ pub(in crate::script::proof) struct Remembered<'r> {
 }
 
 /// What the threads share.
-pub(in crate::script::proof) struct Recall<'r> {
+pub(in crate::proof) struct Recall<'r> {
     pub runner: &'r PartRunner<'r>,
     pub copies: Vec<Remembered<'r>>,
     pub readers: &'r Readers,
@@ -52,7 +52,7 @@ pub(in crate::script::proof) struct Recall<'r> {
 }
 
 /// The results of the parts that ran again.
-pub(in crate::script::proof) struct Repeated {
+pub(in crate::proof) struct Repeated {
     pub digests: Digests,
     /// For each subject that has a memory, the ranges that those parts had.
     pub ranges: BTreeMap<usize, Vec<Range>>,
@@ -63,7 +63,7 @@ pub(in crate::script::proof) struct Repeated {
 
 impl Proof<'_> {
     /// The copies in `memory`; `None` unless they account for every table that is split.
-    pub(in crate::script::proof) fn remembered<'r>(
+    pub(in crate::proof) fn remembered<'r>(
         &self,
         runner: &PartRunner<'r>,
         memory: &'r Memory,

@@ -18,9 +18,9 @@ use crate::job::btree::order::{RowOrder, SortKey, StoredRow};
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
 use crate::pages::{Leaves, PageReader, PageSource};
-use crate::script::proof::subject::name_value;
-use crate::script::proof::usage::{TableId, Usage};
-use crate::script::proof::{Candidate, File, Halt, Measured, Proof, WHAT, Watch};
+use crate::proof::subject::name_value;
+use crate::proof::usage::{TableId, Usage};
+use crate::proof::{Candidate, File, Halt, Measured, Proof, WHAT, Watch};
 
 /// About the size of the source rows of a part. Larger ones leave the processor's cache.
 const PART_BYTES: u64 = 640 << 10;

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::db::{Position, Range};
 use crate::job::btree::order::{RowOrder, SortKey, StoredRow};
-use crate::script::proof::Measured;
+use crate::proof::Measured;
 
 /// The rows of a chunk: at least so many, and more in a table that would have too many chunks.
 const CHUNK_ROWS_MIN: u64 = 16;
@@ -28,7 +28,7 @@ const SAMPLED_SHARE: usize = 16;
 
 /// The memory of all copies of one cut-over.
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
+pub struct Memory {
     pub measured: Measured,
     /// The name, the root page and the definition of each b-tree that the parts could read.
     pub(super) trees: Vec<SharedTree>,
@@ -194,7 +194,7 @@ impl Memory {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.copies.is_empty()
     }
 

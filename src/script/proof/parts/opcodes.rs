@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use crate::script::proof::usage::Instruction;
+use crate::proof::usage::Instruction;
 
 /// An imaginary register for the rows of a private table, which opening it again overwrites.
 pub(super) const fn contents_of(cursor: i64) -> i64 {

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::script::proof::usage::{COPIES_RECORD, Instruction, TableId};
+use crate::proof::usage::{COPIES_RECORD, Instruction, TableId};
 
 /// What a statement does about unique indexes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::script::proof) enum KeyChecks {
+pub(in crate::proof) enum KeyChecks {
     #[default]
     None,
     /// It inserts rows, and fails on a duplicate.
@@ -17,7 +17,7 @@ pub(in crate::script::proof) enum KeyChecks {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::script::proof) struct Outline {
+pub(in crate::proof) struct Outline {
     /// The tables that it opens, by the number of their database and their name in lower case.
     pub tables: BTreeMap<(i64, String), TableId>,
     /// The table that its outermost loop probably reads. This only guides which tables are split.

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use super::opcodes::Effect;
 use super::{Checked, require};
-use crate::script::proof::usage::{Instruction, TableId};
+use crate::proof::usage::{Instruction, TableId};
 
 pub(super) const OPENS_TREE: &[&str] = &["OpenRead", "OpenWrite", "ReopenIdx"];
 const OPENS_PRIVATE: &[&str] =

@@ -16,11 +16,11 @@ use super::{Checked, require};
 use crate::db::{DbError, Doing, Sql};
 use crate::job::thresholds::thresholds;
 use crate::migration::script::Ddl;
-use crate::script::proof::plain::{Parts, execute};
-use crate::script::proof::usage::{Instruction, StepUsage, TableId, explain};
-use crate::script::proof::{Halt, Proof, WHAT};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::settings;
+use crate::proof::plain::{Parts, execute};
+use crate::proof::usage::{Instruction, StepUsage, TableId, explain};
+use crate::proof::{Halt, Proof, WHAT};
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::settings;
 
 /// Following the registers of a longer statement would take too much time and memory.
 const INSTRUCTIONS_MAX: usize = 5000;

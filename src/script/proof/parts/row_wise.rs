@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use super::opcodes::contents_of;
 use super::program::{Loop, OPENS_TREE, Op, Program, Tree, TreeKey};
 use super::{Checked, require};
-use crate::script::proof::usage::TableId;
+use crate::proof::usage::TableId;
 
 const WRITES: &[&str] = &["Insert", "Delete", "IdxInsert", "IdxDelete", "NewRowid", "Clear"];
 const SEES_OTHER_ROWS: &str = "reads other rows of a table that is split";

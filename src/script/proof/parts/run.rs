@@ -12,15 +12,15 @@ use super::template::Part;
 use crate::db::{self, ShiftedClock};
 use crate::job::error::RunError;
 use crate::job::unordered::share;
-use crate::script::proof::copies::Digests;
-use crate::script::proof::plain::{execute, noting_ids};
-use crate::script::proof::subject::{PlainRows, References, Source, Subject};
-use crate::script::proof::usage::Usage;
-use crate::script::proof::{Candidate, File, Halt, Watch, kept};
-use crate::script::statement::analyse::settings;
+use crate::proof::copies::Digests;
+use crate::proof::plain::{execute, noting_ids};
+use crate::proof::subject::{PlainRows, References, Source, Subject};
+use crate::proof::usage::Usage;
+use crate::proof::{Candidate, File, Halt, Watch, kept};
+use crate::statement::analyse::settings;
 
 /// What the threads share.
-pub(in crate::script::proof) struct PartRunner<'r> {
+pub(in crate::proof) struct PartRunner<'r> {
     pub division: &'r Division<'r>,
     pub file: &'r File<'r>,
     pub usage: &'r Usage,

@@ -15,11 +15,11 @@ use crate::job::btree::order::{RowOrder, StoredRow};
 use crate::job::btree::schema::{self, Object};
 use crate::job::thresholds::thresholds;
 use crate::pages::{self, Leaves, PageSource, PageStore};
-use crate::script::proof::scratch::Source;
-use crate::script::proof::usage::TableId;
-use crate::script::proof::{Halt, Proof, WHAT};
-use crate::script::statement::analyse::keyless::without_keys;
-use crate::script::statement::connection::Equipment;
+use crate::proof::scratch::Source;
+use crate::proof::usage::TableId;
+use crate::proof::{Halt, Proof, WHAT};
+use crate::statement::analyse::keyless::without_keys;
+use crate::statement::connection::Equipment;
 
 /// The page cache of a part, and the memory for the pages that leave it. A part that needs more
 /// fails as if its disk were full.
@@ -217,7 +217,7 @@ impl OpenPart {
 
 /// The pages of a private database.
 #[derive(Clone)]
-pub(in crate::script::proof) struct OverlayPages(pub Overlay);
+pub(in crate::proof) struct OverlayPages(pub Overlay);
 
 impl PageSource for OverlayPages {
     fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {

@@ -12,12 +12,12 @@ use crate::function::AskOptions;
 use crate::job::options::RunOptions;
 use crate::job::readers::Readers;
 use crate::migration::Migration;
-use crate::script::proof::layout::Layout;
-use crate::script::proof::{
+use crate::proof::layout::Layout;
+use crate::proof::{
     Candidate, CopiedTable, File, Halt, Ids, Memory, Method, Proof, Resources, Rewrites, Verdict,
 };
-use crate::script::statement::analyse::rehearse::{copy_schema, rehearse};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::rehearse::{copy_schema, rehearse};
+use crate::statement::ledger::Ledger;
 
 const SCHEMA: &str = "PRAGMA page_size = 512; PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL;
     CREATE TABLE p (id INTEGER PRIMARY KEY, word TEXT UNIQUE, g INT);

@@ -16,12 +16,12 @@ use super::{Checks, Subject, WHAT};
 use crate::db::quote::text;
 use crate::db::{self, Datum, Sql};
 use crate::job::error::{Result, RunError};
-use crate::script::reversible::follow::{Stop, key_text};
-use crate::script::reversible::prepare::{in_batches, interruptible, load};
-use crate::script::reversible::related::RelatedRows;
-use crate::script::reversible::switch::{check_schema, check_stops, find_rollback};
-use crate::script::runner::Runner;
-use crate::script::runner::wal_limit::{SNAPSHOTS_MAX, WalLimit};
+use crate::reversible::follow::{Stop, key_text};
+use crate::reversible::prepare::{in_batches, interruptible, load};
+use crate::reversible::related::RelatedRows;
+use crate::reversible::switch::{check_schema, check_stops, find_rollback};
+use crate::runner::Runner;
+use crate::runner::wal_limit::{SNAPSHOTS_MAX, WalLimit};
 
 /// The most writes that are left to the check under the lock, unless more come meanwhile.
 const LAST_WRITES: u64 = 128;
@@ -42,7 +42,7 @@ const WAL_IS_FULL: &str =
 pub(super) type Note = Vec<Datum>;
 
 /// Does nothing for a migration that is no way back.
-pub(in crate::script) struct Gate<'g>(Option<Checker<'g>>);
+pub(crate) struct Gate<'g>(Option<Checker<'g>>);
 
 impl Gate<'_> {
     /// Runs the full check, and then `switch`. That must call the other methods in their order.

@@ -10,7 +10,7 @@ use super::trial::Trial;
 use crate::db::interrupt;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
-use crate::script::runner::wal_limit::WalLimit;
+use crate::runner::wal_limit::WalLimit;
 
 /// The instructions in a unit of work, and about how many units take a millisecond.
 const UNIT: i32 = 1000;

@@ -6,8 +6,8 @@ use rusqlite::Connection;
 
 use super::WHAT;
 use crate::db::{DbError, Sql};
-use crate::script::reversible::down::Down;
-use crate::script::reversible::log::Log;
+use crate::reversible::down::Down;
+use crate::reversible::log::Log;
 
 /// The number of the last entry of each log, at some moment.
 #[derive(Clone, Default)]

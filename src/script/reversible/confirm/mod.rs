@@ -27,7 +27,7 @@ mod written;
 
 use rusqlite::Connection;
 
-pub(in crate::script) use self::gate::Gate;
+pub(crate) use self::gate::Gate;
 use self::orphans::KeyCheck;
 use self::round_trip::RoundTrip;
 use self::search::IndexCheck;
@@ -45,7 +45,7 @@ use crate::db::{self, DbError, Sql, Table};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::ledger::Ledger;
 use crate::text::message::first_clause;
 
 const WHAT: &str = "check the restored rows";
@@ -54,7 +54,7 @@ const WHAT: &str = "check the restored rows";
 ///
 /// # Errors
 /// [`RunError::Blocked`] if a row fails or the check cannot decide, unless losses are accepted.
-pub(crate) fn confirm(job: &mut Job<'_>, rollback: &Rollback) -> Result<()> {
+pub fn confirm(job: &mut Job<'_>, rollback: &Rollback) -> Result<()> {
     let options = job.options;
     let done = runner(job)?.retry_on_schema_change(|runner| {
         let (ledger, id) = (runner.ledger.clone(), runner.job.id());

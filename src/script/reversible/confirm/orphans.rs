@@ -16,10 +16,10 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, Datum, DbError, Sql, Table};
-use crate::script::reversible::down::{Down, Pairing};
-use crate::script::reversible::follow::{Stop, key_text};
-use crate::script::reversible::is_same;
-use crate::script::reversible::log::{INSERT, Side};
+use crate::reversible::down::{Down, Pairing};
+use crate::reversible::follow::{Stop, key_text};
+use crate::reversible::is_same;
+use crate::reversible::log::{INSERT, Side};
 
 /// A former foreign key that the rollback may violate.
 pub(super) struct KeyCheck {

@@ -8,8 +8,8 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, KeyKind, Table};
 use crate::job::thresholds::thresholds;
-use crate::script::reversible::is_same;
-use crate::script::reversible::log::{DELETE, INSERT, Log, Side};
+use crate::reversible::is_same;
+use crate::reversible::log::{DELETE, INSERT, Log, Side};
 
 /// The temporary table that has the written rows of `table` before and after each write, under the
 /// names of their columns. `None` if it has no write to check.

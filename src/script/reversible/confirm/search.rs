@@ -14,11 +14,11 @@ use crate::db::full_text::fts5_tables;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::migration::script::ParsedSql;
-use crate::script::reversible::down::{Down, Pairing};
-use crate::script::reversible::follow::{Stop, key_text};
-use crate::script::reversible::is_same;
-use crate::script::reversible::log::DELETE;
-use crate::script::reversible::schema::is_virtual;
+use crate::reversible::down::{Down, Pairing};
+use crate::reversible::follow::{Stop, key_text};
+use crate::reversible::is_same;
+use crate::reversible::log::DELETE;
+use crate::reversible::schema::is_virtual;
 
 /// A virtual table, and a former table whose indexed cells the rollback may change.
 pub(super) struct IndexCheck {

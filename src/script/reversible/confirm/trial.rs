@@ -17,16 +17,16 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::migration::{Migration, MigrationError};
-use crate::script::reversible::down::{Down, drop_all, rehearse_plainly};
-use crate::script::reversible::follow::Stop;
-use crate::script::reversible::intact::CarriedTable;
-use crate::script::reversible::log::Log;
-use crate::script::reversible::schema::{definitions, is_ordinary_table};
-use crate::script::reversible::scratch::{Scratch, loaded_columns};
-use crate::script::reversible::{is_same, migration, redefine};
-use crate::script::statement::analyse::lookups::LookupIndexes;
-use crate::script::statement::analyse::rehearse::{Step, copy_schema, statements};
-use crate::script::statement::analyse::settings;
+use crate::reversible::down::{Down, drop_all, rehearse_plainly};
+use crate::reversible::follow::Stop;
+use crate::reversible::intact::CarriedTable;
+use crate::reversible::log::Log;
+use crate::reversible::schema::{definitions, is_ordinary_table};
+use crate::reversible::scratch::{Scratch, loaded_columns};
+use crate::reversible::{is_same, migration, redefine};
+use crate::statement::analyse::lookups::LookupIndexes;
+use crate::statement::analyse::rehearse::{Step, copy_schema, statements};
+use crate::statement::analyse::settings;
 
 /// What the private database gets of the tables that the files use.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -7,9 +7,9 @@
 use super::trial::Trial;
 use crate::db::DbError;
 use crate::db::quote::{all, ident, list};
-use crate::script::reversible::follow::key_text;
-use crate::script::reversible::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
-use crate::script::reversible::loss::declaration;
+use crate::reversible::follow::key_text;
+use crate::reversible::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
+use crate::reversible::loss::declaration;
 
 pub(super) struct Written<'w> {
     pub log: &'w Log,

@@ -18,15 +18,15 @@ use crate::job::Job;
 use crate::job::btree::twin::Index;
 use crate::job::btree::{self, Judgement};
 use crate::job::error::Result;
-use crate::script::reversible::down::Down;
-use crate::script::reversible::intact::CarriedTable;
-use crate::script::reversible::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
-use crate::script::reversible::prepare::{follow_log, in_batches};
-use crate::script::reversible::schema::was_renumbered;
-use crate::script::reversible::scratch::loaded_columns;
-use crate::script::reversible::{Kept, Names};
-use crate::script::runner::Runner;
-use crate::script::statement::ledger::way_back::Patched;
+use crate::reversible::down::Down;
+use crate::reversible::intact::CarriedTable;
+use crate::reversible::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
+use crate::reversible::prepare::{follow_log, in_batches};
+use crate::reversible::schema::was_renumbered;
+use crate::reversible::scratch::loaded_columns;
+use crate::reversible::{Kept, Names};
+use crate::runner::Runner;
+use crate::statement::ledger::way_back::Patched;
 
 /// The former rows that one transaction searches for patched ones.
 const RANGE_ROWS: u64 = 2000;
@@ -62,7 +62,7 @@ fn hidden_rowid(table: &Table) -> Option<(String, String)> {
 
 impl Patch {
     /// Applies the log, and has a trigger apply its later entries. Returns false if the table must be copied instead.
-    pub(in crate::script::reversible) fn apply(
+    pub(in crate::reversible) fn apply(
         &self,
         runner: &mut Runner<'_, '_>,
         down: &Down<'_>,
@@ -270,7 +270,7 @@ impl Trigger<'_> {
 }
 
 /// Whether the patched rows of any table cannot return.
-pub(in crate::script::reversible) fn has_mismatch(
+pub(in crate::reversible) fn has_mismatch(
     conn: &Connection,
     names: Names,
     kept: &Kept,
@@ -284,10 +284,7 @@ pub(in crate::script::reversible) fn has_mismatch(
 }
 
 /// Makes the former rows what they were at the switch. The triggers are gone. After an interruption, it continues.
-pub(in crate::script::reversible) fn revert(
-    runner: &mut Runner<'_, '_>,
-    kept: &Kept,
-) -> Result<()> {
+pub(in crate::reversible) fn revert(runner: &mut Runner<'_, '_>, kept: &Kept) -> Result<()> {
     let names = Names(runner.ledger.n);
     for (number, old) in kept.tables.iter().enumerate() {
         let (tables, conn) = (Tables::of(names, number), runner.job.conn());

@@ -7,7 +7,7 @@ use super::WHAT;
 use crate::db::{DbError, Doing};
 use crate::job::btree::schema::{self, Object};
 use crate::job::btree::twin::swapped;
-use crate::script::statement::ledger::way_back::Patched;
+use crate::statement::ledger::way_back::Patched;
 
 /// The table that holds the indexes meanwhile.
 fn holder(patched: &Patched) -> String {

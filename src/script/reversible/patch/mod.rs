@@ -34,7 +34,7 @@ use super::scratch::Scratch;
 use crate::db::quote::ident;
 use crate::db::{self, Affinity, COLLATIONS, DbError, KeyKind, Table};
 use crate::job::btree::twin::Index;
-use crate::script::statement::ledger::way_back::Patched;
+use crate::statement::ledger::way_back::Patched;
 use crate::text::tokens::Tokens;
 
 const WHAT: &str = "apply later writes to the former rows";

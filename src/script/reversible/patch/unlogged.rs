@@ -11,10 +11,10 @@ use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::Result;
 use crate::job::progress::listen;
-use crate::script::reversible::follow::key_text;
-use crate::script::reversible::intact::CarriedTable;
-use crate::script::reversible::loss::Loss;
-use crate::script::reversible::{Kept, Names, blocked};
+use crate::reversible::follow::key_text;
+use crate::reversible::intact::CarriedTable;
+use crate::reversible::loss::Loss;
+use crate::reversible::{Kept, Names, blocked};
 
 const WHAT: &str = "compare the former rows with the present ones";
 
@@ -38,7 +38,7 @@ pub(super) fn query(pair: &CarriedTable<'_>, loss: &Loss) -> String {
 ///
 /// # Errors
 /// [`crate::job::error::RunError::Blocked`] if they lack a write that the log lacks too.
-pub(in crate::script::reversible) fn is_current(
+pub(in crate::reversible) fn is_current(
     job: &mut Job<'_>,
     names: Names,
     kept: &Kept,

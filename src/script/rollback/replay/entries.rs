@@ -9,14 +9,14 @@ use crate::db::DbError;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::ident;
 use crate::job::error::{Result, RunError};
-use crate::script::rollback::guard;
-use crate::script::rollback::restore::{Restored, Stay};
-use crate::script::runner::Runner;
-use crate::script::runner::log::block::{Block, Entry};
-use crate::script::runner::log::kept::KEPT;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::connection::set_foreign_keys;
-use crate::script::statement::ledger::{Ledger, Record};
+use crate::rollback::guard;
+use crate::rollback::restore::{Restored, Stay};
+use crate::runner::Runner;
+use crate::runner::log::block::{Block, Entry};
+use crate::runner::log::kept::KEPT;
+use crate::statement::analyse::Verb;
+use crate::statement::connection::set_foreign_keys;
+use crate::statement::ledger::{Ledger, Record};
 use crate::text::message::table_row;
 
 /// The first entry that is undone together with entry `at`, so that the application never misses a replaced row.

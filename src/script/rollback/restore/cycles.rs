@@ -15,11 +15,11 @@ use super::row::Row;
 use super::{Restored, Restorer, WHAT};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, Sql, Table};
-use crate::script::runner::log::block::{Block, Entry};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::connection::set_foreign_keys;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::log::block::{Block, Entry};
+use crate::statement::analyse::Verb;
+use crate::statement::connection::set_foreign_keys;
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 
 /// The most kept rows that are held in memory. Later ones stay.
 const ROWS_MAX: usize = 2_000_000;
@@ -46,7 +46,7 @@ enum State {
 
 /// The kept updates, and how far they are restored.
 #[derive(Default)]
-pub(in crate::script::rollback) struct Cycles {
+pub(in crate::rollback) struct Cycles {
     blocks: Vec<Block>,
     /// The latest entry about each row of each table.
     rows: HashMap<String, HashMap<Key, (Place, State)>>,

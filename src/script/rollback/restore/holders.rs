@@ -6,9 +6,9 @@ use super::WHAT;
 use crate::db::quote::{all, ident, list};
 use crate::db::{Datum, DbError, Sql, Table};
 use crate::job::btree::twin::Index;
-use crate::script::runner::log::block::Shape;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::{Key, values};
+use crate::runner::log::block::Shape;
+use crate::statement::analyse::Verb;
+use crate::statement::key::{Key, values};
 use crate::text::tokens::Tokens;
 
 /// A row that is in the way.

@@ -16,10 +16,10 @@ use super::{Restorer, WHAT};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, KeyKind, Sql, Table};
-use crate::script::runner::log::block::{Block, Entry, Shape, Tables};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::log::block::{Block, Entry, Shape, Tables};
+use crate::statement::analyse::Verb;
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 
 /// A parent, as [`ForeignKey::lost`] names it.
 pub(super) type Parent = (String, String);
@@ -112,7 +112,7 @@ impl Restorer {
             let columns = reference.child_columns();
             if shape
                 .old_values(old, columns.iter())
-                .is_some_and(|values| lost.contains(&reference.lost(&values)))
+                .is_some_and(|values| lost.contains(&super::lost_parent(reference, &values)))
                 && row.would_change(key, &columns)?
             {
                 return Ok(true);
@@ -251,15 +251,9 @@ impl Row<'_> {
             if let Some(values) = self.shape.old_values(self.old, columns.iter())
                 && (doubts_ids && is_id || self.would_change(key, &columns)?)
             {
-                parents.push(reference.lost(&values));
+                parents.push(super::lost_parent(reference, &values));
             }
         }
         Ok(parents)
-    }
-}
-
-impl ForeignKey {
-    fn child_columns(&self) -> Vec<String> {
-        self.columns.iter().map(|(child, _)| child.clone()).collect()
     }
 }

@@ -7,11 +7,11 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
-use crate::script::rollback::copies::Copies;
-use crate::script::runner::log::block::{Entry, Shape, fingerprint, is_vacant, read_rows};
-use crate::script::runner::log::emptied::Defaults;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::{Key, bind, values};
+use crate::rollback::copies::Copies;
+use crate::runner::log::block::{Entry, Shape, fingerprint, is_vacant, read_rows};
+use crate::runner::log::emptied::Defaults;
+use crate::statement::analyse::Verb;
+use crate::statement::key::{Key, bind, values};
 
 const CHANGED: &str = "it has changed since";
 

@@ -8,8 +8,8 @@ use crate::db::quote::ident;
 use crate::job::error::{Result, RunError};
 use crate::job::state::Phase;
 use crate::migration::Migration;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::ledger::Ledger;
 
 /// Refuses a file while another unfinished one writes its tables, or works on a table that this one writes. Two files may
 /// start together, so this is repeated in the transaction that claims the tables.
@@ -116,7 +116,7 @@ pub(crate) fn check_intact(
 }
 
 /// The error for a file whose records are damaged.
-pub(crate) fn lost(id: &str, what: &str) -> RunError {
+pub fn lost(id: &str, what: &str) -> RunError {
     let remedy = format!(
         "restore a backup, or end it with `dotfill forget {id} --db FILE`, which keeps the rows as they are"
     );

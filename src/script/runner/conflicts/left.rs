@@ -2,7 +2,7 @@
 //!
 //! `_dotfill_left_<n>(position, line, table_name, key, reason, matches)` has one row for each statement and row. `key` is
 //! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1, and -5
-//! for rows that were inserted since a switch; under the positions between it keeps notes of its own ([`crate::script::rollback::restore`]).
+//! for rows that were inserted since a switch; under the positions between it keeps notes of its own ([`crate::rollback::restore`]).
 
 use std::path::Path;
 
@@ -11,9 +11,9 @@ use serde::Serialize;
 
 use crate::db::{self, Access, DbError, Sql, Table};
 use crate::job::error::Result;
-use crate::script::runner::log::block::find_vacated_rowid;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::runner::log::block::find_vacated_rowid;
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 
 /// A row that a statement, or a rollback, has left as it was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -44,11 +44,7 @@ pub fn rows_left(db: &Path, id: &str, see: &mut dyn FnMut(LeftRow) -> bool) -> R
 }
 
 /// The key by which people know the row at `key`.
-pub(crate) fn shown(
-    conn: &Connection,
-    table: Option<&Table>,
-    key: &Key,
-) -> Result<String, DbError> {
+pub fn shown(conn: &Connection, table: Option<&Table>, key: &Key) -> Result<String, DbError> {
     if let Some(rowid) = table.and_then(|table| find_vacated_rowid(table, key)) {
         return Ok(rowid.to_string());
     }
@@ -107,7 +103,7 @@ impl Ledger {
              UNION ALL SELECT line, table_name, key, reason, matches FROM {0} WHERE position = -5 AND ?1",
             self.table("left")
         );
-        let differences = crate::script::statement::ledger::cutover::differences_table(self.n);
+        let differences = crate::statement::ledger::cutover::differences_table(self.n);
         if db::has_table(conn, &differences)? {
             sql = format!("{sql} UNION ALL SELECT *, NULL FROM {differences}");
         }

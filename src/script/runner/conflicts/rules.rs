@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 use super::write_log::{WriteLog, label};
 use crate::db::keys::parameters;
 use crate::db::{self, Datum, DbError, Position, Range, ScanKey, Sql, Table};
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::{Batched, Verb};
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::{Batched, Verb};
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 
 /// The notes that one transaction reads, of each table.
 pub(crate) const NOTES_PER_BATCH: usize = 128;
@@ -64,7 +64,7 @@ pub(crate) struct RowState {
 
 /// The cells of the updates that have left a row alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Hold {
+pub struct Hold {
     sets: BTreeSet<String>,
     reads: BTreeSet<String>,
 }
@@ -101,7 +101,7 @@ pub(crate) enum Frontier {
 
 /// The current statement, as the rules need it.
 #[derive(Clone, Debug)]
-pub(crate) struct Pass {
+pub struct Pass {
     pub position: usize,
     verb: Verb,
     driver: String,

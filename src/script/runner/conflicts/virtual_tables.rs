@@ -12,8 +12,8 @@ use crate::db::{self, DbError};
 use crate::job::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
-use crate::script::statement::analyse::rehearse::{Step, place};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::rehearse::{Step, place};
+use crate::statement::ledger::Ledger;
 use crate::text::clauses::Body;
 
 /// The digests that the ledger needs before the steps `next` run, which `later` follow.

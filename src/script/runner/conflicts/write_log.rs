@@ -19,10 +19,10 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::track::{self, Triggers};
 use crate::migration::script::Ddl;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::analyse::{Reads, Verb};
-use crate::script::statement::ledger::Ledger;
-pub(crate) use crate::script::statement::ledger::forms::WriteLog;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::analyse::{Reads, Verb};
+use crate::statement::ledger::Ledger;
+pub(crate) use crate::statement::ledger::forms::WriteLog;
 
 const EVENTS: [&str; 3] = ["insert", "update", "delete"];
 
@@ -47,7 +47,7 @@ pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<
 
 /// The tables that must be tracked from the first of `steps` on, by the names that they have then, and whether the
 /// file writes them.
-pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
+pub fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
     let (mut wanted, mut dropped): (Vec<(String, bool)>, Vec<String>) = (Vec::new(), Vec::new());
     for step in steps.iter().rev() {
         if let Some(part) = &step.rebuild {
@@ -72,7 +72,7 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
         }
         let is_dropped =
             |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
-        if let crate::script::statement::analyse::rehearse::How::Plain { reads, .. } = &step.how {
+        if let crate::statement::analyse::rehearse::How::Plain { reads, .. } = &step.how {
             wanted.extend(reads.keys().filter(is_dropped).map(|name| (name.clone(), true)));
         }
         let Some(batched) = step.batched() else { continue };

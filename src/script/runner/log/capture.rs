@@ -20,15 +20,15 @@ use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::query::{declared, guards};
-use crate::script::statement::connection::{ARGUMENTS_MAX, pack_sql, packed, register_once};
-use crate::script::statement::key::{Key, values};
-use crate::script::statement::ledger::AddedColumn;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::query::{declared, guards};
+use crate::statement::connection::{ARGUMENTS_MAX, pack_sql, packed, register_once};
+use crate::statement::key::{Key, values};
+use crate::statement::ledger::AddedColumn;
 
 /// What happened to one row.
 #[derive(Clone, Debug)]
-pub(crate) struct Event {
+pub struct Event {
     pub shape: usize,
     /// Where the row is now, or was when it was deleted.
     pub key: Key,

@@ -9,8 +9,8 @@ use rusqlite::types::ValueRef;
 use super::block::{Block, Shape, Tables, fingerprint, read_rows};
 use crate::db::effects::application_triggers;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Table};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::{Key, values};
+use crate::statement::analyse::Verb;
+use crate::statement::key::{Key, values};
 use crate::text::tokens::Tokens;
 
 /// The declared defaults of some columns.

@@ -10,9 +10,9 @@ use rusqlite::{Connection, params_from_iter};
 use super::block::{Block, Tables, fingerprint};
 use super::schema_undo::Inverse;
 use crate::db::{self, DbError, Position, Range, Sql, Table};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::ledger::Ledger;
-use crate::script::statement::ledger::forms::TableEnd;
+use crate::statement::analyse::Verb;
+use crate::statement::ledger::Ledger;
+use crate::statement::ledger::forms::TableEnd;
 
 const WHAT: &str = "read the last keys of a table";
 

@@ -10,9 +10,9 @@ use super::block::{Block, Entry};
 use super::schema_undo::Inverse;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::Rename;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::values;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::Verb;
+use crate::statement::key::values;
+use crate::statement::ledger::Ledger;
 
 /// The position of a record that an earlier rollback has kept.
 pub(crate) const KEPT: i64 = -1;
@@ -20,7 +20,7 @@ pub(crate) const KEPT: i64 = -1;
 const WHAT: &str = "keep a record of the undo log";
 
 /// Whether the rollback of the file `id` has kept records, which its next run must inherit.
-pub(crate) fn has_kept_records(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn has_kept_records(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ledger::read(conn, id)?.map_or(Ok(false), |ledger| ledger.has_kept(conn))
 }
 

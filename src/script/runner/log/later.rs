@@ -9,8 +9,8 @@ use crate::db::DbError;
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Statement};
-use crate::script::statement::analyse::rehearse::statements;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::rehearse::statements;
+use crate::statement::ledger::Ledger;
 
 pub(crate) struct LaterFile {
     pub id: String,

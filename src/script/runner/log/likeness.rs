@@ -18,9 +18,9 @@ use super::later::LaterUpdates;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::migration::script::ParsedSql;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::{Key, take, values};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::Verb;
+use crate::statement::key::{Key, take, values};
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "look for rows with a reused key";
 
@@ -150,7 +150,7 @@ pub(crate) struct Recogniser {
 }
 
 impl Recogniser {
-    pub(in crate::script) fn new(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
+    pub(crate) fn new(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
         Ok(Self {
             later: ledger.later_updates(conn)?,
             is_cut_over: ledger.cuts_over(),

@@ -9,7 +9,7 @@ use super::block::Block;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident};
 use crate::db::{Datum, DbError, Sql};
-use crate::script::statement::analyse::Verb;
+use crate::statement::analyse::Verb;
 
 impl Block {
     /// Whether an old value may refer to a row that does not exist, and that the same statement cannot have removed.

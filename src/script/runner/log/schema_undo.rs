@@ -8,13 +8,13 @@ use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::{Ddl, ParsedSql, Rename};
-use crate::script::statement::ledger::Ledger;
-pub(crate) use crate::script::statement::ledger::forms::Inverse;
+use crate::statement::ledger::Ledger;
+pub(crate) use crate::statement::ledger::forms::Inverse;
 use crate::text::tokens::Tokens;
 
 /// What became of an [`Inverse`].
 #[derive(Debug)]
-pub(crate) enum Applied {
+pub enum Applied {
     Done,
     /// The change stays, because the application has written there or nothing can undo it.
     Stays(String),
@@ -260,7 +260,7 @@ fn execute(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
 fn rename_as_legacy(conn: &Connection, sql: &str, from: &str) -> Result<bool, DbError> {
     let what = "roll back a change of the schema";
     // Only with foreign keys on do the references of children follow.
-    crate::script::statement::connection::set_foreign_keys(conn, true)?;
+    crate::statement::connection::set_foreign_keys(conn, true)?;
     conn.pragma_update(None, "legacy_alter_table", true).doing(what)?;
     let renamed = conn.execute(sql, []);
     conn.pragma_update(None, "legacy_alter_table", false).doing(what)?;
@@ -273,7 +273,7 @@ fn rename_as_legacy(conn: &Connection, sql: &str, from: &str) -> Result<bool, Db
 
 /// Whether a column holds anything but its default in more than `rows` rows; `None` if it does not
 /// exist.
-pub(crate) fn is_written(
+pub fn is_written(
     conn: &Connection,
     table: &str,
     column: &str,

@@ -14,8 +14,8 @@ use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
 use crate::migration::script::crsql::{Control, ControlCall};
 use crate::migration::script::{Ddl, Rename};
-use crate::script::runner::log::schema_undo::{Applied, Inverse};
-use crate::script::statement::analyse::rehearse::Step;
+use crate::runner::log::schema_undo::{Applied, Inverse};
+use crate::statement::analyse::rehearse::Step;
 
 /// A rough upper bound on what the extension needs for each cell of a table that it goes through.
 const MICROSECONDS_PER_CELL: u64 = 5;
@@ -29,7 +29,7 @@ pub(crate) fn begins_unit(conn: &Connection, step: &Step) -> Result<bool, DbErro
 }
 
 /// One statement for which [`begins_unit`] holds, or all from `crsql_begin_alter` to its commit.
-pub(crate) struct Unit<'s> {
+pub struct Unit<'s> {
     pub steps: &'s [Step],
     /// The tables that its calls and its schema changes name.
     pub tables: Vec<String>,

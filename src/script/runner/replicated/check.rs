@@ -15,9 +15,9 @@ use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::Control;
-use crate::script::statement::analyse::rehearse::{Step, refused};
-use crate::script::statement::analyse::{Batched, Refusal};
-use crate::script::statement::warning::{self, Concern};
+use crate::statement::analyse::rehearse::{Step, refused};
+use crate::statement::analyse::{Batched, Refusal};
+use crate::statement::warning::{self, Concern};
 
 /// What a key and a value are taken to need where no sample has measured them.
 const ASSUMED_BYTES: u64 = 8;
@@ -29,7 +29,7 @@ const OFFER: &str = "with --derive, each replica computes the values itself, wit
 
 /// Refuses a statement that would escape replication or break it, and adds warnings to `steps`.
 /// `schema` has the schema that they find, if that is not the one of `conn`.
-pub(crate) fn check(
+pub fn check(
     (conn, schema): (&Connection, Option<&Connection>),
     migration: &Migration,
     steps: &mut [Step],

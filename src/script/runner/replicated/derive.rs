@@ -24,12 +24,12 @@ use crate::migration::script::crsql::Control;
 use crate::migration::script::directive::{DERIVE, REPEAT};
 use crate::migration::script::{Action, Ddl, Statement, is_stored_sql};
 use crate::migration::translated::{self, TranslatedChange};
-use crate::script::statement::analyse::rehearse::{refused, statements};
-use crate::script::statement::analyse::{Batched, Refusal};
+use crate::statement::analyse::rehearse::{refused, statements};
+use crate::statement::analyse::{Batched, Refusal};
 use crate::text::clauses::{Assignment, Body};
 
 /// Translates the SQL `file`; returns the stored translation if the database has begun with one.
-pub(crate) fn derive(conn: &Connection, file: &Migration, skips_errors: bool) -> Result<Migration> {
+pub fn derive(conn: &Connection, file: &Migration, skips_errors: bool) -> Result<Migration> {
     if file.script().is_some_and(|script| script.repeats) {
         let problem = format!("it says `{REPEAT}`, but a derived file follows its rows instead");
         return Err(RunError::refused(file.id.as_str(), problem, "remove that line"));

@@ -23,8 +23,8 @@ use crate::job::Job;
 use crate::job::options::RunOptions;
 use crate::job::state::Phase;
 use crate::migration::Migration;
-use crate::script::statement::analyse::rehearse::Step;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "read which replica has run the file";
 const OWN_SITE: &str = "SELECT lower(hex(site_id)) FROM crsql_site_id WHERE ordinal = 0";
@@ -87,7 +87,7 @@ fn files(migration: &Migration) -> Vec<(&Migration, Range<usize>)> {
 }
 
 /// Claims the job's file if one of `steps` makes change records.
-pub(crate) fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
+pub fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
     let conn = job.conn();
     if !has_fleet_tables(conn)? {
         return Ok(());
@@ -108,7 +108,7 @@ pub(crate) fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
 }
 
 /// Withdraws this replica's claims, after a rollback.
-pub(crate) fn release(job: &Job<'_>) -> Result<(), DbError> {
+pub fn release(job: &Job<'_>) -> Result<(), DbError> {
     for (file, _) in files(job.migration) {
         if Claim::read(job.conn(), file)?.is_some_and(|claim| claim.is_own) {
             write(job.conn(), &job.db, job.options, file, String::new())?;
@@ -119,7 +119,7 @@ pub(crate) fn release(job: &Job<'_>) -> Result<(), DbError> {
 
 /// Withdraws this replica's claims on a file that is about to be forgotten, unless another replica
 /// could then convert its rows a second time. `conn` fires no triggers.
-pub(crate) fn release_forgotten(
+pub fn release_forgotten(
     conn: &Connection,
     db: &Path,
     migration: &Migration,

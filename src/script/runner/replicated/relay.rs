@@ -19,8 +19,8 @@ use crate::db::{self, Datum, DbError, Doing, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::session::{Committed, Session};
 use crate::job::state::lease::Fence;
-use crate::script::statement::connection::register_once;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::connection::register_once;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "prepare a transaction for the agent";
 
@@ -36,7 +36,7 @@ thread_local! {
 }
 
 /// An expression that has exactly this value in the agent.
-pub(crate) fn literal(value: ValueRef<'_>) -> String {
+pub fn literal(value: ValueRef<'_>) -> String {
     match value {
         ValueRef::Text(bytes) if bytes.contains(&0) || std::str::from_utf8(bytes).is_err() => {
             format!("CAST(x'{}' AS TEXT)", db::hex(bytes))
@@ -131,7 +131,7 @@ impl Relay {
         let notes: Vec<String> = ledger
             .write_logs
             .iter()
-            .map(crate::script::runner::conflicts::write_log::WriteLog::notes)
+            .map(crate::runner::conflicts::write_log::WriteLog::notes)
             .collect();
         let first = notes.iter().map(|notes| format!("INSERT INTO {notes} (verb) VALUES ('ours')"));
         let last = notes.iter().map(|notes| {
@@ -181,7 +181,7 @@ fn fails_unless(ledger: &Ledger, condition: &str) -> String {
 /// Creates the triggers that write down the changes of all tables that a file writes.
 fn journal_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     let names = |sql: &str| conn.all(WHAT, sql, [], |row| row.get::<_, String>(0));
-    crate::script::runner::log::capture::drop_temporary(conn, "_dotfill_journal_*")?;
+    crate::runner::log::capture::drop_temporary(conn, "_dotfill_journal_*")?;
     let mut own: Vec<String> = ["undo", "staged", "left"].map(|name| ledger.table(name)).into();
     own.extend(
         ledger.write_logs.iter().flat_map(|write_log| [write_log.notes(), write_log.marks()]),

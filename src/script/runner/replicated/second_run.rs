@@ -4,14 +4,14 @@ use rusqlite::Connection;
 
 use crate::db::effects::Effects;
 use crate::db::quote::ident;
+use crate::group::{ColumnName, Columns};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, ParsedSql, Temporary};
-use crate::script::group::{ColumnName, Columns};
-use crate::script::statement::analyse::rehearse::{Step, copy_schema, rehearse};
-use crate::script::statement::analyse::{self, Reads};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::analyse::rehearse::{Step, copy_schema, rehearse};
+use crate::statement::analyse::{self, Reads};
+use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Assignment, Body};
 use crate::text::tokens::{Span, Tokens};
 

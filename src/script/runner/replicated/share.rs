@@ -15,11 +15,11 @@ use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::crsql::Control;
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::ledger::Ledger;
 
 /// `migration`, in which each statement that others have made is a query that says so. Positions
 /// and digests stay, so the ledger records the file as it is written.
-pub(crate) fn local_share<'m>(
+pub fn local_share<'m>(
     conn: &Connection,
     migration: &'m Migration,
     options: &RunOptions,

@@ -19,9 +19,9 @@ use crate::job::publication;
 use crate::job::state::{ChangeRow, Phase, Strategy, drop_rule, is_noted, needs_sources};
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
-use crate::script::statement::analyse::Refusal;
-use crate::script::statement::analyse::rehearse::{Step, refused};
-use crate::script::statement::warning::Concern;
+use crate::statement::analyse::Refusal;
+use crate::statement::analyse::rehearse::{Step, refused};
+use crate::statement::warning::Concern;
 
 /// A name that a file takes away.
 #[derive(Clone, Copy)]
@@ -65,7 +65,7 @@ impl<'r> Removal<'r> {
 ///
 /// The statements show a column that is replaced by another one of its name. The result shows every
 /// other loss, such as one by an edit of `sqlite_schema`.
-pub(crate) fn check(
+pub fn check(
     conn: &Connection,
     result: &Connection,
     migration: &Migration,

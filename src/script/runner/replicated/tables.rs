@@ -8,7 +8,7 @@ use crate::db::DbError;
 use crate::db::crdt::crsqlite::damage::clocked_tables;
 use crate::migration::script::Statement;
 use crate::migration::script::crsql::Control;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::rehearse::Step;
 
 /// The replicated tables, by their names in lower case.
 #[derive(Debug, Default)]

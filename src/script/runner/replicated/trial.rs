@@ -12,9 +12,9 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::crsql::Control;
-use crate::script::statement::analyse::Refusal;
-use crate::script::statement::analyse::creation::Creation;
-use crate::script::statement::analyse::rehearse::{Step, refused, run_to_end};
+use crate::statement::analyse::Refusal;
+use crate::statement::analyse::creation::Creation;
+use crate::statement::analyse::rehearse::{Step, refused, run_to_end};
 
 const WHAT: &str = "try the file with cr-sqlite";
 

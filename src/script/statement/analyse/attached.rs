@@ -19,7 +19,7 @@ use crate::migration::script::{Action, Attachment, Statement, Upkeep};
 /// The most databases that `SQLite` attaches to one connection.
 const ATTACHED_MAX: usize = 10;
 
-pub(crate) fn attach(conn: &Connection, attachment: &Attachment) -> Result<(), DbError> {
+pub fn attach(conn: &Connection, attachment: &Attachment) -> Result<(), DbError> {
     let uri = db::file_uri(&attachment.path, "mode=ro");
     conn.execute("ATTACH ?1 AS ?2", (uri, &attachment.schema)).doing("attach a database").map(drop)
 }

@@ -7,7 +7,7 @@ use crate::function::{Calls, Functions};
 use crate::migration::script::ParsedSql;
 
 /// Returns `sql` with its calls renamed, which `conn` can then compile, and the calls.
-pub(crate) fn find(
+pub fn find(
     conn: &Connection,
     functions: &Functions,
     sql: &ParsedSql,

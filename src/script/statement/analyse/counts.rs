@@ -18,7 +18,7 @@ const FUNCTIONS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
 
 /// The counters of a connection that has run only the file.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counts {
+pub struct Counts {
     /// Whether any statement asks for them.
     are_read: bool,
     last_rowid: i64,

@@ -96,7 +96,7 @@ impl Line {
 
 /// How `SQLite` would run a statement and its triggers.
 #[derive(Default, PartialEq, Eq)]
-pub(crate) struct Compiled {
+pub struct Compiled {
     plan: Vec<Line>,
     read_trees: Vec<Tree>,
     /// The instruction that ends each loop. A search for a list of values adds one, and returns rows in another order.

@@ -9,7 +9,7 @@ pub(crate) mod counts;
 pub(crate) mod creation;
 pub(crate) mod crsql;
 pub(crate) mod doubts;
-pub(crate) mod explain;
+pub mod explain;
 pub(crate) mod fallible;
 mod hidden;
 mod join_keys;
@@ -17,17 +17,17 @@ pub(crate) mod joined;
 pub(crate) mod keyless;
 pub(crate) mod lookups;
 pub(crate) mod nested_json;
-pub(crate) mod order;
+pub mod order;
 mod present;
-pub(crate) mod queries;
+pub mod queries;
 pub(crate) mod query;
 mod quotes;
 pub(crate) mod rebuild;
 pub(crate) mod references;
 pub(crate) mod rehearse;
-pub(crate) mod rolled_back;
+pub mod rolled_back;
 pub(crate) mod schema_edits;
-pub(crate) mod settings;
+pub mod settings;
 mod step;
 pub(crate) mod strict;
 mod vectors;
@@ -45,12 +45,12 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table};
 use crate::function::{Calls, Functions};
 use crate::migration::script::ParsedSql;
-pub(crate) use crate::script::statement::ledger::forms::Verb;
+pub use crate::statement::ledger::forms::Verb;
 use crate::text::clauses::{Body, Clauses};
 use crate::text::tokens::Tokens;
 
 /// Columns by table, as the schema spells them. A table may be read without any of its columns.
-pub(crate) type Reads = BTreeMap<String, BTreeSet<String>>;
+pub type Reads = BTreeMap<String, BTreeSet<String>>;
 
 /// Why a statement is refused, with the remedy.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub(crate) const TWIN: &str = "_dotfill_own_row";
 
 /// A statement that runs in batches.
 #[derive(Clone, Debug)]
-pub(crate) struct Batched {
+pub struct Batched {
     pub verb: Verb,
     pub clauses: Clauses,
     /// The table that it writes; `None` for a view or a virtual table.

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use crate::db::quote::{all, ident, list};
 use crate::db::{Affinity, KeyKind, Pick, ScanKey, Table};
 use crate::function::Calls;
-use crate::script::statement::connection::pack_sql;
+use crate::statement::connection::pack_sql;
 use crate::text::clauses::{Assignment, Body, Clauses, Filter, RowByRow, selects};
 use crate::text::tokens::Tokens;
 
@@ -23,8 +23,8 @@ pub(crate) struct Driver {
 
 /// The `SELECT` that proposes the changes of a statement.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Query {
-    pub driver: Option<Driver>,
+pub struct Query {
+    pub(crate) driver: Option<Driver>,
     with: String,
     /// The result columns before the key; the whole `SELECT` if there is no driver.
     columns: String,
@@ -53,7 +53,7 @@ pub(crate) struct Query {
 
 /// Which rows a [`Query`] is about.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Rows<'r> {
+pub enum Rows<'r> {
     /// All, as `SQLite` finds them best.
     All,
     /// Those of a range, or the one at a position.

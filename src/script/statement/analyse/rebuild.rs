@@ -15,7 +15,7 @@ const LEAD_MAX: usize = 200;
 
 /// The part that a statement has in a rebuild.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
+pub struct Part {
     /// The table that is rebuilt.
     pub table: String,
     /// The position of the rebuild's first statement.

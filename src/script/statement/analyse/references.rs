@@ -12,7 +12,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary};
-use crate::script::statement::warning::Concern;
+use crate::statement::warning::Concern;
 
 /// A foreign key that refers to a dropped table at the end of the file.
 #[derive(Clone, Debug)]
@@ -87,10 +87,7 @@ pub(super) fn cascading_children(
 }
 
 /// The other tables that refer to table `name` with an `ON DELETE` action.
-pub(crate) fn children_with_actions(
-    scratch: &Connection,
-    name: &str,
-) -> Result<Vec<String>, DbError> {
+pub fn children_with_actions(scratch: &Connection, name: &str) -> Result<Vec<String>, DbError> {
     let mut keys = references_to(scratch, name)?;
     keys.retain(|key| {
         key.on_delete != foreign_keys::Action::Check && !key.child.eq_ignore_ascii_case(name)

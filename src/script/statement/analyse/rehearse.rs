@@ -12,7 +12,7 @@ use super::creation::Creation;
 use super::doubts::Doubts;
 use super::explain::{explained, faulty_line};
 use super::schema_edits::SchemaEdits;
-pub(crate) use super::step::{How, Step};
+pub use super::step::{How, Step};
 use super::{Refusal, analyse, nested_json, quotes, reads, references, rolled_back, settings};
 use crate::db::application::quoted_text;
 use crate::db::crdt::crsqlite;
@@ -26,8 +26,8 @@ use crate::job::lasting::set_views;
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, ParsedSql, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
-use crate::script::statement::connection::Equipment;
-use crate::script::statement::ledger::Ledger;
+use crate::statement::connection::Equipment;
+use crate::statement::ledger::Ledger;
 use crate::text::clauses::Body;
 
 /// The statements of a SQL file; none of another migration.
@@ -36,13 +36,13 @@ pub(crate) fn statements(migration: &Migration) -> &[Statement] {
 }
 
 /// `FILE:LINE` of a statement.
-pub(crate) fn place(migration: &Migration, statement: &Statement) -> String {
+pub fn place(migration: &Migration, statement: &Statement) -> String {
     let (file, line) = migration.locate(statement.line);
     format!("{}:{line}", file.path.display())
 }
 
 /// The error for a statement that cannot run.
-pub(crate) fn refused(
+pub fn refused(
     migration: &Migration,
     statement: &Statement,
     Refusal(problem): Refusal,
@@ -209,7 +209,7 @@ pub(crate) fn rehearse(
 }
 
 /// The statement at `position` of `all` with the settings of this run, which `scratch` gets too.
-pub(crate) fn prepared(
+pub fn prepared(
     scratch: &Connection,
     (all, position): (&[Statement], usize),
     ledger: &Ledger,

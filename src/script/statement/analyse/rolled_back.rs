@@ -14,13 +14,13 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, RolledBack, Statement};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "run a statement";
 
 /// What a statement does before the file rolls it back.
 #[derive(Clone, Debug)]
-pub(crate) struct Trial {
+pub struct Trial {
     pub step: Step,
     /// The tables that it reads, writes or alters, also by triggers and foreign keys; `None` if they are not known.
     pub tables: Option<BTreeSet<String>>,
@@ -62,7 +62,7 @@ fn close(conn: &Connection, marked: &RolledBack) -> Result<(), DbError> {
 }
 
 /// Runs a statement inside the caller's transaction, which must also run the others up to its rollback.
-pub(crate) fn run(
+pub fn run(
     conn: &Connection,
     (marked, Trial { step, .. }): (&RolledBack, &Trial),
     counts: &mut Counts,

@@ -9,12 +9,12 @@ use crate::db::{DbError, Doing};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Statement};
-use crate::script::statement::ledger::Ledger;
+use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "configure the connection";
 
 /// `statement` with the settings that the run, or the run that began the file, gives to the file's beginning.
-pub(crate) fn resolve(statement: &Statement, ledger: &Ledger, options: &RunOptions) -> Statement {
+pub fn resolve(statement: &Statement, ledger: &Ledger, options: &RunOptions) -> Statement {
     let mut statement = statement.clone();
     if !statement.settings.sets_foreign_keys {
         statement.foreign_keys = options.sql.foreign_keys.or(ledger.foreign_keys).unwrap_or(true);
@@ -69,7 +69,7 @@ pub(crate) fn with<T, E: From<DbError>>(
 }
 
 /// Resets the pragmas that `statement` has set, and that would affect dotfill's own statements.
-pub(crate) fn restore(conn: &Connection, statement: &Statement) -> Result<(), DbError> {
+pub fn restore(conn: &Connection, statement: &Statement) -> Result<(), DbError> {
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA, false).doing(WHAT)?;
     let mut pragmas = statement.settings.pragmas.iter();
     pragmas.try_for_each(|(name, _, default)| conn.pragma_update(None, name, default)).doing(WHAT)

@@ -19,7 +19,7 @@ use crate::text::clauses::Body;
 /// One statement, as it will run.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(crate) struct Step {
+pub struct Step {
     /// Its position in the file, from 0.
     pub position: usize,
     /// With the settings of this run.
@@ -30,23 +30,23 @@ pub(crate) struct Step {
     /// False for a change of the schema that `IF EXISTS` or `IF NOT EXISTS` makes void.
     pub is_effective: bool,
     /// Why it runs only if the file is one transaction.
-    pub not_in_place: Option<Refusal>,
+    pub(crate) not_in_place: Option<Refusal>,
     /// It may repair a deferred foreign key that an earlier statement violates; in place, that one would fail.
     pub prefers_one_transaction: bool,
     /// Why its batches may not give the result of the whole statement.
-    pub doubts: Vec<Doubt>,
+    pub(crate) doubts: Vec<Doubt>,
     /// Whether it calls the user's functions.
     pub calls_functions: bool,
     /// Whether it compares values with the present time: see [`super::present`].
     pub compares_now: bool,
     /// Whether it reads an attached database. [`Self::reads`] has only the names of those tables.
     pub reads_attached: bool,
-    /// Whether [`crate::script::in_place::virtual_rows`] divides it, although it is plain.
+    /// Whether [`crate::in_place::virtual_rows`] divides it, although it is plain.
     pub walks_virtual_table: bool,
     /// If the file rolls it back, what it does until then.
     pub trial: Option<Box<Trial>>,
     /// The foreign keys that still refer to the table that it drops when the file ends.
-    pub dangling: Vec<Dangling>,
+    pub(crate) dangling: Vec<Dangling>,
     /// The names that both a temporary and an ordinary object have after it.
     pub hides: Vec<String>,
     /// Its part in a rebuild, if the file runs in place.
@@ -57,12 +57,12 @@ pub(crate) struct Step {
 
 /// How a statement runs in place.
 #[derive(Clone, Debug)]
-pub(crate) enum How {
+pub enum How {
     /// In batches, after `create` has made its table.
     Batched { batched: Box<Batched>, create: Option<String> },
     /// As written, in one transaction.
     Plain { effects: Effects, reads: Reads },
-    /// By [`crate::script::locked::afterwards`].
+    /// By [`crate::locked::afterwards`].
     Afterwards,
 }
 

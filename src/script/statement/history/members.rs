@@ -14,11 +14,11 @@ use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::group::{ID_PREFIX, Roster};
-use crate::script::statement::ledger::{Ledger, packed};
+use crate::statement::ledger::{Ledger, packed};
 
 /// A group that the database knows.
 #[derive(Clone, Debug)]
-pub(crate) struct StoredGroup {
+pub struct StoredGroup {
     pub id: String,
     pub phase: Phase,
     pub roster: Roster,
@@ -84,7 +84,7 @@ impl StoredGroup {
 }
 
 /// Whether a statement of the SQL file or the group `id` has begun to change the application's tables.
-pub(crate) fn has_taken_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn has_taken_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
     // A file that runs with `--derive` has changes, but no ledger.
     let Some(ledger) = Ledger::read(conn, id)? else {
         return Ok(!ChangeRow::of(conn, id)?.is_empty());
@@ -96,7 +96,7 @@ pub(crate) fn has_taken_effect(conn: &Connection, id: &str) -> Result<bool, DbEr
 
 /// Lets a file that has not taken effect be rolled back despite `--no-undo`: it has no old values
 /// to restore. The caller holds a write transaction.
-pub(crate) fn allow_rollback(conn: &Connection, id: &str) -> Result<(), DbError> {
+pub fn allow_rollback(conn: &Connection, id: &str) -> Result<(), DbError> {
     if let Some(mut ledger) = Ledger::read(conn, id)?.filter(|ledger| !ledger.keeps_undo) {
         ledger.keeps_undo = !has_taken_effect(conn, id)?;
         ledger.save(conn)?;
@@ -105,7 +105,7 @@ pub(crate) fn allow_rollback(conn: &Connection, id: &str) -> Result<(), DbError>
 }
 
 /// The options with which some `files` of a finished `group` run again as they did there.
-pub(crate) fn options_to_repeat(
+pub fn options_to_repeat(
     conn: &Connection,
     group: &StoredGroup,
     files: &[&Migration],
@@ -134,7 +134,7 @@ pub(crate) fn options_to_repeat(
 }
 
 /// Refuses to begin a file or a group if some of its statements also run under another id.
-pub(crate) fn check_runs_once(conn: &Connection, migration: &Migration) -> Result<()> {
+pub fn check_runs_once(conn: &Connection, migration: &Migration) -> Result<()> {
     let (id, members) = (migration.id.as_str(), migration.recorded_members());
     let ids = || members.iter().map(|member| member.file.id.as_str());
 
@@ -194,7 +194,7 @@ pub(crate) fn record_done(
 
 /// Records a file as closed that has run in a `group`, or not at all. It has a row in
 /// `_dotfill_migrations` and no ledger, and the caller holds a write transaction.
-pub(crate) fn record_as_closed(
+pub fn record_as_closed(
     conn: &Connection,
     migration: &Migration,
     group: Option<&str>,

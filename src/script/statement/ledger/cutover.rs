@@ -45,15 +45,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::facts::{DriverChoice, Facts};
-pub(crate) use self::flags::{Rollback, Scope, UnchangedIndexes, Verification, Work};
+pub use self::flags::{Rollback, Scope, Work};
+pub(crate) use self::flags::{UnchangedIndexes, Verification};
 use super::forms::{Inverse, Shape};
 
-pub(crate) const VERSION: u32 = 5;
+pub const VERSION: u32 = 5;
 
 /// How far a cut-over is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Stage {
+pub enum Stage {
     #[default]
     Copying,
     Loading,
@@ -86,7 +87,7 @@ impl Stage {
 /// cut-over is prepared.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(crate) struct State {
+pub struct State {
     pub version: u32,
     pub stage: Stage,
     #[serde(rename = "is_part")]
@@ -232,7 +233,7 @@ pub(crate) fn differences_table(n: i64) -> String {
 
 /// What is still to be turned into undo records. They are replayed from the last to the first.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Undo {
+pub struct Undo {
     /// The size of the former rows, as it was when the copy began.
     pub bytes: u64,
     pub passes: Vec<Pass>,
@@ -247,7 +248,7 @@ pub(crate) struct Undo {
 
 /// The rows of one table that were deleted, updated or inserted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Pass {
+pub struct Pass {
     pub position: usize,
     pub shape: Shape,
     pub fingerprints: String,

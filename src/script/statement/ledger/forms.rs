@@ -30,7 +30,7 @@ pub(crate) struct WriteLog {
 
 /// One kind of entry: what was done to which columns of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Shape {
+pub struct Shape {
     pub table: String,
     pub verb: Verb,
     /// The columns whose old values are kept.

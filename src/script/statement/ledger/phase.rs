@@ -9,23 +9,18 @@ use crate::job::error::RunError;
 use crate::job::state::{ChangeRow, Phase};
 
 /// Whether only the switch of the file is left.
-pub(crate) fn is_prepared(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn is_prepared(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let state = Ledger::read(conn, id)?.and_then(|ledger| ledger.cutover);
     Ok(state.is_some_and(|state| state.stage == Stage::Prepared))
 }
 
 /// Whether the file has begun, and not as a cut-over.
-#[cfg(feature = "cli")]
-pub(crate) fn has_begun_in_place(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn has_begun_in_place(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(Ledger::read(conn, id)?.is_some_and(|ledger| !ledger.is_cutting_over()))
 }
 
 /// The phase of a SQL file as people read it. The stored names describe derived columns.
-pub(crate) fn shown_phase(
-    conn: &Connection,
-    id: &str,
-    phase: Phase,
-) -> Result<&'static str, DbError> {
+pub fn shown_phase(conn: &Connection, id: &str, phase: Phase) -> Result<&'static str, DbError> {
     Ok(match phase {
         Phase::Filling if is_prepared(conn, id)? => "prepared",
         Phase::Filling => "unfinished",
@@ -35,7 +30,7 @@ pub(crate) fn shown_phase(
 }
 
 /// The refusal of a command that needs a file that has run to its end.
-pub(crate) fn not_finished(conn: &Connection, id: &str, phase: Phase) -> Result<RunError, DbError> {
+pub fn not_finished(conn: &Connection, id: &str, phase: Phase) -> Result<RunError, DbError> {
     let (problem, run_does) = match phase {
         Phase::Filling if is_prepared(conn, id)? => {
             ("it is prepared, and has not taken effect", "switches")
@@ -51,7 +46,7 @@ pub(crate) fn not_finished(conn: &Connection, id: &str, phase: Phase) -> Result<
 }
 
 /// Whether an unfinished file has changed nothing of the application's, and has no copies to keep.
-pub(crate) fn has_no_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn has_no_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let Some(ledger) = Ledger::read(conn, id)? else {
         return Ok(ChangeRow::of(conn, id)?.is_empty());
     };

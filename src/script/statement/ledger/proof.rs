@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 words! {
     /// What a proof has shown.
     #[derive(Default)]
-    pub(crate) enum Outcome {
+    pub enum Outcome {
         Passed = "passed",
         Failed = "failed",
         Undecided = "undecided",
@@ -20,7 +20,7 @@ pub(crate) const NO_PROOF: &str = "--no-proof asks for that";
 
 /// The last proof that has ended.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub struct Record {
     pub outcome: Outcome,
     /// A clause that follows "because".
     pub reason: String,

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::db::application::Definition;
 
-pub(crate) const VERSION: u32 = 2;
+pub const VERSION: u32 = 2;
 
 /// The version of a rollback's triggers. A rollback with another one is prepared again.
 pub(crate) const RULES: u32 = 3;
@@ -87,7 +87,7 @@ pub(crate) struct Successor {
 
 /// A rollback whose tables are complete.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Rollback {
+pub struct Rollback {
     /// The [`RULES`] by which it was prepared; 0 for release 2026-12.4.
     #[serde(default)]
     pub rules: u32,
@@ -108,7 +108,7 @@ pub(crate) struct Rollback {
     #[serde(default)]
     pub redefined: Vec<Definition>,
     #[serde(default)]
-    pub patched: Vec<Patched>,
+    pub(crate) patched: Vec<Patched>,
     /// The rows that get former values, or return.
     pub rows: u64,
     /// What the result says besides the rows that it lists.

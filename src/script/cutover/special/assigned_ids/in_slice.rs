@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use rusqlite::Connection;
 
 use super::kept;
+use crate::cutover::analyse::flow::IdOrigin;
+use crate::cutover::slice::input::SliceInput;
+use crate::cutover::slice::{SliceRunner, WHAT};
 use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
 use crate::job::error::Result;
-use crate::script::cutover::analyse::flow::IdOrigin;
-use crate::script::cutover::slice::input::SliceInput;
-use crate::script::cutover::slice::{SliceRunner, WHAT};
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::lineage::{Operation, Use};
+use crate::lineage::index_types::ObjectId;
+use crate::lineage::{Operation, Use};
 
 /// Follows the ids that `SQLite` assigns while the file runs in one slice.
 pub(crate) struct SliceIds {

@@ -12,17 +12,17 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
+use crate::cutover::analyse::plan::Plan;
+use crate::cutover::pace;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::blame::compute_whole;
+use crate::cutover::special::autoincrement::counter;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::pace;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::blame::compute_whole;
-use crate::script::cutover::special::autoincrement::counter;
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::lineage::{Numbering, Use};
+use crate::lineage::index_types::ObjectId;
+use crate::lineage::{Numbering, Use};
 
 const WHAT: &str = "keep the ids of new rows";
 

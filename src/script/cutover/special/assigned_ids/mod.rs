@@ -21,13 +21,13 @@ pub(crate) use self::kept::{KeptIds, keep};
 pub(crate) use self::order::pass_between_partitions;
 pub(crate) use self::spent::{SpentRange, last_spent_id};
 pub(crate) use self::tracker::IdTracker;
+use crate::cutover::analyse::flow::{Flow, IdOrigin};
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::state::{self, State, Work};
 use crate::job::error::Result;
-use crate::script::cutover::analyse::flow::{Flow, IdOrigin};
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::state::{self, State, Work};
-use crate::script::lineage::index_types::{CopyId, ObjectId};
-use crate::script::lineage::{Role, TableShape, Use};
-use crate::script::runner::Runner;
+use crate::lineage::index_types::{CopyId, ObjectId};
+use crate::lineage::{Role, TableShape, Use};
+use crate::runner::Runner;
 
 /// Whether the ids that slices give the rows of `copy` are provisional, so that [`IdTracker`] must choose the real ones.
 pub(crate) fn occur_in(copy: &CopyPlan) -> bool {

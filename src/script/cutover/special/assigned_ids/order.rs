@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - The rows that one source row gives have the order that the file gives them: see [`super::placing`].
-//! - An order by something that the rows do not store is always kept: see [`crate::script::lineage::Part::list_columns`].
+//! - An order by something that the rows do not store is always kept: see [`crate::lineage::Part::list_columns`].
 //! - Until the ids of a copy are *open*, they equal those of the file in one go. They become open, in the stored state,
 //!   before catching up adds or removes a row.
 //!
@@ -16,21 +16,21 @@ use rusqlite::Connection;
 
 use super::placing::{Batch, Move, Row};
 use super::spent::last_spent_id;
+use crate::cutover::analyse::flow::{Flow, IdOrigin, Selection, VALUES};
+use crate::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
+use crate::cutover::slice::failure::OnFailure;
+use crate::cutover::slice::input::{SliceInput, SliceLimit};
+use crate::cutover::slice::partitions::{compute_closed, compute_partitions};
+use crate::cutover::slice::{Slice, SliceRunner};
+use crate::cutover::special::autoincrement::highest_id;
+use crate::cutover::tables::copy_table::CopyTable;
+use crate::cutover::tables::rows::{self, RowBuffer, RowChange, first_integer};
+use crate::cutover::tables::write_log::SourceLog;
 use crate::db::quote::list;
 use crate::db::{DbError, KeyKind, Sql};
 use crate::job::error::Result;
-use crate::script::cutover::analyse::flow::{Flow, IdOrigin, Selection, VALUES};
-use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
-use crate::script::cutover::slice::failure::OnFailure;
-use crate::script::cutover::slice::input::{SliceInput, SliceLimit};
-use crate::script::cutover::slice::partitions::{compute_closed, compute_partitions};
-use crate::script::cutover::slice::{Slice, SliceRunner};
-use crate::script::cutover::special::autoincrement::highest_id;
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::rows::{self, RowBuffer, RowChange, first_integer};
-use crate::script::cutover::tables::write_log::SourceLog;
-use crate::script::lineage::index_types::SourceId;
-use crate::script::lineage::{Anchor, Reach, Sources};
+use crate::lineage::index_types::SourceId;
+use crate::lineage::{Anchor, Reach, Sources};
 
 const WHAT: &str = "keep the order of new ids";
 

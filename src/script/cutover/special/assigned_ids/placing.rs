@@ -6,14 +6,14 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use crate::cutover::tables::rows::{self, RowChange};
 use crate::db::{self, Datum};
-use crate::script::cutover::tables::rows::{self, RowChange};
 
 /// How far a row looks for an equal one among the former rows of its group.
 const LOOK_AHEAD: usize = 256;
 
 /// A row whose first value is its id.
-pub(crate) struct Row<'r> {
+pub struct Row<'r> {
     pub id: i64,
     pub bytes: &'r [u8],
     pub partition_key: Vec<u8>,
@@ -31,7 +31,7 @@ impl Row<'_> {
 pub(crate) type Move = (Vec<u8>, Vec<u8>);
 
 /// The rows for some values of the partition key, each list by ascending id.
-pub(crate) struct Batch<'b> {
+pub struct Batch<'b> {
     pub stored: Vec<Row<'b>>,
     pub computed: Vec<Row<'b>>,
     pub moves: &'b [Move],

@@ -6,17 +6,17 @@
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
+use crate::cutover::analyse::flow::IdOrigin;
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::special::autoincrement::{counter, sets_counter};
+use crate::cutover::state::{self, State};
+use crate::cutover::tables::copy_table::CopyTables;
+use crate::cutover::tables::write_log::Dirty;
 use crate::db::{Datum, DbError, Position, Range};
 use crate::job::error::Result;
-use crate::script::cutover::analyse::flow::IdOrigin;
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::special::autoincrement::{counter, sets_counter};
-use crate::script::cutover::state::{self, State};
-use crate::script::cutover::tables::copy_table::CopyTables;
-use crate::script::cutover::tables::write_log::Dirty;
-use crate::script::lineage::index_types::CopyId;
-use crate::script::lineage::{Operation, Role};
-use crate::script::runner::Runner;
+use crate::lineage::index_types::CopyId;
+use crate::lineage::{Operation, Role};
+use crate::runner::Runner;
 
 /// The table from whose counter, if it has one, the new rows of `copy` take ids that no statement reads.
 fn counted_table<'c>(plan: &Plan, copy: &'c CopyPlan) -> Option<&'c String> {

@@ -6,17 +6,17 @@ use rusqlite::Connection;
 
 use super::order::{Placement, Placer, pass_between_partitions};
 use super::spent::SpentIds;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::input::SliceLimit;
+use crate::cutover::state::{self, State};
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::rows::{RowBuffer, RowChange};
+use crate::cutover::tables::write_log::Dirty;
+use crate::cutover::tables::writer::{CopyWriter, Purpose};
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::input::SliceLimit;
-use crate::script::cutover::state::{self, State};
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::rows::{RowBuffer, RowChange};
-use crate::script::cutover::tables::write_log::Dirty;
-use crate::script::cutover::tables::writer::{CopyWriter, Purpose};
-use crate::script::lineage::index_types::CopyId;
-use crate::script::runner::Runner;
+use crate::lineage::index_types::CopyId;
+use crate::runner::Runner;
 
 pub(crate) struct IdTracker<'c> {
     slices: &'c SliceRunner<'c>,

@@ -10,23 +10,23 @@ use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
 use self::statements::emptied_table;
-pub(crate) use self::tally::{Counts, Passed, Tally};
+pub use self::tally::{Counts, Passed, Tally};
 use super::autoincrement;
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::slice::Slice;
+use crate::cutover::state::{self, CopyProgress, State};
+use crate::cutover::tables::copy_table::Applied;
+use crate::cutover::tables::rows::RowChange;
+use crate::cutover::tables::skipped::Heading;
+use crate::cutover::tables::writer::Purpose;
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
 use crate::job::session::Committed;
 use crate::job::state::{ChangeRow, Phase, next_change_number};
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::slice::Slice;
-use crate::script::cutover::state::{self, CopyProgress, State};
-use crate::script::cutover::tables::copy_table::Applied;
-use crate::script::cutover::tables::rows::RowChange;
-use crate::script::cutover::tables::skipped::Heading;
-use crate::script::cutover::tables::writer::Purpose;
-use crate::script::lineage::index_types::{CopyId, StepId};
-use crate::script::locked;
-use crate::script::runner::Runner;
-use crate::script::statement::ledger::Ledger;
+use crate::lineage::index_types::{CopyId, StepId};
+use crate::locked;
+use crate::runner::Runner;
+use crate::statement::ledger::Ledger;
 
 /// The counters of all statements that copies stand for, as they were last committed.
 #[derive(Clone)]

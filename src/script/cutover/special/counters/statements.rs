@@ -1,16 +1,16 @@
 //! Decides which statements have counters, and which of those follow from the number of rows of a table.
 
 use super::StatementCounters;
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::state::State;
 use crate::db::Table;
 use crate::job::state::ChangeRow;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::state::State;
-use crate::script::lineage::index_types::{CopyId, ObjectId, StepId};
-use crate::script::lineage::{Role, RowAccess, Use};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::rebuild::REBUILD;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::lineage::index_types::{CopyId, ObjectId, StepId};
+use crate::lineage::{Role, RowAccess, Use};
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rebuild::REBUILD;
+use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::{Body, Filter};
 
 /// A row of counters for each statement that a copy computes.

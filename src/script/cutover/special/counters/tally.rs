@@ -3,19 +3,19 @@
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::slice::Slice;
+use crate::cutover::special::autoincrement;
+use crate::cutover::state::CopyProgress;
+use crate::cutover::tables::skipped::Heading;
 use crate::db::{DbError, Range};
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::slice::Slice;
-use crate::script::cutover::special::autoincrement;
-use crate::script::cutover::state::CopyProgress;
-use crate::script::cutover::tables::skipped::Heading;
-use crate::script::lineage::index_types::StepId;
-use crate::script::statement::analyse::Verb;
+use crate::lineage::index_types::StepId;
+use crate::statement::analyse::Verb;
 
 /// What the slices of a range have counted.
 #[derive(Default)]
-pub(crate) struct Counts {
+pub struct Counts {
     /// For each step, the rows that it has written.
     written: TiVec<StepId, u64>,
     /// See [`CopyProgress::lost_id`].
@@ -24,7 +24,7 @@ pub(crate) struct Counts {
 
 /// How many source rows a range has, and how many rows of the copy they have given.
 #[derive(Clone, Copy)]
-pub(crate) struct Passed {
+pub struct Passed {
     pub source: u64,
     pub kept: u64,
 }
@@ -64,7 +64,7 @@ impl Counts {
 }
 
 /// What one transaction has done for a copy.
-pub(crate) struct Tally {
+pub struct Tally {
     pub progress: CopyProgress,
     pub heading: Heading,
     /// For each step, the rows that it has written since the last transaction.

@@ -10,6 +10,12 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::{Narrowed, select, within};
+use crate::cutover::analyse::plan::Plan;
+use crate::cutover::catch_up::{CatchUp, repeat};
+use crate::cutover::pace;
+use crate::cutover::setback::Setback;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::tables::rows::{self, RowBuffer};
 use crate::db::crdt::reader;
 use crate::db::explain::{PlanLine, query_plan};
 use crate::db::quote::{all, chain, ident};
@@ -17,17 +23,11 @@ use crate::db::{self, Doing, Sql, Table};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::progress::listen;
+use crate::lineage::index_types::{SourceId, StepId};
 use crate::migration::script::ParsedSql;
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::catch_up::{CatchUp, repeat};
-use crate::script::cutover::pace;
-use crate::script::cutover::setback::Setback;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::lineage::index_types::{SourceId, StepId};
-use crate::script::proof::{NarrowedStep, with_sorted_sets};
-use crate::script::runner::Runner;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::proof::{NarrowedStep, with_sorted_sets};
+use crate::runner::Runner;
+use crate::statement::analyse::rehearse::Step;
 
 const WHAT: &str = "find the rows that a statement changes";
 const TOO_MANY: &str = "the file changes more than fits into the switch";
@@ -216,7 +216,7 @@ pub(crate) fn when_complete(
 
 /// Stands in for a proof that has not passed: compares the candidates with the rows that each condition selects before the
 /// file. That finds a write which no trigger saw, but shares the analysis. Returns false if they never had every write.
-pub(crate) fn verify(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
+pub fn verify(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
     let candidates = &catch_up.tables.candidates;
     if candidates.is_unused() {
         return Ok(true);

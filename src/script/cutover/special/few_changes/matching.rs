@@ -9,20 +9,20 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::{Duplicates, Narrowed, select};
+use crate::cutover::analyse::plan::{Plan, PlanInput};
+use crate::cutover::shortcut::Shortcuts;
+use crate::cutover::tables::storage::Storage;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Sql};
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
+use crate::lineage::index_types::ObjectId;
+use crate::lineage::{Column, Operation, Role, TableShape, Use};
 use crate::migration::script::ParsedSql;
-use crate::script::cutover::analyse::plan::{Plan, PlanInput};
-use crate::script::cutover::shortcut::Shortcuts;
-use crate::script::cutover::tables::storage::Storage;
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::lineage::{Column, Operation, Role, TableShape, Use};
-use crate::script::statement::analyse::counts;
-use crate::script::statement::analyse::fallible::index_may_fail;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::counts;
+use crate::statement::analyse::fallible::index_may_fail;
+use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::Body;
 use crate::text::tokens::{Span, Tokens};
 

@@ -16,12 +16,13 @@ mod matching;
 
 use std::collections::BTreeSet;
 
-pub(crate) use self::candidates::{Candidates, verify, when_complete};
+pub use self::candidates::verify;
+pub(crate) use self::candidates::{Candidates, when_complete};
 pub(crate) use self::matching::narrow;
+use crate::cutover::analyse::plan::Plan;
 use crate::db::Table;
 use crate::db::quote::list;
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::lineage::index_types::{SourceId, StepId};
+use crate::lineage::index_types::{SourceId, StepId};
 
 /// A statement that the switch runs on the candidates of its table.
 #[derive(Clone, Debug)]

@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::Connection;
 
 use super::{Budget, IndexedWrites};
+use crate::cutover::analyse::plan::{Plan, PlanInput};
 use crate::db::Sql;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::job::options::SqlOptions;
+use crate::lineage::{Column, Facts, Operation, Role, RowAccess, Source};
 use crate::migration::script::ParsedSql;
-use crate::script::cutover::analyse::plan::{Plan, PlanInput};
-use crate::script::lineage::{Column, Facts, Operation, Role, RowAccess, Source};
-use crate::script::statement::analyse::lookups::Compiled;
-use crate::script::statement::analyse::rehearse::{Step, copy_schema};
-use crate::script::statement::analyse::{counts, settings};
+use crate::statement::analyse::lookups::Compiled;
+use crate::statement::analyse::rehearse::{Step, copy_schema};
+use crate::statement::analyse::{counts, settings};
 
 /// The most rows that one constant selects, and that all statements write.
 const ROWS_MAX: u64 = 1000;
@@ -29,7 +29,7 @@ struct Constant<'p> {
 }
 
 /// The statements that `plan` computes, if all of them seem quick. A statement that does not compile before the file is not.
-pub(crate) fn find(plan: &Plan, input: &PlanInput<'_>, facts: &mut Facts) -> Option<IndexedWrites> {
+pub fn find(plan: &Plan, input: &PlanInput<'_>, facts: &mut Facts) -> Option<IndexedWrites> {
     let is_plain = |step: &Step| !step.calls_functions && counts::first_call(&step.sql).is_none();
     let last = plan.operations.iter().rposition(|one| plan.is_computed(one))?;
     let keeps_plans = |one: &Operation| matches!(one.role, Role::Rows(_));

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-pub(crate) use self::matching::find;
+pub use self::matching::find;
+use crate::cutover::setback::Setback;
 use crate::db::DbError;
 use crate::job::error::Result;
-use crate::script::cutover::setback::Setback;
-use crate::script::lineage::index_types::StepId;
-use crate::script::locked::deadline;
+use crate::lineage::index_types::StepId;
+use crate::locked::deadline;
 
 /// The statements on large tables that the switch runs as they are written.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ pub(crate) struct IndexedWrites {
 
 /// What those statements may still take in one switch.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Budget {
+pub struct Budget {
     rows: u64,
     time: Duration,
 }

@@ -11,14 +11,14 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
+use crate::cutover::tables::storage::Storage;
 use crate::db::quote::{ident, list};
 use crate::db::{Affinity, DbError, Sql};
 use crate::job::btree::twin::Index;
-use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
-use crate::script::cutover::tables::storage::Storage;
-use crate::script::lineage::index_types::SourceId;
-use crate::script::lineage::{Kind, Role, TableShape};
-use crate::script::proof::KeptColumns;
+use crate::lineage::index_types::SourceId;
+use crate::lineage::{Kind, Role, TableShape};
+use crate::proof::KeptColumns;
 use crate::text::tokens::Tokens;
 
 const WHAT: &str = "compare the indexes of a table with those of its copy";

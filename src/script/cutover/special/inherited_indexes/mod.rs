@@ -14,26 +14,26 @@ use rusqlite::Connection;
 
 pub(crate) use self::matching::Inheritance;
 use self::matching::Inherited;
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
+use crate::cutover::analyse::survey::{with_wal, without_wal};
+use crate::cutover::setback::Setback;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::state::{self, Stage, UnchangedIndexes, Verification};
+use crate::cutover::tables::copy_table::{CopyTable, CopyTables};
+use crate::cutover::tables::rows;
+use crate::cutover::tables::storage::Heir;
+use crate::cutover::verify::integrity;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, size};
 use crate::job::btree::schema::Object;
 use crate::job::btree::{self, Judgement, NewIndex};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
-use crate::script::cutover::analyse::file::PlannedFile;
-use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
-use crate::script::cutover::analyse::survey::{with_wal, without_wal};
-use crate::script::cutover::setback::Setback;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::state::{self, Stage, UnchangedIndexes, Verification};
-use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
-use crate::script::cutover::tables::rows;
-use crate::script::cutover::tables::storage::Heir;
-use crate::script::cutover::verify::integrity;
-use crate::script::lineage::index_types::StepId;
-use crate::script::proof::KeptColumns;
-use crate::script::runner::Runner;
-use crate::script::statement::ledger::Ledger;
+use crate::lineage::index_types::StepId;
+use crate::proof::KeptColumns;
+use crate::runner::Runner;
+use crate::statement::ledger::Ledger;
 
 /// Whether this run lets copies inherit indexes. A skipped row would leave its entries behind.
 pub(crate) fn choose(ledger: &Ledger, options: &RunOptions) -> UnchangedIndexes {

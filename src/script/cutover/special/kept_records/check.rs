@@ -5,24 +5,24 @@ use std::sync::atomic::Ordering::Relaxed;
 use rusqlite::{Connection, ToSql, params_from_iter};
 
 use super::KeptRecords;
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::setback::Setback;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::input::SliceLimit;
+use crate::cutover::slice::range::compute_range;
+use crate::cutover::state::{self, Stage, Verification, Work};
+use crate::cutover::tables::copy_table::CopyTable;
+use crate::cutover::tables::rows::{self, RowBuffer};
+use crate::cutover::tables::writer::CopyWriter;
+use crate::cutover::{copy, pace};
 use crate::db::crdt::reader;
 use crate::db::{Doing, Position, Range, Splitter, Sql, Table};
 use crate::job::btree::schema::Object;
 use crate::job::error::Result;
 use crate::job::monitor;
 use crate::job::ordered::{HandOut, Ordered, ordered};
-use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::setback::Setback;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::slice::input::SliceLimit;
-use crate::script::cutover::slice::range::compute_range;
-use crate::script::cutover::state::{self, Stage, Verification, Work};
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::cutover::tables::writer::CopyWriter;
-use crate::script::cutover::{copy, pace};
-use crate::script::lineage::index_types::CopyId;
-use crate::script::runner::Runner;
+use crate::lineage::index_types::CopyId;
+use crate::runner::Runner;
 
 const WHAT: &str = "check the rows of a rebuilt table";
 

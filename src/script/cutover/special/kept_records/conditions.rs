@@ -4,12 +4,12 @@
 
 use rusqlite::Connection;
 
+use crate::cutover::tables::storage::Storage;
 use crate::db::quote::chain;
 use crate::db::{self, Affinity, DbError};
 use crate::job::btree::twin::unqualified;
+use crate::lineage::TableShape;
 use crate::migration::script::{ParsedSql, Statement};
-use crate::script::cutover::tables::storage::Storage;
-use crate::script::lineage::TableShape;
 
 /// The functions that mean the same in a query as in a `CHECK`, and the tokens that a parenthesis may follow.
 const SAME_IN_QUERIES: &str = "abs coalesce ifnull iif instr json_type json_valid length lower ltrim nullif rtrim substr \

@@ -11,16 +11,16 @@
 use rusqlite::Connection;
 
 use super::conditions::{self, Hop};
+use crate::cutover::analyse::plan::{CopyPlan, Plan, PlanInput};
+use crate::cutover::tables::storage::Storage;
 use crate::db::quote::ident;
 use crate::db::{self, Affinity, DbError, Sql};
 use crate::job::btree::twin::Index;
+use crate::lineage::index_types::ObjectId;
+use crate::lineage::{Column, Operation, Role, TableShape, Use};
 use crate::migration::script::{Action, Ddl, ParsedSql};
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan, PlanInput};
-use crate::script::cutover::tables::storage::Storage;
-use crate::script::lineage::index_types::ObjectId;
-use crate::script::lineage::{Column, Operation, Role, TableShape, Use};
-use crate::script::statement::analyse::fallible::index_may_fail;
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::fallible::index_may_fail;
+use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::{Body, Filter, RowByRow};
 use crate::text::tokens::{Span, Tokens};
 

@@ -19,13 +19,13 @@ use rusqlite::Connection;
 
 pub(crate) use self::check::{check_all, confirm_keys};
 pub(crate) use self::matching::{KeptRecords, mark};
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::storage::Heir;
 use crate::db::DbError;
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::{self, Object};
 use crate::job::btree::twin::{Index, swapped};
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::storage::Heir;
 
 impl Plan {
     /// Whether its tables keep their records. Either all of them do or none, because the proof needs all copies.

@@ -11,18 +11,18 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use self::ranges::RangeCounts;
+use crate::cutover::analyse::plan::Plan;
+use crate::cutover::pace;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::tables::rows::{self, RowBuffer};
 use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind};
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::lineage::index_types::{SourceId, StepId};
+use crate::lineage::{Object, Role};
 use crate::migration::script::{Action, ParsedSql};
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::pace;
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::lineage::index_types::{SourceId, StepId};
-use crate::script::lineage::{Object, Role};
-use crate::script::statement::analyse::rehearse::Step;
+use crate::statement::analyse::rehearse::Step;
 use crate::text::tokens::{Span, Tokens};
 
 /// The tokens `count(*) FROM table` at the end of a query whose other columns are literals.

@@ -5,6 +5,13 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::WHAT;
 use super::levels::{self, BUILT_LEVEL};
+use crate::cutover::analyse::plan::CopyLayout;
+use crate::cutover::pace;
+use crate::cutover::slice::input::SliceLimit;
+use crate::cutover::slice::{Capacity, SliceRunner};
+use crate::cutover::state::{self, Stage};
+use crate::cutover::tables::copy_table::{CopyTable, CopyTables};
+use crate::cutover::tables::rows::{self, RowBuffer};
 use crate::db::full_text::{FTS5_TABLES, fts5_tables};
 use crate::db::{self, DbError, Doing, Splitter, Table};
 use crate::job::btree::schema::{self, Object};
@@ -15,16 +22,9 @@ use crate::job::error::{Result, RunError};
 use crate::job::progress::ReadProgress;
 use crate::job::thresholds::thresholds;
 use crate::job::{Job, monitor};
-use crate::script::cutover::analyse::plan::CopyLayout;
-use crate::script::cutover::pace;
-use crate::script::cutover::slice::input::SliceLimit;
-use crate::script::cutover::slice::{Capacity, SliceRunner};
-use crate::script::cutover::state::{self, Stage};
-use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::lineage::Search;
-use crate::script::runner::Runner;
-use crate::script::statement::key::bind;
+use crate::lineage::Search;
+use crate::runner::Runner;
+use crate::statement::key::bind;
 
 /// The name of the index in the private database.
 const PRIVATE: &str = "search";

@@ -4,15 +4,15 @@ use rusqlite::Connection;
 
 use super::WHAT;
 use super::levels::{self, CAUGHT_UP_LEVEL};
+use crate::cutover::analyse::plan::{CopyLayout, Plan};
+use crate::cutover::tables::copy_table::{CopyTable, CopyTables};
+use crate::cutover::tables::storage;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
 use crate::job::btree::twin::swapped;
 use crate::job::error::Result;
-use crate::script::cutover::analyse::plan::{CopyLayout, Plan};
-use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
-use crate::script::cutover::tables::storage;
-use crate::script::lineage::{Operation, Role};
+use crate::lineage::{Operation, Role};
 use crate::text::tokens::Tokens;
 
 /// Why an FTS5 table cannot get the b-trees of a copy: an index on an inner table would lack their rows, and a statement

@@ -2,12 +2,12 @@
 
 use rusqlite::{Connection, params_from_iter};
 
+use crate::cutover::analyse::plan::{CopyLayout, CopyPlan};
+use crate::cutover::tables::copy_table::WHAT;
+use crate::cutover::tables::rows;
 use crate::db::keys::parameters;
 use crate::db::quote::list;
 use crate::db::{DbError, Doing, Sql};
-use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
-use crate::script::cutover::tables::copy_table::WHAT;
-use crate::script::cutover::tables::rows;
 
 /// An ordinary table with the rowid and the partition key of each row of the copy.
 #[derive(Clone, Debug)]

@@ -14,14 +14,14 @@ use std::time::Instant;
 pub(crate) use self::build::build_all;
 pub(crate) use self::exchange::{drop_copy, drop_exchanged, exchanged, retire, why_no_copy};
 pub(crate) use self::finder::Finder;
+use crate::cutover::analyse::plan::{CopyLayout, Plan};
+use crate::cutover::setback::Setback;
+use crate::cutover::tables::copy_table::CopyTable;
 use crate::db::Sql;
 use crate::db::quote::ident;
 use crate::job::error::Result;
 use crate::job::{Job, btree};
-use crate::script::cutover::analyse::plan::{CopyLayout, Plan};
-use crate::script::cutover::setback::Setback;
-use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::proof::Differences;
+use crate::proof::Differences;
 
 const WHAT: &str = "build a search index";
 

@@ -7,16 +7,16 @@ use std::path::Path;
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::cutover::analyse::plan::Plan;
 use crate::db::Sql;
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, split_stop};
 use crate::job::monitor::Quiet;
 use crate::job::options::RunOptions;
 use crate::job::{Start, Unclaimed, session};
+use crate::lineage::{Anchor, Use};
 use crate::migration::Migration;
-use crate::script::cutover::analyse::plan::Plan;
-use crate::script::lineage::{Anchor, Use};
-use crate::script::way::Decision;
+use crate::way::Decision;
 
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;
     CREATE TABLE u (id INTEGER PRIMARY KEY, word TEXT);
@@ -81,14 +81,14 @@ fn run(
     options: &RunOptions,
     harm: &dyn Fn(&mut Plan),
 ) -> Result<()> {
-    let mut checked = crate::script::check(db, migration, options)?;
+    let mut checked = crate::check(db, migration, options)?;
     let Some(Decision::CutOver { survey, .. }) = &mut checked.decision else {
         panic!("no cut-over")
     };
     harm(&mut survey.plan);
     let unclaimed = Unclaimed::with_connection(session::open(db)?, db, migration, options)?;
     let mut job = unclaimed.claim(Claiming::Now(None), Start::default(), &Quiet)?;
-    let result = split_stop(crate::script::run(&mut job, checked, &mut 0));
+    let result = split_stop(crate::run(&mut job, checked, &mut 0));
     job.end(result).map(drop)
 }
 

@@ -4,11 +4,11 @@ use super::super::{image, recent};
 use super::{RoundTrip, Trial, any, is_equal};
 use crate::db::DbError;
 use crate::db::quote::{all, ident};
-use crate::script::reversible::down::Pairing;
-use crate::script::reversible::flow::{Rows, Value};
-use crate::script::reversible::follow::{Stop, key_text};
-use crate::script::reversible::log::{DELETE, Side, UPDATE};
-use crate::script::reversible::meaning::Meaning;
+use crate::reversible::down::Pairing;
+use crate::reversible::flow::{Rows, Value};
+use crate::reversible::follow::{Stop, key_text};
+use crate::reversible::log::{DELETE, Side, UPDATE};
+use crate::reversible::meaning::Meaning;
 
 impl<'r> RoundTrip<'r> {
     /// The columns that the file computes in a way that dotfill does not know.

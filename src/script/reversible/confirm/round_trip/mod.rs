@@ -11,12 +11,12 @@ use super::written::Written;
 use crate::db::quote::{all, chain, ident, list};
 use crate::db::{self, DbError};
 use crate::job::error::Result;
-use crate::script::reversible::down::{Down, Pairing};
-use crate::script::reversible::flow::{Rows, Value};
-use crate::script::reversible::follow::{Stop, key_text};
-use crate::script::reversible::log::{DELETE, INSERT};
-use crate::script::reversible::loss::ORPHANED;
-use crate::script::reversible::meaning::Meaning;
+use crate::reversible::down::{Down, Pairing};
+use crate::reversible::flow::{Rows, Value};
+use crate::reversible::follow::{Stop, key_text};
+use crate::reversible::log::{DELETE, INSERT};
+use crate::reversible::loss::ORPHANED;
+use crate::reversible::meaning::Meaning;
 
 /// Compares the written rows of all `tables`. `trial` has just gone back.
 pub(super) fn run(trial: &mut Trial<'_>, tables: &[&RoundTrip<'_>]) -> Result<()> {

@@ -13,11 +13,11 @@
 
 use super::{Keyed, RoundTrip, Trial, any, is_equal};
 use crate::db::DbError;
-use crate::script::reversible::down::Pairing;
-use crate::script::reversible::flow::Value;
-use crate::script::reversible::follow::Stop;
-use crate::script::reversible::log::INSERT;
-use crate::script::reversible::meaning::Meaning;
+use crate::reversible::down::Pairing;
+use crate::reversible::flow::Value;
+use crate::reversible::follow::Stop;
+use crate::reversible::log::INSERT;
+use crate::reversible::meaning::Meaning;
 
 fn is_stable(at: usize) -> String {
     is_equal(&format!("t.c{at}"), &format!("t2.c{at}"))

@@ -6,8 +6,8 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::{Frontier, Hold, NOTES_PER_BATCH, Pass, RowState, RowStates};
 use crate::db::{DbError, Range, Sql};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::Key;
+use crate::statement::analyse::Verb;
+use crate::statement::key::Key;
 
 /// One write of the application.
 struct Note {

@@ -13,11 +13,11 @@ use crate::db::effects::{Effects, TableWrites, Writes, application_triggers};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Table};
 #[cfg(doc)]
-use crate::script::runner::log::block::Shape;
-use crate::script::runner::log::sets::read_set_endings;
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::analyse::query::guards;
-use crate::script::statement::key::Key;
+use crate::runner::log::block::Shape;
+use crate::runner::log::sets::read_set_endings;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::query::guards;
+use crate::statement::key::Key;
 use crate::text::tokens::Tokens;
 
 /// What the events of a shape are, if they are side effects.

@@ -11,10 +11,10 @@ use super::{
     COMMON, END_ROWS_MAX, Likeness, RARE, hash_cells, last_rows, read_cells, reuses_ids, rowid,
 };
 use crate::db::{DbError, Table};
-use crate::script::runner::log::block::{Block, Entry, Fingerprint, Shape, fingerprint};
-use crate::script::statement::analyse::Verb;
-use crate::script::statement::key::Key;
-use crate::script::statement::ledger::AddedColumn;
+use crate::runner::log::block::{Block, Entry, Fingerprint, Shape, fingerprint};
+use crate::statement::analyse::Verb;
+use crate::statement::key::Key;
+use crate::statement::ledger::AddedColumn;
 
 /// A block whose rows are all below the last rows names every so many of those. Any one proves that no id was reused.
 const LAST_ROWS_STEP: usize = 16;

@@ -9,7 +9,7 @@ use crate::db::quote::{ident, text};
 use crate::db::{Affinity, Column, Datum, Sql, Table, default_value, expr};
 use crate::migration::script::{ParsedSql, Statement};
 use crate::migration::translated::{TranslatedChange, are_safe_constraints};
-use crate::script::statement::analyse::Refusal;
+use crate::statement::analyse::Refusal;
 
 pub(super) const UNSAFE_CONSTRAINTS: &str = "a derived column can only have a type, a literal \
     DEFAULT, NOT NULL with that default, and one of SQLite's collations";

@@ -7,7 +7,7 @@ macro_rules! stored_as_bool {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(from = "bool", into = "bool")]
-        pub(crate) enum $name {
+        pub enum $name {
             $(#[$no_doc])*
             #[default]
             $no,
@@ -105,7 +105,7 @@ impl From<Verification> for StoredVerification {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::statement::ledger::cutover::State;
+    use crate::statement::ledger::cutover::State;
 
     #[test]
     fn the_stored_text_survives_reading_and_writing() {

@@ -1,0 +1,87 @@
+//! Sizes the ranges that readers derive, so that the values that wait for the writer fit in a fixed budget.
+//!
+//! The budget is divided among the ranges in flight before any is read; a reader waits while all of them are in use.
+//! Ranges are cut to fill half of their part, judged by the rows that were derived last.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::derived::kind::column::cost::Cost;
+
+/// Bytes of derived values that may wait for the writer, whatever the number of threads.
+const WAITING_BYTES_MAX: u64 = 32 << 20;
+/// The most ranges in flight.
+pub(crate) const RANGES_MAX: usize = 256;
+/// How long a reader should hold one snapshot. The WAL cannot restart meanwhile.
+const SNAPSHOT: Duration = Duration::from_millis(10);
+/// Rows of a range: each is a transaction, and smaller ones cost more than they save.
+const ROWS_MIN: u64 = 250;
+const ROWS_MAX: u64 = 8000;
+/// Rows of a range whose cost is unknown.
+const ROWS_UNMEASURED: u64 = 1000;
+/// The memory of a derived row besides its value.
+const ROW_OVERHEAD_BYTES: u64 = 48;
+
+#[derive(Debug)]
+pub(crate) struct ReadAhead {
+    /// Ranges that may be read or wait at one time.
+    pub ranges: usize,
+    /// The memory that one of them may take. The writer derives a range that needs more.
+    pub range_bytes_max: u64,
+    rows_max: u64,
+    row_bytes: AtomicU64,
+}
+
+impl ReadAhead {
+    pub fn new(threads: usize, cost: Option<Cost>) -> Self {
+        let row_bytes = ROW_OVERHEAD_BYTES + cost.map_or(0, |cost| cost.value_bytes);
+        let fitting = usize::try_from(WAITING_BYTES_MAX / (2 * row_bytes)).unwrap_or(RANGES_MAX);
+        let ranges = threads.saturating_mul(4).clamp(16, RANGES_MAX).min(fitting).max(2);
+        let rows_max = cost.map_or(ROWS_UNMEASURED, |cost| {
+            let rows = SNAPSHOT.as_nanos() / cost.time.as_nanos().max(1);
+            u64::try_from(rows).unwrap_or(ROWS_MAX).clamp(ROWS_MIN, ROWS_MAX)
+        });
+        let range_bytes_max = WAITING_BYTES_MAX / ranges as u64;
+        Self { ranges, range_bytes_max, rows_max, row_bytes: row_bytes.into() }
+    }
+
+    /// The rows of the next range.
+    pub fn rows(&self) -> u64 {
+        let row_bytes = self.row_bytes.load(Ordering::Relaxed).max(1);
+        (self.range_bytes_max / 2 / row_bytes).clamp(1, self.rows_max)
+    }
+
+    /// Records the memory that a range of `rows` rows took; `None` if its reader gave up.
+    pub fn observe(&self, rows: u64, bytes: Option<u64>) {
+        let seen = bytes.unwrap_or(2 * self.range_bytes_max) / rows.max(1);
+        // One light range between heavy ones lowers the estimate only by a quarter.
+        let before = self.row_bytes.load(Ordering::Relaxed);
+        self.row_bytes.store(seen.max(before / 4 * 3), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_fit_the_budget_for_any_threads_and_values() {
+        for threads in [1, 2, 64, 1000] {
+            for value_bytes in [0, 100, 1 << 16, 4 << 20] {
+                let cost = Cost { time: Duration::from_micros(3), value_bytes };
+                let ahead = ReadAhead::new(threads, Some(cost));
+                assert!(ahead.ranges as u64 * ahead.range_bytes_max <= WAITING_BYTES_MAX);
+                assert!(ahead.rows() * (value_bytes + ROW_OVERHEAD_BYTES) <= ahead.range_bytes_max);
+            }
+        }
+    }
+
+    #[test]
+    fn ranges_shrink_when_values_grow_and_recover() {
+        let ahead = ReadAhead::new(2, None);
+        ahead.observe(1000, None);
+        assert_eq!(ahead.rows(), 250);
+        (0..10).for_each(|_| ahead.observe(250, Some(250 * 60)));
+        assert_eq!(ahead.rows(), 1000);
+    }
+}

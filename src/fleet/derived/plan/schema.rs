@@ -1,0 +1,148 @@
+//! The SQL that a cluster's schema files need before a migration runs: columns that are to be there on
+//! every node, and the tables of a set's new form. Reads the database for the types of keys; writes
+//! nothing.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use crate::db::cluster::TABLES;
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::{environment, reader};
+use crate::db::quote::{ident, text};
+use crate::db::schema::Objects;
+use crate::db::{DbError, Table, has_table, with_column};
+use crate::derived::kind::index::resolve::{Found, one_line, resolve_index};
+use crate::derived::kind::resolve::At;
+use crate::derived::kind::set::tables::{adds_schema, removes_schema};
+use crate::job::error::{Result, RunError};
+use crate::migration::script::ParsedSql;
+use crate::migration::{Change, Migration, OrSetChange};
+
+/// One statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchemaStatement {
+    /// The table that it makes or alters, as the migration file names it.
+    pub table: String,
+    /// The statement, with the semicolon and a line break: on Corrosion as its schema files have it, with
+    /// the whole table, else what adds the column or makes the table by hand.
+    pub sql: String,
+    /// Whether this database has it already.
+    pub exists: bool,
+}
+
+impl SchemaStatement {
+    /// Whether it is the `CREATE TABLE` of `table`.
+    pub(super) fn creates(&self, table: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table)
+            && ParsedSql::new(&self.sql).has_phrase("create table")
+    }
+}
+
+/// The statements for `migration`, with keys as the database at `path` has them.
+pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>> {
+    let conn = reader(path)?;
+    let corrosion = environment(&conn)?.corrosion;
+    let mut statements = match migration.script() {
+        None => Vec::new(),
+        Some(script) if environment(&conn)?.crsqlite => {
+            super::schema_of_sql::statements(&conn, (migration, script), corrosion)?
+        }
+        Some(_) => return Err(RunError::not_for_sql(migration.id.as_str())),
+    };
+    for (index, change) in migration.changes.iter().enumerate() {
+        let read = |name: &str| At(migration, index).table("table", Table::read(&conn, name));
+        match change {
+            Change::Column(change) => {
+                let table = read(&change.table)?;
+                let (name, constraints) =
+                    (ident(&change.column), migration.column_constraints(index));
+                let definition = format!("{name} {}{constraints}", change.type_name);
+                let column = (&change.column, definition.trim_end());
+                add_column(&conn, &mut statements, &table, column, corrosion)?;
+            }
+            Change::OrSet(change) => {
+                statements.extend(set(&conn, &read(&change.table)?, change, corrosion)?);
+            }
+            Change::Index(change) => {
+                let resolved = resolve_index(&conn, At(migration, index), change)?;
+                statements.push(SchemaStatement {
+                    table: resolved.target.table.name.clone(),
+                    sql: format!("{};\n", one_line(&resolved.target.create())),
+                    exists: resolved.found == Found::Same,
+                });
+            }
+            _ => return Err(At(migration, index).needs_server()),
+        }
+    }
+    if corrosion {
+        for (name, sql) in TABLES {
+            let (table, sql, exists) = (name.to_owned(), sql.to_owned(), has_table(&conn, name)?);
+            statements.push(SchemaStatement { table, sql, exists });
+        }
+    }
+    Ok(statements)
+}
+
+/// Adds the statement for a column to `statements`.
+pub(super) fn add_column(
+    conn: &Connection,
+    statements: &mut Vec<SchemaStatement>,
+    table: &Table,
+    (column, definition): (&String, &str),
+    corrosion: bool,
+) -> Result<(), DbError> {
+    // A schema file has each table once, with all of its columns.
+    let known = statements.iter().position(|one| corrosion && one.creates(&table.name));
+    let before = known.map(|at| statements.remove(at));
+    let exists = table.column(column).is_some();
+    let sql = if corrosion {
+        let create = if let Some(before) = &before {
+            before.sql.trim_end_matches(";\n").to_owned()
+        } else {
+            Objects::tables(conn).named(&table.name).one()?.definition().to_owned()
+        };
+        let definition = bare(conn, definition, [column]);
+        format!("{};\n", if exists { create } else { with_column(&create, &definition) })
+    } else {
+        format!("ALTER TABLE {} ADD COLUMN {definition};\n", table.sql())
+    };
+    let exists = exists && before.is_none_or(|before| before.exists);
+    let statement = SchemaStatement { table: table.name.clone(), sql, exists };
+    statements.insert(known.unwrap_or(statements.len()), statement);
+    Ok(())
+}
+
+/// `sql` with these names without quotes, if they need none: an agent takes a quoted key for another column.
+fn bare<'n>(conn: &Connection, sql: &str, names: impl IntoIterator<Item = &'n String>) -> String {
+    let needs_none = |name: &&String| {
+        name.chars().all(|c| c == '_' || c.is_ascii_alphanumeric())
+            && conn.prepare(&format!("SELECT 1 AS {name}")).is_ok()
+    };
+    let plain = names.into_iter().filter(needs_none);
+    plain.fold(sql.to_owned(), |sql, name| sql.replace(&ident(name), name))
+}
+
+fn set(
+    conn: &Connection,
+    table: &Table,
+    change: &OrSetChange,
+    corrosion: bool,
+) -> Result<[SchemaStatement; 2], DbError> {
+    let replicated = CrTable::find(conn, table)?.is_some();
+    let made = [
+        (&change.adds, adds_schema(table, &change.adds, replicated)),
+        (&change.removes, removes_schema(&change.removes, replicated)),
+    ];
+    Ok(made.map(|(name, mut sql)| {
+        if corrosion {
+            let keys = table.key.iter().map(|key| &key.name);
+            sql = bare(conn, &sql, keys.chain([&change.adds, &change.removes]));
+        } else if replicated {
+            let by_hand = "with cr-sqlite alone (a Corrosion agent does it itself)";
+            let _ = writeln!(sql, "-- {by_hand}: SELECT crsql_as_crr({});", text(name));
+        }
+        SchemaStatement { table: name.clone(), sql, exists: Table::read(conn, name).is_ok() }
+    }))
+}

@@ -1,0 +1,167 @@
+//! The objects that refuse old writes while the others still accept them.
+//!
+//! # Operations
+//! - An object joins by the hash of its key, or because an operator names it.
+//! - After a rollback that keeps guards, the cohort is exactly the objects whose forms differ.
+//!   Each comparison of an object adds or removes it. Replicas with the same writes therefore
+//!   guard the same objects, also if a write of the new form arrives after the rollback.
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::parameters;
+use super::settle::OBJECTS_MAX;
+use crate::db::keys::same;
+use crate::db::quote::list;
+use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells};
+use crate::derived::kind::set::SetTarget;
+use crate::derived::kind::set::mode::EpochSet;
+use crate::exchange::digest::cohort::bucket;
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::job::state::{ObjectKey, side_table};
+
+/// The named objects of one migration, and the JSON of one key. Every order repeats them.
+const NAMED_MAX: usize = 1000;
+const KEY_BYTES_MAX: usize = 512;
+
+/// The table of one set's cohort.
+pub struct Cohort {
+    table: String,
+    columns: String,
+    values: String,
+    is_key: String,
+}
+
+impl Cohort {
+    /// The cohort of change `n`, whose objects have this number of key columns.
+    pub fn new(n: i64, key_columns: usize) -> Self {
+        let columns: Vec<_> = (1..=key_columns).map(|i| format!("k{i}")).collect();
+        let values = parameters(key_columns);
+        let is_key = same(&columns, &values);
+        Self {
+            table: side_table("cohort", n),
+            columns: list(columns),
+            values: list(values),
+            is_key,
+        }
+    }
+
+    pub fn of(target: &SetTarget) -> Self {
+        Self::new(target.n, target.table.key.len())
+    }
+
+    pub fn contains(&self, conn: &Connection, key: &[Datum]) -> Result<bool, DbError> {
+        let sql = format!("SELECT 1 FROM {} WHERE {}", self.table, self.is_key);
+        conn.has("look for an object of the cohort", &sql, params_from_iter(key))
+    }
+
+    /// Returns 1 if the object is new to the cohort.
+    pub fn insert(&self, conn: &Connection, key: &[Datum]) -> Result<u64, DbError> {
+        let sql = format!("INSERT OR IGNORE INTO {} VALUES ({})", self.table, self.values);
+        conn.run("close the epoch of an object", &sql, params_from_iter(key))
+    }
+
+    pub fn remove(&self, conn: &Connection, key: &[Datum]) -> Result<u64, DbError> {
+        let sql = format!("DELETE FROM {} WHERE {}", self.table, self.is_key);
+        conn.run("return an object to the old epoch", &sql, params_from_iter(key))
+    }
+
+    /// Up to `limit` keys in order, from the start if `after` is empty.
+    pub fn page(
+        &self,
+        conn: &Connection,
+        after: &[Datum],
+        limit: usize,
+    ) -> Result<Vec<Vec<Datum>>, DbError> {
+        let Self { table, columns, values, .. } = self;
+        let rest = if after.is_empty() {
+            String::new()
+        } else {
+            format!("WHERE ({columns}) > ({values})")
+        };
+        let sql = format!("SELECT {columns} FROM {table} {rest} ORDER BY {columns} LIMIT {limit}");
+        conn.all("list the cohort", &sql, params_from_iter(after), cells)
+    }
+}
+
+/// Whether `object` could be a row of the set's table.
+pub(super) fn fits(set: &EpochSet, object: &ObjectKey) -> bool {
+    let table = &set.target.table;
+    table.name.eq_ignore_ascii_case(&object.table)
+        && table.key.len() == object.key.len()
+        && !object.values().contains(&Datum::Null)
+}
+
+/// The objects that are named once `more` are added to the `known` ones.
+pub fn add_names(id: &str, known: &[ObjectKey], more: &[ObjectKey]) -> Result<Vec<ObjectKey>> {
+    let mut named = known.to_vec();
+    for object in more {
+        if !named.contains(object) {
+            named.push(object.clone());
+        }
+        let key_bytes = serde_json::json!(object.key).to_string().len();
+        if named.len() > NAMED_MAX || key_bytes > KEY_BYTES_MAX {
+            let problem = format!(
+                "at most {NAMED_MAX} objects can be named, with keys of up to {KEY_BYTES_MAX} bytes"
+            );
+            return Err(RunError::refused(id, problem, "choose a share with --percent instead"));
+        }
+    }
+    Ok(named)
+}
+
+/// Lets named objects join the cohort. The caller holds a write transaction.
+pub(super) fn join_named(conn: &Connection, set: &EpochSet, named: &[ObjectKey]) -> Result<()> {
+    let cohort = Cohort::of(&set.target);
+    for object in named.iter().filter(|object| fits(set, object)) {
+        cohort.insert(conn, &object.values())?;
+    }
+    Ok(())
+}
+
+/// Lets the objects of a share join the cohort; returns how many joined.
+pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<u64> {
+    let (what, mut joined) = ("close the epoch of objects", 0);
+    for EpochSet { target, migration, .. } in sets {
+        let cohort = Cohort::of(target);
+        let mut splitter = Splitter::new(&target.table, OBJECTS_MAX as u64, None);
+        while let Some(range) = splitter.next_range(job.conn())? {
+            let select = target.table.select(&list(target.keys()), Pick::Range(&range));
+            job.turn()?;
+            let done = job.session.transact_again(|conn| {
+                let mut joined = 0;
+                for key in conn.all(what, &select, params_from_iter(range.parameters()), cells)? {
+                    let refs: Vec<_> = key.iter().map(Datum::as_ref).collect();
+                    if bucket(migration, &refs) < percent {
+                        joined += cohort.insert(conn, &key)?;
+                    }
+                }
+                Ok(joined)
+            })?;
+            let written = done.value;
+            joined += job.pace.after_scan(done, range.rows, written);
+        }
+    }
+    Ok(joined)
+}
+
+/// Notes every object of the cohort, so that its forms are compared again.
+pub(super) fn touch_cohort(job: &mut Job<'_>, set: &EpochSet) -> Result<()> {
+    let cohort = Cohort::of(&set.target);
+    let Cohort { columns, values, .. } = &cohort;
+    let note = format!("INSERT INTO {} ({columns}) VALUES ({values})", set.side("touched"));
+
+    let mut keys = cohort.page(job.conn(), &[], OBJECTS_MAX)?;
+    while let Some(last) = keys.last() {
+        job.turn()?;
+        let done = job.session.transact_again(|conn| {
+            for key in &keys {
+                conn.run("note an object of the cohort", &note, params_from_iter(key))?;
+            }
+            Ok(())
+        })?;
+        job.pace.after_batch(done, keys.len() as u64, 0);
+        keys = cohort.page(job.conn(), last, OBJECTS_MAX)?;
+    }
+    Ok(())
+}

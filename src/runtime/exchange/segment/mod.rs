@@ -1,0 +1,92 @@
+//! Delta segments: the values of a migration as files, for replicas that cannot derive them. Owns
+//! the format, writing it durably and reading it without trust; does not touch a database.
+//!
+//! # Definitions
+//! A *chain* is a sequence of files with consecutive ordinals, each of which holds
+//! the digest of the one before: a *header* (what the chain is of), then *segments* (rows of one
+//! change each), and a *manifest* (what the chain holds up to there). A chain is *whole* where its
+//! last file is a manifest. A *block* is one batch of rows in columns; a segment has any number of
+//! them. A chain lives in a folder, or is a stream: the same files one after the other.
+//! `file.rs` specifies files, `block.rs` blocks and columns, `set.rs` the value of an object that is a set.
+//!
+//! A checkpoint of a segment begins with a word and a colon, which say how its rows come. `keys` and `fill`:
+//! a part of the only walk over all rows. `again`: rows that may have come before; these are their present
+//! values, a NULL for a cell that has become NULL. The rest is its writer's own affair.
+//!
+//! # Invariants
+//! - Dots are never shipped: a receiver derives them, from the migration's id (in the header), the
+//!   table and column of the shape, the key and the element ([`crate::exchange::digest::dot`]).
+//! - Any changed byte, any truncation, and any missing, foreign or misplaced file is an error that
+//!   names the file and the offset. Nothing of a file is handed out before all of it is verified.
+//! - A reader holds at most one file ([`FILE_BYTES_MAX`]) and what its caller has decoded: at most
+//!   [`ROWS_BYTES_MAX`] a block, and some times that while it is being decoded.
+//! - The work that a file can make is bounded too, whatever it claims: a segment has at most
+//!   [`SEGMENT_BLOCKS_MAX`] blocks and [`SEGMENT_ROWS_MAX`] rows, and all of its blocks together
+//!   expand to at most [`SEGMENT_EXPANDED_MAX`] bytes: a second or two of one core.
+//! - Nothing is ever rewritten: a chain grows at its end, past a manifest too.
+//! - The last one wins: what a row holds is what the last segment says that has its key. A key comes
+//!   a second time only if its last time is `again`, so a reader that knows the keys of those segments can
+//!   look at any other row by itself.
+//!
+//! # Operations
+//! [`encode_block`] on any thread, [`ChainWriter::push`] in order, [`ChainWriter::finish`];
+//! [`ChainReader::next_item`] in order, [`Segment::decode`] on any thread.
+//!
+//! Test vectors for other implementations are in `tests/vectors/deltas.json`, and chains of every
+//! version that this release reads in `tests/deltas/fixtures/`.
+
+mod block;
+mod chain;
+mod cursor;
+mod earlier;
+mod error;
+mod file;
+mod place;
+mod rows;
+pub mod set;
+mod survey;
+
+pub use block::{EncodedBlock, encode_block};
+pub use chain::{ChainReader, ChainWriter, Item};
+pub use error::{DeltaError, Fault};
+pub use file::{ChainHeader, ChainStats, Coming, KeyShape, Scope, Segment, Shape};
+pub use place::{DirectorySink, Sink, StreamSink};
+pub use rows::CELL_BYTES;
+pub use rows::{Column, Rows};
+pub use set::{set_elements, set_value};
+#[doc(hidden)]
+pub use survey::{ChangeSurvey, ColumnSurvey, Example, Survey, survey};
+
+/// Bytes that the rows of one block take, at most: [`Rows::byte_size`] of what is encoded, and of
+/// what decoding produces.
+pub const ROWS_BYTES_MAX: usize = 16 << 20;
+
+/// Rows of one block, at most.
+pub const ROWS_MAX: usize = 1 << 18;
+
+/// Bytes of one file of a chain, at most.
+pub const FILE_BYTES_MAX: usize = 32 << 20;
+
+/// Blocks of one segment, at most.
+pub const SEGMENT_BLOCKS_MAX: usize = 1 << 16;
+
+/// Rows of one segment, at most.
+pub const SEGMENT_ROWS_MAX: usize = 1 << 22;
+
+/// Bytes that decoding all blocks of one segment produces, at most.
+pub const SEGMENT_EXPANDED_MAX: usize = 1 << 30;
+
+/// How large blocks and segments are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SegmentSize {
+    /// Rows per block (default 8,192): what a reader decodes at once.
+    pub block_rows: u64,
+    /// Rows per segment (default 262,144). After a kill at most one segment is repeated.
+    pub segment_rows: usize,
+}
+
+impl Default for SegmentSize {
+    fn default() -> Self {
+        Self { block_rows: 8192, segment_rows: 262_144 }
+    }
+}

@@ -1,0 +1,104 @@
+//! Judges indexes of the application that are to be taken over as they are, by a [sample](super::sample) of their rows.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use super::NewIndex;
+use super::build::{THREADS_MAX, define_existing};
+use super::compare::open_reader;
+use super::definition::Definition;
+use super::layout::close_imposters;
+use super::sample::{Findings, Sample};
+use super::schema::Object;
+use crate::db::imposter::has_rounded_integer;
+use crate::db::raw_pages::RawPages;
+use crate::db::{self, DbError, Sql, Table};
+use crate::job::Job;
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::Result;
+use crate::job::unordered::share;
+use crate::pages::{self, Format};
+
+const WHAT: &str = "search an index";
+
+/// What is known about one such index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Judgement {
+    Sound,
+    MissesRows,
+    /// It has an integer of a REAL column that a copy of the row may round.
+    HasRoundedInteger,
+    /// Only `SQLite` can compute or order its entries.
+    Unsampled,
+}
+
+/// Judges each of the named indexes, which has the entries of its twin.
+pub fn judge_existing(job: &mut Job<'_>, indexes: &[(&str, NewIndex)]) -> Result<Vec<Judgement>> {
+    if indexes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut tasks = Vec::new();
+    for (at, (name, twin)) in indexes.iter().enumerate() {
+        tasks.push((at, define_existing(job, name, twin)?));
+    }
+    let leave = Arc::default();
+    let threads = job.threads_in_snapshot().min(THREADS_MAX).min(tasks.len());
+    let readers = (0..threads).map(|_| open_reader(job, &leave)).collect::<Result<Vec<_>>>()?;
+    let reads_pages = !job.options.sql.no_pages && RawPages::are_available();
+    let judgements = Mutex::new(vec![Judgement::Unsampled; tasks.len()]);
+    let judge = |conn: &Connection, (at, index): &(usize, Option<Definition>)| -> Result<()> {
+        let (name, twin) = &indexes[*at];
+        let findings = index.as_ref().map(|index| take_sample(conn, name, index, reads_pages));
+        let findings = findings.transpose()?;
+        // The index of another table does not show what this one stores.
+        let may_round = findings.is_none_or(|findings| findings.has_large_reals)
+            || !Object::existing(conn, name)?.table.eq_ignore_ascii_case(&twin.table);
+        let judgement = match findings {
+            _ if may_round && indexes_rounded_integer(conn, name, &twin.table)? => {
+                Judgement::HasRoundedInteger
+            }
+            Some(Findings { has_missed: true, .. }) => Judgement::MissesRows,
+            Some(_) => Judgement::Sound,
+            None => Judgement::Unsampled,
+        };
+        judgements.lock()[*at] = judgement;
+        Ok(())
+    };
+    run_cancellable(job, &leave, &mut |_| Ok(()), |_| share(readers, &tasks, &judge))?;
+    Ok(judgements.into_inner())
+}
+
+fn take_sample(
+    conn: &Connection,
+    name: &str,
+    index: &Definition,
+    reads_pages: bool,
+) -> Result<Findings, DbError> {
+    index.equip(conn)?;
+    let _snapshot = db::ensure_snapshot(conn)?;
+    let stored = Object::existing(conn, name)?;
+    let imposter = index.layout.open(conn, stored.root_page)?;
+    let mut sample = Sample::new(conn, index, &imposter);
+    if reads_pages {
+        let (mut source, format) = (pages::pages_of(conn)?, Format::of(conn)?);
+        let mut skip = sample.skip_leaves();
+        pages::walk_some(&mut source, format, stored.root(), &mut skip, &mut |_, record| {
+            sample.offer_record(record);
+            Ok(())
+        })?;
+    } else {
+        db::scan(conn, (WHAT, &index.select_held(&imposter)), [], &mut |row| {
+            sample.offer(row.bytes());
+            Ok(true)
+        })?;
+    }
+    close_imposters(conn).and(sample.finish())
+}
+
+fn indexes_rounded_integer(conn: &Connection, index: &str, table: &str) -> Result<bool, DbError> {
+    let sql = "SELECT name FROM pragma_index_xinfo(?1) WHERE name NOT NULL";
+    let columns: Vec<String> = conn.all(WHAT, sql, [index], |row| row.get(0))?;
+    has_rounded_integer(conn, &Table::read_to_index(conn, table)?, &columns)
+}

@@ -1,0 +1,277 @@
+//! Errors that other code recognises, or whose remedy it changes. They stay in parts until they are
+//! shown.
+//!
+//! The released variants of [`RunError`] can gain no field, so a [`Diagnosis`] travels in a hidden
+//! one. Two rules follow:
+//!
+//! - Code that handles the errors of a SQL file asks for [`RunError::class`], not for the variant.
+//! - A public function that can meet one returns [`RunError::released`].
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::error::RunError;
+use crate::migration::MigrationError;
+
+/// The variant of [`RunError`] that applications get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    Statement,
+    Blocked,
+    Refused,
+    Migration,
+}
+
+/// The causes that other code tells apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// A statement fails for a slice of the rows.
+    Slice,
+    /// The file needs a longer lock than it may take.
+    Lock,
+    /// The undo log cannot roll the file back.
+    NoRollback,
+    #[default]
+    Other,
+}
+
+/// What the failed command has left in the database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    Unstated,
+    Unchanged,
+    /// As `Unchanged`, for a rollback. The message begins with it.
+    NotRolledBack,
+    Other(&'static str),
+}
+
+/// What the user can do.
+#[derive(Clone, Debug)]
+pub enum Remedy {
+    /// Empty if the cause says enough.
+    Text(String),
+    /// For a row of a cut-over. The same command continues if it `keeps_copies`.
+    CorrectRow { may_be_random: bool, keeps_copies: bool },
+    /// For writes that have no former form. `offer` recommends a file that the caller has found.
+    DownFile { offer: Option<String> },
+}
+
+impl<Text: Into<String>> From<Text> for Remedy {
+    fn from(text: Text) -> Self {
+        Self::Text(text.into())
+    }
+}
+
+impl fmt::Display for Remedy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Text(text) => f.write_str(text),
+            Self::CorrectRow { may_be_random, keeps_copies } => {
+                if *may_be_random {
+                    f.write_str(
+                        "if a random value is the cause, make that unlikely, such as with a longer \
+                         randomblob(), or run `dotfill rollback` so that the next run draws new \
+                         values; otherwise ",
+                    )?;
+                }
+                let then =
+                    if *keeps_copies { "the same command continues" } else { "repeat the command" };
+                write!(f, "correct the row or the statement, and {then}")
+            }
+            Self::DownFile { offer: Some(offer) } => write!(f, "{offer}; {OR_LOSE_WRITES}"),
+            Self::DownFile { offer: None } => write!(
+                f,
+                "pass --down FILE with the reverse migration, including its schema changes, \
+                 {OR_LOSE_WRITES}"
+            ),
+        }
+    }
+}
+
+pub const OR_LOSE_WRITES: &str = "or add --drop-anyway to roll back and lose those writes";
+
+/// The parts of an error.
+#[derive(Clone, Debug)]
+pub struct Diagnosis {
+    pub class: Class,
+    /// The place; for [`Class::Refused`], the id of the migration.
+    pub at: String,
+    pub kind: Kind,
+    pub cause: String,
+    /// Whether the message says why foreign keys are enforced.
+    pub explains_foreign_keys: bool,
+    pub effect: Effect,
+    pub remedy: Remedy,
+    /// Clauses that follow the remedy.
+    pub facts: Vec<&'static str>,
+}
+
+impl Class {
+    pub fn diagnose(
+        self,
+        at: impl Into<String>,
+        cause: impl Into<String>,
+        remedy: impl Into<Remedy>,
+    ) -> Diagnosis {
+        Diagnosis {
+            class: self,
+            at: at.into(),
+            kind: Kind::Other,
+            cause: cause.into(),
+            explains_foreign_keys: false,
+            effect: Effect::Unstated,
+            remedy: remedy.into(),
+            facts: Vec::new(),
+        }
+    }
+
+    /// The error of a rollback of migration `id` that is impossible.
+    pub fn no_rollback(self, id: &str, why: &str, remedy: String) -> RunError {
+        let at = if self == Self::Refused { id.to_owned() } else { format!("migration {id}") };
+        let cause = format!("it cannot be rolled back: {why}");
+        self.diagnose(at, cause, remedy).of_kind(Kind::NoRollback).into()
+    }
+}
+
+impl Diagnosis {
+    pub fn of_kind(self, kind: Kind) -> Self {
+        Self { kind, ..self }
+    }
+
+    pub fn with_effect(self, effect: Effect) -> Self {
+        Self { effect, ..self }
+    }
+
+    /// Says why a foreign key matters here, if `SQLite`'s `message` is about one: the `sqlite3`
+    /// shell ignores them by default.
+    pub fn with_hint_for(self, message: &str) -> Self {
+        let is_of_key = message.contains("FOREIGN KEY") || message.contains("REFERENCES column");
+        Self { explains_foreign_keys: is_of_key, ..self }
+    }
+
+    pub fn explained_cause(&self) -> String {
+        if !self.explains_foreign_keys {
+            return self.cause.clone();
+        }
+        format!(
+            "{} (foreign keys are on, unless --foreign-keys=off is given or the file begins with \
+             PRAGMA foreign_keys = OFF)",
+            self.cause
+        )
+    }
+
+    /// If the message says that nothing has changed: the number of bytes that follow that clause.
+    pub fn bytes_after_unchanged(&self) -> Option<usize> {
+        matches!(self.effect, Effect::Unchanged | Effect::NotRolledBack)
+            .then(|| self.render().1.len())
+    }
+
+    /// The text after the place, in two halves: through the effect, and the rest.
+    fn render(&self) -> (String, String) {
+        let (cause, remedy) = (self.explained_cause(), self.remedy_and_facts());
+        let then = if remedy.is_empty() { String::new() } else { format!("; {remedy}") };
+        match self.effect {
+            Effect::Unstated => (cause, then),
+            Effect::Unchanged => (format!("{cause}; nothing has changed"), format!(": {remedy}")),
+            Effect::Other(effect) => (format!("{cause}; {effect}"), format!(": {remedy}")),
+            Effect::NotRolledBack => (
+                "it is not rolled back, and nothing has changed".to_owned(),
+                format!(": {cause}{then}"),
+            ),
+        }
+    }
+
+    fn remedy_and_facts(&self) -> String {
+        self.facts.iter().fold(self.remedy.to_string(), |text, fact| text + "; " + fact)
+    }
+
+    fn problem(&self) -> String {
+        let (first, rest) = self.render();
+        first + &rest
+    }
+
+    pub(super) fn released(&self) -> RunError {
+        let (at, problem) = (self.at.clone(), self.problem());
+        match self.class {
+            Class::Statement => RunError::Statement { at, problem },
+            Class::Blocked => RunError::Blocked { at, problem },
+            Class::Migration => MigrationError { at, problem }.into(),
+            // This variant itself promises that nothing was written, so it states no effect.
+            Class::Refused => {
+                RunError::refused(&at, self.explained_cause(), self.remedy_and_facts())
+            }
+        }
+    }
+}
+
+impl From<Diagnosis> for RunError {
+    fn from(diagnosis: Diagnosis) -> Self {
+        Self::Diagnosed(Box::new(diagnosis))
+    }
+}
+
+impl RunError {
+    /// The error as applications know it, with its text rendered.
+    #[doc(hidden, alias = "internal")]
+    pub fn released(self) -> Self {
+        if let Self::Diagnosed(diagnosis) = self { diagnosis.released() } else { self }
+    }
+
+    #[doc(hidden, alias = "internal")]
+    pub fn diagnosis(&self) -> Option<&Diagnosis> {
+        if let Self::Diagnosed(diagnosis) = self { Some(diagnosis) } else { None }
+    }
+
+    #[doc(hidden, alias = "internal")]
+    pub fn kind(&self) -> Kind {
+        self.diagnosis().map_or(Kind::Other, |diagnosis| diagnosis.kind)
+    }
+
+    #[doc(hidden, alias = "internal")]
+    pub fn class(&self) -> Option<Class> {
+        match self {
+            Self::Diagnosed(diagnosis) => Some(diagnosis.class),
+            Self::Statement { .. } => Some(Class::Statement),
+            Self::Blocked { .. } => Some(Class::Blocked),
+            Self::Refused { .. } => Some(Class::Refused),
+            Self::Migration(_) => Some(Class::Migration),
+            _ => None,
+        }
+    }
+
+    #[doc(hidden, alias = "internal")]
+    pub fn is_of_statement(&self) -> bool {
+        self.class() == Some(Class::Statement)
+    }
+
+    #[doc(hidden, alias = "internal")]
+    pub fn is_blocked(&self) -> bool {
+        self.class() == Some(Class::Blocked)
+    }
+
+    /// The place with which the message begins, such as `FILE:LINE`.
+    #[doc(hidden, alias = "internal")]
+    pub fn place(&self) -> Option<&str> {
+        match self {
+            Self::Diagnosed(diagnosis) if diagnosis.class != Class::Refused => Some(&diagnosis.at),
+            Self::Statement { at, .. }
+            | Self::Blocked { at, .. }
+            | Self::Unfit { at, .. }
+            | Self::Migration(MigrationError { at, .. }) => Some(at),
+            _ => None,
+        }
+    }
+
+    /// The cause and the remedy of an error of a SQL file.
+    #[doc(hidden, alias = "internal")]
+    pub fn problem(&self) -> Option<String> {
+        match self {
+            Self::Diagnosed(diagnosis) => Some(diagnosis.problem()),
+            Self::Statement { problem, .. }
+            | Self::Blocked { problem, .. }
+            | Self::Migration(MigrationError { problem, .. }) => Some(problem.clone()),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! What earlier releases stored in a database, and the options by which they steered a job.
+//!
+//! | release | state version |
+//! |---|---|
+//! | 2026-11 | 3 |
+//! | 2026-12 | 6 |
+//! | 2026-12.2 | 7 |
+
+pub mod options;
+pub mod rebuilds;
+pub mod refusal;
+mod rows;
+pub(super) mod self_view;
+pub(super) mod state;
+pub mod triggers;

@@ -1,0 +1,111 @@
+//! Work in parallel, results in order.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::Scope;
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+
+use crate::db::threads;
+use crate::job::error::Result;
+use crate::job::panics::caught;
+
+type Numbered<T> = (usize, Result<T>);
+
+/// Calls `work` for each item that `cut` hands out, which ends when it is told that nobody wants more.
+///
+/// Up to `threads` workers are started as items come; if that is 0, or the
+/// system allows none, the thread that cuts also works. At most `ahead` items are worked on or wait for
+/// earlier ones, however slow one of them is.
+pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    (threads, ahead): (usize, usize),
+    cut: Cut<'scope, I>,
+
+    work: &'scope (dyn Fn(I) -> Result<T> + Sync),
+) -> Result<Ordered<T>> {
+    let (give, tickets) = bounded(ahead);
+    let (send_item, items) = bounded::<(usize, I)>(ahead);
+    let (send, results) = bounded::<Numbered<T>>(ahead);
+    for _ in 0..ahead {
+        let _ = give.try_send(());
+    }
+    let threads_max = Arc::new(AtomicUsize::new(threads));
+    let allowed = Arc::clone(&threads_max);
+    threads::spawn(scope, move || {
+        let worker = || {
+            let send = send.clone();
+            move |(number, item)| send.send((number, caught("reading rows", || work(item)))).is_ok()
+        };
+        let (mut number, mut has_workers, alone) = (0, false, worker());
+        let mut started = 0;
+        let mut hand_out = |item| {
+            if started < allowed.load(Relaxed) {
+                started += 1;
+                let (items, work) = (items.clone(), worker());
+                has_workers |= threads::spawn(scope, move || _ = items.iter().all(work)).is_ok();
+            }
+            let item = (number, item);
+            number += 1;
+            tickets.recv().is_ok()
+                && if has_workers { send_item.send(item).is_ok() } else { alone(item) }
+        };
+        if let Err(error) = caught("reading rows", || cut(&mut hand_out)) {
+            let _ = send.send((number, Err(error)));
+        }
+    })?;
+    Ok(Ordered { results, tickets: give, threads_max, next: 0, early: HashMap::new() })
+}
+
+/// Takes items; false if nobody wants more.
+pub type HandOut<'h, I> = &'h mut dyn FnMut(I) -> bool;
+/// Hands out items, in order.
+pub type Cut<'c, I> = &'c (dyn Fn(HandOut<'_, I>) -> Result<()> + Sync);
+
+/// The results. Dropping it ends every thread.
+pub struct Ordered<T> {
+    results: Receiver<Numbered<T>>,
+    tickets: Sender<()>,
+    threads_max: Arc<AtomicUsize>,
+    next: usize,
+    early: HashMap<usize, Result<T>>,
+}
+
+impl<T> Ordered<T> {
+    /// Has further workers start with the next items, until there are so many `threads`.
+    pub fn allow_threads(&self, threads: usize) {
+        self.threads_max.store(threads, Relaxed);
+    }
+
+    /// Waits at most `time`; true if [`Iterator::next`] will return at once.
+    pub fn is_ready_within(&mut self, time: Duration) -> bool {
+        let deadline = Instant::now() + time;
+        while !self.early.contains_key(&self.next) {
+            match self.results.recv_deadline(deadline) {
+                Ok((number, result)) => drop(self.early.insert(number, result)),
+                Err(error) => return error == RecvTimeoutError::Disconnected,
+            }
+        }
+        true
+    }
+}
+
+impl<T> Iterator for Ordered<T> {
+    type Item = Result<T>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(result) = self.early.remove(&self.next) {
+                self.next += 1;
+                // Whoever cuts may have ended already.
+                let _ = self.tickets.try_send(());
+                return Some(result);
+            }
+            let (number, result) = self.results.recv().ok()?;
+            self.early.insert(number, result);
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! How far a job is: counted, shown to the monitor, and stored for `status`. It limits nothing.
+
+use std::time::{Duration, Instant};
+
+use super::{Pace, is_rate};
+use crate::db::Sql;
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::monitor::{Bottleneck, Monitor, Progress, Stage};
+use crate::job::session::Session;
+use crate::job::throttle::{Clock, SystemClock};
+use crate::migration::MigrationId;
+
+/// How often progress is shown at most.
+const SHOW: Duration = Duration::from_millis(100);
+
+/// How often the progress of a stage is stored at most.
+const STORE: Duration = Duration::from_secs(1);
+
+/// The progress of one job, and when it was last reported.
+pub(super) struct Reporter<'a> {
+    clock: SystemClock,
+    monitor: &'a dyn Monitor,
+    pub progress: Progress,
+    /// In real time, because people read it.
+    shown: Instant,
+    rate: RateMeter,
+    /// The statement that stores the progress, and when and with how many rows it has last run.
+    storing: Option<(String, Instant, u64)>,
+}
+
+impl<'a> Reporter<'a> {
+    pub fn new(monitor: &'a dyn Monitor, migration: &MigrationId) -> Self {
+        Self {
+            clock: SystemClock::new(),
+            monitor,
+            progress: Progress { migration: migration.as_str().to_owned(), ..Progress::default() },
+            shown: Instant::now(),
+            rate: RateMeter::new(),
+            storing: None,
+        }
+    }
+
+    pub fn show(&mut self, always: bool) {
+        if !always && self.shown.elapsed() < SHOW {
+            return;
+        }
+        self.shown = Instant::now();
+        self.progress.rows_per_second =
+            self.rate.update(self.clock.now().monotonic, self.progress.rows_done);
+        self.monitor.progress(&self.progress);
+    }
+}
+
+impl Pace<'_> {
+    /// Time spent in pauses that a signal or a limit asked for.
+    pub fn paused(&self) -> Duration {
+        self.reporter.progress.pauses.values().sum()
+    }
+
+    /// The part of [`Self::paused`] that was spent keeping to a rate limit.
+    pub fn throttled(&self) -> Duration {
+        let pauses = self.reporter.progress.pauses.iter();
+        pauses.filter(|(signal, _)| is_rate(signal)).map(|(_, time)| *time).sum()
+    }
+
+    /// Begins a phase of `total` rows of which `done` are behind us.
+    pub fn stage(&mut self, phase: Stage, done: u64, total: u64) {
+        let progress = &mut self.reporter.progress;
+        (progress.phase, progress.rows_done, progress.rows_total) = (phase, done, total);
+        (progress.paused, progress.bottleneck) = (None, None);
+        self.reporter.rate = RateMeter::new();
+        self.reporter.show(true);
+    }
+
+    /// Shows what limits the pace, until the next stage.
+    pub fn set_bottleneck(&mut self, bottleneck: Option<Bottleneck>) {
+        self.reporter.progress.bottleneck = bottleneck;
+    }
+
+    /// Has the progress of each stage stored for other processes, by a statement that gets the rows that are done, all rows,
+    /// and the rows per second.
+    pub fn store_progress_by(&mut self, sql: Option<String>) {
+        self.reporter.storing = sql.map(|sql| (sql, Instant::now(), 0));
+    }
+
+    /// Runs that statement if it is due, and if nobody is writing.
+    pub fn store_progress(&mut self, session: &mut Session<'_>) -> Result<()> {
+        let Progress { rows_done, rows_total, rows_per_second, .. } = self.reporter.progress;
+        let Some((sql, at, rows)) = &mut self.reporter.storing else { return Ok(()) };
+        if at.elapsed() < STORE || *rows == rows_done || self.locks.writer().is_some() {
+            return Ok(());
+        }
+        (*at, *rows) = (Instant::now(), rows_done);
+        let values = (rows_done, rows_total, rows_per_second);
+        match session.transact(|conn| Ok(conn.run("store the progress", sql, values)?)) {
+            Ok(done) if done.stop => self.stop(Stop::Requested),
+            // The next batch finds out what changed.
+            Ok(_) | Err(RunError::SchemaChanged) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Corrects what the phase will pass.
+    pub fn total(&mut self, total: u64) {
+        self.reporter.progress.rows_total = total;
+    }
+
+    /// Counts rows as passed, and shows it now and then.
+    pub fn passed(&mut self, rows: u64) {
+        self.reporter.progress.rows_done += rows;
+        // Until they are counted, nothing is said of how many there are.
+        if self.reporter.progress.rows_total > 0
+            && self.reporter.progress.rows_done > self.reporter.progress.rows_total
+        {
+            // Others insert ahead of us: how many are left is not known, and it is not done.
+            self.reporter.progress.rows_total = self.reporter.progress.rows_done + 1;
+        }
+        self.reporter.show(false);
+    }
+}
+
+/// Rows per second over about the last two seconds.
+#[derive(Debug)]
+struct RateMeter {
+    samples: std::collections::VecDeque<(Duration, u64)>,
+}
+
+impl RateMeter {
+    fn new() -> Self {
+        Self { samples: std::collections::VecDeque::with_capacity(32) }
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+    fn update(&mut self, now: Duration, rows: u64) -> f64 {
+        self.samples.push_back((now, rows));
+        while self.samples.len() > 2
+            && self.samples.front().is_some_and(|(at, _)| now.saturating_sub(*at).as_secs() >= 2)
+        {
+            self.samples.pop_front();
+        }
+        match self.samples.front() {
+            Some((at, then)) if now > *at => {
+                rows.saturating_sub(*then) as f64 / (now.saturating_sub(*at)).as_secs_f64()
+            }
+            _ => 0.0,
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The connections by which threads read a database. Each piece of work takes one that is idle, so that no more
+//! are opened than are used at once.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::thread::ThreadId;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+use rusqlite::Connection;
+
+use crate::db::crdt::reader;
+use crate::db::{Position, Range, Splitter, threads};
+use crate::function::Functions;
+use crate::job::error::Result;
+use crate::job::ordered::HandOut;
+
+/// The longest that a snapshot waits before it begins.
+const STOP_MAX: Duration = Duration::from_millis(100);
+
+pub struct Readers {
+    db: PathBuf,
+    functions: Functions,
+    idle: Mutex<Vec<Connection>>,
+    snapshots: Snapshots,
+    /// The job's writer, once every other thread that reads has to yield.
+    writer: OnceLock<ThreadId>,
+}
+
+impl Readers {
+    pub fn new(db: &Path) -> Self {
+        Self::with_collations_of(db, Functions::default())
+    }
+
+    /// Its connections have the collations that the extensions among `functions` replace.
+    pub fn with_collations_of(db: &Path, functions: Functions) -> Self {
+        Self {
+            db: db.to_owned(),
+            functions,
+            idle: Mutex::default(),
+            snapshots: Snapshots::default(),
+            writer: OnceLock::new(),
+        }
+    }
+
+    /// Lowers the priority of every other thread that reads from now on. The caller must have started them.
+    pub fn yield_to_writer(&self) {
+        self.writer.get_or_init(|| std::thread::current().id());
+    }
+
+    /// Does a short piece of work, which the writer may wait for.
+    pub fn read<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        self.read_long(|conn| {
+            let _reading = self.snapshots.begin();
+            work(conn)
+        })
+    }
+
+    /// Counts a snapshot on another connection as a short piece of work, until the result is dropped.
+    pub fn begin_short_read(&self) -> impl Sized + '_ {
+        self.snapshots.begin()
+    }
+
+    pub fn db(&self) -> &Path {
+        &self.db
+    }
+
+    /// Does work of any length. If that fails, its connection is not used again.
+    pub fn read_long<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        if self.writer.get().is_some_and(|writer| *writer != std::thread::current().id()) {
+            threads::yield_to_others();
+        }
+        let idle = self.idle.lock().pop();
+        let open = || {
+            reader(&self.db).and_then(|conn| self.functions.load_collations(&conn).map(|()| conn))
+        };
+        let mut conn = idle.map_or_else(open, Ok)?;
+        let done = work(&mut conn)?;
+        self.idle.lock().push(conn);
+        Ok(done)
+    }
+
+    /// Hands out the ranges of a table; returns the end of the last one.
+    pub fn split(
+        &self,
+        mut splitter: Splitter<'_>,
+        hand_out: HandOut<'_, Range>,
+    ) -> Result<Option<Position>> {
+        let mut end = None;
+        while !splitter.is_done()
+            && let Some(range) = self.read(|conn| Ok(splitter.next_range(conn)?))?
+        {
+            end = Some(range.through.clone());
+            if !hand_out(range) {
+                break;
+            }
+        }
+        Ok(end)
+    }
+
+    /// Closes the connections that are not in use.
+    pub fn close_idle(&self) {
+        self.idle.lock().clear();
+    }
+
+    /// Keeps short snapshots from beginning, until the result is dropped.
+    pub fn stop(&self) -> Stopped<'_> {
+        self.snapshots.open.lock().stops += 1;
+        Stopped(&self.snapshots)
+    }
+
+    /// Waits until the short snapshots that are open now have ended. Readers begin new ones meanwhile.
+    pub fn wait(&self) {
+        let mut open = self.snapshots.open.lock();
+        let later = open.next;
+        while open.numbers.first().is_some_and(|oldest| *oldest < later) {
+            self.snapshots.ended.wait(&mut open);
+        }
+    }
+}
+
+/// The short snapshots, numbered in the order in which they began.
+#[derive(Default)]
+struct Snapshots {
+    open: Mutex<Open>,
+    ended: Condvar,
+}
+
+#[derive(Default)]
+struct Open {
+    next: u64,
+    numbers: BTreeSet<u64>,
+    stops: u32,
+}
+
+/// See [`Readers::stop`].
+pub struct Stopped<'s>(&'s Snapshots);
+
+impl Drop for Stopped<'_> {
+    fn drop(&mut self) {
+        self.0.open.lock().stops -= 1;
+        self.0.ended.notify_all();
+    }
+}
+
+/// Counts as open until it is dropped.
+struct Snapshot<'s>(&'s Snapshots, u64);
+
+impl Snapshots {
+    fn begin(&self) -> Snapshot<'_> {
+        let mut open = self.open.lock();
+        // An open snapshot, for which the stop waits, may itself wait for this one.
+        self.ended.wait_while_for(&mut open, |open| open.stops > 0, STOP_MAX);
+        let number = open.next;
+        open.next += 1;
+        open.numbers.insert(number);
+        Snapshot(self, number)
+    }
+}
+
+impl Drop for Snapshot<'_> {
+    fn drop(&mut self) {
+        self.0.open.lock().numbers.remove(&self.1);
+        self.0.ended.notify_all();
+    }
+}

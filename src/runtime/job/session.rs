@@ -1,0 +1,484 @@
+//! The write connection and its transactions.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use rusqlite::hooks::Wal;
+use rusqlite::{Connection, TransactionBehavior};
+
+use super::alarm::Alarm;
+use super::budget::TransactionBudget;
+use super::firing::Firing;
+use super::gap::Waiters;
+use super::throttle::SystemClock;
+use crate::db::application::Definition;
+use crate::db::application::matching::MatchGuard;
+use crate::db::cluster::AgentStart;
+use crate::db::crdt::crsqlite;
+use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::Monitor;
+use crate::job::progress::listen;
+use crate::job::state::lease::{Fence, Lease};
+use crate::job::state::{ChangeKind, ChangeRow, Sample};
+
+thread_local! {
+    static WAL_PAGES: Cell<u64> = const { Cell::new(0) };
+    static LOCKED_OUT: Cell<u64> = const { Cell::new(0) };
+    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
+}
+
+/// How often it is written down at most how far the job is.
+const SAMPLE_EVERY: Duration = Duration::from_millis(200);
+/// The same of a job that takes longer, as a share of the time that it has taken.
+const SAMPLE_SHARE: u32 = 100;
+
+/// Beside a writer, at most one transaction in this time counts a heartbeat. That page would be a
+/// noticeable part of each short one.
+const BEAT_EVERY: Duration = Duration::from_millis(20);
+
+/// Tries for a lock that somebody else holds, 1 ms apart, before the caller hears of it.
+const LOCK_TRIES: i32 = 250;
+
+/// Waits for somebody else's lock, and remembers that there was one to wait for.
+fn wait_for_lock(tries: i32) -> bool {
+    if !MAY_WAIT.get() {
+        return false;
+    }
+    LOCKED_OUT.set(LOCKED_OUT.get() + 1);
+    std::thread::sleep(Duration::from_millis(1));
+    tries < LOCK_TRIES
+}
+
+/// Runs `work` so that a runner's connection fails at once where it would wait for a lock.
+pub fn without_waiting<T>(work: impl FnOnce() -> T) -> T {
+    MAY_WAIT.set(false);
+    let done = work();
+    MAY_WAIT.set(true);
+    done
+}
+
+/// Pages in the WAL after the last commit that this thread made.
+pub fn wal_pages() -> u64 {
+    WAL_PAGES.get()
+}
+
+type Body<'b> = Box<dyn FnOnce(&Connection) -> Result<()> + 'b>;
+
+/// A write connection of ours. That of a migration holds its lease.
+pub struct Session<'a> {
+    conn: Connection,
+    lease: Option<Lease>,
+    monitor: &'a dyn Monitor,
+    schema_version: i64,
+    data_version: i64,
+    waiters: Waiters,
+    firing: Firing,
+    matching: Option<MatchGuard>,
+    /// The number of the column change that the next transaction writes, if it writes only that.
+    writes_only: Option<i64>,
+    throttle: Option<String>,
+    /// When a transaction last stored a heartbeat and that `throttle`.
+    beaten: Option<Instant>,
+    /// Whether the connection had cr-sqlite's timestamps then.
+    has_timestamps: bool,
+    began: Instant,
+    /// When it was written down how far the job is, and whether it paused.
+    sampled: Option<(Instant, bool)>,
+    within: Option<TransactionBudget>,
+    cancel: Arc<AtomicBool>,
+    agent_start: AgentStart,
+}
+
+/// What a committed transaction says besides its own result.
+#[derive(Clone, Copy, Debug)]
+pub struct Committed<T> {
+    /// What the body returned.
+    pub value: T,
+    /// How long the write lock was held.
+    pub hold: Duration,
+    /// Whether we had to wait for somebody's lock.
+    pub was_busy: bool,
+    /// Whether somebody else has written since our last transaction.
+    pub foreign: bool,
+    /// Pages that it has written.
+    pub pages: u64,
+    /// Whether `dotfill stop` asked us to stop.
+    pub stop: bool,
+}
+
+/// Opens a connection that can write the tables of this database.
+pub fn connect(path: &Path) -> Result<Connection, DbError> {
+    equip(open(path)?, None)
+}
+
+/// The first half of [`connect`]. It writes only to repair state tables that a schema tool has dropped. No
+/// trigger fires on it.
+pub fn open(path: &Path) -> Result<Connection, DbError> {
+    let conn = db::open(path, Access::Write)?;
+    // Before any statement is compiled: each would be compiled again.
+    db::fire_triggers(&conn, false)?;
+    crate::job::state::repair(&conn)?;
+    Ok(conn)
+}
+
+/// The second half: the functions of cr-sqlite, from its extension or as stand-ins.
+pub fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connection, DbError> {
+    match extension {
+        Some(library) => crsqlite::load_extension(&conn, library)?,
+        None => crsqlite::register(&conn)?,
+    }
+    conn.execute_batch("PRAGMA wal_autocheckpoint = 0;").doing("configure the connection")?;
+    conn.wal_hook(Some(count_pages)).doing("watch the WAL")?;
+    Ok(conn)
+}
+
+/// Has the connection of a runner give up a lock after a moment, and remember that it had to wait: its
+/// transactions try again, and hear signals in between.
+pub fn give_up_soon(conn: &mut Connection) -> Result<(), DbError> {
+    conn.busy_handler(Some(wait_for_lock)).doing("configure the connection")
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the hook's signature")]
+fn count_pages(_: &mut Wal, pages: std::ffi::c_int) -> rusqlite::Result<()> {
+    WAL_PAGES.set(u64::try_from(pages).unwrap_or(0));
+    Ok(())
+}
+
+impl<T> Committed<T> {
+    /// The same with another value.
+    pub fn map<U>(self, value: impl FnOnce(T) -> U) -> Committed<U> {
+        let Self { value: before, hold, was_busy, foreign, pages, stop } = self;
+        Committed { value: value(before), hold, was_busy, foreign, pages, stop }
+    }
+
+    /// The same as the last of two transactions.
+    pub fn after<U>(mut self, first: &Committed<U>) -> Self {
+        self.hold += first.hold;
+        self.was_busy |= first.was_busy;
+        self.foreign |= first.foreign;
+        self.pages += first.pages;
+        self.stop |= first.stop;
+        self
+    }
+}
+
+/// The failure of a transaction that is no longer open; one that names its row stays as it is.
+fn taken_back(error: Option<RunError>) -> RunError {
+    match error {
+        // No row is to blame for a full disk.
+        Some(RunError::Db(error)) if error.is_of_file() => error.into(),
+        // Whoever interrupted it knows why.
+        Some(RunError::Db(DbError::Sql { source, .. }))
+            if source.sqlite_error_code() != Some(rusqlite::ErrorCode::OperationInterrupted) =>
+        {
+            RunError::TakenBack { message: db::expr::plain(&source) }
+        }
+        Some(other) => other,
+        None => RunError::TakenBack { message: "a trigger ended it".to_owned() },
+    }
+}
+
+impl<'a> Session<'a> {
+    /// A session over `conn`, which [`connect`] made, for the holder of `lease`. It waits for no lock once
+    /// `cancel` is set.
+    pub fn new(
+        conn: Connection,
+        lease: Lease,
+        monitor: &'a dyn Monitor,
+        cancel: &Arc<AtomicBool>,
+    ) -> Result<Self, DbError> {
+        Ok(Self { lease: Some(lease), ..Self::without_lease(conn, monitor, cancel)? })
+    }
+
+    /// A session for work that belongs to no migration, and needs none of dotfill's tables.
+    pub(crate) fn without_lease(
+        conn: Connection,
+        monitor: &'a dyn Monitor,
+        cancel: &Arc<AtomicBool>,
+    ) -> Result<Self, DbError> {
+        let mut session = Self {
+            firing: Firing::new(&conn)?,
+            matching: None,
+            writes_only: None,
+            conn,
+            lease: None,
+            monitor,
+            schema_version: 0,
+            data_version: 0,
+            waiters: Waiters::new(SystemClock::real()),
+            throttle: None,
+            beaten: None,
+            has_timestamps: false,
+            began: Instant::now(),
+            sampled: None,
+            within: None,
+            cancel: Arc::clone(cancel),
+            agent_start: AgentStart::default(),
+        };
+        session.schema_version = session.conn.setting("schema_version")?;
+        session.data_version = session.conn.setting("data_version")?;
+        Ok(session)
+    }
+
+    /// Continues on `conn`, with the same lease.
+    pub(super) fn replace_connection(&mut self, conn: Connection) -> Result<(), DbError> {
+        let new = Self::without_lease(conn, self.monitor, &self.cancel)?;
+        *self = Self { lease: self.lease.take(), agent_start: self.agent_start.clone(), ..new };
+        Ok(())
+    }
+
+    /// Holds back this session's transactions while the database's agent starts.
+    pub(crate) fn yield_to(&mut self, agent_start: AgentStart) {
+        self.agent_start = agent_start;
+    }
+
+    /// The fencing token of our lease.
+    pub fn token(&self) -> i64 {
+        self.lease.as_ref().map_or(0, Lease::token)
+    }
+
+    pub(crate) fn has_lease(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    /// Has triggers fire for our writes if they are `needed`; the application's unless they are `skipped`.
+    pub fn set_fire_triggers(&mut self, needed: bool, skipped: bool) -> Result<(), DbError> {
+        self.firing.set(&self.conn, needed, skipped)
+    }
+
+    /// On a connection that skips triggers, fires those of all migrations but SQL file number `file`.
+    pub fn fire_only_other_migrations(&mut self, file: i64) {
+        self.firing.fire_only_other_migrations(file);
+    }
+
+    /// Guards the indexes with `LIKE` or `GLOB` from the next transaction on, until the connection is replaced.
+    #[doc(hidden, alias = "internal")]
+    pub fn guard_matching(&mut self, expected: &[Definition]) {
+        self.matching.get_or_insert_default().expect(expected);
+    }
+
+    /// The connection, for reading.
+    pub fn conn(&self) -> &Connection {
+        &self.conn
+    }
+
+    /// The connection, to set its hooks.
+    pub fn conn_mut(&mut self) -> &mut Connection {
+        &mut self.conn
+    }
+
+    /// What `status` shows as the reason of a pause, from the next transaction on.
+    pub fn set_throttle(&mut self, reason: Option<String>) {
+        (self.throttle, self.beaten) = (reason, None);
+    }
+
+    /// The reason of a pause that `status` shows.
+    pub fn throttle(&self) -> Option<&str> {
+        self.throttle.as_deref()
+    }
+
+    /// The schema version that this session works on.
+    pub fn schema_version(&self) -> i64 {
+        self.schema_version
+    }
+
+    /// Accepts the present schema, after the caller has looked at it. What our own transactions change is accepted.
+    pub fn accept_schema(&mut self) -> Result<(), DbError> {
+        self.schema_version = self.conn.setting("schema_version")?;
+        Ok(())
+    }
+
+    /// Accepts the application's triggers as they are now.
+    #[doc(hidden, alias = "internal")]
+    pub fn accept_triggers(&mut self) -> Result<(), DbError> {
+        self.firing.accept(&self.conn)
+    }
+
+    /// Whether somebody has changed the schema since this session accepted it.
+    pub fn schema_changed(&self) -> Result<bool, DbError> {
+        Ok(self.conn.setting::<i64>("schema_version")? != self.schema_version)
+    }
+
+    /// As [`Self::transact`], for a `body` that holds for any schema: it runs again if the
+    /// schema was changed.
+    pub fn transact_again<T>(
+        &mut self,
+        mut body: impl FnMut(&Connection) -> Result<T>,
+    ) -> Result<Committed<T>> {
+        const TRIES: u32 = 20;
+        for _ in 0..TRIES {
+            match self.transact(&mut body) {
+                Err(RunError::SchemaChanged) => self.accept_schema()?,
+                other => return other,
+            }
+        }
+        Err(RunError::SchemaChanged)
+    }
+
+    /// Runs `body` in a write transaction that also saves `change`, as `body` leaves it.
+    pub fn transact_change<T>(
+        &mut self,
+        change: &mut ChangeRow,
+        body: impl FnOnce(&Connection, &mut ChangeRow) -> Result<T>,
+    ) -> Result<Committed<T>> {
+        let mut after = change.clone();
+        self.writes_only = (change.kind == ChangeKind::Column).then_some(change.n);
+        let done = self.transact(|conn| {
+            let value = body(conn, &mut after)?;
+            after.save(conn)?;
+            Ok(value)
+        })?;
+        *change = after;
+        Ok(done)
+    }
+
+    /// A number that is another one once another connection has committed anything.
+    pub fn data_version(&self) -> Result<i64, DbError> {
+        self.conn.setting("data_version")
+    }
+
+    /// Empties the connection's cache, after a transaction that has written raw pages.
+    pub(crate) fn forget_pages(&mut self) {
+        db::forget_pages(&self.conn);
+        // SQLite counts that like a commit of another connection.
+        self.data_version += 1;
+    }
+
+    /// Whether its transactions have found within the last second that somebody else writes.
+    pub(crate) fn has_seen_writer(&self) -> bool {
+        self.waiters.are_there()
+    }
+
+    /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `budget` allows.
+    pub fn within(&mut self, budget: TransactionBudget) {
+        self.within = Some(budget);
+    }
+
+    /// Runs `body` in one write transaction that also checks the fencing token and the schema.
+    pub fn transact<T>(
+        &mut self,
+        body: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<Committed<T>> {
+        // The transaction itself is compiled once, and not for each of some sixty bodies.
+        let mut value = None;
+        let done = self
+            .transact_within_budget(Box::new(|conn| body(conn).map(|made| value = Some(made))))?;
+        Ok(done.map(|()| value.expect("what was committed has a value")))
+    }
+
+    fn transact_within_budget(&mut self, body: Body<'_>) -> Result<Committed<()>> {
+        let Some(budget) = self.within.take() else { return self.transact_all(body) };
+        let alarm = Alarm::set(&mut self.conn, budget)?;
+        let result = self.transact_all(body);
+        if alarm.end(&mut self.conn)? && result.is_err() { Err(RunError::TooMuch) } else { result }
+    }
+
+    fn transact_all(&mut self, body: Body<'_>) -> Result<Committed<()>> {
+        let only = self.writes_only.take();
+        let lease = self.lease.as_ref();
+        let migration = lease.map_or("", Lease::migration);
+        self.firing.prepare(&self.conn, self.schema_version, migration)?;
+        if let Some(matching) = &mut self.matching {
+            matching.prepare(&self.conn, self.schema_version)?;
+        }
+        let beats =
+            !self.waiters.are_there() || self.beaten.is_none_or(|at| at.elapsed() >= BEAT_EVERY);
+        if beats {
+            self.has_timestamps = crsqlite::has_timestamps(&self.conn);
+        }
+        let locked_out = LOCKED_OUT.get();
+        let written = PagesWritten::of(&self.conn);
+        let before = written.now();
+        self.agent_start.wait();
+        self.waiters.let_pass(|| self.data_version().ok() != Some(self.data_version));
+        let behavior = TransactionBehavior::Immediate;
+        let tx = db::begin_unless(&mut self.conn, behavior, "begin a batch", &self.cancel)?;
+        let began = Instant::now();
+        let conn: &Connection = &tx;
+        let fence = match lease {
+            Some(lease) if beats => lease.check(conn, self.throttle.as_deref())?,
+            Some(lease) => lease.fence(conn)?,
+            None => Fence::Ours,
+        };
+        if fence == Fence::Replaced {
+            return Err(RunError::Replaced);
+        }
+        if conn.setting::<i64>("schema_version")? != self.schema_version {
+            return Err(RunError::SchemaChanged);
+        }
+        let data_version = conn.setting("data_version")?;
+        let pauses = self.throttle.is_some();
+        let every = SAMPLE_EVERY.max(self.began.elapsed() / SAMPLE_SHARE);
+        if lease.is_some()
+            && self.sampled.is_none_or(|(at, paused)| paused != pauses || at.elapsed() >= every)
+        {
+            Sample::take(conn, migration, self.throttle.as_deref())?;
+            self.sampled = Some((began, pauses));
+        }
+        self.firing.mark(conn, migration, only)?;
+        if self.has_timestamps {
+            crsqlite::set_timestamp(conn)?;
+        }
+        let _ = db::absent::has_compared();
+        let result = body(conn);
+        if db::absent::has_compared() {
+            return Err(RunError::TakenBack { message: db::absent::NEEDS_COLLATION.to_owned() });
+        }
+        if conn.is_autocommit() {
+            return Err(taken_back(result.err()));
+        }
+        result?;
+        self.firing.unmark(conn)?;
+        let schema_version = conn.setting("schema_version")?;
+        if schema_version != self.schema_version {
+            self.firing.accept(conn)?;
+        }
+        self.monitor.commit(false);
+        // `Transaction::commit` would compile its statement under the lock each time.
+        conn.run("commit a batch", "COMMIT", []).map_err(|error| {
+            if error.is_row_error() { taken_back(Some(error.into())) } else { error.into() }
+        })?;
+        let hold = began.elapsed();
+        self.monitor.commit(true);
+        let foreign = data_version != self.data_version;
+        self.waiters.note(hold, foreign);
+        self.beaten = beats.then_some(began).or(self.beaten);
+        (self.data_version, self.schema_version) = (data_version, schema_version);
+        Ok(Committed {
+            value: (),
+            hold,
+            was_busy: LOCKED_OUT.get() != locked_out,
+            foreign,
+            pages: written.now() - before,
+            stop: fence == Fence::StopRequested,
+        })
+    }
+
+    /// As [`Self::transact`], for a `body` of one long statement: a signal ends it at once, with
+    /// nothing written, instead of after the transaction.
+    pub fn transact_interruptible<T>(
+        &mut self,
+        body: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<Committed<T>> {
+        listen(&mut self.conn, Some(&self.cancel))?;
+        let result = self.transact(body);
+        listen(&mut self.conn, None)?;
+        result
+    }
+
+    /// Whether the lease is ours still and whether somebody asked us to stop. Writes nothing.
+    pub fn fence(&self) -> Result<Fence, DbError> {
+        let Some(lease) = &self.lease else { return Ok(Fence::Ours) };
+        Ok(Fence::of(lease.read(&self.conn)?.map(|holder| holder.stop)))
+    }
+
+    /// Gives the lease back.
+    pub fn release(&self) -> Result<(), DbError> {
+        self.agent_start.wait();
+        self.lease.as_ref().map_or(Ok(()), |lease| lease.release(&self.conn))
+    }
+}

@@ -1,0 +1,141 @@
+//! The start of a job: opens the database, and claims the lease.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use rusqlite::Connection;
+
+use super::claim::{self, Claiming};
+use super::error::Result;
+use super::journal::Journal;
+use super::known::check_known;
+use super::monitor::{Monitor, Progress};
+use super::options::RunOptions;
+use super::pace::Pace;
+use super::session::{self, Session, give_up_soon};
+use super::state::lease::heartbeat::Pulse;
+use super::state::{self, Phase};
+use super::throttle::SystemClock;
+use super::{ESTIMATE, Job, application, settings, track, triggers};
+use crate::db::cluster::{AgentStart, wake_agent};
+use crate::db::locks::LockWatch;
+use crate::migration::Migration;
+
+/// A job that has opened its database, and has no lease yet.
+pub struct Unclaimed<'a> {
+    pub conn: Connection,
+    pub db: &'a Path,
+    pub migration: &'a Migration,
+    pub options: &'a RunOptions,
+    started: Instant,
+}
+
+/// What an engine decides about the start of its job.
+#[derive(Clone, Copy, Debug)]
+pub struct Start {
+    /// The phase of a migration that the database does not know yet.
+    pub phase: Phase,
+    /// Whether dotfill's own triggers must fire for the job's writes.
+    pub fires_own_triggers: bool,
+}
+
+impl Default for Start {
+    fn default() -> Self {
+        Self { phase: Phase::Filling, fires_own_triggers: false }
+    }
+}
+
+impl<'a> Unclaimed<'a> {
+    /// Opens the database for a migration that it has run before, and refuses any other.
+    pub fn open_known(
+        db: &'a Path,
+        migration: &'a Migration,
+        options: &'a RunOptions,
+    ) -> Result<Self> {
+        let conn = session::open(db)?;
+        options.check()?;
+        check_known(&conn, db, migration)?;
+        Self::with_connection(conn, db, migration, options)
+    }
+
+    /// Checks the options, and sets up `conn`, which comes from [`session::open`].
+    pub fn with_connection(
+        conn: Connection,
+        db: &'a Path,
+        migration: &'a Migration,
+        options: &'a RunOptions,
+    ) -> Result<Self> {
+        let started = Instant::now();
+        options.check()?;
+        let conn = session::equip(conn, options.crsqlite.as_deref())?;
+        options.functions.load_collations(&conn)?;
+        track::drop_broken(&conn)?;
+        Ok(Self { conn, db, migration, options, started })
+    }
+
+    /// Takes the lease, and records the migration if it is new.
+    pub fn claim(
+        self,
+        claiming: Claiming,
+        start: Start,
+        monitor: &'a dyn Monitor,
+    ) -> Result<Job<'a>> {
+        let Self { mut conn, db, migration, options, started } = self;
+        // Changing the journal mode is a write, which replaces the version in the header.
+        let sqlite = application::sqlite_version(&conn, options)?;
+        let mut pace = Pace::new((db, &conn), options, monitor, &migration.id)?;
+        let journal = Journal::use_wal(&conn, db, &options.cancel, monitor)?;
+        let should_continue = || {
+            let paused = Some("the Corrosion agent is busy".to_owned());
+            let migration = migration.id.to_string();
+            monitor.progress(&Progress { migration, paused, ..Progress::default() });
+            !options.cancel.load(Ordering::Relaxed)
+        };
+        if let Some(why) = wake_agent(&conn, db, options.agent.as_deref(), &should_continue)? {
+            monitor.warn(&why);
+        }
+        give_up_soon(&mut conn)?;
+        let agent_start = AgentStart::new(db, &conn)?;
+        agent_start.wait();
+        pace.wal.begin(&conn, pace.has_neighbour())?;
+        let lease = claim::lease(
+            &mut conn,
+            migration,
+            (start.phase, claiming, sqlite),
+            options,
+            &SystemClock::new(),
+        )?;
+        // In WAL mode for sure by now: there are locks to be seen.
+        pace.locks = LockWatch::new(db);
+        pace.begin(settings::begin(&mut conn, db, migration, options, monitor)?);
+        let for_pulse = agent_start.clone();
+        let must_wait = Box::new(move || for_pulse.is_under_way());
+        let pulse = Pulse::start(db, &lease, options.lease, must_wait);
+        let mut session = Session::new(conn, lease, monitor, &options.cancel)?;
+        session.yield_to(agent_start);
+        let id = migration.id.as_str();
+        let skips_triggers = triggers::are_skipped(session.conn(), id, options)?;
+        if skips_triggers != triggers::was_skipped(session.conn(), id)? {
+            session.transact_again(|conn| Ok(triggers::remember(conn, id, skips_triggers)?))?;
+        }
+        session.set_fire_triggers(start.fires_own_triggers, skips_triggers)?;
+        if let Some(estimate) = &options.estimate {
+            session.transact(|conn| Ok(state::event(conn, id, ESTIMATE, estimate)?))?;
+        }
+        let db = db.to_owned();
+        Ok(Job {
+            db,
+            migration,
+            options,
+            monitor,
+            journal,
+            skips_triggers,
+            pulse,
+            pace,
+            session,
+            started,
+            index_method: None,
+        })
+    }
+}

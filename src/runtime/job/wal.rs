@@ -1,0 +1,365 @@
+//! Keeps the WAL small: sizes the writer's batches, and has it wait a moment now and then so that the WAL can start again
+//! from its beginning. The [`Checkpointer`] does the copying.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Receiver, RecvTimeoutError};
+use rusqlite::Connection;
+
+use super::checkpointer::{Checkpointer, NEIGHBOUR_PAGES, checkpoint, count_pages, with_helper};
+use super::session::{wal_pages, without_waiting};
+use crate::db::free_space::{FreeSpace, NEGLIGIBLE_BYTES};
+use crate::db::locks::LockWatch;
+use crate::db::{self, DbError, Doing, Sql, beside, has_table};
+use crate::job::error::Result;
+use crate::job::readers::Readers;
+use crate::job::throttle::Pause;
+
+/// Pages of WAL below which a job does not wait for a reader. Litestream keeps a read transaction
+/// open until the WAL has this many pages, so each would wait for the other.
+const LITESTREAM_PAGES: u64 = 1000;
+/// Bytes of the header of each page in the WAL.
+const FRAME_HEADER_BYTES: u64 = 24;
+/// How much may be written before the checkpointer is woken, in bytes. It is a fifth of 700 usual pages,
+/// so that little is left to copy while the writer waits for a restart.
+const CHECKPOINT_BYTES: u64 = 600 << 10;
+/// A WAL that another process has written so recently is in use.
+const IN_USE: Duration = Duration::from_millis(100);
+/// How long a job without room waits for a reader that holds the WAL back.
+const READER_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The size to which transactions shrink before a restart.
+const LAST_BATCH_BYTES: u64 = 1 << 20;
+
+/// While a b-tree is written in its order beside others, the WAL restarts at this share of those pages,
+/// and at so many pages at most. The writer waits for several syncs at each restart.
+const ORDERED_SHARE: u64 = 3;
+const ORDERED_PAGES_MAX: u64 = 4000;
+
+/// Random writes meet the same pages again within one WAL only if the database is at most so many times as large.
+const REPEATING_FACTOR: u64 = 8;
+
+/// The writer's side.
+pub struct Wal {
+    path: PathBuf,
+    page_bytes: u64,
+    max_bytes: u64,
+    /// The lowest limit at which a job can work beside Litestream; 0 without Litestream.
+    floor_bytes: u64,
+    /// Whether a reader kept the last checkpoint from completing.
+    is_held: bool,
+    /// The space on a disk that does not have plenty.
+    space: Option<FreeSpace>,
+    peak_bytes: u64,
+    seen_pages: u64,
+    /// What the next transaction will write, if that is known.
+    next_pages: Option<u64>,
+    /// The pages that the job has written in the order of their b-trees.
+    ordered_pages: u64,
+    checkpointer: Arc<Checkpointer>,
+}
+
+impl Wal {
+    pub fn new(
+        (db, conn): (&Path, &Connection),
+        readers: &Arc<Readers>,
+        max_bytes: u64,
+    ) -> Result<Self, DbError> {
+        let page_bytes: i64 =
+            conn.query_row("PRAGMA page_size", [], |row| row.get(0)).doing("read the page size")?;
+        let page_bytes = page_bytes.unsigned_abs();
+        // As many pages as the smallest limit holds of 4 KiB ones.
+        let floor_bytes = if has_table(conn, "_litestream_seq")? { 1024 * page_bytes } else { 0 };
+        Ok(Self {
+            path: beside(db, "-wal"),
+            page_bytes,
+            max_bytes: max_bytes.max(floor_bytes),
+            floor_bytes,
+            is_held: false,
+            space: None,
+            peak_bytes: 0,
+            seen_pages: 0,
+            next_pages: None,
+            ordered_pages: 0,
+            checkpointer: Arc::new(Checkpointer::new(db, Arc::clone(readers))),
+        })
+    }
+
+    pub(crate) fn retune(&mut self, max_bytes: u64) {
+        self.max_bytes = max_bytes.max(self.floor_bytes);
+        self.checkpointer.set_urgent_pages(self.restart_bytes() / self.page_bytes.max(1));
+    }
+
+    /// Keeps the WAL and its transactions small enough for `space`.
+    pub(crate) fn fit_into(&mut self, space: Option<FreeSpace>) {
+        self.space = space;
+        self.retune(self.max_bytes);
+    }
+
+    /// Explains why the limit in force is higher than the one that was `asked` for, if it is.
+    pub(crate) fn raised_from(&self, asked: u64) -> Option<String> {
+        (self.max_bytes > asked).then(|| {
+            format!(
+                "--wal-bytes-max is raised to {} bytes: Litestream lets the WAL restart only once \
+                 it has {LITESTREAM_PAGES} pages",
+                self.max_bytes
+            )
+        })
+    }
+
+    /// The most of the WAL that was in use after a commit of ours, in bytes. The file is as large,
+    /// unless others had made it larger before.
+    pub fn peak_bytes(&self) -> u64 {
+        self.peak_bytes
+    }
+
+    /// Bytes of the WAL in use after the last commit of ours.
+    pub fn used_bytes(&self) -> u64 {
+        wal_pages() * (self.page_bytes + FRAME_HEADER_BYTES)
+    }
+
+    /// What `pages` pages weigh.
+    pub fn bytes(&self, pages: u64) -> u64 {
+        pages * self.page_bytes
+    }
+
+    /// What one transaction may write, so that the limit holds between two copies of the WAL.
+    pub(crate) fn batch_bytes(&self) -> u64 {
+        let room = if self.is_held { self.room_bytes() / 4 } else { u64::MAX };
+        (self.max_bytes / 8).min(room.max(self.page_bytes)).min(affordable_bytes(self.space) / 4)
+    }
+
+    /// The size at which the WAL is restarted.
+    fn restart_bytes(&self) -> u64 {
+        restart_bytes(self.max_bytes, self.space)
+    }
+
+    /// What the next transaction should write. The last ones before a restart are small, because the writer waits
+    /// while they are copied. Beside a neighbour it ends before the size at which that would copy the WAL itself.
+    pub fn next_batch_bytes(&self, has_neighbour: bool) -> u64 {
+        let before_restart = self.restart_bytes().saturating_sub(self.used_bytes());
+        let bytes = self.batch_bytes().min((before_restart / 2).max(LAST_BATCH_BYTES));
+        let (early, late) = self.checkpointer.neighbour_pages();
+        // While a reader keeps the WAL from restarting, small batches spare the neighbour nothing.
+        if !has_neighbour || self.is_held && wal_pages() >= late {
+            return bytes;
+        }
+        bytes.min(self.bytes(late.saturating_sub(wal_pages()).max(late - early)))
+    }
+
+    /// Whether so much of the WAL is not copied that the job's snapshots should end soon.
+    pub(crate) fn is_filling_up(&self, conn: &Connection) -> bool {
+        let (pages, copied) = count_pages(conn);
+        self.bytes(pages.saturating_sub(copied)) > (self.max_bytes / 8).max(LAST_BATCH_BYTES)
+    }
+
+    fn room_bytes(&self) -> u64 {
+        self.max_bytes.saturating_sub(self.used_bytes())
+    }
+
+    /// As [`Self::batch_bytes`], in pages.
+    pub(crate) fn batch_pages(&self) -> u64 {
+        // A transaction also writes some pages of our own tables.
+        (self.batch_bytes() / self.page_bytes.max(1)).max(16)
+    }
+
+    pub fn checkpointer(&self) -> Arc<Checkpointer> {
+        Arc::clone(&self.checkpointer)
+    }
+
+    /// Takes about how many pages the next transaction will write, which lets the WAL restart later.
+    pub fn expect_batch(&mut self, pages: u64) {
+        self.next_pages = Some(pages);
+    }
+
+    /// Announces a transaction that writes random pages of a database with so many `pages`. A job that `is_alone` then copies
+    /// a page once for each WAL, and not after each transaction that has written it.
+    pub fn expect_random_pages(&self, pages: u64, is_alone: bool) {
+        let repeats = self.bytes(pages) / REPEATING_FACTOR <= self.restart_bytes();
+        self.checkpointer.defer_copies(is_alone && repeats);
+    }
+
+    /// As [`Self::expect_batch`], after a transaction that has written so many `pages` of a b-tree in order.
+    /// About `bytes_left` of them are known to follow.
+    pub(crate) fn note_ordered(&mut self, pages: u64, bytes_left: u64) {
+        self.expect_batch(pages);
+        self.ordered_pages += pages;
+        // Litestream checkpoints by itself.
+        if self.floor_bytes == 0 {
+            let all = self.ordered_pages + bytes_left / self.page_bytes;
+            self.checkpointer.postpone((all / ORDERED_SHARE).min(ORDERED_PAGES_MAX));
+        }
+    }
+
+    /// After a commit: measures, and wakes the checkpointer when there is enough to copy.
+    pub(crate) fn after_commit(&mut self) {
+        self.next_pages = None;
+        self.checkpointer.note_commit();
+        let pages = wal_pages();
+        self.peak_bytes = self.peak_bytes.max(self.used_bytes());
+        if pages < self.seen_pages {
+            self.seen_pages = 0;
+        }
+        if (pages - self.seen_pages) * self.page_bytes >= CHECKPOINT_BYTES {
+            self.seen_pages = pages;
+            self.checkpointer.wake();
+        }
+    }
+
+    /// Has the checkpointer copy what there is, while others still work, if that is worth its syncs.
+    pub fn copy_now(&self) {
+        if self.used_bytes() >= LAST_BATCH_BYTES {
+            self.checkpointer.wake();
+        }
+    }
+
+    /// Before a batch: where more than half of the limit is used, sees to it that the WAL can start again.
+    /// A pause says who keeps it from that.
+    pub(crate) fn relieve(
+        &mut self,
+        conn: &Connection,
+        locks: &LockWatch,
+    ) -> Result<Option<Pause>, DbError> {
+        let used = self.used_bytes();
+        self.is_held = false;
+        let (early, late) = self.checkpointer.neighbour_pages();
+        let most = self.next_pages.map_or(early, |next| late.saturating_sub(2 * next).max(early));
+        let crowded = wal_pages() >= most && locks.neighbour().is_some();
+        if used < self.restart_bytes() && !crowded {
+            return Ok(None);
+        }
+        let complete = self.checkpointer.prepare_restart(conn, locks)?;
+        self.is_held = !complete;
+        if self.is_held {
+            self.check_may_grow(locks)?;
+        }
+        let near_limit = self.room_bytes() <= (self.max_bytes / 4).min(8 << 20);
+        let litestream_bytes = LITESTREAM_PAGES * (self.page_bytes + FRAME_HEADER_BYTES);
+        if complete || !near_limit || (used..self.max_bytes).contains(&(litestream_bytes - 1)) {
+            return Ok(None);
+        }
+        let readers = locks.readers();
+        let who = match readers.as_slice() {
+            [] => "a reader".to_owned(),
+            pids => format!(
+                "held by process {}",
+                pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+            ),
+        };
+        Ok(Some(Pause {
+            signal: "wal-bytes-max",
+            seen: format!("{used} bytes ({who}), near the limit of {}", self.max_bytes),
+            wait: Duration::from_millis(100),
+        }))
+    }
+
+    /// Fails if a reader of another process makes the WAL grow into the application's reserve.
+    fn check_may_grow(&self, locks: &LockWatch) -> Result<(), DbError> {
+        let is_at_end = || {
+            self.path
+                .metadata()
+                .is_ok_and(|meta| meta.len() <= self.used_bytes() + NEGLIGIBLE_BYTES)
+        };
+        let is_short = |space: &FreeSpace| {
+            space.room() < NEGLIGIBLE_BYTES && self.used_bytes() > space.free / 4
+        };
+        let Some(space) = self.space.filter(|space| is_short(space) && is_at_end()) else {
+            return Ok(());
+        };
+
+        // The readers of an application are usually brief.
+        let began = Instant::now();
+        while !locks.readers().is_empty() {
+            if began.elapsed() > READER_WAIT_MAX {
+                let problem = format!("a long read keeps the WAL from being reused; {space}");
+                return Err(DbError::low_disk(self.path.clone(), problem));
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
+    /// Before a job: a WAL that others have left above the limit is truncated, if nobody uses it.
+    pub fn begin(&self, conn: &Connection, has_neighbour: bool) -> Result<(), DbError> {
+        let is_left = |meta: std::fs::Metadata| {
+            let idle = meta.modified().ok().and_then(|at| at.elapsed().ok());
+            meta.len() > self.max_bytes
+                && !(has_neighbour && idle.is_some_and(|idle| idle < IN_USE))
+        };
+        if std::fs::metadata(&self.path).is_ok_and(is_left) { Self::finish(conn) } else { Ok(()) }
+    }
+
+    /// At the end of a job. Writers would wait while the file is truncated, and then make it grow again.
+    /// On a disk that is nearly full, they need the space more.
+    pub fn end(&self, conn: &Connection, has_writers: bool) -> Result<(), DbError> {
+        let wal_bytes = self.path.metadata().map_or(0, |meta| meta.len());
+        let is_cramped = FreeSpace::at(&self.path).is_some_and(|space| space.room() < wal_bytes);
+        if has_writers && !is_cramped {
+            checkpoint(conn, "PASSIVE").map(drop)
+        } else {
+            Self::finish(conn)
+        }
+    }
+
+    /// Copies what is left, and truncates the file where nobody uses it.
+    fn finish(conn: &Connection) -> Result<(), DbError> {
+        const TRIES: u32 = 10;
+        for _ in 0..TRIES {
+            // TRUNCATE holds the write lock while it waits for readers, so we wait between tries.
+            if !checkpoint(conn, "PASSIVE")? || without_waiting(|| checkpoint(conn, "TRUNCATE"))? {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
+    /// Truncates a WAL that must not be left behind, and waits a second at most for its readers.
+    pub fn empty(conn: &Connection) -> Result<(), DbError> {
+        let began = Instant::now();
+        while !without_waiting(|| checkpoint(conn, "TRUNCATE"))? && began.elapsed().as_secs() < 1 {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+}
+
+/// The size that the disk allows. Most of the room is left for the database itself. Work below the
+/// reserve gets a small part of that.
+pub(crate) fn affordable_bytes(space: Option<FreeSpace>) -> u64 {
+    space.map_or(u64::MAX, |space| {
+        let share = if space.room() > 0 { space.room() / 8 } else { space.free / 16 };
+        share.max(NEGLIGIBLE_BYTES)
+    })
+}
+
+fn restart_bytes(max_bytes: u64, space: Option<FreeSpace>) -> u64 {
+    (max_bytes / 8 * 5).min(affordable_bytes(space))
+}
+
+/// The size at which a job that began now would restart the WAL of this database.
+pub fn expected_restart_bytes(conn: &Connection, max_bytes: u64) -> Result<u64, DbError> {
+    let db = Path::new(conn.path().unwrap_or_default());
+    let alone = restart_bytes(max_bytes, FreeSpace::at(db));
+    let beside_others = NEIGHBOUR_PAGES.1 * conn.setting::<u64>("page_size")?;
+    Ok(LockWatch::new(db).neighbour().map_or(alone, |_| alone.min(beside_others)))
+}
+
+/// Does `work`, one large transaction, while another thread syncs what it adds to the WAL. The checkpoint after it then
+/// waits for little.
+pub fn syncing<T>(db: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    const EVERY: Duration = Duration::from_millis(20);
+    let sync = |ended: &Receiver<()>| {
+        let (wal, mut synced) = (beside(db, "-wal"), 0);
+        while ended.recv_timeout(EVERY) == Err(RecvTimeoutError::Timeout) {
+            let bytes = std::fs::metadata(&wal).map_or(0, |meta| meta.len());
+            if bytes >= synced + LAST_BATCH_BYTES {
+                db::sync_beside(db, "-wal")?;
+                synced = bytes;
+            }
+        }
+        Ok(())
+    };
+    with_helper(sync, work)
+}

@@ -1,0 +1,16 @@
+//! What every engine needs: migration files, the user's functions, the formats that replicas exchange, and a job's
+//! lease, pace and threads. It also has `shrink`, which needs no engine. It may use only `dotfill-storage`.
+//!
+//! This crate is internal to dotfill, and any release may change it. Applications use the crate `dotfill`.
+#![allow(missing_docs, reason = "most items are public only for the crates above")]
+
+#[macro_use]
+extern crate dotfill_storage;
+
+pub mod exchange;
+pub mod function;
+pub mod job;
+pub mod migration;
+pub mod shrink;
+
+use dotfill_storage::{compat, db, pages, text};

@@ -1,0 +1,436 @@
+//! Other migration tools: their folders, their order and their history tables.
+//!
+//! Each tool is one file with one [`Tool`]. `folder` lists files, `order` sorts those of no known tool, and `down` has
+//! the one rule for what is a way down. Nothing here writes to a database.
+//!
+//! A folder never runs what its tool would not. What dotfill does not understand stops it, at one of three levels:
+//! [`Tool::check_settings`] for the whole folder, a [`Stop`] while a migration is pending, and [`Entry::obstacle`] once
+//! the migrations before that one have run.
+
+mod dbmate;
+mod diesel;
+pub mod down;
+mod drizzle;
+mod flyway;
+mod flyway_settings;
+pub mod folder;
+mod golang_migrate;
+mod goose;
+pub mod order;
+mod prisma;
+mod settings;
+mod sqlx;
+
+use std::path::{Path, PathBuf};
+
+use rusqlite::Connection;
+
+use self::folder::Folder;
+use super::{MigrationError, place};
+use crate::compat::Release;
+use crate::db::quote::{ident, list};
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Sql};
+
+/// Every tool. Of two that claim a folder equally, the first one gets it.
+pub const TOOLS: [&Tool; 8] = [
+    &drizzle::TOOL,
+    &prisma::TOOL,
+    &dbmate::TOOL,
+    &goose::TOOL,
+    &flyway::TOOL,
+    &diesel::TOOL,
+    &sqlx::TOOL,
+    &golang_migrate::TOOL,
+];
+
+/// The SQL that records a file in the history table of the application's own migration tool.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryRow {
+    /// Statements that run once, in the transaction that completes the file.
+    pub insert: String,
+    /// Statements that run in the transaction that completes a rollback of the file.
+    pub delete: Option<String>,
+    /// A query that returns a row while the file is recorded. If dotfill has written the row and this query finds
+    /// none, the tool has reverted the file, and the file runs again.
+    pub exists: Option<String>,
+}
+
+impl HistoryRow {
+    /// A row that `insert` writes.
+    pub fn new(insert: impl Into<String>) -> Self {
+        Self { insert: insert.into(), ..Self::default() }
+    }
+
+    /// Whether the tool's table has the row; `None` if there is no query for that.
+    #[doc(hidden, alias = "internal")]
+    pub fn is_present(&self, conn: &Connection) -> Result<Option<bool>, DbError> {
+        let Some(query) = &self.exists else { return Ok(None) };
+        match conn.prepare(query).and_then(|mut query| query.exists([])) {
+            Err(error) if db::expr::plain(&error).starts_with("no such table") => Ok(Some(false)),
+            found => db::Doing::doing(found.map(Some), "look for the history row"),
+        }
+    }
+}
+
+/// What dotfill knows of one migration tool.
+#[derive(Debug)]
+pub struct Tool {
+    /// As `--tool` takes it.
+    pub name: &'static str,
+    /// Its history table, and the columns that tell it from another tool's table of that name.
+    pub table: &'static str,
+    columns: &'static [&'static str],
+    /// Statements that create the table as the tool does, unless it exists.
+    pub create: &'static str,
+    pub foreign_keys: fn(&Folder) -> ForeignKeys,
+    /// Whether its `SQLite` reads an unknown name in double quotes as text.
+    pub double_quoted_text: bool,
+    /// Whether its history has checksums.
+    pub has_checksums: bool,
+    claim: fn(&Folder) -> Claim,
+    /// Fails for a setting of the project that dotfill does not follow.
+    settings: fn(&Folder) -> Result<(), String>,
+    /// The migrations of a folder, in the tool's order.
+    list: fn(&Folder) -> Result<Vec<Entry>, MigrationError>,
+    /// Changes the states that the rows' queries have given, by the tool's further rules.
+    review: Review,
+    /// A query for a migration that the tool has begun and not finished, and the remedy.
+    failed: Option<(&'static str, &'static str)>,
+}
+
+/// Whether a tool's connection enforces foreign keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ForeignKeys {
+    On,
+    Off,
+    /// They may well be on, for this reason. Only a file for which that makes no difference runs.
+    Unknown(&'static str),
+    /// Nothing in the project is known to turn them on. A file for which they matter gets this reason in a warning.
+    AssumedOff(&'static str),
+}
+
+impl ForeignKeys {
+    /// Those of a tool that has them off, unless one of its `settings` for the connection names them.
+    /// Each driver takes other words there, and ignores the rest.
+    fn unless_named(settings: impl IntoIterator<Item = String>) -> Self {
+        let names_them = |text: String| {
+            let text = text.to_ascii_lowercase();
+            text.contains("foreign_keys") || text.contains("_fk=")
+        };
+        if settings.into_iter().any(names_them) {
+            Self::Unknown("the tool's settings for the connection name foreign keys")
+        } else {
+            Self::Off
+        }
+    }
+
+    /// Why they are unknown, if they are.
+    pub fn doubt(self) -> Option<&'static str> {
+        if let Self::Unknown(why) | Self::AssumedOff(why) = self { Some(why) } else { None }
+    }
+}
+
+type Review = fn(&Connection, &[Entry], &mut [State]) -> Result<(), DbError>;
+
+/// How much a folder looks like one of a tool's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    No,
+    /// Only together with the tool's history table.
+    Possible,
+    /// Most of its numbered files are the tool's, but the tool would ignore or refuse others.
+    Partial,
+    Likely,
+}
+
+impl Claim {
+    /// The claim of a tool whose files pass `is_own`.
+    fn by_files(folder: &Folder, is_own: impl Fn(&Path) -> bool) -> Self {
+        let (own, others): (Vec<_>, Vec<_>) = folder.scripts().partition(|path| is_own(path));
+        let numbered = others.iter().filter(|path| folder::is_numbered(path)).count();
+        match own.len() {
+            0 => Self::No,
+            _ if others.is_empty() => Self::Likely,
+            own if own >= numbered => Self::Partial,
+            _ => Self::Possible,
+        }
+    }
+}
+
+/// One migration of a tool's folder.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    pub path: PathBuf,
+    /// What the tool calls it; empty for a repeatable migration.
+    pub version: String,
+    pub row: HistoryRow,
+    /// Why only the tool itself can run it.
+    pub obstacle: Option<String>,
+    /// The checksums that a history row may have for this file.
+    checksums: Vec<String>,
+    stops: Vec<Stop>,
+}
+
+/// Why a pending migration stops the whole run.
+#[derive(Clone, Debug)]
+struct Stop {
+    /// It applies only if this query returns a row. A missing history table reads as an empty one.
+    query: Option<String>,
+    /// The problem and its remedy.
+    problem: String,
+}
+
+/// What a tool's history says of a migration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum State {
+    Pending,
+    Applied,
+    /// It has no row, but the tool will never run it.
+    Passed,
+    /// The tool would stop; the problem and its remedy.
+    Conflict(String),
+}
+
+impl Entry {
+    fn new(path: PathBuf, version: &str, insert: String, delete: String, exists: String) -> Self {
+        let row = HistoryRow { insert, delete: Some(delete), exists: Some(exists) };
+        let (checksums, stops) = (Vec::new(), Vec::new());
+        Self { path, version: version.to_owned(), row, obstacle: None, checksums, stops }
+    }
+
+    /// Stops the run while this migration is pending, if there is a problem.
+    fn stopped_by(mut self, problem: Option<String>) -> Self {
+        self.stops.extend(problem.map(|problem| Stop { query: None, problem }));
+        self
+    }
+
+    /// Stops the run while this migration is pending and `query` returns a row.
+    fn stopped_if(mut self, query: String, problem: String) -> Self {
+        self.stops.push(Stop { query: Some(query), problem });
+        self
+    }
+
+    /// Stops the run unless the file's name ends in exactly these letters, as the tool requires.
+    fn ending_in(self, end: &str) -> Self {
+        let is_spelled = folder::file_name(&self.path).ends_with(end);
+        self.stopped_by((!is_spelled).then(|| {
+            format!("its tool only runs a file whose name ends in {end}; rename or remove it")
+        }))
+    }
+
+    /// The state of an applied migration whose row has this checksum.
+    fn state_with(&self, checksum: &str, remedy: &str) -> State {
+        if self.checksums.iter().any(|own| own == checksum) {
+            return State::Applied;
+        }
+        State::Conflict(format!(
+            "it was edited after it was applied: its checksum is not the one in the history; \
+             restore its text and put the change into a new migration{remedy}"
+        ))
+    }
+}
+
+impl Tool {
+    /// Whether it applies all pending migrations in one transaction.
+    pub fn has_one_transaction(&self) -> bool {
+        self.name == drizzle::TOOL.name
+    }
+
+    /// The tool that a folder belongs to. `conn` is a database that the folder is for.
+    pub fn of(folder: &Folder, conn: Option<&Connection>) -> Option<&'static Self> {
+        let claims = TOOLS.map(|tool| (tool, (tool.claim)(folder)));
+        let is_marked = claims.iter().any(|(tool, claim)| {
+            *claim >= Claim::Partial && [dbmate::TOOL.name, goose::TOOL.name].contains(&tool.name)
+        });
+        let rank = |(tool, claim): (&'static Self, Claim)| {
+            let conn =
+                conn.filter(|conn| claim > Claim::No && tool.has_table(conn).unwrap_or(false));
+            // Another tool's markers outweigh a history that belongs to some other folder.
+            let has_history = conn.is_some_and(|conn| {
+                !is_marked || claim > Claim::Possible || tool.records_any(conn, folder)
+            });
+            (has_history || claim == Claim::Likely).then_some(((has_history, claim), tool))
+        };
+        let ranked = claims.into_iter().rev().filter_map(rank);
+        // Without its journal, only the checksums in the history show a folder of Drizzle.
+        let by_checksum = || conn.filter(|conn| drizzle::has_applied_any(conn, folder));
+        let best = ranked.max_by_key(|(rank, _)| *rank).map(|(_, tool)| tool);
+        best.or_else(|| by_checksum().map(|_| &drizzle::TOOL))
+    }
+
+    /// Whether its history has, or may have, a migration of the folder.
+    fn records_any(&self, conn: &Connection, folder: &Folder) -> bool {
+        let is_recorded = |entry: &Entry| !matches!(entry.row.is_present(conn), Ok(Some(false)));
+        self.entries(folder).map_or(true, |entries| entries.iter().any(is_recorded))
+    }
+
+    /// The tool that a folder would belong to without its other files.
+    pub fn of_most_files(folder: &Folder) -> Option<&'static Self> {
+        TOOLS.into_iter().find(|tool| (tool.claim)(folder) == Claim::Partial)
+    }
+
+    /// Fails, with the problem and its remedy, if the project gives the tool a setting that dotfill does not follow.
+    pub fn check_settings(&self, folder: &Folder) -> Result<(), String> {
+        (self.settings)(folder).map_err(|problem| {
+            let name = self.name;
+            format!("{problem}; apply these migrations with {name}, or name single files")
+        })
+    }
+
+    /// Whether its history can tell apart two migrations of one version.
+    fn allows_equal_versions(&self) -> bool {
+        self.name == drizzle::TOOL.name
+    }
+
+    /// The migrations of a folder, in this tool's order.
+    pub fn entries(&self, folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
+        let mut entries = (self.list)(folder)?;
+        let mut owners = std::collections::HashMap::new();
+        for Entry { path, version, .. } in entries.iter().filter(|one| !one.version.is_empty()) {
+            if let Some(other) = owners.insert(version, path)
+                && !self.allows_equal_versions()
+            {
+                let (other, name) = (other.display(), self.name);
+                let problem =
+                    format!("{other} has the same {name} version, {version}; give each its own");
+                return Err(refused(path, problem));
+            }
+        }
+        for entry in &mut entries {
+            entry.row.insert = format!("{};\n{}", self.create, entry.row.insert);
+            if entry.obstacle.is_none() && down::is_down(&entry.path) {
+                entry.obstacle = Some(format!(
+                    "dotfill takes its name for that of a down migration, but {0} runs it like any other; \
+                     rename it, or apply it with {0}",
+                    self.name
+                ));
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Whether the database has this tool's history table.
+    pub fn has_table(&self, conn: &Connection) -> Result<bool, DbError> {
+        let sql = "SELECT name FROM pragma_table_info(?1)";
+        let names: Vec<String> = conn.all(READ, sql, [self.table], |row| row.get(0))?;
+        Ok(self.columns.iter().all(|column| names.iter().any(|name| name == column))
+            && (self.columns.contains(&"dirty") || !names.iter().any(|name| name == "dirty")))
+    }
+
+    /// Why the history allows no run at all, with the remedy.
+    pub fn problem(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        let (name, table) = (self.name, self.table);
+        if !self.has_table(conn)? {
+            return Ok(db::has_table(conn, table)?.then(|| {
+                format!(
+                    "the folder looks like one of {name}, but table {table} has other columns; name \
+                     the right tool with --tool, or pass --tool none"
+                )
+            }));
+        }
+        let Some((query, remedy)) = self.failed else { return Ok(None) };
+        let version = conn.first(READ, query, [], |row| row.get::<_, String>(0))?;
+        Ok(version.map(|version| {
+            format!(
+                "{name} has marked migration {version} as failed (dirty) in table {table}; repair \
+                 the database, then {remedy}"
+            )
+        }))
+    }
+
+    /// What the history says of each entry.
+    pub fn states(&self, conn: &Connection, entries: &[Entry]) -> Result<Vec<State>, DbError> {
+        let mut states = vec![State::Pending; entries.len()];
+        let has_table = self.has_table(conn)?;
+        if has_table {
+            for (state, entry) in states.iter_mut().zip(entries) {
+                if entry.row.is_present(conn)? == Some(true) {
+                    *state = State::Applied;
+                }
+            }
+            (self.review)(conn, entries, &mut states)?;
+        }
+        let mut head = String::new();
+        if !has_table {
+            let columns = list(self.columns.iter().map(|name| format!("NULL AS {name}")));
+            head = format!("WITH {} AS (SELECT {columns} WHERE 0) ", self.table);
+        }
+        for (state, entry) in states.iter_mut().zip(entries) {
+            for Stop { query, problem } in &entry.stops {
+                let applies = |query| conn.has(READ, &format!("{head}{query}"), []);
+                if *state == State::Pending && query.as_ref().map_or(Ok(true), applies)? {
+                    *state = State::Conflict(problem.clone());
+                }
+            }
+        }
+        Ok(states)
+    }
+
+    /// A table of another name that has the columns of this tool's history, and records one of `entries`.
+    pub fn renamed_table(
+        &self,
+        conn: &Connection,
+        entries: &[Entry],
+    ) -> Result<Option<String>, DbError> {
+        let tables = Objects::tables(conn).stored().subquery();
+        // One column says little, so then there must be no other.
+        let sql = format!(
+            "SELECT t.name FROM {tables} AS t WHERE t.name <> ?1 \
+             AND (SELECT sum(c.name IN (SELECT value FROM json_each(?2))) = ?3 \
+             AND (?3 > 1 OR count(*) = 1) FROM pragma_table_info(t.name) AS c)"
+        );
+        let wanted = (self.table, serde_json::json!(self.columns).to_string(), self.columns.len());
+        let records = |table: &String| {
+            let head = format!("WITH {} AS (SELECT rowid, * FROM {}) ", self.table, ident(table));
+            let mut queries = entries.iter().filter_map(|entry| entry.row.exists.as_ref());
+            queries.any(|query| conn.has(READ, &format!("{head}{query}"), []).unwrap_or(false))
+        };
+        Ok(conn.all(READ, &sql, wanted, |row| row.get(0))?.into_iter().find(records))
+    }
+}
+
+const READ: &str = "read the history of migrations";
+
+fn refused(path: &Path, problem: String) -> MigrationError {
+    MigrationError { at: place(path, None), problem }
+}
+
+/// Marks the pending migrations that come before an applied one, for a tool that refuses them without `flag`.
+fn refuse_out_of_order(entries: &[Entry], states: &mut [State], flag: &str) {
+    let is_applied = |at: &usize| states[*at] == State::Applied && !entries[*at].version.is_empty();
+    let Some(last) = (0..states.len()).rfind(is_applied) else { return };
+    for state in states[..last].iter_mut().filter(|state| **state == State::Pending) {
+        *state = State::Conflict(format!(
+            "it is pending, but the later version {} is applied; give it a newer version, or apply \
+             it with `{flag}`",
+            entries[last].version
+        ));
+    }
+}
+
+/// Stops the next migration of a tool that refuses a history with a `version` that no file has.
+fn refuse_missing(states: &mut [State], version: Option<&String>, remedy: &str) {
+    if let Some(version) = version.filter(|_| !Release::Fourth.is_selected())
+        && let Some(next) = states.iter_mut().find(|state| **state == State::Pending)
+    {
+        *next = State::Conflict(format!(
+            "the history has version {version}, which no file of the folder has, so this may be that \
+             migration under another number; restore the old file, or {remedy}"
+        ));
+    }
+}
+
+/// The digests of a file as it is, with LF and with CRLF: git changes line ends between systems.
+fn checksums<D: sha2::Digest>(bytes: &[u8]) -> Vec<String> {
+    let unix = String::from_utf8_lossy(bytes).replace("\r\n", "\n");
+    let windows = unix.replace('\n', "\r\n");
+    [bytes, unix.as_bytes(), windows.as_bytes()].map(|text| db::hex(&D::digest(text))).into()
+}
+
+/// The number before the first underscore of a name, and what follows that underscore.
+fn numbered(name: &str) -> Option<(i64, &str)> {
+    let (digits, rest) = name.split_once('_')?;
+    Some((digits.parse().ok().filter(|_| digits.bytes().all(|c| c.is_ascii_digit()))?, rest))
+}

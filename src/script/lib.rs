@@ -1,0 +1,62 @@
+//! The engine for SQL files: runs their statements once, online.
+//!
+//! The page `development` of the guide lists its parts, each of which uses only those before it. A file runs in one of
+//! three ways, which [`way`] chooses: [`in_place`], by a [`cutover`], or [`locked`].
+//!
+//! Two mechanisms undo a file, with different promises and stored formats. Every run writes an undo log, which [`mod@rollback`]
+//! replays; that cannot restore what the file has dropped. A [`reversible`] run keeps the former tables instead, and its rollback
+//! is a migration of its own.
+//!
+//! The lease, the pace, pauses and limits are those of [`crate::job::Job`]. The crate may use `dotfill-storage` and
+//! `dotfill-runtime`, and not the engine for replicated data.
+//!
+//! This crate is internal to dotfill, and any release may change it. Applications use the crate `dotfill`.
+#![allow(missing_docs, reason = "most items are public only for the crates above")]
+
+#[macro_use]
+extern crate dotfill_storage;
+
+mod application;
+pub mod at_once;
+mod check;
+mod cutover;
+mod deploy;
+mod end;
+pub mod group;
+mod in_place;
+mod lineage;
+mod locked;
+mod plan;
+mod proof;
+pub mod reversible;
+mod review;
+mod rollback;
+mod run;
+mod runner;
+pub mod statement;
+mod status;
+mod way;
+
+use dotfill_runtime::{function, job, migration};
+use dotfill_storage::{compat, db, pages, text};
+
+pub use check::{Checked, check, ways_back_in_the_way};
+pub use deploy::{Share, divide, has_later_writes};
+pub use end::{close, forget, why_only_forget};
+pub use in_place::calls::bottleneck;
+pub use in_place::follow::has_pending_rows;
+pub use in_place::verify::verify_record;
+pub use plan::plan;
+pub use plan::plan_in_order;
+pub use rollback::{finish_way_back, rollback};
+pub use run::{report, run, take_over};
+pub use runner::conflicts::left::{LeftRow, rows_left};
+pub use runner::log::kept::has_kept_records;
+pub use runner::replicated::{derive, local_share, release_forgotten};
+pub use statement::analyse::references::children_with_actions;
+pub use statement::ledger::phase::has_begun_in_place;
+pub use statement::ledger::phase::{has_no_effect, is_prepared, not_finished, shown_phase};
+pub use statement::warning::Concern;
+pub use status::WayStatus;
+pub use status::stage_in_words;
+pub use status::{has_switched, why_unproven};

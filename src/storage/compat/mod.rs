@@ -1,0 +1,22 @@
+//! The releases of dotfill, `DOTFILL_COMPAT`, and the keys and words that earlier releases used. Any part may use this
+//! module, and it uses none.
+//!
+//! Code that needs a part's own types to read an old form is in that part's module `earlier`:
+//!
+//! | module | what it keeps working |
+//! |---|---|
+//! | `exchange::segment::earlier` | chains of deltas |
+//! | `job::earlier` | state tables, triggers and unfinished rebuilds |
+//! | `ensure::earlier` | the first library functions for `PostgreSQL` |
+//! | `cli::earlier` | flags and JSON |
+//! | `adapter::earlier` | what the adapters stored |
+//!
+//! `former` has the library's former paths. The guide's page `upgrading` describes the result for users.
+
+pub mod documents;
+pub mod file;
+pub mod notes;
+mod release;
+pub mod rollback;
+
+pub use release::Release;

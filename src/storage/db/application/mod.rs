@@ -1,0 +1,106 @@
+//! The application's `SQLite`, which is usually not the one that is built into dotfill.
+//!
+//! This module finds its version, makes our connections behave like it where `SQLite` allows, and
+//! lists what a migration would store that it cannot read ([`syntax`]) or computes differently
+//! ([`entries`], [`values`], [`letters`], [`readings`]). [`crate::job::application`] decides what is refused.
+//!
+//! # The version
+//! `SQLite` writes its version into bytes 96 to 99 of the header whenever it writes the first page, so
+//! our own first write replaces the application's. It is therefore recorded in that transaction, in
+//! the only row of `_dotfill_application`. A header with another version than ours is newer than the
+//! record. Without either, the version is unknown.
+//!
+//! # Derived values
+//! A derived value must be the same each time that it is computed, and on every replica. The record
+//! therefore also has the digits of a REAL as text. They do not change while a derived change
+//! exists, and are those of our own `SQLite` on cr-sqlite and for the changes of earlier releases.
+
+pub mod characters;
+mod definition;
+pub mod entries;
+pub mod letters;
+pub mod matching;
+mod origins;
+pub mod quoted_text;
+pub(crate) mod readings;
+pub mod settings;
+pub mod syntax;
+pub mod values;
+mod version;
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+pub use self::definition::Definition;
+pub use self::version::SqliteVersion;
+use super::{DbError, Doing, Sql, has_table};
+use crate::compat::Release;
+use crate::db::marker;
+
+const WHAT: &str = "look up the application's version of SQLite";
+const TABLE: &str = "_dotfill_application";
+const FORMAT: u32 = 1;
+
+/// The version of the application's `SQLite`; `None` if only our own version is known to have written.
+pub fn version(conn: &Connection) -> Result<Option<SqliteVersion>, DbError> {
+    match in_header(conn) {
+        Some(version) => Ok(Some(version)),
+        None => Ok(recorded(conn)?.map(|(version, _)| version)),
+    }
+}
+
+/// The version that computes like `version` as far as this run should.
+pub fn imitated(version: Option<SqliteVersion>) -> SqliteVersion {
+    version.filter(|_| !Release::Third.is_selected()).unwrap_or_else(SqliteVersion::own)
+}
+
+/// Records `known`, or else the version in the header. The caller holds a write transaction in which
+/// dotfill's tables exist.
+pub fn record(conn: &Connection, known: Option<SqliteVersion>) -> Result<(), DbError> {
+    let Some(version) = known.or_else(|| in_header(conn)) else { return Ok(()) };
+    let before = recorded(conn)?;
+    let derived = "SELECT 1 FROM _dotfill_changes WHERE kind <> 'statement'";
+    let digits = if conn.has(WHAT, derived, [])? || has_table(conn, "crsql_master")? {
+        before.map_or_else(|| SqliteVersion::own().real_digits(), |(_, digits)| digits)
+    } else {
+        imitated(Some(version)).real_digits()
+    };
+    if before != Some((version, digits)) {
+        let what = "record the application's version of SQLite";
+        conn.execute_batch(&format!(
+            "CREATE TABLE IF NOT EXISTS {TABLE} (/* version {FORMAT} */ id INTEGER PRIMARY KEY, \
+             sqlite_version INTEGER NOT NULL, real_digits INTEGER NOT NULL);
+             REPLACE INTO {TABLE} VALUES (1, {}, {digits})",
+            version.number()
+        ))
+        .doing(what)?;
+    }
+    settings::set_real_digits(conn, digits)
+}
+
+/// Makes a new connection write a REAL as text in the way that the derived values of its database do.
+pub(super) fn configure(conn: &Connection) -> Result<(), DbError> {
+    let sql = "SELECT 1 FROM sqlite_schema WHERE name IN ('_dotfill_migrations', 'crsql_master')";
+    let digits = if conn.has(WHAT, sql, [])? {
+        recorded(conn)?.map(|(_, digits)| digits)
+    } else {
+        Some(imitated(in_header(conn)).real_digits())
+    };
+    digits.map_or(Ok(()), |digits| settings::set_real_digits(conn, digits))
+}
+
+fn in_header(conn: &Connection) -> Option<SqliteVersion> {
+    let header = super::open::head(Path::new(conn.path()?)).ok()?;
+    let number = u32::from_be_bytes(header.get(96..100)?.try_into().ok()?);
+    SqliteVersion::from_number(number).filter(|version| *version != SqliteVersion::own())
+}
+
+/// The recorded version, and the digits of derived values.
+fn recorded(conn: &Connection) -> Result<Option<(SqliteVersion, u8)>, DbError> {
+    let Some(sql) = super::definition(conn, "table", TABLE)? else { return Ok(None) };
+    marker::check_up_to(conn, TABLE, marker::of_table(&sql), FORMAT)?;
+    let select = format!("SELECT sqlite_version, real_digits FROM {TABLE}");
+    let row = conn.first(WHAT, &select, [], |row| <(u32, u8)>::try_from(row))?;
+    Ok(row.and_then(|(number, digits)| Some((SqliteVersion::from_number(number)?, digits))))
+}

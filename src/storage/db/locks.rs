@@ -1,0 +1,129 @@
+//! Who else has this database open, who keeps others from writing it, and who keeps its WAL from
+//! being reset.
+//!
+//! In WAL mode `SQLite` takes advisory locks on bytes of the `-shm` file (`SQLite`'s file "wal.c"
+//! and the document "WAL-mode File Format" give the numbers): byte 120 is the write lock, bytes 123
+//! to 127 are the read marks, and byte 128 is held, shared, by every open connection. On the
+//! database file itself ("os.h") a lock of bytes 2^30 and the 511 after it is one of a reader if it
+//! is shared, of a writer if it is not; in WAL mode every open connection has a shared one.
+//! `F_GETLK` tells which process holds a conflicting lock. Locks of our own process never conflict
+//! with us, so an application that uses the library in its own process is not seen here.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::process::{Flock, FlockOffsetType, FlockType, fcntl_getlk};
+
+use super::{beside, file};
+
+const WRITE_BYTE: u64 = 120;
+const READ_BYTES: std::ops::Range<u64> = 123..128;
+const OPEN_BYTE: u64 = 128;
+
+/// Looks at the locks of one database.
+///
+/// The descriptors are held as `db::file` says, one for all jobs of a process.
+#[derive(Debug)]
+pub struct LockWatch {
+    file: Option<Arc<File>>,
+    shm: Option<Arc<File>>,
+    /// Whether there is no `-shm`, or its locks can be seen.
+    is_sure: bool,
+    /// A process that works for the job, and whether any other is known to have the database open.
+    partner: Option<(u32, Arc<AtomicBool>)>,
+}
+
+impl LockWatch {
+    /// Watches the locks of `db`. Where there is no `-shm` file (not in WAL mode, nobody has it
+    /// open) there is nothing to see of neighbours and readers.
+    pub fn new(db: &Path) -> Self {
+        let shm = file::open(&beside(db, "-shm"));
+        let is_absent = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
+        let is_sure = shm.as_ref().err().is_none_or(is_absent);
+        Self { file: file::open(db).ok(), shm: shm.ok(), is_sure, partner: None }
+    }
+
+    /// The process id of somebody else who has the database open, if there is one; 0 for a process
+    /// that this one cannot see.
+    pub fn neighbour(&self) -> Option<i32> {
+        let found = self.holder(OPEN_BYTE)?;
+        match &self.partner {
+            Some((partner, has_others)) if found.unsigned_abs() == *partner => {
+                has_others.load(Ordering::Relaxed).then_some(0)
+            }
+            _ => Some(found),
+        }
+    }
+
+    /// Stops counting process `pid` as a neighbour. A lock names only one of its holders, so the
+    /// caller has to find out whether the database `has_others`.
+    pub fn set_partner(&mut self, pid: u32, has_others: Arc<AtomicBool>) {
+        self.partner = Some((pid, has_others));
+    }
+
+    /// The process that is in a write transaction right now, other than ours.
+    pub fn writer(&self) -> Option<i32> {
+        self.holder(WRITE_BYTE)
+    }
+
+    /// The processes, other than ours, that hold a read mark and so keep the WAL from being reset.
+    pub fn readers(&self) -> Vec<i32> {
+        let mut pids: Vec<i32> = READ_BYTES.filter_map(|byte| self.holder(byte)).collect();
+        pids.sort_unstable();
+        pids.dedup();
+        pids
+    }
+
+    /// Whether somebody else reads or writes the file itself, or has it open in WAL mode.
+    pub fn is_in_use(&self) -> bool {
+        self.of_file(FlockType::WriteLock).is_some()
+    }
+
+    /// The process that has the whole file locked, so that no other can even read it. In WAL mode
+    /// that lasts longer than a moment only with `locking_mode = EXCLUSIVE`.
+    pub fn exclusive_holder(&self) -> Option<i32> {
+        holder(self.file.as_ref()?, ((1 << 30) + 2, 510), FlockType::ReadLock)
+    }
+
+    /// The process that others wait for, in any journal mode.
+    pub fn blocker(&self) -> Option<i32> {
+        if self.neighbour().is_some() {
+            return self.writer();
+        }
+        self.of_file(FlockType::ReadLock).or_else(|| self.of_file(FlockType::WriteLock))
+    }
+
+    /// A process that has a database in WAL mode open, and not by this name.
+    pub(super) fn stranger(&self) -> Option<i32> {
+        // Who has the file for itself needs no `-shm`.
+        let is_alone = || self.of_file(FlockType::ReadLock).is_some();
+        let sees_all = self.is_sure && self.neighbour().is_none() && !is_alone();
+        if sees_all { self.of_file(FlockType::WriteLock) } else { None }
+    }
+
+    fn holder(&self, byte: u64) -> Option<i32> {
+        holder(self.shm.as_ref()?, (byte, 1), FlockType::WriteLock)
+    }
+
+    fn of_file(&self, typ: FlockType) -> Option<i32> {
+        holder(self.file.as_ref()?, (1 << 30, 512), typ)
+    }
+}
+
+/// Who has a lock on some bytes of `file` that keeps others from one of this type.
+fn holder(file: &File, (start, length): (u64, u64), typ: FlockType) -> Option<i32> {
+    let ask = Flock { start, length, pid: None, typ, offset_type: FlockOffsetType::Set };
+    let found = fcntl_getlk(file, &ask).ok()??;
+    // A process of another container has no number here.
+    Some(found.pid.map_or(0, |pid| pid.as_raw_nonzero().get()))
+}
+
+/// A process, for people.
+pub(super) fn name(pid: i32) -> String {
+    match pid {
+        0 => "a process in another container".to_owned(),
+        pid => format!("process {pid}"),
+    }
+}

@@ -1,0 +1,94 @@
+//! Opening database files, quoting names, describing tables, judging expressions, and looking at
+//! locks. Owns no policy: who may write, when, and how much is decided elsewhere.
+
+pub mod absent;
+mod affinity;
+pub mod application;
+pub mod authorizer;
+mod begin;
+pub mod bulk_create;
+pub mod busy_handler;
+pub mod clock;
+pub mod cluster;
+pub mod collations;
+pub mod crdt;
+mod datum;
+mod default;
+pub mod effects;
+mod error;
+pub mod explain;
+pub mod expr;
+mod extension;
+pub mod feed;
+mod file;
+pub mod foreign_keys;
+pub mod free_space;
+pub mod full_text;
+pub mod imposter;
+pub mod index;
+mod inserts;
+pub mod interrupt;
+pub mod keys;
+pub mod locks;
+pub mod mapped;
+pub mod marker;
+pub mod math;
+mod memory;
+mod names;
+mod open;
+pub mod output;
+pub mod quote;
+pub mod raw_pages;
+pub mod record;
+pub mod replace;
+pub mod reserved;
+mod scan;
+pub mod schema;
+pub mod scratch;
+pub mod series;
+pub mod size;
+pub mod split;
+mod sql;
+pub mod sql_tokens;
+pub mod statistics;
+mod table;
+pub mod temporary;
+pub mod threads;
+pub mod unlocked;
+mod vfs;
+pub mod witness;
+pub mod written;
+
+pub use application::SqliteVersion;
+pub use begin::{begin, begin_unless, end_waits_with, until_free};
+pub use begin::{begin_snapshot, ensure_snapshot, repair_found};
+pub use datum::{Datum, encode, from_json};
+pub use datum::{decode, decode_all, encode_all, encoded, hex, order, to_json, unhex};
+pub use default::default_value;
+pub use error::DbError;
+pub use error::{Doing, is_busy, is_row_error, is_statement_error};
+pub use extension::load_extension;
+pub use file::{
+    beside, file_uri, let_go, make_closed_durable, make_durable, sync_beside, sync_database,
+    used_bytes,
+};
+pub use inserts::{Inserts, Lending};
+pub use memory::{JOURNAL_BYTES_MAX, PagesWritten, release_free_memory};
+pub use memory::{with_large_statement_journals, with_reused_memory, without_memory_statistics};
+pub use names::{NamedFile, PinnedFile, check_single};
+pub use open::{Access, open};
+pub use open::{
+    attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
+};
+pub use raw_pages::{forget_pages, open_in_memory, without_raw_pages};
+pub use scan::{Cells, scan, scan_values};
+pub use split::Pick;
+pub use split::{Position, Range, Splitter};
+pub use sql::{Sql, cells, each_row, encode_row, json_column};
+pub use sql_tokens::with_column;
+pub use table::{Affinity, Table};
+pub use table::{
+    COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
+    definition, has_table, relation, rows_of, spelled_column,
+};
+pub use vfs::{Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, keep_checkpoint_lock};

@@ -1,0 +1,189 @@
+//! Reads values from the stored records of a table, as `SQLite` would return them.
+//!
+//! It never writes a record. Where a value would need more than the record, it gives up, and the
+//! caller asks `SQLite`. Texts keep the encoding of their database.
+
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use super::{Affinity, DbError, KeyKind, ROWID, Sql, Table, encode};
+
+const WHAT: &str = "read the layout of a table";
+
+/// Where a record has the value of one column.
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    Rowid,
+    Field {
+        number: usize,
+        /// A `REAL` column stores a whole number as an integer.
+        is_real: bool,
+        /// A record that is older than the column has no field for it.
+        has_default: bool,
+    },
+}
+
+/// Reads some columns of one table.
+#[derive(Clone, Debug)]
+pub struct RecordReader {
+    places: Vec<Place>,
+    /// How many fields of a record it needs.
+    width: usize,
+    /// The serial type and the offset of each of those in the present record.
+    fields: Vec<(u64, usize)>,
+}
+
+impl RecordReader {
+    /// Returns `None` unless the table stores each of `columns`.
+    pub fn new(conn: &Connection, table: &str, columns: &[&str]) -> Result<Option<Self>, DbError> {
+        let table = Table::read_to_index(conn, table)?;
+        let stored = stored_columns(conn, &table)?;
+        let place = |name: &&str| {
+            let is_named = |own: &str| own.eq_ignore_ascii_case(name);
+            let Some(column) = table.columns.iter().find(|column| is_named(&column.name)) else {
+                return ROWID.into_iter().any(is_named).then_some(Place::Rowid);
+            };
+            if table.key_kind == KeyKind::Integer && column.key_position > 0 {
+                return Some(Place::Rowid);
+            }
+            Some(Place::Field {
+                number: stored.iter().position(|own| is_named(own))?,
+                is_real: Affinity::of(&column.type_name, table.strict) == Affinity::Real,
+                has_default: column.default.is_some(),
+            })
+        };
+        let places: Option<Vec<Place>> = columns.iter().map(place).collect();
+        Ok(places.map(|places| {
+            let ends = places.iter().map(|place| match place {
+                Place::Rowid => 0,
+                Place::Field { number, .. } => number + 1,
+            });
+            Self { width: ends.max().unwrap_or(0), places, fields: Vec::new() }
+        }))
+    }
+
+    /// Appends the values of a row to `out`, in the form of [`encode`]. Returns `None` if one of
+    /// them is a default, or if the record is damaged.
+    pub fn read(&mut self, rowid: i64, record: &[u8], out: &mut Vec<u8>) -> Option<()> {
+        self.find_fields(record)?;
+        for place in &self.places {
+            let value = match *place {
+                Place::Rowid => ValueRef::Integer(rowid),
+                Place::Field { number, is_real, has_default } => match self.fields.get(number) {
+                    Some(&(kind, offset)) => read_value(kind, record.get(offset..)?, is_real)?,
+                    None if has_default => return None,
+                    None => ValueRef::Null,
+                },
+            };
+            encode(value, out);
+        }
+        Some(())
+    }
+
+    fn find_fields(&mut self, record: &[u8]) -> Option<()> {
+        let mut at = 0;
+        let header = usize::try_from(read_varint(record, &mut at)?).ok()?;
+        let mut offset = header;
+        self.fields.clear();
+        while at < header && self.fields.len() < self.width {
+            let kind = read_varint(record, &mut at)?;
+            self.fields.push((kind, offset));
+            offset = offset.checked_add(size_of_value(kind)?)?;
+        }
+        Some(())
+    }
+}
+
+/// The columns of `table` in the order of the fields of its records.
+pub(super) fn stored_columns(conn: &Connection, table: &Table) -> Result<Vec<String>, DbError> {
+    let sql = if table.key_kind == KeyKind::WithoutRowid {
+        "SELECT name FROM pragma_index_xinfo(?1, 'main') ORDER BY seqno"
+    } else {
+        "SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE hidden <> 2 ORDER BY cid"
+    };
+    conn.all(WHAT, sql, [&table.name], |row| row.get(0))
+}
+
+/// The serial type of each value of a record. They end early if it is damaged.
+#[inline]
+pub fn serial_types(record: &[u8]) -> impl Iterator<Item = u64> {
+    let mut at = 0;
+    let header =
+        read_varint(record, &mut at).and_then(|bytes| record.get(..bytes.try_into().ok()?));
+    std::iter::from_fn(move || read_varint(header?, &mut at))
+}
+
+/// The bytes of a value with that serial type.
+#[inline]
+fn size_of_value(kind: u64) -> Option<usize> {
+    const SIZES: [usize; 10] = [0, 1, 2, 3, 4, 6, 8, 8, 0, 0];
+    let kind = usize::try_from(kind).ok()?;
+    if kind < 12 { SIZES.get(kind).copied() } else { Some((kind - 12) / 2) }
+}
+
+#[inline]
+#[expect(clippy::cast_precision_loss, reason = "SQLite converts in the same way")]
+fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueRef<'_>> {
+    let bytes = rest.get(..size_of_value(kind)?)?;
+    let integer = match kind {
+        0 => return Some(ValueRef::Null),
+        // Most integers are followed by enough bytes to be read as one word.
+        1..=6 if let Some(word) = rest.first_chunk() => {
+            i64::from_be_bytes(*word) >> (64 - 8 * bytes.len())
+        }
+        1..=6 => {
+            let sign = i64::from(bytes[0].cast_signed());
+            bytes[1..].iter().fold(sign, |number, byte| number << 8 | i64::from(*byte))
+        }
+        7 => {
+            let real = f64::from_be_bytes(*bytes.first_chunk()?);
+            return Some(if real.is_nan() { ValueRef::Null } else { ValueRef::Real(real) });
+        }
+        8 => 0,
+        9 => 1,
+        _ if kind.is_multiple_of(2) => return Some(ValueRef::Blob(bytes)),
+        _ => return Some(ValueRef::Text(bytes)),
+    };
+    Some(if is_real { ValueRef::Real(integer as f64) } else { ValueRef::Integer(integer) })
+}
+
+/// Reads the variable-length integer at `at`, and moves `at` past it.
+#[inline]
+fn read_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
+    let first = *bytes.get(*at)?;
+    if first >= 0x80 {
+        return read_long_varint(bytes, at);
+    }
+    *at += 1;
+    Some(first.into())
+}
+
+#[inline(never)]
+fn read_long_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
+    let mut value = 0;
+    for _ in 0..8 {
+        let byte = *bytes.get(*at)?;
+        *at += 1;
+        value = value << 7 | u64::from(byte & 0x7f);
+        if byte < 0x80 {
+            return Some(value);
+        }
+    }
+    *at += 1;
+    Some(value << 8 | u64::from(*bytes.get(*at - 1)?))
+}
+
+/// The values of any record, as they are stored. They end early if it is damaged.
+#[inline]
+pub fn values(record: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
+    let mut at = 0;
+    let header = read_varint(record, &mut at).and_then(|bytes| usize::try_from(bytes).ok());
+    let (kinds, mut rest) =
+        header.and_then(|bytes| record.split_at_checked(bytes)).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let kind = read_varint(kinds, &mut at)?;
+        let value = read_value(kind, rest, false)?;
+        rest = &rest[size_of_value(kind)?..];
+        Some(value)
+    })
+}

@@ -1,0 +1,192 @@
+//! Reads the rows of a large result.
+//!
+//! `rusqlite` asks the statement up to four times for each value, which takes about half of the time of a scan. So a long
+//! scan asks once, through the C interface.
+#![expect(unsafe_code, reason = "rusqlite has no call for `sqlite3_column_value`")]
+
+use std::ffi::{CStr, c_int};
+use std::ops::Range;
+use std::ptr::NonNull;
+
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Params, Row, ffi};
+
+use super::sql::each_row;
+use super::{DbError, encode};
+
+/// The rows after which it pays to look for the statement's handle.
+const LONG_SCAN_ROWS: u64 = 16;
+
+/// The values of one row, in the encoding of [`encode`].
+#[derive(Clone, Debug, Default)]
+pub struct Cells {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Cells {
+    pub fn get(&self, at: usize) -> &[u8] {
+        self.span(&(at..at + 1))
+    }
+
+    #[inline]
+    pub fn value(&self, at: usize) -> ValueRef<'_> {
+        super::decode(self.get(at)).map_or(ValueRef::Null, |(value, _)| value)
+    }
+
+    /// The values at neighbouring places.
+    #[inline]
+    pub fn span(&self, places: &Range<usize>) -> &[u8] {
+        let start = |at: usize| at.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.bytes[start(places.start)..start(places.end)]
+    }
+
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// The values at `places`, one after another.
+    pub fn pick<'c>(&'c self, places: &[usize], buffer: &'c mut Vec<u8>) -> &'c [u8] {
+        buffer.clear();
+        for at in places {
+            buffer.extend_from_slice(self.get(*at));
+        }
+        buffer
+    }
+}
+
+/// Shows each row of a query to `more`, until that returns false.
+pub fn scan(
+    conn: &Connection,
+    (what, sql): (&str, &str),
+    values: impl Params,
+    more: &mut dyn FnMut(&Cells) -> rusqlite::Result<bool>,
+) -> Result<(), DbError> {
+    let mut cells = Cells::default();
+    scan_values(conn, (what, sql), values, &mut |row| {
+        if cells.ends.is_empty() {
+            cells.ends.resize(row.row.as_ref().column_count(), 0);
+        }
+        cells.bytes.clear();
+        for (at, end) in cells.ends.iter_mut().enumerate() {
+            encode(row.get(at)?, &mut cells.bytes);
+            *end = cells.bytes.len();
+        }
+        more(&cells)
+    })
+}
+
+/// As [`scan`], without copying the values.
+pub fn scan_values(
+    conn: &Connection,
+    (what, sql): (&str, &str),
+    values: impl Params,
+    more: &mut dyn FnMut(&ScannedRow<'_>) -> rusqlite::Result<bool>,
+) -> Result<(), DbError> {
+    let (mut count, mut handle) = (0, None);
+    each_row(conn, (what, sql), values, &mut |row| {
+        if count == LONG_SCAN_ROWS {
+            handle = find_handle(conn, sql, true);
+        }
+        count += 1;
+        more(&ScannedRow { row, handle })
+    })
+}
+
+/// The current row of [`scan_values`].
+pub struct ScannedRow<'r> {
+    row: &'r Row<'r>,
+    handle: Option<NonNull<ffi::sqlite3_stmt>>,
+}
+
+impl ScannedRow<'_> {
+    #[inline]
+    pub fn get(&self, at: usize) -> rusqlite::Result<ValueRef<'_>> {
+        // SAFETY: the handle is that of the statement which `row` borrows, and the value does not outlive the row.
+        let direct = self.handle.and_then(|handle| unsafe { value(handle, at.try_into().ok()?) });
+        direct.map_or_else(|| self.row.get_ref(at), Ok)
+    }
+
+    /// Appends the values at `places`, in the encoding of [`encode`].
+    #[inline]
+    pub fn encode(&self, mut places: Range<usize>, out: &mut Vec<u8>) -> rusqlite::Result<()> {
+        places.try_for_each(|at| self.get(at).map(|value| encode(value, out)))
+    }
+}
+
+/// The statement with this text that `is_running` or not, unless there are several.
+pub(super) fn find_handle(
+    conn: &Connection,
+    sql: &str,
+    is_running: bool,
+) -> Option<NonNull<ffi::sqlite3_stmt>> {
+    // SAFETY: the connection is open, only this thread uses it, and no statement is finalised during the walk.
+    unsafe {
+        let next = |after| NonNull::new(ffi::sqlite3_next_stmt(conn.handle(), after));
+        let all = std::iter::successors(next(std::ptr::null_mut()), |one| next(one.as_ptr()));
+        let mut found = all.filter(|one| {
+            let text = ffi::sqlite3_sql(one.as_ptr());
+            (ffi::sqlite3_stmt_busy(one.as_ptr()) != 0) == is_running
+                && !text.is_null()
+                && CStr::from_ptr(text).to_bytes().trim_ascii() == sql.trim().as_bytes()
+        });
+        found.next().filter(|_| found.next().is_none())
+    }
+}
+
+/// A value of the current row. `None` if `SQLite` gives no pointer: for an empty BLOB, or without memory.
+///
+/// # Safety
+/// `statement` has a current row, no other thread uses its connection, and the result is dropped before its next step.
+#[inline]
+unsafe fn value<'v>(statement: NonNull<ffi::sqlite3_stmt>, column: c_int) -> Option<ValueRef<'v>> {
+    // SAFETY: see above. The length is asked for after the pointer, so it is that of the converted text.
+    unsafe {
+        let value = ffi::sqlite3_column_value(statement.as_ptr(), column);
+        let bytes = |start: *const u8| {
+            let length = usize::try_from(ffi::sqlite3_value_bytes(value)).ok()?;
+            (!start.is_null()).then(|| std::slice::from_raw_parts(start, length))
+        };
+        match ffi::sqlite3_value_type(value) {
+            ffi::SQLITE_INTEGER => Some(ValueRef::Integer(ffi::sqlite3_value_int64(value))),
+            ffi::SQLITE_FLOAT => Some(ValueRef::Real(ffi::sqlite3_value_double(value))),
+            ffi::SQLITE_TEXT => bytes(ffi::sqlite3_value_text(value)).map(ValueRef::Text),
+            ffi::SQLITE_BLOB => bytes(ffi::sqlite3_value_blob(value).cast()).map(ValueRef::Blob),
+            _ => Some(ValueRef::Null),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::{Sql, cells, encoded};
+
+    const ROWS: &str = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40)
+        SELECT i, i / 2.0, NULL, '', x'', zeroblob(i), 'é' || char(0) || i, CAST(x'ffd8' AS TEXT), r FROM n, t";
+
+    #[test]
+    fn a_scan_gives_the_values_of_rusqlite_also_within_another() {
+        for encoding in ["UTF-8", "UTF-16le", "UTF-16be"] {
+            let conn = Connection::open_in_memory().expect("a database");
+            conn.pragma_update(None, "encoding", encoding).expect(encoding);
+            conn.execute_batch("CREATE TABLE t (r REAL); INSERT INTO t VALUES (3)").expect("a row");
+            let expected = conn.all("", ROWS, [], |row| Ok(encoded(&cells(row)?))).expect("rows");
+            let check = |for_each_row: &dyn Fn()| {
+                let mut rows = Vec::new();
+                let mut add = |row: &Cells| {
+                    rows.push(row.span(&(0..9)).to_vec());
+                    for_each_row();
+                    Ok(true)
+                };
+                scan(&conn, ("", ROWS), [], &mut add).expect("a scan");
+                assert_eq!(rows, expected, "{encoding}");
+            };
+            check(&|| check(&|| ()));
+        }
+    }
+}

@@ -1,0 +1,454 @@
+//! Cheap balanced ranges of a table, in the order of its own b-tree: one seek and a short walk per
+//! range, no values loaded, no snapshot held between ranges. Works for every key that the table's
+//! b-tree may have, whatever its distribution.
+
+use std::ops::RangeInclusive;
+
+use crate::db::cells;
+use crate::db::datum::unhex;
+use rusqlite::types::ToSql;
+use rusqlite::{Connection, Row, params_from_iter};
+
+use super::quote::{chain, ident, list};
+use super::{Datum, DbError, KeyKind, Sql, Table, encoded, hex};
+
+/// A place in the order of a table: the values of its scan key.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Position(pub Vec<Datum>);
+
+impl Position {
+    /// Reads a position from the first columns of a row.
+    pub fn from_row(row: &Row<'_>, terms: usize) -> rusqlite::Result<Self> {
+        let mut values = Vec::with_capacity(terms);
+        for i in 0..terms {
+            values.push(row.get_ref(i)?.into());
+        }
+        Ok(Self(values))
+    }
+
+    /// The key of the row that stands here, which people know it by; the position itself where that
+    /// is the key, or no row stands here.
+    pub fn key(&self, conn: &Connection, table: &Table) -> Result<Self, DbError> {
+        if table.key_kind != KeyKind::Rowid {
+            return Ok(self.clone());
+        }
+        let (keys, is_at) = (list(table.keys()), table.scan.is_at());
+        let sql = format!("SELECT {keys} FROM {} WHERE {is_at}", table.sql());
+        let found =
+            conn.first("look up the key of a row", &sql, params_from_iter(&self.0), |row| {
+                Self::from_row(row, table.key.len())
+            })?;
+        Ok(found.unwrap_or_else(|| self.clone()))
+    }
+
+    /// Reads what `encoded` made of the values; `None` if it is something else.
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut values = Vec::new();
+        while !bytes.is_empty() {
+            let (value, rest) = Datum::decode(bytes)?;
+            values.push(value);
+            bytes = rest;
+        }
+        Some(Self(values))
+    }
+
+    /// The form kept in a checkpoint: the encoded values, as hexadecimal digits.
+    pub fn to_text(&self) -> String {
+        hex(&encoded(&self.0))
+    }
+
+    /// Reads what [`Self::to_text`] wrote; `None` if it is something else.
+    pub fn from_text(text: &str) -> Option<Self> {
+        Self::decode(&unhex(text)?).filter(|position| !position.0.is_empty())
+    }
+}
+
+impl std::fmt::Display for Position {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let values: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        f.write_str(&values.join(", "))
+    }
+}
+
+/// A half-open range of rows: after `after` (or from the beginning), up to and including
+/// `through`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Range {
+    /// The position before the first row; `None` at the table's beginning.
+    pub after: Option<Position>,
+    /// The position of the last row; one without values if the range has no end.
+    pub through: Position,
+    /// Rows when the range was cut; others may come and go.
+    pub rows: u64,
+}
+
+impl Range {
+    /// Everything after a position.
+    pub fn beyond(after: Option<Position>) -> Self {
+        Self { after, through: Position(Vec::new()), rows: 0 }
+    }
+
+    /// Whether it has no end.
+    pub fn is_open(&self) -> bool {
+        self.through.0.is_empty()
+    }
+
+    /// The values for the parameters of its condition.
+    pub fn parameters(&self) -> impl Iterator<Item = &dyn ToSql> {
+        let after = self.after.iter().flat_map(|position| position.0.iter());
+        after.chain(self.through.0.iter()).map(|value| value as &dyn ToSql)
+    }
+
+    /// The number of the first parameter after its bounds.
+    #[doc(hidden, alias = "internal")]
+    pub fn next_parameter(&self) -> usize {
+        self.parameters().count() + 1
+    }
+
+    /// All rows of `table`, of which there are `rows`; `None` if it is empty.
+    #[doc(hidden, alias = "internal")]
+    pub fn all_of(conn: &Connection, table: &Table, rows: u64) -> Result<Option<Self>, DbError> {
+        Self { rows, ..Self::beyond(None) }.closed(conn, table)
+    }
+
+    /// At most `parts_max` ranges of equally many rowids, and at least `rows_min`. A table without
+    /// rowids is walked instead. The first range has no beginning and the last no end, so together
+    /// they have every row of any snapshot.
+    #[doc(hidden, alias = "internal")]
+    pub fn dividing(
+        conn: &Connection,
+        table: &Table,
+        rows_min: u64,
+        parts_max: u64,
+    ) -> Result<Vec<Self>, DbError> {
+        let rowids = rowid_bounds(conn, table)?;
+        let span = match rowids {
+            Some((lowest, highest)) => highest.abs_diff(lowest),
+            None if conn.setting::<String>("encoding")? == "UTF-8" => table.count_rows(conn)?,
+            // The conversion from UTF-16 changes some keys, so ranges could overlap.
+            None => 0,
+        };
+        let parts = (span / rows_min).clamp(1, parts_max);
+
+        let (mut ranges, mut rest) = (Vec::new(), Some(Self::beyond(None)));
+        for part in 1..parts {
+            let Some(all) = rest.take() else { break };
+            let range;
+            (range, rest) = if let Some((lowest, _)) = rowids {
+                let through = lowest.saturating_add_unsigned(span / parts * part);
+                let (first, more) = all.split_at(Position(vec![Datum::Integer(through)]), 0);
+                (first, Some(more))
+            } else {
+                all.cut(conn, table, span / parts)?
+            };
+            ranges.push(range);
+        }
+        ranges.extend(rest);
+        Ok(ranges)
+    }
+
+    /// Ends an open range at its last row; `None` if it has none.
+    fn closed(self, conn: &Connection, table: &Table) -> Result<Option<Self>, DbError> {
+        let (sql, after) = (last_sql(table, &self), params_from_iter(self.parameters()));
+        let last = conn.first("look for the last row", &sql, after, cells)?;
+        Ok(last.map(|last| Self { through: Position(last), ..self }))
+    }
+
+    /// The rows of this range of `table` as ranges of one row each, in order.
+    pub fn one_by_one(&self, conn: &Connection, table: &Table) -> Result<Vec<Self>, DbError> {
+        let sql = table.select(&table.scan.columns(), Pick::Range(self));
+        let mut after = self.after.clone();
+        let bounds = params_from_iter(self.parameters());
+        conn.all("list the keys of a range", &sql, bounds, |row| {
+            let through = Position(cells(row)?);
+            Ok(Self { after: after.replace(through.clone()), through, rows: 1 })
+        })
+    }
+
+    /// Cuts off the first `rows` rows as they are now, at least one; the second range is the rest,
+    /// where there may be one.
+    pub fn cut(
+        self,
+        conn: &Connection,
+        table: &Table,
+        rows: u64,
+    ) -> Result<(Self, Option<Self>), DbError> {
+        let rows = rows.max(1);
+        let sql = cut_sql(table, &self);
+        let parameters = self.parameters().chain(std::iter::once(&rows as &dyn ToSql));
+        let found = conn.first("cut a range of rows", &sql, params_from_iter(parameters), cells)?;
+        let Some(through) = found else {
+            // It has fewer rows than it was said to: who cuts until a range is small must learn that.
+            return Ok((Self { rows: rows.min(self.rows), ..self }, None));
+        };
+        let (first, rest) = self.split_at(Position(through), rows);
+        Ok((first, Some(rest)))
+    }
+
+    /// Its first `rows` rows, of which the last is at `through`, and the rest.
+    #[doc(hidden, alias = "internal")]
+    pub fn split_at(self, through: Position, rows: u64) -> (Self, Self) {
+        let left = self.rows.saturating_sub(rows);
+        let rest = Self { after: Some(through.clone()), through: self.through, rows: left };
+        (Self { after: self.after, through, rows: rows.min(self.rows) }, rest)
+    }
+
+    /// The rows between two positions, whose number is not known.
+    #[doc(hidden, alias = "internal")]
+    pub fn between(after: Option<&Position>, through: &Position) -> Self {
+        Self { after: after.cloned(), through: through.clone(), rows: 0 }
+    }
+
+    /// Its rowids, if its positions are integers.
+    #[doc(hidden, alias = "internal")]
+    pub fn rowids(&self) -> Option<RangeInclusive<i64>> {
+        let first = match self.after.as_ref().map(|after| &after.0[..]) {
+            None => i64::MIN,
+            Some([Datum::Integer(after)]) => after.checked_add(1)?,
+            Some(_) => return None,
+        };
+        match self.through.0[..] {
+            [] => Some(first..=i64::MAX),
+            [Datum::Integer(last)] => Some(first..=last),
+            _ => None,
+        }
+    }
+
+    /// Its bounds, if each is one integer.
+    #[doc(hidden, alias = "internal")]
+    pub fn integers(&self) -> Option<(i64, i64)> {
+        match (&self.after.as_ref()?.0[..], &self.through.0[..]) {
+            ([Datum::Integer(after)], [Datum::Integer(through)]) => Some((*after, *through)),
+            _ => None,
+        }
+    }
+
+    /// How many rows it has now.
+    #[doc(hidden, alias = "internal")]
+    pub fn count(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
+        conn.value("count rows", &count_sql(table, self), params_from_iter(self.parameters()))
+    }
+
+    /// What the rows weigh; their text and BLOBs are not read for that.
+    fn bytes(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
+        let stored = table.stored_columns();
+        let sum = chain(stored.map(|c| format!("total(octet_length({}))", ident(&c.name))), " + ");
+        let sql = format!("SELECT CAST({sum} AS INTEGER) FROM {}", table.rows(self));
+        conn.value("weigh a range of rows", &sql, params_from_iter(self.parameters()))
+    }
+
+    /// Extends this range by the one that follows it.
+    pub fn join(&mut self, next: Self) {
+        self.through = next.through;
+        self.rows += next.rows;
+    }
+
+    /// Executes a statement whose parameters are its bounds; returns how many rows were changed.
+    #[doc(hidden, alias = "internal")]
+    pub fn run(&self, conn: &Connection, what: &str, sql: &str) -> Result<u64, DbError> {
+        conn.run(what, sql, params_from_iter(self.parameters()))
+    }
+}
+
+/// The rows that a statement is about.
+#[derive(Clone, Copy, Debug)]
+pub enum Pick<'p> {
+    /// Those of a range.
+    Range(&'p Range),
+    /// The one with this key.
+    One(&'p [Datum]),
+}
+
+impl<'p> Pick<'p> {
+    /// The values for the parameters of its condition.
+    pub fn parameters(self) -> impl Iterator<Item = &'p dyn ToSql> {
+        let (range, key) = match self {
+            Self::Range(range) => (Some(range), &[][..]),
+            Self::One(key) => (None, key),
+        };
+        let key = key.iter().map(|value| value as &dyn ToSql);
+        range.into_iter().flat_map(Range::parameters).chain(key)
+    }
+}
+
+/// The position of the n-th row of a range: parameters are its bounds, then n.
+pub fn cut_sql(table: &Table, range: &Range) -> String {
+    let positions = table.select(&table.scan.columns(), Pick::Range(range));
+    format!("{positions} LIMIT 1 OFFSET ?{} - 1", range.next_parameter())
+}
+
+/// The position of the last row of a range.
+pub fn last_sql(table: &Table, range: &Range) -> String {
+    let (columns, backwards) = (table.scan.columns(), table.scan.sorted("", true));
+    format!("SELECT {columns} FROM {} ORDER BY {backwards} LIMIT 1", table.rows(range))
+}
+
+/// The lowest and the highest rowid, if the table has any.
+fn rowid_bounds(conn: &Connection, table: &Table) -> Result<Option<(i64, i64)>, DbError> {
+    if table.key_kind != KeyKind::Integer && table.scan.stable {
+        return Ok(None);
+    }
+    let (rowid, table) = (&table.scan.terms[0].sql, table.sql());
+    let sql = format!(
+        "SELECT (SELECT min({rowid}) FROM {table}), (SELECT max({rowid}) FROM {table}) FROM {table} LIMIT 1"
+    );
+    conn.first("look for the first and the last row", &sql, [], |row| row.try_into())
+}
+
+pub fn count_sql(table: &Table, range: &Range) -> String {
+    format!("SELECT count(*) FROM {}", table.rows(range))
+}
+
+/// Ranges of an integer key that are cut by arithmetic after one that was walked and found dense;
+/// twice as many after each further one in a row, up to the most.
+const STRIDES: u32 = 15;
+const STRIDES_MAX: u32 = 240;
+
+/// What the rows of a light range weigh at most, unless it has one.
+const LIGHT_BYTES: u64 = 1 << 20;
+/// A range that is light with this many rows has ordinary rows, and its size suits the next ranges too.
+const ORDINARY_ROWS: u64 = 1024;
+/// After a range of fewer rows, each is weighed. They begin with at least so many rows, so that
+/// they soon have their usual size again after a single large row.
+const HEAVY_ROWS_MIN: u64 = 64;
+
+/// Cuts one table into ranges, up to the row that is the last when it cuts the first: so there is an end however
+/// fast others append.
+///
+/// A range is found by walking the b-tree, which touches its pages. Where the key is an integer
+/// and nearly every number is taken, most ranges are cut by arithmetic instead: a range of `n`
+/// numbers has at most `n` rows.
+#[derive(Debug)]
+pub struct Splitter<'a> {
+    table: &'a Table,
+    rows: u64,
+    /// What is left; it has no end before the first cut.
+    rest: Option<Range>,
+    /// How many ranges may still be cut without a walk, and how many after the next dense one.
+    strides: (u32, u32),
+    /// Whether the positions are integers that may be cut by arithmetic.
+    may_stride: bool,
+    /// One range in so many is weighed while they are light; none if this is 0.
+    weighs: u32,
+    /// Ranges since the last heavy one.
+    light: u32,
+    /// How many rows a light range has, once a larger one was too heavy.
+    light_rows: u64,
+}
+
+impl<'a> Splitter<'a> {
+    /// Cuts `table` into ranges of `rows` rows, beginning after `after`.
+    pub fn new(table: &'a Table, rows: u64, after: Option<Position>) -> Self {
+        let rest = Some(Range { rows: u64::MAX, ..Range::beyond(after) });
+        let may_stride = table.key_kind == KeyKind::Integer;
+        let (strides, light_rows) = ((0, STRIDES), u64::MAX);
+        Self { table, rows, rest, strides, may_stride, weighs: 0, light: 0, light_rows }
+    }
+
+    /// Cuts by arithmetic also a table with hidden rowids, if its `rows` rows leave no gap between those.
+    #[doc(hidden, alias = "internal")]
+    pub fn knowing_rows(self, conn: &Connection, rows: u64) -> Result<Self, DbError> {
+        if self.table.key_kind != KeyKind::Rowid {
+            return Ok(self);
+        }
+        let span =
+            rowid_bounds(conn, self.table)?.map(|(lowest, highest)| highest.abs_diff(lowest));
+        Ok(Self { may_stride: span.and_then(|span| span.checked_add(1)) == Some(rows), ..self })
+    }
+
+    /// The same if nearly every rowid is taken, for a caller that needs no exact [`Range::rows`].
+    #[doc(hidden, alias = "internal")]
+    pub fn estimating_rows(self) -> Self {
+        Self { may_stride: self.table.key_kind != KeyKind::WithoutRowid, ..self }
+    }
+
+    /// Cuts ranges that fit into memory, whatever their rows weigh. That reads each row, so after a light range the
+    /// next `every - 1` are taken on trust. With 0 none is weighed.
+    pub fn weighing(self, every: u32) -> Self {
+        Self { weighs: every, ..self }
+    }
+
+    /// Ends at `position`, and not at the last row.
+    #[doc(hidden, alias = "internal")]
+    pub fn through(self, position: Position) -> Self {
+        Self { rest: self.rest.map(|rest| Range { through: position, ..rest }), ..self }
+    }
+
+    /// Cuts ranges of `rows` rows from now on.
+    #[doc(hidden, alias = "internal")]
+    pub fn resize(&mut self, rows: u64) {
+        self.rows = rows;
+    }
+
+    /// Whether it is known that no range follows.
+    pub fn is_done(&self) -> bool {
+        self.rest.is_none()
+    }
+
+    /// The next range; `None` after the last row.
+    pub fn next_range(&mut self, conn: &Connection) -> Result<Option<Range>, DbError> {
+        let Some(mut rest) = self.rest.take() else { return Ok(None) };
+        if rest.is_open() {
+            let Some(closed) = rest.closed(conn, self.table)? else { return Ok(None) };
+            rest = closed;
+        }
+        let mut range = self.first_of(conn, rest.clone())?;
+        let is_weighed = self.light.checked_rem(self.weighs) == Some(0);
+        self.light = self.light.wrapping_add(1);
+        if is_weighed {
+            range = self.lighten(conn, range)?;
+        }
+        if range.through != rest.through {
+            self.rest = Some(Range { after: Some(range.through.clone()), ..rest });
+        }
+        Ok(Some(range).filter(|range| range.rows > 0))
+    }
+
+    /// Halves `range` until it is light, and learns from that how large the next ones may be.
+    fn lighten(&mut self, conn: &Connection, mut range: Range) -> Result<Range, DbError> {
+        let rows = range.rows;
+        while range.rows > 1 {
+            let (bytes, half) = (range.bytes(conn, self.table)?, range.rows / 2);
+            if bytes <= LIGHT_BYTES / 2 {
+                self.light_rows = self.light_rows.saturating_mul(2);
+            }
+            if bytes <= LIGHT_BYTES {
+                break;
+            }
+            range = range.cut(conn, self.table, half)?.0;
+        }
+        match range.rows {
+            all if all == rows => {}
+            ORDINARY_ROWS.. => self.light_rows = range.rows,
+            few => self.light_rows = few.max(HEAVY_ROWS_MIN),
+        }
+        if self.light_rows < ORDINARY_ROWS {
+            self.light = 0;
+        }
+        Ok(range)
+    }
+
+    fn first_of(&mut self, conn: &Connection, rest: Range) -> Result<Range, DbError> {
+        let ((left, next), rows) = (self.strides, self.rows.min(self.light_rows));
+        if let Some((after, last)) = rest.integers().filter(|_| left > 0)
+            && let Some(through) = after.checked_add_unsigned(rows).filter(|at| *at < last)
+        {
+            self.strides.0 -= 1;
+            return Ok(rest.split_at(Position(vec![Datum::Integer(through)]), rows).0);
+        }
+        let (mut range, more) = rest.cut(conn, self.table, rows)?;
+        if more.is_none() {
+            // A rate limit is charged for what is said here.
+            range.rows = range.count(conn, self.table)?;
+        }
+        // If at least 9 of 10 numbers were taken, the next ranges need no walk.
+        let numbers = range.integers().map(|(after, through)| through.abs_diff(after));
+        let is_dense = self.may_stride
+            && numbers.is_some_and(|all| range.rows.saturating_mul(10) >= all.saturating_mul(9));
+        self.strides = if is_dense { (next, (2 * next).min(STRIDES_MAX)) } else { (0, STRIDES) };
+        Ok(range)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,105 @@
+//! A statement in one call: prepared once for each connection, and named when it fails.
+
+use rusqlite::types::{FromSql, Type};
+use rusqlite::{Connection, Params, Row};
+use serde::de::DeserializeOwned;
+
+use super::{Datum, DbError, Doing};
+
+/// Runs statements; `what` is what an error says that we were doing.
+pub trait Sql {
+    /// Where they are run.
+    fn connection(&self) -> &Connection;
+
+    /// Changes rows; returns how many.
+    fn run(&self, what: &str, sql: &str, values: impl Params) -> Result<u64, DbError> {
+        let prepared = self.connection().prepare_cached(sql);
+        Ok(prepared.and_then(|mut s| s.execute(values)).doing(what)? as u64)
+    }
+
+    /// Whether there is such a row.
+    fn has(&self, what: &str, sql: &str, values: impl Params) -> Result<bool, DbError> {
+        self.connection().prepare_cached(sql).and_then(|mut s| s.exists(values)).doing(what)
+    }
+
+    /// The first column of the only row.
+    fn value<T: FromSql>(&self, what: &str, sql: &str, values: impl Params) -> Result<T, DbError> {
+        let value = self.first(what, sql, values, |row| row.get(0))?;
+        value.ok_or(rusqlite::Error::QueryReturnedNoRows).doing(what)
+    }
+
+    /// What a pragma says.
+    fn setting<T: FromSql>(&self, name: &str) -> Result<T, DbError> {
+        self.value(&format!("read {name}"), &format!("PRAGMA {name}"), [])
+    }
+
+    /// The first row, if there is one.
+    fn first<T>(
+        &self,
+        what: &str,
+        sql: &str,
+        values: impl Params,
+        mut read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<Option<T>, DbError> {
+        let mut first = None;
+        each_row(self.connection(), (what, sql), values, &mut |row| {
+            first = Some(read(row)?);
+            Ok(false)
+        })?;
+        Ok(first)
+    }
+
+    /// All rows.
+    fn all<T>(
+        &self,
+        what: &str,
+        sql: &str,
+        values: impl Params,
+        mut read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<Vec<T>, DbError> {
+        let mut all = Vec::new();
+        each_row(self.connection(), (what, sql), values, &mut |row| {
+            all.push(read(row)?);
+            Ok(true)
+        })?;
+        Ok(all)
+    }
+}
+
+impl Sql for Connection {
+    fn connection(&self) -> &Connection {
+        self
+    }
+}
+
+/// What a column holds as JSON.
+pub fn json_column<T: DeserializeOwned>(row: &Row<'_>, at: usize) -> rusqlite::Result<T> {
+    serde_json::from_str(&row.get::<_, String>(at)?)
+        .map_err(|error| rusqlite::Error::FromSqlConversionFailure(at, Type::Text, error.into()))
+}
+
+/// Hands rows to `more` while it wants more. Compiled once for each type of parameters, not for each caller.
+#[inline(never)]
+pub fn each_row(
+    conn: &Connection,
+    (what, sql): (&str, &str),
+    values: impl Params,
+    more: &mut dyn FnMut(&Row<'_>) -> rusqlite::Result<bool>,
+) -> Result<(), DbError> {
+    let mut statement = conn.prepare_cached(sql).doing(what)?;
+    let mut rows = statement.query(values).doing(what)?;
+    while let Some(row) = rows.next().doing(what)?
+        && more(row).doing(what)?
+    {}
+    Ok(())
+}
+
+/// All columns of a row.
+pub fn cells(row: &Row<'_>) -> rusqlite::Result<Vec<Datum>> {
+    (0..row.as_ref().column_count()).map(|i| row.get(i)).collect()
+}
+
+/// Appends the first `columns` values of a result to `bytes`, as [`super::encode`] writes them.
+pub fn encode_row(row: &Row<'_>, columns: usize, bytes: &mut Vec<u8>) -> rusqlite::Result<()> {
+    (0..columns).try_for_each(|at| row.get_ref(at).map(|value| super::encode(value, bytes)))
+}

@@ -1,0 +1,175 @@
+//! SQL text as tokens in one spelling, so that two texts can be compared for what they say. Knows
+//! nothing of the grammar.
+//!
+//! White space, comments, the case of words, the quotes of names that need none, `==` for `=` and
+//! `<>` for `!=` make no difference; everything else does. Texts that differ in another way, such
+//! as by parentheses that are not needed inside an expression, are told apart although they mean
+//! the same: whoever compares errs on that side.
+
+use std::ops::Range;
+
+use super::quote::ident;
+use crate::text::lexer::{self, Malformed};
+
+/// Words that mean something else in an expression when they stand without quotes.
+const WORDS: &str = " and as between case cast collate current_date current_time current_timestamp \
+                     distinct else end escape exists false filter from glob in is isnull like match \
+                     not notnull null or over raise regexp select then true when ";
+
+/// A token in the spelling that all of its spellings share, and its place in the text.
+pub type Token = (String, Range<usize>);
+
+/// The tokens of `sql`. Malformed text is left for `SQLite` to refuse: each character that begins no token is one.
+pub fn tokens(sql: &str) -> Vec<Token> {
+    let (mut found, mut start) = (Vec::new(), 0);
+    loop {
+        let mut malformed = None;
+        for place in lexer::places(&sql[start..]) {
+            match place {
+                Ok(place) => {
+                    let place = start + place.start..start + place.end;
+                    found.push((normalised(&sql[place.clone()]), place));
+                }
+                Err(Malformed { offset, .. }) => malformed = Some(start + offset),
+            }
+        }
+        // `SQLite` lets the last comment stay open.
+        let Some(at) = malformed.filter(|at| !sql[*at..].starts_with("/*")) else { return found };
+        let is_open_quote = sql[at..].starts_with(['\'', '"', '`', '[']);
+        start = if is_open_quote { sql.len() } else { sql.ceil_char_boundary(at + 1) };
+        found.push((sql[at..start].to_owned(), at..start));
+    }
+}
+
+/// What `tokens` say, in one spelling.
+pub fn spelling(tokens: &[Token]) -> String {
+    tokens.iter().map(|(token, _)| token.as_str()).collect::<Vec<_>>().join(" ")
+}
+
+/// The token that any spelling of this name gives.
+pub(crate) fn as_token(name: &str) -> String {
+    spelling(&tokens(&ident(name)))
+}
+
+/// The items of the first list in parentheses among `tokens`, and what follows it.
+pub fn items(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
+    let open = tokens.iter().position(|(token, _)| token == "(").unwrap_or(tokens.len());
+    let (mut found, mut depth, mut start) = (Vec::new(), 0_u32, open + 1);
+    for (at, (token, _)) in tokens.iter().enumerate().skip(open) {
+        match token.as_str() {
+            "(" => depth += 1,
+            "," | ")" if depth == 1 => {
+                found.push(&tokens[start..at]);
+                start = at + 1;
+                if token == ")" {
+                    return (found, &tokens[start..]);
+                }
+            }
+            ")" => depth -= 1,
+            _ => {}
+        }
+    }
+    (found, &[])
+}
+
+/// A token in the spelling that all of its spellings share.
+fn normalised(token: &str) -> String {
+    match token {
+        _ if token.starts_with('\'') => token.to_owned(),
+        _ if token.starts_with(['"', '`', '[']) => name(token),
+        "==" => "=".to_owned(),
+        "<>" => "!=".to_owned(),
+        _ => token.to_ascii_lowercase(),
+    }
+}
+
+fn is_word(c: char) -> bool {
+    c == '_' || c == '$' || c.is_ascii_alphanumeric() || !c.is_ascii()
+}
+
+/// A quoted name: without the quotes if it needs none.
+fn name(text: &str) -> String {
+    let inner = lexer::unquoted(text).to_ascii_lowercase();
+    let is_plain = inner.starts_with(|c: char| is_word(c) && !c.is_ascii_digit())
+        && inner.chars().all(is_word)
+        && !WORDS.contains(&format!(" {inner} "));
+    if is_plain { inner } else { ident(&inner) }
+}
+
+/// The statement that creates a table, with the definition of one more column behind those that it
+/// has.
+pub fn with_column(create: &str, definition: &str) -> String {
+    const CONSTRAINTS: [&str; 5] = ["constraint", "primary", "unique", "check", "foreign"];
+    let tokens = tokens(create);
+    let is_column =
+        |item: &&[Token]| item.first().is_some_and(|(a, _)| !CONSTRAINTS.contains(&&**a));
+    let last = items(&tokens).0.into_iter().take_while(is_column).last().and_then(<[_]>::last);
+    let (columns, rest) = create.split_at(last.map_or(create.len(), |(_, place)| place.end));
+    let broken = if columns.contains('\n') { "\n  " } else { " " };
+    format!("{columns},{broken}{definition}{rest}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn one(sql: &str) -> String {
+        spelling(&tokens(sql))
+    }
+
+    #[test]
+    fn spellings_of_one_thing_are_one() {
+        let same = [
+            ("lower( \"Owner\" )", "LOWER(owner)"),
+            ("a <> 1 -- why\n", "a!=1"),
+            ("a == /* x */ 1", "a = 1"),
+            ("[a b] || `c`", "\"A B\" || c"),
+            ("X'AB'", "x'ab'"),
+            ("1.5E-3", "1.5e-3"),
+        ];
+        for (a, b) in same {
+            assert_eq!(one(a), one(b));
+        }
+    }
+
+    #[test]
+    fn a_table_gets_one_more_column_before_its_constraints() {
+        for (before, after) in [
+            (
+                "CREATE TABLE t (a INT, b CHECK (b > 0))",
+                "CREATE TABLE t (a INT, b CHECK (b > 0), c TEXT)",
+            ),
+            (
+                "CREATE TABLE t (\n  a INT\n) STRICT",
+                "CREATE TABLE t (\n  a INT,\n  c TEXT\n) STRICT",
+            ),
+            (
+                "CREATE TABLE t (a, b DEFAULT ',', PRIMARY KEY (a, b)) WITHOUT ROWID",
+                "CREATE TABLE t (a, b DEFAULT ',', c TEXT, PRIMARY KEY (a, b)) WITHOUT ROWID",
+            ),
+        ] {
+            assert_eq!(with_column(before, "c TEXT"), after);
+        }
+    }
+
+    #[test]
+    fn other_things_are_told_apart() {
+        let other = [
+            ("'A'", "'a'"),
+            ("\"null\"", "null"),
+            ("'it''s'", "'its'"),
+            ("\"a\"\"b\"", "ab"),
+            ("a->>'x'", "a->'x'"),
+            ("'a'", "\"a\""),
+            ("1-3", "1e-3"),
+            ("0xe-3", "0xe - 4"),
+            ("x 'ab'", "x'ab'"),
+        ];
+        for (a, b) in other {
+            assert_ne!(one(a), one(b));
+        }
+        assert_eq!(one("'open"), "'open");
+        assert_eq!(one("a ! B /* open"), "a ! b");
+        assert_eq!(one("0xe-3"), "0xe - 3");
+    }
+}

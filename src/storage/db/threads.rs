@@ -1,0 +1,250 @@
+//! Starting threads. Where the system allows no more of them, that is an error with its remedy and not
+//! a panic.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use rustix::process::{getpid, getpriority_process, setpriority_process};
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::db::DbError;
+use crate::db::written::inheriting;
+
+/// A thread without a name would have that of the thread which has started it.
+const WORKER: &str = "dotfill-worker";
+
+/// The memory that each further thread of a job may take.
+const THREAD_BYTES: u64 = 16 << 20;
+
+/// The threads of a job unless the user sets them: one for each core that the process may use, by
+/// its affinity and its container's quota. Together they take at most a quarter of its memory limit.
+pub fn default_count() -> usize {
+    static BY_MEMORY: LazyLock<Option<usize>> = LazyLock::new(|| {
+        let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+        count_by_memory(Path::new("/sys/fs/cgroup"), &groups)
+    });
+    cores().min(BY_MEMORY.unwrap_or(usize::MAX))
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(2, std::num::NonZero::get)
+}
+
+/// `groups` lists the control groups of a process below `root`. Their ancestors' limits apply too.
+fn count_by_memory(root: &Path, groups: &str) -> Option<usize> {
+    let limit = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let file = match controllers {
+            "" => "memory.max",
+            "memory" => "memory.limit_in_bytes",
+            _ => return None,
+        };
+        let read = |group| std::fs::read_to_string(root.join(controllers).join(group).join(file));
+        Path::new(group).ancestors().filter_map(|group| read(group).ok()?.trim().parse().ok()).min()
+    };
+    let bytes: u64 = groups.lines().filter_map(limit).min()?;
+    usize::try_from((bytes / 4 / THREAD_BYTES).max(1)).ok()
+}
+
+/// Starts a thread of `scope`.
+///
+/// # Errors
+/// [`DbError::Thread`]. What `work` holds is dropped.
+pub fn spawn<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    work: impl FnOnce() -> T + Send + 'scope,
+) -> Result<ScopedJoinHandle<'scope, T>, DbError> {
+    // Boxed, so that starting a thread is not compiled anew for each caller.
+    let work: Box<dyn FnOnce() -> T + Send + 'scope> = Box::new(inheriting(work));
+    Builder::new()
+        .name(WORKER.to_owned())
+        .spawn_scoped(scope, work)
+        .map_err(|source| DbError::Thread { source })
+}
+
+/// Starts a thread that nobody needs to wait for.
+///
+/// # Errors
+/// [`DbError::Thread`].
+pub fn detached<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<JoinHandle<T>, DbError> {
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(inheriting(work));
+    Builder::new().name(WORKER.to_owned()).spawn(work).map_err(|source| DbError::Thread { source })
+}
+
+/// Runs `work` while another thread calls `poll` after each `interval`.
+///
+/// # Errors
+/// [`DbError::Thread`]. `work` has not run then.
+pub fn poll_during<T>(
+    interval: Duration,
+    mut poll: impl FnMut() + Send,
+    work: impl FnOnce() -> T,
+) -> Result<T, DbError> {
+    use crossbeam::channel::{RecvTimeoutError, bounded};
+
+    std::thread::scope(|scope| {
+        let (_end, ended) = bounded::<()>(0);
+        spawn(scope, move || {
+            while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                poll();
+            }
+        })?;
+        Ok(work())
+    })
+}
+
+/// Whether [`yield_to_others`] has an effect. Elsewhere a priority belongs to the whole process.
+pub const CAN_YIELD: bool = cfg!(target_os = "linux");
+
+/// Lowers the priority of this thread permanently, so that the application gets a core at once.
+pub fn yield_to_others() {
+    thread_local! {
+        static HAS_YIELDED: Cell<bool> = const { Cell::new(false) };
+    }
+    if CAN_YIELD && !HAS_YIELDED.replace(true) {
+        // A thread inherits the priority of the one that has started it, which may have yielded already.
+        // A sandbox may refuse the change, which costs only latency.
+        let _ = getpriority_process(Some(getpid())).and_then(|of_main| {
+            setpriority_process(None, getpriority_process(None)?.max(of_main + 10))
+        });
+        #[cfg(target_os = "linux")]
+        ask_for_long_slices();
+    }
+}
+
+/// Linux lets a thread finish its time slice whatever its priority, unless one with a shorter slice
+/// wakes up. Kernels before 6.12 ignore the request.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "no library wraps these two system calls")]
+fn ask_for_long_slices() {
+    /// The default is at most 3 ms.
+    const SLICE_NANOS: u64 = 4_000_000;
+    // SAFETY: the struct has only integers, and both calls stay within the size that they are given.
+    unsafe {
+        let mut attributes: libc::sched_attr = std::mem::zeroed();
+        let size = size_of_val(&attributes);
+        if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) == 0
+            && attributes.sched_policy == libc::SCHED_OTHER.cast_unsigned()
+        {
+            attributes.sched_runtime = SLICE_NANOS;
+            libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+        }
+    }
+}
+
+/// Rests for a moment if this process has lately used nearly all of its cores. A thread that yields
+/// calls that between two pieces of work, outside any snapshot.
+///
+/// A low priority is not enough for the application. A container or a virtual machine that has used
+/// up its quota of processor time is stopped as a whole.
+pub fn leave_headroom() {
+    /// The share of one core that stays free, in percent.
+    const FREE_PERCENT: u32 = 40;
+    const REST_MAX: Duration = Duration::from_millis(10);
+    static CORES: LazyLock<u32> = LazyLock::new(|| cores().try_into().unwrap_or(1));
+    /// The processor time at the last call, and the moment at which the process may have used that.
+    static USED: Mutex<Option<(Duration, Instant)>> = Mutex::new(None);
+
+    let mut last = USED.lock();
+    let used = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+    let now = Instant::now();
+    let (used_before, due_before) = last.unwrap_or((used, now));
+    let allowed_percent = (*CORES * 100 - FREE_PERCENT).max(100);
+    let due = due_before + used.saturating_sub(used_before) * 100 / allowed_percent;
+    let due = due.clamp(now.checked_sub(REST_MAX).unwrap_or(now), now + REST_MAX);
+    *last = Some((used, due));
+    drop(last);
+    std::thread::sleep(due.saturating_duration_since(now));
+}
+
+/// Limits how many threads of several stages work at the same time.
+pub struct Slots {
+    free: Mutex<usize>,
+    freed: Condvar,
+}
+
+/// A place among [`Slots`], until it is dropped.
+pub struct Slot<'s>(&'s Slots);
+
+impl Slots {
+    pub fn new(count: usize) -> Self {
+        Self { free: Mutex::new(count), freed: Condvar::new() }
+    }
+
+    /// Waits for a slot. Its holder must not wait for another stage.
+    pub fn take(&self) -> Slot<'_> {
+        let mut free = self.free.lock();
+        self.freed.wait_while(&mut free, |free| *free == 0);
+        *free -= 1;
+        Slot(self)
+    }
+}
+
+impl Drop for Slot<'_> {
+    fn drop(&mut self) {
+        *self.0.free.lock() += 1;
+        self.0.freed.notify_one();
+    }
+}
+
+/// Sleeps so long, or until the flag is set.
+pub fn rest(time: Duration, flag: &AtomicBool) {
+    let began = Instant::now();
+    while began.elapsed() < time && !flag.load(Ordering::Relaxed) {
+        std::thread::sleep(time.saturating_sub(began.elapsed()).min(Duration::from_millis(50)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_thread_yields_no_further_than_the_one_that_started_it() {
+        fn yielded() -> i32 {
+            yield_to_others();
+            getpriority_process(None).expect("a priority")
+        }
+        let both = || [yielded(), std::thread::spawn(yielded).join().expect("the second")];
+        let expected = (getpriority_process(None).expect("a priority") + 10).min(19);
+        assert_eq!(std::thread::spawn(both).join().expect("the first"), [expected; 2]);
+    }
+
+    #[test]
+    fn no_more_threads_work_than_there_are_slots() {
+        let (slots, working) = (Slots::new(2), std::sync::atomic::AtomicU32::new(0));
+        let work = || {
+            let _slot = slots.take();
+            assert!(working.fetch_add(1, Ordering::SeqCst) < 2);
+            std::thread::sleep(Duration::from_millis(2));
+            working.fetch_sub(1, Ordering::SeqCst);
+        };
+        std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(work))));
+    }
+
+    #[test]
+    fn the_lowest_memory_limit_bounds_the_threads() {
+        let folder = tempfile::tempdir().expect("a folder");
+        for (file, limit) in [
+            ("pod/memory.max", "268435456\n"),
+            ("pod/job/memory.max", "max\n"),
+            ("memory/memory.limit_in_bytes", "1000\n"),
+        ] {
+            let path = folder.path().join(file);
+            std::fs::create_dir_all(path.parent().expect("a group")).expect("a folder");
+            std::fs::write(path, limit).expect("a file");
+        }
+
+        assert_eq!(count_by_memory(folder.path(), "0::/pod/job\n"), Some(4));
+        assert_eq!(count_by_memory(folder.path(), "3:cpu:/pod\n2:memory:/docker/1\n"), Some(1));
+        assert_eq!(count_by_memory(folder.path(), "0::/\n"), None);
+    }
+}

@@ -1,0 +1,136 @@
+//! Reads the WAL and its index through the files of a connection, as <https://sqlite.org/walformat.html> specifies them.
+
+use std::ffi::{c_int, c_void};
+use std::ops::Range;
+use std::ptr::null_mut;
+use std::sync::atomic::{Ordering, fence};
+
+use rusqlite::Connection;
+use rusqlite::ffi::{self, sqlite3_file};
+
+use super::check;
+use crate::db::Sql;
+
+const WAL_HEADER_BYTES: u64 = 32;
+const FRAME_HEADER_BYTES: usize = 24;
+/// The first region of the WAL index. It begins with two copies of its header.
+const INDEX_REGION_BYTES: c_int = 32 << 10;
+const HEADER_WORDS: usize = 12;
+/// The words that count the transactions, the committed frames and the copied ones.
+const TRANSACTIONS_WORD: usize = 2;
+const COMMITTED_WORD: usize = 4;
+const COPIED_WORD: usize = 24;
+/// These words change whenever the WAL starts again.
+const SALT_WORDS: Range<usize> = 8..10;
+/// The most frames that are read under the write lock.
+const FRAMES_MAX: usize = 4096;
+
+/// The end of the WAL at one moment. Every write of any connection adds a frame, whatever its statement.
+#[derive(Clone, Copy, Debug)]
+pub struct WalMark(Option<[u32; HEADER_WORDS]>);
+
+impl WalMark {
+    /// `conn` must have read its database in WAL mode. A snapshot that begins afterwards has every earlier write.
+    pub fn take(conn: &Connection) -> Self {
+        // The copies differ while somebody commits.
+        let is_whole = |words: &[u32; COPIED_WORD + 1]| {
+            words[..HEADER_WORDS] == words[HEADER_WORDS..COPIED_WORD]
+        };
+        Self(read_index(conn).ok().filter(is_whole).and_then(|words| words.first_chunk().copied()))
+    }
+
+    /// The pages that were written since the mark; `None` if that is unknown. `conn` holds the write lock.
+    pub fn pages_written(self, conn: &Connection) -> Option<Vec<u32>> {
+        let (then, now) = (self.0?, Self::take(conn).0?);
+        let has_restarted = then[SALT_WORDS] != now[SALT_WORDS];
+        let numbers = if has_restarted { 0 } else { then[COMMITTED_WORD] }..now[COMMITTED_WORD];
+        if numbers.start > numbers.end || numbers.len() > FRAMES_MAX {
+            return None;
+        }
+        let page_bytes = conn.setting("page_size").ok()?;
+        let frames = numbers.map(|number| Frame::read(conn, number, page_bytes).ok());
+        let mut frames = frames.collect::<Option<Vec<_>>>()?;
+
+        // A restart may have discarded frames, unless every later transaction is still there.
+        // SQLite may repeat a transaction's last frame to fill a sector.
+        frames.dedup_by_key(|frame| (frame.page, frame.is_commit));
+        let commits = frames.iter().filter(|frame| frame.is_commit).count();
+        let expected = now[TRANSACTIONS_WORD].wrapping_sub(then[TRANSACTIONS_WORD]);
+        (!has_restarted || commits == expected as usize)
+            .then(|| frames.iter().map(|frame| frame.page).collect())
+    }
+}
+
+/// The header of one frame.
+pub(super) struct Frame {
+    pub page: u32,
+    /// The offset of that page's content in the WAL.
+    pub offset: u64,
+    is_commit: bool,
+}
+
+impl Frame {
+    /// Frames are numbered from 0.
+    pub fn read(conn: &Connection, number: u32, page_bytes: u64) -> Result<Self, c_int> {
+        let (mut header, header_bytes) = ([0; FRAME_HEADER_BYTES], FRAME_HEADER_BYTES as u64);
+        let start = WAL_HEADER_BYTES + u64::from(number) * (header_bytes + page_bytes);
+        read_file(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, &mut header, start)?;
+        let page = u32::from_be_bytes([header[0], header[1], header[2], header[3]]);
+        Ok(Self { page, offset: start + header_bytes, is_commit: header[4..8] != [0; 4] })
+    }
+}
+
+/// The committed frames that no checkpoint has copied.
+pub(super) fn uncopied_frames(conn: &Connection) -> Result<Range<u32>, c_int> {
+    read_index(conn).map(|words| words[COPIED_WORD]..words[COMMITTED_WORD])
+}
+
+/// Reads the first words of the WAL index, in ascending order.
+fn read_index(conn: &Connection) -> Result<[u32; COPIED_WORD + 1], c_int> {
+    let (file, methods) = find_file(conn, ffi::SQLITE_FCNTL_FILE_POINTER)?;
+    let mut region = null_mut::<c_void>();
+    // SAFETY: a file in WAL mode has these methods. A transaction has mapped that region, which is aligned, and which
+    // stays mapped while the connection is open. Other processes write these words atomically.
+    unsafe {
+        let map = methods.xShmMap.ok_or(ffi::SQLITE_IOERR_SHMMAP)?;
+        check(map(file, 0, INDEX_REGION_BYTES, 0, &raw mut region))?;
+        if region.is_null() {
+            return Err(ffi::SQLITE_IOERR_SHMMAP);
+        }
+        Ok(std::array::from_fn(|at| {
+            fence(Ordering::Acquire);
+            region.cast::<u32>().add(at).read_volatile()
+        }))
+    }
+}
+
+/// Fills `to` from the database file or its WAL. `which` is the operation that asks for that file.
+pub(super) fn read_file(
+    conn: &Connection,
+    which: c_int,
+    to: &mut [u8],
+    offset: u64,
+) -> Result<(), c_int> {
+    let (file, methods) = find_file(conn, which)?;
+    let (read, length) = methods.xRead.zip(to.len().try_into().ok()).ok_or(ffi::SQLITE_IOERR)?;
+    // SAFETY: the file is open, only this thread uses its connection, and `to` has `length` bytes.
+    match unsafe { read(file, to.as_mut_ptr().cast(), length, offset.cast_signed()) } {
+        // SQLite would take this for a page of zeros.
+        ffi::SQLITE_IOERR_SHORT_READ => Err(ffi::SQLITE_IOERR_READ),
+        code => check(code),
+    }
+}
+
+fn find_file(
+    conn: &Connection,
+    which: c_int,
+) -> Result<(*mut sqlite3_file, &ffi::sqlite3_io_methods), c_int> {
+    let mut file = null_mut::<sqlite3_file>();
+    // SAFETY: both operations write one pointer, to a file that stays open until the next statement at least.
+    unsafe {
+        let place = (&raw mut file).cast();
+        check(ffi::sqlite3_file_control(conn.handle(), std::ptr::null(), which, place))?;
+        let methods = file.as_ref().and_then(|file| file.pMethods.as_ref());
+        Ok((file, methods.ok_or(ffi::SQLITE_IOERR)?))
+    }
+}

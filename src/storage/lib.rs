@@ -1,0 +1,14 @@
+//! The lowest layer: the releases, the text of SQL, connections, values and tables, and raw pages.
+//! It knows nothing of migrations or jobs, and uses no other crate of dotfill.
+//!
+//! This crate is internal to dotfill, and any release may change it. Applications use the crate `dotfill`.
+#![allow(missing_docs, reason = "most items are public only for the crates above")]
+
+mod literal;
+#[macro_use]
+mod words;
+
+pub mod compat;
+pub mod db;
+pub mod pages;
+pub mod text;

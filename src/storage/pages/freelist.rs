@@ -1,0 +1,198 @@
+//! A copy of the file's freelist, which a transaction brings up to date by reading a few pages.
+//!
+//! The freelist is a chain of *trunks*: free pages that list other free pages. Without
+//! `auto_vacuum`, `SQLite` uses it as a stack, and empties a trunk before it touches the next one.
+//! So a snapshot takes the copy for valid below the first trunk that is unchanged, if the header's count
+//! of free pages agrees. A trunk can be emptied and filled again, so a write transaction also reads each
+//! trunk that the WAL shows to be written since the previous one.
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::access::{Header, Pages};
+use super::format;
+use crate::db::{DbError, WalMark};
+
+/// A trunk with fewer pages could be emptied and then filled with the same ones by chance.
+const WITNESS_PAGES_MIN: usize = 32;
+/// The pages of a new trunk, however large a page is.
+pub const MEMBERS_MAX: usize = 1000;
+
+pub struct Trunk {
+    pub page: u32,
+    /// The successor that the file has; 0 for none.
+    pub next: u32,
+    /// The trunk itself and the pages that it lists, in ascending order.
+    pub members: Vec<u32>,
+    /// The hash of its page; `None` until it is written.
+    digest: Option<u128>,
+}
+
+impl Trunk {
+    /// A new trunk for `members`, which are sorted. Low pages are used first, so it is the highest.
+    pub fn new(members: &[u32]) -> Self {
+        Self { page: members[members.len() - 1], next: 0, members: members.to_vec(), digest: None }
+    }
+
+    /// How many members a new trunk may have. `SQLite` leaves the last six entries of a trunk
+    /// empty, for its earliest versions.
+    pub fn capacity(header: &Header) -> usize {
+        (header.usable_bytes as usize / 4 - 8).min(MEMBERS_MAX)
+    }
+
+    fn parse(pages: &Pages<'_>, page: u32, bytes: &[u8]) -> Result<Self, DbError> {
+        let (next, mut members) = format::parse_trunk(bytes)
+            .filter(|(_, leaves)| leaves.iter().all(|leaf| *leaf > 1 && pages.exists(*leaf)))
+            .ok_or_else(|| pages.damaged(page, "is not a valid page of the freelist"))?;
+        members.push(page);
+        members.sort_unstable();
+        Ok(Self { page, next, members, digest: Some(xxh3_128(bytes)) })
+    }
+
+    pub fn is_written(&self) -> bool {
+        self.digest.is_some()
+    }
+
+    fn is_current(&self, pages: &Pages<'_>) -> Result<bool, DbError> {
+        Ok(pages.exists(self.page) && self.digest == Some(xxh3_128(&pages.read(self.page)?)))
+    }
+
+    /// Fails unless the file still has this trunk.
+    pub fn confirm(&self, pages: &Pages<'_>) -> Result<(), DbError> {
+        if self.is_current(pages)? {
+            return Ok(());
+        }
+        Err(pages.refusal("another program has rearranged its free pages", "repeat the command"))
+    }
+
+    /// Links it to `next`, and returns the page that the caller must write.
+    pub fn link(&mut self, next: u32, header: &Header) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(header.page_bytes as usize);
+        let leaves = self.members.iter().filter(|member| **member != self.page);
+        for word in [next, self.count_after(0) - 1].iter().chain(leaves) {
+            bytes.extend_from_slice(&word.to_be_bytes());
+        }
+
+        assert!(bytes.len() <= header.usable_bytes as usize, "a trunk fits its page");
+        bytes.resize(header.usable_bytes as usize, 0);
+        (self.next, self.digest) = (next, Some(xxh3_128(&bytes)));
+        bytes
+    }
+
+    pub fn has_up_to(&self, page: u32) -> bool {
+        self.members[0] <= page
+    }
+
+    pub fn has_after(&self, page: u32) -> bool {
+        self.members[self.members.len() - 1] > page
+    }
+
+    pub fn straddles(&self, page: u32) -> bool {
+        self.has_up_to(page) && self.has_after(page)
+    }
+
+    fn count_after(&self, page: u32) -> u32 {
+        let count = match (self.has_up_to(page), self.has_after(page)) {
+            (_, false) => 0,
+            (false, true) => self.members.len(),
+            (true, true) => self.members.len() - self.members.partition_point(|at| *at <= page),
+        };
+        u32::try_from(count).expect("a trunk fits its page")
+    }
+}
+
+#[derive(Default)]
+pub struct Freelist {
+    /// The top of the stack comes first.
+    pub trunks: Vec<Trunk>,
+    /// When the copy was last known to be exact.
+    exact_at: Option<WalMark>,
+}
+
+impl Freelist {
+    /// Makes the copy exact, whatever others have done. The caller holds the write lock.
+    pub fn refresh_exactly(&mut self, pages: &Pages<'_>) -> Result<(), DbError> {
+        let mut written = self.exact_at.take().and_then(|mark| mark.pages_written(pages.conn));
+        if let Some(written) = &mut written {
+            written.sort_unstable();
+        }
+        let may_differ = |trunk: &&Trunk| {
+            written.as_ref().is_none_or(|all| all.binary_search(&trunk.page).is_ok())
+        };
+        self.refresh(pages)?;
+        let mut is_exact = true;
+        for trunk in self.trunks.iter().filter(may_differ) {
+            is_exact = is_exact && trunk.is_current(pages)?;
+        }
+        if !is_exact {
+            self.trunks.clear();
+            self.refresh(pages)?;
+        }
+        self.exact_at = Some(WalMark::take(pages.conn));
+        Ok(())
+    }
+
+    /// Reads the trunks that others have changed since the last call.
+    pub fn refresh(&mut self, pages: &Pages<'_>) -> Result<(), DbError> {
+        let wrong_count = || pages.damaged(1, "has a wrong number of free pages");
+        let (mut next, mut unread) = (pages.header.first_trunk, pages.header.free_count);
+        if unread >= pages.header.page_count {
+            return Err(wrong_count());
+        }
+
+        let mut fresh = Vec::new();
+        while next != 0 {
+            let bytes = pages.read(next)?;
+            if let Some(at) = self.find_unchanged(next, &bytes, unread) {
+                self.trunks.splice(..at, fresh);
+                return Ok(());
+            }
+            let trunk = Trunk::parse(pages, next, &bytes)?;
+            unread = unread.checked_sub(trunk.count_after(0)).ok_or_else(wrong_count)?;
+            next = trunk.next;
+            fresh.push(trunk);
+        }
+
+        self.trunks = fresh;
+        if unread == 0 { Ok(()) } else { Err(wrong_count()) }
+    }
+
+    /// The position of trunk `page`, if the copy is valid from there on, for `count` pages.
+    fn find_unchanged(&self, page: u32, bytes: &[u8], count: u32) -> Option<usize> {
+        let at = self.trunks.iter().position(|trunk| trunk.page == page)?;
+        let rest = &self.trunks[at..];
+        let is_valid = rest[0].members.len() >= WITNESS_PAGES_MIN
+            && rest[0].digest == Some(xxh3_128(bytes))
+            && rest.iter().map(|trunk| trunk.members.len()).sum::<usize>() == count as usize;
+        is_valid.then_some(at)
+    }
+
+    pub fn pages(&self) -> impl Iterator<Item = u32> {
+        self.trunks.iter().flat_map(|trunk| trunk.members.iter().copied())
+    }
+
+    pub fn contains(&self, page: u32) -> bool {
+        self.trunks.iter().any(|trunk| trunk.members.binary_search(&page).is_ok())
+    }
+
+    /// The trunk that lists `page`, if that is free and no trunk itself.
+    pub fn listing(&self, page: u32) -> Option<&Trunk> {
+        let lists =
+            |trunk: &&Trunk| trunk.page != page && trunk.members.binary_search(&page).is_ok();
+        self.trunks.iter().find(lists)
+    }
+
+    pub fn count_after(&self, page: u32) -> u32 {
+        self.trunks.iter().map(|trunk| trunk.count_after(page)).sum()
+    }
+
+    /// The first trunk from which `SQLite` could take a page after `target` while a lower one is
+    /// still free.
+    pub fn first_misplaced(&self, target: u32) -> Option<usize> {
+        let last_low = self.trunks.iter().rposition(|trunk| trunk.has_up_to(target))?;
+        self.trunks[..=last_low].iter().position(|trunk| trunk.has_after(target))
+    }
+
+    pub fn first_straddling(&self, page: u32) -> Option<usize> {
+        self.trunks.iter().position(|trunk| trunk.straddles(page))
+    }
+}

@@ -1,0 +1,236 @@
+//! Moves the pages of a former b-tree to the freelist without writing them.
+//!
+//! Each step cuts subtrees off the right of the tree, which stays valid. It writes the interior
+//! pages that lose children, and new trunks. What remains in the end has two children in each
+//! interior page, and is left to `DROP TABLE`.
+//!
+//! Only a leaf tells where its overflow pages are, so a step is planned in a snapshot, outside the
+//! write lock. The application's `REINDEX` rewrites a tree without changing the schema, and may leave its
+//! interior pages as they were. So a plan holds only if the WAL shows that none of its pages was written since.
+
+use rusqlite::Connection;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::access::{DEPTH_MAX, FIRST_TRUNK, FREE_COUNT, Header, Pages, Purpose, write_u32};
+use super::builder::Builder;
+use super::custody::{Release, chain_offsets};
+use super::format::{Node, Pointer, Shape};
+use super::freelist::Trunk;
+use super::place::collect_chain;
+use crate::db::DbError;
+
+/// One step of freeing a b-tree.
+pub struct Pruning {
+    tree: String,
+    root: u32,
+    /// In ascending order, once the plan is complete.
+    freed: Vec<u32>,
+    /// The interior pages that lose children, and stay.
+    rewritten: Vec<(u32, Builder)>,
+    /// The hash of each interior page that was read, in ascending order of the pages.
+    witnesses: Vec<(u32, u128)>,
+    /// The overflow pages below those.
+    chained: Vec<u32>,
+    is_last: bool,
+}
+
+/// What is left of a subtree.
+#[derive(Default)]
+struct Remains {
+    /// All its pages, if it is thin.
+    pages: Vec<u32>,
+    rewritten: Vec<(u32, Builder)>,
+    /// Whether none of its interior pages can lose a child.
+    is_thin: bool,
+}
+
+impl Pruning {
+    /// Plans to free about `pages_max` pages of dotfill's own b-tree of that name, within the open
+    /// transaction of `conn`. Returns `None` if the tree cannot become smaller.
+    pub fn plan(conn: &Connection, tree: &str, pages_max: usize) -> Result<Option<Self>, DbError> {
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        let root = pages.own_root(tree)?;
+        let mut planner = Planner {
+            pages: &pages,
+            pages_max,
+            freed: Vec::new(),
+            witnesses: Vec::new(),
+            chained: Vec::new(),
+        };
+        let Remains { rewritten, is_thin: is_last, .. } = planner.thin(root, 1)?;
+
+        let Planner { mut freed, mut witnesses, chained, .. } = planner;
+        freed.sort_unstable();
+        witnesses.sort_unstable();
+        if let Some(pair) = freed.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(pages.damaged(pair[0], "is referred to twice"));
+        }
+        let tree = tree.to_owned();
+        Ok((!freed.is_empty()).then_some(Self {
+            tree,
+            root,
+            freed,
+            rewritten,
+            witnesses,
+            chained,
+            is_last,
+        }))
+    }
+
+    /// Whether the step leaves only the few pages that no step can free.
+    pub fn is_last(&self) -> bool {
+        self.is_last
+    }
+
+    /// How many pages [`Self::apply`] reads.
+    pub fn pages_read(&self) -> usize {
+        self.witnesses.len()
+    }
+
+    /// Whether one of the `written` pages is among those that it frees, or above them.
+    pub fn is_outdated_by(&self, written: &[u32]) -> bool {
+        written.iter().any(|page| {
+            self.freed.binary_search(page).is_ok()
+                || self.witnesses.binary_search_by_key(page, |(number, _)| *number).is_ok()
+        })
+    }
+
+    /// Frees the pages within a write transaction. `written` has every page that a commit has written
+    /// since the plan's snapshot. Returns false, and writes nothing, if the tree has changed since
+    /// the plan. After an error, the caller must roll back.
+    pub fn apply(&self, conn: &Connection, written: &[u32]) -> Result<bool, DbError> {
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        if self.is_outdated_by(written)
+            || pages.own_root(&self.tree)? != self.root
+            || !pages.have_hashes(&self.witnesses)?
+        {
+            return Ok(false);
+        }
+
+        let parents = self.witnesses.iter().map(|(page, _)| *page);
+        let release = Release::begin(&pages, self.root, parents)?;
+        for (number, page) in &self.rewritten {
+            pages.write_whole(*number, page.bytes())?;
+        }
+        push_trunks(&pages, &pages.header, &self.freed)?;
+        let rewritten: Vec<u32> = self.rewritten.iter().map(|(number, _)| *number).collect();
+        release.finish(
+            &Pages::open(conn, Purpose::Migrating)?,
+            &self.freed,
+            &self.chained,
+            &rewritten,
+        )?;
+        pages.reparse(rewritten).map(|()| true)
+    }
+}
+
+/// Puts the `freed` pages on top of the freelist that `below` describes, the lowest ones first.
+pub(super) fn push_trunks(pages: &Pages<'_>, below: &Header, freed: &[u32]) -> Result<(), DbError> {
+    let mut next = below.first_trunk;
+    for members in freed.rchunks(Trunk::capacity(below)) {
+        let mut trunk = Trunk::new(members);
+        pages.write(trunk.page, trunk.link(next, below))?;
+        next = trunk.page;
+    }
+
+    let count = u32::try_from(freed.len()).expect("the pages are distinct");
+    let mut first = pages.read(1)?;
+    write_u32(&mut first, FIRST_TRUNK, next);
+    write_u32(&mut first, FREE_COUNT, below.free_count.saturating_add(count));
+    pages.write(1, first)
+}
+
+struct Planner<'p> {
+    pages: &'p Pages<'p>,
+    pages_max: usize,
+    freed: Vec<u32>,
+    witnesses: Vec<(u32, u128)>,
+    chained: Vec<u32>,
+}
+
+/// What a plan needs of one page.
+enum Content {
+    Chains(Vec<Pointer>),
+    Interior(Builder),
+}
+
+impl Planner<'_> {
+    /// Cuts children off the subtree at `number` until it is thin, or the step is large enough.
+    fn thin(&mut self, number: u32, depth: usize) -> Result<Remains, DbError> {
+        let pages = self.pages;
+        let invalid = || pages.damaged(number, "does not fit its b-tree");
+        // A damaged tree could name the same pages again and again.
+        if depth > DEPTH_MAX || self.witnesses.len() > pages.header.page_count as usize {
+            return Err(invalid());
+        }
+        match pages.inspect(number, |bytes| self.decode(number, bytes))?.ok_or_else(invalid)? {
+            Content::Interior(page) => self.thin_interior(number, page, depth),
+            Content::Chains(chains) => {
+                let mut remains =
+                    Remains { pages: vec![number], is_thin: true, ..Remains::default() };
+                self.collect_chains(chains, &mut remains.pages)?;
+                Ok(remains)
+            }
+        }
+    }
+
+    /// Returns `None` if the page is damaged.
+    fn decode(&mut self, number: u32, bytes: &[u8]) -> Option<Content> {
+        if !Shape::of(bytes[0])?.is_leaf {
+            self.witnesses.push((number, xxh3_128(bytes)));
+            let page = Builder::rebuild(self.pages.header.format(), number, bytes)?;
+            return (page.count() > 0).then_some(Content::Interior(page));
+        }
+        let offsets = chain_offsets(number, bytes)?;
+        let chains =
+            if offsets.is_empty() { Vec::new() } else { Node::parse(number, bytes)?.pointers };
+        chains.iter().map(|chain| chain.offset).eq(offsets).then_some(Content::Chains(chains))
+    }
+
+    fn thin_interior(
+        &mut self,
+        number: u32,
+        mut page: Builder,
+        depth: usize,
+    ) -> Result<Remains, DbError> {
+        let usable = self.pages.header.usable_bytes as usize;
+        let count = page.count();
+        let mut remains = Remains::default();
+        while self.freed.len() < self.pages_max {
+            remains = self.thin(page.right_child(), depth + 1)?;
+            if !remains.is_thin {
+                break;
+            }
+            let divider = page.cell(page.count() - 1);
+            self.collect_chains(divider.chain(page.bytes(), usable), &mut remains.pages)?;
+            if page.count() == 1 {
+                let left = self.thin(divider.child, depth + 1)?;
+                remains.pages.extend(left.pages);
+                remains.rewritten.extend(left.rewritten);
+                remains.is_thin = left.is_thin;
+                break;
+            }
+            self.freed.extend(std::mem::take(&mut remains).pages);
+            page.pop_child();
+        }
+
+        remains.pages.push(number);
+        if page.count() < count {
+            remains.rewritten.push((number, page));
+        }
+        Ok(remains)
+    }
+
+    fn collect_chains(
+        &mut self,
+        chains: impl IntoIterator<Item = Pointer>,
+        found: &mut Vec<u32>,
+    ) -> Result<(), DbError> {
+        let before = found.len();
+        for chain in chains {
+            collect_chain(self.pages, chain.page, chain.chain_pages.unwrap_or(0), found)?;
+        }
+        self.chained.extend(&found[before..]);
+        Ok(())
+    }
+}

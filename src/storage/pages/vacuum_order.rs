@@ -1,0 +1,87 @@
+//! Arranges the freelist of a file with `auto_vacuum`, so that `incremental_vacuum` keeps pages in order.
+//!
+//! `SQLite` moves the last page of the file first. Its place is the first trunk that will stay in
+//! the file, whose first leaf then becomes the trunk. So a table keeps its direction only if that
+//! trunk lists its pages in descending order.
+
+use super::access::{FIRST_TRUNK, Header, Pages, write_u32};
+use super::audit::is_same_set;
+use super::format::{parse_trunk, read_u32};
+use crate::db::DbError;
+
+/// Sorts the first trunk that has places for moved pages, and returns how many it has; `None` if
+/// no page has to move. After an error, the caller must roll back.
+pub fn sort_next_places(pages: &Pages<'_>) -> Result<Option<usize>, DbError> {
+    let last_page = last_page_after_vacuum(&pages.header);
+    // The page and the offset that refer to the trunk.
+    let (mut link, mut trunk) = ((1, FIRST_TRUNK), pages.header.first_trunk);
+    for _ in 0..pages.header.free_count {
+        if trunk == 0 {
+            break;
+        }
+        let (next, members) = read_trunk(pages, trunk)?;
+        let (mut places, others): (Vec<u32>, Vec<u32>) =
+            members.iter().partition(|page| **page <= last_page);
+        if places.is_empty() {
+            (link, trunk) = ((trunk, 0), next);
+            continue;
+        }
+
+        places.sort_unstable_by(|left, right| right.cmp(left));
+        if places != members {
+            let first = write_trunk(pages, &places, write_trunk(pages, &others, next)?)?;
+            let mut bytes = pages.read(link.0)?;
+            write_u32(&mut bytes, link.1, first);
+            pages.write(link.0, bytes)?;
+            check_trunks(pages, link, &members, next)?;
+        }
+        return Ok(Some(places.len()));
+    }
+    Ok(None)
+}
+
+/// Computed as `SQLite` does. A difference would only spoil the order.
+fn last_page_after_vacuum(header: &Header) -> u32 {
+    let entries = header.usable_bytes / 5;
+    let after_last_map = header.page_count.saturating_sub(2) % (entries + 1);
+    let maps = header.free_count.saturating_add(entries - after_last_map) / entries;
+    let last = header.page_count.saturating_sub(header.free_count).saturating_sub(maps);
+    let loses_lock_page = last < header.lock_page() && header.lock_page() < header.page_count;
+    last.saturating_sub(loses_lock_page.into())
+}
+
+/// The successor of `trunk`, and the trunk itself followed by its leaves.
+fn read_trunk(pages: &Pages<'_>, trunk: u32) -> Result<(u32, Vec<u32>), DbError> {
+    let (next, mut members) = pages
+        .inspect(trunk, parse_trunk)?
+        .filter(|(_, leaves)| leaves.iter().all(|leaf| *leaf > 1 && pages.exists(*leaf)))
+        .ok_or_else(|| pages.damaged(trunk, "is not a valid page of the freelist"))?;
+    members.insert(0, trunk);
+    Ok((next, members))
+}
+
+/// Lists `members`, if there are any, before the trunk `next`. Returns the first trunk.
+fn write_trunk(pages: &Pages<'_>, members: &[u32], next: u32) -> Result<u32, DbError> {
+    let Some((trunk, leaves)) = members.split_first() else { return Ok(next) };
+    let count = u32::try_from(leaves.len()).expect("a trunk fits its page");
+    let bytes = [next, count].iter().chain(leaves).flat_map(|word| word.to_be_bytes()).collect();
+    pages.write(*trunk, bytes).map(|()| *trunk)
+}
+
+/// Fails unless the trunks between `link` and `end` have exactly the `expected` pages.
+fn check_trunks(
+    pages: &Pages<'_>,
+    link: (u32, usize),
+    expected: &[u32],
+    end: u32,
+) -> Result<(), DbError> {
+    let mut trunk = pages.inspect(link.0, |bytes| read_u32(bytes, link.1))?.unwrap_or(0);
+    let mut listed = Vec::new();
+    while listed.len() < expected.len() {
+        let (next, members) = read_trunk(pages, trunk)?;
+        listed.extend(members);
+        trunk = next;
+    }
+    let is_sound = trunk == end && is_same_set(&[&listed], &[expected]);
+    if is_sound { Ok(()) } else { Err(pages.failed_audit("the freelist is broken")) }
+}

@@ -1,0 +1,51 @@
+//! The one lexer for `SQLite`'s SQL. It finds where tokens begin and end, and knows no grammar.
+//!
+//! [`crate::text::tokens`] cuts the statements of a file with it, and `db::sql_tokens` compares stored definitions.
+
+use std::ops::Range;
+
+use sqlite3_parser::lexer::Splitter;
+use sqlite3_parser::lexer::sql::Tokenizer;
+
+/// Text that is no token.
+#[derive(Debug)]
+pub struct Malformed {
+    /// The byte at which the problem begins.
+    pub offset: usize,
+    pub problem: String,
+}
+
+/// The bytes of each token of `sql`, without white space and comments. Ends after the first error.
+pub fn places(sql: &str) -> impl Iterator<Item = Result<Range<usize>, Malformed>> {
+    let mut next = 0;
+    std::iter::from_fn(move || {
+        while next < sql.len() {
+            let offset = std::mem::replace(&mut next, sql.len());
+            let problem = match Tokenizer::new().split(&sql.as_bytes()[offset..]) {
+                Ok((token, length)) if length > 0 && sql.is_char_boundary(offset + length) => {
+                    next = offset + length;
+                    match token {
+                        Some(_) => return Some(Ok(offset..next)),
+                        None => continue,
+                    }
+                }
+                Ok(_) => "unrecognized token".to_owned(),
+                Err(error) => error.to_string().replace(" at None", ""),
+            };
+            return Some(Err(Malformed { offset, problem }));
+        }
+        None
+    })
+}
+
+/// A name without its quotes, in any of the four styles that `SQLite` accepts.
+pub fn unquoted(word: &str) -> String {
+    let inner = word.get(1..word.len().saturating_sub(1)).unwrap_or_default();
+    match word.chars().next() {
+        Some('[') => inner.to_owned(),
+        Some(quote @ ('"' | '`' | '\'')) => {
+            inner.replace(&format!("{quote}{quote}"), &quote.to_string())
+        }
+        _ => word.to_owned(),
+    }
+}

@@ -1,0 +1,127 @@
+//! The notation of messages that exist only as text: those that a database has stored, those that
+//! pass through `SQLite`, and those in a `String` of a released type. This file reads it, and writes
+//! the last three forms; the words around it are free to change.
+//!
+//! | notation | meaning |
+//! |---|---|
+//! | `CAUSE; REMEDY` | the first clause is the cause |
+//! | `--db FILE`, `MIGRATION --db` | placeholders for arguments that the author did not know |
+//! | `dotfill VERB NAME --db FILE FLAGS`, in backquotes | a command that may need more flags |
+//! | `migration ID has failed: TEXT` | a stored failure |
+//! | `table NAME, row (KEY): TEXT` | the row that has failed |
+//! | `function NAME ...` | the failure of a user's function |
+
+use std::path::Path;
+
+const DATABASE: &str = " --db FILE";
+pub const MIGRATION: &str = "MIGRATION";
+const FAILED: &str = " has failed: ";
+const TABLE: &str = "table ";
+const ROW: &str = ", row (";
+const FUNCTION: &str = "function ";
+
+/// A command whose database is a placeholder.
+pub struct Command<'m> {
+    pub verb: &'m str,
+    /// An id, or [`MIGRATION`].
+    pub name: &'m str,
+    /// What follows the database.
+    pub flags: &'m str,
+}
+
+/// The failure that migration `id` has stored.
+pub fn stored_failure(id: &str, message: &str) -> String {
+    format!("migration {id}{FAILED}{message}")
+}
+
+/// Names the row that an error is about.
+pub fn table_row(table: &str, key: &str) -> String {
+    format!("{TABLE}{table}{ROW}{key})")
+}
+
+/// The error that a user's function returns to `SQLite`. `problem` may end in a traceback.
+pub fn failed_call(function: &str, arguments: &str, problem: &str) -> String {
+    format!("{FUNCTION}{function} failed for {arguments}: {problem}")
+}
+
+/// Splits the message of a [`failed_call`] before its traceback. Returns `None` for other messages.
+pub fn split_failed_call(message: &str) -> Option<(&str, &str)> {
+    let line_end = message.find('\n').unwrap_or(message.len());
+    message.starts_with(FUNCTION).then(|| message.split_at(line_end))
+}
+
+/// The cause in `message`, without the remedy.
+pub fn first_clause(message: &str) -> &str {
+    message.split("; ").next().unwrap_or_default()
+}
+
+/// Fills in the database, which must be quoted for the shell.
+pub fn with_database(message: &str, db: &str) -> String {
+    with_commands(message, db, |_| None)
+}
+
+/// Fills in the migration, which must be quoted for the shell.
+pub fn with_migration(message: &str, name: &str) -> String {
+    message.replace(&format!("{MIGRATION} --db"), &format!("{name} --db"))
+}
+
+/// Replaces each command by what `complete` returns for it. The others only get the database.
+pub fn with_commands(
+    message: &str,
+    db: &str,
+    complete: impl Fn(Command<'_>) -> Option<String>,
+) -> String {
+    let (mut filled, mut rest) = (String::new(), message);
+    while let Some((before, after)) = rest.split_once(DATABASE) {
+        let start = before.rfind("`dotfill ").map_or(before.len(), |quote| quote + 1);
+        let (flags, _) = after.split_once('`').unwrap_or_default();
+        if let [_, verb, name] = before[start..].split(' ').collect::<Vec<_>>()[..]
+            && is_plain_name(name)
+            && let Some(command) = complete(Command { verb, name, flags })
+        {
+            filled.extend([&before[..start], &command]);
+            rest = &after[flags.len()..];
+        } else {
+            filled.extend([before, " --db ", db]);
+            rest = after;
+        }
+    }
+    filled + rest
+}
+
+/// Whether a word of a message names a migration, and is neither a flag nor quoted for the shell.
+fn is_plain_name(name: &str) -> bool {
+    !name.starts_with("--") && !name.contains(['\'', '"', '`'])
+}
+
+/// Splits a message into the cause that databases can share, and the row if it names one.
+pub fn shared_cause(message: &str, path: &Path) -> (String, Option<String>) {
+    let path = format!("{}: ", path.display());
+    let says = message.rsplit_once(&path).map_or(message, |(_, says)| says);
+    let says = says.split_once(FAILED).map_or(says, |(_, why)| why);
+    let says = says.strip_prefix(TABLE).unwrap_or(says);
+    let is_outside_parentheses =
+        |at: &usize| says[..*at].matches('(').count() <= says[..*at].matches(')').count();
+    let mut ends = says.match_indices("; ").map(|(at, _)| at);
+    let says = &says[..ends.find(is_outside_parentheses).unwrap_or(says.len())];
+    let Some((table, rest)) = says.split_once(ROW) else { return (says.to_owned(), None) };
+    match rest.split_once("): ") {
+        Some((key, why)) => (format!("{table}: {why}"), Some(format!("row ({key})"))),
+        None => (says.to_owned(), None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_is_the_same_in_every_file() {
+        let of = |message: &str| shared_cause(message, Path::new("a/17.db"));
+        let (says, row) =
+            of("migration m has failed: table machines, row (1): malformed JSON; correct");
+        assert_eq!((says.as_str(), row.as_deref()), ("machines: malformed JSON", Some("row (1)")));
+        let (says, row) = of("m.toml, table: a/17.db: no table \"machines\"; check the name");
+        assert_eq!((says.as_str(), row), ("no table \"machines\"", None));
+    }
+}

@@ -1,0 +1,166 @@
+//! SQL text as tokens with their places, so that a statement can be cut into clauses that keep the author's own
+//! text. `SQLite` itself judges the grammar.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use crate::text::edit::replace_ranges;
+use crate::text::lexer::{self, Malformed};
+
+/// Consecutive tokens, by their numbers.
+pub type Span = Range<usize>;
+
+/// Where a token is in its text.
+#[derive(Clone, Debug)]
+pub struct Place {
+    bytes: Range<usize>,
+    /// For an opening parenthesis, the number of the closing one; for any other token, its own number.
+    close: usize,
+}
+
+impl Place {
+    pub fn find_all(sql: &str) -> Result<Vec<Self>, Malformed> {
+        let (mut places, mut open) = (Vec::<Self>::new(), Vec::new());
+        for (number, bytes) in lexer::places(sql).enumerate() {
+            let bytes = bytes?;
+            match &sql[bytes.clone()] {
+                "(" => open.push(number),
+                ")" => open.pop().into_iter().for_each(|first| places[first].close = number),
+                ";" => open.clear(),
+                _ => {}
+            }
+            places.push(Self { bytes, close: number });
+        }
+        Ok(places)
+    }
+}
+
+/// The tokens of a text, without white space and comments.
+#[derive(Debug)]
+pub struct Tokens<'t> {
+    sql: &'t str,
+    places: Cow<'t, [Place]>,
+}
+
+impl<'t> Tokens<'t> {
+    /// Scans a text that is read only once. A statement of a file keeps its tokens: see [`crate::migration::script::ParsedSql`].
+    pub fn new(sql: &'t str) -> Result<Self, Malformed> {
+        Ok(Self { sql, places: Place::find_all(sql)?.into() })
+    }
+
+    pub(crate) fn with_places(sql: &'t str, places: &'t [Place]) -> Self {
+        Self { sql, places: places.into() }
+    }
+
+    /// All tokens.
+    pub fn all(&self) -> Span {
+        0..self.places.len()
+    }
+
+    /// The text of one token; empty after the last.
+    pub fn word(&self, at: usize) -> &'t str {
+        self.places.get(at).map_or("", |place| &self.sql[place.bytes.clone()])
+    }
+
+    /// Whether a token is this keyword or sign.
+    pub fn is(&self, at: usize, word: &str) -> bool {
+        self.word(at).eq_ignore_ascii_case(word)
+    }
+
+    /// Whether a token is one of these keywords or signs, which are separated by spaces.
+    pub fn is_any(&self, at: usize, words: &str) -> bool {
+        words.split(' ').any(|word| self.is(at, word))
+    }
+
+    /// Whether a token is a text or a number.
+    pub fn is_literal(&self, at: usize) -> bool {
+        self.word(at).starts_with(|first: char| first == '\'' || first.is_ascii_digit())
+    }
+
+    /// The number of the token after these `words`, if they stand at `at`; else `at`.
+    pub fn skip(&self, at: usize, words: &str) -> usize {
+        let matches = words.split(' ').zip(at..).all(|(word, at)| self.is(at, word));
+        if matches { at + words.split(' ').count() } else { at }
+    }
+
+    /// A token as a name, without its quotes.
+    pub fn name(&self, at: usize) -> String {
+        lexer::unquoted(self.word(at))
+    }
+
+    /// The name at `at`, which a schema's name may precede, and the number of the token after it.
+    pub fn qualified_name(&self, at: usize) -> (String, usize) {
+        let at = if self.is(at + 1, ".") { at + 2 } else { at };
+        (self.name(at), at + 1)
+    }
+
+    /// The name of the column, if `span` is `column` or `table.column`.
+    pub fn column_name(&self, span: &Span) -> Option<String> {
+        let (name, end) = self.qualified_name(span.start);
+        let is_name =
+            self.word(end - 1).starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c))
+                && !self.is_any(end - 1, "null current_time current_date current_timestamp")
+                && !self.word(end - 1).ends_with('\'');
+        (end == span.end && is_name).then_some(name)
+    }
+
+    /// The bytes that some tokens take, with the comments between them.
+    pub fn bytes(&self, span: &Span) -> Range<usize> {
+        let last =
+            span.end.min(self.places.len()).checked_sub(1).filter(|last| *last >= span.start);
+        last.map_or(0..0, |last| self.places[span.start].bytes.start..self.places[last].bytes.end)
+    }
+
+    /// The text of some tokens.
+    pub fn text(&self, span: Span) -> &'t str {
+        &self.sql[self.bytes(&span)]
+    }
+
+    /// The number of the parenthesis that closes the one at `open`.
+    pub fn close(&self, open: usize) -> usize {
+        self.places.get(open).map_or(open, |place| place.close)
+    }
+
+    /// The tokens between the parenthesis at `open` and the one that closes it.
+    pub fn inside(&self, open: usize) -> Span {
+        open + 1..self.close(open).max(open + 1)
+    }
+
+    /// The tokens of a span that are not inside parentheses; an opening one stands for all that it holds.
+    pub fn outer(&self, span: Span) -> impl Iterator<Item = usize> {
+        std::iter::successors(Some(span.start), |at| Some(self.close(*at) + 1))
+            .take_while(move |at| *at < span.end)
+    }
+
+    /// The first of these keywords that begins a clause in `span`.
+    pub fn find(&self, span: Span, words: &str) -> Option<usize> {
+        self.outer(span).find(|&at| {
+            let is_operator = self.is(at, "from") && self.is(at.wrapping_sub(1), "distinct");
+            let is_name = self.is(at, "window") && !self.is(at + 2, "as");
+            self.is_any(at, words) && !is_operator && !is_name
+        })
+    }
+
+    /// The items of a list that commas separate.
+    pub fn items(&self, span: Span) -> Vec<Span> {
+        let commas = self.outer(span.clone()).filter(|at| self.is(*at, ","));
+        let mut start = span.start;
+        let items = commas.chain([span.end]).map(|end| std::mem::replace(&mut start, end + 1)..end);
+        items.filter(|item| !item.is_empty()).collect()
+    }
+
+    /// Whether a subquery begins with the parenthesis at `at`.
+    pub fn is_subquery(&self, at: usize) -> bool {
+        self.is(at, "(") && self.is_any(at + 1, "select with values")
+    }
+
+    /// The name, in lower case, of the function that is called at `at`.
+    pub fn call(&self, at: usize) -> Option<String> {
+        self.is(at + 1, "(").then(|| self.name(at).to_ascii_lowercase())
+    }
+
+    /// The text with each of these ranges of bytes, which do not overlap, replaced.
+    pub fn replaced(&self, edits: Vec<(Range<usize>, String)>) -> String {
+        replace_ranges(self.sql, edits)
+    }
+}
