@@ -8,8 +8,11 @@
 //! A module, type, function or constant is listed under each of its paths. Everywhere else a type has
 //! only its name, so that moving its definition is no change.
 
+mod merge;
+
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::path::Path;
 use std::process::ExitCode;
 
 use public_api::tokens::Token;
@@ -23,7 +26,8 @@ const DERIVED: &str =
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let json = arguments.first().ok_or("usage: dotfill-api JSON [LIST]")?;
-    let api = public_api::Builder::from_rustdoc_json(json).omit_blanket_impls(true).build()?;
+    let merged = merge::with_inner_crates(Path::new(json))?;
+    let api = public_api::Builder::from_rustdoc_json(merged).omit_blanket_impls(true).build()?;
     let today: BTreeSet<String> =
         api.items().filter_map(|item| line(&item.tokens().collect::<Vec<_>>())).collect();
     let Some(list) = arguments.get(1) else {
