@@ -4,6 +4,11 @@ use std::process::ExitCode;
 
 use dotfill::cli;
 
+#[cfg(own_sqlite)]
+#[link(name = "dotfill_sqlite", kind = "static", modifiers = "+whole-archive")]
+#[allow(unsafe_code, reason = "declares nothing; it links the SQLite of tools/build.rs")]
+unsafe extern "C" {}
+
 fn main() -> ExitCode {
     dotfill::db::without_memory_statistics();
     dotfill::db::with_large_statement_journals();
