@@ -8,6 +8,7 @@ pub(crate) mod clock_step;
 pub(crate) mod cost;
 pub mod deltas;
 pub(crate) mod drain;
+mod earlier;
 pub(crate) mod late;
 pub mod notes;
 pub mod owner;

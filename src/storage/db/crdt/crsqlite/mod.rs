@@ -19,6 +19,7 @@
 
 pub mod column;
 pub mod damage;
+pub mod earlier;
 pub mod empty;
 pub mod follow;
 pub mod functions;
