@@ -1,13 +1,14 @@
 //! Joins the JSON of the inner crates to that of `dotfill`, because rustdoc leaves out re-exported items of other crates.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
 /// The keys whose numbers are ids of items.
-const ID_KEYS: [&str; 7] = ["id", "items", "impls", "implementations", "variants", "fields", "tuple"];
+const ID_KEYS: [&str; 7] =
+    ["id", "items", "impls", "implementations", "variants", "fields", "tuple"];
 /// Each crate numbers its items from 0, so each gets a range of this size.
 const IDS_PER_CRATE: u64 = 10_000_000;
 
@@ -39,7 +40,7 @@ pub fn with_inner_crates(top: &Path) -> Result<PathBuf, Box<dyn Error>> {
                 let defined = summary.and_then(|summary| definitions.get(&name_of(summary)));
                 defined.copied().unwrap_or(id + offset)
             };
-            for (id, item) in entries(&json[table]).filter(|(_, item)| !is_internal(item)) {
+            for (id, item) in entries(&json[table]) {
                 let mut item = item.clone();
                 renumber(&mut item, false, &new_id);
                 joined.insert((id + offset).to_string(), item);
@@ -47,6 +48,8 @@ pub fn with_inner_crates(top: &Path) -> Result<PathBuf, Box<dyn Error>> {
         }
         whole[table] = joined.into();
     }
+    remove_internal_items(&mut whole["index"]);
+
     let path = top.with_extension("merged.json");
     std::fs::write(&path, whole.to_string())?;
     Ok(path)
@@ -66,8 +69,20 @@ fn name_of(summary: &Value) -> String {
     format!("{} {}", summary["kind"], summary["path"])
 }
 
-/// Whether a member of a public type is `pub` only for another crate of dotfill, and so no part of the promise.
-/// Such a member has `#[doc(hidden, alias = "internal")]`; other hidden items are promised.
+/// Also removes the implementations of internal traits.
+fn remove_internal_items(index: &mut Value) {
+    let internal: HashSet<u64> =
+        entries(index).filter(|(_, item)| is_internal(item)).map(|(id, _)| id).collect();
+    let is_listed = |id: &Value| id.as_u64().is_some_and(|id| internal.contains(&id));
+    if let Some(items) = index.as_object_mut() {
+        items.retain(|_, item| {
+            !is_listed(&item["id"]) && !is_listed(&item["inner"]["impl"]["trait"]["id"])
+        });
+    }
+}
+
+/// Whether a trait or a member is `pub` only for another crate of dotfill, and so no part of the promise.
+/// Such an item has `#[doc(hidden, alias = "internal")]`; other hidden items are promised.
 fn is_internal(item: &Value) -> bool {
     item["attrs"].to_string().contains(r#"alias = \"internal\""#)
 }
