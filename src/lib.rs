@@ -114,24 +114,40 @@ pub use shrink::{ShrinkReport, TableSpace};
 pub mod types {
     #[doc(inline)]
     pub use crate::api::engine::{
-        ChangeReport, ChangeVerdict, Comparison, IndexReport, IndexVerdict, LookOptions, Outcome,
-        RunOptions, SetReport, Verdict,
+        ChangeReport, ChangeVerdict, Comparison, CopyProof, Difference, FleetCost, Held,
+        IndexReport, IndexVerdict, IndexWays, KeptColumn, LookOptions, Outcome, OutcomeCount,
+        RowVerdict, RunOptions, SampleRow, ScriptPlan, ScriptReport, SetReport, Settings,
+        SnapshotCounts, SqlOptions, StatementPlan, StatementReport, Verdict, Warning,
     };
+    #[doc(inline)]
+    pub use crate::api::inspect::status::Event;
     #[doc(inline)]
     pub use crate::db::written::WriteMeter;
     #[doc(inline)]
-    pub use crate::db::{DbError, SqliteVersion};
+    pub use crate::db::{Affinity, DbError, SqliteVersion};
     #[doc(inline)]
-    pub use crate::derived::plan::{ChangePlan, Cost, IndexPlan, SetPlan};
+    pub use crate::derived::plan::{
+        BuildCost, Cells, ChangePlan, Cost, Estimate, Example, IndexPlan, SetPlan, UserTrigger, Way,
+    };
     #[doc(inline)]
-    pub use crate::exchange::segment::DeltaError;
+    pub use crate::exchange::digest::{ChangeDigest, Leaf};
     #[doc(inline)]
-    pub use crate::job::monitor::{IndexProgress, Quiet, Stage};
+    pub use crate::exchange::segment::{DeltaError, Fault};
     #[doc(inline)]
-    pub use crate::job::throttle::{Tuning, TuningError, Window};
+    pub use crate::job::state::{ModeRow, QuarantineStatus};
+    // `migration::Strategy` is what a file asks for.
+    #[doc(inline)]
+    pub use crate::job::monitor::{Bottleneck, IndexProgress, Quiet, Stage};
+    #[doc(inline)]
+    pub use crate::job::state::Strategy as ChosenStrategy;
+    #[doc(inline)]
+    pub use crate::job::throttle::{Limits, Tuning, TuningError, Window};
 }
 
 /// The rollout stages of a set migration; see [the reference](crate::guide::set_rollout).
+///
+/// Begin with [`Rollout`](sets::Rollout), which takes [`Options`]. The functions are the level below it: each has options of its
+/// own, and returns an early end as a report.
 pub mod sets {
     #[doc(inline)]
     pub use crate::api::engine::{
@@ -139,18 +155,23 @@ pub mod sets {
         Condition, Readiness, SnapshotReport, SnapshotTo, acknowledge, advance, advance_objects,
         roll_back_keeping_guards, roll_back_to, snapshot,
     };
+    pub use crate::api::facade::Rollout;
     #[doc(inline)]
     pub use crate::job::state::{Mode, ObjectKey};
 }
 
 /// Comparing replicas, and copying derived values between them; see the guide's page on
 /// [deltas](crate::guide::deltas).
+///
+/// Begin with [`Replica`](deltas::Replica), which takes [`Options`]. The functions are the level below it: each has options of its
+/// own, and returns an early end as a report.
 pub mod deltas {
     #[doc(inline)]
     pub use crate::api::engine::{
         Against, ApplyReport, CompareOptions, Deltas, Destination, ExportOptions, ExportReport,
         apply, digest, export, run_with_deltas, verify_against,
     };
+    pub use crate::api::facade::Replica;
     #[doc(inline)]
     pub use crate::exchange::digest::DigestReport;
     #[doc(inline)]

@@ -16,6 +16,22 @@ use crate::script::group::{self, Group};
 /// application is lost between them; with [`Options::together`], all do. Calling [`run`] for one file
 /// after another gives no such guarantee.
 ///
+/// ```
+/// use dotfill::{Migration, Options};
+///
+/// # let folder = tempfile::tempdir()?;
+/// # let db = &folder.path().join("app.db");
+/// # rusqlite::Connection::open(db)?.execute_batch("CREATE TABLE users(id INTEGER PRIMARY KEY, name TEXT)")?;
+/// let migrations = [
+///     Migration::parse("ALTER TABLE users ADD COLUMN slug TEXT;", "1-add.sql".as_ref())?,
+///     Migration::parse("UPDATE users SET slug = lower(name);", "2-fill.sql".as_ref())?,
+/// ];
+/// assert_eq!(dotfill::run_all(db, &migrations, &Options::new())?.len(), 2);
+/// // At the next start, none is pending.
+/// assert!(dotfill::run_all(db, &migrations, &Options::new())?.is_empty());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
 /// # Errors
 /// As [`run`]. If a statement fails, the migrations before its own are applied, except with
 /// [`Options::together`].

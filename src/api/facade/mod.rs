@@ -3,11 +3,15 @@
 
 mod deploy;
 mod options;
+mod replica;
+mod rollout;
 
 use std::path::Path;
 
 pub use deploy::run_all;
 pub use options::Options;
+pub use replica::Replica;
+pub use rollout::Rollout;
 
 use crate::api::engine::{
     self, CloseReport, ForgetReport, Outcome, RollbackReport, RunReport, Verdict, VerifyReport,
@@ -56,6 +60,11 @@ pub fn verify(
     let group = engine::group::of_member(db.as_ref(), migration.id.as_str())?;
     let migration = group.as_ref().unwrap_or(migration);
     let report = engine::verify(db.as_ref(), migration, &options.look(), options.monitor.as_ref())?;
+    require_equal(report, "run the migration again")
+}
+
+/// Turns every other verdict into an error. `remedy` serves if the report has none.
+fn require_equal(report: VerifyReport, remedy: &str) -> Result<VerifyReport> {
     if report.verdict == Verdict::Equal {
         return Ok(report);
     }
@@ -64,7 +73,7 @@ pub fn verify(
         rows: report.rows_different,
         example: report.examples.into_iter().next(),
         diverged: report.verdict == Verdict::Diverged,
-        remedy: report.reason.unwrap_or_else(|| "run the migration again".to_owned()),
+        remedy: report.reason.unwrap_or_else(|| remedy.to_owned()),
     })
 }
 
