@@ -117,6 +117,7 @@ impl Runner<'_, '_> {
             self.record_members()?;
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
             self.guard_virtual_tables(rest)?;
+            self.ignore_unused_columns(rest, false)?;
             let mut next = rest[..plain::neighbours(rest)].iter().filter_map(Step::ddl);
             if next.any(|ddl| ddl.removes_from().is_some()) {
                 overtaken::list(self)?;

@@ -3,6 +3,7 @@
 pub(super) mod conflicts;
 mod counters;
 pub(super) mod log;
+pub(crate) mod prefetch;
 pub(crate) mod reading;
 pub(super) mod replicated;
 pub(crate) mod wal_limit;
@@ -16,7 +17,8 @@ use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;
 use crate::job::session::Committed;
 use crate::job::{Job, restart};
-use crate::runner::conflicts::rules::{Pass, RowStates, drain_all};
+use crate::runner::conflicts::drain::Drain;
+use crate::runner::conflicts::rules::{Pass, RowStates};
 use crate::runner::conflicts::write_log;
 use crate::runner::log::capture;
 use crate::runner::replicated::Route;
@@ -28,6 +30,7 @@ pub(super) struct Runner<'r, 'a> {
     /// As it was last committed.
     pub ledger: Ledger,
     pub marks: Vec<RowStates>,
+    pub drain: Drain,
     /// Rows that this process has written.
     pub rows_written: u64,
     /// How the rows of the current statement are written.
@@ -62,6 +65,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             job,
             ledger,
             marks: Vec::new(),
+            drain: Drain::default(),
             rows_written: 0,
             route: Route::Local,
             has_fallback: false,
@@ -113,9 +117,12 @@ impl<'r, 'a> Runner<'r, 'a> {
     ) -> Result<T> {
         loop {
             let marks = self.marks.clone();
+            let mut drain = self.drain.clone();
+            let budget = self.job.pace.budget();
             let done = self.transact(|conn, ledger| {
-                drain_all(conn, &marks, pass)?.then(|| body(conn, ledger)).transpose()
+                drain.run(conn, &marks, pass, budget)?.map(|_| body(conn, ledger)).transpose()
             })?;
+            self.drain = drain;
             if let Some(value) = self.job.pace.after_transaction(done, 0) {
                 return Ok(value);
             }

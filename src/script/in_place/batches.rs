@@ -424,7 +424,11 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         {}
         Ok(())
     };
-    let propose = |range: Range| walk.propose(reading, &range);
+    let cold_pages = writer.cold_pages.clone();
+    let propose = |range: Range| {
+        let piece = walk.propose(reading, &range)?;
+        cold_pages.read(reading, &piece.proposals).map(|()| piece)
+    };
     let threads = runner.job.threads();
     let (threads, ahead) =
         supply.map_or((threads, 8 * threads), |supply| (supply.readers, 2 * supply.readers));

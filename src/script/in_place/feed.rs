@@ -41,6 +41,8 @@ pub(crate) struct Written {
     pub blocks: Vec<Vec<u8>>,
     /// The first proposal for which no time was left.
     pub stopped_at: Option<usize>,
+    /// Whether an update has emptied a cell, so that its verification compares the other cells too.
+    pub covers_whole_rows: bool,
 }
 
 impl Feed {
@@ -142,6 +144,6 @@ impl Feed {
 
 impl Written {
     fn in_one_block(rows: usize, block: Vec<u8>) -> Self {
-        Self { rows: rows as u64, blocks: vec![block], stopped_at: None }
+        Self { rows: rows as u64, blocks: vec![block], ..Self::default() }
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod batches;
 pub(crate) mod calls;
 pub(crate) mod cascade;
+mod cold_pages;
 pub(crate) mod crsql;
 pub(crate) mod fan_out;
 pub(crate) mod feed;

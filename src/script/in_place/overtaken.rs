@@ -7,6 +7,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::follow::analyse_again;
 use super::recheck::matching;
+use super::stragglers::list_within;
 use crate::db::quote::{chain, ident};
 use crate::db::{DbError, Pick, Range, Sql};
 use crate::job::error::{Result, RunError};
@@ -29,8 +30,8 @@ const INSERTED: &str = "inserted by the application after the statement had ende
 const MAY_BE_MISSED: &str =
     "stale: the application wrote it, perhaps after the statement had read its table";
 
-/// The marks that one snapshot judges, and one transaction lists.
-const KEYS: usize = 128;
+/// The marks that one snapshot judges.
+const KEYS: usize = 512;
 
 /// Lists such rows for all finished statements. Call it at the end of the file, and before a name
 /// that they use disappears.
@@ -102,12 +103,14 @@ fn list_in_source(
             let rows = found.iter().map(|(key, mark)| judge.row(conn, &runner.ledger, key, mark));
             Ok(rows.filter_map(Result::transpose).collect::<Result<_, _>>()?)
         })?;
-        if !rows.is_empty() {
+        let mut unlisted = &rows[..];
+        while !unlisted.is_empty() {
             runner.job.turn()?;
+            let budget = runner.job.pace.budget();
             let done = runner.transact(|conn, ledger| {
-                Ok(rows.iter().try_for_each(|row| ledger.leave(conn, step.position, row))?)
+                list_within(budget, unlisted, |row| ledger.leave(conn, step.position, row))
             })?;
-            runner.job.pace.after_transaction(done, 0);
+            unlisted = runner.job.pace.after_transaction(done, 0);
         }
     }
 }

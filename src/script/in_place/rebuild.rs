@@ -9,7 +9,7 @@ use crate::job::options::RunOptions;
 use crate::locked::statement::check_no_write_is_lost;
 use crate::migration::Migration;
 use crate::runner::Runner;
-use crate::runner::conflicts::rules::drain_all;
+use crate::runner::conflicts::drain::Drain;
 use crate::runner::conflicts::write_log;
 use crate::statement::analyse::Refusal;
 use crate::statement::analyse::rebuild::Part;
@@ -89,11 +89,15 @@ pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> Result<u
             && copy.batched().is_some_and(|batched| !batched.own_reads.contains(&column.name))
     });
     let marks = runner.marks.clone();
+    // The notes of the whole copy are waiting, and the switch has a limited number of attempts.
+    let mut budget = runner.job.pace.budget();
+    budget.time = budget.time.max(options.sql.statement_lock() / 4);
+    budget.pages = u64::MAX;
     let around = |conn: &Connection,
                   ledger: &mut Ledger,
                   keeps_keys: bool,
                   switch: &mut dyn FnMut(&mut Ledger) -> Result<()>| {
-        if !drain_all(conn, &marks, None)? {
+        if Drain::default().run(conn, &marks, None, budget)?.is_none() {
             return Ok(false);
         }
         left_behind.iter().try_for_each(|column| {

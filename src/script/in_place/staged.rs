@@ -113,6 +113,7 @@ pub fn run(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Readi
         (runner.ledger.table("staged"), runner.marks.clone(), writer.batched);
     let (mut next, total, id) =
         (writer.change.counters.rows_passed, writer.change.rows_total, runner.job.id());
+    let cold_pages = writer.cold_pages.clone();
     writer.write_all(runner, &mut |_| {
         if next >= total {
             return Ok(None);
@@ -123,6 +124,7 @@ pub fn run(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Readi
             recheck::before_lock(conn, batched, &marks, &mut piece)?;
             Ok(piece)
         })?;
+        cold_pages.read(reading, &piece.proposals)?;
         next += piece.waiting() as u64;
         Ok(Some(piece))
     })

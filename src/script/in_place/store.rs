@@ -4,7 +4,7 @@
 mod advance;
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rusqlite::Connection;
 
@@ -17,9 +17,11 @@ use super::write::Source;
 use super::{recheck, stragglers};
 use crate::db::expr::row_error;
 use crate::db::{DbError, Doing};
+use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
-use crate::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates, drain_all};
+use crate::runner::conflicts::drain::Drain;
+use crate::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
 use crate::runner::log::capture::{Capture, Event, SideEffect, take_events};
 use crate::statement::analyse::rehearse::Step;
@@ -62,14 +64,15 @@ pub struct Batch<'b> {
     pub pass: Option<&'b Pass>,
     pub ledger: &'b Ledger,
     pub marks: &'b [RowStates],
+    pub drain: &'b mut Drain,
     pub feed: Option<&'b Feed>,
     /// `None` if the feed stores the rows.
     pub capture: Option<&'b mut Capture>,
     pub skips_errors: bool,
     pub evaluates_in_lock: bool,
     pub gives_up: bool,
-    /// After how long it begins no further rows.
-    pub time: Duration,
+    /// After its time, no further rows are begun.
+    pub budget: TransactionBudget,
     pub stored: Stored,
 }
 
@@ -83,13 +86,12 @@ impl Batch<'_> {
         rows: u64,
         change: &mut ChangeRow,
     ) -> Result<()> {
-        let deadline = Instant::now() + self.time;
         if let Some((table, marks)) = self.replaceable.zip(self.driver()) {
             table.examine(conn, &marks.write_log)?;
         }
-        if !drain_all(conn, self.marks, self.pass)? {
+        let Some(deadline) = self.drain.run(conn, self.marks, self.pass, self.budget)? else {
             return Ok(());
-        }
+        };
         if self.batched.defers_foreign_keys {
             conn.pragma_update(None, "defer_foreign_keys", true).doing("defer foreign keys")?;
         }
@@ -122,6 +124,8 @@ impl Batch<'_> {
             }
         }
         if let Some(capture) = self.capture.as_mut().filter(|_| !events.is_empty()) {
+            // These blocks may cover whole rows, and only a mark excuses a difference.
+            self.drain.mark_all_columns();
             for block in capture.blocks(conn, events, self.ledger.keeps_undo)? {
                 self.record(conn, &block)?;
             }
@@ -157,7 +161,7 @@ impl Batch<'_> {
             }
         }
         if self.source != Source::Staged {
-            recheck::under_lock(conn, self.batched, self.marks, piece, end, self.time)
+            recheck::under_lock(conn, self.batched, self.marks, piece, end, self.budget.time)
                 .map(|checked| end = checked)?;
         }
         self.pins.leave_uncopied(conn, self.marks, piece, end)?;
@@ -234,9 +238,12 @@ impl Batch<'_> {
     ) -> Result<usize> {
         let Some(feed) = self.feed.filter(|_| end > piece.next) else { return Ok(end) };
         self.stored.last = Some((number, piece.proposals.rows[piece.next].key.clone()));
-        let Written { rows, blocks, stopped_at } = feed
+        let Written { rows, blocks, stopped_at, covers_whole_rows } = feed
             .store(conn, piece, piece.next..end, (self.ledger.keeps_undo, deadline))?
             .ok_or(RunError::TooMuch)?;
+        if covers_whole_rows {
+            self.drain.mark_all_columns();
+        }
         blocks.iter().try_for_each(|block| self.record(conn, block))?;
         self.stored.attempted += rows;
         change.counters.rows_written += rows;

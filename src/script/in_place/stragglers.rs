@@ -2,6 +2,7 @@
 //! those that it leaves alone.
 
 use std::collections::HashSet;
+use std::time::Instant;
 
 use rusqlite::Connection;
 
@@ -10,6 +11,7 @@ use super::propose::Evaluation;
 use super::recheck::{matching, others_seen};
 use super::write::{Source, Writer};
 use crate::db::{DbError, Pick, Range};
+use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;
 use crate::runner::Runner;
 use crate::runner::conflicts::left::{LeftRow, shown};
@@ -20,6 +22,8 @@ use crate::statement::key::Key;
 
 /// The rows that are picked at once.
 const KEYS: usize = 256;
+/// The rows that a transaction lists regardless of its time.
+const LISTED_ROWS_MIN: u64 = 64;
 /// Rounds without progress after which rows are evaluated under the lock, if that is possible.
 const ROUNDS_OUTSIDE: u32 = 3;
 /// Rounds without progress after which rows that cannot be evaluated under the lock are left alone.
@@ -79,6 +83,7 @@ pub(crate) fn store_picked(
                 (marks.write_log.last_notes(conn)?.1, others_seen(conn, batched, &all)?);
             Ok(Piece { last_write_id, others_seen, ..evaluate(conn, batched, &keys)? })
         })?;
+        writer.cold_pages.read(reading, &piece.proposals)?;
         piece.answers = answers.into();
         stuck = if first == before { stuck + 1 } else { 0 };
         before = first;
@@ -125,7 +130,7 @@ pub fn list_left(
     let mut rest = Range { after: None, through: last.position(), rows: 0 };
     loop {
         let found =
-            marks.within(runner.job.conn(), &rest, if is_whole { 64 * KEYS } else { KEYS })?;
+            marks.within(runner.job.conn(), &rest, if is_whole { 64 * KEYS } else { 4 * KEYS })?;
         let Some((through, _)) = found.last() else { return Ok(()) };
         let part = Range {
             through: through.position(),
@@ -153,27 +158,44 @@ pub fn list_left(
             };
             keys.iter().map(|key| Ok((key, matches(key)?))).collect::<Result<Vec<_>>>()
         })?;
-        for some in matches.chunks(KEYS / 4) {
+        let mut unlisted = &matches[..];
+        while !unlisted.is_empty() {
             runner.job.turn()?;
-            runner.transact_drained(Some(pass), |conn, ledger| {
-                for (key, matches) in some {
-                    let Some(mut mark) = marks.get(conn, key)? else { continue };
-                    let Some(reason) = is_left(&mark).map(str::to_owned) else { continue };
-                    let (table, key_shown) =
-                        (marks.table.name.clone(), shown(conn, Some(&marks.table), key)?);
+            let budget = runner.job.pace.budget();
+            unlisted = runner.transact_drained(Some(pass), |conn, ledger| {
+                list_within(budget, unlisted, |(key, matches)| {
+                    let Some(mut mark) = marks.get(conn, key)? else { return Ok(()) };
+                    let Some(reason) = is_left(&mark) else { return Ok(()) };
                     let row = LeftRow {
                         line: step.statement.line,
-                        table,
-                        key: key_shown,
-                        reason,
+                        table: marks.table.name.clone(),
+                        key: shown(conn, Some(&marks.table), key)?,
+                        reason: reason.to_owned(),
                         matches: Some(*matches),
                     };
                     ledger.leave(conn, step.position, &row)?;
                     pass.leave(&mut mark);
-                    marks.put(conn, key, &mark)?;
-                }
-                Ok(())
+                    marks.put(conn, key, &mark)
+                })
             })?;
         }
     }
+}
+
+/// Calls `list` for as many of `rows` as fit into one transaction, and returns the others.
+pub(super) fn list_within<T>(
+    budget: TransactionBudget,
+    mut rows: &[T],
+    mut list: impl FnMut(&T) -> Result<(), DbError>,
+) -> Result<&[T]> {
+    // Each row may be on another page, so the commit takes the other half of the time.
+    let deadline = Instant::now() + budget.time / 2;
+    let mut count = 0;
+    while (count < LISTED_ROWS_MIN || count < budget.pages && Instant::now() < deadline)
+        && let Some(row) = rows.split_off_first()
+    {
+        list(row)?;
+        count += 1;
+    }
+    Ok(rows)
 }

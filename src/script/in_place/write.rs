@@ -2,11 +2,13 @@
 //! and the checkpoint.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::Sender;
 
 use super::calls::Balance;
+use super::cold_pages::ColdPages;
 use super::fan_out;
 use super::feed::Feed;
 use super::parents::Parents;
@@ -69,6 +71,7 @@ pub struct Writer<'w> {
     /// How the statement is tied to an earlier copy or a later `DELETE`.
     pub pins: Pins,
     pub parents: Parents,
+    pub cold_pages: Arc<ColdPages>,
     /// Takes the number of each block that is committed.
     pub to_verify: Option<Sender<i64>>,
     /// The committed blocks that it has not taken yet.
@@ -107,6 +110,7 @@ impl<'w> Writer<'w> {
         Ok(Self {
             replaceable: Replaceable::of(runner.job.conn(), batched)?,
             pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
+            cold_pages: Arc::new(ColdPages::new(runner, batched, source)?),
             feed,
             others,
             finds_collisions: batched.may_replace(),
@@ -175,6 +179,7 @@ impl<'w> Writer<'w> {
                 .turn_without_gap()?
                 .min(self.suspects)
                 .min(runner.route.rows_max(runner.job, records_per_row(self.batched)));
+            self.cold_pages.look_for_company(runner);
             self.rewrite_warning.warn_beside_writer(runner, self.step)?;
             runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
             let (began, passed_max) = (Instant::now(), self.range_rows_max(runner, u64::MAX));
@@ -299,6 +304,10 @@ impl<'w> Writer<'w> {
         self.send_to_verifiers();
         let (timer, options) = (self.set_limits(runner), runner.job.options);
         let changes_before = runner.job.conn().total_changes();
+        let mut budget = runner.job.pace.budget();
+        if timer.is_some() {
+            budget.time = budget.time.min(options.sql.statement_lock() / 4);
+        }
         let mut batch = Batch {
             step: self.step,
             batched: self.batched,
@@ -314,12 +323,8 @@ impl<'w> Writer<'w> {
             skips_errors: runner.job.options.sql.skip_errors,
             evaluates_in_lock: self.evaluates_in_lock,
             gives_up: self.gives_up,
-            time: runner
-                .job
-                .pace
-                .budget()
-                .time
-                .min(timer.as_ref().map_or(UNLIMITED, |_| options.sql.statement_lock() / 4)),
+            drain: &mut runner.drain,
+            budget,
             stored: Stored::default(),
         };
         let (queue, mut change) = (&mut self.queue, self.change.clone());

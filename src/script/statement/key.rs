@@ -46,6 +46,14 @@ impl Key {
         }
     }
 
+    pub fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
+        let (integer, encoded) = match self {
+            Self::Integer(key) => (Some(ValueRef::Integer(*key)), &[][..]),
+            Self::Encoded(bytes) => (None, &bytes[..]),
+        };
+        integer.into_iter().chain(values(encoded))
+    }
+
     /// Binds its values from parameter 1 on; returns the number of the next parameter.
     pub fn bind(&self, statement: &mut Statement<'_>) -> rusqlite::Result<usize> {
         match self {

@@ -465,6 +465,7 @@ fn build_one(
             log.apply(conn, holder, &mut inserter, (budget, &mut stride))
         })? {
             warn_if_outpaced(job, index, &stride);
+            log.prefetch(job.conn(), holder, &stride);
         }
     }
     let is_unwritten = log.is_none() || job.session.data_version()? == sort.data_version;
@@ -498,6 +499,9 @@ fn build_one(
             return Ok((!published).then_some(Flaw::Emptied));
         }
         warn_if_outpaced(job, index, &stride);
+        if let Some(log) = &log {
+            log.prefetch(job.conn(), holder, &stride);
+        }
     }
 }
 

@@ -27,6 +27,9 @@ const WHAT: &str = "apply the application's writes to an index";
 /// What one record is taken to write: a page for the old entry and one for the new.
 const RECORD_BYTES: u64 = 8 << 10;
 
+/// The records that are prefetched beyond the number that the last transaction has applied.
+const PREFETCH_MARGIN: u64 = 16;
+
 /// The statement that creates the table `log`. Its columns compare as those of the index's table do.
 pub(super) fn table(conn: &Connection, index: &Definition, log: &str) -> Result<String, DbError> {
     let table = &index.table;
@@ -95,6 +98,8 @@ pub(super) struct Stride {
     time_max: Duration,
     /// The records that the last transaction has left.
     left: u64,
+    /// Those that it has applied.
+    applied: u64,
     /// Transactions in a row that had the longest time, and left more than the one before.
     pub losses: u32,
 }
@@ -103,7 +108,7 @@ impl Stride {
     pub fn new(max_lock: Duration) -> Self {
         // The pages of records are scattered, so the commit takes as long as the statements.
         let time_max = (max_lock / 4).max(Duration::from_millis(10));
-        Self { time: Duration::ZERO, time_max, left: u64::MAX, losses: 0 }
+        Self { time: Duration::ZERO, time_max, left: u64::MAX, applied: 0, losses: 0 }
     }
 
     fn time(&self, of_batch: Duration) -> Duration {
@@ -166,6 +171,30 @@ impl<'l> WriteLog<'l> {
         Ok(Some((id, [old, current])))
     }
 
+    /// Reads the rows and the entries of the next transaction, so that it need not wait for the disk.
+    pub fn prefetch(&self, conn: &Connection, holder: &Holder, stride: &Stride) {
+        let read = || -> Result<()> {
+            let snapshot = conn.unchecked_transaction().doing(WHAT)?;
+            let table = holder.open(conn, &self.index.layout)?;
+            let is_entry = self.index.has_fields(self.index.layout.fields);
+            let sql = format!("SELECT 1 FROM {table} WHERE {is_entry}");
+            let mut last = 0;
+            for _ in 0..stride.applied + PREFETCH_MARGIN {
+                let Some((id, entries)) = self.next(conn, last)? else { break };
+                for entry in entries.iter().flatten() {
+                    let fields = entry::values(entry).map(ToSqlOutput::Borrowed);
+                    conn.has(WHAT, &sql, params_from_iter(fields))?;
+                }
+                last = id;
+            }
+            Ok(snapshot.commit().doing(WHAT)?)
+        };
+        // A log that does not shrink needs all the time. The transaction reports any error.
+        if stride.losses == 0 {
+            let _ = read();
+        }
+    }
+
     /// Applies records until `budget` is spent. Returns whether none is left.
     ///
     /// # Errors
@@ -178,6 +207,7 @@ impl<'l> WriteLog<'l> {
         (budget, stride): (&mut Budget, &mut Stride),
     ) -> Result<bool> {
         budget.time = stride.time(budget.time);
+        stride.applied = 0;
         let (mut last, mut fits) = (0, true);
         while fits && let Some((id, [old, current])) = self.next(conn, last)? {
             if let Some(old) = old.filter(|old| Some(old) != current.as_ref()) {
@@ -196,6 +226,7 @@ impl<'l> WriteLog<'l> {
                 inserter.insert(conn, holder, (&current, 1, entry::has_null(&current)))?;
                 self.check_unique(conn, &inserter.table, &current)?;
             }
+            stride.applied += 1;
             (last, fits) = (id, budget.spend(0, RECORD_BYTES));
         }
         conn.run(WHAT, &format!("DELETE FROM {} WHERE rowid <= ?1", self.name), [last])?;

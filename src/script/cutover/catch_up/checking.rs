@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::last_round::LAST_IMAGES;
 use crate::cutover::analyse::checks::Check;
 use crate::cutover::analyse::flow::{Flow, Selection};
 use crate::cutover::pace;
@@ -115,13 +114,14 @@ impl<'c> Checker<'c> {
         &mut self,
         conn: &Connection,
         logs: &[SourceLog<'_>],
+        images_max: u64,
     ) -> Result<bool> {
         if !self.due.is_empty() {
             return Ok(false);
         }
         let (checks, mut images) = (self.followed(), Vec::new());
         for log in logs.iter().filter(|_| !checks.is_empty()) {
-            images.extend(log.first_images(conn, LAST_IMAGES)?);
+            images.extend(log.first_images(conn, images_max)?);
         }
         let limit = SliceLimit::within(LAST_TIME, Arc::new(SystemClock::new()));
         for (n, check) in checks.into_iter().filter(|_| !images.is_empty()) {

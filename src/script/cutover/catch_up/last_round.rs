@@ -28,6 +28,32 @@ use crate::lineage::index_types::CopyId;
 pub(crate) const LAST_IMAGES: u64 = 256;
 const LAST_TIME: Duration = Duration::from_millis(40);
 
+/// The most images of a last round beside an application that always leaves more than usual.
+const WIDE_IMAGES_MAX: u64 = 1 << 16;
+
+/// The bounds of a last round.
+#[derive(Clone, Copy)]
+pub(super) struct Bounds {
+    pub images: u64,
+    time: Duration,
+}
+
+impl Bounds {
+    pub const USUAL: Self = Self { images: LAST_IMAGES, time: LAST_TIME };
+
+    /// The bounds if other rounds cannot get below this `backlog`, as when each transaction of the
+    /// application writes that much. The commit takes the other half of `max_lock`.
+    pub fn for_backlog(backlog: u64, max_lock: Duration) -> Self {
+        Self { images: (2 * backlog).min(WIDE_IMAGES_MAX), time: LAST_TIME.max(max_lock / 2) }
+    }
+
+    /// The most values of one copy.
+    fn values(self, copy: &CopyPlan) -> usize {
+        let slices = if assigned_ids::occur_in(copy) { 1 } else { self.images / LAST_IMAGES };
+        thresholds().slice_values * usize::try_from(slices).unwrap_or(1)
+    }
+}
+
 /// How many of the newest rows with BLOB columns it compares again.
 const BLOB_ROWS: u64 = 256;
 const BLOB_BYTES: u64 = 4 << 20;
@@ -38,10 +64,11 @@ pub(super) fn run(
     slices: &SliceRunner<'_>,
     writer: &CopyWriter<'_>,
     ids: &IdTracker<'_>,
+    bounds: Bounds,
 ) -> Result<bool> {
     let (tables, limit) =
-        (writer.tables, SliceLimit::within(LAST_TIME, Arc::new(SystemClock::new())));
-    let round = LastRound { conn, slices, tables, writer };
+        (writer.tables, SliceLimit::within(bounds.time, Arc::new(SystemClock::new())));
+    let round = LastRound { conn, slices, tables, writer, bounds };
     let is_complete = match round.take_writes(ids, &limit) {
         Err(error) if limit.has_caused(&error) => false,
         is_complete => is_complete?,
@@ -59,12 +86,13 @@ struct LastRound<'l> {
     slices: &'l SliceRunner<'l>,
     tables: &'l CutoverTables<'l>,
     writer: &'l CopyWriter<'l>,
+    bounds: Bounds,
 }
 
 impl LastRound<'_> {
     fn take_writes(&self, ids: &IdTracker<'_>, limit: &SliceLimit) -> Result<bool> {
         let plan = self.slices.plan;
-        let affected = Affected::read(self.slices, self.tables, ids, LAST_IMAGES, limit)?;
+        let affected = Affected::read(self.slices, self.tables, ids, self.bounds.images, limit)?;
         affected.check_instant(self.slices, self.tables, limit)?;
         let Affected { images, dirty, .. } = affected;
         let is_small = |at: CopyId| {
@@ -73,7 +101,7 @@ impl LastRound<'_> {
         };
         let is_light = |(at, dirty): (CopyId, &Dirty)| match dirty {
             _ if !ids.is_prepared_for(at, dirty) => false,
-            Dirty::Values(values) => values.len() <= thresholds().slice_values,
+            Dirty::Values(values) => values.len() <= self.bounds.values(&plan.copies[at]),
             Dirty::All => is_small(at) && !plan.keeps_records(),
         };
         if !dirty.iter_enumerated().all(is_light) {
@@ -94,8 +122,12 @@ impl LastRound<'_> {
                     }
                 }
                 Dirty::Values(values) => {
-                    if !self.recompute(at, values, self.slices.on_failure, limit)? {
-                        return Ok(false);
+                    for (number, values) in values.chunks(thresholds().slice_values).enumerate() {
+                        if number > 0 && limit.is_over()
+                            || !self.recompute(at, &values, self.slices.on_failure, limit)?
+                        {
+                            return Ok(false);
+                        }
                     }
                 }
             }
@@ -106,7 +138,7 @@ impl LastRound<'_> {
         plan.copies.keys().try_for_each(|at| self.recompute_newest_blobs(at))?;
         self.retry_collisions()?;
         for images in images {
-            remove_images(self.tables, self.conn, images, LAST_IMAGES)?;
+            remove_images(self.tables, self.conn, images, self.bounds.images)?;
         }
         Ok(true)
     }

@@ -5,35 +5,46 @@
 
 mod affected;
 pub(super) mod checking;
+mod cold_pages;
 pub(super) mod duplicates;
 mod helper_indexes;
 mod last_round;
 pub(super) mod repeat;
 
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use self::affected::{Affected, remove_images};
 use self::checking::Checker;
-use self::last_round::LAST_IMAGES;
+use self::cold_pages::ColdPages;
+use self::last_round::{Bounds, LAST_IMAGES};
 use super::analyse::plan::CopyPlan;
 use super::slice::SliceRunner;
 use super::slice::input::SliceLimit;
-use super::slice::partitions::compute_partitions;
+use super::slice::partitions::{Computed, compute_partitions};
 use super::special::assigned_ids::{self, IdTracker};
 use super::special::kept_records;
 use super::state::State;
 use super::tables::CutoverTables;
 use super::tables::rows::RowBuffer;
 use super::tables::skipped::check_may_skip;
-use super::tables::write_log::Dirty;
+use super::tables::write_log::{Dirty, Images};
 use super::tables::writer::{CopyWriter, Purpose, check_same};
 use super::{copy, pace};
 use crate::cutover::setback::Setback;
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::ordered::{Cut, ordered};
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::CopyId;
 use crate::runner::Runner;
+
+/// A round takes so many times more images if each affects only one partition. A row that was
+/// written often is then stored once, and more rows share a page.
+const LONG_ROUND: u64 = 8;
 
 /// What one round has done.
 struct Round {
@@ -41,6 +52,8 @@ struct Round {
     backlog: u64,
     /// Whether it has computed a copy whole.
     was_whole: bool,
+    /// Whether it has taken the whole backlog.
+    took_all: bool,
 }
 
 /// Keeps filled copies current. The later stages use it to repair rows, and to take in the last writes.
@@ -50,6 +63,8 @@ pub(crate) struct CatchUp<'c> {
     pub writer: CopyWriter<'c>,
     pub ids: IdTracker<'c>,
     checker: Checker<'c>,
+    cold_pages: Mutex<ColdPages>,
+    last_bounds: Bounds,
     has_helper_indexes: bool,
 }
 
@@ -67,6 +82,8 @@ impl<'c> CatchUp<'c> {
             writer,
             ids: IdTracker::new(state, slices, tables),
             checker,
+            cold_pages: Mutex::default(),
+            last_bounds: Bounds::USUAL,
             has_helper_indexes: false,
         }
     }
@@ -78,14 +95,10 @@ impl<'c> CatchUp<'c> {
         let backlog = tables.backlog(runner.job.conn())?;
         if backlog == 0 && self.ids.spent.find_new(runner.job.conn())?.is_empty() {
             self.checker.repeat_due(runner)?;
-            return Ok(Round { backlog, was_whole: false });
+            return Ok(Round { backlog, was_whole: false, took_all: true });
         }
         self.build_helper_indexes(runner.job)?;
-        let takes_all = slices.plan.copies.iter().any(|CopyPlan { flow, .. }| {
-            flow.is_whole() && !flow.nodes.is_empty()
-                || assigned_ids::pass_between_partitions(flow, &slices.plan.sources)
-        });
-        let images = if takes_all { backlog } else { thresholds().round_images };
+        let images = self.round_images(backlog);
         let affected = Affected::read(slices, tables, &self.ids, images, &SliceLimit::default())?;
         affected.check_instant(slices, tables, &SliceLimit::default())?;
         let mut whole = Vec::new();
@@ -101,10 +114,7 @@ impl<'c> CatchUp<'c> {
         self.ids.spent.record(runner, &affected.spent)?;
         self.checker.check_writes(runner, &affected.images)?;
         for images in affected.images {
-            let is_probed = tables.unique.are_on(&images.log.source.table.name)
-                || !slices.plan.shortened_steps().is_empty();
-            let batch = if is_probed { 64 } else { 1024 };
-            while pace::transact(runner.job, |conn| remove_images(tables, conn, images, batch))? {}
+            self.remove(runner.job, images)?;
         }
         // Longer transactions are the only way to gain on an application that is as fast as the rounds are.
         let left = tables.backlog(runner.job.conn())?;
@@ -116,7 +126,46 @@ impl<'c> CatchUp<'c> {
         if backlog <= images {
             self.checker.repeat_due(runner)?;
         }
-        Ok(Round { backlog, was_whole: !whole.is_empty() })
+        Ok(Round { backlog, was_whole: !whole.is_empty(), took_all: backlog <= images })
+    }
+
+    /// The most images of each log that a round takes.
+    fn round_images(&self, backlog: u64) -> u64 {
+        let plan = self.slices.plan;
+        let takes_all = plan.copies.iter().any(|CopyPlan { flow, .. }| {
+            flow.is_whole() && !flow.nodes.is_empty()
+                || assigned_ids::pass_between_partitions(flow, &plan.sources)
+        });
+        let is_simple =
+            |copy: &CopyPlan| copy.flow.nodes.len() <= 1 && !assigned_ids::occur_in(copy);
+        if takes_all {
+            backlog
+        } else if plan.copies.iter().all(is_simple) && plan.checks().next().is_none() {
+            thresholds().round_images * LONG_ROUND
+        } else {
+            thresholds().round_images
+        }
+    }
+
+    /// Removes the images that a round has dealt with, at the job's pace.
+    fn remove(&self, job: &mut Job<'_>, images: Images<'_>) -> Result<()> {
+        let is_probed = self.tables.unique.are_on(&images.log.source.table.name)
+            || !self.slices.plan.shortened_steps().is_empty();
+        let step = if is_probed { 64 } else { 1024 };
+        let mut has_more = true;
+        while has_more {
+            let time = job.pace.budget().time * 3 / 4;
+            has_more = pace::transact(job, |conn| {
+                let began = Instant::now();
+                while remove_images(self.tables, conn, images, step)? {
+                    if began.elapsed() > time {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            })?;
+        }
+        Ok(())
     }
 
     /// Takes all remaining writes into the copies, inside the caller's transaction. Returns false if that would take too long.
@@ -124,13 +173,13 @@ impl<'c> CatchUp<'c> {
     /// # Errors
     /// [`crate::job::error::RunError::Statement`] for a row that the file refuses.
     pub fn last_round(&mut self, conn: &Connection) -> Result<bool> {
-        if self.tables.backlog(conn)? > LAST_IMAGES
+        if self.tables.backlog(conn)? > self.last_bounds.images
             || !self.slices.awaited.as_ref().map_or(Ok(true), |rows| rows.admits(conn))?
-            || !self.checker.passes_last_writes(conn, &self.tables.logs)?
+            || !self.checker.passes_last_writes(conn, &self.tables.logs, self.last_bounds.images)?
         {
             return Ok(false);
         }
-        last_round::run(conn, self.slices, &self.writer, &self.ids)
+        last_round::run(conn, self.slices, &self.writer, &self.ids, self.last_bounds)
     }
 
     /// Computes the partitions of a copy that have `values` again, or else all of its rows.
@@ -172,27 +221,44 @@ impl<'c> CatchUp<'c> {
         if assigned_ids::occur_in(copy_table.copy) {
             return self.ids.try_recompute(runner, &self.writer, at, values);
         }
-        for values in values.chunks(thresholds().slice_values) {
-            let Some(computed) =
-                compute_partitions(slices, copy_table, &values, slices.on_failure, &limit)?
-            else {
-                return Ok(false);
-            };
+        let cold_pages = &self.cold_pages;
+        let prefetches = copy_table.copy.storage().is_some() && runner.job.pace.has_company();
+        let compute = |values: RowBuffer| {
+            let computed =
+                compute_partitions(slices, copy_table, &values, slices.on_failure, &limit)?;
+            let Some(computed) = computed else { return Ok(None) };
             if copy_table.copy.kept.is_some() {
                 kept_records::confirm_keys(slices, copy_table.copy, &values)?;
-                continue;
+            } else if prefetches {
+                // Storing the slice reports any error.
+                let _ = slices.read_within(&limit, |conn| {
+                    let changes = computed.changes(conn, copy_table, &values)?;
+                    Ok(cold_pages.lock().read(conn, copy_table, &changes)?)
+                });
             }
-            check_may_skip(slices.file(), &computed.skipped)?;
-            let changes = computed.changes(runner.job.conn(), copy_table, &values)?;
-            self.writer.store(runner, at, &changes, Purpose::CatchUp)?;
-            self.writer.replace_skipped(runner, at, &values, &computed.skipped)?;
-            // Only such a copy can be read back. In others a row may still wait for its key, or have moved.
-            if !changes.is_empty() && copy_table.copy.flow.keeps_keys {
-                let left = computed.changes(runner.job.conn(), copy_table, &values)?;
-                check_same(runner.job.id(), copy_table, &left)?;
-            }
+            Ok(Some((values, computed)))
+        };
+        let size = thresholds().slice_values;
+        if values.len() <= size {
+            return store_slices(
+                runner,
+                &mut self.writer,
+                slices,
+                at,
+                values.chunks(size).map(compute),
+            );
         }
-        Ok(true)
+        let cut: Cut<'_, RowBuffer> = &|hand_out| {
+            values.chunks(size).all(hand_out);
+            Ok(())
+        };
+        // One thread computes the next slice meanwhile. A slice may be large, so no more of them wait.
+        std::thread::scope(|scope| {
+            let computed = ordered(scope, (0, 1), cut, &compute)?;
+            let stored = store_slices(runner, &mut self.writer, slices, at, computed);
+            limit.leave.store(true, Ordering::Relaxed);
+            stored
+        })
     }
 
     /// Builds the [`helper_indexes`], once. Nothing needs them until the application writes.
@@ -202,4 +268,32 @@ impl<'c> CatchUp<'c> {
         }
         helper_indexes::build(job, self.slices.plan, self.tables)
     }
+}
+
+/// Stores the rows that were `computed` for some values each. Returns false at a slice that is
+/// `None`, because the copy must be computed whole.
+fn store_slices(
+    runner: &mut Runner<'_, '_>,
+    writer: &mut CopyWriter<'_>,
+    slices: &SliceRunner<'_>,
+    at: CopyId,
+    computed: impl Iterator<Item = Result<Option<(RowBuffer, Computed)>>>,
+) -> Result<bool> {
+    let copy_table = &writer.tables.copies[at];
+    for slice in computed {
+        let Some((values, computed)) = slice? else { return Ok(false) };
+        if copy_table.copy.kept.is_some() {
+            continue;
+        }
+        check_may_skip(slices.file(), &computed.skipped)?;
+        let changes = computed.changes(runner.job.conn(), copy_table, &values)?;
+        writer.store(runner, at, &changes, Purpose::CatchUp)?;
+        writer.replace_skipped(runner, at, &values, &computed.skipped)?;
+        // Only such a copy can be read back. In others a row may still wait for its key, or have moved.
+        if !changes.is_empty() && copy_table.copy.flow.keeps_keys {
+            let left = computed.changes(runner.job.conn(), copy_table, &values)?;
+            check_same(runner.job.id(), copy_table, &left)?;
+        }
+    }
+    Ok(true)
 }

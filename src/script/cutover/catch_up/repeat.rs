@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::CatchUp;
-use super::last_round::LAST_IMAGES;
+use super::last_round::{Bounds, LAST_IMAGES};
 use crate::cutover::{pace, state};
 use crate::job::awaited::Awaited;
 use crate::job::error::Result;
@@ -21,6 +21,8 @@ const VAIN_ROUNDS_MAX: u32 = 8;
 const VAIN_TIME_MAX: Duration = Duration::from_secs(6);
 /// The backlog below which the switch is tried.
 const NEARLY_THERE: u64 = 32;
+/// After so many rounds that have taken all writes and left as many, the last round may take more.
+const STALLS_MAX: u32 = 3;
 /// For how long the backlog must grow before that is reported.
 const FALLING: Duration = Duration::from_secs(5);
 /// How often a prepared cut-over that follows catches up, and checks for duplicates.
@@ -35,6 +37,7 @@ pub(crate) fn converge(
 ) -> Result<bool> {
     let (mut whole_rounds, mut attempts, mut vain_rounds) = (0, 0, 0);
     let (mut least, mut last_gain) = (u64::MAX, Instant::now());
+    let mut stalls = 0;
     let mut vain_time = Duration::ZERO;
     // One write may affect a whole chain of such rows, which no last round has the time for.
     let has_related_rows = catch_up.slices.file().steps.iter().any(|step| {
@@ -57,13 +60,22 @@ pub(crate) fn converge(
         }
         report_falling(runner, last_gain)?;
         // The switch is shortest once further rounds gain nothing.
-        let left = catch_up.tables.backlog(runner.job.conn())?;
-        if left <= NEARLY_THERE || left <= LAST_IMAGES && left * 2 > round.backlog {
+        let mut left = catch_up.tables.backlog(runner.job.conn())?;
+        if left <= NEARLY_THERE || left <= catch_up.last_bounds.images && left * 2 > round.backlog {
             runner.await_rows()?;
             if attempt(runner, catch_up)? {
                 return Ok(true);
             }
-            attempts += 1;
+            // The job waits for an application that only writes too much at present.
+            attempts += u32::from(left <= LAST_IMAGES);
+            left = catch_up.tables.backlog(runner.job.conn())?;
+            catch_up.last_bounds = Bounds::USUAL;
+        }
+        stalls += u32::from(round.took_all && left > LAST_IMAGES.max(round.backlog / 8 * 7));
+        if stalls == STALLS_MAX {
+            let max_lock = runner.job.options.sql.effective_max_lock();
+            catch_up.last_bounds = Bounds::for_backlog(left, max_lock);
+            stalls = 0;
         }
     }
     if attempts == SWITCHES_MAX && catch_up.slices.awaited.is_some() {

@@ -195,6 +195,7 @@ impl Update {
             }
             None => block,
         };
-        Ok(Some(Written::in_one_block(wanted.len(), block)))
+        let written = Written::in_one_block(wanted.len(), block);
+        Ok(Some(Written { covers_whole_rows: has_emptied, ..written }))
     }
 }

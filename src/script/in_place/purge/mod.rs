@@ -65,6 +65,7 @@ pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], advise: Advise) -> Resul
             begun => begun?,
         }
     }
+    runner.ignore_unused_columns(steps, purge.steps.len() == 1)?;
     let (last, mut had_parents) = (purge.last(), false);
     let change = progress.changes[last].clone();
     advise(runner, (&steps[last], purge.statements[last], &change), &mut |runner| {

@@ -1,7 +1,7 @@
 //! Goes through the keys of one sweep at the job's pace, and learns from each transaction that is rolled back.
 
 use std::collections::{BTreeSet, HashMap};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rusqlite::Connection;
 
@@ -18,18 +18,18 @@ use crate::db::effects::Effects;
 use crate::db::expr::row_error;
 use crate::db::quote::list;
 use crate::db::{self, Doing, Sql};
-use crate::in_place::fan_out;
 use crate::in_place::feed::Feed;
 use crate::in_place::pins::Pins;
 use crate::in_place::proposal::Verdict;
 use crate::in_place::store::OVERWRITES;
 use crate::in_place::write::{fire_needed_triggers, row_failure};
+use crate::in_place::{cold_pages, fan_out};
 use crate::job::error::{Result, RunError, Stop};
 use crate::locked::deadline::{Timer, until_cancelled};
 use crate::locked::{self, Limit};
 use crate::migration::script::ParsedSql;
 use crate::runner::Runner;
-use crate::runner::conflicts::rules::{Frontier, Pass, drain_all};
+use crate::runner::conflicts::rules::{Frontier, Pass};
 use crate::runner::conflicts::write_log::label;
 use crate::runner::log::capture::Capture;
 use crate::runner::replicated::{Route, records_per_row};
@@ -134,9 +134,32 @@ impl<'s> Sweeper<'s> {
         }
         self.install_capture(runner)?;
         self.work.guards_queries = guards::are_possible(runner, &self.work)?;
+        self.run_batches(runner, progress, verify, None)?;
+        let rest = self.queue.done..self.queue.total;
+        if rest.is_empty() {
+            return Ok(());
+        }
+        let table = &self.work.sweep.selection.table;
+        let prefetch =
+            cold_pages::plan_deletion(runner.job.conn(), table, &self.work.purge.statements)?;
+        cold_pages::read_ahead(runner, &prefetch, rest, |runner, await_pages| {
+            self.run_batches(runner, progress, verify, Some(await_pages))
+        })
+    }
+
+    /// Without `await_pages`, it returns as soon as an application uses the database.
+    fn run_batches(
+        &mut self,
+        runner: &mut Runner<'_, '_>,
+        progress: &mut Progress,
+        verify: &dyn Fn(i64),
+        mut await_pages: Option<&mut dyn FnMut(u64)>,
+    ) -> Result<()> {
         let records: u64 = self.work.purge.statements.iter().map(|one| records_per_row(one)).sum();
         let pages = runner.job.conn().setting("page_count")?;
-        while self.queue.done < self.queue.total {
+        while self.queue.done < self.queue.total
+            && (await_pages.is_some() || !runner.job.pace.has_company())
+        {
             self.prepare_verdicts(runner)?;
             let paced = runner.job.turn()?.max(self.work.floor.keys as u64);
             let paced = paced.min(runner.route.rows_max(runner.job, records));
@@ -148,6 +171,9 @@ impl<'s> Sweeper<'s> {
             let count = self.queue.fill(runner, wanted.min(self.suspects).min(self.ceiling))?;
             let keys: Vec<_> = self.queue.rows[..count].iter().map(|row| &row.key).collect();
             self.work.verdicts.ask_functions(runner.job.conn(), &keys)?;
+            if let Some(await_pages) = &mut await_pages {
+                await_pages(self.queue.done + count as u64);
+            }
             self.transact(runner, progress, count)?.into_iter().for_each(verify);
         }
         Ok(())
@@ -223,17 +249,21 @@ impl<'s> Sweeper<'s> {
         let timer = Timer::new(limit, &runner.job.db);
         let share =
             if limit == Limit::None { Duration::MAX } else { options.sql.statement_lock() / 4 };
-        let time = runner.job.pace.budget().time.min(share);
+        let mut budget = runner.job.pace.budget();
+        budget.time = budget.time.min(share);
         let (mut next, mut attempt) = (progress.clone(), Attempt::default());
         let (ledger, marks, changes_before) =
             (&runner.ledger, &runner.marks, runner.job.conn().total_changes());
         let is_recorded = matches!(runner.route, Route::Extension);
         let is_relayed = matches!(runner.route, Route::Agent(_));
         let body = |conn: &Connection| {
-            let (deadline, checked_all) = (Instant::now() + time, self.work.verdicts.checks_all());
+            let checked_all = self.work.verdicts.checks_all();
             let was_outdated = self.work.verdicts.is_outdated();
             self.work.verdicts.read_notes(conn)?;
-            if !drain_all(conn, marks, None)? || self.work.verdicts.is_outdated() != was_outdated {
+            let Some(deadline) = runner.drain.run(conn, marks, None, budget)? else {
+                return Ok((0, Vec::new()));
+            };
+            if self.work.verdicts.is_outdated() != was_outdated {
                 return Ok((0, Vec::new()));
             }
             self.work.verdicts.read_marks(conn)?;

@@ -27,39 +27,52 @@ use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 
-/// The notes that one transaction reads, of each table.
-pub(crate) const NOTES_PER_BATCH: usize = 128;
-
 /// What the application has done to one row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct RowState {
+    #[serde(skip_serializing_if = "is_default")]
     pub is_inserted: bool,
     /// No row has this key any more.
+    #[serde(skip_serializing_if = "is_default")]
     pub is_gone: bool,
     /// The row that had this key has another one now.
+    #[serde(skip_serializing_if = "is_default")]
     pub has_moved: bool,
     /// The columns that it has changed.
+    #[serde(skip_serializing_if = "is_default")]
     pub changed: BTreeSet<String>,
     /// The columns whose present value a statement should have read, and has not.
+    #[serde(skip_serializing_if = "is_default")]
     pub unread: BTreeSet<String>,
     /// It has written the row after a statement read it, or made one leave the row alone.
+    #[serde(skip_serializing_if = "is_default")]
     pub is_behind: bool,
     /// Later statements leave the row alone.
+    #[serde(skip_serializing_if = "is_default")]
     pub is_held: bool,
     /// If this is known, only the statements that use these cells do so. The key needs no version:
     /// a mark without it, and a release that ignores it, keep all later statements from the row.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hold>,
     /// The statement that is done with the row, wherever the row is now.
+    #[serde(skip_serializing_if = "is_default")]
     pub done_by: Option<usize>,
     /// The statement that has yet to visit the row, although its checkpoint may have passed it.
+    #[serde(skip_serializing_if = "is_default")]
     pub todo_by: Option<usize>,
     /// The last note that makes a proposal for the row obsolete.
+    #[serde(skip_serializing_if = "is_default")]
     pub note: i64,
     /// The first statement that is to be applied again, if the file is followed.
+    #[serde(skip_serializing_if = "is_default")]
     pub follow_from: usize,
+}
+
+/// A mark leaves such values out, so that more marks share a page.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// The cells of the updates that have left a row alone.
@@ -189,6 +202,8 @@ pub(crate) struct RowStates {
     pub write_log: WriteLog,
     pub table: Table,
     scan: ScanKey,
+    get_sql: String,
+    put_sql: String,
 }
 
 impl RowStates {
@@ -196,7 +211,12 @@ impl RowStates {
     pub fn all(conn: &Connection, ledger: &Ledger) -> Result<Vec<Self>, DbError> {
         let open = |write_log: &WriteLog| {
             let table = Table::read_to_index(conn, &write_log.table)?;
-            Ok(Self { write_log: write_log.clone(), scan: table.scan.over('k'), table })
+            let scan = table.scan.over('k');
+            let marks = write_log.marks();
+            let get_sql = format!("SELECT mark FROM {marks} WHERE {}", scan.is_at());
+            let values = parameters(scan.terms.len() + 4);
+            let put_sql = format!("INSERT OR REPLACE INTO {marks} VALUES ({values})");
+            Ok(Self { write_log: write_log.clone(), table, scan, get_sql, put_sql })
         };
         ledger.write_logs.iter().map(open).collect()
     }
@@ -239,10 +259,10 @@ impl RowStates {
     }
 
     pub fn get(&self, conn: &Connection, key: &Key) -> Result<Option<RowState>, DbError> {
-        Ok(self
-            .select(conn, &self.scan.is_at(), params_from_iter(key.position().0), 1)?
-            .pop()
-            .map(|(_, mark)| mark))
+        let key = params_from_iter(key.position().0);
+        conn.first("read the application's writes", &self.get_sql, key, |row| {
+            db::json_column(row, 0)
+        })
     }
 
     /// The key of the last mark.
@@ -280,12 +300,8 @@ impl RowStates {
             mark.todo_by.map_or(Datum::Null, number),
             number(mark.follow_from),
         ]);
-        let sql = format!(
-            "INSERT OR REPLACE INTO {} VALUES ({})",
-            self.write_log.marks(),
-            parameters(values.len())
-        );
-        conn.run("record the application's writes", &sql, params_from_iter(values)).map(drop)
+        conn.run("record the application's writes", &self.put_sql, params_from_iter(values))
+            .map(drop)
     }
 
     pub fn remove(&self, conn: &Connection, key: &Key) -> Result<(), DbError> {
@@ -347,13 +363,4 @@ impl RowStates {
         }
         Ok(())
     }
-}
-
-/// Drains the notes of all tables; returns whether none is left.
-pub(crate) fn drain_all(
-    conn: &Connection,
-    all: &[RowStates],
-    pass: Option<&Pass>,
-) -> Result<bool, DbError> {
-    all.iter().try_fold(true, |is_all, marks| Ok(marks.drain(conn, pass)? && is_all))
 }

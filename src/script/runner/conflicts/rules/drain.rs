@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::{Frontier, Hold, NOTES_PER_BATCH, Pass, RowState, RowStates};
-use crate::db::{DbError, Range, Sql};
+use super::{Frontier, Hold, Pass, RowState, RowStates};
+use crate::db::{self, DbError, Range, Sql};
 use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 
@@ -20,9 +20,23 @@ struct Note {
     is_passed: bool,
 }
 
+/// How many notes were taken, and how many of them have written a mark.
+#[derive(Default)]
+pub(crate) struct Drained {
+    pub notes: u64,
+    pub marks: u64,
+}
+
 impl RowStates {
-    /// Turns notes into marks, inside the caller's write transaction. Returns whether none is left.
-    pub fn drain(&self, conn: &Connection, pass: Option<&Pass>) -> Result<bool, DbError> {
+    /// Turns the oldest `limit` notes into marks, inside the caller's write transaction. An update
+    /// that has changed only `unused` columns gets none.
+    pub fn drain(
+        &self,
+        conn: &Connection,
+        pass: Option<&Pass>,
+        unused: Option<&BTreeSet<String>>,
+        limit: u64,
+    ) -> Result<Drained, DbError> {
         let (what, notes) = ("read the application's writes", self.write_log.notes());
         let number = self.write_log.note_number();
         let pass = pass.filter(|pass| pass.driver == self.table.name);
@@ -36,46 +50,44 @@ impl RowStates {
         let is_passed =
             passed.as_ref().map_or_else(|| "0".to_owned(), |range| former.within(range));
         let sql = format!(
-            "SELECT {number}, verb, changed, {is_passed}, {}, {} FROM {notes} WHERE verb IS NOT NULL ORDER BY rowid LIMIT {}",
+            "SELECT rowid, {number}, verb, changed, {is_passed}, {}, {} FROM {notes} \
+             WHERE verb IS NOT NULL ORDER BY rowid LIMIT {limit}",
             self.scan.columns(),
-            former.columns(),
-            NOTES_PER_BATCH + 1
+            former.columns()
         );
-        let mut found = conn.all(
-            what,
-            &sql,
-            params_from_iter(passed.iter().flat_map(Range::parameters)),
-            |row| {
-                Ok(Note {
-                    id: row.get(0)?,
-                    verb: row.get(1)?,
-                    changed: row
-                        .get::<_, String>(2)?
-                        .split_terminator(',')
-                        .map(str::to_owned)
-                        .collect(),
-                    is_passed: row.get(3)?,
-                    key: Key::in_row(row, 4..4 + width),
-                    former_key: Key::in_row(row, 4 + width..4 + 2 * width),
-                })
-            },
-        )?;
-        let is_all = found.len() <= NOTES_PER_BATCH;
-        found.truncate(NOTES_PER_BATCH);
-        let Some(last) = found.last().map(|note| note.id) else { return Ok(true) };
+        let is_unused = |column: &str| unused.is_some_and(|unused| unused.contains(column));
+        let mut found = Vec::new();
+        let mut drained = Drained::default();
+        let mut last = None;
+        let bounds = params_from_iter(passed.iter().flat_map(Range::parameters));
+        db::each_row(conn, (what, &sql), bounds, &mut |row| {
+            let id = row.get(1)?;
+            let verb = row.get(2)?;
+            let changed = row.get_ref(3)?.as_str()?.split_terminator(',');
+            let key = Key::in_row(row, 5..5 + width);
+            let former_key = Key::in_row(row, 5 + width..5 + 2 * width);
+            if verb != Verb::Update || key != former_key || !changed.clone().all(is_unused) {
+                let changed = changed.map(str::to_owned).collect();
+                found.push(Note { id, verb, changed, key, former_key, is_passed: row.get(4)? });
+            }
+            drained.notes += 1;
+            last = Some((row.get::<_, i64>(0)?, id));
+            Ok(true)
+        })?;
+        let Some((rowid, id)) = last else { return Ok(drained) };
+        drained.marks = found.len() as u64;
         found.into_iter().try_for_each(|note| self.apply(conn, note, pass))?;
-        let rowid: i64 =
-            conn.value(what, &format!("SELECT rowid FROM {notes} WHERE {number} = ?1"), [last])?;
         conn.run(what, &format!("DELETE FROM {notes} WHERE rowid < ?1"), [rowid])?;
-        conn.run(
-            what,
-            &format!("UPDATE {notes} SET verb = NULL, id = ?2 WHERE rowid = ?1"),
-            [rowid, last],
-        )?;
-        Ok(is_all)
+        let keep_number = format!("UPDATE {notes} SET verb = NULL, id = ?2 WHERE rowid = ?1");
+        conn.run(what, &keep_number, [rowid, id])?;
+        Ok(drained)
     }
 
     fn apply(&self, conn: &Connection, note: Note, pass: Option<&Pass>) -> Result<(), DbError> {
+        if note.verb == Verb::Insert {
+            let inserted = RowState { is_inserted: true, note: note.id, ..RowState::default() };
+            return self.put(conn, &note.key, &inserted);
+        }
         let mut mark = self.get(conn, &note.former_key)?.unwrap_or_default();
         let is_read = pass.is_some_and(|pass| match pass.frontier {
             Frontier::Snapshot(last) => note.id > last,
@@ -90,16 +102,8 @@ impl RowStates {
             note: note.id,
             ..RowState::default()
         };
-        match note.verb {
-            Verb::Delete => return self.put(conn, &note.key, &gone),
-            Verb::Insert => {
-                return self.put(
-                    conn,
-                    &note.key,
-                    &RowState { is_inserted: true, note: note.id, ..RowState::default() },
-                );
-            }
-            Verb::Update => {}
+        if note.verb == Verb::Delete {
+            return self.put(conn, &note.key, &gone);
         }
         let has_moved = note.key != note.former_key;
         let read_now = pass.filter(|_| is_read).map(|pass| &pass.reads);
