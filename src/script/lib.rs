@@ -60,3 +60,4 @@ pub use statement::warning::Concern;
 pub use status::WayStatus;
 pub use status::stage_in_words;
 pub use status::{has_switched, why_unproven};
+pub use way::describe_way;

@@ -10,10 +10,11 @@ use super::application::watch_late_blobs;
 use super::check::{Checked, check, continued, starts_afresh};
 use super::in_place::{batches, follow, overtaken, rebuild};
 use super::in_place::{plain, purge, virtual_rows};
+use super::plan::cheaper::{self, Choice};
 use super::plan::warning_if_wasteful;
 use super::rollback::rowids;
 use super::runner::Runner;
-use super::way::{self, Decision, Fallback, Occasion, Pending};
+use super::way::{self, Decision, Fallback, Occasion, Pending, Way};
 use super::{cutover, end};
 use crate::db::application::Definition;
 use crate::db::{self, DbError, Sql};
@@ -58,6 +59,7 @@ impl Runner<'_, '_> {
                 self.job.monitor.warn(&warning);
             }
         }
+        let decision = self.prefer_fewer_writes(&steps, decision)?;
         self.note_way(&steps, &decision);
         if steps.is_empty() || self.ledger.cutover.as_ref().is_some_and(cutover::State::is_open) {
             cutover::tidy(self)?;
@@ -67,9 +69,47 @@ impl Runner<'_, '_> {
         }
         btree::finish_drops(self.job)?;
         watch_late_blobs(self, &steps, decision, |runner, way| runner.carry_out(&steps, way))?;
+        way::finish_cheaper_copy(self)?;
         crate::job::earlier::rebuilds::discard(self.job)?;
         btree::abandon(self.job)?;
         self.record_proof()
+    }
+
+    /// Replaces the `decision` to purge in place by a copy that writes far less, if one may be taken.
+    fn prefer_fewer_writes(&mut self, steps: &[Step], decision: Decision) -> Result<Decision> {
+        let pending = Pending {
+            conn: self.job.conn(),
+            schema: None,
+            migration: self.job.migration,
+            ledger: &self.ledger,
+            steps,
+            options: self.job.options,
+        };
+        let choice = cheaper::choose(&pending, &self.job.db, &decision, self.remaining())?;
+        self.has_weighed_copy = choice.is_some();
+        match choice {
+            Some(Choice::Copy(copy)) => {
+                self.ledger.way = Some(copy.recorded());
+                return Ok(copy);
+            }
+            Some(Choice::Wasteful(warning)) => {
+                let path = self.job.migration.path.display();
+                self.job.monitor.warn(&format!("{path}:{}: {warning}", warning.line));
+            }
+            Some(Choice::InPlace) | None => {}
+        }
+        if self.ledger.way_for_fewer_writes() == Some(Way::CutOver) && self.ledger.done.is_empty() {
+            // A signal ends the estimate too, and must not cost the copies of an earlier run.
+            self.job.wait_while_paused()?;
+            if decision.way() != Way::CutOver {
+                cutover::discard(self)?;
+            }
+            self.transact(|_, ledger| {
+                ledger.way = Some(decision.recorded());
+                Ok(())
+            })?;
+        }
+        Ok(decision)
     }
 
     /// Puts the way of `steps` into the ledger, which keeps the first reason for that way.
@@ -89,8 +129,12 @@ impl Runner<'_, '_> {
     fn carry_out(&mut self, steps: &[Step], decision: Decision) -> Result<()> {
         match decision {
             Decision::InPlace { .. } | Decision::Maintenance { .. } => self.run_in_place(steps),
-            Decision::CutOver { survey, fallback: Fallback::InPlace, .. } => {
-                let has_switched = way::try_cut_over(self, steps, &survey)?;
+            Decision::CutOver {
+                survey,
+                fallback: fallback @ (Fallback::InPlace | Fallback::Batches { .. }),
+                ..
+            } => {
+                let has_switched = way::try_cut_over(self, steps, &survey, fallback)?;
                 if has_switched { Ok(()) } else { self.run_in_place(steps) }
             }
             Decision::CutOver { survey, fallback: Fallback::Locked, .. }
@@ -441,6 +485,7 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
             ledger
         } else {
             members::check_runs_once(conn, migration)?;
+            let way = way::inherited_way(conn, id)?.filter(|_| repeats);
             if repeats {
                 end::remove_last_run(conn, id)?;
             }
@@ -449,6 +494,7 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
             let mut ledger = Ledger::new(conn)?;
             ledger.adopt(conn, id, options)?;
             ledger.repeats = repeats;
+            ledger.way = way;
             ledger.create(conn, id)?;
             if let Some(rolled_back) = rolled_back {
                 ledger.inherit_kept(conn, &rolled_back)?;

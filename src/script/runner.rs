@@ -13,6 +13,7 @@ use std::cell::Cell;
 use rusqlite::Connection;
 
 use crate::db::{self, Sql};
+use crate::job::allowance::Remaining;
 use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;
 use crate::job::session::Committed;
@@ -37,6 +38,8 @@ pub(super) struct Runner<'r, 'a> {
     pub route: Route,
     /// Whether the file runs in place if its cut-over gives up.
     pub has_fallback: bool,
+    /// Whether this run has compared its batches with a copy, so that no statement needs to.
+    pub has_weighed_copy: bool,
     place: Cell<Option<counters::Place>>,
 }
 
@@ -69,6 +72,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             rows_written: 0,
             route: Route::Local,
             has_fallback: false,
+            has_weighed_copy: false,
             place: Cell::new(None),
         })
     }
@@ -78,6 +82,12 @@ impl<'r, 'a> Runner<'r, 'a> {
         let options = self.job.options;
         let awaited = options.sql.awaited.as_ref().filter(|_| self.ledger.done.is_empty());
         awaited.map_or(Ok(()), |rows| rows.wait(&self.job.db, &options.cancel))
+    }
+
+    /// What is left of this run's budget and window.
+    pub fn remaining(&self) -> Remaining {
+        let pace = &self.job.pace;
+        Remaining::new(self.job.options.sql.bytes_written_max, pace.bytes_written(), pace.tuning())
     }
 
     /// Chooses how the rows of the next statement are written.

@@ -3,14 +3,16 @@
 mod at_one_moment;
 mod decision;
 mod in_place;
+mod optional;
 mod preferred;
 
 use rusqlite::Connection;
 
-pub(crate) use self::at_one_moment::{cut_over_or_lock, run_locked, try_cut_over};
+pub(crate) use self::at_one_moment::{cut_over_or_lock, run_locked};
 pub use self::decision::Fallback;
 pub(crate) use self::decision::{Decision, Reason};
 pub(crate) use self::in_place::why_not_in_place;
+pub(crate) use self::optional::{finish_cheaper_copy, inherited_way, try_cut_over};
 use super::cutover::{self, Shortcuts, Survey};
 use super::in_place::cascade::Cascade;
 use super::locked;
@@ -33,6 +35,17 @@ use crate::statement::analyse::rehearse::{Step, place, refused};
 use crate::statement::ledger::Ledger;
 pub(crate) use crate::statement::ledger::way::Recorded;
 pub use crate::statement::ledger::way::Way;
+
+/// The reason of a file that runs in place because nothing needs another way.
+const ORDINARY_REASON: &str = "it only adds to the schema and writes rows";
+
+/// A way for people: with its reason, unless that is the ordinary one.
+pub fn describe_way(way: &str, reason: &str) -> String {
+    if reason == ORDINARY_REASON {
+        return way.to_owned();
+    }
+    format!("{way}, because {}", crate::db::quote::shown(reason))
+}
 
 /// The statements of a file that are left to run, with all that their way depends on.
 pub struct Pending<'p> {
@@ -82,7 +95,8 @@ impl Pending<'_> {
         if steps.is_empty() {
             return Ok(Decision::in_place(Reason::of_file("nothing is left to run")));
         }
-        let has_begun = ledger.is_cutting_over();
+        // Each run decides for itself whether a copy saves writes.
+        let has_begun = ledger.is_cutting_over() && ledger.way_for_fewer_writes().is_none();
         if !has_begun {
             if let Some(reason) = self.only_maintains().filter(|_| !options.sql.prepare) {
                 return Ok(Decision::Maintenance { reason });
@@ -112,8 +126,7 @@ impl Pending<'_> {
             }
             (None, Some(request)) => (Reason::of_file(request), Fallback::Locked),
             (None, None) => {
-                let reason = "it only adds to the schema and writes rows";
-                return Ok(Decision::in_place(Reason::of_file(reason)));
+                return Ok(Decision::in_place(Reason::of_file(ORDINARY_REASON)));
             }
         };
         self.cut_over_if_possible(reason, fallback, checked.and_then(Decision::into_survey))
@@ -186,7 +199,7 @@ impl Pending<'_> {
 
     /// A cut-over for `reason`; or the locked way, if the statements have no online way. `earlier` is
     /// a survey that this run has already made.
-    fn cut_over_if_possible(
+    pub(crate) fn cut_over_if_possible(
         &self,
         reason: Reason,
         fallback: Fallback,

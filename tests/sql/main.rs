@@ -21,6 +21,7 @@ mod a_missing_name_is_no_internal_error;
 mod a_prepared_file_meets_changes;
 mod a_purge_takes_each_row_at_one_moment;
 mod a_purge_through_an_agent_is_guarded;
+mod a_purge_writes_what_it_must;
 mod a_rebuild_keeps_its_records;
 mod a_replaced_runner_reports_its_successors_result;
 mod a_replicated_table_gets_change_records;

@@ -4,6 +4,7 @@
 //! claims the lease, which yields a [`Job`].
 
 pub mod alarm;
+pub mod allowance;
 pub mod application;
 pub mod ask;
 pub mod awaited;

@@ -93,6 +93,8 @@ pub struct Pace<'a> {
     meter: WriteMeter,
     /// `--bytes-written-max`.
     budget_bytes: Option<u64>,
+    /// Set during an attempt that the job can give up.
+    pub allowance: Option<super::allowance::Allowance>,
     gap: Gap,
     /// What a row weighs that is written, in bytes.
     row_bytes: u64,
@@ -158,6 +160,7 @@ impl<'a> Pace<'a> {
             limits_estimate,
             meter: WriteMeter::start(),
             budget_bytes: options.sql.bytes_written_max,
+            allowance: None,
             gap: Gap::new(SystemClock::new()),
             row_bytes: ROW_BYTES_FIRST,
             placing_bytes: placing::BYTES_FIRST,
@@ -326,7 +329,7 @@ impl<'a> Pace<'a> {
             let why = format!("{written} bytes are written, and --bytes-written-max is {budget}");
             self.stop(Stop::Budget(why));
         }
-        self.stop.clone()
+        self.stop.clone().or_else(|| self.allowance?.check(written))
     }
 
     fn verdict(&mut self, session: &mut Session<'_>, next: Next) -> Result<Verdict> {

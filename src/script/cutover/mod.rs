@@ -41,6 +41,7 @@ mod tables;
 mod undo;
 mod verify;
 
+pub(crate) use self::state::prefix;
 pub use analyse::survey::Survey;
 pub use clean_up::{discard, forget, tidy};
 pub use run::{Outcome, run};

@@ -98,6 +98,7 @@ pub fn run(
 }
 
 fn end(runner: &mut Runner<'_, '_>, outcome: Outcome) -> Result<Outcome> {
+    runner.job.pace.allowance = None;
     match outcome {
         Outcome::Switched => clean_up::tidy(runner)?,
         Outcome::Overtaken | Outcome::Impossible(_) => clean_up::discard(runner)?,

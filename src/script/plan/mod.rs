@@ -1,6 +1,7 @@
 //! What a SQL file will do and cost: runs it on a [`Sample`] of the rows, and scales the result. Writes nothing.
 
 mod advice;
+pub(crate) mod cheaper;
 mod copies;
 mod dependents;
 mod disk;
@@ -18,6 +19,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+use self::cheaper::Choice;
 use self::disk::Stages;
 use self::matches::Live;
 use self::stamps::Stamps;
@@ -28,12 +30,13 @@ use super::locked::deadline::{is_cancelled, until_cancelled};
 use super::locked::estimate;
 use super::plan::sample::{Extent, Sample};
 use super::review;
-use super::way::{Decision, Way};
+use super::way::{Decision, Pending, Way};
 use crate::db::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::expr::row_error;
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
+use crate::job::allowance::Remaining;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
@@ -97,6 +100,15 @@ fn plan_each(
                 refusal = Some(error);
                 break;
             }
+        }
+    }
+    // Later files would find other rows than the database has now.
+    if let Some((ledger, steps, decision)) = files.first_mut() {
+        let migration = migrations[0];
+        let pending = Pending { conn, schema: None, migration, ledger, steps, options };
+        let remaining = Remaining::new(options.sql.bytes_written_max, 0, &options.tuning);
+        if let Some(Choice::Copy(copy)) = cheaper::choose(&pending, db, decision, remaining)? {
+            *decision = copy;
         }
     }
     let mut plans = Vec::new();

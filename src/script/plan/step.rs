@@ -102,7 +102,7 @@ pub(super) fn write_cost(step: &Step, planned: &StatementPlan) -> Option<FleetCo
 }
 
 /// Whether what `step` does to a row depends on rows that the sample does not have.
-fn misses_rows(sample: &Sample, step: &Step) -> bool {
+pub(super) fn misses_rows(sample: &Sample, step: &Step) -> bool {
     let read = match &step.how {
         How::Batched { batched, .. } if batched.query.is_ordered() => batched.reads(),
         How::Batched { batched, .. } => batched.other_reads.clone(),

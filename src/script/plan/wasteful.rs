@@ -31,6 +31,7 @@ pub(crate) fn warning_if_wasteful(
 ) -> Result<()> {
     // A call of the user's functions may cost money, and a replicated table is never copied.
     let may_try = batched.query.calls.is_empty() && matches!(runner.route, Route::Local);
+    let may_try = may_try && !runner.has_weighed_copy;
     let is_large = change.rows_total >= ROWS_MIN;
     if !may_try || !is_large || change.counters.rows_passed > 0 || !may_scatter(runner, batched)? {
         return work(runner);

@@ -54,7 +54,9 @@ const VERSION_WITH_ROWIDS: u32 = 5;
 /// The version while `picks` is set. An earlier release would take those keys for the proposals of one statement.
 const VERSION_WITH_PICKS: u32 = 6;
 /// The version while a pass has a `renumbering`. An earlier release would forget it, and drop its table.
-const VERSION_MAX: u32 = 7;
+const VERSION_WITH_RENUMBERING: u32 = 7;
+/// The version while the way has [`Cause::Writes`], which an earlier release cannot read.
+const VERSION_MAX: u32 = 8;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -246,6 +248,11 @@ impl Ledger {
         self.done.is_empty() && self.cuts_over() && !self.awaits_requested_cut_over()
     }
 
+    /// The way of an unfinished purge that has chosen a copy because it writes less.
+    pub(crate) fn way_for_fewer_writes(&self) -> Option<Way> {
+        self.way.as_ref().filter(|one| one.cause == Cause::Writes).map(|one| one.way)
+    }
+
     /// Whether the cut-over only avoids mixed values. Release 2026-12.5 ran such a file in place, and
     /// its scripts rely on that rollback.
     pub fn rolls_back_as_in_place(&self) -> bool {
@@ -356,8 +363,10 @@ impl Ledger {
         let version = self.virtual_rowids().map_or(self.version, |_| VERSION_WITH_ROWIDS);
         let version = self.picks().map_or(version, |_| VERSION_WITH_PICKS);
         let mut passes = self.cutover.iter().flat_map(|one| &one.undo).flat_map(|one| &one.passes);
-        let version =
-            passes.find(|pass| pass.renumbering.is_some()).map_or(version, |_| VERSION_MAX);
+        let version = passes
+            .find(|pass| pass.renumbering.is_some())
+            .map_or(version, |_| VERSION_WITH_RENUMBERING);
+        let version = self.way_for_fewer_writes().map_or(version, |_| VERSION_MAX);
         let rest = Self { version, done: Digests::default(), ..self.clone() };
         let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
         let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";

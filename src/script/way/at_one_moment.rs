@@ -93,30 +93,6 @@ pub(crate) fn cut_over_or_lock(
     }
 }
 
-/// Runs a cut-over that is not essential. Returns false if the file must run in place after all, as
-/// when the application keeps writing parents, whose children are each time computed again.
-pub(crate) fn try_cut_over(
-    runner: &mut Runner<'_, '_>,
-    steps: &[Step],
-    survey: &Survey,
-) -> Result<bool> {
-    let rows_written = runner.rows_written;
-    runner.has_fallback = true;
-    if matches!(cutover::run(runner, steps, survey, None)?, Outcome::Switched) {
-        return locked::afterwards::run(runner, steps).map(|()| true);
-    }
-
-    let reason = Reason::of_file("its cut-over could not catch up");
-    runner.job.monitor.warn(&format!(
-        "the file runs in place, because {}; a row then shares its transaction with its cascades, \
-         and rows that the application writes may stay unconverted",
-        reason.text
-    ));
-    runner.rows_written = rows_written;
-    runner.ledger.way = Some(reason.recorded(Way::InPlace));
-    Ok(false)
-}
-
 /// Runs a cut-over that needs no copy in one transaction.
 fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);

@@ -29,6 +29,9 @@ pub enum Fallback {
     Locked,
     /// The cut-over was only preferred: see [`super::preferred`].
     InPlace,
+    /// The cut-over only saves writes. The file runs in place after any setback, and once the copies
+    /// have written as much as its batches would.
+    Batches { bytes: u64 },
 }
 
 /// What has decided the way of a file.
@@ -47,7 +50,7 @@ impl Reason {
     }
 
     /// `predicate` says what `step` does, as in "drops a column".
-    pub(super) fn of_step(step: &Step, predicate: &str) -> Self {
+    pub(crate) fn of_step(step: &Step, predicate: &str) -> Self {
         let line = step.statement.line;
         Self { cause: Cause::Statement, line: Some(line), text: format!("line {line} {predicate}") }
     }

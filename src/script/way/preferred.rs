@@ -82,13 +82,17 @@ impl Pending<'_> {
         })
     }
 
+    /// Whether neither a flag nor an earlier run keeps the file in place.
+    pub(crate) fn may_prefer_cut_over(&self) -> Result<bool> {
+        Ok(self.ledger.done.is_empty()
+            && self.options.tuning.stage_percent.is_none()
+            && self.why_forced_in_place()?.is_none())
+    }
+
     /// The cut-over for one of these reasons. `None` unless its copies can catch up, and clearly fit on the
     /// disk.
     pub(super) fn preferred_cut_over(&self, cascades: &[Cascade]) -> Result<Option<Decision>> {
-        if !self.ledger.done.is_empty()
-            || self.options.tuning.stage_percent.is_some()
-            || self.why_forced_in_place()?.is_some()
-        {
+        if !self.may_prefer_cut_over()? {
             return Ok(None);
         }
 

@@ -64,7 +64,22 @@ impl Window {
 
     /// When it opens next; `None` if it is open.
     fn next_opening(&self, unix_seconds: i64) -> Result<Option<Zoned>, jiff::Error> {
-        let now = Timestamp::from_second(unix_seconds)?.to_zoned(self.zone.clone());
+        let now = Timestamp::from_second(unix_seconds)?;
+        let opens = self.next_period(now)?.start;
+        Ok((opens.timestamp() > now).then_some(opens))
+    }
+
+    /// How long it stays open; zero if it is closed.
+    pub(crate) fn time_left(&self, now: Timestamp) -> Duration {
+        let open = self.next_period(now).ok().filter(|period| period.start.timestamp() <= now);
+        open.map_or(Duration::ZERO, |period| {
+            now.duration_until(period.end.timestamp()).unsigned_abs()
+        })
+    }
+
+    /// The first period in which it is open that ends after `now`.
+    fn next_period(&self, now: Timestamp) -> Result<std::ops::Range<Zoned>, jiff::Error> {
+        let now = now.to_zoned(self.zone.clone());
         // One that crosses midnight may have opened yesterday.
         let mut day = now.date().yesterday()?;
         loop {
@@ -74,7 +89,7 @@ impl Window {
             let closes = closing_day.to_datetime(self.closes).to_zoned(self.zone.clone())?;
             // On a day whose clocks change it may close before it opens.
             if now < closes && opens < closes {
-                return Ok(Some(opens).filter(|opens| *opens > now));
+                return Ok(opens..closes);
             }
             day = next_day;
         }

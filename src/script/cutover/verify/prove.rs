@@ -102,6 +102,10 @@ pub(crate) fn prove(
         }
         state::announce(runner, ProgressOf::Stage)?;
     }
+    // `verify` would fail after such a switch, which nobody has asked for.
+    if record.outcome != Outcome::Passed && runner.ledger.way_for_fewer_writes().is_some() {
+        return Ok(false);
+    }
     if record.outcome != Outcome::Passed && has_caught_up {
         // Copies that were found wrong stay so until a proof has passed.
         if earlier.outcome == Outcome::Failed {

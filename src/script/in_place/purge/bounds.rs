@@ -10,7 +10,8 @@ use super::plan::{Purge, Sweep};
 use super::selection::Selection;
 use super::ties::Link;
 use crate::db::Sql;
-use crate::db::quote::ident;
+use crate::db::explain::query_plan;
+use crate::db::quote::{ident, list};
 use crate::job::journal::is_small_and_idle;
 use crate::runner::Runner;
 use crate::statement::analyse::rehearse::{Step, place};
@@ -63,12 +64,20 @@ impl<'p> Purge<'p> {
                 ));
                 (table, depth) = (&parent[0], depth + 1);
             }
-            let key = root.table.scan.qualified(&format!("t{depth}")).columns();
-            let sql = format!(
-                "{with} SELECT 1 FROM {} WHERE ({key}) IN ({}) GROUP BY {key} HAVING count(*) > {most}",
-                from.join(" JOIN "),
-                root.keys_sql()
-            );
+            let scan = root.table.scan.qualified(&format!("t{depth}"));
+            let search_sql = |join: &str, sign: &str| {
+                let key = list(scan.terms.iter().map(|term| format!("{sign}{}", term.sql)));
+                format!(
+                    "{with} SELECT 1 FROM {} WHERE ({key}) IN ({}) GROUP BY {key} HAVING count(*) > {most}",
+                    from.join(join),
+                    root.keys_sql()
+                )
+            };
+            let mut sql = search_sql(" JOIN ", "");
+            if scans_children(conn, &sql, depth) {
+                // One scan of the children, each of which looks up its parent.
+                sql = search_sql(" CROSS JOIN ", "+");
+            }
             [has_many, sql].iter().all(|sql| conn.has("count children", sql, []).unwrap_or(false))
         };
         sweep.tied.iter().any(|tied| tied.links.iter().any(|link| is_large(&tied.links, link)))
@@ -100,6 +109,15 @@ impl<'p> Purge<'p> {
         // The run reports a condition that fails.
         conn.has("count rows", &sql, []).unwrap_or(false)
     }
+}
+
+/// Whether `query` scans one of the first `levels` of its tables `t0`, `t1`, and so on. `SQLite`
+/// expects few parents, and may repeat that scan for each.
+fn scans_children(conn: &Connection, query: &str, levels: usize) -> bool {
+    let plan = query_plan(conn, query, []).unwrap_or_default();
+    let mut scanned =
+        plan.iter().filter(|line| line.is_scan()).filter_map(|line| line.text.split(' ').nth(1));
+    scanned.any(|alias| (0..levels).any(|level| alias == format!("t{level}")))
 }
 
 /// Whether `earlier` deletes or updates rows of another table by all that the condition of `delete` reads, as for children

@@ -22,6 +22,7 @@ mod verdicts;
 pub(crate) use self::bounds::{first_unsplittable, warn_of_untied};
 use self::plan::Purge;
 use self::progress::Progress;
+pub(crate) use self::selection::count_matches;
 use self::sweep::Sweeper;
 use super::batches::{self, Advise};
 use super::verify::verifying_all;

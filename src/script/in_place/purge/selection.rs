@@ -134,6 +134,22 @@ impl Selection {
     }
 }
 
+/// Counts the rows that `delete` matches now, up to `most`. Any other statement has none.
+pub(crate) fn count_matches(
+    conn: &Connection,
+    delete: &Batched,
+    most: u64,
+) -> Result<u64, DbError> {
+    let Some(selection) = Selection::of_delete(delete) else { return Ok(0) };
+    let sql = format!(
+        "{} SELECT count(*) FROM (SELECT 1 FROM ({}\n) LIMIT {})",
+        delete.clauses.with,
+        selection.keys_sql(),
+        i64::try_from(most).unwrap_or(i64::MAX)
+    );
+    conn.value("count the matching rows", &sql, [])
+}
+
 /// The condition that the row of `table` that is called `alias` belongs to the batch.
 pub(super) fn in_batch(table: &Table, alias: &str) -> String {
     let terms = table.scan.qualified(&ident(alias)).terms;

@@ -25,6 +25,8 @@ words! {
         Statement = "statement",
         /// A statement that could run in place, but computes from a column that the file converts.
         MixedValues = "mixed-values",
+        /// An unfinished purge whose copy writes far less. In place, that copy was given up.
+        Writes = "writes",
     }
 }
 

@@ -1,0 +1,179 @@
+//! Chooses a copy for a purge whose batches would write far more.
+//!
+//! Each batch writes the index pages of its rows again, while a copy writes the rows that stay once.
+//! Nobody has asked for that copy, so it is taken only where it is known to give the same result.
+
+mod estimate;
+
+use std::path::Path;
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use self::estimate::Estimate;
+use crate::check::judge;
+use crate::compat::Release;
+use crate::cutover::Survey;
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Sql, Table};
+use crate::job::allowance::Remaining;
+use crate::job::disk::space_for_rows;
+use crate::job::error::Result;
+use crate::job::journal::is_small_and_idle;
+use crate::job::report::planned::Warning;
+use crate::job::throttle::Tuning;
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::ledger::way::Cause;
+use crate::statement::warning::Concern;
+use crate::way::{Decision, Fallback, Pending, Reason, Way};
+
+/// Batches must write this multiple of a copy. The copy must also fit this often into the budget and
+/// the window, so that an estimate may be wrong.
+const MARGIN: u64 = 2;
+/// How fast a copy is assumed to read its tables and to write, on a slow machine.
+const BYTES_PER_SECOND: u64 = 8 << 20;
+
+/// The result of comparing the batches of a purge with a copy.
+pub(crate) enum Choice {
+    InPlace,
+    Copy(Decision),
+    /// A copy would write far less, but may not be taken.
+    Wasteful(Warning),
+}
+
+/// Returns `None` unless the file is a purge that is free to leave its `decision` to run in place.
+pub(crate) fn choose(
+    pending: &Pending<'_>,
+    db: &Path,
+    decision: &Decision,
+    remaining: Remaining,
+) -> Result<Option<Choice>> {
+    if pending.ledger.way_for_fewer_writes() == Some(Way::InPlace) {
+        return Ok(Some(Choice::InPlace));
+    }
+    if !matches!(decision, Decision::InPlace { .. }) || !is_candidate(pending)? {
+        return Ok(None);
+    }
+    // The batches report whatever fails for them too.
+    Ok(Some(compare(pending, db, remaining).unwrap_or(Choice::InPlace)))
+}
+
+/// Whether the file only deletes and archives rows, and no flag asks for its batches.
+fn is_candidate(pending: &Pending<'_>) -> Result<bool> {
+    let Pending { steps, options, .. } = *pending;
+    let is_part_of_purge = |step: &Step| match step.batched() {
+        Some(one) => one.verb != Verb::Update && one.is_repeatable && !step.calls_functions,
+        None => step.writes().next().is_none() || step.ddl().is_some(),
+    };
+    Ok(steps.iter().filter_map(Step::batched).any(|one| one.verb == Verb::Delete)
+        && steps.iter().all(is_part_of_purge)
+        && options.tuning.rows_per_second.is_none()
+        && options.tuning.batch_rows_max >= Tuning::default().batch_rows_max
+        && !options.sql.skip_errors
+        && !options.sql.no_proof
+        && !Release::Eighth.is_selected()
+        && !is_small_and_idle(pending.conn)
+        && pending.may_prefer_cut_over()?)
+}
+
+fn compare(pending: &Pending<'_>, db: &Path, remaining: Remaining) -> Result<Choice> {
+    let Some(estimate) = Estimate::of_wasteful(pending, db)? else { return Ok(Choice::InPlace) };
+    if estimate.in_place < MARGIN * estimate.by_copy {
+        return Ok(Choice::InPlace);
+    }
+    let step = &pending.steps[estimate.costliest];
+    let predicate = "deletes so many rows that a copy of the others writes far less";
+    let reason = Reason { cause: Cause::Writes, ..Reason::of_step(step, predicate) };
+    let fallback = Fallback::Batches { bytes: estimate.in_place };
+    let decision = pending.cut_over_if_possible(reason, fallback, None).ok();
+
+    let obstacle = if let Some(Decision::CutOver { survey, .. }) = &decision {
+        let cost = estimate.with_overhead(pending, survey)?;
+        if estimate.in_place < MARGIN * cost.bytes_written {
+            return Ok(Choice::InPlace);
+        }
+        let rate = pending.options.tuning.bytes_per_second.unwrap_or(BYTES_PER_SECOND);
+        let seconds = estimate.tables / BYTES_PER_SECOND + cost.bytes_written / rate.max(1);
+        match why_results_differ(pending, survey)? {
+            Some(why) => Some(why),
+            None if remaining.bytes.is_some_and(|left| left < MARGIN * cost.bytes_written) => {
+                Some("it needs over half of --bytes-written-max")
+            }
+            None if remaining
+                .time
+                .is_some_and(|left| left <= Duration::from_secs(MARGIN * seconds)) =>
+            {
+                Some("it may not finish within --window")
+            }
+            None if space_for_rows(pending.conn)?.is_some_and(|space| space.lacks(cost.disk)) => {
+                Some("the disk may be too small for it and its proof")
+            }
+            None if !suits_application(pending, db)? => {
+                Some("its indexes may not suit the application's SQLite")
+            }
+            None => None,
+        }
+    } else {
+        Some("these tables cannot be copied now")
+    };
+    let Some(why) = obstacle else { return Ok(decision.map_or(Choice::InPlace, Choice::Copy)) };
+    let message = format!(
+        "in place, this purge writes about {} MiB; a copy would write about {} MiB, but {why}",
+        estimate.in_place >> 20,
+        estimate.by_copy.div_ceil(1 << 20)
+    );
+    let remedy = "`plan --atomic` describes that copy";
+    Ok(Choice::Wasteful(Concern::WriteAmplification.warning(step.statement.line, message, remedy)))
+}
+
+/// Why the rows or the rollback may not be those of the batches.
+fn why_results_differ(
+    pending: &Pending<'_>,
+    survey: &Survey,
+) -> Result<Option<&'static str>, DbError> {
+    let Pending { conn, ledger, steps, options, .. } = *pending;
+    let copies = &survey.plan.copies;
+    if copies.iter().any(|copy| copy.storage().is_none()) {
+        return Ok(Some("it could miss a write to a search index"));
+    }
+    if copies.is_empty() || copies.iter().any(|copy| copy.why_whole.is_some()) {
+        return Ok(Some("it could not catch up with the application's writes"));
+    }
+    let only_deletes = steps.iter().filter_map(Step::batched).all(|one| {
+        one.effects.triggers.is_empty()
+            && one.writes().all(|(_, writes)| !writes.inserts && writes.updates.is_empty())
+    });
+    if !only_deletes && ledger.keeps_undo && !options.sql.no_undo && !options.close {
+        return Ok(Some("its rollback would differ, which does not matter with --no-undo"));
+    }
+    for name in survey.replaced_tables() {
+        let ours = Objects::of(conn).on_table(name).prefixed("_dotfill_");
+        if ours.not_prefixed(&crate::cutover::prefix(ledger.n)).exists()? {
+            return Ok(Some("another migration uses its tables"));
+        }
+        if accepts_blob_handles(conn, &Table::read_to_index(conn, name)?)? {
+            return Ok(Some("it could miss a write through a BLOB handle"));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether `table` has a `BLOB` column that can be written without triggers: one that no index has.
+fn accepts_blob_handles(conn: &Connection, table: &Table) -> Result<bool, DbError> {
+    let sql = "SELECT 1 FROM pragma_table_info(?1) WHERE instr(upper(type), 'BLOB') AND cid NOT IN \
+               (SELECT cid FROM pragma_index_list(?1) AS list, pragma_index_info(list.name))";
+    Ok(table.has_blobs() && conn.has("read the columns", sql, [&table.name])?)
+}
+
+/// Whether `--atomic` would be accepted without a doubt about the application's `SQLite`. A copy
+/// computes the index entries of the rows that stay, which batches never touch.
+fn suits_application(pending: &Pending<'_>, db: &Path) -> Result<bool> {
+    let mut options = pending.options.clone();
+    options.sql.atomic = true;
+    let judged = judge(&db::crdt::reader(db)?, &mut None, pending.migration, &options);
+    Ok(judged.is_ok_and(|(_, steps, _)| {
+        let mut warnings = steps.iter().flat_map(|step| &step.warnings);
+        warnings.all(|warning| warning.name != Concern::ApplicationSqlite.as_str())
+    }))
+}

@@ -1,0 +1,175 @@
+//! A purge takes a copy where its batches would write far more, with the same rows, result and rollback.
+
+use rusqlite::Connection;
+use serde_json::Value;
+
+use super::program::Program;
+use super::scene::{Contents, assert_same, connect, contents, seed_count};
+
+const PURGE: &str = "DELETE FROM hits WHERE id <= 18000;";
+
+/// About 4 MB of rows with two scattered indexes, which the application has open.
+struct Log {
+    program: Program,
+    application: Connection,
+}
+
+impl Log {
+    fn new(more_schema: &str, sql: &str) -> Self {
+        Self::with_key("INTEGER PRIMARY KEY", more_schema, sql)
+    }
+
+    fn with_key(key: &str, more_schema: &str, sql: &str) -> Self {
+        let program = Program::new(&format!(
+            "PRAGMA journal_mode = WAL; CREATE TABLE hits (id {key}, visitor INTEGER, path TEXT);
+            INSERT INTO hits SELECT value, value * 7919 % 5003,
+              printf('%08x%070d', value * 2654435761 % 4294967296, 0) FROM generate_series(1, 20000);
+            CREATE INDEX by_visitor ON hits (visitor); CREATE INDEX by_path ON hits (path);
+            {more_schema}"
+        ));
+        program.write("m.sql", sql);
+        let application = connect(&program.path("a.db"));
+        application.execute_batch("SELECT 1 FROM hits WHERE 0").unwrap();
+        Self { program, application }
+    }
+
+    fn contents(&self) -> Contents {
+        contents(&self.program.path("a.db"))
+    }
+
+    fn rows(&self) -> u64 {
+        self.program.ask("SELECT count(*) FROM hits").parse().unwrap()
+    }
+
+    #[track_caller]
+    fn run(&self, flags: &str) -> Value {
+        self.program.ends(0, &format!("run m.sql --json {flags}")).json()
+    }
+
+    fn copies(&self) -> String {
+        self.program.ask("SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'")
+    }
+
+    /// Kills a run once its copy has begun.
+    fn kill_during_copy(&self) {
+        self.program.ask("CREATE TABLE hold AS SELECT 1");
+        let query = "SELECT~count(*)~FROM~hold,sqlite_schema~WHERE~name~GLOB~'_dotfill_cut*'";
+        let mut run =
+            self.program.command(&format!("run m.sql --pause-when {query}")).spawn().unwrap();
+        while self.copies().is_empty() {
+            assert!(run.try_wait().unwrap().is_none(), "the run has made no copy");
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+        run.kill().unwrap();
+        run.wait().unwrap();
+        self.program.ask("DELETE FROM hold");
+    }
+}
+
+#[test]
+fn a_first_purge_writes_less_than_its_table() {
+    let log = Log::new("", PURGE);
+    assert_eq!(log.program.ends(0, "plan m.sql --json").json()["way"], "cut-over");
+    let result = log.run("--no-undo");
+    assert_eq!(result["rows_written"], 18_000, "{result}");
+    assert!(result["bytes_written"].as_u64().unwrap() < 4 << 20, "{result}");
+    assert_eq!(log.rows(), 2000);
+    log.program.ends(0, "verify m.sql");
+}
+
+#[test]
+fn random_purges_end_and_roll_back_as_in_place() {
+    let children = "CREATE TABLE tags (id INTEGER PRIMARY KEY, hit INTEGER REFERENCES hits (id) ON DELETE CASCADE);
+        INSERT INTO tags SELECT value, value * 13 % 20000 + 1 FROM generate_series(1, 5000);
+        CREATE INDEX by_hit ON tags (hit)";
+    for seed in 0..seed_count(2) {
+        let drawn = blake3::hash(&seed.to_le_bytes());
+        let draw = |at: usize, count: usize| usize::from(drawn.as_bytes()[at]) % count;
+        let key = ["INTEGER PRIMARY KEY", "INT PRIMARY KEY", "INTEGER UNIQUE"][draw(0, 3)];
+        let condition = ["id <= 18000", "visitor > 500", "id % 11 > 0"][draw(1, 3)];
+        let schema = if seed % 2 == 0 { "" } else { children };
+        let mut sql = format!("DELETE FROM hits WHERE {condition};");
+        if !schema.is_empty() && draw(2, 2) == 0 {
+            sql = format!(
+                "DELETE FROM tags WHERE hit IN (SELECT id FROM hits WHERE {condition});\n{sql}"
+            );
+        }
+        let about = format!("seed {seed}: {key}, {sql}");
+        let logs = [(); 2].map(|()| Log::with_key(key, schema, &sql));
+        let copied = logs[0].run("");
+        let in_place = logs[1].run("--in-place --hold-ms 200");
+        assert_eq!(copied["way"], "cut-over", "{about}");
+        assert!(copied.as_object().unwrap().keys().eq(in_place.as_object().unwrap().keys()));
+        for name in ["rows_written", "can_roll_back", "phase"] {
+            assert_eq!(copied[name], in_place[name], "{name} of {about}");
+        }
+        assert_same(&logs[0].contents(), &logs[1].contents(), &about);
+        assert_eq!(logs[0].copies(), "", "{about}");
+
+        let writes = format!(
+            "INSERT OR IGNORE INTO hits VALUES ({}, 1, 'taken'), (30000, 1, 'new');
+            UPDATE hits SET path = 'changed' WHERE id % 7 = {}; DELETE FROM hits WHERE id % 97 = 0",
+            13 * draw(3, 256) + 1,
+            draw(4, 7)
+        );
+        for log in &logs {
+            log.program.ends(0, "verify m.sql");
+            log.application.execute_batch(&writes).unwrap();
+            log.program.ends(0, "rollback m.sql --hold-ms 200");
+        }
+        assert_same(&logs[0].contents(), &logs[1].contents(), &about);
+    }
+}
+
+#[test]
+fn only_a_copy_that_is_safe_and_far_cheaper_is_planned() {
+    let blob = "ALTER TABLE hits ADD body BLOB;";
+    let indexed_blob = &*format!("{blob} CREATE INDEX by_body ON hits (body)");
+    let archive = "CREATE TABLE old (id INTEGER PRIMARY KEY)";
+    let archiving = &*format!("INSERT INTO old SELECT id FROM hits WHERE id <= 18000; {PURGE}");
+    for (schema, sql, flags, way) in [
+        ("", "DELETE FROM hits WHERE id <= 200", "", "in place"),
+        ("", PURGE, "--in-place", "in place"),
+        (blob, PURGE, "", "in place"),
+        (indexed_blob, PURGE, "", "cut-over"),
+        (archive, archiving, "", "in place"),
+        (archive, archiving, "--no-undo", "cut-over"),
+    ] {
+        let log = Log::new(schema, sql);
+        let plan = log.program.ends(0, &format!("plan m.sql --json {flags}")).json();
+        assert_eq!(plan["way"], way, "{schema} {sql} {flags}");
+    }
+}
+
+#[test]
+fn a_run_that_stops_early_has_deleted_rows() {
+    // The sample has the first 40 of each 200 rows, and so expects an empty copy.
+    let misleading = "DELETE FROM hits WHERE id % 200 < 45";
+    for (sql, flags, code, words) in [
+        (PURGE, "--stage 5", 4, "in place"),
+        (PURGE, "--bytes-written-max 1MiB", 7, "over half of --bytes-written-max"),
+        (misleading, "--bytes-written-max 4MiB", 7, "its copy needed too many writes"),
+    ] {
+        let log = Log::new("", sql);
+        log.program.ends(code, &format!("run m.sql --no-undo {flags}")).says(&[words]);
+        assert!(log.rows() < 20_000, "{flags}");
+        assert_eq!(log.copies(), "");
+    }
+}
+
+#[test]
+fn a_killed_copy_continues_unless_batches_are_needed() {
+    let nightly = &*format!("-- dotfill: repeat\n{PURGE}");
+    for (sql, flags, way) in [
+        (PURGE, "", "cut-over"),
+        (PURGE, "--in-place --hold-ms 200", "in place"),
+        (nightly, "", "in place"),
+    ] {
+        let log = Log::new("", sql);
+        log.kill_during_copy();
+        log.program.ask("UPDATE hits SET id = 30000 WHERE id = 1");
+        assert_eq!(log.run(flags)["way"], way, "{sql} {flags}");
+        assert_eq!(log.rows(), 2001);
+        assert_eq!(log.copies(), "");
+    }
+}
