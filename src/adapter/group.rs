@@ -13,7 +13,7 @@ use super::file::id_for;
 use super::member::Member;
 use crate::api::engine::{self, RunError, RunOptions, RunReport};
 use crate::ending::Failure;
-use crate::job::monitor::{Monitor, Progress};
+use crate::job::monitor::{Deleted, Monitor, Progress};
 use crate::migration::script::group::Joining;
 use crate::migration::{Migration, MigrationId};
 use crate::script::Concern;
@@ -126,6 +126,10 @@ struct Observer<'a> {
 impl Monitor for Observer<'_> {
     fn progress(&self, progress: &Progress) {
         self.monitor.progress(progress);
+    }
+
+    fn deleting(&self, deleted: Option<Deleted>) {
+        self.monitor.deleting(deleted);
     }
 
     fn note(&self, message: &str) {

@@ -65,7 +65,10 @@ pub fn verify(args: &Verify, context: &Context) -> Result<Outcome, Failure> {
     }
     let proof = StatusReader::open(db)?.way(&report.migration)?.map(|way| way.proof);
     let text = || {
-        let line = proof.iter().filter(|_| report.reason.is_none()).filter_map(super::way::proof);
+        let line = proof
+            .iter()
+            .filter(|_| report.reason.is_none())
+            .filter_map(|proof| super::way::proof(proof, true));
         let verified = if is_sql { script::verified(&report) } else { render(&report) };
         verified + &super::output::aligned(&line.map(|line| ("proof", line)).collect::<Vec<_>>())
     };

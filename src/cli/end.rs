@@ -32,12 +32,12 @@ fn closed(report: &CloseReport, migration: &Migration, context: &Context) -> Str
         let next = output::next(context.command("close"), "continues");
         return format!("{id}: not closed yet: {reason}\n{}", output::aligned(&next));
     }
-    let (first, what) = if migration.script().is_some() {
-        script::closed(migration)
+    let is_sql = migration.script().is_some();
+    let first = if is_sql {
+        ("undo log", "deleted".to_owned())
     } else {
         let verified = format!("{} verified", units::count(report.rows_verified));
-        let first = (output::unit(migration.changes.len()), verified);
-        (first, "removes dotfill's tables; the values stay")
+        (output::unit(migration.changes.len()), verified)
     };
     let mut lines = vec![
         first,
@@ -48,9 +48,13 @@ fn closed(report: &CloseReport, migration: &Migration, context: &Context) -> Str
         let names = report.triggers_kept.join(", ");
         lines.push(("stays", format!("{names}: old writes are refused as before")));
     }
-    let forget = context.command("forget");
-    let publish = super::publish::after_close(context, id);
-    lines.extend(publish.unwrap_or_else(|| output::next(forget, what).to_vec()));
+    if let Some(publish) = super::publish::after_close(context, id) {
+        lines.extend(publish);
+    } else if !is_sql {
+        // A SQL file must keep its record, or it would run again.
+        let what = "removes dotfill's tables; the values stay";
+        lines.extend(output::next(context.command("forget"), what));
+    }
     format!("{id}: closed\n{}", output::aligned(&lines))
 }
 

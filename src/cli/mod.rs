@@ -66,7 +66,7 @@ pub use context::Context;
 
 /// What somebody gets who only types the name.
 const WITHOUT_ARGUMENTS: &str = "\
-dotfill runs SQLite migrations beside a live application, without downtime.
+dotfill runs SQLite migrations beside a live application, on one database or a fleet of replicas.
 
   dotfill run changes.sql --db FILE    run a SQL file; `plan` previews it
   dotfill run migrations --db FILE     run your migration tool's folder

@@ -12,7 +12,7 @@ use super::args::Verb;
 use super::{Context, Failure, units};
 use crate::db::quote::shown;
 use crate::db::{self, Access};
-use crate::job::monitor::{IndexProgress, Monitor, Progress, Stage};
+use crate::job::monitor::{Deleted, IndexProgress, Monitor, Progress, Stage};
 use crate::job::throttle::describe_pause;
 use crate::script::WayStatus;
 
@@ -36,6 +36,30 @@ pub struct Show {
     db: PathBuf,
     /// The migration that is being filled, and whether it is a cut-over.
     filling: Mutex<Option<(String, bool)>>,
+    deletion: Mutex<Option<Deletion>>,
+}
+
+/// A `DELETE` that is running.
+#[derive(Clone, Copy)]
+struct Deletion {
+    deleted: Deleted,
+    /// When it was first reported, and its rows then.
+    began: Instant,
+    rows_before: u64,
+}
+
+impl Deletion {
+    /// `progress` in deleted rows, instead of the rows that were read.
+    fn applied_to(self, progress: &Progress) -> Progress {
+        let Deleted { rows, total } = self.deleted;
+        let seconds = self.began.elapsed().as_secs_f64().max(0.1);
+        Progress {
+            rows_done: rows,
+            rows_total: total.map_or(0, |total| total.max(rows)),
+            rows_per_second: units::float(rows.saturating_sub(self.rows_before)) / seconds,
+            ..progress.clone()
+        }
+    }
 }
 
 struct Lines {
@@ -68,16 +92,17 @@ impl Show {
         let is_quiet = context.is_quiet();
         let db = context.db.clone();
         let filling = Mutex::default();
+        let deletion = Mutex::default();
         if is_quiet || !std::io::stderr().is_terminal() {
             let lines = Lines { began: Instant::now(), paused: None, last: None };
             let lines = (!is_quiet).then(|| Mutex::new(lines));
-            return Self { bar: ProgressBar::hidden(), lines, prefix, db, filling };
+            return Self { bar: ProgressBar::hidden(), lines, prefix, db, filling, deletion };
         }
         let bar = context.bars.add(ProgressBar::new(STEPS));
         if let Ok(style) = ProgressStyle::with_template("{bar:24} {wide_msg}") {
             bar.set_style(style.progress_chars("=> "));
         }
-        Self { bar, lines: None, prefix, db, filling }
+        Self { bar, lines: None, prefix, db, filling, deletion }
     }
 
     pub(super) fn show(&self, told: Told) {
@@ -147,13 +172,29 @@ impl Monitor for Show {
     fn progress(&self, progress: &Progress) {
         let Progress { phase, rows_total, paused, .. } = progress;
         let (counted, pauses) = (*rows_total > 0, paused.is_some());
+        let deletion = self.deletion.lock().filter(|_| *phase == Stage::Filling);
+        let deleted = deletion.map(|deletion| deletion.applied_to(progress));
+        let percent =
+            deleted.as_ref().filter(|one| one.rows_total > 0).unwrap_or(progress).percent();
+        let line = match &deleted {
+            Some(deleted) => deleting_line(deleted, progress),
+            None => line(progress, self.is_copying(progress)),
+        };
         self.show(Told {
             // Nothing counted yet is not everything done.
-            steps: if counted { (progress.percent() * 10.0) as u64 } else { 0 },
-            line: line(progress, self.is_copying(progress)),
+            steps: if counted { (percent * 10.0) as u64 } else { 0 },
+            line,
             topic: format!("{phase} {counted} {pauses}"),
             waits: *phase == Stage::Following,
             pauses,
+        });
+    }
+
+    fn deleting(&self, deleted: Option<Deleted>) {
+        let mut deletion = self.deletion.lock();
+        *deletion = deleted.map(|deleted| match *deletion {
+            Some(known) if known.deleted.rows <= deleted.rows => Deletion { deleted, ..known },
+            _ => Deletion { deleted, began: Instant::now(), rows_before: deleted.rows },
         });
     }
 
@@ -179,7 +220,8 @@ impl Monitor for Show {
 
 /// `filling 61.3 % of 1,000,000 rows, 410,000 rows/s, 0.9 s left`.
 fn line(progress: &Progress, is_copying: bool) -> String {
-    let (done, total, rate) = (progress.rows_done, progress.rows_total, progress.rows_per_second);
+    let done = progress.rows_done;
+    let total = progress.rows_total;
     // A proof reads each row several times, so only its share says anything.
     let is_proof = progress.phase == Stage::Comparing && !progress.migration.is_empty();
     let mut line = match progress.phase {
@@ -197,7 +239,27 @@ fn line(progress: &Progress, is_copying: bool) -> String {
     } else if done > 0 {
         let _ = write!(line, " {} rows", units::count(done));
     }
-    if rate >= 1.0 && !is_proof {
+    with_pace(line, progress, if is_proof { 0.0 } else { progress.rows_per_second })
+}
+
+/// `deleting 370 of 416 rows, 100 rows/s, 460 ms left`. Without a total, says how much is `read`.
+fn deleting_line(deleted: &Progress, read: &Progress) -> String {
+    let line = if deleted.rows_total > 0 {
+        format!(
+            "deleting {} of {}",
+            units::count(deleted.rows_done),
+            units::rows(deleted.rows_total)
+        )
+    } else {
+        let share = units::percent(read.rows_done, read.rows_total);
+        format!("deleting {} so far, in {share} of the table", units::rows(deleted.rows_done))
+    };
+    with_pace(line, deleted, deleted.rows_per_second)
+}
+
+/// Adds the `rate`, and the time that is left or the reason of a pause.
+fn with_pace(mut line: String, progress: &Progress, rate: f64) -> String {
+    if rate >= 1.0 {
         let _ = write!(line, ", {}", units::rate(rate, "rows"));
     }
     if let Some(bottleneck) = progress.bottleneck.filter(|_| progress.paused.is_none()) {

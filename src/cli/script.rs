@@ -25,7 +25,7 @@ use crate::migration::script::group::{Joining, Member};
 use crate::migration::tools::folder;
 
 /// What a proof has shown, with its cost and its method.
-fn proof(proof: &CopyProof) -> Option<String> {
+fn detailed_proof(proof: &CopyProof) -> Option<String> {
     let method = match (proof.method, &proof.why_whole) {
         (Some("parts"), _) => proof.rows_repeated.map_or_else(
             || "; computed in parts".to_owned(),
@@ -37,7 +37,23 @@ fn proof(proof: &CopyProof) -> Option<String> {
     let cost = proof.seconds.zip(proof.scratch_bytes).map(|(time, disk)| {
         format!(" ({}, {} of disk{method})", units::seconds(time), units::bytes(disk))
     });
-    super::way::proof(proof).map(|line| line + &cost.unwrap_or_default())
+    super::way::proof(proof, true).map(|line| line + &cost.unwrap_or_default())
+}
+
+/// The outcome of the proof. With `-v`, also its cost, and how copies and indexes were written.
+fn method_lines(script: &ScriptReport, is_verbose: bool) -> Vec<(&'static str, String)> {
+    if !is_verbose {
+        return Vec::from_iter(super::way::proof(&script.proof, false).map(|line| ("proof", line)));
+    }
+    let mut lines = Vec::new();
+    if script.copy_method.is_some() {
+        lines.push(("method", copy_method(script.copy_method_reason.as_deref())));
+    }
+    if script.index_method.is_some() {
+        lines.push(("indexes", copy_method(script.index_method_reason)));
+    }
+    lines.extend(detailed_proof(&script.proof).map(|line| ("proof", line)));
+    lines
 }
 
 /// The label and the result of each statement.
@@ -75,15 +91,9 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     let mut lines: Vec<(&str, String)> =
         own.iter().map(|(label, text)| (label.as_str(), text.clone())).collect();
     if let Some((way, reason)) = script.way.as_ref().zip(script.way_reason.as_ref()) {
-        lines.push(("way", format!("{way}, because {}", shown(reason))));
+        lines.push(("way", crate::script::describe_way(way, reason)));
     }
-    if script.copy_method.is_some() {
-        lines.push(("method", copy_method(script.copy_method_reason.as_deref())));
-    }
-    if script.index_method.is_some() {
-        lines.push(("indexes", copy_method(script.index_method_reason)));
-    }
-    lines.extend(proof(&script.proof).map(|line| ("proof", line)));
+    lines.extend(method_lines(script, context.args.output.verbose > 0));
     if let Some(lock) = script.switch_seconds {
         lines.push((
             "switch",
@@ -401,14 +411,4 @@ fn run_again(context: &Context, id: &str, was_reversible: bool) -> String {
         }
     }
     if was_reversible { command.with("reversible", None) } else { command }.to_string()
-}
-
-/// The first line of the result of `close`, and what `forget` would do next.
-pub(super) fn closed(migration: &Migration) -> ((&'static str, String), &'static str) {
-    let forget = if migration.members().is_empty() {
-        "optional: removes its record, so that `run` would apply the file again"
-    } else {
-        "optional: removes that record; `run` applies a file again once its own is removed"
-    };
-    (("undo log", "deleted".to_owned()), forget)
 }

@@ -159,7 +159,7 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
             percent + " %",
             format!("{} of {}", units::count(table_rows.0), units::count(table_rows.1)),
             units::count(one.rows_dirty),
-            running(one),
+            running(one, way.as_ref()),
         ]
     }));
     let notes: String = all.iter().map(|one| notes(one, all, context)).collect();
@@ -281,7 +281,7 @@ fn next_step(status: &Status<'_>, context: &Context) -> String {
 }
 
 /// Who runs it, how fast, and what it waits for.
-fn running(one: &MigrationStatus) -> String {
+fn running(one: &MigrationStatus, way: Option<&WayStatus>) -> String {
     let Some(owner) = &one.owner else {
         return match &one.failure {
             Some(reason) if one.is_resumable() && one.percent < 100.0 && !one.is_sql => {
@@ -294,8 +294,11 @@ fn running(one: &MigrationStatus) -> String {
         };
     };
     let mut text = owner.clone();
-    if let (Some(rate), Some(left)) = (one.rows_per_second, one.seconds_left) {
-        let _ = write!(text, ", {}, {} left", units::rate(rate, "rows"), units::seconds(left));
+    if let Some(rate) = one.rows_per_second.filter(|_| one.seconds_left.is_some()) {
+        let _ = write!(text, ", {}", units::rate(rate, "rows"));
+    }
+    if let Some(left) = super::way::seconds_left(one, way) {
+        let _ = write!(text, ", {} left", units::seconds(left));
     }
     if let Some(bottleneck) = one.bottleneck {
         let _ = write!(text, ", bottleneck: {bottleneck}");

@@ -7,18 +7,9 @@ use crate::db::quote::shown;
 use crate::job::state::Phase;
 use crate::script::WayStatus;
 
-/// One sentence for each fact.
+/// One sentence for each fact, apart from [`progress`] and [`seconds_left`].
 pub(super) fn lines(status: &WayStatus) -> Vec<String> {
-    describe(status, stage_percent(status))
-}
-
-/// As [`lines`], for a page that shows the percentage elsewhere.
-pub(super) fn lines_without_percent(status: &WayStatus) -> Vec<String> {
-    describe(status, None)
-}
-
-fn describe(status: &WayStatus, percent: Option<f64>) -> Vec<String> {
-    let mut lines = vec![format!("{}, because {}", status.way, status.way_reason)];
+    let mut lines = vec![crate::script::describe_way(&status.way, &status.way_reason)];
     let began = status.last_run_at.as_deref().map(to_seconds);
     lines.extend(began.map(|at| format!("repeats; its last run began at {at} UTC")));
     let lock = status.switch_seconds.map(units::seconds);
@@ -36,20 +27,14 @@ fn describe(status: &WayStatus, percent: Option<f64>) -> Vec<String> {
             let lock = lock
                 .filter(|_| status.prepared)
                 .map(|lock| format!("the switch takes about {lock}"));
-            let stage = match (percent, status.stage_seconds_left) {
-                (Some(percent), Some(left)) => {
-                    format!("{stage}, {percent:.1} %, {} left", units::seconds(left))
-                }
-                (Some(percent), None) => format!("{stage}, {percent:.1} %"),
-                (None, Some(left)) => format!("{stage}, {} left", units::seconds(left)),
-                (None, None) => stage.to_owned(),
-            };
+            let stage = stage.to_owned();
             lines.push(
                 [stage, behind].into_iter().chain(disk).chain(lock).collect::<Vec<_>>().join("; "),
             );
         }
     }
-    lines.extend(proof(&status.proof).map(|line| format!("proof {line}")));
+    let since = caught_up(&status.proof).map(|rows| format!("; {rows}")).unwrap_or_default();
+    lines.extend(proof(&status.proof, false).map(|line| format!("proof {line}{since}")));
     lines.extend(
         status.way_back.iter().map(|kept| format!("reversible: until `close` it keeps {kept}")),
     );
@@ -96,23 +81,34 @@ pub(super) fn progress(
     (percent, rows)
 }
 
+/// The time that the stage which [`progress`] shows still needs.
+pub(super) fn seconds_left(status: &MigrationStatus, way: Option<&WayStatus>) -> Option<f64> {
+    way.and_then(|way| way.stage_seconds_left).or(status.seconds_left)
+}
+
+fn caught_up(proof: &CopyProof) -> Option<String> {
+    let rows = proof.rows_after.filter(|rows| *rows > 0)?;
+    Some(format!("{} caught up since", units::several(rows, "row")))
+}
+
 /// What a proof has shown, unless none was needed or none has ended.
-pub(super) fn proof(proof: &CopyProof) -> Option<String> {
+pub(super) fn proof(proof: &CopyProof, is_verbose: bool) -> Option<String> {
     let outcome = proof.outcome.filter(|outcome| *outcome != "not needed")?;
-    let Some(rows) = proof.rows_after else {
+    if proof.rows_after.is_none() {
         return Some(format!("{outcome}, because {}", shown(proof.reason.as_deref()?)));
-    };
+    }
     // A proof without a scratch database has not run the file.
     let claim = proof.reason.as_deref().filter(|_| proof.scratch_bytes.is_none());
     let claim = claim.unwrap_or(match proof.rows_repeated {
         Some(_) => "the copy has the rows that SQLite gives when it runs the file",
         None => "SQLite gives the same rows when it runs the file in one go",
     });
-    let mut parts = vec![format!("{outcome}: {}", shown(claim))];
+    let mut parts =
+        vec![if is_verbose { format!("{outcome}: {}", shown(claim)) } else { outcome.to_owned() }];
     parts.extend(
         (!proof.left_out.is_empty())
             .then(|| format!("not compared: {}", shown(&proof.left_out.join(", ")))),
     );
-    parts.extend((rows > 0).then(|| format!("{} caught up since", units::several(rows, "row"))));
+    parts.extend(caught_up(proof).filter(|_| is_verbose));
     Some(parts.join("; "))
 }

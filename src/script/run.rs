@@ -180,6 +180,7 @@ impl Runner<'_, '_> {
                 How::Plain { .. } => plain::run_neighbours(self, rest),
                 How::Afterwards => super::locked::afterwards::run(self, &rest[..1]).map(|()| 1),
             }?;
+            self.job.monitor.deleting(None);
             rest = &rest[taken..];
         }
         overtaken::list(self)

@@ -10,6 +10,7 @@ use crate::job::report::CopyProof;
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::reversible::WayBackStatus;
+use crate::statement::analyse::Verb;
 use crate::statement::analyse::rehearse::statements;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::proof::{Outcome, Record};
@@ -50,6 +51,10 @@ pub struct WayStatus {
     /// For a file that repeats, when its last run began, in UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_run_at: Option<String>,
+    /// Whether a `DELETE` is running in place.
+    #[doc(hidden, alias = "internal")]
+    #[serde(skip)]
+    pub is_deleting: bool,
     /// What a reversible file keeps since then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub way_back: Option<WayBackStatus>,
@@ -69,6 +74,7 @@ impl WayStatus {
             way_reason: recorded.reason,
             proof,
             last_run_at,
+            is_deleting: ledger.current.as_ref().is_some_and(|one| one.verb == Verb::Delete),
             ..Self::default()
         };
         let Some(state) = ledger.cutover else { return Ok(Some(status)) };

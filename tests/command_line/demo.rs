@@ -79,7 +79,7 @@ fn on_cr_sqlite_all_that_it_promises_holds() {
 fn many_small_databases_are_one_command() {
     let output = demo(None, &["--files", "12"]);
     let told = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success() && told.contains("12 files verified"), "{told}");
+    assert!(output.status.success() && told.contains("12 databases verified"), "{told}");
 }
 
 #[test]

@@ -301,7 +301,7 @@ fn each_database_forms_its_own_groups_of_a_list_of_files() {
     program.ends(4, &format!("{run} --prepare"));
     let attach = format!("ATTACH '{}' AS b", program.path("b.db").display());
     program.ask(&format!("{attach}; UPDATE b.goods SET euros = 7 WHERE id = 1"));
-    program.ends(0, run).says(&["2 files verified"]);
+    program.ends(0, run).says(&["2 databases verified"]);
     assert_eq!(program.ask(WRITTEN), "200");
     assert_eq!(program.ask(&format!("{attach}; SELECT cents FROM b.goods WHERE id = 1")), "1400");
 }

@@ -202,5 +202,5 @@ fn commands_name_it_and_some_flags_copy() {
         program.ends(0, "rollback m.sql");
         assert_same(&contents(&program.path("a.db")), &before, &flag);
     }
-    program.ends(0, "run m.sql").says(&["passed: SQLite gives the same rows"]);
+    program.ends(0, "run m.sql -v").says(&["passed: SQLite gives the same rows"]);
 }

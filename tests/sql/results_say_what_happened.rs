@@ -131,3 +131,18 @@ fn an_error_of_the_library_says_that_the_file_has_switched() {
     let error = engine::run(&scene.db, &scene.migration(), &scene.options, &damage).unwrap_err();
     assert!(error.to_string().contains("the file has switched"), "{error}");
 }
+
+#[test]
+fn a_new_constraint_says_what_is_wrong_with_a_row() {
+    for (change, words) in [
+        ("ALTER COLUMN email SET NOT NULL", "email is NULL"),
+        ("ADD CONSTRAINT lucky CHECK (id <> 77)", "CHECK constraint failed: id <> 77"),
+    ] {
+        let program = Program::new(
+            "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT);
+            INSERT INTO users SELECT value, nullif(value, 77) FROM generate_series(1, 500)",
+        );
+        program.write("m.sql", &format!("ALTER TABLE users {change};"));
+        program.ends(1, "run m.sql").says(&[&format!("row (77): {words}")]);
+    }
+}

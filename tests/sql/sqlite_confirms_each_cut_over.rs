@@ -87,12 +87,13 @@ fn the_result_says_whether_the_proof_ran_in_parts() {
         program.ends(0, &format!("plan m.sql --json {flags}")).json()["proof_seconds"].as_f64()
     };
     assert!(planned("") < planned("--prove"));
-    program.ends(0, "run m.sql").says(&["computed in parts"]);
+    program.ends(0, "run m.sql").says(&[" passed\n"]);
+    program.ends(0, "run m.sql -v").says(&["computed in parts"]);
 
     for (sql, flags, reason) in [(CENTS, "--prove", "--prove"), (LOOKUP, "", "line 2")] {
         let program = with_file(sql);
         program
-            .ends(0, &format!("run m.sql {flags}"))
+            .ends(0, &format!("run m.sql -v {flags}"))
             .says(&[&format!("not in parts, because {reason}")]);
         assert_eq!(program.ends(0, "verify m.sql --json").json()["copy_proof_method"], "whole");
     }

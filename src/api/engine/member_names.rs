@@ -2,7 +2,7 @@
 
 use crate::job::diagnosis::Remedy;
 use crate::job::error::RunError;
-use crate::job::monitor::{Monitor, Progress};
+use crate::job::monitor::{Deleted, Monitor, Progress};
 use crate::job::report::{RunReport, ScriptReport, StatementReport};
 use crate::migration::script::group::Member;
 use crate::migration::{Migration, MigrationError};
@@ -31,6 +31,10 @@ pub(super) struct NamingMonitor<'m>(pub &'m Migration, pub &'m dyn Monitor);
 impl Monitor for NamingMonitor<'_> {
     fn progress(&self, progress: &Progress) {
         self.1.progress(progress);
+    }
+
+    fn deleting(&self, deleted: Option<Deleted>) {
+        self.1.deleting(deleted);
     }
 
     fn note(&self, message: &str) {

@@ -12,8 +12,8 @@ use super::shared::Output;
 use super::text::{EXIT_CODES, FIRST_STEPS, MODES_HELP};
 
 /// The commands that `dotfill --help` describes.
-const FIRST_COMMANDS: [&str; 8] =
-    ["demo", "plan", "run", "status", "rollback", "close", "doctor", "guide"];
+const FIRST_COMMANDS: [&str; 9] =
+    ["demo", "plan", "run", "status", "rollback", "close", "shrink", "doctor", "guide"];
 
 /// The headings under which it names the others, each with its first command.
 const HEADINGS: [(&str, Verb); 4] = [
@@ -27,7 +27,7 @@ pub(super) fn without_commands() -> Command {
     Output::augment_args(Command::new("dotfill"))
         .version(version())
         .max_term_width(100)
-        .about("Runs SQLite migrations beside a live application, without downtime")
+        .about("Runs SQLite migrations beside a live application, on one database or a fleet of replicas")
         .after_help(EXIT_CODES)
         .disable_help_subcommand(true)
         .subcommand_required(true)

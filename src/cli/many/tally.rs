@@ -233,9 +233,9 @@ impl Tally {
         }
     }
 
-    /// `92,998 files verified, 7,000 failed`.
+    /// `92,998 databases verified, 7,000 failed`.
     pub fn headline(&self, success: &str) -> String {
-        let files = if self.done() == 1 { "file" } else { "files" };
+        let files = if self.done() == 1 { "database" } else { "databases" };
         let more = [
             (self.count(State::Idle), "with nothing to do"),
             (self.ended(&[Outcome::Failed, Outcome::Refused]) - self.missing.len(), "failed"),

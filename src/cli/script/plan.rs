@@ -206,7 +206,7 @@ fn suggest_run(plan: &ScriptPlan, context: &Context) -> [(&'static str, String);
 
 /// The way in which the file runs, and what that means for the application and the disk.
 fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
-    let mut lines = vec![("way", format!("{}, because {}", plan.way, shown(&plan.way_reason)))];
+    let mut lines = vec![("way", crate::script::describe_way(&plan.way, &plan.way_reason))];
     match plan.switch_seconds {
         Some(seconds) => {
             let time = units::estimate(seconds);

@@ -137,6 +137,9 @@ impl Story {
             Phase::Filling if status.rows_total > 0 && status.rows_passed >= status.rows_total => {
                 ("verifying", "busy")
             }
+            Phase::Filling if self.way.as_ref().is_some_and(|way| way.is_deleting) => {
+                ("deleting", "busy")
+            }
             Phase::Filling => ("filling", "busy"),
             Phase::Applying => ("applying", "busy"),
             Phase::RollingBack => ("rolling back", "busy"),
@@ -160,7 +163,8 @@ impl Story {
             );
         }
         if status.phase == Phase::Filling {
-            return Some(format!("{} left", units::seconds(status.seconds_left?)));
+            let left = crate::cli::way::seconds_left(status, self.way.as_ref())?;
+            return Some(format!("{} left", units::seconds(left)));
         }
         let open: Vec<&str> = self
             .nodes()
@@ -189,7 +193,7 @@ impl Story {
                 progress.(look) max="100" value=(percent) { (percent) " %" }
             }
             @if let Some(why) = self.why() { p.why { (why) } }
-            @for line in self.way.iter().flat_map(crate::cli::way::lines_without_percent) { p { (line) } }
+            @for line in self.way.iter().flat_map(crate::cli::way::lines) { p { (line) } }
             @if let Some(rollout) = &self.rollout { (rollout::draw(rollout)) }
             h2 { "Migration" }
             pre { (self.text.trim_start_matches(script::MARKER).trim_start_matches('\u{feff}').trim()) }

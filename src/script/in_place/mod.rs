@@ -5,6 +5,7 @@ pub(crate) mod calls;
 pub(crate) mod cascade;
 mod cold_pages;
 pub(crate) mod crsql;
+mod deleted;
 pub(crate) mod fan_out;
 pub(crate) mod feed;
 pub(crate) mod follow;

@@ -167,13 +167,16 @@ impl<'w> Writer<'w> {
         next: &mut dyn FnMut(u64) -> Result<Option<Piece>>,
     ) -> Result<()> {
         let is_walk = matches!(self.source, Source::Ranges | Source::Staged);
+        let mut deleted = super::deleted::DeletedRows::new();
         if is_walk {
+            deleted.report(runner, self.batched, self.change.counters.rows_written);
             let done = self.change.counters.rows_passed;
             runner.job.pace.stage(Stage::Filling, done, self.change.rows_total);
         }
         let (mut has_ended, mut balance) = (false, Balance::new());
         let has_calls = !self.batched.query.calls.is_empty();
         loop {
+            deleted.report(runner, self.batched, self.change.counters.rows_written);
             let rows = runner
                 .job
                 .turn_without_gap()?

@@ -64,7 +64,7 @@ fn name_statement(
     let message = match error {
         RunError::TakenBack { message } => message,
         RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
-            db::expr::plain(&source)
+            step.explain_failure(db::expr::plain(&source))
         }
         other => return other,
     };

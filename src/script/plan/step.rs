@@ -78,7 +78,9 @@ pub(super) fn try_step(
     match tried {
         // The earlier failure is the one to report.
         Err(RunError::Db(DbError::Sql { .. })) if sample.lacks_a_change => planned.is_exact = false,
-        Err(RunError::Db(error)) => drop(planned.failure.get_or_insert(row_error(error)?)),
+        Err(RunError::Db(error)) => {
+            planned.failure.get_or_insert(step.explain_failure(row_error(error)?));
+        }
         other => other?,
     }
     let is_skipped = options.sql.skip_errors && step.batched().is_some() && step.rebuild.is_none();

@@ -63,7 +63,7 @@ fn a_failure_stops_the_later_migrations_of_its_database_only() {
     let broken = || tenants.conn("tenants/2.db");
     broken().execute("UPDATE t SET a = '{' WHERE id = 4", []).unwrap();
     let said = tenants.call("run steps --db tenants").expect(1);
-    tells(&said, &["2 files verified, 1 failed", "malformed JSON", "tenants/2.db, row (4)"]);
+    tells(&said, &["2 databases verified, 1 failed", "malformed JSON", "tenants/2.db, row (4)"]);
     assert!(
         broken().prepare("SELECT b FROM t").is_ok() && broken().prepare("SELECT d FROM t").is_err()
     );
@@ -74,7 +74,7 @@ fn a_failure_stops_the_later_migrations_of_its_database_only() {
         broken().query_row("SELECT d FROM t WHERE id = 4", [], |row| row.get(0)),
         Ok("4!".to_owned())
     );
-    tells(&tenants.call("close steps --db tenants").expect(0), &["3 files closed"]);
+    tells(&tenants.call("close steps --db tenants").expect(0), &["3 databases closed"]);
 }
 
 #[test]

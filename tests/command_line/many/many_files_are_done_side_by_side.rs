@@ -61,7 +61,7 @@ pub fn summary(output: &Output) -> Value {
 fn all_are_verified_and_not_opened_again() {
     let tenants = Tenants::new(12, 50);
     let said = tenants.run("").expect(0);
-    tells(&said, &["labels: 12 files verified", "labels.files"]);
+    tells(&said, &["labels: 12 databases verified", "labels.files"]);
     (0..12).step_by(2).for_each(|i| tenants.assert_filled(&format!("tenants/{i}.db")));
     let again = tenants.run("--json").expect(0);
     assert_eq!(again.stdout.lines().count(), 1, "no file has a line of its own");
@@ -81,7 +81,7 @@ fn all_are_verified_and_not_opened_again() {
         tells(&said, &["12 files", word]);
     }
     let said = tenants.call("forget labels --db tenants").expect(0);
-    tells(&said, &["12 files forgotten"]);
+    tells(&said, &["12 databases forgotten"]);
 }
 
 /// Files after the first one with a schema repeat its statements, without the checks.
@@ -107,7 +107,7 @@ fn files_with_the_same_schema_end_alike_and_keep_their_own_values() {
         );
         tenants.conn(&format!("tenants/{i}.db")).execute_batch(&sql).unwrap();
     }
-    tells(&tenants.run("--threads 1").expect(0), &["3 files verified"]);
+    tells(&tenants.run("--threads 1").expect(0), &["3 databases verified"]);
     let of_all = |sql: &str| {
         let read = |conn: Connection| conn.query_row(sql, [], |row| row.get::<_, String>(0));
         [0, 1, 2].map(|i| read(tenants.conn(&format!("tenants/{i}.db"))).unwrap())
@@ -154,7 +154,7 @@ fn failures_are_grouped_by_cause_and_stop_nobody_else() {
     assert_eq!((&causes[0]["files"], &causes[0]["cause"]), (&3.into(), &"no table \"t\"".into()));
     tenants.assert_filled("tenants/8.db");
     let said = tenants.run("").expect(2);
-    tells(&said, &["6 files verified, 4 failed, 1 empty", "3  no table \"t\"", "--retry"]);
+    tells(&said, &["6 databases verified, 4 failed, 1 empty", "3  no table \"t\"", "--retry"]);
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn check_others_go_first(migration: &str) {
         drop(locked);
         running.join().unwrap()
     });
-    tells(&said.expect(0), &["6 files verified"]);
+    tells(&said.expect(0), &["6 databases verified"]);
     drop(wal);
     tenants.assert_filled("tenants/0.db");
     tenants.assert_filled("tenants/2.db");

@@ -39,9 +39,9 @@ fn odd_names_linked_folders_and_unquoted_patterns_are_migrated() {
     let prepare = "mkdir far; cp t.db far/x.db; ln -s ../far tenants/far; ln -s .. tenants/up
                    cp t.db \"tenants/$(printf 'm\\374ller').db\"; echo notes > tenants/README";
     tenants.0.shell(prepare).expect(0);
-    tells(&tenants.call("run --db tenants/*.db m.toml").expect(0), &["3 files verified"]);
-    tells(&tenants.run("").expect(0), &["5 files verified"]);
-    tells(&tenants.call("run m.toml --db tenants").expect(0), &["5 files verified", "README"]);
+    tells(&tenants.call("run --db tenants/*.db m.toml").expect(0), &["3 databases verified"]);
+    tells(&tenants.run("").expect(0), &["5 databases verified"]);
+    tells(&tenants.call("run m.toml --db tenants").expect(0), &["5 databases verified", "README"]);
     tenants.assert_filled("far/x.db");
     tenants.call("digest labels --db tenants/*.db").expect(2).says(&["one database"]);
     assert!(!tenants.0.path("tenants/.dotfill-runs").exists());
@@ -84,8 +84,8 @@ fn pause_and_stop_hold_for_databases_that_the_run_has_not_reached() {
         eventually("it runs", || tenants.call("rollback m.toml --db tenants").code == 5);
         let waiting = scope.spawn(|| tenants.call("wait labels --db tenants"));
         tenants.call("resume labels --db tenants").expect(0);
-        tells(&running.join().unwrap().expect(0), &["6 files verified"]);
-        tells(&waiting.join().unwrap().expect(0), &["6 files verified"]);
+        tells(&running.join().unwrap().expect(0), &["6 databases verified"]);
+        tells(&waiting.join().unwrap().expect(0), &["6 databases verified"]);
     });
     assert!(!tenants.0.path("tenants/.dotfill-runs").exists());
 }

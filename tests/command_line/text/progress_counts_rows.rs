@@ -24,3 +24,15 @@ fn in_place_and_in_a_cut_over() {
         assert!(rate < 160.0, "{status}");
     }
 }
+
+#[test]
+fn a_purge_counts_the_rows_that_it_deletes() {
+    let folder = Folder::with_rows(3000);
+    folder.write("m.sql", "DELETE FROM t WHERE id IN (SELECT id FROM t ORDER BY id LIMIT 416);");
+    let seen = folder.shell(
+        "dotfill run m.sql --db t.db --rows-per-second 120 --batch-rows-max 10 2>&1
+         dotfill close m.sql --db t.db",
+    );
+    assert!(!seen.stdout.contains("filling") && !seen.stdout.contains("forget"), "{}", seen.stdout);
+    seen.prints("deleting ").prints(" of 416 rows").prints(" in place\n");
+}

@@ -134,6 +134,15 @@ impl std::fmt::Display for IndexProgress {
     }
 }
 
+/// The rows that a `DELETE` has deleted.
+#[doc(hidden, alias = "internal")]
+#[derive(Clone, Copy, Debug)]
+pub struct Deleted {
+    pub rows: u64,
+    /// All that it will delete, about, if that is known.
+    pub total: Option<u64>,
+}
+
 /// Receives the reports of a job. Called at most once per batch, never per row.
 pub trait Monitor: Send + Sync {
     /// How far the job is.
@@ -153,6 +162,12 @@ pub trait Monitor: Send + Sync {
     fn warn_about(&self, concern: &str, message: &str) {
         let _ = concern;
         self.warn(message);
+    }
+    /// Internal: how far a `DELETE` is, since [`Progress`] counts all rows that it reads. `None` once
+    /// it has ended.
+    #[doc(hidden, alias = "internal")]
+    fn deleting(&self, deleted: Option<Deleted>) {
+        let _ = deleted;
     }
     /// A write transaction is about to commit (`done` false) or has committed (`done` true).
     fn commit(&self, done: bool) {

@@ -76,7 +76,7 @@ pub(crate) fn name_statement(file: PlannedFile<'_>, step: StepId, error: RunErro
         RunError::TakenBack { message } => message,
         other => return other,
     };
-    RunError::Statement { at: file.place(step), problem }
+    RunError::Statement { at: file.place(step), problem: file.steps[step].explain_failure(problem) }
 }
 
 /// The key of the row at `position`, for messages.

@@ -403,7 +403,10 @@ fn name_row(
 ) -> Result<RunError> {
     let (copies, failure) = (
         Vec::from_iter(&slices.plan.copies),
-        RowFailure::without_row(slices.file().place(step), message),
+        RowFailure::without_row(
+            slices.file().place(step),
+            slices.file().steps[step].explain_failure(message),
+        ),
     );
     Ok(pace::read_long(job, |limit| find_failing_row(slices, &copies, failure, limit))?.into())
 }

@@ -214,6 +214,7 @@ fn sweep_all(
     while let Some((current, mut picks)) =
         runner.ledger.current.clone().zip(runner.ledger.picks().cloned())
     {
+        progress.report_deleted(runner);
         runner.job.pace.stage(Stage::Filling, progress.rows_passed(), progress.rows_total());
         if progress.keys_done() < picks.keys {
             Sweeper::new(runner, purge, &picks, progress)?.run(runner, progress, verify)?;

@@ -5,6 +5,7 @@ use rusqlite::Connection;
 use super::plan::Purge;
 use crate::db::{DbError, Position, Sql};
 use crate::job::error::Result;
+use crate::job::monitor::Deleted;
 use crate::job::state::ChangeRow;
 use crate::runner::Runner;
 use crate::runner::replicated::records_per_row;
@@ -95,9 +96,16 @@ impl Progress {
         conn.run("remove stored keys", &sql, (done, done == picks.keys)).map(drop)
     }
 
+    /// Tells the monitor how far the current sweep is.
+    pub fn report_deleted(&self, runner: &Runner<'_, '_>) {
+        let total = runner.ledger.picks().map(|picks| picks.keys);
+        runner.job.monitor.deleting(Some(Deleted { rows: self.keys_done(), total }));
+    }
+
     /// Takes over what a transaction has committed, and reports it.
     pub fn advance_to(&mut self, runner: &mut Runner<'_, '_>, next: Self) {
         runner.rows_written += next.rows_written() - self.rows_written();
+        next.report_deleted(runner);
         runner.job.pace.passed(next.rows_passed().saturating_sub(self.rows_passed()));
         *self = next;
         let (done, total) = (self.others.0 + self.rows_passed(), self.others.1 + self.rows_total());

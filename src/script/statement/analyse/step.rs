@@ -153,6 +153,19 @@ impl Step {
         if let Upkeep::MergeSearchIndex(table) = self.upkeep()? { Some(table) } else { None }
     }
 
+    /// `SQLite`'s `message` about a row, with what it omits if a new constraint has failed.
+    pub fn explain_failure(&self, message: String) -> String {
+        if message != "constraint failed" || !matches!(self.ddl(), Some(Ddl::Alter { .. })) {
+            return message;
+        }
+        let tokens = self.sql.tokens();
+        if let Some(check) = tokens.find(tokens.all(), "check") {
+            return format!("CHECK constraint failed: {}", tokens.text(tokens.inside(check + 1)));
+        }
+        let set = tokens.find(1..tokens.all().end, "set");
+        set.map_or(message, |set| format!("{} is NULL", tokens.name(set - 1)))
+    }
+
     pub fn begins_with(&self, keyword: &str) -> bool {
         self.sql.get(..keyword.len()).is_some_and(|word| word.eq_ignore_ascii_case(keyword))
     }
