@@ -8,6 +8,7 @@ use super::context::Context;
 use super::group::Group;
 use super::member::Member;
 use crate::api::engine::{RunError, RunOptions, RunReport};
+use crate::db::violation::Violation;
 use crate::db::{self, Access, DbError, Doing, Sql};
 use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
@@ -215,7 +216,7 @@ fn fallback_remedy(error: &RunError, members: &[Member], options: &RunOptions) -
         _ if options.sql.prepare => None,
         Some(Class::Migration) => Some(Remedy::Plan),
         Some(Class::Blocked) if options.sql.max_lock.is_none() => Some(Remedy::Plan),
-        Some(Class::Statement) if forgives && error.problem()?.contains("FOREIGN KEY") => {
+        Some(Class::Statement) if forgives && error.violation() == Some(Violation::ForeignKey) => {
             Some(Remedy::ForeignKeys)
         }
         _ => matches!(error, RunError::Unfit { .. }).then_some(Remedy::Plan),

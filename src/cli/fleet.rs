@@ -54,7 +54,8 @@ pub fn order(args: &replicas::Order, context: &Context) -> Result<Outcome, Failu
             _ => change_limits(&mut wanted.limits, &cluster, context),
         })?;
     }
-    tell(&id, &fleet::look(db, &id)?, (Outcome::Done, None), &hints, context)
+    let done = Conclusion { outcome: Outcome::Done, reason: None, is_in_table: false };
+    tell(&id, &fleet::look(db, &id)?, done, &hints, context)
 }
 
 /// The request of a command that the nodes have to answer.
@@ -127,7 +128,12 @@ fn change_limits(limits: &mut Limits, cluster: &Cluster, context: &Context) -> R
 }
 
 /// The outcome of a command, and its reason.
-type Conclusion = (Outcome, Option<String>);
+struct Conclusion {
+    outcome: Outcome,
+    reason: Option<String>,
+    /// Whether the row of a node already shows that reason.
+    is_in_table: bool,
+}
 
 /// Waits until every node has carried out the order, a node fails, the order is replaced, or a signal arrives.
 fn wait(
@@ -143,7 +149,11 @@ fn wait(
             if !fleet.order.wanted.has_goal_of(&order.wanted) {
                 let reason =
                     format!("{} replaced this order with another one", fleet.order.wanted.by);
-                return Ok((fleet, (Outcome::Failed, Some(reason))));
+                let reason = Some(reason);
+                return Ok((
+                    fleet,
+                    Conclusion { outcome: Outcome::Failed, reason, is_in_table: false },
+                ));
             }
             let has_failed = |report: &Report| {
                 matches!(fleet.standing(report), Standing::Failed(_))
@@ -163,13 +173,14 @@ fn wait(
 
 fn judge(fleet: &Fleet) -> Conclusion {
     let failed = fleet.reports.iter().find_map(|report| match fleet.standing(report) {
-        Standing::Failed(reason) => Some(format!("{}: {reason}", report.node)),
+        Standing::Failed(reason) => Some((report, reason)),
         _ => None,
     });
     let differing = fleet.reports.iter().find(|report| fleet.rows(report) == Some(Rows::Differs));
     let open = fleet.open_nodes();
-    if failed.is_some() {
-        (Outcome::Failed, failed)
+    let is_in_table = failed.is_some() || !open.is_empty();
+    let (outcome, reason) = if let Some((report, why)) = failed {
+        (Outcome::Failed, Some(format!("{}: {why}", report.node)))
     } else if let Some(first) = open.first() {
         let (some, all) = (open.len(), fleet.reports.len());
         (
@@ -185,7 +196,8 @@ fn judge(fleet: &Fleet) -> Conclusion {
         )
     } else {
         (Outcome::Done, None)
-    }
+    };
+    Conclusion { outcome, reason, is_in_table }
 }
 
 /// `edge-3: filling, 610412 of 1000000 rows`.
@@ -243,7 +255,7 @@ fn first_silent(fleet: &Fleet) -> Option<&str> {
 fn tell(
     id: &str,
     fleet: &Fleet,
-    (outcome, reason): Conclusion,
+    Conclusion { outcome, reason, is_in_table }: Conclusion,
     hints: &Hints,
     context: &Context,
 ) -> Result<Outcome, Failure> {
@@ -262,15 +274,7 @@ fn tell(
     let about =
         json!({ "wanted": wanted, "order": stamp.order, "format": stamp.format, "nodes": nodes });
     context.tell(&Ending::new(id, outcome, reason.as_deref()), &about, || {
-        // A node's own reason is in its row.
-        let is_told = |reason: &&String| {
-            fleet
-                .reports
-                .iter()
-                .any(|report| reason.ends_with(&report.says) && !report.says.is_empty())
-        };
-        let reason =
-            reason.as_ref().filter(|reason| outcome != Outcome::InProgress && !is_told(reason));
+        let reason = reason.as_ref().filter(|_| !is_in_table);
         let mut lines: Vec<_> =
             reason.map(|reason| ("problem", reason.clone())).into_iter().collect();
         lines.extend(

@@ -44,6 +44,8 @@ pub struct PublishReport {
     /// Why it ended early, if it did.
     #[serde(skip)]
     pub reason: Option<String>,
+    #[serde(skip)]
+    pub(crate) stop: Option<Stop>,
     /// The change records that this call has written.
     pub change_records_written: u64,
     /// The size of those records, which every other replica receives.
@@ -120,6 +122,7 @@ fn run_job(
                 Some(_) => Outcome::Interrupted,
             },
             reason: stop.as_ref().map(Stop::reason),
+            stop,
             change_records_written: sent.count,
             wire_bytes: sent.bytes,
             rows_left: total.saturating_sub(sent.count) + survey.missing.count,

@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use super::choice::Call;
+use crate::db::violation::Violation;
 use crate::db::{self, Access};
 use crate::job::Job;
 use crate::job::diagnosis::Kind;
@@ -41,7 +42,7 @@ pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> 
     if let Err(error) = switch_back(job, cleared) {
         let mut error = explained(id, error);
         if error.is_blocked() {
-            if error.problem().is_some_and(|problem| problem.contains("UNIQUE")) {
+            if error.violation() == Some(Violation::Unique) {
                 error = reversible::blame_taken_keys(job)?.unwrap_or(error);
             }
             give_up(job)?;

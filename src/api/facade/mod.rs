@@ -130,8 +130,10 @@ pub fn publish(
     options: &Options,
 ) -> Result<engine::PublishReport> {
     let report = engine::publish(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
-    require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref())?;
-    Ok(report)
+    match report.stop {
+        Some(stop) => Err(RunError::Stopped(stop)),
+        None => Ok(report),
+    }
 }
 
 /// Undoes a migration that is not closed. Values that the application has written are kept.

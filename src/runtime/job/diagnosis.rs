@@ -12,6 +12,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::error::RunError;
+use crate::db::violation::Violation;
 use crate::migration::MigrationError;
 
 /// The variant of [`RunError`] that applications get.
@@ -146,7 +147,8 @@ impl Diagnosis {
     /// Says why a foreign key matters here, if `SQLite`'s `message` is about one: the `sqlite3`
     /// shell ignores them by default.
     pub fn with_hint_for(self, message: &str) -> Self {
-        let is_of_key = message.contains("FOREIGN KEY") || message.contains("REFERENCES column");
+        let is_of_key = Violation::named_in(message) == Some(Violation::ForeignKey)
+            || message.contains("REFERENCES column");
         Self { explains_foreign_keys: is_of_key, ..self }
     }
 
@@ -261,6 +263,12 @@ impl RunError {
             | Self::Migration(MigrationError { at, .. }) => Some(at),
             _ => None,
         }
+    }
+
+    /// The constraint that a statement of a SQL file has violated.
+    #[doc(hidden, alias = "internal")]
+    pub fn violation(&self) -> Option<Violation> {
+        Violation::named_in(&self.problem()?)
     }
 
     /// The cause and the remedy of an error of a SQL file.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 
 use crate::db::Range;
+use crate::db::violation::RowError;
 use crate::function::Resolver;
 use crate::statement::key::Key;
 
@@ -70,7 +71,7 @@ pub enum Verdict {
     /// Storing it would overwrite the application's row with this table and key.
     Overwrites(String, Key),
     /// Its expression failed, or the table refused it.
-    Failed(String),
+    Failed(RowError),
 }
 
 /// Proposals that were made in one snapshot.

@@ -9,7 +9,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::proposal::{Piece, Proposal, Proposals, Verdict};
-use crate::db::expr::row_error;
+use crate::db::violation::RowError;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range};
 use crate::function;
 use crate::statement::analyse::query::{Query, Rows};
@@ -126,7 +126,7 @@ impl Evaluation<'_> {
                 Ok(false) => return Ok(cut_short(piece, range)),
                 Err(error) => error,
             };
-            let message = row_error(error)?;
+            let error = RowError::of(error)?;
             piece.proposals.truncate(before);
             let half = part.rows / 2;
             let (first, rest) = part.cut(conn, table, half)?;
@@ -140,7 +140,7 @@ impl Evaluation<'_> {
             }
             let only =
                 first.one_by_one(conn, table)?.pop().map_or(first.through, |row| row.through);
-            piece.fail(Key::at(&only), message);
+            piece.fail(Key::at(&only), error);
             if !skips_errors && only != range.through {
                 return Ok(cut_short(piece, range));
             }
@@ -156,7 +156,7 @@ impl Evaluation<'_> {
             let rows = Rows::Some(Pick::One(&position.0));
             if let Err(error) = self.run(conn, rows, &mut piece.proposals, &mut |_| Ok(true)) {
                 piece.proposals.truncate(before);
-                piece.fail(key.clone(), row_error(error)?);
+                piece.fail(key.clone(), RowError::of(error)?);
             }
             done += 1;
             if piece.proposals.size() >= self.bytes_max() {
@@ -168,9 +168,9 @@ impl Evaluation<'_> {
 }
 
 impl Piece {
-    fn fail(&mut self, key: Key, message: String) {
+    fn fail(&mut self, key: Key, error: RowError) {
         self.proposals.push_empty(key.clone());
-        self.verdicts.insert(key, Verdict::Failed(message));
+        self.verdicts.insert(key, Verdict::Failed(error));
     }
 
     /// Puts one of `answers` in the place of each proposal's new value number `column`, which is a placeholder. `None`

@@ -22,6 +22,7 @@ use super::recheck;
 use super::write::Writer;
 use crate::db::expr::row_error;
 use crate::db::mapped::SpillWriter;
+use crate::db::violation::RowError;
 use crate::db::{self, DbError, Pick, Range, Splitter, Sql};
 use crate::function;
 use crate::job::error::{Result, RunError};
@@ -177,7 +178,7 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
     });
     let (Evaluated { spill, seen, failures }, pinned) = evaluated?;
     if let Some((key, message)) = failures.first().filter(|_| !skips_errors) {
-        return Err(writer.failure(runner, key, message)?);
+        return Err(writer.failure(runner, key, &RowError::from_message(message.clone()))?);
     }
     Pins::store(runner, writer.step.position, &pinned)?;
     let rows_total = copy_in(runner, spill, &table)?;
@@ -326,7 +327,7 @@ pub fn failing_rows(
         if part.rows <= 1 {
             let verdicts = evaluation.range(conn, part, true)?.verdicts.into_iter();
             failures.extend(verdicts.filter_map(|(key, verdict)| {
-                if let Verdict::Failed(why) = verdict { Some((key, why)) } else { None }
+                if let Verdict::Failed(why) = verdict { Some((key, why.message)) } else { None }
             }));
             continue;
         }

@@ -15,7 +15,7 @@ use super::proposal::{Piece, Verdict};
 use super::vanished::Replaceable;
 use super::write::Source;
 use super::{recheck, stragglers};
-use crate::db::expr::row_error;
+use crate::db::violation::RowError;
 use crate::db::{DbError, Doing};
 use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
@@ -50,7 +50,7 @@ pub struct Stored {
     /// Why that row cannot be stored.
     pub refusal: Option<Verdict>,
     /// The row that has failed, at which the statement stops.
-    pub failure: Option<(Key, String)>,
+    pub failure: Option<(Key, RowError)>,
 }
 
 /// One transaction.
@@ -183,7 +183,10 @@ impl Batch<'_> {
         piece: &mut Piece,
         end: usize,
     ) -> Result<(), DbError> {
-        let lacks_parent = |verdict: &Verdict| matches!(verdict, Verdict::Failed(message) if message.starts_with("FOREIGN KEY"));
+        let lacks_parent = |verdict: &Verdict| match verdict {
+            Verdict::Failed(error) => error.breaks_foreign_key(),
+            _ => false,
+        };
         let is_enforced = self.step.statement.foreign_keys;
         if !piece.proposals.had_parents || is_enforced && !piece.verdicts.values().any(lacks_parent)
         {
@@ -292,13 +295,12 @@ impl Batch<'_> {
             match bound.and_then(|_| statement.raw_execute()).doing(what) {
                 Ok(rows) => change.counters.rows_written += rows as u64,
                 Err(error) => {
-                    let message = row_error(error)?;
+                    let error = RowError::of(error)?;
                     let collisions: Vec<Event> =
                         take_events().into_iter().filter(|event| event.is_collision).collect();
-                    let suspects =
-                        if message.starts_with("UNIQUE") { &collisions[..] } else { &[] };
+                    let suspects = if error.is_duplicate() { &collisions[..] } else { &[] };
                     let overwrite = self.find_overwrite(conn, &marked, &row.key, suspects)?;
-                    self.stored.refusal = Some(overwrite.unwrap_or(Verdict::Failed(message)));
+                    self.stored.refusal = Some(overwrite.unwrap_or(Verdict::Failed(error)));
                     return Err(RunError::TooMuch);
                 }
             }

@@ -19,6 +19,7 @@ use super::store::{Batch, Stored};
 use super::vanished::Replaceable;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
+use crate::db::violation::RowError;
 use crate::db::{self, Sql};
 use crate::job::budget::{TransactionBudget, rows_within};
 use crate::job::error::{Result, RunError, Stop};
@@ -418,7 +419,7 @@ impl<'w> Writer<'w> {
             self.send_to_verifiers();
         }
         super::follow::check_settled(runner, self, &written)?;
-        stored.failure.map_or(Ok(()), |(key, message)| Err(self.failure(runner, &key, &message)?))
+        stored.failure.map_or(Ok(()), |(key, error)| Err(self.failure(runner, &key, &error)?))
     }
 
     /// Has every committed block verified.
@@ -441,15 +442,14 @@ impl<'w> Writer<'w> {
                 .take(at + 1)
                 .for_each(|piece| piece.proposals.is_inexact = true),
             // The row may collide with one of the application's, which then wins.
-            (Some(Verdict::Failed(message)), _)
-                if !self.finds_collisions && message.starts_with("UNIQUE") =>
-            {
+            (Some(Verdict::Failed(error)), _) if !self.finds_collisions && error.is_duplicate() => {
                 (self.finds_collisions, self.capture) = (true, None);
             }
             (Some(verdict), _) => drop(piece.verdicts.insert(key, verdict)),
             // A deferred constraint has failed at the commit.
             (None, message) if stored.rows_of_driver <= 1 => {
-                piece.verdicts.insert(key, Verdict::Failed(message.unwrap_or_default()));
+                let error = RowError::from_message(message.unwrap_or_default());
+                piece.verdicts.insert(key, Verdict::Failed(error));
             }
             (None, _) => self.suspects = (stored.attempted / 2).max(1),
         }
@@ -460,10 +460,10 @@ impl<'w> Writer<'w> {
         &self,
         runner: &mut Runner<'_, '_>,
         key: &Key,
-        message: &str,
+        error: &RowError,
     ) -> Result<RunError> {
         let is_editable = self.source != Source::Staged || self.change.counters.rows_written == 0;
-        row_failure(runner, self.step, (self.batched.driver(), key), message, is_editable)
+        row_failure(runner, self.step, (self.batched.driver(), key), error, is_editable)
     }
 }
 
@@ -486,7 +486,7 @@ pub(super) fn row_failure(
     runner: &mut Runner<'_, '_>,
     step: &Step,
     (driver, key): (Option<&db::Table>, &Key),
-    message: &str,
+    error: &RowError,
     is_editable: bool,
 ) -> Result<RunError> {
     let key_shown = db::quote::shown(&shown(runner.job.conn(), driver, key)?);
@@ -504,8 +504,8 @@ pub(super) fn row_failure(
     let may_be_repaired =
         step.batched().is_some_and(|one| one.defers_foreign_keys) || !step.doubts.is_empty();
     let at = place(runner.job.migration, &step.statement);
-    let mut diagnosis = diagnose_row(at, &row, message, is_editable);
-    if may_be_repaired && message.starts_with("FOREIGN KEY") {
+    let mut diagnosis = diagnose_row(at, &row, &error.message, is_editable);
+    if may_be_repaired && error.breaks_foreign_key() {
         diagnosis.facts.push(if runner.ledger.can_roll_back() {
             "if a later row repairs the reference, run `dotfill rollback`, then the file with --atomic"
         } else {

@@ -4,8 +4,10 @@ mod cycles;
 mod holders;
 mod parents;
 mod row;
+mod statements;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use rusqlite::Connection;
 
@@ -13,11 +15,12 @@ pub(super) use self::cycles::Cycles;
 use self::holders::Holders;
 use self::parents::Parent;
 use self::row::Row;
+use self::statements::{StatementCache, Statements};
 use super::copies::Copies;
 use super::guard::DEPENDED_ON;
-use crate::db::expr::row_error;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
+use crate::db::violation::RowError;
 use crate::db::{DbError, Position, Sql};
 use crate::migration::script::Rename;
 use crate::runner::conflicts::left::{LeftRow, shown};
@@ -72,6 +75,7 @@ pub(super) enum Restored {
 #[derive(Debug)]
 pub(super) struct Restorer {
     tables: Tables,
+    statements: StatementCache,
     foreign_keys: Vec<ForeignKey>,
     copies: Copies,
     holders: Holders,
@@ -89,6 +93,7 @@ impl Restorer {
         let foreign_keys = ForeignKey::all(conn)?;
         Ok(Self {
             tables: Tables::default(),
+            statements: StatementCache::default(),
             foreign_keys,
             copies: Copies::default(),
             holders: Holders::default(),
@@ -105,7 +110,16 @@ impl Restorer {
         (self.tables, self.foreign_keys) = (Tables::default(), ForeignKey::all(conn)?);
         (self.holders, self.lost_parents) = (Holders::default(), None);
         self.sets = RestorableSets::read(conn)?;
+        self.statements = StatementCache::default();
         Ok(())
+    }
+
+    fn statements_for(
+        &mut self,
+        conn: &Connection,
+        shape: &Shape,
+    ) -> Result<Option<Arc<Statements>>, DbError> {
+        self.statements.get(conn, &mut self.tables, &self.foreign_keys, shape)
     }
 
     /// Called before it undoes the entries of another block, or in another transaction.
@@ -174,17 +188,14 @@ impl Restorer {
     }
 
     /// Tells a unique key that the application has taken, or a parent that it has deleted, from an obstacle.
-    pub fn judge_error(&self, shape: &Shape, message: String) -> Stay {
-        let is_taken = message.strip_prefix("UNIQUE constraint failed: ").is_some_and(|key| {
-            key.starts_with("index '") || key.starts_with(&format!("{}.", shape.table))
-        });
-        if is_taken
-            || message.starts_with(DEPENDED_ON)
-            || message.starts_with("FOREIGN KEY") && !self.changes_parent_key(shape)
+    pub fn judge_error(&self, shape: &Shape, error: RowError) -> Stay {
+        if error.is_duplicate_in(&shape.table)
+            || error.message.starts_with(DEPENDED_ON)
+            || error.breaks_foreign_key() && !self.changes_parent_key(shape)
         {
-            Stay::Overtaken(message)
+            Stay::Overtaken(error.message)
         } else {
-            Stay::Obstacle(message)
+            Stay::Obstacle(error.message)
         }
     }
 
@@ -237,10 +248,10 @@ impl Restorer {
         }
         match self.write(conn, ledger, (shape, old), entry, &key) {
             Err(error) if error.is_row_error() && !conn.is_autocommit() => {
-                let message = row_error(error)?;
+                let error = RowError::of(error)?;
                 // The children of a deleted row whose unique key is taken must not be restored meanwhile.
-                let may_wait = shape.verb != Verb::Delete || message.starts_with("FOREIGN KEY");
-                let stay = self.judge_error(shape, message);
+                let may_wait = shape.verb != Verb::Delete || error.breaks_foreign_key();
+                let stay = self.judge_error(shape, error);
                 Ok(if may_wait { Restored::NotYet(stay) } else { Restored::No(stay) })
             }
             done => done,
@@ -260,13 +271,13 @@ impl Restorer {
         if entry.description.is_none() || self.changes_parent_key(shape) {
             return Ok(false);
         }
-        let (Some(table), Some(recogniser)) =
-            (self.tables.fitting(conn, shape)?, &mut self.recogniser)
+        let (Some(statements), Some(recogniser)) =
+            (self.statements_for(conn, shape)?, &mut self.recogniser)
         else {
             return Ok(false);
         };
-        let row = Row { conn, table: &table, shape, old, foreign_keys: &[] };
-        Ok(recogniser.may_be_new(conn, &table, block, entry, key)?
+        let row = Row::new(conn, &statements, old, &[]);
+        Ok(recogniser.may_be_new(conn, row.table, block, entry, key)?
             && row.is_unchanged(&Entry { key: key.clone(), ..entry.clone() })?
             && row.would_change(key, &shape.columns)?)
     }
@@ -279,27 +290,19 @@ impl Restorer {
         entry: &Entry,
         key: &Key,
     ) -> Result<Restored, DbError> {
-        let Some(table) = self.tables.fitting(conn, shape)? else {
+        let Some(statements) = self.statements_for(conn, shape)? else {
             let why = "its table, or a column of it, no longer exists";
             return Ok(Restored::No(Stay::Overtaken(why.to_owned())));
         };
-        let row = Row { conn, table: &table, shape, old, foreign_keys: &self.foreign_keys };
+        let row = Row::new(conn, &statements, old, &self.foreign_keys);
+        let table = &*statements.table;
         match shape.verb {
             Verb::Update => {
-                row.undo_update(entry, key, self.tables.defaults(&table, &shape.columns))
+                row.undo_update(entry, key, self.tables.defaults(table, &shape.columns))
             }
             Verb::Insert => {
-                let stored = table.stored_columns().map(|column| &column.name);
-                let is_added = |name: &&String| {
-                    !shape.guards.iter().any(|guard| guard.eq_ignore_ascii_case(name))
-                };
-                let added: Vec<String> = stored.filter(is_added).cloned().collect();
-                row.undo_insert(
-                    entry,
-                    key,
-                    (&added, self.tables.defaults(&table, &added)),
-                    &mut self.copies,
-                )
+                let defaults = self.tables.defaults(table, &statements.added);
+                row.undo_insert(entry, key, defaults, &mut self.copies)
             }
             Verb::Delete => {
                 let (restored, has_moved) = row.insert_again(key)?;
@@ -309,7 +312,7 @@ impl Restorer {
                 }
                 if restored == Restored::Yes {
                     let declared = || shape.old_values(old, table.key.iter().map(|key| &key.name));
-                    self.sets.restore(conn, &table, declared)?;
+                    self.sets.restore(conn, table, declared)?;
                 }
                 Ok(restored)
             }
@@ -330,10 +333,8 @@ impl Restorer {
         let key_names: Vec<&String> =
             table.iter().flat_map(|table| &table.key).map(|key| &key.name).collect();
         let is_deleted = shape.verb == Verb::Delete;
-        let key = match table.as_deref() {
-            Some(table) => {
-                Row { conn, table, shape, old, foreign_keys: &[] }.missing_key(&entry.key)?
-            }
+        let key = match self.statements_for(conn, shape)? {
+            Some(statements) => Row::new(conn, &statements, old, &[]).missing_key(&entry.key)?,
             None => None,
         };
         let key = key.map_or_else(|| shown(conn, table.as_deref(), &entry.key), Ok)?;
@@ -377,8 +378,8 @@ impl Restorer {
             key.child == shape.table && key.parent.eq_ignore_ascii_case(&shape.table)
         };
         let moves_keys = self.changes_parent_key(shape) && !self.foreign_keys.iter().any(is_own);
-        if let Some(table) = table.as_deref().filter(|_| moves_keys) {
-            let row = Row { conn, table, shape, old, foreign_keys: &self.foreign_keys };
+        if moves_keys && let Some(statements) = self.statements_for(conn, shape)? {
+            let row = Row::new(conn, &statements, old, &self.foreign_keys);
             lost.extend(row.former_parents(&entry.key, false)?);
         }
         for parent in lost {

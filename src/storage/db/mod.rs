@@ -56,6 +56,7 @@ pub mod temporary;
 pub mod threads;
 pub mod unlocked;
 mod vfs;
+pub mod violation;
 pub mod witness;
 pub mod written;
 

@@ -15,12 +15,12 @@ use super::Node;
 use super::closing::missing_writes;
 use super::job::{Job, State};
 use super::plan::Next;
-use crate::api::engine::{self, Outcome};
+use crate::api::engine;
 use crate::api::fleet::says;
 use crate::db::cluster::Report;
 use crate::db::crdt::positions::Position;
 use crate::derived::pipeline::rule;
-use crate::job::error::{Result, RunError, Stop};
+use crate::job::error::{Result, RunError};
 use crate::job::publication;
 use crate::job::state::Phase;
 use crate::migration::Migration;
@@ -90,8 +90,7 @@ impl Node<'_> {
         let mut options = self.run_options(job);
         options.sql.anyway = state.order.wanted.publish_anyway;
         let report = engine::publish_as_agreed(self.db, migration, &options, self.monitor)?;
-        if report.outcome != Outcome::Complete {
-            let stop = report.reason.map_or(Stop::Interrupted, Stop::from_reason);
+        if let Some(stop) = report.stop {
             return Err(RunError::Stopped(stop));
         }
 

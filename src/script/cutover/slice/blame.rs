@@ -13,6 +13,7 @@ use crate::cutover::analyse::flow::{Flow, Selection};
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::tables::rows::RowBuffer;
 use crate::db::Range;
+use crate::db::violation::Violation;
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Anchor, Node, Part, Reach};
@@ -73,7 +74,7 @@ pub(crate) fn find_failing_row(
     mut failure: RowFailure,
     limit: &SliceLimit,
 ) -> Result<RowFailure> {
-    if failure.message.starts_with("FOREIGN KEY")
+    if Violation::named_in(&failure.message) == Some(Violation::ForeignKey)
         && copies.iter().any(|copy| copy.flow.is_whole() || slices.plan.may_fail_falsely(copy))
         && let Some(failure) = blame_orphan(slices, copies, &failure, limit)?
     {
@@ -109,7 +110,7 @@ pub(crate) fn name_row(
         }
         for root in flow.roots() {
             let table = &slices.plan.sources[flow.nodes[root].source].table;
-            let is_duplicate = failure.message.starts_with("UNIQUE");
+            let is_duplicate = Violation::named_in(&failure.message) == Some(Violation::Unique);
             let fails = |range: &Range| fails(Selection::Range(root, range));
             // Any row may be the one that takes a sum over its limit.
             if let Some(row) = bisect(slices, table, &fails)?

@@ -4,6 +4,7 @@ use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::tables::rows;
 use crate::db::quote::{ident, shown};
+use crate::db::violation::Violation;
 use crate::db::{self, DbError, Position, Table};
 use crate::job::diagnosis::{Class, Effect, Kind, Remedy};
 use crate::job::error::{Result, RunError};
@@ -53,7 +54,7 @@ pub(crate) fn advise_on_random_values(file: PlannedFile<'_>, mut error: RunError
         && let Remedy::CorrectRow { may_be_random, .. } = &mut diagnosis.remedy
     {
         *may_be_random = is_seeded
-            || diagnosis.cause.contains("UNIQUE constraint")
+            || Violation::named_in(&diagnosis.cause) == Some(Violation::Unique)
                 && !file.plan.volatile.is_empty()
                 && texts.any(ParsedSql::is_random);
     }

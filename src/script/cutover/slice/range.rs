@@ -9,6 +9,7 @@ use crate::cutover::special::counters::{Counts, Passed};
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::RowBuffer;
 use crate::cutover::tables::skipped::Skipped;
+use crate::db::violation::Violation;
 use crate::db::{Position, Range, Table};
 use crate::job::error::{Result, RunError};
 
@@ -45,7 +46,7 @@ pub(crate) fn compute_range(
         let input = SliceInput::Part(copy_table.copy, Selection::Range(0, &range), &none);
         let slice = match slices.compute(input, limit) {
             Err(RunError::Statement { at, problem }) => {
-                splits += u32::from(problem.starts_with("UNIQUE"));
+                splits += u32::from(Violation::named_in(&problem) == Some(Violation::Unique));
                 if splits > DUPLICATE_SPLITS_MAX && slices.on_failure == OnFailure::Stop {
                     let failure = RowFailure::without_row(at, problem);
                     result.failure =

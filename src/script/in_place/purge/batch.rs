@@ -12,7 +12,7 @@ use super::plan::{Purge, Sweep};
 use super::selection::fill_batch;
 use super::ties::Tied;
 use super::verdicts::{Verdicts, select_keys, take_steps};
-use crate::db::expr::row_error;
+use crate::db::violation::RowError;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::in_place::feed::Delete;
 use crate::in_place::pins::{NOT_COPIED, Pins};
@@ -135,7 +135,9 @@ impl Batch<'_, '_> {
             let why = why
                 .or_else(|| (pins_apply && !self.work.pins.was_copied(key)).then_some(NOT_COPIED));
             match (self.work.refused.get(key).cloned(), why) {
-                (Some((at, Verdict::Failed(message))), _) => self.leave(at, key, &message, None)?,
+                (Some((at, Verdict::Failed(error))), _) => {
+                    self.leave(at, key, &error.message, None)?
+                }
                 (Some((_, Verdict::Left(why))), _) | (_, Some(why)) => {
                     self.leave(sweep.deleting, key, why, Some(true))?;
                 }
@@ -219,10 +221,11 @@ impl Batch<'_, '_> {
         let rows = match statement.raw_execute().doing(WHAT) {
             Ok(rows) => rows as u64,
             Err(error) => {
-                let (message, mut events) = (row_error(error)?, take_events());
-                events.retain(|event| event.is_collision && message.starts_with("UNIQUE"));
+                let error = RowError::of(error)?;
+                let mut events = take_events();
+                events.retain(|event| event.is_collision && error.is_duplicate());
                 self.protect(tied.at, &events)?;
-                return Err(RunError::TakenBack { message });
+                return Err(RunError::TakenBack { message: error.message });
             }
         };
         self.steps += take_steps(&statement).saturating_sub(rows * super::cost::STEPS_PER_DELETE);

@@ -17,6 +17,7 @@ use super::{guards, narrow};
 use crate::db::effects::Effects;
 use crate::db::expr::row_error;
 use crate::db::quote::list;
+use crate::db::violation::RowError;
 use crate::db::{self, Doing, Sql};
 use crate::in_place::feed::Feed;
 use crate::in_place::pins::Pins;
@@ -377,14 +378,16 @@ impl<'s> Sweeper<'s> {
         error: RunError,
         attempt: Attempt,
     ) -> Result<()> {
-        let message = match error {
+        let error = match error {
             RunError::Interrupted { .. } => return Err(RunError::Stopped(Stop::Interrupted)),
-            RunError::TakenBack { message } if !attempt.rows.is_empty() => message,
-            RunError::Db(error) if !attempt.rows.is_empty() => row_error(error)?,
+            RunError::TakenBack { message } if !attempt.rows.is_empty() => {
+                RowError::from_message(message)
+            }
+            RunError::Db(error) if !attempt.rows.is_empty() => RowError::of(error)?,
             other => return Err(other),
         };
         // The row may collide with one of the application's, which then wins.
-        if message.starts_with("UNIQUE") && !std::mem::replace(&mut self.finds_collisions, true) {
+        if error.is_duplicate() && !std::mem::replace(&mut self.finds_collisions, true) {
             return self.install_capture(runner);
         }
         let rows = &self.queue.rows[attempt.rows.clone()];
@@ -407,15 +410,12 @@ impl<'s> Sweeper<'s> {
                 runner,
                 step,
                 row,
-                &message,
+                &error,
                 is_editable || self.queue.done == 0,
             )?);
         }
-        let verdict = if attempt.is_overwriting {
-            Verdict::Left(OVERWRITES)
-        } else {
-            Verdict::Failed(message)
-        };
+        let verdict =
+            if attempt.is_overwriting { Verdict::Left(OVERWRITES) } else { Verdict::Failed(error) };
         self.work
             .refused
             .extend(keys.into_iter().map(|key| (key, (attempt.statement, verdict.clone()))));

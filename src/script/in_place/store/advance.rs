@@ -29,10 +29,10 @@ impl Batch<'_> {
             self.settle_rows(conn, piece, piece.next..end, change)?;
         }
         if let Some(next) = rows.get(end).filter(|_| !self.skips_errors)
-            && let Some(Verdict::Failed(message)) = piece.verdicts.get(&next.key)
+            && let Some(Verdict::Failed(error)) = piece.verdicts.get(&next.key)
             && end == piece.next
         {
-            self.stored.failure = Some((next.key.clone(), message.clone()));
+            self.stored.failure = Some((next.key.clone(), error.clone()));
         }
         self.stored.ends.push(end);
         let taken = (end - piece.next) as u64;
@@ -73,7 +73,7 @@ impl Batch<'_> {
             let left = match piece.verdicts.get(key) {
                 Some(Verdict::Left(why)) => Some(((*why).to_owned(), Some(true))),
                 Some(Verdict::Overwrites(..)) => Some((OVERWRITES.to_owned(), Some(true))),
-                Some(Verdict::Failed(message)) => Some((message.clone(), None)),
+                Some(Verdict::Failed(error)) => Some((error.message.clone(), None)),
                 Some(Verdict::Skipped) | None => None,
             };
             let is_left = left.is_some();

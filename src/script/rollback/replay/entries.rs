@@ -8,6 +8,7 @@ use super::{Limit, RETRIES, Replay, Waiting, save};
 use crate::db::DbError;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::ident;
+use crate::db::violation::RowError;
 use crate::job::error::{Result, RunError};
 use crate::rollback::guard;
 use crate::rollback::restore::{Restored, Stay};
@@ -64,7 +65,8 @@ impl Replay<'_> {
                         &mut tried,
                     )?);
                 };
-                let stay = self.restorer.judge_error(&block.shapes[entry.shape], message);
+                let error = RowError::from_message(message);
+                let stay = self.restorer.judge_error(&block.shapes[entry.shape], error);
                 self.leave(conn, ledger, block, entry, stay)?;
                 let enforces = self.enforces_foreign_keys(ledger, record, block);
                 ledger.keep(

@@ -149,9 +149,10 @@ impl Cycles {
         let is_parked = self.update(place, |state| state) == State::Parked;
         let (block, entry) = self.entry(place);
         let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
-        let Some(table) = restorer.tables.fitting(conn, shape)? else { return Ok(false) };
+        let Some(statements) = restorer.statements_for(conn, shape)? else { return Ok(false) };
+        let table = std::sync::Arc::clone(&statements.table);
         let done = if is_parked {
-            let row = Row { conn, table: &table, shape, old, foreign_keys: &[] };
+            let row = Row::new(conn, &statements, old, &[]);
             refused_as_none(conn, row.write_old(&entry.key))?
         } else {
             restorer.forget_table_ends();

@@ -12,6 +12,7 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::{Connection, params_from_iter};
 
 use super::row::Row;
+use super::statements::Statements;
 use super::{Restorer, WHAT};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
@@ -106,8 +107,12 @@ impl Restorer {
         let Some(lost) = self.lost_parents.as_ref().filter(|lost| !lost.is_empty()) else {
             return Ok(false);
         };
-        let Some(table) = self.tables.fitting(conn, shape)? else { return Ok(false) };
-        let row = Row { conn, table: &table, shape, old, foreign_keys: &self.foreign_keys };
+        let Some(statements) =
+            self.statements.get(conn, &mut self.tables, &self.foreign_keys, shape)?
+        else {
+            return Ok(false);
+        };
+        let row = Row::new(conn, &statements, old, &self.foreign_keys);
         for reference in self.foreign_keys.iter().filter(|one| one.child == shape.table) {
             let columns = reference.child_columns();
             if shape
@@ -155,9 +160,10 @@ impl Pending<'_> {
                     continue;
                 }
                 let Some(table) = tables.fitting(conn, shape)? else { continue };
+                let statements = Statements::new(shape, table, foreign_keys);
                 for entry in entries.iter().filter(|entry| entry.shape == number) {
                     let old = &block.old[entry.old.clone()];
-                    see(&Row { conn, table: &table, shape, old, foreign_keys }, entry)?;
+                    see(&Row::new(conn, &statements, old, foreign_keys), entry)?;
                 }
             }
         }

@@ -2,14 +2,15 @@
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::statements::Statements;
 use super::{Restored, Stay, WHAT};
 use crate::db::foreign_keys::ForeignKey;
-use crate::db::keys::parameters;
-use crate::db::quote::{ident, list};
+use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::rollback::copies::Copies;
-use crate::runner::log::block::{Entry, Shape, fingerprint, is_vacant, read_rows};
+use crate::runner::log::block::{Entry, Shape, fingerprint, is_vacant};
 use crate::runner::log::emptied::Defaults;
+use crate::runner::log::row_query::RowQuery;
 use crate::statement::analyse::Verb;
 use crate::statement::key::{Key, bind, values};
 
@@ -22,21 +23,33 @@ pub(super) struct Row<'r> {
     pub shape: &'r Shape,
     pub old: &'r [u8],
     pub foreign_keys: &'r [ForeignKey],
+    statements: &'r Statements,
 }
 
 fn overtaken(why: &str) -> Restored {
     Restored::No(Stay::Overtaken(why.to_owned()))
 }
 
-impl Row<'_> {
+impl<'r> Row<'r> {
+    pub fn new(
+        conn: &'r Connection,
+        statements: &'r Statements,
+        old: &'r [u8],
+        foreign_keys: &'r [ForeignKey],
+    ) -> Self {
+        Self {
+            conn,
+            table: &statements.table,
+            shape: &statements.shape,
+            old,
+            foreign_keys,
+            statements,
+        }
+    }
+
     /// The encoded guards and columns of the row at `key`.
     fn read(&self, key: &Key) -> Result<Option<Vec<u8>>, DbError> {
-        let mut found = None;
-        read_rows(self.conn, self.table, self.shape, &[key], &mut |_, values| {
-            found = Some(values.to_vec());
-        })
-        .doing(WHAT)?;
-        Ok(found)
+        self.statements.query.read(self.conn, key).doing(WHAT)
     }
 
     /// The declared key among the old values, if the row is missing and `key` does not name it for the user.
@@ -87,30 +100,14 @@ impl Row<'_> {
             return Ok((overtaken("its key has been taken by another row"), false));
         }
         let key = Some(key).filter(|_| !is_taken && self.table.key_kind == KeyKind::Rowid);
-        let names = key
-            .map(|_| self.table.scan.terms[0].sql.clone())
-            .into_iter()
-            .chain(self.shape.columns.iter().map(|name| ident(name)));
-        let names: Vec<String> = names.collect();
-        let clause = if self.table.resolves_conflicts { "OR ABORT " } else { "" };
-        let sql = format!(
-            "INSERT {clause}INTO main.{} ({}) VALUES ({})",
-            self.table.sql(),
-            names.join(", "),
-            parameters(names.len())
-        );
-        Ok((self.execute(&sql, key, self.old)?, is_taken))
+        let Statements { insert_sql, insert_with_rowid_sql, .. } = self.statements;
+        let sql = if key.is_some() { insert_with_rowid_sql } else { insert_sql };
+        Ok((self.execute(sql, key, self.old)?, is_taken))
     }
 
     /// The values that some columns have in the row at `key`.
     pub fn cells(&self, key: &Key, columns: &[String]) -> Result<Option<Vec<u8>>, DbError> {
-        let shape = Shape {
-            table: String::new(),
-            verb: Verb::Insert,
-            columns: Vec::new(),
-            guards: columns.to_vec(),
-        };
-        Row { shape: &shape, ..*self }.read(key)
+        RowQuery::new(self.table, columns).read(self.conn, key).doing(WHAT)
     }
 
     /// Whether the row of an entry is as the file has left it.
@@ -136,10 +133,7 @@ impl Row<'_> {
 
     /// Gives the row at `key` its old values, whatever it holds.
     pub fn write_old(&self, key: &Key) -> Result<Restored, DbError> {
-        let numbered = self.shape.columns.iter().zip(self.table.scan.terms.len() + 1..);
-        let sets = list(numbered.map(|(name, i)| format!("{} = ?{i}", ident(name))));
-        let sql = format!("{} SET {sets} WHERE {}", self.table.update(), self.table.scan.is_at());
-        self.execute(&sql, Some(key), self.old)
+        self.execute(&self.statements.update_sql, Some(key), self.old)
     }
 
     /// Gives an updated row, which is at `key`, its old values. `defaults` are those of the shape's columns.
@@ -169,12 +163,12 @@ impl Row<'_> {
         })
     }
 
-    /// Deletes an inserted row, which is at `key`. `added` are the columns that its table has got since.
+    /// Deletes an inserted row, which is at `key`. `defaults` are those of the added columns.
     pub fn undo_insert(
         &self,
         entry: &Entry,
         key: &Key,
-        (added, defaults): (&[String], &Defaults),
+        defaults: &Defaults,
         copies: &mut Copies,
     ) -> Result<Restored, DbError> {
         let Some(now) = self.read(key)? else {
@@ -184,9 +178,13 @@ impl Row<'_> {
                 Restored::No(Stay::Held)
             });
         };
+        let Statements { added, added_query, delete_sql, .. } = self.statements;
         if fingerprint(&now) != entry.fingerprint
             || !added.is_empty()
-                && self.cells(key, added)?.is_some_and(|row| !defaults.are_in(&row))
+                && added_query
+                    .read(self.conn, key)
+                    .doing(WHAT)?
+                    .is_some_and(|row| !defaults.are_in(&row))
         {
             return Ok(overtaken(CHANGED));
         }
@@ -202,35 +200,14 @@ impl Row<'_> {
                 ident(child)
             ))));
         }
-        let sql =
-            format!("DELETE FROM main.{} WHERE {}", self.table.sql(), self.table.scan.is_at());
-        self.execute(&sql, Some(key), &[])
+        self.execute(delete_sql, Some(key), &[])
     }
 
     /// A table that has another row which refers to the row at `key`.
     fn child(&self, key: &Key) -> Result<Option<&str>, DbError> {
-        let terms = &self.table.scan.terms;
-        for foreign_key in
-            self.foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&self.table.name))
-        {
-            let refers = foreign_key.refers("c", "p");
-            let is_at = |row: &str| {
-                db::keys::given(
-                    terms.iter().map(|term| format!("{row}.{}{}", term.sql, term.collate)),
-                )
-            };
-            let other = if foreign_key.child == self.table.name {
-                format!(" AND NOT ({})", is_at("c"))
-            } else {
-                String::new()
-            };
-            let (parent, child) = (self.table.sql(), ident(&foreign_key.child));
-            let sql = format!(
-                "SELECT 1 FROM {parent} AS p CROSS JOIN {child} AS c WHERE {} AND {refers}{other}",
-                is_at("p")
-            );
-            if self.conn.has(WHAT, &sql, params_from_iter(key.position().0))? {
-                return Ok(Some(&foreign_key.child));
+        for (child, sql) in &self.statements.children {
+            if self.conn.has(WHAT, sql, params_from_iter(key.position().0))? {
+                return Ok(Some(child));
             }
         }
         Ok(None)

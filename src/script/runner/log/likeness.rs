@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::describe::Describer;
 use super::block::{Block, Entry, Fingerprint, Shape, fingerprint, read_rows};
 use super::later::LaterUpdates;
+use super::row_query::RowQuery;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::migration::script::ParsedSql;
@@ -147,6 +148,35 @@ pub(crate) struct Recogniser {
     is_cut_over: bool,
     /// What the end of each shape's table has shown.
     reuses: Vec<(usize, Reuse)>,
+    compared: Option<Compared>,
+}
+
+/// The columns of a [`Likeness`] that can still be compared.
+#[derive(Debug)]
+struct Compared {
+    table: String,
+    described: Vec<String>,
+    names: Vec<String>,
+    /// Their positions in a description.
+    positions: Vec<usize>,
+    query: RowQuery,
+}
+
+impl Compared {
+    fn new(table: &Table, likeness: &Likeness, later: &LaterUpdates) -> Self {
+        // The application may have dropped or renamed a column.
+        let others = likeness.others.iter().cloned().enumerate();
+        let (positions, names): (Vec<usize>, Vec<String>) = others
+            .filter(|(_, name)| table.column(name).is_some() && !later.has(&table.name, name))
+            .unzip();
+        Self {
+            table: table.name.clone(),
+            described: likeness.others.clone(),
+            query: RowQuery::new(table, &names),
+            names,
+            positions,
+        }
+    }
 }
 
 impl Recogniser {
@@ -155,12 +185,14 @@ impl Recogniser {
             later: ledger.later_updates(conn)?,
             is_cut_over: ledger.cuts_over(),
             reuses: Vec::new(),
+            compared: None,
         })
     }
 
     /// Called before the rows of another block, or another transaction.
     pub fn forget_table_ends(&mut self) {
         self.reuses.clear();
+        self.compared = None;
     }
 
     /// Whether the row of an update, which is now at `key`, may be a new one.
@@ -176,25 +208,22 @@ impl Recogniser {
         let Some([kind, hashes @ ..]) = likeness.description(block, entry) else {
             return Ok(false);
         };
-        // The application may have dropped or renamed a column.
-        let cells = likeness.others.iter().cloned().zip(hashes.as_chunks::<2>().0);
-        let (others, then): (Vec<String>, Vec<&[u8; 2]>) = cells
-            .filter(|(name, _)| table.column(name).is_some() && !self.later.has(&table.name, name))
-            .unzip();
+        self.compared.take_if(|last| last.table != table.name || last.described != likeness.others);
+        let Compared { names: others, positions, query, .. } =
+            &*self.compared.get_or_insert_with(|| Compared::new(table, likeness, &self.later));
         if others.is_empty() {
             return Ok(false);
         }
-        let mut changed = 0;
-        read_cells(conn, table, &others, &[key], &mut |_, row| {
-            changed = hash_cells(row).zip(&then).filter(|(now, then)| now != **then).count();
-        })?;
+        let row = query.read(conn, key).doing(WHAT)?.unwrap_or_default();
+        let then = positions.iter().filter_map(|at| hashes.as_chunks::<2>().0.get(*at));
+        let changed = hash_cells(&row).zip(then).filter(|(now, then)| now != *then).count();
         let (is_cut_over, reuses) = (self.is_cut_over, &mut self.reuses);
         let signs = Signs { changed, cells: others.len(), is_common: *kind == COMMON, is_cut_over };
         signs.may_be_new(table, key, || {
             if let Some((_, known)) = reuses.iter().find(|(shape, _)| *shape == entry.shape) {
                 return Ok(*known);
             }
-            likeness.reuse(conn, table, &others).inspect(|found| reuses.push((entry.shape, *found)))
+            likeness.reuse(conn, table, others).inspect(|found| reuses.push((entry.shape, *found)))
         })
     }
 }

@@ -8,5 +8,6 @@ pub(crate) mod kept;
 pub(crate) mod later;
 pub(crate) mod likeness;
 pub mod orphans;
+pub(crate) mod row_query;
 pub(crate) mod schema_undo;
 pub mod sets;
