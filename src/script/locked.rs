@@ -3,6 +3,7 @@
 pub(crate) mod afterwards;
 pub(crate) mod deadline;
 pub mod estimate;
+mod failed_index;
 pub(crate) mod long;
 mod search_merge;
 pub mod statement;
@@ -167,7 +168,8 @@ pub fn apply<'s>(
     for step in steps {
         before(step, ledger)?;
         edits.before(conn, step)?;
-        written.push(statement::run_whole(conn, ledger, step, (&mut counts, keeps_undo))?);
+        let rows = statement::run_whole(conn, ledger, step, (&mut counts, keeps_undo));
+        written.push(rows.map_err(|error| failed_index::name_row(conn, step, error))?);
         settings::end_member(conn, &step.statement)?;
         virtual_tables::forget_removed(ledger, step);
         ledger.done.push(step.statement.digest.clone());

@@ -2,6 +2,7 @@
 
 mod shape;
 mod table;
+mod versions;
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use rusqlite::Connection;
 
 use self::shape::{Shape, children, dependents};
 use self::table::{Change, Finding, subject};
+use self::versions::{Version, freed_name};
 use crate::db::explain::bytecode;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Table};
@@ -83,7 +85,8 @@ pub(super) fn review(
     let existed =
         |table: &str| before.iter().any(|(shape, _)| shape.name.eq_ignore_ascii_case(table));
     let began = Instant::now();
-    let mut found = replay(schema, steps, &existed)?;
+    let mut versions = Vec::new();
+    let mut found = replay(schema, steps, &existed, &mut versions)?;
     let took = began.elapsed();
     let mut followers = Vec::new();
     for (shape, referring) in &before {
@@ -93,11 +96,8 @@ pub(super) fn review(
             found.extend(change.gone(exists));
         }
         let Some(after) = Shape::read(schema, &shape.name)? else { continue };
-        found.extend(change.columns(&after));
-        found.extend(change.constraints(&after));
-        // A view may stand in for a renamed table, which keeps all that it had.
+        found.extend(versions::differences(&change, steps, &versions, &after));
         if after.is_view == shape.is_view {
-            found.extend(change.losses(&after));
             let children_of = |name: &str| children(schema, name).unwrap_or_default();
             found.extend(change.children(referring, children_of, &mut followers));
         }
@@ -112,8 +112,9 @@ pub(super) fn review(
             // Only the application has its own functions, and a view is writable only through its triggers.
             if failure.starts_with("no such table") || failure.contains("column") {
                 let remedy = "drop it, or create it again for the new schema".to_owned();
+                let missing = failure.rsplit([' ', '.']).next().unwrap_or_default();
                 found.push((
-                    step,
+                    steps.iter().rfind(|step| removes_name(step, missing)).unwrap_or(step),
                     Concern::BrokenDependent,
                     format!("{what} no longer compiles: {failure}"),
                     remedy,
@@ -127,16 +128,29 @@ pub(super) fn review(
     Ok((found.into_iter().map(warning).collect(), took))
 }
 
+/// Whether `step` removes a table, a view or a column of this `name`.
+fn removes_name(step: &Step, name: &str) -> bool {
+    let removed = match step.ddl() {
+        Some(Ddl::DropColumn { column, .. }) => Some(column.as_str()),
+        _ => freed_name(step),
+    };
+    removed.is_some_and(|removed| removed.eq_ignore_ascii_case(name))
+}
+
 /// Makes the changes of `steps` to `schema`. Returns the warnings about single statements.
 fn replay<'s>(
     schema: &Connection,
     steps: &'s [Step],
     existed: &dyn Fn(&str) -> bool,
+    versions: &mut Vec<Version>,
 ) -> Result<Vec<Finding<'s>>, DbError> {
     let (mut found, mut edits) = (Vec::new(), SchemaEdits::default());
     db::fire_triggers(schema, true)?;
-    for step in steps {
+    for (end, step) in steps.iter().enumerate() {
         edits.before(schema, step)?;
+        if let Some(name) = freed_name(step).filter(|name| existed(name)) {
+            versions.extend(Shape::read(schema, name)?.map(|shape| Version { shape, end }));
+        }
         found.extend(blocks_writers(step));
         match &step.statement.action {
             Action::Attach(attachment) => attached::attach(schema, attachment)?,

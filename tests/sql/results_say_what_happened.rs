@@ -146,3 +146,48 @@ fn a_new_constraint_says_what_is_wrong_with_a_row() {
         program.ends(1, "run m.sql").says(&[&format!("row (77): {words}")]);
     }
 }
+
+#[test]
+fn an_index_that_is_built_in_one_transaction_names_its_failing_row() {
+    for sql in [
+        "ALTER TABLE t ADD owner AS (note ->> 'owner'); CREATE INDEX i ON t (owner DESC)",
+        "CREATE INDEX i ON t (id) WHERE note ->> 'owner' > 3",
+        "CREATE UNIQUE INDEX i ON t (min(id, 77)) WHERE id < 79",
+    ] {
+        let program = Program::new(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, note TEXT);
+            INSERT INTO t SELECT value, iif(value = 77, '', '{}') FROM generate_series(1, 90)",
+        );
+        program.write("m.sql", sql);
+        program.ends(1, "run m.sql --in-place").says(&["(77)"]);
+    }
+}
+
+#[test]
+fn a_warning_names_the_one_of_several_rebuilds_that_causes_it() {
+    let program = Program::new("CREATE TABLE t (id INTEGER PRIMARY KEY, a UNIQUE, b)");
+    let rebuilds = ["a UNIQUE, b", "a, b", "a"].map(|columns| {
+        format!(
+            "CREATE TABLE n (id INTEGER PRIMARY KEY, {columns}); INSERT INTO n (id, a) \
+             SELECT id, a FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t;\n"
+        )
+    });
+    program.write("m.sql", &rebuilds.concat());
+    program.ends(0, "plan m.sql").says(&["2, lost-index", "3, dropped-column"]);
+}
+
+#[test]
+fn a_definition_in_latin_1_is_packed_and_named_in_a_refusal() {
+    let program = Program::new(
+        "CREATE TABLE cafe (v); CREATE TABLE t (n);
+        INSERT INTO cafe SELECT zeroblob(300) FROM generate_series(1, 4000);
+        DELETE FROM cafe WHERE rowid % 2; PRAGMA writable_schema = ON;
+        UPDATE sqlite_schema SET name = 'caf' || x'e9', tbl_name = 'caf' || x'e9',
+          sql = 'CREATE TABLE caf' || x'e9' || ' (v)' WHERE name = 'cafe'",
+    );
+    program.ends(0, "shrink --pack");
+    assert!(program.path("a.db").metadata().unwrap().len() < 800_000);
+    assert_eq!(program.ask("PRAGMA integrity_check"), "ok");
+    program.write("m.sql", "UPDATE t SET n = 1");
+    program.refuses("plan", "m.sql", &["table \"caf", "not valid UTF-8"]);
+}

@@ -5,7 +5,7 @@
 
 use super::survey::{self, TableSpace, packable_bytes};
 use super::{PACKING, in_snapshot, next_batch_pages};
-use crate::db::schema::Object;
+use crate::db::schema::Objects;
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
 use crate::job::upkeep::Upkeep;
@@ -109,7 +109,14 @@ impl Tree<'_> {
     fn plan(&mut self, pages: &Pages<'_>, leaves_max: u64) -> Result<Option<Merge>, DbError> {
         let version = pages.header.schema_version;
         if self.known.is_none_or(|(known, _)| known != version) {
-            let tree = Object::named(pages.conn, self.name)?;
+            // No query can spell a name that is not UTF-8.
+            let all = Objects::of(pages.conn);
+            let some = if self.name.contains(char::REPLACEMENT_CHARACTER) {
+                all
+            } else {
+                all.named(self.name)
+            };
+            let tree = some.trees()?.into_iter().find(|tree| tree.name == self.name);
             self.known = tree.map(|tree| (version, tree.root())).filter(|(_, root)| *root > 1);
         }
         let Some((_, root)) = self.known else { return Ok(None) };

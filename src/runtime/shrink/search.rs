@@ -11,6 +11,10 @@ use crate::job::upkeep::Upkeep;
 
 /// The application's indexes that are worth merging.
 pub(super) fn find_indexes(conn: &Connection) -> Result<Vec<String>, DbError> {
+    list_indexes(conn).map_err(|error| Objects::virtual_tables(conn).explain(error))
+}
+
+fn list_indexes(conn: &Connection) -> Result<Vec<String>, DbError> {
     let mut found = Vec::new();
     for name in Objects::virtual_tables(conn).not_prefixed("_dotfill").names()? {
         if is_fts5(conn, &name)? && Segments::read(conn, &name)?.is_worth_merging() {

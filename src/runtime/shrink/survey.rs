@@ -89,7 +89,7 @@ fn sample_tables(conn: &Connection, mut sample_leaves: usize) -> Result<Vec<Tabl
     loop {
         // The smallest sample ends only between two trees, so that each snapshot makes progress.
         let is_complete = guard.read(sample_leaves > 0, |pages| {
-            for tree in Objects::of(pages.conn).stored().all()? {
+            for tree in Objects::of(pages.conn).trees()? {
                 if sampled.contains(&tree.name) {
                     continue;
                 }

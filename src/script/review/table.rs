@@ -1,6 +1,7 @@
 //! Compares one table before and after a file: what breaks the running version, and what a rebuild loses.
 
 use super::shape::{Index, Shape};
+use super::versions::freed_name;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::migration::script::{Action, Ddl};
@@ -105,7 +106,10 @@ impl<'s> Change<'s> {
 
     /// The warning for a name that no longer exists. `exists` tells which names do.
     pub fn gone(&self, exists: impl Fn(&str) -> bool) -> Option<Finding<'s>> {
-        let (step, name) = (self.replacement()?, ident(&self.before.name));
+        let frees =
+            |step: &&Step| freed_name(step).is_some_and(|name| same(name, &self.before.name));
+        let step = self.all.iter().rfind(frees)?;
+        let name = ident(&self.before.name);
         let kind = if self.before.is_view { "view" } else { "table" };
         Some(match step.ddl() {
             Some(Ddl::RenameTable { to, .. }) if exists(to) => (
@@ -123,8 +127,19 @@ impl<'s> Change<'s> {
         })
     }
 
+    /// What the table has lost or gained if it ends as `after`.
+    pub fn differences(&self, after: &Shape) -> Vec<Finding<'s>> {
+        let mut found = self.columns(after);
+        found.extend(self.constraints(after));
+        // A view may stand in for a renamed table, which keeps all that it had.
+        if after.is_view == self.before.is_view {
+            found.extend(self.losses(after));
+        }
+        found
+    }
+
     /// Columns that are gone, or that now need a value.
-    pub fn columns(&self, after: &Shape) -> Vec<Finding<'s>> {
+    fn columns(&self, after: &Shape) -> Vec<Finding<'s>> {
         let (table, mut found) = (ident(&self.before.name), Vec::new());
         for old in self.before.columns.iter().filter(|old| after.column(&old.name).is_none()) {
             let (step, name) =
@@ -162,7 +177,7 @@ impl<'s> Change<'s> {
     }
 
     /// Unique keys, foreign keys and checks that existing columns get.
-    pub fn constraints(&self, after: &Shape) -> Vec<Finding<'s>> {
+    fn constraints(&self, after: &Shape) -> Vec<Finding<'s>> {
         let (table, mut found) = (ident(&self.before.name), Vec::new());
         let old: Vec<String> =
             self.before.columns.iter().map(|column| self.renamed(&column.name)).collect();
@@ -221,7 +236,7 @@ impl<'s> Change<'s> {
     }
 
     /// The indexes, triggers and foreign keys that go with the original, although the file does not drop them.
-    pub fn losses(&self, after: &Shape) -> Vec<Finding<'s>> {
+    fn losses(&self, after: &Shape) -> Vec<Finding<'s>> {
         let Some(step) = self.replacement() else { return Vec::new() };
         let (table, mut found) = (ident(&self.before.name), Vec::new());
         let remain = |columns: &[String]| {
@@ -287,8 +302,9 @@ impl<'s> Change<'s> {
             for key in children(name).iter().filter(|key| was_child(key) && !same(&key.child, name))
             {
                 followers.push((key.child.clone(), name.clone()));
+                let renames = |ddl: &Ddl| matches!(ddl, Ddl::RenameTable { to, .. } if to == name);
                 found.push((
-                    step,
+                    self.find(renames).unwrap_or(step),
                     Concern::LostChildren,
                     format!("table {} follows the rename, and refers to {} instead of the new {table}", ident(&key.child), ident(name)),
                     "create the new table under another name, drop the old one, and then rename the new one".to_owned(),

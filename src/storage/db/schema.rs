@@ -191,6 +191,32 @@ impl<'c> Objects<'c> {
         })
     }
 
+    /// The objects that have a b-tree, without their definitions. Invalid UTF-8 in a name is replaced.
+    pub fn trees(self) -> Result<Vec<Object>, DbError> {
+        self.stored().read("rowid, type, name, tbl_name, rootpage", |row| {
+            Ok(Object {
+                rowid: row.get(0)?,
+                kind: row.get(1)?,
+                name: lossy_text(row, 2)?,
+                table: lossy_text(row, 3)?,
+                root_page: row.get(4)?,
+                sql: None,
+            })
+        })
+    }
+
+    /// Replaces the `error` of reading these objects by a refusal, if one of them is not UTF-8.
+    pub fn explain(self, error: DbError) -> DbError {
+        let path = self.conn.path().unwrap_or_default();
+        let titles = self.defined().read("type, name, sql", |row| {
+            let title = format!("{} {}", lossy_text(row, 0)?, ident(&lossy_text(row, 1)?));
+            Ok(row.get_ref(2)?.as_str().is_err().then_some(title))
+        });
+        let Some(title) = titles.into_iter().flatten().flatten().next() else { return error };
+        let problem = format!("the definition of {title} is not valid UTF-8");
+        DbError::unusable(path, problem, "create it again from a text in UTF-8")
+    }
+
     pub fn first(&self) -> Result<Option<Object>, DbError> {
         Ok(self.all()?.into_iter().next())
     }
@@ -254,6 +280,10 @@ impl<'c> Objects<'c> {
     ) -> Result<Vec<T>, DbError> {
         self.conn.all(WHAT, &self.select(columns), params_from_iter(&self.values), read)
     }
+}
+
+fn lossy_text(row: &Row<'_>, column: usize) -> rusqlite::Result<String> {
+    Ok(String::from_utf8_lossy(row.get_ref(column)?.as_bytes()?).into_owned())
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ pub(crate) fn copy_schema_to(
     let what = "copy the schema";
     crsqlite::register(scratch)?;
     equipment.equip(scratch)?;
-    copy_objects(conn, scratch)?;
+    copy_objects(conn, scratch).map_err(|error| Objects::of(conn).explain(error))?;
     if db::has_table(conn, "sqlite_sequence")? {
         let counted = "CREATE TABLE _dotfill_counted (n INTEGER PRIMARY KEY AUTOINCREMENT)";
         scratch.execute_batch(counted).doing(what)?;
