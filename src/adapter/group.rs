@@ -132,6 +132,10 @@ impl Monitor for Observer<'_> {
         self.monitor.deleting(deleted);
     }
 
+    fn slow(&self, reason: &str) {
+        self.monitor.slow(reason);
+    }
+
     fn note(&self, message: &str) {
         self.monitor.note(&self.group.translate(message));
     }

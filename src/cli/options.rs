@@ -87,6 +87,10 @@ impl Context {
             },
             publish_again: matches!(&self.args.command, Command::Publish(args) if args.again),
             awaited: None,
+            fixed: crate::job::options::FixedLimits {
+                hold: self.limits().contains_key("hold-ms"),
+                wal: self.limits().contains_key("wal-bytes-max")
+            },
             no_undo: flags.waivers.no_undo,
             skip_errors: flags.waivers.skip_errors,
             run_again: flags.waivers.run_again,

@@ -209,6 +209,15 @@ impl Monitor for Show {
         });
     }
 
+    fn slow(&self, reason: &str) {
+        let line = shown(&format!("{}slow: {reason}", self.prefix));
+        if self.lines.is_some() {
+            let _ = writeln!(std::io::stderr(), "{line}");
+        } else {
+            self.bar.println(line);
+        }
+    }
+
     fn note(&self, message: &str) {
         log::info!("{message}");
     }

@@ -116,6 +116,10 @@ impl Monitor for InPages<'_> {
         });
     }
 
+    fn slow(&self, reason: &str) {
+        self.0.slow(reason);
+    }
+
     fn note(&self, message: &str) {
         self.0.note(message);
     }

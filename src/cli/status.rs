@@ -48,6 +48,7 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
                         .then(|| crate::adapter::group_members(&context.db, &status.id))
                         .flatten(),
                     unfinished_publication: reader.unfinished_publication(status)?,
+                    slow_reason: reader.slow_reason(status)?,
                     shown_phase: reader.shown_phase(status)?,
                     table_rows: reader.table_rows(&status.id)?,
                 })
@@ -85,6 +86,8 @@ struct Status<'s> {
     applies: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     unfinished_publication: Option<Unfinished>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slow_reason: Option<String>,
     #[serde(skip)]
     shown_phase: &'static str,
     #[serde(skip)]
@@ -197,6 +200,7 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
     let closing = "old writes that arrive wait until all replicas refuse them".to_owned();
     let mut lines: Vec<String> = one.is_closing.then_some(closing).into_iter().collect();
     lines.extend(one.problem.clone());
+    lines.extend(status.slow_reason.as_ref().map(|reason| format!("slow: {reason}")));
     lines.extend(status.unfinished_publication.map(|it| it.to_string()));
     if !members.is_empty() && !matches!(one.phase, Phase::Closed | Phase::RolledBack) {
         lines.push(format!("the group of {}", members.join(", ")));

@@ -105,7 +105,14 @@ impl Pacing {
         let pages = self.wal_pages.checked_sub(before).unwrap_or(self.wal_pages);
 
         let stop = fence == Fence::StopRequested;
-        let done = Committed { value: (), hold, was_busy: false, foreign, pages, stop };
+        let done = Committed {
+            value: (),
+            hold,
+            waited: Duration::ZERO,
+            foreign_commits: foreign.into(),
+            pages,
+            stop,
+        };
         job.pace.after_batch(done, report.rows, 0);
         job.pace.passed(report.rows_passed.saturating_sub(self.rows_passed));
         self.rows_passed = report.rows_passed;

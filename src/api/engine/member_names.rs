@@ -37,6 +37,10 @@ impl Monitor for NamingMonitor<'_> {
         self.1.deleting(deleted);
     }
 
+    fn slow(&self, reason: &str) {
+        self.1.slow(reason);
+    }
+
     fn note(&self, message: &str) {
         self.1.note(&self.0.with_member_lines(message));
     }

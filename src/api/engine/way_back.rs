@@ -105,6 +105,10 @@ impl Monitor for WithoutWarnings<'_> {
         self.0.progress(progress);
     }
 
+    fn slow(&self, reason: &str) {
+        self.0.slow(reason);
+    }
+
     fn note(&self, text: &str) {
         self.0.note(text);
     }

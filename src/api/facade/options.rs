@@ -197,9 +197,11 @@ impl Options {
         self
     }
 
-    /// How long one transaction may hold the write lock while other connections write: 1 to 1000 ms, 1 by default.
+    /// How long one transaction may hold the write lock while other connections write: 1 to 1000 ms.
+    /// By default 1 ms, and up to 18 ms beside a busy application.
     pub fn hold_ms(mut self, milliseconds: u64) -> Self {
         self.run.tuning.hold_ms = milliseconds;
+        self.run.sql.fixed.hold = true;
         self
     }
 
@@ -228,9 +230,11 @@ impl Options {
         self
     }
 
-    /// The maximum size of the write-ahead log: at least 4 MiB, 64 MiB by default.
+    /// The maximum size of the write-ahead log: at least 4 MiB. By default 64 MiB, and more behind a
+    /// long read.
     pub fn wal_bytes_max(mut self, bytes: u64) -> Self {
         self.run.tuning.wal_bytes_max = bytes;
+        self.run.sql.fixed.wal = true;
         self
     }
 

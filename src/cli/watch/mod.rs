@@ -120,6 +120,10 @@ impl Monitor for Watcher<'_> {
         self.show.progress(progress);
     }
 
+    fn slow(&self, reason: &str) {
+        self.show.slow(reason);
+    }
+
     fn note(&self, message: &str) {
         self.show.note(message);
     }

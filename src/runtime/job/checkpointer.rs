@@ -1,14 +1,15 @@
 //! Copies the WAL into the database outside the write lock, so that the application does not have to.
 //!
-//! `SQLite` has whoever commits beyond 1000 pages copy the WAL, and wait for two syncs. So a thread copies what the job and
-//! the application write, and lets the WAL start again before that size: it does when all of it has been copied and no
-//! reader needs it. Until then the thread keeps the checkpoint lock. Otherwise the application's first commit after a
-//! long read of the job would copy all that has piled up.
+//! `SQLite` has whoever commits beyond 1000 pages copy the WAL, and wait for two syncs. So a thread
+//! copies what the job and the application write. From before that size until the WAL restarts, it
+//! keeps the checkpoint lock. Otherwise the application's first commit after a long read would copy
+//! all that has piled up.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, after, bounded};
@@ -16,30 +17,27 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use crate::db::locks::LockWatch;
-use crate::db::{self, Access, DbError, Doing, keep_checkpoint_lock, threads};
+use crate::db::{self, Access, DbError, Doing, WalMark, keep_checkpoint_lock, threads};
 use crate::job::error::{Result, RunError};
+use crate::job::lock_wait::give_up_soon;
 use crate::job::readers::Readers;
-use crate::job::session::{give_up_soon, without_waiting};
+use crate::job::wal::restart::Restart;
+use crate::job::wal::schedule::{Attempt, CROWDED_PAGES, LARGE_PAGES};
 
-/// Pages of WAL at which it is to start again while others have the database open: usually the first, and up to the
-/// second before small batches.
-pub(super) const NEIGHBOUR_PAGES: (u64, u64) = (700, 970);
 /// How often the thread looks at what others have written.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// For how long other processes must read before they count as holding the WAL back.
 const READS_LONG: Duration = Duration::from_millis(50);
+/// For so long after a commit, the job's writer prepares restarts itself.
+const WRITER_ACTIVE: Duration = Duration::from_millis(50);
+/// A checkpoint that a reader blocks still sorts the WAL. The thread then rests so many times as long.
+const BLOCKED_REST_FACTOR: u32 = 20;
+const BLOCKED_REST_MAX: Duration = Duration::from_secs(1);
 
-/// For how long [`Checkpointer::postpone`] has an effect, and how long a reader suspends it.
-const POSTPONES: Duration = Duration::from_millis(100);
-const READER_SUSPENDS: Duration = Duration::from_secs(1);
-
-/// A restart that may come later than usual, because the thread keeps the checkpoint lock until then.
-#[derive(Default)]
-struct Postponement {
-    /// The pages beyond [`NEIGHBOUR_PAGES`], and until when they are allowed.
-    extra: Option<(u64, Instant)>,
-    /// The thread gives the lock up to a long reader, and the application would then checkpoint.
-    suspended_until: Option<Instant>,
+struct Thread {
+    /// Dropping it ends the thread.
+    end: Sender<()>,
+    handle: JoinHandle<Result<(), DbError>>,
 }
 
 /// Shared by the job's writer and the thread.
@@ -50,144 +48,179 @@ pub struct Checkpointer {
     kicked: Receiver<()>,
     /// The thread's connection, which the writer uses too: only that one can checkpoint while it keeps the lock.
     conn: Mutex<Option<Connection>>,
-    is_running: AtomicBool,
-    /// Whether the writer has committed since the thread last looked. It then prepares restarts itself.
-    has_committed: AtomicBool,
-    /// The pages from which the WAL is so near `--wal-bytes-max` that a restart may hold the write lock.
-    urgent_pages: AtomicU64,
-    postponement: Mutex<Postponement>,
+    thread: Mutex<Option<Thread>>,
+    /// Whether a call of [`Self::beside`] is under way.
+    is_wanted: AtomicBool,
+    /// Whether the last look has found a WAL that the application would soon checkpoint.
+    is_crowded: AtomicBool,
+    began: Instant,
+    committed_at: Mutex<Option<Instant>>,
+    last_restart: Mutex<Attempt>,
+    /// The pages at which the WAL has its full size.
+    full_pages: AtomicU64,
+    /// Whether a long reader gets the checkpoint lock, because it may need that to end its read.
+    yields_to_readers: AtomicBool,
     /// Whether the pages wait in the WAL until its restart, as long as no other process has the database open.
     defers_copies: AtomicBool,
 }
 
 impl Checkpointer {
-    pub fn new(db: &Path, readers: Arc<Readers>) -> Self {
+    pub(super) fn new(db: &Path, readers: Arc<Readers>) -> Self {
         let (kick, kicked) = bounded(1);
-        let (conn, is_running, has_committed, defers_copies) = Default::default();
         Self {
             db: db.to_owned(),
             readers,
             kick,
             kicked,
-            conn,
-            is_running,
-            has_committed,
-            defers_copies,
-            urgent_pages: AtomicU64::new(u64::MAX),
-            postponement: Mutex::default(),
+            conn: Mutex::default(),
+            thread: Mutex::default(),
+            is_wanted: AtomicBool::new(false),
+            is_crowded: AtomicBool::new(false),
+            began: Instant::now(),
+            committed_at: Mutex::default(),
+            last_restart: Mutex::default(),
+            full_pages: AtomicU64::new(u64::MAX),
+            yields_to_readers: AtomicBool::new(false),
+            defers_copies: AtomicBool::new(false),
         }
     }
 
-    pub fn set_urgent_pages(&self, pages: u64) {
-        self.urgent_pages.store(pages, Relaxed);
+    pub(super) fn set_full_pages(&self, pages: u64) {
+        self.full_pages.store(pages, Relaxed);
     }
 
-    /// Lets the WAL grow to so many `pages` beside others, for as long as the writer repeats this call.
-    pub fn postpone(&self, pages: u64) {
-        let extra = pages.saturating_sub(NEIGHBOUR_PAGES.1);
-        self.postponement.lock().extra = Some((extra, Instant::now() + POSTPONES));
+    pub(super) fn yield_to_readers(&self, yields: bool) {
+        self.yields_to_readers.store(yields, Relaxed);
     }
 
-    /// Sets [`Self::defers_copies`], at most until the thread ends.
-    pub fn defer_copies(&self, defers: bool) {
+    /// Sets [`Self::defers_copies`], at most until [`Self::beside`] returns.
+    pub(super) fn defer_copies(&self, defers: bool) {
         self.defers_copies.store(defers, Relaxed);
     }
 
-    /// [`NEIGHBOUR_PAGES`], or more while the restart is postponed.
-    pub fn neighbour_pages(&self) -> (u64, u64) {
-        let (own, now) = (self.postponement.lock(), Instant::now());
-        let is_allowed = self.is_running.load(Relaxed) && own.suspended_until < Some(now);
-        let extra = own.extra.filter(|(_, until)| is_allowed && now < *until);
-        let extra = extra.map_or(0, |(pages, _)| pages);
-        (NEIGHBOUR_PAGES.0 + extra, NEIGHBOUR_PAGES.1 + extra)
-    }
-
-    /// As [`Seen::is_ours`]. A WAL whose restart is postponed stays ours also when all of it is copied.
-    fn is_ours(&self, seen: &mut Seen, (pages, copied): (u64, u64), locks: &LockWatch) -> bool {
-        let is_postponed = self.neighbour_pages() != NEIGHBOUR_PAGES;
-        let is_ours = seen.is_ours((pages, if is_postponed { 0 } else { copied }), locks);
-        if seen.is_read_long() {
-            self.postponement.lock().suspended_until = Some(Instant::now() + READER_SUSPENDS);
-        }
-        is_ours
-    }
-
     /// Does `work` while the thread runs, if one is to be had.
-    pub fn beside<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        if self.is_running.swap(true, Acquire) {
+    pub fn beside<T>(self: &Arc<Self>, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        if self.is_wanted.swap(true, Relaxed) {
             return work();
         }
-        let done = with_helper(|ended| self.run(ended), work);
-        self.conn.lock().take().inspect(|conn| keep_checkpoint_lock(conn, false));
+        self.start();
+        let done = work();
         self.defer_copies(false);
-        self.is_running.store(false, Release);
-        done
+        self.is_wanted.store(false, Relaxed);
+        let stopped = self.stop_unless_needed();
+        done.and_then(|value| stopped.map(|()| value))
+    }
+
+    /// Starts the thread unless it runs. Returns false if there is none to copy the WAL.
+    pub(super) fn start(self: &Arc<Self>) -> bool {
+        let mut thread = self.thread.lock();
+        if thread.is_none() {
+            let (end, ended) = bounded(0);
+            let shared = Arc::clone(self);
+            let handle = threads::detached(move || {
+                let result = shared.run(&ended);
+                shared.close();
+                result
+            });
+            *thread = handle.ok().map(|handle| Thread { end, handle });
+        }
+        thread.as_ref().is_some_and(|thread| !thread.handle.is_finished())
+    }
+
+    /// Ends the thread, unless the application would then have to copy the WAL.
+    pub(super) fn stop_unless_needed(&self) -> Result<()> {
+        if self.is_wanted.load(Relaxed) || self.is_crowded.load(Relaxed) {
+            return Ok(());
+        }
+        self.stop()
+    }
+
+    /// Ends the thread, so that other connections can checkpoint. Returns its error.
+    pub fn stop(&self) -> Result<()> {
+        let Some(Thread { end, handle }) = self.thread.lock().take() else { return Ok(()) };
+        drop(end);
+        let result = handle.join();
+        self.close();
+        Ok(result.map_err(|_| RunError::Panicked { doing: "checkpointing" })??)
+    }
+
+    fn close(&self) {
+        self.conn.lock().take().inspect(|conn| keep_checkpoint_lock(conn, false));
+        self.is_crowded.store(false, Relaxed);
     }
 
     /// Has the thread copy what there is.
-    pub fn wake(&self) {
+    pub(super) fn wake(&self) {
         // A full channel means that it has been woken already.
         let _ = self.kick.try_send(());
     }
 
-    pub fn note_commit(&self) {
-        self.has_committed.store(true, Relaxed);
+    pub(super) fn note_commit(&self) {
+        *self.committed_at.lock() = Some(Instant::now());
+    }
+
+    fn is_writer_active(&self) -> bool {
+        self.committed_at.lock().is_some_and(|at| at.elapsed() < WRITER_ACTIVE)
+    }
+
+    /// Whether the schedule asks for a restart of the WAL that ends at `mark`.
+    pub(super) fn is_restart_due(&self, mark: WalMark) -> bool {
+        let pages = mark.pages().unwrap_or(0);
+        self.last_restart.lock().is_next_due(
+            self.began.elapsed(),
+            pages,
+            self.full_generation(mark),
+        )
+    }
+
+    fn full_generation(&self, mark: WalMark) -> Option<u32> {
+        mark.generation().filter(|_| mark.pages() >= Some(self.full_pages.load(Relaxed)))
     }
 
     /// For the writer: copies all of the WAL, so that the next transaction restarts it. Returns false if a reader
     /// prevents that.
     pub fn prepare_restart(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
+        let asked = Instant::now();
         let shared = self.conn.lock();
         // The thread cannot look meanwhile. It releases the lock afterwards.
-        shared.iter().for_each(|conn| {
-            keep_checkpoint_lock(conn, locks.neighbour().is_some() && !is_read(locks));
-        });
-        self.copy_all(shared.as_ref().unwrap_or(conn), locks)
+        let keeps = locks.neighbour().is_some() && !self.has_privileged_reader(locks);
+        shared.iter().for_each(|conn| keep_checkpoint_lock(conn, keeps));
+        self.restart(shared.as_ref().unwrap_or(conn), locks, asked)
     }
 
-    /// A snapshot that begins after the last commit does not hold a checkpoint back, and one that begins after the
-    /// checkpoint does not use the WAL. So our readers are stopped only if the application commits meanwhile.
-    fn copy_all(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
-        const TRIES: u32 = 400;
-        /// A commit of the application during a checkpoint prevents the restart. Each further round is shorter.
-        const ROUNDS: u32 = 8;
-        const URGENT_ROUNDS: u32 = 2;
-        /// Below this size, a restart that is not urgent is left for later.
-        const LARGE_PAGES: i64 = 4000;
-        let is_urgent = |pages: i64| pages.unsigned_abs() >= self.urgent_pages.load(Relaxed);
-        self.readers.wait();
-        let (mut copied, mut rounds, mut stopped) = (None, 0, None);
-        for _ in 0..TRIES {
-            match try_checkpoint(conn, "PASSIVE")? {
-                Some((pages, true)) if copied == Some(pages) => return Ok(true),
-                Some((pages, true))
-                    if rounds >= URGENT_ROUNDS && is_urgent(pages)
-                        || rounds == ROUNDS && pages >= LARGE_PAGES =>
-                {
-                    return outrun_writers(conn);
-                }
-                Some((_, true)) if rounds == ROUNDS => return Ok(true),
-                Some((pages, true)) => {
-                    stopped = stopped.or_else(|| copied.map(|_| self.readers.stop()));
-                    (copied, rounds) = (Some(pages), rounds + 1);
-                }
-                Some((_, false))
-                    if stopped.is_none()
-                        && locks.neighbour().is_some()
-                        && locks.readers().is_empty() =>
-                {
-                    stopped = Some(self.readers.stop());
-                }
-                Some((_, false)) => break,
-                // Another process is doing this work.
-                None => {
-                    std::thread::sleep(Duration::from_micros(250));
-                    continue;
-                }
-            }
-            self.readers.wait();
+    fn restart(
+        &self,
+        conn: &Connection,
+        locks: &LockWatch,
+        asked: Instant,
+    ) -> Result<bool, DbError> {
+        let is_large = count_pages(conn).0 >= LARGE_PAGES;
+        let mark = WalMark::take(conn);
+        let full_generation = self.full_generation(mark);
+        let is_due = self.is_restart_due(mark);
+        let insists =
+            (is_large || full_generation.is_some()) && (is_due || locks.long_reader().is_none());
+        let is_copied = Restart { conn, locks, readers: &self.readers, insists }.prepare()?;
+        if is_due {
+            let ended = self.began.elapsed();
+            *self.last_restart.lock() = Attempt { ended, cost: asked.elapsed(), full_generation };
         }
-        Ok(copied.is_some())
+        Ok(is_copied)
+    }
+
+    fn has_privileged_reader(&self, locks: &LockWatch) -> bool {
+        self.yields_to_readers.load(Relaxed) && locks.long_reader().is_some()
+    }
+
+    /// Whether the thread is to keep the checkpoint lock while the WAL has so many pages, and so many are copied.
+    fn is_ours(&self, seen: &mut Seen, (pages, copied): (u64, u64), locks: &LockWatch) -> bool {
+        let is_crowded = pages >= CROWDED_PAGES
+            && (pages > copied || self.is_writer_active())
+            && locks.neighbour().is_some();
+        self.is_crowded.store(is_crowded, Relaxed);
+        seen.read_since = (is_crowded && self.has_privileged_reader(locks))
+            .then(|| seen.read_since.unwrap_or_else(Instant::now));
+        is_crowded && !seen.is_read_long()
     }
 
     fn run(&self, ended: &Receiver<()>) -> Result<(), DbError> {
@@ -208,7 +241,7 @@ impl Checkpointer {
         let mut conn = db::open(&self.db, Access::Write)?;
         give_up_soon(&mut conn)?;
         *self.conn.lock() = Some(conn);
-        let mut seen = Seen { tried: 0, read_since: None, is_held: false };
+        let mut seen = Seen::default();
         loop {
             if self.defers_copies.load(Relaxed) && locks.neighbour().is_none() {
                 // A process that connects meanwhile would otherwise copy all of them at its first commit.
@@ -217,13 +250,20 @@ impl Checkpointer {
                     db::sync_beside(&self.db, "-wal")?;
                 }
             } else {
-                let looked = self.conn.lock().as_ref().map(|conn| {
-                    self.look(conn, &locks, &mut seen, is_asked)
-                        .inspect_err(|_| keep_checkpoint_lock(conn, false))
-                });
-                if looked.transpose()? == Some(true) {
+                let looked = self
+                    .conn
+                    .lock()
+                    .as_ref()
+                    .map(|conn| self.look(conn, &locks, &mut seen, is_asked));
+                match looked.transpose()?.flatten() {
                     // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
-                    self.syncing(&locks, &mut seen, || db::sync_database(&self.db))?;
+                    Some(Unsynced::Database) => {
+                        self.syncing(&locks, &mut seen, || db::sync_database(&self.db))?
+                    }
+                    Some(Unsynced::Wal) => {
+                        self.syncing(&locks, &mut seen, || db::sync_beside(&self.db, "-wal"))?
+                    }
+                    None => {}
                 }
             }
             let Some(next) = wait() else { return Ok(()) };
@@ -251,91 +291,75 @@ impl Checkpointer {
         synced
     }
 
-    /// Does what the WAL needs now. Returns whether it has copied pages that may not be synced.
+    /// Does what the WAL needs now. Returns the file that should be synced next.
     fn look(
         &self,
         conn: &Connection,
         locks: &LockWatch,
         seen: &mut Seen,
         is_asked: bool,
-    ) -> Result<bool, DbError> {
+    ) -> Result<Option<Unsynced>, DbError> {
+        let began = Instant::now();
         let (pages, copied) = count_pages(conn);
-        let (early, late) = (NEIGHBOUR_PAGES.0, self.neighbour_pages().1);
         let is_ours = self.is_ours(seen, (pages, copied), locks);
         keep_checkpoint_lock(conn, is_ours);
-        let is_due = !self.has_committed.swap(false, Relaxed) || pages >= late;
-        if is_ours && is_due {
-            // Our short reads are not stopped again and again while a long one lasts.
-            if seen.is_held {
-                self.readers.wait();
-                seen.is_held = !checkpoint(conn, "PASSIVE")? && count_pages(conn).1 == copied;
-            }
-            seen.is_held = seen.is_held || !self.copy_all(conn, locks)?;
-            return Ok(false);
+        if seen.rests_until.is_some_and(|until| began < until) {
+            return Ok(None);
         }
-        // While a reader holds the WAL back, another try without new pages would only sync.
-        if !is_asked && pages.abs_diff(copied).min(pages.abs_diff(seen.tried)) < early / 5 {
-            return Ok(false);
+        let is_due =
+            is_ours && !self.is_writer_active() && self.is_restart_due(WalMark::take(conn));
+        // Our short reads are not stopped again and again while a long one lasts.
+        if is_due && seen.rests_until.is_none() {
+            seen.rests_until = (!self.restart(conn, locks, began)?).then_some(began);
+            return Ok(None);
         }
+        let new_pages = pages.abs_diff(copied).min(pages.abs_diff(seen.tried));
+        let has_news = is_asked || new_pages >= CROWDED_PAGES / 5;
+        if !has_news && !is_due {
+            return Ok(None);
+        }
+
         seen.tried = pages;
-        checkpoint(conn, "PASSIVE").map(|_| true)
+        let is_blocked = !checkpoint(conn, "PASSIVE")? && count_pages(conn).1 == copied;
+        let rest = (began.elapsed() * BLOCKED_REST_FACTOR).min(BLOCKED_REST_MAX);
+        seen.rests_until = is_blocked.then(|| began + rest);
+        Ok(if is_blocked { has_news.then_some(Unsynced::Wal) } else { Some(Unsynced::Database) })
     }
+}
+
+enum Unsynced {
+    Database,
+    Wal,
 }
 
 /// What the thread remembers between two looks.
+#[derive(Default)]
 struct Seen {
     /// The pages of the WAL at its last checkpoint.
     tried: u64,
-    /// Since when every look has found that another process holds the WAL back.
+    /// Since when every look has found a reader that may need the checkpoint lock.
     read_since: Option<Instant>,
-    /// Whether a long read has prevented the last restart.
-    is_held: bool,
+    /// Set if a reader has blocked the last checkpoint.
+    rests_until: Option<Instant>,
 }
 
 impl Seen {
-    /// Whether the thread is to keep the checkpoint lock while the WAL has so many pages, and so many are copied.
-    fn is_ours(&mut self, (pages, copied): (u64, u64), locks: &LockWatch) -> bool {
-        let is_crowded =
-            pages >= NEIGHBOUR_PAGES.0 && pages > copied && locks.neighbour().is_some();
-        self.read_since =
-            (is_crowded && is_read(locks)).then(|| self.read_since.unwrap_or_else(Instant::now));
-        is_crowded && !self.is_read_long()
-    }
-
     /// Whoever holds the WAL back for long, such as Litestream, may want to copy it afterwards.
     fn is_read_long(&self) -> bool {
         self.read_since.is_some_and(|since| since.elapsed() >= READS_LONG)
     }
 }
 
-/// Whether another process reads, other than for a write transaction.
-fn is_read(locks: &LockWatch) -> bool {
-    let writer = locks.writer();
-    locks.readers().into_iter().any(|reader| Some(reader) != writer)
-}
-
-/// Ends the rounds of a restart that the application's commits have all overtaken. One more round
-/// holds the write lock, for two small syncs.
-fn outrun_writers(conn: &Connection) -> Result<bool, DbError> {
-    const TRIES: u32 = 3;
-    for _ in 0..TRIES {
-        if without_waiting(|| checkpoint(conn, "FULL"))? {
-            break;
-        }
-    }
-    Ok(true)
-}
-
 /// Whether the whole WAL is in the database now.
-pub(crate) fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
-    Ok(matches!(try_checkpoint(conn, mode)?, Some((_, true))))
+pub fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
+    Ok(try_checkpoint(conn, mode)?.is_some_and(|(pages, copied)| pages == copied))
 }
 
-/// As [`checkpoint`], with the pages of the WAL; `None` if another connection holds a lock that the checkpoint needs.
-fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<(i64, bool)>, DbError> {
+/// As [`checkpoint`], with the result of [`count_pages`]; `None` if another connection holds a lock that the checkpoint needs.
+pub(super) fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<(u64, u64)>, DbError> {
     let result = conn.query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| {
         let (busy, log, done): (i64, i64, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        Ok((busy == 0).then_some((log, log == done)))
+        Ok((busy == 0).then_some((log.unsigned_abs(), done.unsigned_abs())))
     });
     match result {
         Err(error) if db::is_busy(&error) => Ok(None),
@@ -396,7 +420,8 @@ mod tests {
         let checkpointer = Checkpointer::new(&path, Arc::new(Readers::new(&path)));
         *checkpointer.conn.lock() = Some(ours);
         let locks = LockWatch::new(&path);
-        let mut seen = Seen { tried: 0, read_since: None, is_held: false };
+        let mut seen = Seen::default();
+        checkpointer.yield_to_readers(true);
         let sync = || {
             assert!(is_busy());
             Ok(())
@@ -405,14 +430,16 @@ mod tests {
         assert!(!is_busy());
 
         // However long ago the last look was, and however long a write lasts.
-        let crowded = (NEIGHBOUR_PAGES.0, 0);
+        let crowded = (CROWDED_PAGES, 0);
         for (sql, stays_ours) in [("BEGIN IMMEDIATE", true), ("COMMIT; BEGIN", false)] {
             ask(&format!("{sql}; SELECT count(*) FROM t"));
             std::thread::sleep(READS_LONG);
-            assert!(seen.is_ours(crowded, &locks), "{sql}");
+            assert!(checkpointer.is_ours(&mut seen, crowded, &locks), "{sql}");
             std::thread::sleep(READS_LONG);
-            assert_eq!(seen.is_ours(crowded, &locks), stays_ours, "{sql}");
+            assert_eq!(checkpointer.is_ours(&mut seen, crowded, &locks), stays_ours, "{sql}");
         }
+        checkpointer.yield_to_readers(false);
+        assert!(checkpointer.is_ours(&mut seen, crowded, &locks));
         drop(input);
         application.wait().expect("its end");
     }

@@ -23,6 +23,7 @@ pub mod journal;
 pub mod known;
 pub mod lasting;
 pub(crate) mod letter_case;
+mod lock_wait;
 pub mod monitor;
 pub mod options;
 pub mod ordered;
@@ -254,15 +255,15 @@ impl<'a> Job<'a> {
 
     /// Leaves the WAL small, and gives the lease back.
     fn leave(&mut self) -> Result<()> {
+        let has_writers = self.session.has_seen_writer();
+        let settled = self.pace.settle_wal(&self.session);
         if let Err(error) = self.pulse.stop() {
             self.monitor.warn(&format!("the heartbeat could not be written: {error}"));
         }
         check_not_replaced(&self.pace, self.conn(), &self.db)?;
         self.session.release()?;
-        self.pace.wal.end(
-            self.session.conn(),
-            self.pace.has_neighbour() && self.session.has_seen_writer(),
-        )?;
+        settled?;
+        self.pace.wal.end(self.session.conn(), &self.pace.locks, has_writers)?;
         if self.options.crsqlite.is_some() {
             crsqlite::finalize(self.session.conn())?;
         }
@@ -285,14 +286,15 @@ impl Drop for Job<'_> {
 }
 
 /// At the end of a job: fails if another file has taken the name of its database.
-fn check_not_replaced(pace: &Pace<'_>, conn: &Connection, db: &Path) -> Result<(), DbError> {
+fn check_not_replaced(pace: &Pace<'_>, conn: &Connection, db: &Path) -> Result<()> {
     let checked = pace.file.check();
     // Whoever opens the new file would take the log of the old one for its own. Who has done so by
     // now may have written to it.
     if checked.is_err() && !LockWatch::new(db).is_in_use() {
+        pace.wal.checkpointer().stop()?;
         Wal::empty(conn)?;
     }
-    checked
+    Ok(checked?)
 }
 
 /// Threads that may read `db` for a command that takes no lease.

@@ -60,6 +60,15 @@ pub struct RunOptions {
     pub cancel: Arc<AtomicBool>,
 }
 
+/// The limits that the user has set. A [`Tuning`] cannot tell that for a default value.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FixedLimits {
+    /// `--hold-ms`.
+    pub hold: bool,
+    /// `--wal-bytes-max`.
+    pub wal: bool,
+}
+
 /// Choices that only a SQL file has.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -130,6 +139,9 @@ pub struct SqlOptions {
     /// Stops a run once it has written this many bytes to the database, its WAL and temporary files. The next run
     /// continues, and counts from 0. Also for TOML files.
     pub bytes_written_max: Option<u64>,
+    /// The limits that do not follow the application. Also for TOML files.
+    #[doc(hidden, alias = "internal")]
+    pub fixed: FixedLimits,
     /// The version of the application's `SQLite`; by default the one that last wrote the database's
     /// header. Also for TOML files.
     pub sqlite_version: Option<SqliteVersion>,
@@ -215,6 +227,7 @@ impl SqlOptions {
             no_pages: self.no_pages,
             max_lock: self.max_lock,
             bytes_written_max: self.bytes_written_max,
+            fixed: self.fixed,
             sqlite_version: self.sqlite_version,
             ignore_sqlite_version: self.ignore_sqlite_version,
             request: self.request.clone(),

@@ -1,8 +1,13 @@
 //! When the next batch may be written, and how large it may be: one place that asks the limits,
 //! the signals, the neighbours, the WAL, the operator and the budget.
 
+mod controller;
+mod pauses;
 mod placing;
 mod progress;
+mod sizing;
+pub mod slow;
+mod steering;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,43 +16,36 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+pub use self::controller::{Backlog, planned_holds};
+use self::controller::{Company, Controller};
+use self::pauses::Contact;
 pub use self::placing::Placed;
 use self::progress::Reporter;
+use self::sizing::{BatchSizer, ROW_BYTES_FIRST};
+use self::slow::Waits;
+use self::steering::Steering;
 use super::budget::TransactionBudget;
 use super::disk::Disk;
-use super::gap::Gap;
+use super::gap::{Gap, Margin};
 use super::options::RunOptions;
 use super::session::{Committed, Session};
-use super::settings::Settings;
 use super::wal::Wal;
 use crate::compat::Release;
 use crate::db::PinnedFile;
 use crate::db::crdt::environment;
 use crate::db::locks::LockWatch;
 use crate::db::written::WriteMeter;
-use crate::job::error::{Result, RunError, Stop};
+use crate::job::error::{Result, Stop};
 use crate::job::monitor::Monitor;
 use crate::job::readers::Readers;
-use crate::job::state;
-use crate::job::state::lease::Fence;
-use crate::job::throttle::{
-    Clock, Limits, Pause, Politeness, SystemClock, Throttles, Tuning, TuningError, Verdict, Work,
-};
+use crate::job::throttle::{Limits, SystemClock, Throttles, Work};
 use crate::migration::MigrationId;
 
-/// The longest sleep between two looks at the cancel flag.
-const SLICE: Duration = Duration::from_millis(50);
-/// When a reason that changes while the job pauses is written down again; later each time four times
-/// as long after the last one, so that a long pause writes nearly nothing.
-const NEWS: Duration = Duration::from_secs(1);
-/// What a row is taken to weigh until some were written, in bytes.
-const ROW_BYTES_FIRST: u64 = 64 << 10;
 /// Pages that a small transaction writes whatever its rows are: of our own tables, and inner ones.
 const PAGES_OF_OURS: u64 = 16;
 /// What a row is estimated to weigh in a batch that is too small to be measured in pages.
 const ROW_BYTES_OF_SMALL_BATCH: u64 = 100;
-/// How often it is looked for what operators ask.
-const HEARS: Duration = Duration::from_millis(250);
+
 /// Whether a signal is `--rows-per-second` or `--bytes-per-second`.
 fn is_rate(signal: &str) -> bool {
     signal.ends_with("per-second")
@@ -68,15 +66,14 @@ pub struct Pace<'a> {
     migration: &'a MigrationId,
     cancel: Arc<AtomicBool>,
     pub readers: Arc<Readers>,
-    tuning: Tuning,
-    /// What operators ask for, as it was read last, and when that was.
-    asked_for: (Limits, Option<Duration>),
-    /// Where that is read if the job has no migration, and so no stored settings.
+    steering: Steering,
+    /// Where the requests of operators are read if the job has no migration, and so no stored settings.
     pub relayed: Option<Arc<parking_lot::Mutex<Limits>>>,
-    /// The tuning without what operators ask for.
-    base: Tuning,
     throttles: Throttles,
-    politeness: Politeness,
+    controller: Controller,
+    sizer: BatchSizer,
+    /// That of the last transaction. The next one is usually of the same kind.
+    margin: Margin,
     /// Who else has the database open.
     pub locks: LockWatch,
     /// The database that bears the name: the job ends soon after another one does.
@@ -96,24 +93,13 @@ pub struct Pace<'a> {
     /// Set during an attempt that the job can give up.
     pub allowance: Option<super::allowance::Allowance>,
     gap: Gap,
-    /// What a row weighs that is written, in bytes.
-    row_bytes: u64,
     /// The finished pages that fit into the time of a transaction.
     placing_bytes: u64,
-    /// How often the lease's row is looked at while nothing is written.
-    listens: Duration,
-    listened: Duration,
-    /// When the reason of a pause was written down, and when it may be again.
-    told: (Duration, Duration),
+    contact: Contact,
+    waits: Waits,
     batches: u64,
     stop: Option<Stop>,
-    /// The reason of the pause has changed, and `status` does not show it yet.
-    unseen: bool,
-    /// Warnings that are no events yet.
-    warnings: Vec<String>,
     reporter: Reporter<'a>,
-    /// Whether another process has had the database open at any look.
-    has_seen_neighbour: bool,
     longest_lock: Option<Duration>,
 }
 
@@ -124,14 +110,13 @@ impl<'a> Pace<'a> {
         monitor: &'a dyn Monitor,
         migration: &'a MigrationId,
     ) -> Result<Self> {
-        let tuning = options.tuning.clone();
+        let tuning = &options.tuning;
         if let Some(sql) = &tuning.pause_when {
             crate::job::ask::check(conn, sql)?;
         }
         let readers = Arc::new(Readers::with_collations_of(db, options.functions.clone()));
         let wal = Wal::new((db, conn), &readers, tuning.wal_bytes_max)?;
-        let hold = Duration::from_millis(tuning.hold_ms);
-        let mut throttles = Throttles::new(&tuning);
+        let mut throttles = Throttles::new(tuning);
         if environment(conn)?.corrosion {
             throttles.watch_corrosion();
         }
@@ -146,11 +131,11 @@ impl<'a> Pace<'a> {
             cancel: Arc::clone(&options.cancel),
             readers,
             throttles,
-            politeness: Politeness::new(hold, tuning.batch_rows_max),
-            asked_for: (Limits::default(), None),
+            controller: Controller::default(),
+            sizer: BatchSizer::new(tuning.batch_rows_max),
+            margin: Margin::Wide,
+            steering: Steering::new(options),
             relayed: None,
-            base: tuning.clone(),
-            tuning,
             locks: LockWatch::new(db),
             file: PinnedFile::at(db),
             wal,
@@ -162,24 +147,14 @@ impl<'a> Pace<'a> {
             budget_bytes: options.sql.bytes_written_max,
             allowance: None,
             gap: Gap::new(SystemClock::new()),
-            row_bytes: ROW_BYTES_FIRST,
             placing_bytes: placing::BYTES_FIRST,
-            listens: options.lease / 4,
-            listened: Duration::ZERO,
-            told: (Duration::ZERO, NEWS),
+            contact: Contact::new(options.lease),
+            waits: Waits::default(),
             batches: 0,
             stop: None,
-            unseen: false,
-            warnings: Vec::new(),
             reporter: Reporter::new(monitor, migration),
-            has_seen_neighbour: false,
             longest_lock: None,
         })
-    }
-
-    /// The tuning in force.
-    pub fn tuning(&self) -> &Tuning {
-        &self.tuning
     }
 
     /// Whether another process has the database open.
@@ -190,9 +165,9 @@ impl<'a> Pace<'a> {
     /// Whether others use the database. A process that has had it open during this job counts, because many applications
     /// connect for each request.
     pub fn has_company(&self) -> bool {
-        self.has_seen_neighbour
+        self.controller.has_seen_neighbour()
             || self.has_neighbour()
-            || self.politeness.company() != crate::job::throttle::Company::Alone
+            || self.controller.company() != Company::Alone
     }
 
     /// Records that something without an online way has `held` the write lock.
@@ -246,7 +221,7 @@ impl<'a> Pace<'a> {
     /// The most rows that the rates and `--batch-rows-max` allow the next transaction.
     fn batch_rows_max(&self) -> u64 {
         let sample = if self.limits_estimate { &self.work } else { &self.last_batch };
-        self.throttles.batch_rows_max(sample).min(self.tuning.batch_rows_max)
+        self.throttles.batch_rows_max(sample).min(self.tuning().batch_rows_max)
     }
 
     /// Ends the job after this batch.
@@ -256,13 +231,13 @@ impl<'a> Pace<'a> {
 
     /// Whether `--stage` asks for less than the whole job.
     pub fn is_staged(&self) -> bool {
-        self.tuning.stage_percent.is_some_and(|percent| percent < 100.0)
+        self.tuning().stage_percent.is_some_and(|percent| percent < 100.0)
     }
 
     /// Ends the job after this batch if as many rows are done as `--stage` asks for.
     #[expect(clippy::cast_precision_loss, reason = "a percentage")]
     pub fn end_after_stage(&mut self, done: u64, total: u64) {
-        let Some(percent) = self.tuning.stage_percent else { return };
+        let Some(percent) = self.tuning().stage_percent else { return };
         if total > 0 && 100.0 * done as f64 / total as f64 >= percent {
             self.stop(Stop::Stage(format!("--stage {percent} % of the rows are done")));
         }
@@ -271,52 +246,20 @@ impl<'a> Pace<'a> {
     /// Waits until the next batch may be written, except for [`Self::finish_gap`]. Returns how many rows it may have.
     ///
     /// # Errors
-    /// [`RunError::Stopped`] if the job is to end.
+    /// `RunError::Stopped` if the job is to end.
     pub(crate) fn before_batch(&mut self, session: &mut Session<'_>) -> Result<u64> {
         self.store_progress(session)?;
         self.wal.fit_into(self.disk.check(session.conn(), &self.reporter.progress)?);
         self.wait_while_paused(session, Next::Batch)?;
+        self.explain_slowness(session)?;
         // The transaction may wait for a worker, under the write lock.
         self.meter.allow_temporary(None);
-        let (foreign, busy) = (false, false);
-        let now = self.clock.now().monotonic;
         let has_neighbour = self.has_neighbour();
-        self.has_seen_neighbour |= has_neighbour;
-        self.politeness.observe(now, has_neighbour, foreign, busy);
-        let rows = self.politeness.batch_rows().min(self.batch_rows_max());
-        let of_budget = self.budget_batch_bytes();
-        let light = self.wal.next_batch_bytes(has_neighbour).min(of_budget) / self.row_bytes.max(1);
+        self.controller.observe(self.clock.elapsed(), has_neighbour);
+        let rows = self.sizer.rows(self.hold()).min(self.batch_rows_max());
+        let bytes = self.wal.next_batch_bytes(has_neighbour).min(self.budget_batch_bytes());
+        let light = self.sizer.rows_within(bytes);
         Ok(rows.min(light).max(1))
-    }
-
-    /// Waits for as long as a limit, a signal or the operator asks for.
-    pub fn wait_while_paused(&mut self, session: &mut Session<'_>, next: Next) -> Result<()> {
-        loop {
-            self.file.check()?;
-            if let Some(stop) = self.asked_to_stop() {
-                return Err(RunError::Stopped(stop));
-            }
-            let pause = match self.verdict(session, next)? {
-                Verdict::Go => break,
-                Verdict::Stop(why) => return Err(RunError::Stopped(Stop::Window(why))),
-                Verdict::Pause(pause) => pause,
-            };
-            self.pause(session, &pause)?;
-        }
-        if session.throttle().is_some() {
-            session.set_throttle(None);
-        }
-        self.reporter.progress.paused = None;
-        Ok(())
-    }
-
-    /// Whether [`Self::wait_while_paused`] would hold back work that only reads, for another reason than a rate.
-    pub fn must_pause(&mut self, session: &mut Session<'_>) -> Result<bool> {
-        Ok(match self.verdict(session, Next::Reading)? {
-            Verdict::Go => false,
-            Verdict::Pause(pause) => !is_rate(pause.signal),
-            Verdict::Stop(_) => true,
-        })
     }
 
     /// Why the job is to end, if it is.
@@ -332,167 +275,44 @@ impl<'a> Pace<'a> {
         self.stop.clone().or_else(|| self.allowance?.check(written))
     }
 
-    fn verdict(&mut self, session: &mut Session<'_>, next: Next) -> Result<Verdict> {
-        if let Some(error) = self.hear(session)? {
-            let (seen, wait) = (error.to_string(), Duration::from_millis(500));
-            return Ok(Verdict::Pause(Pause { signal: "limits", seen, wait }));
-        }
-        if next == Next::Batch
-            && let Some(pause) = self.wal.relieve(session.conn(), &self.locks)?
-        {
-            return Ok(Verdict::Pause(pause));
-        }
-        let verdict =
-            self.throttles.check(self.clock.now(), &self.paced_work(), &mut &*self.readers);
-        for warning in self.throttles.take_warnings() {
-            self.monitor.warn(&warning);
-            self.warnings.extend(session.has_lease().then_some(warning));
-        }
-        self.record_warnings(session)?;
-        Ok(verdict)
-    }
-
-    /// Records warnings as events, for whoever asks for the status later. What cannot be recorded
-    /// now, because others hold the lock or have changed the schema, is recorded the next time.
-    fn record_warnings(&mut self, session: &mut Session<'_>) -> Result<()> {
-        let id = self.migration.as_str();
-        while let Some(warning) = self.warnings.last() {
-            if self.locks.writer().is_some() {
-                break;
-            }
-            match session.transact(|conn| Ok(state::event(conn, id, "warning", warning)?)) {
-                Ok(done) if done.stop => self.stop(Stop::Requested),
-                Ok(_) => {}
-                Err(RunError::SchemaChanged) => break,
-                Err(error) => return Err(error),
-            }
-            self.warnings.pop();
-        }
-        Ok(())
-    }
-
-    /// Begins with these flags.
-    pub fn begin(&mut self, tuning: Tuning) {
-        self.base = tuning.clone();
-        self.retune(tuning);
-    }
-
-    /// Hears what operators ask for; returns what is wrong with that.
-    fn hear(&mut self, session: &Session<'_>) -> Result<Option<TuningError>> {
-        let (known, at) = &self.asked_for;
-        if at.is_some_and(|at| self.clock.elapsed() < at + HEARS) {
-            return Ok(None);
-        }
-        let asked = match &self.relayed {
-            Some(limits) => limits.lock().clone(),
-            None => Settings::read(session.conn(), self.migration.as_str())?.asked,
-        };
-        let asked = crate::job::earlier::options::given().under(asked);
-        if asked != *known {
-            match asked.over(&self.base) {
-                Ok(tuning) => self.retune(tuning),
-                Err(error) => return Ok(Some(error)),
-            }
-            self.monitor.note(&format!("limits set by an operator: {asked}"));
-        }
-        self.asked_for = (asked, Some(self.clock.elapsed()));
-        Ok(None)
-    }
-
-    fn retune(&mut self, tuning: Tuning) {
-        self.throttles.retune(&tuning);
-        self.politeness.retune(Duration::from_millis(tuning.hold_ms), tuning.batch_rows_max);
-        self.wal.retune(tuning.wal_bytes_max);
-        if let Some(why) = self.wal.raised_from(tuning.wal_bytes_max) {
-            self.monitor.warn(&why);
-        }
-        self.tuning = tuning;
-    }
-
-    fn pause(&mut self, session: &mut Session<'_>, pause: &Pause) -> Result<()> {
-        // A job that keeps to a rate is running, not paused.
-        let reason = (!is_rate(pause.signal)).then(|| pause.to_string());
-        let began = session.throttle().is_some() != reason.is_some();
-        let news = session.throttle() != reason.as_deref();
-        if news {
-            session.set_throttle(reason.clone());
-            self.unseen = true;
-        }
-        let (told, patience) = self.told;
-        if began || (self.unseen && self.clock.elapsed() >= told + patience) {
-            self.told = (self.clock.elapsed(), if began { NEWS } else { patience * 4 });
-            self.tell_unless_locked(session)?;
-        }
-        self.reporter.progress.paused = reason;
-        self.reporter.show(false);
-        self.pace_workers(session.conn());
-        let slice = pause.wait.clamp(Duration::from_millis(1), SLICE);
-        self.clock.sleep(slice);
-        *self.reporter.progress.pauses.entry(pause.signal.trim_end_matches(':')).or_default() +=
-            slice;
-        self.listen(session)
-    }
-
-    /// Hears whether the job is to stop, or was replaced. Writes nothing: that we live is told by the
-    /// pulse.
-    fn listen(&mut self, session: &Session<'_>) -> Result<()> {
-        if self.clock.elapsed() < self.listened + self.listens {
-            return Ok(());
-        }
-        self.listened = self.clock.elapsed();
-        match session.fence() {
-            Ok(Fence::Ours) => Ok(()),
-            Ok(Fence::StopRequested) => {
-                self.stop(Stop::Requested);
-                Ok(())
-            }
-            Ok(Fence::Replaced) => Err(RunError::Replaced),
-            Err(error) if error.is_busy() => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Writes down why the job pauses; later where somebody is in a write transaction: an agent that
-    /// applies a large version may be for a minute, and waiting for the lock would not hear an
-    /// interrupt.
-    fn tell_unless_locked(&mut self, session: &mut Session<'_>) -> Result<()> {
-        if self.locks.writer().is_some() {
-            return Ok(());
-        }
-        self.unseen = false;
-        match session.transact(|_| Ok(())) {
-            Ok(done) if done.stop => self.stop(Stop::Requested),
-            // The next batch finds out what changed.
-            Ok(_) | Err(RunError::SchemaChanged) => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
-    }
-
     /// What a transaction may do now that learns on the way how long its rows take.
     pub fn budget(&self) -> TransactionBudget {
         TransactionBudget {
             rows: self.batch_rows_max().max(1),
-            time: self.politeness.hold(),
+            time: self.hold(),
             pages: self.wal.batch_pages(),
         }
     }
 
+    fn hold(&self) -> Duration {
+        self.controller.hold(self.margin)
+    }
+
+    /// Takes a round of following the application's writes. The job gets more of the lock while
+    /// such rounds gain little, until its next stage.
+    pub fn report_backlog(&mut self, round: Backlog) {
+        self.controller.observe_backlog(round);
+    }
+
+    /// Says that the batch which is reported next has spent `time` on something else than its rows.
+    pub fn discount(&mut self, time: Duration) {
+        self.sizer.discount = time;
+    }
+
     /// Starts again with small batches, because the next rows cost something else than the last ones.
     pub fn forget_speed(&mut self) {
-        self.politeness.forget_speed();
-        (self.row_bytes, self.last_batch) =
-            (ROW_BYTES_FIRST, Work { rows: 1, bytes: ROW_BYTES_FIRST });
+        self.sizer.forget_speed();
+        self.last_batch = Work { rows: 1, bytes: ROW_BYTES_FIRST };
     }
 
     /// A batch of `rows` rows was not written, because it would have been too large.
     pub fn was_too_much(&mut self, rows: u64) {
-        self.politeness.was_too_much(rows);
+        self.sizer.was_too_much(rows);
     }
 
     /// After a commit: learns from it, and leaves the others their turn. Returns its value.
     pub fn after_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        self.politeness.set_tight(false);
+        self.margin = Margin::Wide;
         let value = self.learn(done, rows, bytes);
         self.finish_gap();
         value
@@ -500,35 +320,22 @@ impl<'a> Pace<'a> {
 
     /// As [`Self::after_tight_batch`], for one of many that write a b-tree in its order.
     pub fn after_ordered_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        let pages = done.pages;
         // The job's readers work during the gap.
-        self.politeness.set_tight(crate::db::threads::CAN_YIELD);
-        let value = self.learn(done, rows, bytes);
-        self.wal.note_ordered(pages, 0);
-        value
+        self.margin = if crate::db::threads::CAN_YIELD { Margin::Tight } else { Margin::Wide };
+        self.learn(done, rows, bytes)
     }
 
-    /// As [`Self::after_batch`], with the margins of [`Politeness::set_tight`]. It returns at once, so that the caller
+    /// As [`Self::after_batch`], for batches of an even cost. It returns at once, so that the caller
     /// can use the gap, and call [`Self::finish_gap`] before its next transaction.
     pub fn after_tight_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        self.politeness.set_tight(true);
+        self.margin = Margin::TightBesideWorkers;
         self.learn(done, rows, bytes)
     }
 
     fn learn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        self.politeness.held(rows, done.hold);
-        let written = self.wal.bytes(done.pages);
-        if let Some(row_bytes) = written.checked_div(rows) {
-            // A light batch between heavy ones is forgotten slowly.
-            self.row_bytes = row_bytes.max(self.row_bytes / 2);
-            self.politeness.weighed(self.row_bytes);
-        }
+        self.sizer.held(rows, done.hold, self.hold());
+        self.sizer.weighed(rows, self.wal.bytes(done.pages));
         self.leave_turn(done, rows, bytes)
-    }
-
-    /// Lengthens the gap after the last batch, because the job's own threads work during it.
-    pub fn allow_for_late_waiters(&mut self) {
-        self.gap.lengthen(self.politeness.late_wake_up());
     }
 
     /// What is left of the gap after the last batch.
@@ -562,7 +369,7 @@ impl<'a> Pace<'a> {
     /// As [`Self::after_batch`], for a transaction that was sized by [`Self::budget`]: what its rows
     /// cost says nothing of those of other batches.
     pub fn after_transaction<T>(&mut self, done: Committed<T>, rows: u64) -> T {
-        self.politeness.set_tight(false);
+        self.margin = Margin::Wide;
         let value = self.leave_turn(done, rows, 0);
         self.finish_gap();
         value
@@ -571,7 +378,7 @@ impl<'a> Pace<'a> {
     fn leave_turn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
         self.batches += 1;
         self.reporter.progress.locked += done.hold;
-        self.listened = self.clock.elapsed();
+        self.contact.listened = self.clock.elapsed();
         self.work.rows += rows;
         if rows > 0 {
             // The pages of our own tables may be large, and must not shrink batches to single rows.
@@ -583,36 +390,15 @@ impl<'a> Pace<'a> {
             0 => (rows * ROW_BYTES_OF_SMALL_BATCH).min(self.wal.bytes(done.pages)),
             bytes => bytes,
         };
-        self.wal.after_commit();
+        self.wal.after_commit(done.pages);
         if done.stop {
             self.stop(Stop::Requested);
         }
-        let now = self.clock.now().monotonic;
-        let neighbour = self.locks.neighbour().is_some();
-        self.has_seen_neighbour |= neighbour;
-        self.politeness.observe(now, neighbour, done.foreign, done.was_busy);
-        self.gap.begin(self.politeness.gap(done.hold));
+        self.controller.observe(self.clock.elapsed(), self.has_neighbour());
+        self.controller.observe_lock(done.waited, done.foreign_commits);
+        let gap = self.controller.gap(done.hold, self.margin);
+        self.waits.writers += done.waited + gap;
+        self.gap.begin(gap);
         done.value
-    }
-
-    /// Waits while nothing is to be done, hearing the operator.
-    ///
-    /// # Errors
-    /// [`RunError::Stopped`] if the job is to end.
-    pub fn idle(&mut self, session: &mut Session<'_>, time: Duration) -> Result<()> {
-        let mut left = time;
-        while left > Duration::ZERO {
-            self.pace_workers(session.conn());
-            let slice = left.min(SLICE);
-            self.clock.sleep(slice);
-            left -= slice;
-            self.listen(session)?;
-            self.file.check()?;
-            if let Some(stop) = self.asked_to_stop() {
-                return Err(RunError::Stopped(stop));
-            }
-        }
-        self.reporter.show(false);
-        self.store_progress(session)
     }
 }

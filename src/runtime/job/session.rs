@@ -6,19 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use rusqlite::Connection;
 use rusqlite::hooks::Wal;
-use rusqlite::{Connection, TransactionBehavior};
 
 use super::alarm::Alarm;
 use super::budget::TransactionBudget;
 use super::firing::Firing;
-use super::gap::Waiters;
+use super::gap::{Gap, Margin, until_next_try};
+use super::lock_wait;
+pub use super::lock_wait::{give_up_soon, without_waiting};
 use super::throttle::SystemClock;
 use crate::db::application::Definition;
 use crate::db::application::matching::MatchGuard;
 use crate::db::cluster::AgentStart;
 use crate::db::crdt::crsqlite;
-use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
+use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql, WalMark};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Monitor;
 use crate::job::progress::listen;
@@ -27,8 +29,6 @@ use crate::job::state::{ChangeKind, ChangeRow, Sample};
 
 thread_local! {
     static WAL_PAGES: Cell<u64> = const { Cell::new(0) };
-    static LOCKED_OUT: Cell<u64> = const { Cell::new(0) };
-    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
 }
 
 /// How often it is written down at most how far the job is.
@@ -39,27 +39,6 @@ const SAMPLE_SHARE: u32 = 100;
 /// Beside a writer, at most one transaction in this time counts a heartbeat. That page would be a
 /// noticeable part of each short one.
 const BEAT_EVERY: Duration = Duration::from_millis(20);
-
-/// Tries for a lock that somebody else holds, 1 ms apart, before the caller hears of it.
-const LOCK_TRIES: i32 = 250;
-
-/// Waits for somebody else's lock, and remembers that there was one to wait for.
-fn wait_for_lock(tries: i32) -> bool {
-    if !MAY_WAIT.get() {
-        return false;
-    }
-    LOCKED_OUT.set(LOCKED_OUT.get() + 1);
-    std::thread::sleep(Duration::from_millis(1));
-    tries < LOCK_TRIES
-}
-
-/// Runs `work` so that a runner's connection fails at once where it would wait for a lock.
-pub fn without_waiting<T>(work: impl FnOnce() -> T) -> T {
-    MAY_WAIT.set(false);
-    let done = work();
-    MAY_WAIT.set(true);
-    done
-}
 
 /// Pages in the WAL after the last commit that this thread made.
 pub fn wal_pages() -> u64 {
@@ -75,7 +54,12 @@ pub struct Session<'a> {
     monitor: &'a dyn Monitor,
     schema_version: i64,
     data_version: i64,
-    waiters: Waiters,
+    /// The pace leaves a gap after a batch. This one also follows bookkeeping.
+    gap: Gap,
+    /// When a transaction has last found that somebody else had written.
+    writer_seen: Option<Instant>,
+    /// The WAL's count of commits when the last transaction began.
+    commits: Option<u32>,
     firing: Firing,
     matching: Option<MatchGuard>,
     /// The number of the column change that the next transaction writes, if it writes only that.
@@ -100,10 +84,10 @@ pub struct Committed<T> {
     pub value: T,
     /// How long the write lock was held.
     pub hold: Duration,
-    /// Whether we had to wait for somebody's lock.
-    pub was_busy: bool,
-    /// Whether somebody else has written since our last transaction.
-    pub foreign: bool,
+    /// How long it has waited for somebody's lock.
+    pub waited: Duration,
+    /// How often others have committed since our last transaction; 1 if only the fact is known.
+    pub foreign_commits: u32,
     /// Pages that it has written.
     pub pages: u64,
     /// Whether `dotfill stop` asked us to stop.
@@ -136,12 +120,6 @@ pub fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connectio
     Ok(conn)
 }
 
-/// Has the connection of a runner give up a lock after a moment, and remember that it had to wait: its
-/// transactions try again, and hear signals in between.
-pub fn give_up_soon(conn: &mut Connection) -> Result<(), DbError> {
-    conn.busy_handler(Some(wait_for_lock)).doing("configure the connection")
-}
-
 #[expect(clippy::unnecessary_wraps, reason = "the hook's signature")]
 fn count_pages(_: &mut Wal, pages: std::ffi::c_int) -> rusqlite::Result<()> {
     WAL_PAGES.set(u64::try_from(pages).unwrap_or(0));
@@ -151,15 +129,15 @@ fn count_pages(_: &mut Wal, pages: std::ffi::c_int) -> rusqlite::Result<()> {
 impl<T> Committed<T> {
     /// The same with another value.
     pub fn map<U>(self, value: impl FnOnce(T) -> U) -> Committed<U> {
-        let Self { value: before, hold, was_busy, foreign, pages, stop } = self;
-        Committed { value: value(before), hold, was_busy, foreign, pages, stop }
+        let Self { value: before, hold, waited, foreign_commits, pages, stop } = self;
+        Committed { value: value(before), hold, waited, foreign_commits, pages, stop }
     }
 
     /// The same as the last of two transactions.
     pub fn after<U>(mut self, first: &Committed<U>) -> Self {
         self.hold += first.hold;
-        self.was_busy |= first.was_busy;
-        self.foreign |= first.foreign;
+        self.waited += first.waited;
+        self.foreign_commits += first.foreign_commits;
         self.pages += first.pages;
         self.stop |= first.stop;
         self
@@ -209,7 +187,9 @@ impl<'a> Session<'a> {
             monitor,
             schema_version: 0,
             data_version: 0,
-            waiters: Waiters::new(SystemClock::real()),
+            gap: Gap::new(SystemClock::real()),
+            writer_seen: None,
+            commits: None,
             throttle: None,
             beaten: None,
             has_timestamps: false,
@@ -350,7 +330,7 @@ impl<'a> Session<'a> {
 
     /// Whether its transactions have found within the last second that somebody else writes.
     pub(crate) fn has_seen_writer(&self) -> bool {
-        self.waiters.are_there()
+        self.writer_seen.is_some_and(|at| at.elapsed().as_secs() < 1)
     }
 
     /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `budget` allows.
@@ -386,17 +366,17 @@ impl<'a> Session<'a> {
             matching.prepare(&self.conn, self.schema_version)?;
         }
         let beats =
-            !self.waiters.are_there() || self.beaten.is_none_or(|at| at.elapsed() >= BEAT_EVERY);
+            !self.has_seen_writer() || self.beaten.is_none_or(|at| at.elapsed() >= BEAT_EVERY);
         if beats {
             self.has_timestamps = crsqlite::has_timestamps(&self.conn);
         }
-        let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
         let before = written.now();
         self.agent_start.wait();
-        self.waiters.let_pass(|| self.data_version().ok() != Some(self.data_version));
-        let behavior = TransactionBehavior::Immediate;
-        let tx = db::begin_unless(&mut self.conn, behavior, "begin a batch", &self.cancel)?;
+        if self.has_seen_writer() {
+            self.gap.finish();
+        }
+        let (tx, waited) = lock_wait::begin(&self.conn, &self.cancel, self.monitor)?;
         let began = Instant::now();
         let conn: &Connection = &tx;
         let fence = match lease {
@@ -411,6 +391,7 @@ impl<'a> Session<'a> {
             return Err(RunError::SchemaChanged);
         }
         let data_version = conn.setting("data_version")?;
+        let commits = WalMark::take(conn).commits();
         let pauses = self.throttle.is_some();
         let every = SAMPLE_EVERY.max(self.began.elapsed() / SAMPLE_SHARE);
         if lease.is_some()
@@ -445,14 +426,18 @@ impl<'a> Session<'a> {
         let hold = began.elapsed();
         self.monitor.commit(true);
         let foreign = data_version != self.data_version;
-        self.waiters.note(hold, foreign);
+        let all_commits =
+            commits.zip(self.commits).map_or(0, |(now, then)| now.saturating_sub(then));
+        self.commits = commits;
+        self.writer_seen = foreign.then_some(began).or(self.writer_seen);
+        self.gap.begin(until_next_try(hold, Margin::Tight));
         self.beaten = beats.then_some(began).or(self.beaten);
         (self.data_version, self.schema_version) = (data_version, schema_version);
         Ok(Committed {
             value: (),
             hold,
-            was_busy: LOCKED_OUT.get() != locked_out,
-            foreign,
+            waited,
+            foreign_commits: if foreign { all_commits.saturating_sub(1).max(1) } else { 0 },
             pages: written.now() - before,
             stop: fence == Fence::StopRequested,
         })

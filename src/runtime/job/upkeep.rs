@@ -5,13 +5,14 @@ use std::sync::LazyLock;
 
 use rusqlite::Connection;
 
-use super::checkpointer::{NEIGHBOUR_PAGES, count_pages};
+use super::checkpointer::count_pages;
 use super::error::Result;
 use super::journal::Journal;
 use super::monitor::Monitor;
 use super::options::RunOptions;
 use super::pace::{Next, Pace};
 use super::session::{self, Session};
+use super::wal::schedule::CROWDED_PAGES;
 use super::{application, state};
 use crate::db::cluster::AgentStart;
 use crate::db::crdt::reader;
@@ -67,7 +68,7 @@ impl<'a> Upkeep<'a> {
         self.pace.wait_while_paused(&mut self.session, Next::Reading)?;
         let conn = self.session.conn();
         let (pages, copied) = count_pages(conn);
-        if pages >= NEIGHBOUR_PAGES.0 && copied < pages && self.pace.has_company() {
+        if pages >= CROWDED_PAGES && copied < pages && self.pace.has_company() {
             self.pace.wal.checkpointer().prepare_restart(conn, &self.pace.locks)?;
         }
         Ok(())
@@ -82,10 +83,12 @@ impl<'a> Upkeep<'a> {
         Ok(file_bytes <= self.pace.wal.bytes(conn.setting("page_count")?))
     }
 
-    fn end(&self, db: &Path, journal: Journal, monitor: &dyn Monitor) -> Result<()> {
+    fn end(&mut self, db: &Path, journal: Journal, monitor: &dyn Monitor) -> Result<()> {
         let Self { pace, session } = self;
+        let has_writers = session.has_seen_writer();
+        pace.settle_wal(session)?;
         super::check_not_replaced(pace, session.conn(), db)?;
-        pace.wal.end(session.conn(), pace.has_neighbour() && session.has_seen_writer())?;
+        pace.wal.end(session.conn(), &pace.locks, has_writers)?;
         pace.readers.close_idle();
         journal.finish(session.conn(), monitor)?;
         Ok(db::make_durable(db)?)

@@ -1,5 +1,12 @@
 //! Keeps the WAL small: sizes the writer's batches, and has it wait a moment now and then so that the WAL can start again
 //! from its beginning. The [`Checkpointer`] does the copying.
+//!
+//! A long read keeps the WAL from restarting. A fixed limit then pauses the job. The default one
+//! counts only what the job adds, and grows with the free disk.
+
+mod ending;
+pub(super) mod restart;
+pub(super) mod schedule;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,11 +15,12 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use rusqlite::Connection;
 
-use super::checkpointer::{Checkpointer, NEIGHBOUR_PAGES, checkpoint, count_pages, with_helper};
-use super::session::{wal_pages, without_waiting};
+use self::schedule::CROWDED_PAGES;
+use super::checkpointer::{Checkpointer, count_pages, with_helper};
+use super::session::wal_pages;
 use crate::db::free_space::{FreeSpace, NEGLIGIBLE_BYTES};
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError, Doing, Sql, beside, has_table};
+use crate::db::{self, DbError, Doing, WalMark, beside, has_table};
 use crate::job::error::Result;
 use crate::job::readers::Readers;
 use crate::job::throttle::Pause;
@@ -25,17 +33,18 @@ const FRAME_HEADER_BYTES: u64 = 24;
 /// How much may be written before the checkpointer is woken, in bytes. It is a fifth of 700 usual pages,
 /// so that little is left to copy while the writer waits for a restart.
 const CHECKPOINT_BYTES: u64 = 600 << 10;
-/// A WAL that another process has written so recently is in use.
-const IN_USE: Duration = Duration::from_millis(100);
 /// How long a job without room waits for a reader that holds the WAL back.
 const READER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The size to which transactions shrink before a restart.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
 
-/// While a b-tree is written in its order beside others, the WAL restarts at this share of those pages,
-/// and at so many pages at most. The writer waits for several syncs at each restart.
-const ORDERED_SHARE: u64 = 3;
-const ORDERED_PAGES_MAX: u64 = 4000;
+/// The pages that a WAL may have before the checkpointer must hold its lock.
+const UNGUARDED_PAGES_MAX: u64 = 970;
+
+/// Behind a reader, a job adds at most one part in so many of the free disk, and at most so many
+/// bytes: each read of the application searches the whole index of the WAL.
+const DISK_SHARE: u64 = 4;
+const ADDED_BYTES_MAX: u64 = 4 << 30;
 
 /// Random writes meet the same pages again within one WAL only if the database is at most so many times as large.
 const REPEATING_FACTOR: u64 = 8;
@@ -45,6 +54,8 @@ pub struct Wal {
     path: PathBuf,
     page_bytes: u64,
     max_bytes: u64,
+    /// Whether that limit also holds behind a reader.
+    is_fixed: bool,
     /// The lowest limit at which a job can work beside Litestream; 0 without Litestream.
     floor_bytes: u64,
     /// Whether a reader kept the last checkpoint from completing.
@@ -53,10 +64,10 @@ pub struct Wal {
     space: Option<FreeSpace>,
     peak_bytes: u64,
     seen_pages: u64,
-    /// What the next transaction will write, if that is known.
-    next_pages: Option<u64>,
-    /// The pages that the job has written in the order of their b-trees.
-    ordered_pages: u64,
+    /// The pages that the job has written: in all, and since the WAL has restarted.
+    written_pages: u64,
+    added_pages: u64,
+    first_file_bytes: u64,
     checkpointer: Arc<Checkpointer>,
 }
 
@@ -80,21 +91,49 @@ impl Wal {
             space: None,
             peak_bytes: 0,
             seen_pages: 0,
-            next_pages: None,
-            ordered_pages: 0,
+            written_pages: 0,
+            added_pages: 0,
+            is_fixed: false,
+            first_file_bytes: beside(db, "-wal").metadata().map_or(0, |meta| meta.len()),
             checkpointer: Arc::new(Checkpointer::new(db, Arc::clone(readers))),
         })
     }
 
-    pub(crate) fn retune(&mut self, max_bytes: u64) {
+    pub(crate) fn retune(&mut self, max_bytes: u64, is_fixed: bool) {
         self.max_bytes = max_bytes.max(self.floor_bytes);
-        self.checkpointer.set_urgent_pages(self.restart_bytes() / self.page_bytes.max(1));
+        // Litestream ends its read by itself, and blocks writers if the WAL has become very large.
+        self.is_fixed = is_fixed || self.has_litestream();
+        self.checkpointer.yield_to_readers(self.has_litestream());
+        self.fit_into(self.space);
     }
 
     /// Keeps the WAL and its transactions small enough for `space`.
     pub(crate) fn fit_into(&mut self, space: Option<FreeSpace>) {
         self.space = space;
-        self.retune(self.max_bytes);
+        self.checkpointer
+            .set_full_pages(self.restart_bytes() / (self.page_bytes + FRAME_HEADER_BYTES));
+    }
+
+    fn has_litestream(&self) -> bool {
+        self.floor_bytes > 0
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.path.metadata().map_or(0, |meta| meta.len())
+    }
+
+    /// What the job may add to the WAL while a snapshot is open; `None` under a fixed limit.
+    pub fn growth_bytes_max(&self) -> Option<u64> {
+        (!self.is_fixed).then(|| {
+            let room = FreeSpace::at(&self.path).map_or(0, FreeSpace::room);
+            let share = room.saturating_add(self.bytes(self.added_pages)) / DISK_SHARE;
+            share.min(ADDED_BYTES_MAX).max(self.max_bytes)
+        })
+    }
+
+    /// The size of the WAL, if a reader keeps it above the limit.
+    pub(crate) fn held_bytes(&self) -> Option<u64> {
+        Some(self.used_bytes()).filter(|used| self.is_held && *used > self.max_bytes)
     }
 
     /// Explains why the limit in force is higher than the one that was `asked` for, if it is.
@@ -140,12 +179,10 @@ impl Wal {
     pub fn next_batch_bytes(&self, has_neighbour: bool) -> u64 {
         let before_restart = self.restart_bytes().saturating_sub(self.used_bytes());
         let bytes = self.batch_bytes().min((before_restart / 2).max(LAST_BATCH_BYTES));
-        let (early, late) = self.checkpointer.neighbour_pages();
-        // While a reader keeps the WAL from restarting, small batches spare the neighbour nothing.
-        if !has_neighbour || self.is_held && wal_pages() >= late {
+        if !has_neighbour || wal_pages() >= CROWDED_PAGES {
             return bytes;
         }
-        bytes.min(self.bytes(late.saturating_sub(wal_pages()).max(late - early)))
+        bytes.min(self.bytes(UNGUARDED_PAGES_MAX - wal_pages()))
     }
 
     /// Whether so much of the WAL is not copied that the job's snapshots should end soon.
@@ -155,7 +192,10 @@ impl Wal {
     }
 
     fn room_bytes(&self) -> u64 {
-        self.max_bytes.saturating_sub(self.used_bytes())
+        match self.growth_bytes_max() {
+            Some(most) => most.saturating_sub(self.bytes(self.added_pages)),
+            None => self.max_bytes.saturating_sub(self.used_bytes()),
+        }
     }
 
     /// As [`Self::batch_bytes`], in pages.
@@ -168,11 +208,6 @@ impl Wal {
         Arc::clone(&self.checkpointer)
     }
 
-    /// Takes about how many pages the next transaction will write, which lets the WAL restart later.
-    pub fn expect_batch(&mut self, pages: u64) {
-        self.next_pages = Some(pages);
-    }
-
     /// Announces a transaction that writes random pages of a database with so many `pages`. A job that `is_alone` then copies
     /// a page once for each WAL, and not after each transaction that has written it.
     pub fn expect_random_pages(&self, pages: u64, is_alone: bool) {
@@ -180,28 +215,18 @@ impl Wal {
         self.checkpointer.defer_copies(is_alone && repeats);
     }
 
-    /// As [`Self::expect_batch`], after a transaction that has written so many `pages` of a b-tree in order.
-    /// About `bytes_left` of them are known to follow.
-    pub(crate) fn note_ordered(&mut self, pages: u64, bytes_left: u64) {
-        self.expect_batch(pages);
-        self.ordered_pages += pages;
-        // Litestream checkpoints by itself.
-        if self.floor_bytes == 0 {
-            let all = self.ordered_pages + bytes_left / self.page_bytes;
-            self.checkpointer.postpone((all / ORDERED_SHARE).min(ORDERED_PAGES_MAX));
-        }
-    }
-
     /// After a commit: measures, and wakes the checkpointer when there is enough to copy.
-    pub(crate) fn after_commit(&mut self) {
-        self.next_pages = None;
+    pub(crate) fn after_commit(&mut self, written_pages: u64) {
+        self.written_pages += written_pages;
+        self.added_pages += written_pages;
         self.checkpointer.note_commit();
         let pages = wal_pages();
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
         if pages < self.seen_pages {
             self.seen_pages = 0;
         }
-        if (pages - self.seen_pages) * self.page_bytes >= CHECKPOINT_BYTES {
+        let has_become_crowded = self.seen_pages < CROWDED_PAGES && pages >= CROWDED_PAGES;
+        if has_become_crowded || (pages - self.seen_pages) * self.page_bytes >= CHECKPOINT_BYTES {
             self.seen_pages = pages;
             self.checkpointer.wake();
         }
@@ -214,31 +239,43 @@ impl Wal {
         }
     }
 
-    /// Before a batch: where more than half of the limit is used, sees to it that the WAL can start again.
-    /// A pause says who keeps it from that.
+    /// Before a batch: prepares a restart of the WAL if one is due. A pause says who prevents it.
     pub(crate) fn relieve(
         &mut self,
         conn: &Connection,
         locks: &LockWatch,
     ) -> Result<Option<Pause>, DbError> {
-        let used = self.used_bytes();
-        self.is_held = false;
-        let (early, late) = self.checkpointer.neighbour_pages();
-        let most = self.next_pages.map_or(early, |next| late.saturating_sub(2 * next).max(early));
-        let crowded = wal_pages() >= most && locks.neighbour().is_some();
-        if used < self.restart_bytes() && !crowded {
-            return Ok(None);
+        let mark = WalMark::take(conn);
+        let pages = mark.pages().unwrap_or_else(wal_pages);
+        let used = pages * (self.page_bytes + FRAME_HEADER_BYTES);
+        self.added_pages = self.added_pages.min(pages);
+        let is_full = used >= self.restart_bytes();
+        let is_crowded = pages >= CROWDED_PAGES && locks.neighbour().is_some();
+        let is_unguarded = is_crowded && !self.checkpointer.start();
+        let is_near_limit = is_full && self.room_bytes() <= (self.max_bytes / 4).min(8 << 20);
+        let is_cramped = used >= affordable_bytes(self.space);
+        if !is_full && !is_crowded {
+            self.is_held = false;
+        } else if is_near_limit
+            || is_cramped
+            || is_unguarded
+            || self.checkpointer.is_restart_due(mark)
+        {
+            self.is_held = !self.checkpointer.prepare_restart(conn, locks)?;
         }
-        let complete = self.checkpointer.prepare_restart(conn, locks)?;
-        self.is_held = !complete;
         if self.is_held {
             self.check_may_grow(locks)?;
         }
-        let near_limit = self.room_bytes() <= (self.max_bytes / 4).min(8 << 20);
+
         let litestream_bytes = LITESTREAM_PAGES * (self.page_bytes + FRAME_HEADER_BYTES);
-        if complete || !near_limit || (used..self.max_bytes).contains(&(litestream_bytes - 1)) {
+        let pauses = self.is_held
+            && is_near_limit
+            && !(used..self.max_bytes).contains(&(litestream_bytes - 1));
+        self.checkpointer.yield_to_readers(self.has_litestream() || pauses && self.is_fixed);
+        if !pauses {
             return Ok(None);
         }
+        let limit = self.growth_bytes_max().unwrap_or(self.max_bytes);
         let readers = locks.readers();
         let who = match readers.as_slice() {
             [] => "a reader".to_owned(),
@@ -249,7 +286,7 @@ impl Wal {
         };
         Ok(Some(Pause {
             signal: "wal-bytes-max",
-            seen: format!("{used} bytes ({who}), near the limit of {}", self.max_bytes),
+            seen: format!("{used} bytes ({who}), near the limit of {limit}"),
             wait: Duration::from_millis(100),
         }))
     }
@@ -279,49 +316,12 @@ impl Wal {
         }
         Ok(())
     }
+}
 
-    /// Before a job: a WAL that others have left above the limit is truncated, if nobody uses it.
-    pub fn begin(&self, conn: &Connection, has_neighbour: bool) -> Result<(), DbError> {
-        let is_left = |meta: std::fs::Metadata| {
-            let idle = meta.modified().ok().and_then(|at| at.elapsed().ok());
-            meta.len() > self.max_bytes
-                && !(has_neighbour && idle.is_some_and(|idle| idle < IN_USE))
-        };
-        if std::fs::metadata(&self.path).is_ok_and(is_left) { Self::finish(conn) } else { Ok(()) }
-    }
-
-    /// At the end of a job. Writers would wait while the file is truncated, and then make it grow again.
-    /// On a disk that is nearly full, they need the space more.
-    pub fn end(&self, conn: &Connection, has_writers: bool) -> Result<(), DbError> {
-        let wal_bytes = self.path.metadata().map_or(0, |meta| meta.len());
-        let is_cramped = FreeSpace::at(&self.path).is_some_and(|space| space.room() < wal_bytes);
-        if has_writers && !is_cramped {
-            checkpoint(conn, "PASSIVE").map(drop)
-        } else {
-            Self::finish(conn)
-        }
-    }
-
-    /// Copies what is left, and truncates the file where nobody uses it.
-    fn finish(conn: &Connection) -> Result<(), DbError> {
-        const TRIES: u32 = 10;
-        for _ in 0..TRIES {
-            // TRUNCATE holds the write lock while it waits for readers, so we wait between tries.
-            if !checkpoint(conn, "PASSIVE")? || without_waiting(|| checkpoint(conn, "TRUNCATE"))? {
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        Ok(())
-    }
-
-    /// Truncates a WAL that must not be left behind, and waits a second at most for its readers.
-    pub fn empty(conn: &Connection) -> Result<(), DbError> {
-        let began = Instant::now();
-        while !without_waiting(|| checkpoint(conn, "TRUNCATE"))? && began.elapsed().as_secs() < 1 {
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        Ok(())
+impl Drop for Wal {
+    fn drop(&mut self) {
+        // A job that has not reached `end` has a better reason to report.
+        let _ = self.checkpointer.stop();
     }
 }
 
@@ -338,12 +338,9 @@ fn restart_bytes(max_bytes: u64, space: Option<FreeSpace>) -> u64 {
     (max_bytes / 8 * 5).min(affordable_bytes(space))
 }
 
-/// The size at which a job that began now would restart the WAL of this database.
-pub fn expected_restart_bytes(conn: &Connection, max_bytes: u64) -> Result<u64, DbError> {
-    let db = Path::new(conn.path().unwrap_or_default());
-    let alone = restart_bytes(max_bytes, FreeSpace::at(db));
-    let beside_others = NEIGHBOUR_PAGES.1 * conn.setting::<u64>("page_size")?;
-    Ok(LockWatch::new(db).neighbour().map_or(alone, |_| alone.min(beside_others)))
+/// The size up to which a job that began now would fill the WAL of this database.
+pub fn expected_restart_bytes(conn: &Connection, max_bytes: u64) -> u64 {
+    restart_bytes(max_bytes, FreeSpace::at(Path::new(conn.path().unwrap_or_default())))
 }
 
 /// Does `work`, one large transaction, while another thread syncs what it adds to the WAL. The checkpoint after it then

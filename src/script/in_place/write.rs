@@ -365,7 +365,6 @@ impl<'w> Writer<'w> {
                     change.counters.rows_written - self.change.counters.rows_written;
                 if self.has_even_batches(runner) {
                     runner.job.pace.after_tight_batch(done, stored.attempted, 0);
-                    runner.job.pace.allow_for_late_waiters();
                 } else {
                     runner.job.pace.after_batch(done, stored.attempted, 0);
                 }

@@ -88,6 +88,7 @@ fn run_one(runner: &mut Runner<'_, '_>, step: &Step, upkeep: &Upkeep) -> Result<
         }
         Upkeep::Vacuum => vacuum(runner, step).and_then(|()| why_file_stays_large(runner)),
         Upkeep::Checkpoint => {
+            runner.job.pace.wal.checkpointer().stop()?;
             // The other modes block writers, so they get only what a passive checkpoint leaves.
             let conn = runner.job.conn();
             run_to_end(conn, "PRAGMA wal_checkpoint(PASSIVE)").doing(WHAT)?;

@@ -234,7 +234,7 @@ impl<'s> Stages<'s> {
 
 /// The most that `stages`, which run in turn on `live`, take beyond the present file.
 fn peak(live: &Connection, stages: &[Footprint], options: &RunOptions) -> Result<u64, DbError> {
-    let restart = wal::expected_restart_bytes(live, options.tuning.wal_bytes_max)?;
+    let restart = wal::expected_restart_bytes(live, options.tuning.wal_bytes_max);
     let (mut unused, mut file, mut wal, mut peak) = (unused_bytes(live)?, 0, 0, 0);
     let mut logged =
         if stages.iter().any(|stage| stage.logged > 0) { BOOKKEEPING_BYTES } else { 0 };

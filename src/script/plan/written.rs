@@ -20,8 +20,9 @@ use super::sample::Sample;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
+use crate::job::pace::planned_holds;
 use crate::job::report::planned::Warning;
-use crate::job::throttle::{Politeness, Tuning};
+use crate::job::throttle::Tuning;
 use crate::migration::script::Upkeep;
 use crate::runner::log::block::Block;
 use crate::statement::analyse::rehearse::Step;
@@ -365,7 +366,7 @@ impl Trial<'_> {
             dirtied: (pages * sample.page_bytes + appended) as u64,
             ..Footprint::default()
         };
-        let [alone, beside_writers] = Politeness::holds(tuning).map(|hold| {
+        let [alone, beside_writers] = planned_holds(tuning.hold_ms).map(|hold| {
             let pages_max = (tuning.wal_bytes_max / 8) as f64 / sample.page_bytes;
             let pages = pages_of(&dirtied, rows, (hold.as_secs_f64(), pages_max), tuning);
             (2.0 * (pages * sample.page_bytes + appended)) as u64

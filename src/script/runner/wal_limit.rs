@@ -12,7 +12,9 @@ pub(crate) const SNAPSHOTS_MAX: u32 = 3;
 /// How far the WAL may grow while a snapshot is held.
 pub(crate) struct WalLimit {
     path: PathBuf,
-    pub bytes_max: u64,
+    /// The size that a check plans for, and the one at which it gives up.
+    pub planned_bytes: u64,
+    bytes_max: u64,
 }
 
 impl WalLimit {
@@ -23,7 +25,9 @@ impl WalLimit {
             limit = limit.max(snapshot_bytes / 4);
         }
         let path = beside(&job.db, "-wal");
-        Self { bytes_max: limit.max(file_bytes(&path)), path }
+        let present = file_bytes(&path);
+        let grown = present + job.pace.wal.growth_bytes_max().unwrap_or(0);
+        Self { planned_bytes: limit.max(present), bytes_max: limit.max(grown), path }
     }
 
     pub fn is_exceeded(&self) -> bool {

@@ -76,6 +76,17 @@ impl LockWatch {
         pids
     }
 
+    /// One of them that does not read for a write transaction.
+    pub fn long_reader(&self) -> Option<i32> {
+        let writer = self.writer();
+        self.readers().into_iter().find(|reader| Some(*reader) != writer)
+    }
+
+    /// Whether a snapshot of another process includes the WAL. The first mark is for those that do not.
+    pub fn is_wal_in_use(&self) -> bool {
+        READ_BYTES.skip(1).any(|byte| self.holder(byte).is_some())
+    }
+
     /// Whether somebody else reads or writes the file itself, or has it open in WAL mode.
     pub fn is_in_use(&self) -> bool {
         self.of_file(FlockType::WriteLock).is_some()
@@ -121,7 +132,7 @@ fn holder(file: &File, (start, length): (u64, u64), typ: FlockType) -> Option<i3
 }
 
 /// A process, for people.
-pub(super) fn name(pid: i32) -> String {
+pub fn name(pid: i32) -> String {
     match pid {
         0 => "a process in another container".to_owned(),
         pid => format!("process {pid}"),

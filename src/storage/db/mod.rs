@@ -92,4 +92,7 @@ pub use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
     definition, has_table, relation, rows_of, spelled_column,
 };
-pub use vfs::{Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, keep_checkpoint_lock};
+pub use vfs::{
+    Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, holds_write_lock,
+    keep_checkpoint_lock, truncate_wal,
+};

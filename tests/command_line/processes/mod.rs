@@ -8,6 +8,7 @@ mod a_starting_process_spares_the_work_of_others;
 mod every_journal_mode_is_waited_for;
 mod few_threads_are_no_panic;
 mod locks_and_the_wal_suit_the_application;
+mod long_reads_and_locks_only_cost_time;
 mod many_processes_do_the_work_once;
 mod others_open_and_close_the_database_meanwhile;
 mod processes_wait_for_one_proof;

@@ -94,8 +94,8 @@ impl Route {
         Ok(Committed {
             value,
             hold: began.elapsed(),
-            was_busy: false,
-            foreign: true,
+            waited: std::time::Duration::ZERO,
+            foreign_commits: 1,
             pages: 0,
             stop: fence == Fence::StopRequested,
         })

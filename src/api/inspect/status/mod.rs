@@ -177,6 +177,14 @@ impl StatusReader {
         Ok(self.read(Some(id))?.pop())
     }
 
+    /// Why the running job of a migration is slow, and what helps; `None` if it is not, or pauses.
+    pub fn slow_reason(&self, status: &MigrationStatus) -> Result<Option<String>, DbError> {
+        let Some(pid) = status.pid.filter(|_| status.pause_reason.is_none()) else {
+            return Ok(None);
+        };
+        crate::job::pace::slow::read(&self.conn, &members::running_id(&self.conn, &status.id)?, pid)
+    }
+
     /// How the SQL file `id` runs; `None` for other migrations.
     pub fn way(&self, id: &str) -> Result<Option<WayStatus>, DbError> {
         let conn = &self.conn.unchecked_transaction().doing("begin a snapshot")?;

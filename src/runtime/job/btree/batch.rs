@@ -18,8 +18,6 @@ pub struct Budget {
     step_began: Instant,
     /// The rows that count for `--rows-per-second` and `--max-rows`.
     rows: u64,
-    /// Whether the steps have used it up, so that a similar transaction probably follows.
-    is_spent: bool,
 }
 
 impl Budget {
@@ -29,10 +27,9 @@ impl Budget {
         let step = now - std::mem::replace(&mut self.step_began, now);
         self.rows += rows;
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
-        self.is_spent = now - self.began + step / 2 >= self.time
-            || self.rows >= self.rows_max
-            || bytes >= self.bytes_left;
-        !self.is_spent
+        now - self.began + step / 2 < self.time
+            && self.rows < self.rows_max
+            && bytes < self.bytes_left
     }
 }
 
@@ -45,29 +42,17 @@ pub fn transact<T>(
     let (budget, bytes_left) = (job.pace.budget(), job.pace.next_batch_bytes());
     // The commit takes the rest.
     let time = budget.time * 3 / 4;
-    let (mut rows, mut is_spent) = (0, false);
+    let mut rows = 0;
     let done = job.session.transact_interruptible(|conn| {
         let began = Instant::now();
-        let mut budget = Budget {
-            time,
-            rows_max: budget.rows,
-            bytes_left,
-            began,
-            step_began: began,
-            rows,
-            is_spent,
-        };
+        let mut budget =
+            Budget { time, rows_max: budget.rows, bytes_left, began, step_began: began, rows };
         let value = body(conn, &mut budget)?;
-        (rows, is_spent) = (budget.rows, budget.is_spent);
+        rows = budget.rows;
         Ok(value)
     });
     let done = done.map_err(|error| job.explain_interruption(error))?;
-    let pages = done.pages;
-    let value = job.pace.after_transaction(done, rows);
-    if is_spent {
-        job.pace.wal.expect_batch(pages);
-    }
-    Ok(value)
+    Ok(job.pace.after_transaction(done, rows))
 }
 
 /// The pages of a table or an index, counted up to `limit`.

@@ -195,7 +195,7 @@ impl Loader<'_> {
             Ok(self.save_end(conn)?)
         });
         let done = done.map_err(|error| job.explain_interruption(error))?;
-        job.pace.after_placing(done, Placed { bytes, rows }, 0);
+        job.pace.after_placing(done, Placed { bytes, rows });
         job.pace.finish_gap();
         Ok(chunks.iter().map(|chunk| chunk.skipped + chunk.count as u64).sum())
     }

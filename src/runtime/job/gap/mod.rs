@@ -1,62 +1,53 @@
-//! How long dotfill stays away from the write lock between two transactions.
+//! Keeps dotfill away from the write lock between two transactions.
 //!
 //! `SQLite`'s busy handler only polls, so a job that locks again at once starves every waiter, at
-//! any batch size. The rule is [`length`]: a gap outlasts the sleep of a writer that has met the
-//! lock. A waiter cannot be seen, so gaps remain as long as anybody else may have the database open.
+//! any batch size. A gap must outlast the sleep of a writer that has met the lock. A waiter cannot
+//! be seen, so gaps remain as long as anybody else may have the database open.
 
 mod stretch;
-mod waiters;
 
 use std::time::Duration;
 
 pub use self::stretch::Stretch;
-pub(super) use self::waiters::Waiters;
 use super::throttle::{Clock, SystemClock};
 use crate::db::busy_handler;
 
-/// The longest sleep of the busy handler that the gap after a batch waits for.
+/// The longest sleep of the busy handler that a gap waits for.
 const AWAITED_SLEEP_MAX: Duration = Duration::from_millis(10);
-/// By how much a gap exceeds the sleep of a waiter, who may be woken late.
-const MARGIN: Duration = Duration::from_micros(250);
-/// The margin for batches of an even cost, on a machine with an idle core.
-const TIGHT_MARGIN: Duration = Duration::from_micros(150);
-/// The margin for a writer whose commits dotfill cannot observe.
-const UNSEEN_MARGIN: Duration = Duration::from_millis(2);
-/// Up to this length, the gap for such a writer also outlasts the hold.
-const UNSEEN_SHARE_MAX: Duration = Duration::from_millis(25);
-/// How late a waiter may wake up on a core that the job's readers use. With it, a hold and its gap
-/// take clearly longer than the waiter's second sleep, which would otherwise end in the next hold.
-pub(super) const LATE_WAKE_UP: Duration = Duration::from_micros(400);
+/// The least by which the system extends a sleep.
+const TIMER_SLACK: Duration = Duration::from_micros(62);
 
-/// For whom a gap is left.
-#[derive(Clone, Copy)]
-pub(super) enum Rival {
-    /// A process that has the database open, but has not written lately.
-    Quiet { is_tight: bool },
-    /// A writer, after a batch. It gets at least half of the time.
-    Writing { is_tight: bool },
-    /// A writer, after any transaction. It gets one try.
-    Waiting,
-    /// A possible writer outside WAL mode, where an idle connection holds no lock.
-    Unseen,
+/// How much a hold and its gap allow for variation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Margin {
+    #[default]
+    Wide,
+    /// For batches of an even cost, while the job's other threads are idle or yield.
+    Tight,
+    /// The same while those threads work, so that a waiter may wake up late.
+    TightBesideWorkers,
 }
 
-/// The gap that a `rival` is owed after dotfill has held the lock for `hold`.
-pub(super) fn length(hold: Duration, rival: Rival) -> Duration {
-    let until_next_try = |waited: Duration, is_tight: bool| {
-        let sleep = busy_handler::sleep_after(waited.saturating_sub(MARGIN / 4));
-        sleep.min(AWAITED_SLEEP_MAX) + if is_tight { TIGHT_MARGIN } else { MARGIN }
-    };
-
-    match rival {
-        Rival::Quiet { is_tight } => until_next_try(Duration::ZERO, is_tight).max(hold / 3),
-        Rival::Writing { is_tight } => until_next_try(hold, is_tight).max(hold),
-        Rival::Waiting => until_next_try(hold, true),
-        Rival::Unseen => {
-            let share = (hold + UNSEEN_MARGIN).min(UNSEEN_SHARE_MAX);
-            busy_handler::sleep_after(hold).max(share) + UNSEEN_MARGIN
-        }
+impl Margin {
+    /// The time to plan for a transaction that should end within `limit`.
+    pub fn aim(self, limit: Duration) -> Duration {
+        let spare = Duration::from_micros(if self == Self::Wide { 100 } else { 0 });
+        (limit * 9 / 10).saturating_sub(spare)
     }
+
+    fn wake_up(self) -> Duration {
+        Duration::from_micros(match self {
+            Self::Wide => 250,
+            Self::Tight => 150,
+            Self::TightBesideWorkers => 550,
+        })
+    }
+}
+
+/// The gap in which every writer tries again that has met a lock which was `held` for so long.
+pub(super) fn until_next_try(held: Duration, margin: Margin) -> Duration {
+    let sleep = busy_handler::sleep_after(held.saturating_sub(TIMER_SLACK));
+    sleep.min(AWAITED_SLEEP_MAX) + margin.wake_up()
 }
 
 /// The gap after the last transaction. Work outside the lock counts towards it.
@@ -72,10 +63,6 @@ impl<C: Clock> Gap<C> {
 
     pub fn begin(&mut self, length: Duration) {
         self.ends = self.now() + length;
-    }
-
-    pub fn lengthen(&mut self, by: Duration) {
-        self.ends += by;
     }
 
     pub fn left(&self) -> Duration {

@@ -5,8 +5,14 @@
 
 use std::time::Duration;
 
-use super::{Gap, Rival, length};
+use super::Gap;
+use crate::db::busy_handler;
 use crate::job::throttle::{Clock, SystemClock};
+
+/// By how much a gap exceeds the sleep of such a writer.
+const MARGIN: Duration = Duration::from_millis(2);
+/// Up to this length, a gap also outlasts the hold.
+const SHARE_MAX: Duration = Duration::from_millis(25);
 
 /// The transactions since the last gap.
 pub struct Stretch<C = SystemClock> {
@@ -33,7 +39,8 @@ impl<C: Clock> Stretch<C> {
 
     pub fn after_lock(&mut self) {
         if self.began.is_some() {
-            self.gap.begin(length(self.held(), Rival::Unseen));
+            let share = (self.held() + MARGIN).min(SHARE_MAX);
+            self.gap.begin(busy_handler::sleep_after(self.held()).max(share) + MARGIN);
         }
     }
 

@@ -157,6 +157,10 @@ pub trait Monitor: Send + Sync {
     fn warn(&self, message: &str) {
         self.note(message);
     }
+    /// Why the job is slow, and what helps. Repeated each minute while that lasts.
+    fn slow(&self, reason: &str) {
+        let _ = reason;
+    }
     /// Internal: a warning about a SQL file, with the name that `plan` gives its kind.
     #[doc(hidden)]
     fn warn_about(&self, concern: &str, message: &str) {

@@ -1,6 +1,7 @@
 //! Sizes the transactions that place finished pages, for copies and for indexes.
 
 use super::Pace;
+use crate::job::gap::Margin;
 use crate::job::session::Committed;
 
 /// The pages that the first transaction places, before anything is measured.
@@ -25,18 +26,16 @@ impl Pace<'_> {
         Placed { bytes, rows: self.batch_rows_max().max(1) }
     }
 
-    /// As [`Self::after_tight_batch`]. About `bytes_left` of pages are known to follow.
-    pub fn after_placing(&mut self, done: Committed<()>, placed: Placed, bytes_left: u64) {
-        self.politeness.set_tight(false);
-        let time = self.politeness.hold().as_nanos();
+    /// As [`Self::after_ordered_batch`].
+    pub fn after_placing(&mut self, done: Committed<()>, placed: Placed) {
+        let time = self.controller.hold(Margin::Wide).as_nanos();
         let fitting = u128::from(placed.bytes) * time / done.hold.as_nanos().max(1);
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).max(BYTES_MIN);
         // All pages cost about the same, so one long hold has usually had another cause.
         let next = self.placing_bytes.midpoint(fitting.min(2 * self.placing_bytes));
         self.placing_bytes = next.min(BYTES_MAX);
 
-        self.politeness.set_tight(true);
+        self.margin = Margin::Tight;
         self.leave_turn(done, placed.rows, 0);
-        self.wal.note_ordered(done.pages, bytes_left);
     }
 }

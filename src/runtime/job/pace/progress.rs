@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Pace, is_rate};
 use crate::db::Sql;
-use crate::job::error::{Result, RunError, Stop};
+use crate::job::error::Result;
 use crate::job::monitor::{Bottleneck, Monitor, Progress, Stage};
 use crate::job::session::Session;
 use crate::job::throttle::{Clock, SystemClock};
@@ -69,6 +69,7 @@ impl Pace<'_> {
         (progress.phase, progress.rows_done, progress.rows_total) = (phase, done, total);
         (progress.paused, progress.bottleneck) = (None, None);
         self.reporter.rate = RateMeter::new();
+        self.controller.forget_backlog();
         self.reporter.show(true);
     }
 
@@ -92,13 +93,9 @@ impl Pace<'_> {
         }
         (*at, *rows) = (Instant::now(), rows_done);
         let values = (rows_done, rows_total, rows_per_second);
-        match session.transact(|conn| Ok(conn.run("store the progress", sql, values)?)) {
-            Ok(done) if done.stop => self.stop(Stop::Requested),
-            // The next batch finds out what changed.
-            Ok(_) | Err(RunError::SchemaChanged) => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
+        let sql = sql.clone();
+        self.record(session, |conn| conn.run("store the progress", &sql, values).map(drop))
+            .map(drop)
     }
 
     /// Corrects what the phase will pass.

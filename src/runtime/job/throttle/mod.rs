@@ -1,4 +1,4 @@
-//! How fast a job may go: limits, signals to pause, and politeness towards other writers.
+//! How fast a job may go: limits, and signals to pause.
 //!
 //! Touches no database: a query is answered by the caller, and time is passed in.
 //!
@@ -14,7 +14,6 @@ use crate::text::edit::shorten_to_line;
 
 mod clock;
 mod corrosion;
-mod politeness;
 #[cfg(test)]
 mod tests;
 mod tuning;
@@ -23,8 +22,6 @@ mod window;
 pub(crate) use clock::Moment;
 pub use clock::{Clock, SimulatedClock, SystemClock};
 use corrosion::Corrosion;
-pub(crate) use politeness::Company;
-pub use politeness::Politeness;
 pub use tuning::{Limits, Tuning, TuningError};
 pub use window::Window;
 

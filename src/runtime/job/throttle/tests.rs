@@ -6,7 +6,6 @@ use super::*;
 
 mod corrosion;
 mod limits;
-mod politeness;
 mod rate;
 mod signals;
 mod window;

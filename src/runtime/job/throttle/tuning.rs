@@ -16,7 +16,7 @@ pub struct Tuning {
     pub threads: usize,
     /// `--hold-ms`: the longest time, in milliseconds, that one transaction holds the write lock
     /// while others write. 1 to 1000, default 1: whoever meets it tries again 1 ms later, when
-    /// the lock is free.
+    /// the lock is free. With the default, holds grow up to 18 ms beside a busy application.
     pub hold_ms: u64,
     /// `--batch-rows-max`: rows in one transaction at most, also when nobody else writes. 1 to
     /// 1 000 000, default 20 000: beyond it batches gain no speed and cost memory and log.
@@ -32,7 +32,7 @@ pub struct Tuning {
     pub bytes_per_second: Option<u64>,
     /// `--wal-bytes-max`: the size, in bytes, that the write-ahead log may have. At least
     /// 4 MiB, where `SQLite` checkpoints by itself; default 64 MiB: small enough for any disk, large
-    /// enough that checkpoints are rare.
+    /// enough that checkpoints are rare. With the default, a job may add more behind a long read.
     pub wal_bytes_max: u64,
     /// Who has paused the job by `dotfill pause`, and when. Default `None`.
     pub paused: Option<String>,

@@ -38,6 +38,7 @@ use crate::cutover::setback::Setback;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::ordered::{Cut, ordered};
+use crate::job::pace::Backlog;
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::CopyId;
 use crate::runner::Runner;
@@ -116,13 +117,12 @@ impl<'c> CatchUp<'c> {
         for images in affected.images {
             self.remove(runner.job, images)?;
         }
-        // Longer transactions are the only way to gain on an application that is as fast as the rounds are.
         let left = tables.backlog(runner.job.conn())?;
-        if left > LAST_IMAGES && left > backlog.saturating_sub(images.min(backlog) / 3) {
-            self.writer.lengthen_transactions();
-        } else {
-            self.writer.shorten_transactions();
-        }
+        runner.job.pace.report_backlog(Backlog {
+            before: backlog,
+            taken: images.min(backlog),
+            left,
+        });
         if backlog <= images {
             self.checker.repeat_due(runner)?;
         }

@@ -257,12 +257,9 @@ fn place(
         tally.progress.has_pages = true;
         Ok(())
     })?;
-    let progress = &state::of(runner).copies[at];
     let bytes: u64 = batches.iter().map(Batch::bytes).sum();
-    let bytes_left = progress.rows_total.saturating_sub(progress.rows_done).saturating_mul(bytes)
-        / passed.max(1);
     let rows = leaves.iter().map(|own| own.rows()).sum();
-    runner.job.pace.after_placing(done, Placed { bytes, rows }, bytes_left);
+    runner.job.pace.after_placing(done, Placed { bytes, rows });
     super::count_passed(runner, passed);
     Ok(())
 }
@@ -307,7 +304,6 @@ fn store_range(
             Ok(())
         })?;
         runner.job.pace.after_batch(done, (end - first) as u64, 0);
-        runner.job.pace.wal.expect_batch(done.pages);
         super::count_passed(runner, passed);
         if !file.is_repeatable(copy_table.copy) {
             let range = Range { after, through: checkpoint, rows: 0 };

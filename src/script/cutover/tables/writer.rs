@@ -19,9 +19,6 @@ use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::CopyId;
 use crate::runner::Runner;
 
-/// By how much transactions may exceed their target time while catching up does not gain on the application.
-const URGENCY_MAX: u32 = 16;
-
 /// Why rows are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -36,13 +33,11 @@ pub(crate) struct CopyWriter<'c> {
     pub counters: Counters<'c>,
     has_indexes: bool,
     guards: Vec<BlobGuard>,
-    /// The factor by which it lengthens its transactions.
-    urgency: u32,
 }
 
 impl<'c> CopyWriter<'c> {
     pub fn new(tables: &'c CutoverTables<'c>, counters: Counters<'c>) -> Self {
-        Self { tables, counters, has_indexes: false, guards: Vec::new(), urgency: 1 }
+        Self { tables, counters, has_indexes: false, guards: Vec::new() }
     }
 
     /// The writer for copies whose indexes are built. It looks for a duplicate of each row that it stores.
@@ -52,14 +47,6 @@ impl<'c> CopyWriter<'c> {
             guards.extend(BlobGuard::read(job, index)?);
         }
         Ok(Self { has_indexes: true, guards, ..self })
-    }
-
-    pub fn lengthen_transactions(&mut self) {
-        self.urgency = (self.urgency * 2).min(URGENCY_MAX);
-    }
-
-    pub fn shorten_transactions(&mut self) {
-        self.urgency = self.urgency.div_ceil(2);
     }
 
     /// Commits what must be stored before any row of the slices that were computed so far.
@@ -108,7 +95,7 @@ impl<'c> CopyWriter<'c> {
                 runner.job.pace.next_batch_bytes(),
                 granted.map(|change| change.row().len()),
             );
-            let time = runner.job.pace.budget().time / 2 * self.urgency;
+            let time = runner.job.pace.budget().time / 2;
             let done = runner.job.session.transact(|conn| match purpose {
                 Purpose::FirstCopy => self.append_or_apply(conn, at, &changes[..rows], time),
                 Purpose::CatchUp => self.apply_within(conn, at, changes, time),
@@ -122,7 +109,7 @@ impl<'c> CopyWriter<'c> {
             if self.has_indexes
                 && (changes.is_empty() || transactions % search_index::SEGMENTS_BEFORE_MERGE == 0)
             {
-                search_index::merge_segments(runner.job, copy_table, self.urgency)?;
+                search_index::merge_segments(runner.job, copy_table)?;
             }
         }
         Ok(())

@@ -20,14 +20,18 @@ pub(super) struct Supervisor<'w> {
     watch: &'w Watch,
     rows_shown: u64,
     wal: WalLimit,
+    /// The pages that were not copied at the start. This snapshot is not their cause.
+    earlier_pages: u64,
     snapshot_ends: Instant,
 }
 
 impl<'w> Supervisor<'w> {
     pub fn new(job: &Job<'_>, watch: &'w Watch, cost: Cost) -> Self {
         let scan = Duration::from_millis(cost.snapshot_bytes / SCANNED_BYTES_PER_MS);
+        let (pages, copied) = count_pages(job.conn());
         Self {
             watch,
+            earlier_pages: pages.saturating_sub(copied),
             rows_shown: 0,
             wal: WalLimit::new(job, cost.snapshot_bytes),
             snapshot_ends: Instant::now() + SNAPSHOT_TIME + scan,
@@ -45,7 +49,9 @@ impl<'w> Supervisor<'w> {
         }
         // The rest of the WAL is for the writes during the copy.
         let (pages, copied) = count_pages(job.conn());
-        if job.pace.wal.bytes(pages.saturating_sub(copied)) > self.wal.bytes_max / 8
+        let uncopied = pages.saturating_sub(copied);
+        self.earlier_pages = self.earlier_pages.min(uncopied);
+        if job.pace.wal.bytes(uncopied - self.earlier_pages) > self.wal.planned_bytes / 8
             || job.pace.has_company() && Instant::now() > self.snapshot_ends
             || job.pace.must_pause(&mut job.session)?
         {

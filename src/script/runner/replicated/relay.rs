@@ -150,8 +150,8 @@ impl Relay {
                 return Ok(Some(Committed {
                     value,
                     hold: began.elapsed(),
-                    was_busy: false,
-                    foreign: true,
+                    waited: std::time::Duration::ZERO,
+                    foreign_commits: 1,
                     pages: 0,
                     stop,
                 }));

@@ -47,10 +47,10 @@ use self::gather::Gather;
 use self::new_pages::NewPages;
 pub use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
 use self::own_pages::OwnPages;
-pub use self::wal::WalMark;
+pub use self::wal::{WalMark, truncate_wal};
 use self::wal_growth::WalGrowth;
 use self::write_lock::WriteLock;
-pub(super) use self::write_lock::holds_write_lock;
+pub use self::write_lock::holds_write_lock;
 use super::written;
 
 const NAME: &CStr = c"dotfill";

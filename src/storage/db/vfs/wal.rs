@@ -1,12 +1,12 @@
-//! Reads the WAL and its index through the files of a connection, as <https://sqlite.org/walformat.html> specifies them.
+//! Accesses the WAL and its index through the files of a connection, as <https://sqlite.org/walformat.html> specifies them.
 
 use std::ffi::{c_int, c_void};
 use std::ops::Range;
 use std::ptr::null_mut;
 use std::sync::atomic::{Ordering, fence};
 
-use rusqlite::Connection;
 use rusqlite::ffi::{self, sqlite3_file};
+use rusqlite::{Connection, TransactionState};
 
 use super::check;
 use crate::db::Sql;
@@ -39,6 +39,21 @@ impl WalMark {
         Self(read_index(conn).ok().filter(is_whole).and_then(|words| words.first_chunk().copied()))
     }
 
+    /// The pages in the WAL. As the next two, `None` if the mark was taken during a commit.
+    pub fn pages(self) -> Option<u64> {
+        self.0.map(|words| words[COMMITTED_WORD].into())
+    }
+
+    /// Counts the commits of all connections, and wraps around.
+    pub fn commits(self) -> Option<u32> {
+        self.0.map(|words| words[TRANSACTIONS_WORD])
+    }
+
+    /// A number that changes whenever the WAL restarts.
+    pub fn generation(self) -> Option<u32> {
+        self.0.map(|words| words[SALT_WORDS.start])
+    }
+
     /// The pages that were written since the mark; `None` if that is unknown. `conn` holds the write lock.
     pub fn pages_written(self, conn: &Connection) -> Option<Vec<u32>> {
         let (then, now) = (self.0?, Self::take(conn).0?);
@@ -59,6 +74,30 @@ impl WalMark {
         (!has_restarted || commits == expected as usize)
             .then(|| frames.iter().map(|frame| frame.page).collect())
     }
+}
+
+/// Shortens the WAL's file to `bytes`, as `journal_size_limit` does. Returns false, and does nothing,
+/// if a committed frame lies beyond that, or `conn` does not hold the write lock.
+pub fn truncate_wal(conn: &Connection, bytes: u64, page_bytes: u64) -> rusqlite::Result<bool> {
+    let is_locked = conn.transaction_state(Some("main"))? == TransactionState::Write;
+    let pages = WalMark::take(conn).pages().unwrap_or(0);
+    let used_bytes = WAL_HEADER_BYTES + pages * (FRAME_HEADER_BYTES as u64 + page_bytes);
+    // Under the header of the former generation, a recovery would replay only the first of its
+    // frames. So the new header, which is written with the first frame, must be on the disk.
+    if !is_locked || pages == 0 || bytes < used_bytes {
+        return Ok(false);
+    }
+    let cut = || {
+        let (file, methods) = find_file(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER)?;
+        let mut size = 0;
+        // SAFETY: the file is open, and only this thread uses its connection.
+        unsafe {
+            check(methods.xFileSize.ok_or(ffi::SQLITE_IOERR)?(file, &raw mut size))?;
+            check(methods.xSync.ok_or(ffi::SQLITE_IOERR)?(file, ffi::SQLITE_SYNC_NORMAL))?;
+            check(methods.xTruncate.ok_or(ffi::SQLITE_IOERR)?(file, size.min(bytes.cast_signed())))
+        }
+    };
+    cut().map(|()| true).map_err(|code| rusqlite::Error::SqliteFailure(ffi::Error::new(code), None))
 }
 
 /// The header of one frame.

@@ -19,6 +19,6 @@ impl WriteLock {
 }
 
 /// Whether a connection with our VFS holds a write lock that it has taken on this thread.
-pub(crate) fn holds_write_lock() -> bool {
+pub fn holds_write_lock() -> bool {
     TAKEN.try_with(|taken| Arc::strong_count(taken) > 1).unwrap_or(false)
 }

@@ -280,6 +280,7 @@ fn milliseconds(time: Duration) -> i64 {
 /// if that is nothing.
 fn record_rows(conn: &Connection, migration: &str, token: i64, owner: &str) -> Result<(), DbError> {
     let what = "record the end of the run";
+    crate::job::pace::slow::clear(conn, migration)?;
     let sql = "DELETE FROM _dotfill_runner WHERE migration = ?1 RETURNING rows_before, token = ?2";
     let before = conn.first(what, sql, (migration, token), |row| {
         Ok(row.get::<_, bool>(1)?.then_some(row.get::<_, u64>(0)?))

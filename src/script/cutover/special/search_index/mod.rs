@@ -57,19 +57,14 @@ pub(crate) fn refuse_unproven_refills(job: &Job<'_>, plan: &Plan, reason: &str) 
 }
 
 /// Merges the segments that changes have added to the index of a copy, in short transactions.
-/// `urgency` lengthens those. Does nothing for the copy of an ordinary table.
-pub(crate) fn merge_segments(
-    job: &mut Job<'_>,
-    copy_table: &CopyTable<'_>,
-    urgency: u32,
-) -> Result<()> {
+/// Does nothing for the copy of an ordinary table.
+pub(crate) fn merge_segments(job: &mut Job<'_>, copy_table: &CopyTable<'_>) -> Result<()> {
     let CopyLayout::Search(_) = copy_table.copy.layout else { return Ok(()) };
     let (name, mut pages) = (&copy_table.name, 8_u32);
     let merge = format!("INSERT INTO {name} ({name}, rank) VALUES ('merge', ?1)");
     let mut has_more = true;
     while has_more {
         has_more = btree::transact(job, |conn, budget| {
-            budget.time *= urgency;
             loop {
                 let (began, before) = (Instant::now(), conn.total_changes());
                 conn.run(WHAT, &merge, [pages])?;

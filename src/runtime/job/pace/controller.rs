@@ -1,0 +1,221 @@
+//! Decides how long a job holds the write lock, and how long it then leaves it free.
+//!
+//! It is a pure function of its observations: it reads no clock and no database.
+//!
+//! # Rules
+//! - `SQLite`'s busy handler tries again 1, 3, 8 and 18 ms after it has met a lock. A hold ends
+//!   just before one of those moments, and the gap outlasts the sleep of any waiter.
+//! - An application that seldom has the lock seldom waits for it, and gets the shortest hold.
+//! - The writers of a busier one also meet each other, and each failed try lengthens their sleep.
+//!   The job takes just under a quarter of the time, in fewer and longer holds. Each waiter then
+//!   has two tries within one gap.
+//! - Long waits for the lock shorten the gaps and lengthen the holds, so that the job keeps about a
+//!   fifth of the time.
+//! - Holds and share grow while the job's backlog does not shrink, up to half of the time.
+
+mod load;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use self::load::Load;
+use crate::job::gap::{Margin, until_next_try};
+
+/// The moments at which a writer tries again, counted from its first try.
+const HOLDS_MS: [u64; 4] = [1, 3, 8, 18];
+/// For each level of pressure, the time from one hold to the next beside a busy application, as a
+/// multiple of the hold's limit. No cycle divides the handler's sleeps of 25, 50 and 100 ms: a
+/// waiter would then wake up in a hold again and again.
+const CYCLES: [f64; 4] = [3.75, 2.35, 1.8, 1.6];
+const PRESSURE_MAX: usize = CYCLES.len() - 1;
+/// The longest gap that a cycle causes: as a multiple of the hold, and if the user has set that.
+const GAP_FACTOR_MAX: u32 = 4;
+const FIXED_GAP_MAX: Duration = Duration::from_millis(5);
+
+/// Longer holds gain nothing, and a process that connects waits for one of them.
+const HOLD_ALONE: Duration = Duration::from_millis(25);
+const HOLD_BESIDE_READERS: Duration = Duration::from_millis(8);
+/// How long a process counts as writing after it has connected or written.
+const WRITING_FOR: Duration = Duration::from_secs(1);
+/// How long another write is to be expected after the last one.
+const RESTING_FOR: Duration = Duration::from_mins(1);
+
+/// A backlog of this size needs no pressure.
+const BACKLOG_SMALL: u64 = 256;
+/// The shortest time over which a backlog is judged, and how long the judgement lasts.
+const BACKLOG_PERIOD: Duration = Duration::from_millis(50);
+const PRESSURE_LASTS: Duration = Duration::from_secs(30);
+
+/// Who else uses the database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Company {
+    /// No other process has it open.
+    Alone,
+    /// Others have it open, and do not write.
+    Reading,
+    /// They write now and then.
+    Resting,
+    Writing,
+}
+
+/// One round of following the application's writes, in entries of a log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backlog {
+    /// Those that waited before the round.
+    pub before: u64,
+    /// Those that it has processed.
+    pub taken: u64,
+    /// Those that wait now.
+    pub left: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Controller {
+    /// `--hold-ms`, if the user has set it.
+    pub fixed_hold: Option<Duration>,
+    /// `None` until the first observation.
+    now: Option<Duration>,
+    has_neighbour: bool,
+    connected_at: Option<Duration>,
+    written_at: Option<Duration>,
+    load: Load,
+    /// An index into [`HOLDS_MS`] and [`CYCLES`].
+    pressure: usize,
+    /// The sums of the rounds since the backlog was last judged, and when that was.
+    rounds: Backlog,
+    judged_at: Duration,
+}
+
+impl Controller {
+    /// Takes the time, and whether another process has the database open.
+    pub fn observe(&mut self, now: Duration, has_neighbour: bool) {
+        self.load.age(now.saturating_sub(self.now.unwrap_or(now)));
+        self.now = Some(now);
+        if has_neighbour && !self.has_neighbour {
+            self.connected_at = self.now;
+        }
+        self.has_neighbour = has_neighbour;
+        if !self.is_recent(Some(self.judged_at), PRESSURE_LASTS) {
+            self.pressure = 0;
+        }
+    }
+
+    /// Takes how long a transaction has waited for the lock, and how often others have committed
+    /// since the one before.
+    pub fn observe_lock(&mut self, waited: Duration, foreign_commits: u32) {
+        self.load.add(waited, foreign_commits);
+        if foreign_commits > 0 || !waited.is_zero() {
+            self.written_at = self.now;
+        }
+    }
+
+    /// Raises the pressure if new entries replace two thirds of the processed ones, and lowers it
+    /// below one third.
+    pub fn observe_backlog(&mut self, round: Backlog) {
+        self.rounds.before += round.before;
+        self.rounds.taken += round.taken;
+        self.rounds.left += round.left;
+        let is_small = round.left <= BACKLOG_SMALL;
+        if !is_small && self.is_recent(Some(self.judged_at), BACKLOG_PERIOD) {
+            return;
+        }
+
+        let Backlog { before, taken, left } = std::mem::take(&mut self.rounds);
+        let gain = before.saturating_sub(left);
+        if is_small || gain > taken / 3 * 2 {
+            self.pressure = self.pressure.saturating_sub(1);
+        } else if gain <= taken / 3 {
+            self.pressure = (self.pressure + 1).min(PRESSURE_MAX);
+        }
+        self.judged_at = self.now.unwrap_or_default();
+    }
+
+    pub fn forget_backlog(&mut self) {
+        self.pressure = 0;
+        self.rounds = Backlog::default();
+    }
+
+    /// Whether the backlog needs the largest share that the job takes.
+    pub fn is_behind(&self) -> bool {
+        self.pressure == PRESSURE_MAX
+    }
+
+    /// Whether another process has had the database open at any observation.
+    pub fn has_seen_neighbour(&self) -> bool {
+        self.connected_at.is_some()
+    }
+
+    pub fn expects_writes(&self) -> bool {
+        self.is_recent(self.written_at, RESTING_FOR)
+    }
+
+    /// Before the first observation, others are assumed to write.
+    pub fn company(&self) -> Company {
+        let disturbed_at = self.connected_at.max(self.written_at);
+        if self.now.is_none() || self.is_recent(disturbed_at, WRITING_FOR) {
+            Company::Writing
+        } else if !self.has_neighbour {
+            Company::Alone
+        } else if self.expects_writes() {
+            Company::Resting
+        } else {
+            Company::Reading
+        }
+    }
+
+    /// The hold that the next transaction aims at.
+    pub fn hold(&self, margin: Margin) -> Duration {
+        let least = self.fixed_hold.unwrap_or_default();
+        match self.company() {
+            Company::Alone => least.max(HOLD_ALONE),
+            Company::Reading => least.max(HOLD_BESIDE_READERS),
+            Company::Resting => least.max(margin.aim(Duration::from_millis(HOLDS_MS[1]))),
+            Company::Writing => margin.aim(self.hold_beside_writers()),
+        }
+    }
+
+    /// The time that the job owes the others after it has `held` the lock.
+    pub fn gap(&self, held: Duration, margin: Margin) -> Duration {
+        match self.company() {
+            Company::Alone => Duration::ZERO,
+            Company::Reading => until_next_try(Duration::ZERO, margin).max(held / 3),
+            Company::Resting => until_next_try(held, margin).max(held / 3),
+            Company::Writing => until_next_try(held, margin).max(held).max(self.gap_for_load(held)),
+        }
+    }
+
+    fn hold_beside_writers(&self) -> Duration {
+        self.fixed_hold.unwrap_or_else(|| {
+            // A lock that takes long to get must be worth that wait.
+            let needed = self.load.mean_wait() / 3;
+            let holds = HOLDS_MS.map(Duration::from_millis);
+            let first = self.pressure.max(usize::from(self.load.is_busy()));
+            holds
+                .into_iter()
+                .skip(first)
+                .find(|hold| *hold >= needed)
+                .unwrap_or(holds[PRESSURE_MAX])
+        })
+    }
+
+    fn gap_for_load(&self, held: Duration) -> Duration {
+        if !self.load.is_busy() {
+            return Duration::ZERO;
+        }
+        let cycle = self.hold_beside_writers().mul_f64(CYCLES[self.pressure]);
+        let allowed = (held * GAP_FACTOR_MAX).saturating_sub(self.load.mean_wait());
+        let gap = cycle.saturating_sub(held).min(allowed);
+        if self.fixed_hold.is_some() { gap.min(FIXED_GAP_MAX) } else { gap }
+    }
+
+    fn is_recent(&self, moment: Option<Duration>, within: Duration) -> bool {
+        self.now.zip(moment).is_some_and(|(now, moment)| now.saturating_sub(moment) < within)
+    }
+}
+
+/// The holds that a plan expects: alone, and beside an application that seldom has the lock.
+pub fn planned_holds(hold_ms: u64) -> [Duration; 2] {
+    let hold = Duration::from_millis(hold_ms);
+    [hold.max(HOLD_ALONE), Margin::Wide.aim(hold)]
+}

@@ -1,0 +1,242 @@
+//! Makes a job wait while a limit, a signal, the WAL or an operator asks for that, and shows why.
+
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use super::{Next, Pace, is_rate};
+use crate::db::DbError;
+use crate::db::free_space::in_mib;
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::session::Session;
+use crate::job::state;
+use crate::job::state::lease::Fence;
+use crate::job::throttle::{Clock, Pause, Verdict};
+
+/// The longest sleep between two looks at the cancel flag.
+const SLICE: Duration = Duration::from_millis(50);
+/// When a reason that changes while the job pauses is written down again; later each time four times
+/// as long after the last one, so that a long pause writes nearly nothing.
+const NEWS: Duration = Duration::from_secs(1);
+/// The longest that a job waits at its end for a reader.
+const SETTLE_MAX: Duration = Duration::from_mins(1);
+
+/// What a waiting job has read from its lease, and has yet to store.
+#[derive(Default)]
+pub(super) struct Contact {
+    /// How often the lease's row is looked at while nothing is written, and when it was last.
+    listens: Duration,
+    pub listened: Duration,
+    /// When the reason of a pause was written down, and when it may be again.
+    told: (Duration, Duration),
+    /// The reason of the pause has changed, and `status` does not show it yet.
+    unseen: bool,
+    /// Warnings that are no events yet.
+    warnings: Vec<String>,
+}
+
+impl Contact {
+    pub fn new(lease: Duration) -> Self {
+        Self { listens: lease / 4, told: (Duration::ZERO, NEWS), ..Self::default() }
+    }
+}
+
+impl Pace<'_> {
+    /// Waits for as long as a limit, a signal or the operator asks for.
+    pub fn wait_while_paused(&mut self, session: &mut Session<'_>, next: Next) -> Result<()> {
+        loop {
+            self.file.check()?;
+            if let Some(stop) = self.asked_to_stop() {
+                return Err(RunError::Stopped(stop));
+            }
+            let pause = match self.verdict(session, next)? {
+                Verdict::Go => break,
+                Verdict::Stop(why) => return Err(RunError::Stopped(Stop::Window(why))),
+                Verdict::Pause(pause) => pause,
+            };
+            self.pause(session, &pause)?;
+        }
+        if session.throttle().is_some() {
+            session.set_throttle(None);
+        }
+        self.reporter.progress.paused = None;
+        Ok(())
+    }
+
+    /// Whether [`Self::wait_while_paused`] would hold back work that only reads, for another reason than a rate.
+    pub fn must_pause(&mut self, session: &mut Session<'_>) -> Result<bool> {
+        Ok(match self.verdict(session, Next::Reading)? {
+            Verdict::Go => false,
+            Verdict::Pause(pause) => !is_rate(pause.signal),
+            Verdict::Stop(_) => true,
+        })
+    }
+
+    fn verdict(&mut self, session: &mut Session<'_>, next: Next) -> Result<Verdict> {
+        if let Some(error) = self.hear(session)? {
+            let (seen, wait) = (error.to_string(), Duration::from_millis(500));
+            return Ok(Verdict::Pause(Pause { signal: "limits", seen, wait }));
+        }
+        if next == Next::Batch {
+            let began = self.clock.elapsed();
+            let pause = self.wal.relieve(session.conn(), &self.locks)?;
+            self.waits.checkpoints += self.clock.elapsed().saturating_sub(began);
+            if let Some(pause) = pause {
+                return Ok(Verdict::Pause(pause));
+            }
+        }
+        let verdict =
+            self.throttles.check(self.clock.now(), &self.paced_work(), &mut &*self.readers);
+        for warning in self.throttles.take_warnings() {
+            self.monitor.warn(&warning);
+            self.contact.warnings.extend(session.has_lease().then_some(warning));
+        }
+        self.record_warnings(session)?;
+        Ok(verdict)
+    }
+
+    /// Records warnings as events, for whoever asks for the status later. What cannot be recorded
+    /// now, because others hold the lock or have changed the schema, is recorded the next time.
+    fn record_warnings(&mut self, session: &mut Session<'_>) -> Result<()> {
+        let id = self.migration.as_str();
+        while let Some(warning) = self.contact.warnings.last().cloned() {
+            if self.locks.writer().is_some()
+                || !self.record(session, |conn| state::event(conn, id, "warning", &warning))?
+            {
+                break;
+            }
+            self.contact.warnings.pop();
+        }
+        Ok(())
+    }
+
+    fn pause(&mut self, session: &mut Session<'_>, pause: &Pause) -> Result<()> {
+        // A job that keeps to a rate is running, not paused.
+        let reason = (!is_rate(pause.signal)).then(|| pause.to_string());
+        let began = session.throttle().is_some() != reason.is_some();
+        let news = session.throttle() != reason.as_deref();
+        if news {
+            session.set_throttle(reason.clone());
+            self.contact.unseen = true;
+        }
+        let (told, patience) = self.contact.told;
+        if began || (self.contact.unseen && self.clock.elapsed() >= told + patience) {
+            self.contact.told = (self.clock.elapsed(), if began { NEWS } else { patience * 4 });
+            self.tell_unless_locked(session)?;
+        }
+        self.reporter.progress.paused = reason;
+        self.reporter.show(false);
+        self.pace_workers(session.conn());
+        let slice = pause.wait.clamp(Duration::from_millis(1), SLICE);
+        self.clock.sleep(slice);
+        *self.reporter.progress.pauses.entry(pause.signal.trim_end_matches(':')).or_default() +=
+            slice;
+        self.listen(session)
+    }
+
+    /// Hears whether the job is to stop, or was replaced. Writes nothing: that we live is told by the
+    /// pulse.
+    fn listen(&mut self, session: &Session<'_>) -> Result<()> {
+        if self.clock.elapsed() < self.contact.listened + self.contact.listens {
+            return Ok(());
+        }
+        self.contact.listened = self.clock.elapsed();
+        match session.fence() {
+            Ok(Fence::Ours) => Ok(()),
+            Ok(Fence::StopRequested) => {
+                self.stop(Stop::Requested);
+                Ok(())
+            }
+            Ok(Fence::Replaced) => Err(RunError::Replaced),
+            Err(error) if error.is_busy() => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Writes down why the job pauses; later where somebody is in a write transaction: an agent that
+    /// applies a large version may be for a minute, and waiting for the lock would not hear an
+    /// interrupt.
+    fn tell_unless_locked(&mut self, session: &mut Session<'_>) -> Result<()> {
+        if self.locks.writer().is_some() {
+            return Ok(());
+        }
+        self.contact.unseen = false;
+        self.record(session, |_| Ok(())).map(drop)
+    }
+
+    /// Stores something about the job in a transaction of its own. Returns false if the schema has
+    /// changed, which the next batch deals with.
+    pub(super) fn record(
+        &mut self,
+        session: &mut Session<'_>,
+        write: impl FnOnce(&Connection) -> Result<(), DbError>,
+    ) -> Result<bool> {
+        match session.transact(|conn| Ok(write(conn)?)) {
+            Ok(done) if done.stop => self.stop(Stop::Requested),
+            Ok(_) => {}
+            Err(RunError::SchemaChanged) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        Ok(true)
+    }
+
+    /// At the end of a job, copies what a reader has kept in the WAL. A commit of the application
+    /// would otherwise do that. It waits for the reader for up to three quarters of the job's time.
+    pub(crate) fn settle_wal(&mut self, session: &Session<'_>) -> Result<()> {
+        let conn = session.conn();
+        let is_pending = self.wal.uncopied_bytes(conn) > 0 || self.wal.is_oversized();
+        if !is_pending || !self.has_neighbour() || !conn.is_autocommit() {
+            return Ok(());
+        }
+        let began = self.clock.elapsed();
+        let deadline = began + (began.saturating_sub(self.paused()) * 3 / 4).min(SETTLE_MAX);
+        let checkpointer = self.wal.checkpointer();
+        checkpointer.start();
+        while self.file.check().is_ok() && !checkpointer.prepare_restart(conn, &self.locks)? {
+            let bytes = self.wal.uncopied_bytes(conn);
+            if bytes == 0 {
+                break;
+            }
+            let reader = super::slow::name(self.locks.long_reader());
+            let reason = format!("a long read by {reader} keeps {} in the WAL", in_mib(bytes));
+            let is_hurried = self.cancel.load(std::sync::atomic::Ordering::Relaxed)
+                || !matches!(self.stop, None | Some(Stop::Budget(_) | Stop::Stage(_)))
+                || session.fence()? != Fence::Ours;
+            if is_hurried || !self.controller.expects_writes() || self.clock.elapsed() >= deadline {
+                if self.wal.is_oversized() {
+                    self.monitor.warn(&format!(
+                        "{reason}; the first commit after that read copies them, unless \
+                         `PRAGMA wal_checkpoint` runs before it"
+                    ));
+                }
+                break;
+            }
+            self.reporter.progress.paused = Some(reason);
+            self.reporter.show(false);
+            self.clock.sleep(SLICE);
+        }
+        Ok(())
+    }
+
+    /// Waits while nothing is to be done, hearing the operator.
+    ///
+    /// # Errors
+    /// [`RunError::Stopped`] if the job is to end.
+    pub fn idle(&mut self, session: &mut Session<'_>, time: Duration) -> Result<()> {
+        self.wal.checkpointer().stop_unless_needed()?;
+        let mut left = time;
+        while left > Duration::ZERO {
+            self.pace_workers(session.conn());
+            let slice = left.min(SLICE);
+            self.clock.sleep(slice);
+            left -= slice;
+            self.listen(session)?;
+            self.file.check()?;
+            if let Some(stop) = self.asked_to_stop() {
+                return Err(RunError::Stopped(stop));
+            }
+        }
+        self.reporter.show(false);
+        self.store_progress(session)
+    }
+}

@@ -1,0 +1,235 @@
+//! Estimates how many rows fit into a hold, from the speed and the weight of the last batches.
+
+use std::time::Duration;
+
+/// The smallest batch, unless `--batch-rows-max` is smaller: fewer rows cost more than they save.
+const ROWS_MIN: u64 = 16;
+/// What the rows of the smallest batch may weigh; of larger ones it has fewer.
+const BYTES_MIN: u64 = 1 << 20;
+/// The first batch, before anything was measured.
+const ROWS_FIRST: u64 = 128;
+/// What a row is taken to weigh until some were written, in bytes.
+pub(super) const ROW_BYTES_FIRST: u64 = 64 << 10;
+/// A hold has overrun from this multiple of its aim on. Even batches vary by less.
+const OVERRUN: f64 = 1.4;
+/// If the batch after an overrun needs less than this share of its time, the rows were not the
+/// cause.
+const ACCIDENT_SHARE: f64 = 0.85;
+/// How much of a new measurement enters the estimate when a hold did not overrun.
+const WEIGHT: f64 = 0.3;
+
+#[derive(Debug)]
+pub(super) struct BatchSizer {
+    /// `--batch-rows-max`.
+    pub rows_max: u64,
+    /// The part of the next hold that is not spent on its rows.
+    pub discount: Duration,
+    /// Rows per second of holds; `None` until one was measured.
+    rate: Option<f64>,
+    /// The rate and the ceiling before the last batch, if that has overrun.
+    before_overrun: Option<(f64, u64)>,
+    /// What the next batch may have at most, so that a batch grows by at most half.
+    ceiling: u64,
+    /// The rows of the smallest batch.
+    least: u64,
+    row_bytes: u64,
+}
+
+impl BatchSizer {
+    pub fn new(rows_max: u64) -> Self {
+        Self {
+            rows_max,
+            discount: Duration::ZERO,
+            rate: None,
+            before_overrun: None,
+            ceiling: ROWS_FIRST,
+            least: ROWS_MIN,
+            row_bytes: ROW_BYTES_FIRST,
+        }
+    }
+
+    /// The rows of a batch that should take `aim`.
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "the product is not negative, and a cast of a float saturates"
+    )]
+    pub fn rows(&self, aim: Duration) -> u64 {
+        let fitting = self.rate.map_or(u64::MAX, |rate| (rate * aim.as_secs_f64()) as u64);
+        fitting.min(self.ceiling).max(self.least).min(self.rows_max).max(1)
+    }
+
+    /// The rows that write about so many `bytes`.
+    pub fn rows_within(&self, bytes: u64) -> u64 {
+        bytes / self.row_bytes.max(1)
+    }
+
+    pub fn forget_speed(&mut self) {
+        *self = Self { least: self.least, ..Self::new(self.rows_max) };
+    }
+
+    /// Takes the `bytes` that a batch has written.
+    pub fn weighed(&mut self, rows: u64, bytes: u64) {
+        let Some(row_bytes) = bytes.checked_div(rows) else { return };
+        // A light batch between heavy ones is forgotten slowly.
+        self.row_bytes = row_bytes.max(self.row_bytes / 2);
+        self.least = self.rows_within(BYTES_MIN).clamp(1, ROWS_MIN).min(self.least * 2);
+    }
+
+    /// A batch of `rows` rows was more than one transaction may have, and was not written.
+    pub fn was_too_much(&mut self, rows: u64) {
+        self.before_overrun = None;
+        self.ceiling = (rows / 4).max(1);
+        self.least = self.least.min(self.ceiling);
+    }
+
+    /// Takes how long the lock was held for a batch that was sized for `aim`.
+    ///
+    /// A hold that overran lowers the estimate at once. If the next batch shows that the rows were
+    /// not the cause, the former estimate returns: a sync or a wait for a core is no reason for
+    /// small batches. A batch with less than half of the rows granted (the end of a range) teaches
+    /// nothing else: its fixed cost would pass for slowness.
+    #[expect(clippy::cast_precision_loss, reason = "an estimate of a speed")]
+    pub fn held(&mut self, rows: u64, hold: Duration, aim: Duration) {
+        // Bookkeeping displaces rows, but from no more than half of the hold.
+        let hold = hold.saturating_sub(std::mem::take(&mut self.discount).saturating_sub(aim / 2));
+        let granted = self.rows(aim);
+        let overran = hold > aim.mul_f64(OVERRUN);
+        let full = rows >= granted.div_ceil(2);
+        if rows == 0 || (!full && !overran && self.rate.is_some()) {
+            return;
+        }
+        if let Some((rate, ceiling)) = self.before_overrun.take()
+            && hold < aim.mul_f64(ACCIDENT_SHARE * (rows as f64 / granted as f64).min(1.0))
+        {
+            self.rate = Some(rate);
+            self.ceiling = ceiling;
+            return;
+        }
+
+        self.before_overrun = self.rate.filter(|_| overran).map(|rate| (rate, granted));
+        let seen = rows as f64 / hold.as_secs_f64().max(1e-6);
+        self.rate = Some(match self.rate {
+            None => seen,
+            Some(rate) if overran => rate.min(seen),
+            Some(rate) => rate + WEIGHT * (seen - rate),
+        });
+        if full {
+            self.ceiling = granted.saturating_add((granted / 2).max(1));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const AIM: Duration = Duration::from_micros(1600);
+
+    /// Writes `count` batches, whose commits take 100 us. Returns the last hold.
+    fn write(sizer: &mut BatchSizer, count: u32, rows_per_second: u64, aim: Duration) -> Duration {
+        let mut hold = Duration::ZERO;
+        for _ in 0..count {
+            let rows = sizer.rows(aim);
+            hold = Duration::from_micros(100 + rows * 1_000_000 / rows_per_second);
+            sizer.held(rows, hold, aim);
+        }
+        hold
+    }
+
+    fn settled() -> BatchSizer {
+        let mut sizer = BatchSizer::new(20_000);
+        write(&mut sizer, 50, 400_000, AIM);
+        sizer
+    }
+
+    #[test]
+    fn batches_converge_to_their_aim() {
+        for rows_per_second in [50_000, 150_000, 400_000, 1_500_000] {
+            let mut sizer = BatchSizer::new(1_000_000);
+            for aim in [AIM, Duration::from_millis(25), AIM] {
+                let hold = write(&mut sizer, 40, rows_per_second, aim);
+                assert!(hold.abs_diff(aim) <= aim / 10, "{hold:?} at {rows_per_second} rows/s");
+            }
+        }
+    }
+
+    #[test]
+    fn a_hold_that_overran_shrinks_the_next_batch_at_once() {
+        let mut sizer = settled();
+        let before = sizer.rows(AIM);
+        sizer.held(before, AIM * 4, AIM);
+        assert!(sizer.rows(AIM).abs_diff(before / 4) <= 1);
+        sizer.held(before / 4, Duration::from_secs(5), AIM);
+        assert_eq!(sizer.rows(AIM), 16);
+    }
+
+    #[test]
+    fn batches_regain_their_size_after_an_accident_but_not_after_slower_rows() {
+        for (rows_per_second, expected) in [(400_000, 560..=640), (50_000, 60..=90)] {
+            let mut sizer = settled();
+            sizer.held(sizer.rows(AIM), Duration::from_millis(12), AIM);
+            write(&mut sizer, 1, rows_per_second, AIM);
+            assert!(expected.contains(&sizer.rows(AIM)), "{sizer:?}");
+        }
+    }
+
+    #[test]
+    fn a_batch_grows_by_at_most_half() {
+        let aim = Duration::from_millis(25);
+        let mut sizer = BatchSizer::new(1_000_000);
+        assert_eq!(sizer.rows(aim), 128);
+        for _ in 0..30 {
+            let before = sizer.rows(aim);
+            write(&mut sizer, 1, 1_000_000, aim);
+            assert!(sizer.rows(aim) <= before + before / 2);
+        }
+        assert!(sizer.rows(aim) > 20_000);
+    }
+
+    #[test]
+    fn the_short_batch_at_the_end_of_a_range_teaches_nothing() {
+        let mut sizer = settled();
+        sizer.held(3, Duration::from_micros(107), AIM);
+        sizer.held(0, Duration::from_micros(100), AIM);
+        assert_eq!(sizer.rows(AIM), settled().rows(AIM));
+    }
+
+    #[test]
+    fn bookkeeping_leaves_the_rows_half_of_a_hold() {
+        let mut sizer = settled();
+        for _ in 0..100 {
+            let rows = sizer.rows(AIM);
+            sizer.discount = AIM * 3;
+            sizer.held(rows, AIM * 3 + Duration::from_micros(2 * rows), AIM);
+        }
+        assert!((390..=400).contains(&sizer.rows(AIM)), "{sizer:?}");
+    }
+
+    #[test]
+    fn other_limits_count_from_the_next_batch() {
+        let mut sizer = settled();
+        let before = sizer.rows(AIM);
+        assert!(sizer.rows(AIM / 2).abs_diff(before / 2) <= 1);
+        for (rows_max, expected) in [(100, 100), (5, 5), (20_000, before)] {
+            sizer.rows_max = rows_max;
+            assert_eq!(sizer.rows(AIM), expected);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_feedback_leaves_the_bounds(
+            rows_max in 1..100_000_u64,
+            steps in prop::collection::vec((any::<u64>(), 0..10_000_000_u64), 0..100),
+        ) {
+            let mut sizer = BatchSizer::new(rows_max);
+            for (rows, micros) in steps {
+                sizer.held(rows, Duration::from_micros(micros), AIM);
+                prop_assert!((16.min(rows_max)..=rows_max).contains(&sizer.rows(AIM)));
+            }
+        }
+    }
+}
