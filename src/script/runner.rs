@@ -132,6 +132,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             let done = self.transact(|conn, ledger| {
                 drain.run(conn, &marks, pass, budget)?.map(|_| body(conn, ledger)).transpose()
             })?;
+            self.job.pace.report_backlog(drain.backlog);
             self.drain = drain;
             if let Some(value) = self.job.pace.after_transaction(done, 0) {
                 return Ok(value);

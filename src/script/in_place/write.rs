@@ -363,6 +363,8 @@ impl<'w> Writer<'w> {
                 let passed = change.counters.rows_passed - self.change.counters.rows_passed;
                 runner.rows_written +=
                     change.counters.rows_written - self.change.counters.rows_written;
+                runner.job.pace.report_backlog(runner.drain.backlog);
+                runner.job.pace.discount(runner.drain.cost);
                 if self.has_even_batches(runner) {
                     runner.job.pace.after_tight_batch(done, stored.attempted, 0);
                 } else {

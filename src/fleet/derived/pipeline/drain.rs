@@ -3,14 +3,18 @@
 //! While a chain of deltas is fed, the keys of managed rows are remembered in the transaction that derives
 //! them, whether or not their value changed: the export left them out while they were dirty.
 
+use rusqlite::Connection;
+
+use crate::db::{DbError, Sql};
 use crate::derived::kind::rows::{Drained, Then};
 use crate::derived::kind::{Drain, Subject};
 use crate::derived::pipeline::DerivedJob;
 use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::pace::Backlog;
 use crate::job::session::{Committed, Session};
-use crate::job::state::{ChangeRow, Strategy, any_dirty, rows_dirty};
+use crate::job::state::{ChangeRow, Strategy, any_dirty, rows_dirty, side_table};
 
 /// Notes from which on a round that leaves as many as it began with is the last one: others note them
 /// faster than they are drained, and each further round would take longer than the one before.
@@ -79,13 +83,27 @@ pub fn drain(
         // A drained key costs several look-ups, and a change record.
         budget = budget.at_most((rows / 4).min(job.pace.tuning().records_per_transaction).max(1));
     }
+    let before = estimate_notes(job.conn(), change.n)?;
     let done = transact(&mut job.session, &*drainer, change, budget)?;
     let notes = done.value.notes;
     if then == Then::Derive {
         job.touched.entry(change.n).or_default().add(&done.value.keys);
         job.pace.passed(notes);
     }
-    Ok(job.pace.after_transaction(done, notes))
+    let drained = job.pace.after_transaction(done, notes);
+    // Postponed rows wait for their sources, and more of the lock would not help them.
+    if drained.postponed == 0 {
+        let left = estimate_notes(job.conn(), change.n)?;
+        job.pace.report_backlog(Backlog { before, taken: notes, left });
+    }
+    Ok(drained)
+}
+
+/// About how many notes change `n` has, without reading them.
+fn estimate_notes(conn: &Connection, n: i64) -> Result<u64, DbError> {
+    let notes = side_table("dirty", n);
+    let span = format!("(SELECT max(rowid) FROM {notes}) - (SELECT min(rowid) FROM {notes}) + 1");
+    conn.value("count dirty rows", &format!("SELECT coalesce({span}, 0)"), [])
 }
 
 /// Takes as many notes as `budget` allows in one transaction; fewer if the database takes that back.

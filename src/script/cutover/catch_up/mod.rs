@@ -21,7 +21,7 @@ use self::affected::{Affected, remove_images};
 use self::checking::Checker;
 use self::cold_pages::ColdPages;
 use self::last_round::{Bounds, LAST_IMAGES};
-use super::analyse::plan::CopyPlan;
+use super::analyse::plan::{CopyPlan, Plan};
 use super::slice::SliceRunner;
 use super::slice::input::SliceLimit;
 use super::slice::partitions::{Computed, compute_partitions};
@@ -136,11 +136,9 @@ impl<'c> CatchUp<'c> {
             flow.is_whole() && !flow.nodes.is_empty()
                 || assigned_ids::pass_between_partitions(flow, &plan.sources)
         });
-        let is_simple =
-            |copy: &CopyPlan| copy.flow.nodes.len() <= 1 && !assigned_ids::occur_in(copy);
         if takes_all {
             backlog
-        } else if plan.copies.iter().all(is_simple) && plan.checks().next().is_none() {
+        } else if has_long_rounds(plan) {
             thresholds().round_images * LONG_ROUND
         } else {
             thresholds().round_images
@@ -270,6 +268,12 @@ impl<'c> CatchUp<'c> {
     }
 }
 
+/// Whether each image affects at most one partition of each copy, and no check has to follow it.
+fn has_long_rounds(plan: &Plan) -> bool {
+    let is_simple = |copy: &CopyPlan| copy.flow.nodes.len() <= 1 && !assigned_ids::occur_in(copy);
+    plan.copies.iter().all(is_simple) && plan.checks().next().is_none()
+}
+
 /// Stores the rows that were `computed` for some values each. Returns false at a slice that is
 /// `None`, because the copy must be computed whole.
 fn store_slices(
@@ -280,6 +284,7 @@ fn store_slices(
     computed: impl Iterator<Item = Result<Option<(RowBuffer, Computed)>>>,
 ) -> Result<bool> {
     let copy_table = &writer.tables.copies[at];
+    let mut before = writer.tables.backlog(runner.job.conn())?;
     for slice in computed {
         let Some((values, computed)) = slice? else { return Ok(false) };
         if copy_table.copy.kept.is_some() {
@@ -293,6 +298,14 @@ fn store_slices(
         if !changes.is_empty() && copy_table.copy.flow.keeps_keys {
             let left = computed.changes(runner.job.conn(), copy_table, &values)?;
             check_same(runner.job.id(), copy_table, &left)?;
+        }
+        // The pace must not wait for the end of a long round to learn that it falls behind.
+        if values.len() == thresholds().slice_values && has_long_rounds(slices.plan) {
+            let logged = writer.tables.backlog(runner.job.conn())?;
+            let taken = (values.len() / slices.plan.copies.len()) as u64;
+            let left = logged.saturating_sub(taken);
+            runner.job.pace.report_backlog(Backlog { before, taken, left });
+            before = logged;
         }
     }
     Ok(true)

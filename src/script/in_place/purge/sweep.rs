@@ -310,6 +310,7 @@ impl<'s> Sweeper<'s> {
             }
             Err(error) => return self.note_failure(runner, error, attempt).map(|()| Vec::new()),
         };
+        runner.job.pace.report_backlog(runner.drain.backlog);
         let (keys, hold) = (done.value.0, done.hold);
         if keys == 0 {
             return Ok(runner.job.pace.after_transaction(done, 0).1);
@@ -321,6 +322,7 @@ impl<'s> Sweeper<'s> {
             self.fan_out.committed(runner, step, dependent, hold);
         }
         self.note_commit(runner, keys, hold);
+        runner.job.pace.discount(runner.drain.cost);
         let (_, records) = runner.job.pace.after_batch(done, keys as u64, 0);
         runner.job.pace.charge(written.saturating_sub(keys as u64));
         progress.advance_to(runner, next);

@@ -12,6 +12,7 @@ use super::rules::{Pass, RowStates};
 use super::unused::UnusedColumns;
 use crate::db::DbError;
 use crate::job::budget::TransactionBudget;
+use crate::job::pace::Backlog;
 
 /// The notes between two looks at the clock.
 const STEP_NOTES: u64 = 128;
@@ -22,11 +23,12 @@ const REQUIRED_NOTES_MAX: u64 = 1 << 16;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Drain {
     pub(super) unused: UnusedColumns,
-    /// The notes that the last drain has left, and those that had arrived since the one before it.
-    backlog: u64,
+    /// The last drain, counted from the end of the one before it.
+    pub backlog: Backlog,
+    /// The notes that had arrived between those two.
     arrivals: u64,
-    /// The time by which the last drain has exceeded half of its transaction.
-    excess: Duration,
+    /// About the time that the last drain has added to its transaction.
+    pub cost: Duration,
 }
 
 impl Drain {
@@ -54,7 +56,7 @@ impl Drain {
         let mut taken = 0;
         // Each mark may be on another page.
         let mut pages = 0;
-        self.backlog = 0;
+        let mut left_in_all = 0;
         for (marks, mut left) in all.iter().zip(waiting) {
             while left > 0
                 && (taken < required || began.elapsed() < budget.time && pages < budget.pages)
@@ -65,17 +67,21 @@ impl Drain {
                 taken += step.notes;
                 pages += step.marks;
             }
-            self.backlog += left;
+            left_in_all += left;
         }
-        self.excess = began.elapsed().saturating_sub(budget.time / 2);
-        Ok((self.backlog == 0).then(|| began + budget.time + self.excess))
+        self.backlog = Backlog { before: self.backlog.left, taken, left: left_in_all };
+        let took = began.elapsed();
+        // Committing the marks takes about as long as making them.
+        self.cost = took + took.min(budget.time);
+        let rest = budget.time.saturating_sub(took).max(took.min(budget.time));
+        Ok((left_in_all == 0).then(|| began + took + rest))
     }
 
     /// Records that so many notes are `waiting`, and returns how many of them must be taken now.
     fn required_notes(&mut self, waiting: u64) -> u64 {
-        let arrivals = waiting.saturating_sub(self.backlog);
+        let arrivals = waiting.saturating_sub(self.backlog.left);
         let steady = std::mem::replace(&mut self.arrivals, arrivals).min(arrivals);
-        let outrunning = if self.backlog > 0 { 2 * steady } else { 0 };
+        let outrunning = if self.backlog.left > 0 { 2 * steady } else { 0 };
         outrunning.clamp(STEP_NOTES, REQUIRED_NOTES_MAX)
     }
 }
@@ -88,9 +94,9 @@ mod tests {
     fn take_without_time(arrivals: &[u64]) -> Vec<u64> {
         let mut drain = Drain::default();
         let take = |new: &u64| {
-            let waiting = drain.backlog + new;
+            let waiting = drain.backlog.left + new;
             let taken = drain.required_notes(waiting).min(waiting);
-            drain.backlog = waiting - taken;
+            drain.backlog.left = waiting - taken;
             taken
         };
         arrivals.iter().map(take).collect()
