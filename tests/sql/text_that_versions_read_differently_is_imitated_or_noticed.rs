@@ -1,6 +1,8 @@
 //! The oracle is the `sqlite3` shell on the `PATH`, which is older than 3.42.
 
 use crate::program::Program;
+use crate::random_files_end_as_in_one_go::Dice;
+use crate::random_files_take_effect_at_one_moment::seeds;
 
 /// Every text of up to four of these bytes, as `a` of table `t`: ASCII, zero, first bytes and continuation bytes.
 const ALL_TEXTS: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, a, found, old);
@@ -116,6 +118,7 @@ fn json_that_the_application_cannot_read_gets_no_index() {
 #[test]
 fn an_abbreviated_path_is_noticed_until_the_version_that_reads_it_alike() {
     let program = with_value("", r#"'{"k":{"l":1}}'"#);
+    program.ask("INSERT INTO t (a) VALUES ('[5]')");
     for (path, agreeing) in [("'k.l'", "3.45"), ("'0'", "3.47"), ("-1", "3.47")] {
         program.write("m.sql", &format!("CREATE INDEX i ON t (a ->> {path})"));
         program.refuses("plan", "m.sql", &["write the whole path"]);
@@ -124,4 +127,89 @@ fn an_abbreviated_path_is_noticed_until_the_version_that_reads_it_alike() {
     program.write("m.sql", "CREATE INDEX i ON t (a ->> '$.k.l', a -> 'k' ->> 0, a ->> '[0]')");
     program.ends(0, "run m.sql");
     assert_eq!(program.ask("PRAGMA integrity_check"), "ok");
+}
+
+/// Whether `sql` is refused, and whether it harms the application if it runs anyway.
+fn judge(program: &Program, sql: &str) -> (bool, bool) {
+    program.write("m.sql", sql);
+    let first = program.call("run m.sql");
+    if first.code != 0 {
+        first.says(&["reads differently"]);
+        program.ends(0, "run m.sql --ignore-sqlite-version");
+    }
+    let mut shell = std::process::Command::new("sqlite3");
+    let check = shell.arg(program.path("a.db")).arg("PRAGMA integrity_check").output().unwrap();
+    (first.code != 0, check.stdout != b"ok\n")
+}
+
+#[test]
+fn a_random_index_is_refused_exactly_if_it_would_be_unsound() {
+    let values = [
+        r#"'{"k":"a\u0000b"}'"#,
+        r#"'{"k":"a","x":"a\u0000b"}'"#,
+        r#"'{"k":{"l":"a\u0000"}}'"#,
+        r#"'{"\u006b":1}'"#,
+        r#"'{"x":{"\u006b":1},"k":2}'"#,
+        r#"'{"k":NaN}'"#,
+        "'{\"k\":\"\u{ffff}\"}'",
+        "'[5]'",
+        "NULL",
+    ];
+    let calls = [
+        "a ->> 'k'",
+        "a -> 'k'",
+        "a -> 'k' ->> 'l'",
+        "json_extract(a, '$.k')",
+        "json_type(a, '$.k')",
+        "json_array_length(a)",
+        "a ->> 'k.l'",
+        "a ->> '0'",
+        "a ->> -1",
+        "json_valid(a)",
+        "unicode(a)",
+        "unicode(a ->> 'k')",
+        "a LIKE '%\u{e9}%'",
+        "a GLOB '*\u{fffd}*'",
+    ];
+    let uses = ["@", "@", "@ IS NULL", "typeof(@)", "iif(json_valid(a), @, 0)", "@ OR a IS NULL"];
+    let indexes = ["(@)", "(id, @ DESC)", "(@) WHERE id <> 2", "(id) WHERE @"];
+    let mut harms = Vec::new();
+    for seed in seeds(60) {
+        let dice = &mut Dice(seed);
+        let rows = [(); 2].map(|()| dice.pick(&values)).join("), (");
+        let expression = dice.pick(&uses).replace('@', dice.pick(&calls));
+        let sql = format!("CREATE INDEX i ON t {}", dice.pick(&indexes).replace('@', &expression));
+        let (is_refused, is_harmful) = judge(&with_value("", &rows), &sql);
+        assert_eq!(is_refused, is_harmful, "seed {seed}: {sql} on ({rows})");
+        harms.push(is_harmful);
+    }
+    assert!(harms.contains(&true) && harms.contains(&false));
+}
+
+#[test]
+fn an_index_is_judged_by_the_values_that_the_file_leaves() {
+    for (index, sql, is_harmful) in [
+        ("(a ->> 'k')", "DELETE FROM t WHERE id = 1", false),
+        ("(a ->> 'k')", "UPDATE t SET a = json_set(a, '$.y', 1)", false),
+        ("(a ->> 'k')", "UPDATE t SET a = a -> 'x'", true),
+        ("(found ->> 'k')", "UPDATE t SET found = a -> 'x'", true),
+        ("(a ->> '$.x.k') WHERE found", "DELETE FROM t WHERE id = 1", false),
+        ("(a ->> '$.x.k') WHERE found", "UPDATE t SET found = 1", true),
+        ("(id) WHERE a ->> '$.x.k' > ''", "DELETE FROM t WHERE id = 1", false),
+        ("(a ->> '0')", "UPDATE t SET a = '[5]'", true),
+    ] {
+        let program = with_value("", r#"'{"k":1,"x":{"k":"a\u0000b"}}'"#);
+        program.ask(&format!("CREATE INDEX i ON t {index}"));
+        assert_eq!(judge(&program, sql), (is_harmful, is_harmful), "{index}: {sql}");
+    }
+}
+
+#[test]
+fn a_check_that_every_version_passes_gets_no_warning() {
+    let program = Program::new(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, a CHECK ((JSON_VALID(\"a\") OR \"a\" IS NULL)));
+         INSERT INTO t (a) VALUES (NULL)",
+    );
+    program.write("m.sql", "UPDATE t SET a = json(a)");
+    assert!(!program.ends(0, "run m.sql").text.contains("json_valid"));
 }

@@ -150,7 +150,7 @@ impl<'t> Table<'t> {
             .iter()
             .filter_map(|column| column.generated().filter(|(_, is_stored)| !is_stored));
         // A part of the filter means something else outside it.
-        let is_outside = |term: &&[Token]| term.first().is_none_or(|it| !filter.contains(it));
+        let is_outside = |term: &&[Token]| term.first().is_some_and(|it| !filter.contains(it));
         let evaluated = terms
             .iter()
             .copied()
@@ -162,7 +162,8 @@ impl<'t> Table<'t> {
             if let Some(blob) = self.values.find_matched_blob(expression, self.name)? {
                 return Ok(Some(Cause::MatchedBlob(blob)));
             }
-            if let Some((function, what)) = self.values.find_reading(expression, self.name, true)? {
+            let entry = tokens(&entry_sql(expression, filter, terms.contains(&expression)));
+            if let Some((function, what)) = self.values.find_reading(&entry, self.name, true)? {
                 return Ok(Some(Cause::Reading(function, what)));
             }
             if let Some(name) = self.find_lacking_function(expression) {
@@ -288,6 +289,19 @@ impl<'t> Table<'t> {
         let rows = format!("SELECT * FROM {} LIMIT {PROBED_ROWS}", ident(self.name));
         let sql = format!("SELECT 1 FROM ({rows}) WHERE {condition}");
         self.values.live.prepare(&sql).and_then(|mut query| query.exists([])).unwrap_or(false)
+    }
+}
+
+/// Returns SQL for what `expression` adds to an index: a term counts only in the rows that pass the
+/// `filter`, and the filter only as a condition.
+fn entry_sql(expression: &[Token], filter: &[Token], is_term: bool) -> String {
+    let value = spelling(crate::db::index::bare(expression));
+    match filter {
+        [_, condition @ ..] if is_term || expression == filter => {
+            let value = if is_term { &value } else { "1" };
+            format!("CASE WHEN {} THEN {value} END", spelling(condition))
+        }
+        _ => value,
     }
 }
 

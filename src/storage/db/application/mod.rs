@@ -23,6 +23,7 @@ pub mod matching;
 mod origins;
 pub mod quoted_text;
 pub(crate) mod readings;
+mod results;
 pub mod settings;
 pub mod syntax;
 pub mod values;

@@ -1,9 +1,11 @@
 //! Finds the text and the JSON that older versions of `SQLite` read differently, among the values that a function gets.
+//! Such a value counts unless [`super::results`] shows that it changes no result.
 
 use super::SqliteVersion;
 use super::characters::{self, is_counted_differently};
 use super::definition::{is_in, word};
 use super::origins::{Names, list_names, take_after, take_before};
+use super::results::{Comparison, Imitation, Source};
 use super::values::{OPERAND_ENDS, Values, list_matchings};
 use crate::db::quote::ident;
 use crate::db::sql_tokens::{Token, as_token, items, spelling};
@@ -18,6 +20,9 @@ const CONVERTING: &str =
 const JSON_READERS: &str = "-> ->> json_array_length json_each json_extract json_insert json_patch json_remove \
     json_replace json_set json_tree json_type";
 
+/// Further operators that bind less tightly than `->`.
+const WEAKER_OPERATORS: &str = "+ * / % < <= > >= & | << >>";
+
 /// Something that older versions read differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
@@ -25,8 +30,10 @@ pub enum Reading {
     StrayBytes,
     /// U+FFFE and U+FFFF became U+FFFD whenever UTF-8 was decoded.
     Noncharacter,
-    /// A key was compared without decoding its escapes, and `\u0000` ended a string.
+    /// A key was compared without decoding its escapes.
     JsonEscape,
+    /// `\u0000` ended a string.
+    JsonNul,
     /// It was an error, so the application could no longer write a row whose index entry needs it.
     Json5,
     /// `json_valid(NULL)` was 0.
@@ -45,7 +52,7 @@ impl Reading {
             Self::Noncharacter => {
                 ("the character U+FFFE or U+FFFF", "have the application replace that character")
             }
-            Self::JsonEscape => (
+            Self::JsonEscape | Self::JsonNul => (
                 "JSON with an escape in that key, or with \\u0000",
                 "have the application store the JSON without those escapes",
             ),
@@ -65,6 +72,8 @@ impl Reading {
     fn condition_sql(self, column: &str, is_converted: bool) -> String {
         match self {
             Self::JsonNull => format!("{column} IS NULL"),
+            Self::JsonNul => format!(r"instr(replace({column}, '\\', ''), '\u0000')"),
+            Self::JsonEscape => format!(r"instr({column}, '\')"),
             Self::Json5 => format!("NOT json_valid({column}) AND json_valid({column}, 2)"),
             _ if is_converted => format!("typeof({column}) IN ('text', 'blob')"),
             _ => format!("typeof({column}) = 'text'"),
@@ -79,8 +88,8 @@ impl Reading {
                 !text.is_ascii()
                     && text.windows(3).any(|it| matches!(it, [0xef, 0xbf, 0xbe | 0xbf]))
             }
-            Self::JsonEscape => text.contains(&b'\\') && has_disputed_escape(text, path),
-            Self::Json5 | Self::JsonNull | Self::JsonPath => true,
+            Self::JsonEscape => has_escaped_key(text, path),
+            Self::Json5 | Self::JsonNul | Self::JsonNull | Self::JsonPath => true,
         }
     }
 }
@@ -88,6 +97,8 @@ impl Reading {
 /// A call of a function, or a use of an operator.
 struct Call<'s> {
     name: &'s str,
+    /// All of its tokens.
+    whole: &'s [Token],
     /// The tokens that give its values.
     input: &'s [Token],
     /// Its second operand.
@@ -106,8 +117,9 @@ impl<'s> Call<'s> {
             if is_in("-> ->>", name) {
                 let signs = usize::from(word(sql, at + 1) == "-");
                 let path = sql.get(at + 1..=at + 1 + signs).unwrap_or_default();
-                let input = take_before(sql, at, OPERAND_ENDS);
-                found.push(Self { name, input, path, is_condition: false });
+                let input = take_before(sql, at, &format!("{OPERAND_ENDS} {WEAKER_OPERATORS}"));
+                let whole = &sql[at - input.len()..=at + path.len()];
+                found.push(Self { name, whole, input, path, is_condition: false });
             } else if word(sql, at + 1) == "(" && name.starts_with(char::is_alphabetic) {
                 let (operands, rest) = items(&sql[at..]);
                 let is_json = name.starts_with("json") && !is_in("json_array json_object", name);
@@ -117,6 +129,7 @@ impl<'s> Call<'s> {
                     || before(1) == "(" && (is_in("if iif", before(2)) || takes_zero);
                 found.push(Self {
                     name,
+                    whole: &sql[at..sql.len() - rest.len()],
                     input: first.unwrap_or_else(|| take_after(sql, at + 1, "")),
                     path: operands.get(1).copied().unwrap_or_default(),
                     is_condition: begins_condition
@@ -129,10 +142,30 @@ impl<'s> Call<'s> {
         for matching in matchings.filter(|one| one.pattern.as_ref().is_none_or(|it| !it.is_ascii()))
         {
             let name = if matching.operator == "LIKE" { "like" } else { "glob" };
-            let call = |input| Self { name, input, path: &[], is_condition: false };
+            let call = |input| Self { name, whole: input, input, path: &[], is_condition: false };
             found.extend(matching.operands.map(call));
         }
         found
+    }
+
+    /// How our version gives the result of an older one for this `reading`, if it can.
+    fn imitate(&self, reading: Reading) -> Option<Imitation<'s>> {
+        let decoded = "replace(replace(v, char(65535), char(65533)), char(65534), char(65533))";
+        let (part, older) = match reading {
+            Reading::Noncharacter if self.name == "unicode" => (self.input, decoded),
+            Reading::Noncharacter => (self.whole, decoded),
+            Reading::JsonEscape => {
+                (self.input, r#"replace(replace(replace(v, '\\', '?'), '\"', '?'), '\', '?')"#)
+            }
+            Reading::JsonNul => (self.whole, "iif(typeof(v) = 'text', printf('%s', v), v)"),
+            Reading::Json5 => (self.input, "iif(json_valid(v), v, 'malformed' || v)"),
+            Reading::JsonNull => (self.whole, "coalesce(v, 0)"),
+            Reading::JsonPath if !spelling(self.path).contains('\\') => {
+                (self.path, "iif(v GLOB '[0-9]*', '$[' || v || ']', '$.' || v)")
+            }
+            Reading::JsonPath | Reading::StrayBytes => return None,
+        };
+        Some(Imitation { call: self.whole, part, older })
     }
 
     /// The first version that reads its path as ours does, if older ones may not.
@@ -170,10 +203,11 @@ impl Values<'_> {
         let is_utf16 = self
             .search_once("encoding", || Ok(self.live.setting::<String>("encoding")? != "UTF-8"))?;
         let is_before = |minor: u32| self.application < SqliteVersion::minor(minor);
-        let is_tested = sql.iter().any(|(token, _)| token == "json_valid");
-        let table = as_token(table);
-        let names: Names<'_> = list_names(sql).chain([table.as_str()]).collect();
-        for call in Call::list(sql) {
+        let token = as_token(table);
+        let names: Names<'_> = list_names(sql).chain([token.as_str()]).collect();
+        let calls = Call::list(sql);
+        let mut found = Vec::new();
+        for call in &calls {
             let name = call.name;
             let (is_json, is_part) = (is_in(JSON_READERS, name), is_in("substr substring", name));
             // A function returns UTF-8, which is decoded for a database in UTF-16.
@@ -188,27 +222,50 @@ impl Values<'_> {
                 (Reading::StrayBytes, is_counted && !is_utf16),
                 (Reading::Noncharacter, is_decoded),
                 (Reading::JsonEscape, is_json && is_before(45)),
-                (Reading::Json5, is_json && is_indexed && !is_tested && is_before(42)),
+                (
+                    Reading::JsonNul,
+                    is_in("->> json_extract json_each json_tree", name) && is_before(45),
+                ),
+                (Reading::Json5, is_json && is_indexed && is_before(42)),
                 (Reading::JsonNull, name == "json_valid" && !call.is_condition && is_before(42)),
             ];
             for (reading, _) in possible.into_iter().filter(|(_, is_possible)| *is_possible) {
                 if !self.replaced.iter().any(|one| one == name)
-                    && (reading == Reading::JsonPath || self.gives(reading, &call, &names)?)
+                    && (reading == Reading::JsonPath || self.gives(reading, call, &names, None)?)
                 {
-                    let is_operator = name.starts_with('-') || is_in("like glob", name);
-                    let title = if is_operator { name.to_uppercase() } else { format!("{name}()") };
-                    return Ok(Some((title, reading)));
+                    found.push((call, reading));
                 }
+            }
+        }
+        let all: Option<Vec<_>> = found.iter().map(|(call, it)| call.imitate(*it)).collect();
+        for (at, &(call, reading)) in found.iter().enumerate() {
+            let differs = match all.as_deref().map(|all| Comparison::new(sql, table, all, at)) {
+                None => true,
+                Some(results) if reading == Reading::JsonPath => results.may_differ(self, None)?,
+                Some(results) => self.gives(reading, call, &names, Some(&results))?,
+            };
+            if differs {
+                let name = call.name;
+                let is_operator = name.starts_with('-') || is_in("like glob", name);
+                let title = if is_operator { name.to_uppercase() } else { format!("{name}()") };
+                return Ok(Some((title, reading)));
             }
         }
         Ok(None)
     }
 
     /// Whether a literal or a column from which `call` may take a value has what `reading` describes.
-    fn gives(&self, reading: Reading, call: &Call<'_>, names: &Names<'_>) -> Result<bool, DbError> {
+    /// With `results`, a column counts only if those may differ.
+    fn gives(
+        &self,
+        reading: Reading,
+        call: &Call<'_>,
+        names: &Names<'_>,
+        results: Option<&Comparison<'_>>,
+    ) -> Result<bool, DbError> {
         let path = if reading == Reading::JsonEscape { call.path } else { &[] };
         let key = format!("{reading:?} {}", spelling(path));
-        let is_converted = is_in(CONVERTING, call.name) || reading == Reading::JsonEscape;
+        let is_converted = is_in(CONVERTING, call.name);
         let has_literal = |(token, _): &Token| {
             reading == Reading::Noncharacter && reading.is_in_value(token.as_bytes(), path)
         };
@@ -216,14 +273,17 @@ impl Values<'_> {
             return Ok(true);
         }
         let joins = call.input.iter().any(|(token, _)| token == "||");
-        let kind = format!("{key} {is_converted} {joins}");
+        let kind = format!("{key} {is_converted} {joins} {results:?}");
         self.search_sources(&kind, call.input, names, |(table, column), expressions| {
             let mut passed = expressions.iter().copied().flatten();
             let is_converted = is_converted || passed.any(|(token, _)| is_in(CONVERTING, token));
-            let (table, column) = (ident(table), ident(column));
-            let condition = reading.condition_sql(&column, is_converted);
-            let sql = format!("SELECT CAST({column} AS TEXT) FROM main.{table} WHERE {condition}");
-            self.search_once(&format!("{key} {sql}"), || {
+            let condition = &reading.condition_sql(&ident(column), is_converted);
+            let sql = format!(
+                "SELECT CAST({} AS TEXT) FROM main.{} WHERE {condition}",
+                ident(column),
+                ident(table)
+            );
+            let is_found = self.search_once(&format!("{key} {sql}"), || {
                 let mut is_found = false;
                 db::each_row(self.live, (WHAT, &sql), [], &mut |row| {
                     let text = row.get_ref(0)?.as_bytes().unwrap_or_default();
@@ -231,39 +291,28 @@ impl Values<'_> {
                     Ok(!is_found)
                 })?;
                 Ok(is_found)
-            })
+            })?;
+            let are_alike = matches!(reading, Reading::JsonNull | Reading::Json5);
+            let source = Source { table, column, condition, are_alike };
+            Ok(is_found && results.map_or(Ok(true), |it| it.may_differ(self, Some(&source)))?)
         })
     }
 }
 
-/// Whether a string of `json` has `\u0000`, or is a key with an escape that `path` may name.
-fn has_disputed_escape(json: &[u8], path: &[Token]) -> bool {
-    let json = String::from_utf8_lossy(json);
-    let mut rest = &*json;
-    while let Some(at) = rest.find('"') {
-        let mut is_escaped = false;
-        let end = rest[at + 1..].find(|next| {
-            let is_end = next == '"' && !is_escaped;
-            is_escaped = next == '\\' && !is_escaped;
-            is_end
-        });
-        let Some(end) = end else { return false };
-        let (spelt, after) = rest[at..].split_at(end + 2);
-        // `SQLite` accepts half of a surrogate pair, and `serde_json` does not.
-        let text: String =
-            serde_json::from_str(spelt).unwrap_or_else(|_| spelt.replace("\\u0000", "\0"));
-        let is_named = match path {
-            [] => false,
-            [(literal, _)] if literal.starts_with('\'') && !literal.starts_with("'{") => {
-                literal.replace("''", "'").contains(&text)
-            }
-            _ => true,
-        };
-        let is_escaped_key = spelt.contains('\\') && after.trim_start().starts_with(':');
-        if text.contains('\0') || is_escaped_key && is_named {
-            return true;
+/// Whether `json` has a key with an escape that `path` may name.
+fn has_escaped_key(json: &[u8], path: &[Token]) -> bool {
+    let is_named = |key: &str| match path {
+        [] => false,
+        [(literal, _)] if literal.starts_with('\'') && !literal.starts_with("'{") => {
+            // `SQLite` accepts half of a surrogate pair, and `serde_json` does not.
+            let key: String = serde_json::from_str(&format!("\"{key}\"")).unwrap_or(key.into());
+            literal.replace("''", "'").contains(key.split('\0').next().unwrap_or_default())
         }
-        rest = after;
-    }
-    false
+        _ => true,
+    };
+    let json = String::from_utf8_lossy(json).replace(r"\\", r"\u005c").replace("\\\"", r"\u0022");
+    let parts: Vec<&str> = json.split('"').skip(1).collect();
+    parts.as_chunks().0.iter().any(|[string, after]| {
+        string.contains('\\') && after.trim_start().starts_with(':') && is_named(string)
+    })
 }

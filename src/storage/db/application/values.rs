@@ -75,7 +75,18 @@ impl<'v> Values<'v> {
         Self { replaced, lacks_extensions: true, ..self }
     }
 
-    fn origins(&self) -> &Origins {
+    /// Whether the migration, or a trigger, may write a column with this name.
+    pub(super) fn may_change(&self, column: &str) -> bool {
+        let triggers = self.schema.iter().filter(|one| one.kind == "trigger");
+        let mut texts = self.statements.iter().copied().chain(triggers.map(|one| &*one.sql));
+        texts.any(|sql| {
+            let sql = tokens(sql);
+            let has = |name: &str| sql.iter().any(|(token, _)| token == name);
+            has("into") && !has("trigger") || has(column) && (has("set") || has("alter"))
+        })
+    }
+
+    pub(super) fn origins(&self) -> &Origins {
         self.origins.get_or_init(|| Origins::new(self.statements.iter().copied(), &self.schema))
     }
 
