@@ -99,6 +99,7 @@ pub(super) fn forget_for(
         wake_agent(&conn, db, options.agent.as_deref(), &should_continue)?;
         db::marker::check_triggers(&conn)?;
         track::drop_broken(&conn)?;
+        crate::job::earlier::sets::upgrade(&conn)?;
         let mut unfit = None;
         if matches!(check_forgettable(&conn, db, id, None), Err(RunError::Refused { .. })) {
             let text = MigrationRow::read(&conn, id)?.map(|row| row.text).unwrap_or_default();

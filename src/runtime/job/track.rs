@@ -52,6 +52,11 @@ impl Triggers {
         Self { marker: marker::SET_COMMENT, ..Self::new(prefix) }
     }
 
+    /// Gives another marker to the triggers that are added from now on.
+    pub(super) fn with_marker(self, marker: &'static str) -> Self {
+        Self { marker, ..self }
+    }
+
     /// Adds a trigger that runs `body` if every condition of `when` holds. Empty conditions are ignored. `table` is
     /// quoted, and every statement of `body` ends in a semicolon.
     pub fn add(&mut self, suffix: &str, event: &str, table: &str, when: &[&str], body: &str) {

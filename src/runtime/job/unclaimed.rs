@@ -71,6 +71,7 @@ impl<'a> Unclaimed<'a> {
         let conn = session::equip(conn, options.crsqlite.as_deref())?;
         options.functions.load_collations(&conn)?;
         track::drop_broken(&conn)?;
+        crate::job::earlier::sets::upgrade(&conn)?;
         Ok(Self { conn, db, migration, options, started })
     }
 

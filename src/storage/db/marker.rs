@@ -13,6 +13,9 @@ pub const COMMENT: &str = "/* version 7 */";
 /// The marker of a set's triggers, which have changed within version 7. Releases up to 2026-12.6 refuse it as a later one.
 pub const SET_COMMENT: &str = "/* version 8: sets */";
 
+/// The marker of the triggers that set format 3 has changed. Releases up to 2026-12.7 refuse it.
+pub const SET_3_COMMENT: &str = "/* version 8: sets 3 */";
+
 /// How the marker of a trigger begins. Names and literals of the user cannot imitate it, because it
 /// follows the trigger's own name.
 const TRIGGER: &str = "\" /* version ";
@@ -37,7 +40,8 @@ pub fn of_table(sql: &str) -> Option<u32> {
 pub fn of_trigger(sql: &str) -> Option<u32> {
     let rest = sql.strip_prefix("CREATE TRIGGER \"")?;
     let rest = &rest[rest.find('"')?..];
-    if rest.strip_prefix("\" ").is_some_and(|rest| rest.starts_with(SET_COMMENT)) {
+    let is_of_set = |rest: &str| rest.starts_with(SET_COMMENT) || rest.starts_with(SET_3_COMMENT);
+    if rest.strip_prefix("\" ").is_some_and(is_of_set) {
         return Some(VERSION);
     }
     rest.starts_with(TRIGGER).then(|| number_after(rest, TRIGGER)).flatten()

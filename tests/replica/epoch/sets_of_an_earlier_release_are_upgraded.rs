@@ -1,4 +1,4 @@
-//! Sets that release 2026-12.6 stored on cr-sqlite, in which post 1 was deleted and created again.
+//! Sets that earlier releases stored on cr-sqlite, in which post 1 was deleted and created again.
 
 use std::fs;
 
@@ -14,9 +14,13 @@ fn read_fixture(name: &str) -> String {
 }
 
 fn restore(stage: &str) -> (Replica, Scene, tempfile::TempDir) {
+    restore_from("2026-12.6", stage)
+}
+
+fn restore_from(release: &str, stage: &str) -> (Replica, Scene, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("app.db");
-    let dump = read_fixture(&format!("2026-12.6/set-recreated-{stage}.sql"));
+    let dump = read_fixture(&format!("{release}/set-recreated-{stage}.sql"));
     rusqlite::Connection::open(&path).unwrap().execute_batch(&dump).unwrap();
     let replica = Replica::at(&path);
     let scene = Scene::new(&read_fixture("labels.toml"), &[&replica]);
@@ -101,4 +105,47 @@ fn a_gate_names_the_replica_that_is_not_upgraded() {
 
     let refused = scene.advance(&replica, "read-new-write-old", &[]).expect_code(6);
     refused.expect_words(&["replica other runs dotfill 0.1.6", "2026-12.7"]);
+}
+
+#[test]
+fn no_upgraded_trigger_ignores_a_write_of_the_extension() {
+    let ignoring = "SELECT count(*) FROM sqlite_schema WHERE instr(sql, 'RAISE(IGNORE)')";
+    for (stage, command) in [
+        ("read-new-write-both", "run"),
+        ("closed", "close"),
+        ("closed", "forget"),
+        ("forgotten", "doctor"),
+    ] {
+        let (replica, scene, _folder) = restore_from("2026-12.7", stage);
+        let shown: String = replica.value(SHOWN, []);
+        assert_eq!(replica.value::<i64>(ignoring, []), 2);
+        if command == "doctor" {
+            let report = dotfill(&["doctor", "--db", replica.db(), "--json"]).expect_code(0).json;
+            let mut findings = report["findings"].as_array().unwrap().iter();
+            let finding = findings.find(|one| one["what"] == "triggers of sets").unwrap();
+            let upgrade = ["-c", finding["next"].as_str().unwrap()];
+            assert!(std::process::Command::new("sh").args(upgrade).status().unwrap().success());
+        } else {
+            scene.command(command, &replica, &[]).expect_code(0);
+        }
+        assert_eq!(replica.value::<i64>(ignoring, []), 0, "{command}");
+
+        let mut clocks = Vec::new();
+        for is_recursive in [false, true] {
+            let client = replica.connect();
+            client.pragma_update(None, "recursive_triggers", is_recursive).unwrap();
+            // A changed key has a causal length of 1, and an inserted one has none.
+            let writes = "BEGIN; INSERT INTO posts (id) VALUES (8);
+                UPDATE posts SET id = 9 WHERE id = 8; INSERT INTO label_adds VALUES (9, 'n', x'09');
+                REPLACE INTO posts SELECT * FROM posts";
+            client.execute_batch(writes).unwrap();
+            assert_eq!(client.value::<String>(SHOWN, []), format!("{shown} 9n"), "{command}");
+            clocks.push(client.rows(
+                "SELECT key, col_name, col_version FROM posts__crsql_clock ORDER BY 1, 2",
+                [],
+            ));
+            client.execute_batch("ROLLBACK").unwrap();
+        }
+        assert_eq!(clocks[0], clocks[1], "{command}");
+    }
 }

@@ -11,5 +11,6 @@ pub mod rebuilds;
 pub mod refusal;
 mod rows;
 pub(super) mod self_view;
+pub mod sets;
 pub(super) mod state;
 pub mod triggers;

@@ -19,7 +19,7 @@ use crate::db::keys::same;
 use crate::db::quote::{ident, list};
 use crate::db::schema::absence_condition;
 use crate::derived::kind::Kind;
-use crate::job::lasting::{LIFE, RESTORED};
+use crate::job::lasting::{LIFE, RESTORED, describe_write_sql};
 use crate::job::track::{self, Triggers};
 
 impl SetTarget {
@@ -34,7 +34,7 @@ impl SetTarget {
             self.follow_clocks(&mut triggers);
             self.mark_recorded_adds(&mut triggers);
             self.keep_life_on_replace(&mut triggers);
-            self.hide_delete_of_replace(&mut triggers);
+            triggers.append(self.names().undo_delete_of_replace(&self.table));
         }
         if self.is_replicated() || self.has_clock_copy {
             self.detect_replace(&mut triggers);
@@ -146,8 +146,11 @@ impl SetTarget {
             list(self.keys()),
             list(self.keys_of("OLD"))
         );
-        let is_deleted =
-            format!("{} IS NOT {}", self.insert_state(), self.state_of("replace", "OLD"));
+        let is_deleted = format!(
+            "{} IS NOT {}",
+            self.names().insert_state_sql(),
+            describe_write_sql("replace", &self.table, "OLD")
+        );
         let (table, update) = (self.table.sql(), format!("AFTER {}", self.table.update_of_key()));
         let is_plain = lacks(COPIES_LIVES);
         triggers.add("plain_delete", "AFTER DELETE", &table, &[&is_plain, &is_deleted], &body);
@@ -186,17 +189,6 @@ impl SetTarget {
         triggers.add("same_life", "AFTER UPDATE OF col_version", &clock, &when, &body);
     }
 
-    /// Returns SQL for what [`Self::detect_replace`] has stored.
-    fn insert_state(&self) -> String {
-        format!("(SELECT value FROM {} WHERE name = 'insert')", self.names().state())
-    }
-
-    /// Returns SQL for a verb, followed by the key of `row`.
-    fn state_of(&self, verb: &str, row: &str) -> String {
-        let key: Vec<_> = self.keys_of(row).iter().map(|key| format!("quote({key})")).collect();
-        format!("'{verb} ' || {}", key.join(" || ',' || "))
-    }
-
     /// With `recursive_triggers`, which a Corrosion agent sets, REPLACE fires delete triggers. This tells them so.
     ///
     /// An insert that meets an existing key stores `insert KEY`. The delete of that key then tries to store `replace KEY`
@@ -206,7 +198,7 @@ impl SetTarget {
         let clear = format!("  DELETE FROM {state} WHERE name = 'insert';\n");
         let body = format!(
             "{clear}  INSERT INTO {state} SELECT 'insert', {} FROM {table} AS t WHERE {};\n",
-            self.state_of("insert", "t"),
+            describe_write_sql("insert", &self.table, "t"),
             same(&self.keys_of("t"), &self.keys_of("NEW"))
         );
         triggers.add(
@@ -217,30 +209,16 @@ impl SetTarget {
             &body,
         );
 
-        let [inserting, replacing] = ["insert", "replace"].map(|verb| self.state_of(verb, "OLD"));
+        let [inserting, replacing] =
+            ["insert", "replace"].map(|verb| describe_write_sql(verb, &self.table, "OLD"));
         let body = format!(
             "  UPDATE {state} SET value = {inserting} WHERE name = 'insert';\n  \
              INSERT OR IGNORE INTO {state} VALUES ('insert', {replacing});\n"
         );
-        let is_armed = format!("{} IN ({inserting}, {replacing})", self.insert_state());
+        let is_armed = format!("{} IN ({inserting}, {replacing})", self.names().insert_state_sql());
         triggers.add("replacing", "BEFORE DELETE", &table, &[&is_armed], &body);
         triggers.add("inserted", "AFTER INSERT", &table, &[], &clear);
         let update = format!("BEFORE {}", self.table.update_of_key());
         triggers.add("moving", &update, &table, &[], &clear);
-    }
-
-    /// Ignores what cr-sqlite's delete trigger writes for such a REPLACE, so the clocks end as they do without that pragma.
-    fn hide_delete_of_replace(&self, triggers: &mut Triggers) {
-        let CrTable { clock, pks, .. } = CrTable::named(&self.table.name);
-        let is_replaced = |row: &str| {
-            let (stored, replacing) = (self.insert_state(), self.state_of("replace", "p"));
-            format!(
-                "{stored} = (SELECT {replacing} FROM {pks} AS p WHERE p.__crsql_key = {row}.key)"
-            )
-        };
-        let ignore = "  SELECT RAISE(IGNORE);\n";
-        let when = ["NEW.col_name = '-1' AND NEW.col_version = 2", &is_replaced("NEW")];
-        triggers.add("no_tombstone", "BEFORE INSERT", &clock, &when, ignore);
-        triggers.add("same_versions", "BEFORE DELETE", &clock, &[&is_replaced("OLD")], ignore);
     }
 }
