@@ -129,3 +129,23 @@ fn the_rows_of_a_child_table_leave_tombstones() {
         .collect();
     assert_eq!(versions, [2, 4], "one tombstone each");
 }
+
+#[test]
+fn compaction_keeps_to_the_size_of_a_batch() {
+    let a = &projects();
+    for i in 1..=200 {
+        a.run("INSERT INTO projects VALUES ('P' || ?1, 'n', '[\"a\"]')", [i]);
+    }
+    let scene = Scene::new(&tags("reject"), &[a]);
+    scene.close_epoch(&[a]);
+    scene.ack_ready(a);
+    // This snapshot keeps every transaction in the WAL.
+    a.execute_batch("PRAGMA wal_checkpoint(TRUNCATE); BEGIN").unwrap();
+    assert_eq!(a.value::<i64>("SELECT count(tags) FROM projects", []), 200);
+    scene.advance(a, "compact-old", &["--no-export", "--batch-rows-max", "4"]).expect_code(0);
+    let wal = fs::read(format!("{}-wal", a.db())).unwrap();
+    let commits = wal[32..].chunks(24 + 4096).filter(|frame| frame[4..8] != [0; 4]).count();
+    assert!(commits >= 50, "{commits}");
+    a.execute_batch("COMMIT").unwrap();
+    assert_eq!(a.value::<i64>("SELECT count(tags) FROM projects", []), 0);
+}

@@ -28,7 +28,7 @@ pub mod resolve;
 pub mod rows;
 pub mod set;
 pub(crate) mod sorted;
-mod trigger;
+pub(crate) mod trigger;
 
 use std::fmt::Debug;
 

@@ -16,6 +16,7 @@ pub mod gone;
 pub mod index;
 mod job;
 pub mod order;
+pub(crate) mod paced;
 pub mod prepare;
 pub(crate) mod read_ahead;
 pub mod report;

@@ -3,6 +3,7 @@
 
 use rusqlite::Connection;
 
+use super::paced::write_each;
 use super::slices::for_each_slice;
 use crate::db::Sql;
 use crate::derived::kind::Kind;
@@ -11,13 +12,25 @@ use crate::derived::kind::set::clocks::{Part, is_copy_complete};
 use crate::derived::kind::set::earlier::is_earlier_view;
 use crate::derived::kind::set::view::ViewStage;
 use crate::job::Job;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 
 const WHAT: &str = "copy the lives of a set's objects";
 
 /// Gives a set the view and the triggers of `stage`, unless it has them.
 pub(crate) fn update(job: &mut Job<'_>, set: &SetTarget, stage: ViewStage) -> Result<()> {
     let needs_copy = set.is_replicated() && !is_copy_complete(job.conn(), &set.view, true)?;
+    if needs_copy && let Some(repair) = set.restore_lives_sql(job.conn())? {
+        let problem = format!(
+            "the clock table of {} was reset, so a recreated object would show a former set",
+            set.table.sql()
+        );
+        let remedy = format!(
+            "pause the writes to that table until the replicas are in sync; run these statements \
+             on one of them, in one transaction and with cr-sqlite loaded; let them sync again, \
+             and repeat the command: {repair}"
+        );
+        return Err(RunError::refused(job.id(), problem, remedy));
+    }
     if needs_copy && is_earlier_view(job.conn(), &set.view)? {
         // Its upgrade then finds the recreated objects without reading the clock table under the lock.
         job.session.transact_again(|conn| Ok(set.begin_copy(conn)?))?;
@@ -38,20 +51,10 @@ pub(crate) fn update(job: &mut Job<'_>, set: &SetTarget, stage: ViewStage) -> Re
 fn copy(job: &mut Job<'_>, part: &Part) -> Result<()> {
     let last = job.conn().value(WHAT, &part.last, [])?;
     let find = |conn: &Connection, slice| Ok(conn.all(WHAT, &part.find, slice, |row| row.get(0))?);
-    for_each_slice(job, (0, last), find, |job, _, numbers| copy_numbers(job, part, &numbers))
-}
-
-fn copy_numbers(job: &mut Job<'_>, part: &Part, mut numbers: &[i64]) -> Result<()> {
-    while !numbers.is_empty() {
-        let rows = usize::try_from(job.turn()?).unwrap_or(usize::MAX).clamp(1, numbers.len());
-        let done = job.session.transact_again(|conn| {
-            for number in &numbers[..rows] {
-                part.copy.iter().try_for_each(|sql| conn.run(WHAT, sql, [number]).map(drop))?;
-            }
-            Ok(())
-        })?;
-        job.pace.after_batch(done, rows as u64, 0);
-        numbers = &numbers[rows..];
-    }
-    Ok(())
+    let copy_number = |conn: &Connection, number: &i64| {
+        part.copy.iter().map(|sql| conn.run(WHAT, sql, [number])).sum()
+    };
+    for_each_slice(job, (0, last), find, |job, _, numbers: Vec<i64>| {
+        write_each(job, &numbers, &mut 0, copy_number)
+    })
 }

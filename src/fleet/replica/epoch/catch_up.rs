@@ -6,11 +6,13 @@
 use rusqlite::Connection;
 
 use super::forms::Forms;
+use super::removed_dots::{self, Search};
 use super::{TRIES, disagreements, old_write_count};
 use crate::db::rows_of;
 use crate::derived::kind::set::mode::EpochSet;
 use crate::derived::kind::set::sql::SetStore;
 use crate::derived::kind::{Drain, Kind};
+use crate::job::Job;
 use crate::job::error::Result;
 
 /// The notes of each kind that one transaction takes at most.
@@ -47,6 +49,17 @@ impl CatchUp<'_> {
         Ok(u64::from(TRIES) + 2 * notes / NOTES_MAX)
     }
 
+    /// Finds the objects of the noted removes, before the next batch needs them under the lock.
+    pub fn prepare_batch(&self, job: &mut Job<'_>, is_first: bool) -> Result<()> {
+        for set in self.sets {
+            if is_first {
+                removed_dots::find_objects(job, set, Search::AllAdds)?;
+            }
+            removed_dots::find_objects(job, set, Search::NotedObjects)?;
+        }
+        Ok(())
+    }
+
     /// Derives and compares one batch of noted objects. The caller holds a write transaction.
     pub fn take_batch(&self, conn: &Connection) -> Result<Caught> {
         let mut caught = Caught::Nothing;
@@ -56,11 +69,16 @@ impl CatchUp<'_> {
             }
             if count_notes(conn, set)? > 0 {
                 caught = Caught::All;
+                removed_dots::skip_noted(conn, set, NOTES_MAX)?;
                 if set.target.is_followed() {
                     SetStore::new(&set.target).drain(conn, NOTES_MAX)?;
                 }
                 if rows_of(conn, &set.side("touched"))? > 0 {
-                    Forms::new(set, self.compares_all).compare_touched(conn, NOTES_MAX)?;
+                    Forms::new(set, self.compares_all).compare_touched(
+                        conn,
+                        NOTES_MAX,
+                        i64::MAX,
+                    )?;
                 }
                 if count_notes(conn, set)? > 0 {
                     return Ok(Caught::Some);

@@ -15,6 +15,7 @@ use crate::db::quote::list;
 use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells};
 use crate::derived::kind::set::SetTarget;
 use crate::derived::kind::set::mode::EpochSet;
+use crate::derived::pipeline::paced::write_each;
 use crate::exchange::digest::cohort::bucket;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
@@ -127,19 +128,16 @@ pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<
         let mut splitter = Splitter::new(&target.table, OBJECTS_MAX as u64, None);
         while let Some(range) = splitter.next_range(job.conn())? {
             let select = target.table.select(&list(target.keys()), Pick::Range(&range));
-            job.turn()?;
-            let done = job.session.transact_again(|conn| {
-                let mut joined = 0;
-                for key in conn.all(what, &select, params_from_iter(range.parameters()), cells)? {
-                    let refs: Vec<_> = key.iter().map(Datum::as_ref).collect();
-                    if bucket(migration, &refs) < percent {
-                        joined += cohort.insert(conn, &key)?;
-                    }
+            let mut joining = Vec::new();
+            let snapshot = crate::db::ensure_snapshot(job.conn())?;
+            for key in job.conn().all(what, &select, params_from_iter(range.parameters()), cells)? {
+                let refs: Vec<_> = key.iter().map(Datum::as_ref).collect();
+                if bucket(migration, &refs) < percent && !cohort.contains(job.conn(), &key)? {
+                    joining.push(key);
                 }
-                Ok(joined)
-            })?;
-            let written = done.value;
-            joined += job.pace.after_scan(done, range.rows, written);
+            }
+            drop(snapshot);
+            write_each(job, &joining, &mut joined, |conn, key| cohort.insert(conn, key))?;
         }
     }
     Ok(joined)
@@ -153,14 +151,9 @@ pub(super) fn touch_cohort(job: &mut Job<'_>, set: &EpochSet) -> Result<()> {
 
     let mut keys = cohort.page(job.conn(), &[], OBJECTS_MAX)?;
     while let Some(last) = keys.last() {
-        job.turn()?;
-        let done = job.session.transact_again(|conn| {
-            for key in &keys {
-                conn.run("note an object of the cohort", &note, params_from_iter(key))?;
-            }
-            Ok(())
+        write_each(job, &keys, &mut 0, |conn, key| {
+            conn.run("note an object of the cohort", &note, params_from_iter(key))
         })?;
-        job.pace.after_batch(done, keys.len() as u64, 0);
         keys = cohort.page(job.conn(), last, OBJECTS_MAX)?;
     }
     Ok(())

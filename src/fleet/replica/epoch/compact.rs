@@ -28,10 +28,11 @@ use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Splitter, Sql, Table, cells, to_json};
 use crate::derived::kind::set::OldForm;
 use crate::derived::kind::set::mode::EpochSet;
+use crate::derived::pipeline::paced::write_each;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 
-/// Rows that one transaction empties at most.
+/// Rows that are read, and exported, at once.
 const RANGE_ROWS: u64 = 1000;
 /// Passes over a table while others still write the old form.
 const PASSES: u32 = 5;
@@ -211,6 +212,7 @@ fn remove(
     let table = Table::read(job.conn(), set.old_table())?;
     let (columns, remove, clock) = statements(job.conn(), set, &table)?;
     let mut splitter = Splitter::new(&table, RANGE_ROWS, None).weighing(1);
+    job.pace.forget_speed();
     while let Some(range) = splitter.next_range(job.conn())? {
         job.turn()?;
         let select = format!(
@@ -233,19 +235,15 @@ fn remove(
             }))?;
             done.rows_exported += rows.len() as u64;
         }
-        let batch = job.session.transact_again(|conn| {
-            let mut removed = 0;
-            for row in &rows {
-                if conn.run(what, &remove, params_from_iter(row))? > 0 {
-                    removed += 1;
-                    for sql in &clock {
-                        conn.run(what, sql, params_from_iter(&row[..table.key.len()]))?;
-                    }
-                }
+        write_each(job, &rows, &mut done.rows_removed, |conn, row| {
+            if conn.run(what, &remove, params_from_iter(row))? == 0 {
+                return Ok(0);
             }
-            Ok(removed)
+            for sql in &clock {
+                conn.run(what, sql, params_from_iter(&row[..table.key.len()]))?;
+            }
+            Ok(1)
         })?;
-        done.rows_removed += job.pace.after_batch(batch, rows.len() as u64, 0);
     }
     Ok(done.rows_removed - before)
 }

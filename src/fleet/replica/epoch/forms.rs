@@ -25,6 +25,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Doing, Pick, Splitter, Sql, cells, rows_of};
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::elements::{Element, Elements};
+use crate::derived::kind::set::lives::IS_MARK;
 use crate::derived::kind::set::mode::{EpochSet, visible_adds};
 use crate::derived::kind::set::sql::SetStore;
 use crate::exchange::digest::dot::{DotDeriver, Life};
@@ -205,23 +206,23 @@ impl<'s> Forms<'s> {
 
     /// Compares the objects of at most `limit` notes again, and lists those that differ; returns
     /// how many notes are done. An object that is dirty stays noted. The caller holds a write
-    /// transaction.
-    pub fn compare_touched(&self, conn: &Connection, limit: u64) -> Result<u64> {
+    /// transaction. The notes after `last` are left.
+    pub fn compare_touched(&self, conn: &Connection, limit: u64, last: i64) -> Result<u64> {
         let (what, target) = ("compare changed objects", &self.set.target);
         let (touched, listed) = (self.set.side("touched"), self.set.side("disagree"));
         let (sides, values) = (target.side_keys(), parameters(target.table.key.len()));
         let side = list(sides.iter().cloned());
         let notes = format!(
             "SELECT count(*), coalesce(max(id), 0) \
-             FROM (SELECT rowid AS id FROM {touched} ORDER BY rowid LIMIT ?1)"
+             FROM (SELECT rowid AS id FROM {touched} WHERE rowid <= ?2 ORDER BY rowid LIMIT ?1)"
         );
-        let row = conn.first(what, &notes, [limit], |row| Ok((row.get(0)?, row.get(1)?)))?;
+        let row = conn.first(what, &notes, (limit, last), |row| Ok((row.get(0)?, row.get(1)?)))?;
         let (notes, last): (u64, i64) = row.unwrap_or_default();
         let batch = format!("FROM {touched} WHERE rowid <= ?1 AND dot IS");
         let by_key = format!("SELECT DISTINCT {side} {batch} NULL");
         let mut objects = conn.all(what, &by_key, [last], cells)?;
-        if conn.has(what, &format!("SELECT 1 {batch} NOT NULL"), [last])? {
-            // The adds have no index by dot: one walk for all dots of the batch.
+        if conn.has(what, &format!("SELECT 1 {batch} NOT NULL AND NOT {IS_MARK}"), [last])? {
+            // This walks all adds, so `removed_dots` leaves few dots for it.
             let (keys, adds) = (list(target.keys()), ident(&target.adds));
             let by_dot =
                 format!("SELECT {keys} FROM {adds} WHERE dot IN (SELECT dot {batch} NOT NULL)");

@@ -17,7 +17,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, TransactionBehavior};
 use serde_json::Value;
 
-use super::old_writes::read_deletions;
+use super::old_writes::is_deleted_after;
 use super::records::Records;
 use super::sets_in;
 use crate::db::{self, Datum, Doing, from_json};
@@ -123,7 +123,7 @@ fn publish(conn: &Connection, db: &Path, row: &QuarantineRow) -> Result<u64> {
     let lives = set.target.lives();
     let life = lives.read_one(conn, &key)?;
     if row.detail["life"].as_u64().is_some_and(|then| then != u64::from(life.0))
-        || read_deletions(conn, set)?.contains_key(&db::encoded(&key))
+        || is_deleted_after(conn, set, &key, 0)?
     {
         return Ok(0);
     }

@@ -17,6 +17,7 @@ mod leftovers;
 mod objects;
 mod old_writes;
 mod records;
+mod removed_dots;
 mod settle;
 mod steps;
 #[cfg(test)]

@@ -22,8 +22,6 @@
 //! Deciding the same write twice, here or on several replicas, gives the same rows: dots are derived, and a
 //! quarantine row is known by object, life and source.
 
-use std::collections::HashMap;
-
 use rusqlite::{Connection, params_from_iter};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -33,9 +31,7 @@ use super::records::Records;
 use crate::db::crdt::environment;
 use crate::db::keys::given;
 use crate::db::quote::{ident, list};
-use crate::db::{
-    Datum, DbError, Doing, Position, Sql, cells, encode, encoded, has_table, rows_of, to_json,
-};
+use crate::db::{Datum, DbError, Doing, Sql, cells, encode, has_table, rows_of, to_json};
 use crate::derived::kind::Kind;
 use crate::derived::kind::reship::Reship;
 use crate::derived::kind::set::OldForm;
@@ -163,7 +159,15 @@ impl Take {
 
     /// Decides at most `limit` notes. The caller holds a write transaction, in which triggers do
     /// not fire. Ends before a note that would have to publish something that is only owed.
-    pub fn decide(self, conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settled> {
+    ///
+    /// It continues `after` the last note that it has decided, so it passes other notes only once.
+    pub fn decide(
+        self,
+        conn: &Connection,
+        set: &EpochSet,
+        limit: u64,
+        after: &mut i64,
+    ) -> Result<Settled> {
         match self {
             Self::Marks => return publish_marks(conn, set, limit),
             Self::Dropped => return remove_dropped(conn, set, limit),
@@ -171,11 +175,12 @@ impl Take {
         }
         let (what, target) = ("decide an old write", &set.target);
         let notes = format!(
-            "SELECT rowid, written, source, life, {} FROM {} ORDER BY rowid LIMIT ?1",
+            "SELECT rowid, written, source, life, {} FROM {} AND rowid > ?2 \
+             ORDER BY rowid LIMIT ?1",
             list(target.side_keys()),
             self.notes(set)
         );
-        let notes = conn.all(what, &notes, [limit], |row| {
+        let notes = conn.all(what, &notes, (limit, *after), |row| {
             let key = (4..4 + target.table.key.len()).map(|i| row.get(i)).collect::<Result<_, _>>();
             let life = row.get::<_, Option<u32>>(3)?.map(Life);
             Ok(Note { id: row.get(0)?, why: row.get(1)?, source: row.get(2)?, life, key: key? })
@@ -200,6 +205,7 @@ impl Take {
             conn.run(what, &forget, [note.id])?;
             conn.execute_batch("RELEASE dotfill_decide").doing(what)?;
             done.notes += 1;
+            *after = note.id;
         }
         Ok(Settled { records: decider.records.count, owed: decider.records.owed, ..done })
     }
@@ -247,21 +253,29 @@ struct Note {
     key: Vec<Datum>,
 }
 
-/// In a plain table, returns the last undecided note of each object's deletion, by encoded key.
-pub(super) fn read_deletions(
+/// Whether an object has an undecided note after `note`, for one of these `reasons`.
+pub(super) fn has_later_note(
     conn: &Connection,
     set: &EpochSet,
-) -> Result<HashMap<Vec<u8>, i64>, DbError> {
-    let (target, notes) = (&set.target, set.side("oldwrite"));
-    if target.is_replicated() || !has_table(conn, &notes)? {
-        return Ok(HashMap::new());
-    }
-    let (sides, keys) = (list(target.side_keys()), target.table.key.len());
-    let sql = format!("SELECT {sides}, rowid FROM {notes} WHERE written = {GONE} ORDER BY rowid");
-    let deletions = conn.all("look for deleted objects", &sql, [], |row| {
-        Ok((encoded(&Position::from_row(row, keys)?.0), row.get::<_, i64>(keys)?))
-    })?;
-    Ok(deletions.into_iter().collect())
+    key: &[Datum],
+    note: i64,
+    reasons: &[u8],
+) -> Result<bool, DbError> {
+    let note = Datum::Integer(note);
+    let parameters = params_from_iter(key.iter().chain([&note]));
+    conn.has("look for later old writes", &set.later_note_sql(reasons), parameters)
+}
+
+/// Whether an object of a plain table was deleted after `note`, and that is not decided yet.
+pub(super) fn is_deleted_after(
+    conn: &Connection,
+    set: &EpochSet,
+    key: &[Datum],
+    note: i64,
+) -> Result<bool, DbError> {
+    Ok(!set.target.is_replicated()
+        && has_table(conn, &set.side("oldwrite"))?
+        && has_later_note(conn, set, key, note, &[GONE])?)
 }
 
 /// What an element of an old write is to its set.
@@ -278,15 +292,15 @@ struct Decider<'s> {
     set: &'s EpochSet,
     store: SetStore<'s>,
     records: Records<'s>,
-    deletions: HashMap<Vec<u8>, i64>,
     leftovers: Option<Leftovers<'s>>,
 }
 
 impl<'s> Decider<'s> {
     fn new(conn: &'s Connection, set: &'s EpochSet) -> Result<Self, DbError> {
-        let (records, deletions) = (Records::new(conn, set)?, read_deletions(conn, set)?);
+        set.index_old_writes(conn)?;
+        let records = Records::new(conn, set)?;
         let leftovers = Leftovers::new(conn, set);
-        Ok(Self { conn, set, store: SetStore::new(&set.target), records, deletions, leftovers })
+        Ok(Self { conn, set, store: SetStore::new(&set.target), records, leftovers })
     }
 
     /// Decides one note; returns how many new elements it brought.
@@ -315,7 +329,7 @@ impl<'s> Decider<'s> {
         let frozen = self.delete_ended_adds(key, now.is_some())?;
         let life = target.lives().read_one(conn, key)?;
         let has_ended = note.life.is_some_and(|then| then != life)
-            || self.deletions.get(&encoded(key)).is_some_and(|deletion| *deletion > note.id);
+            || is_deleted_after(conn, self.set, key, note.id)?;
         let Some(now) = now.filter(|_| !has_ended) else { return Ok(0) };
 
         if take == Take::Counted {
@@ -328,7 +342,7 @@ impl<'s> Decider<'s> {
             return Ok(0);
         }
         let new = if note.why == WRITTEN { self.written(note, life)? } else { 0 };
-        if let Some(leftovers) = &mut self.leftovers {
+        if let Some(leftovers) = &self.leftovers {
             let others = now.iter().filter(|it| !frozen.iter().any(|(element, _)| element == *it));
             leftovers.hide(&self.store, &mut self.records, (note.id, key), others.cloned())?;
         }

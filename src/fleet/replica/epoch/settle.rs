@@ -31,6 +31,7 @@ use super::fleet::Meeting;
 use super::forms::{Forms, touch_listed};
 use super::gate::Facts;
 use super::old_writes::{Settled, Take};
+use super::removed_dots::{self, Search};
 use super::wording::object_count;
 use super::{Ack, TRIES, disagreements, old_writes_of, sets_in};
 use crate::db::cluster::{Cluster, agent_of};
@@ -44,7 +45,7 @@ use crate::migration::OldWrites;
 
 /// Notes of touched objects that one transaction takes.
 const COMPARED_MAX: u64 = 500;
-/// Objects that may join a cohort, or are noted, in one transaction.
+/// Objects that are read at once, to join a cohort or to be noted.
 pub(super) const OBJECTS_MAX: usize = 2000;
 /// How often new objects are looked for that belong to the cohort, and how often an agent is told
 /// what it has to write.
@@ -139,8 +140,9 @@ pub(super) fn settle(
         }
         let forms = Forms::new(set, false);
         let left = rows_of(job.conn(), &set.side("touched"))?;
-        all += in_batches(job, left, |conn| {
-            let notes = forms.compare_touched(conn, COMPARED_MAX)?;
+        let last = removed_dots::find_objects(job, set, Search::AllAdds)?;
+        all += in_batches(job, left, |conn, _| {
+            let notes = forms.compare_touched(conn, COMPARED_MAX, last)?;
             Ok(Settled { notes, ..Settled::default() })
         })?;
         let open = disagreements(job.conn(), set.target.n)?;
@@ -169,7 +171,10 @@ pub(super) fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<
         let mut asked = Vec::new();
         loop {
             let left = which.left(job.conn(), set)?;
-            let mut some = in_batches(job, left, |conn| which.decide(conn, set, limit))?;
+            let mut after = 0;
+            let mut some = in_batches(job, left, |conn, rows| {
+                which.decide(conn, set, rows.min(limit), &mut after)
+            })?;
             let owed = std::mem::take(&mut some.owed);
             all += some;
             // If an agent was asked for the same before, that did not help.
@@ -202,16 +207,17 @@ pub(super) fn note_translated(job: &mut Job<'_>, sets: &[EpochSet]) -> Result<()
     Ok(())
 }
 
-/// Repeats a transaction until it has taken so many notes, or can take no more.
+/// Repeats a transaction until it has taken so many notes, or can take no more. `take` gets the
+/// number of rows that the pace allows.
 fn in_batches(
     job: &mut Job<'_>,
     mut left: u64,
-    take: impl Fn(&Connection) -> Result<Settled>,
+    mut take: impl FnMut(&Connection, u64) -> Result<Settled>,
 ) -> Result<Settled> {
     let mut all = Settled::default();
     while left > 0 {
-        job.turn()?;
-        let done = job.session.transact_again(&take)?;
+        let rows = job.turn()?;
+        let done = job.session.transact_again(|conn| take(conn, rows))?;
         let notes = done.value.notes;
         all += job.pace.after_batch(done, notes, 0);
         if notes == 0 || !all.owed.is_empty() {

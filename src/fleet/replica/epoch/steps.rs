@@ -595,7 +595,8 @@ impl<'r, 'a> Walk<'r, 'a> {
         let must_agree = is_back || self.gate.0.iter().any(|one| one.name == "no-disagreements");
         let sets = if relies_on_forms { self.sets.clone() } else { Vec::new() };
         let catch_up = CatchUp { sets: &sets, compares_all: is_back, must_agree };
-        for _ in 0..catch_up.transactions_max(self.job.conn())? {
+        for batch in 0..catch_up.transactions_max(self.job.conn())? {
+            catch_up.prepare_batch(self.job, batch == 0)?;
             let caught = Cell::new(Caught::Nothing);
             let entered = enter(self.job, &mut self.sets, to, is_compared, &why, |conn| {
                 caught.set(catch_up.take_batch(conn)?);

@@ -110,6 +110,33 @@ impl SetTarget {
         triggers.create(conn)
     }
 
+    /// If the clock table was reset, returns the statements that give objects their lives back.
+    ///
+    /// They make change records, because a replica ignores the writes of a shorter causal length.
+    pub(crate) fn restore_lives_sql(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        let lives = self.names().lives();
+        let counted = Lives { copy_of: None, ..self.lives() }.life_sql(&self.keys_of("l"));
+        let is_reset = format!("SELECT 1 FROM {lives} AS l WHERE l.{LIFE} > {counted}");
+        if !has_table(conn, &lives)? || !conn.has(WHAT, &is_reset, [])? {
+            return Ok(None);
+        }
+        let CrTable { clock, pks, .. } = CrTable::named(&self.table.name);
+        let keys = list(self.keys());
+        let is_key = same(&self.keys_of("p"), &self.keys_of("+l"));
+        let objects = format!("FROM {lives} AS l CROSS JOIN {pks} AS p ON {is_key}");
+        Ok(Some(format!(
+            "INSERT OR IGNORE INTO {pks} ({keys}) SELECT {keys} FROM {lives}; \
+             INSERT OR IGNORE INTO {clock} (key, col_name, col_version, db_version, site_id, seq) \
+             SELECT p.__crsql_key, '-1', 1, 1, 0, 0 {objects}; \
+             UPDATE {clock} SET col_version = iif(col_name = '-1', o.length, col_version), \
+             db_version = crsql_next_db_version(), site_id = 0, seq = crsql_increment_and_get_seq() \
+             FROM (SELECT p.__crsql_key AS number, l.{LIFE} - (NOT {}) AS length {objects} \
+             WHERE l.{LIFE} > {counted}) AS o \
+             WHERE key = o.number AND (db_version > 0 OR col_name = '-1');",
+            self.lives().exists_sql("l")
+        )))
+    }
+
     /// Notes that every row was copied. The caller holds a write transaction.
     pub(crate) fn finish_copy(&self, conn: &Connection) -> Result<(), DbError> {
         let sql = format!("INSERT OR IGNORE INTO {} VALUES ('complete', 1)", self.names().state());

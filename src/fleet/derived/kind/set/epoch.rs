@@ -43,7 +43,7 @@ use super::notes::{note_recreated, set_note_schema};
 use super::plain::{UNLESS_REPLACED, detect_replace_sql};
 use super::view::{ViewStage, row_value, without_add};
 use super::{OldForm, SetTarget};
-use crate::db::keys::same;
+use crate::db::keys::{given, same};
 use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Doing, Sql};
 use crate::derived::kind::Kind;
@@ -202,6 +202,7 @@ impl EpochSet {
         (after.mode, after.target.closed) = (to, to.closed_in(conn, &self.migration)?);
         after.target.mode = to.mode;
         replace(conn, self.target.n, &after.schema(is_compared))?;
+        after.index_old_writes(conn)?;
         match (self.target.is_followed(), after.target.is_followed()) {
             (true, false) => after.target.update_view(conn, ViewStage::Closed),
             (_, true) if self.mode.mode != to.mode => {
@@ -209,6 +210,30 @@ impl EpochSet {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Creates the index of [`Self::later_note_sql`], if this set needs it. It is no part of
+    /// [`Self::schema`], because no write is missed without it.
+    pub(crate) fn index_old_writes(&self, conn: &Connection) -> Result<(), DbError> {
+        let is_list = matches!(self.target.old, OldForm::Column { .. });
+        if self.target.is_followed() || is_list && self.target.is_replicated() {
+            return Ok(());
+        }
+        let notes = self.side("oldwrite");
+        let keys = list(self.target.side_keys());
+        let sql = format!("CREATE INDEX IF NOT EXISTS {notes}_key ON {notes} ({keys}, written)");
+        conn.execute_batch(&sql).doing("index the old writes")
+    }
+
+    /// Selects the notes of an object that have one of these `reasons`. The parameters are its key,
+    /// and the note after which they come.
+    pub(crate) fn later_note_sql(&self, reasons: &[u8]) -> String {
+        format!(
+            "SELECT 1 FROM {} WHERE {} AND written IN ({}) AND rowid > ?",
+            self.side("oldwrite"),
+            given(self.target.side_keys()),
+            list(reasons.iter().map(ToString::to_string))
+        )
     }
 
     /// The schema of the mode that the set is in.
