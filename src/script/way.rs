@@ -281,7 +281,9 @@ impl Pending<'_> {
             let is_copied = |table: &&String| {
                 survey.computes(at) || replaced.iter().any(|name| name.eq_ignore_ascii_case(table))
             };
-            if let Some(table) = find_ended_sets(self.conn, step)?.into_iter().find(is_copied) {
+            if let Some(table) =
+                find_ended_sets(self.conn, step, self.steps)?.into_iter().find(is_copied)
+            {
                 let why = format!("a copy of {} cannot end the sets of deleted rows", ident(table));
                 return Ok(Some((step, why)));
             }

@@ -279,3 +279,63 @@ fn every_way_of_a_file_ends_a_plain_set_and_its_rollback_restores_it() {
         }
     }
 }
+
+#[test]
+fn a_delete_is_prepared_only_if_no_object_can_get_a_deleted_key() {
+    for (key, more, code) in [
+        ("AUTOINCREMENT", "", 4),
+        ("AUTOINCREMENT", "INSERT INTO projects (id) VALUES (2);", 2),
+        ("", "", 2),
+    ] {
+        let db = plain_db(&format!(
+            r#"CREATE TABLE projects (id INTEGER PRIMARY KEY {key}, tags TEXT);
+               INSERT INTO projects (tags) VALUES ('["p"]'), ('["q"]'), ('["r"]')"#
+        ));
+        Plain::new(db.db(), &tags("reject")).run();
+        finish_plain(db.db());
+        let file = std::path::Path::new(db.db()).with_file_name("trim.sql");
+        std::fs::write(&file, format!("DELETE FROM projects WHERE id > 1; {more}")).unwrap();
+        let flags = [file.to_str().unwrap(), "--db", db.db(), "--batch-rows-max", "1"];
+        dotfill(&[&["run", "--prepare"], &flags[..]].concat()).expect_code(code);
+        dotfill(&[&["run"], &flags[..]].concat()).expect_code(0);
+        assert_eq!(shown_after(&db, "INSERT INTO projects DEFAULT VALUES"), "p");
+        if code == 4 {
+            dotfill(&[&["rollback"], &flags[..]].concat()).expect_code(0);
+            assert_eq!(shown_after(&db, ""), "pqr");
+        }
+    }
+}
+
+#[test]
+fn after_a_reset_of_the_clock_tables_no_object_gets_a_former_set() {
+    for (last_write, want) in [("", "x"), ("DELETE FROM projects", "")] {
+        let [a, b] = &with_one_project();
+        let scene = Scene::new(&tags("reject"), &[a, b]);
+        for replica in [a, b] {
+            scene.run(replica);
+            scene.command("close", replica, &[]).expect_code(0);
+        }
+        shown_after(a, &format!("{RECREATE} {ADD} {last_write}"));
+        merge(a, b);
+        for replica in [a, b] {
+            for table in ["projects", "project_tag_adds", "project_tag_removes"] {
+                replica.run("SELECT crsql_as_table(?1)", [table]);
+                replica.run("SELECT crsql_as_crr(?1)", [table]);
+            }
+        }
+        let refusal = scene.command("close", a, &[]).expect_code(2).stderr;
+        let repair = refusal.split_once("repeat the command: ").unwrap().1.lines().next().unwrap();
+        assert_eq!(shown_after(a, &format!("BEGIN; {repair} COMMIT")), want);
+        merge(a, b);
+        for replica in [a, b] {
+            scene.command("close", replica, &[]).expect_code(0);
+            assert_eq!(shown_after(replica, ""), want);
+        }
+        for element in ["y", "z"] {
+            assert_eq!(shown_after(b, RECREATE), "");
+            add(b, "P1", element);
+            merge(b, a);
+            assert_eq!(shown_after(a, ""), element);
+        }
+    }
+}

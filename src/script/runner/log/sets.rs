@@ -12,6 +12,7 @@ use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, Position, Sql, Table};
 use crate::job::lasting::{LASTING, LIFE, RESTORED, SetNames, WATCH, set_views};
+use crate::migration::script::{Ddl, ParsedSql};
 use crate::statement::analyse::rehearse::Step;
 
 /// Returns the definitions of the triggers that end a finished set when a row of `objects` is deleted.
@@ -77,10 +78,12 @@ fn shrunk_tables(step: &Step) -> impl Iterator<Item = &String> {
     step.writes().filter(|(_, writes)| writes.deletes).map(|(table, _)| table)
 }
 
-/// Returns the tables in which `step` can end a finished set. Only a statement on the table itself fires that trigger.
+/// Returns the tables in which a `step` of `file` must end a finished set.
+/// Only a statement on the table itself fires that trigger.
 pub(crate) fn find_ended_sets<'s>(
     conn: &Connection,
     step: &'s Step,
+    file: &[Step],
 ) -> Result<Vec<&'s String>, DbError> {
     let mut tables: Vec<_> = shrunk_tables(step).collect();
     if let Some(batched) = step.batched().filter(|one| one.may_replace()) {
@@ -91,9 +94,32 @@ pub(crate) fn find_ended_sets<'s>(
     }
     let mut found = Vec::new();
     for table in tables {
-        found.extend(read_set_endings(conn, table)?.first().map(|_| table));
+        if !read_set_endings(conn, table)?.is_empty() && !never_reuses_keys(conn, table, file)? {
+            found.push(table);
+        }
     }
     Ok(found)
+}
+
+/// Whether no later object gets the key of one that `steps` delete from `table`. Its adds can then
+/// stay, because the view shows only those of existing objects.
+fn never_reuses_keys(conn: &Connection, table: &str, steps: &[Step]) -> Result<bool, DbError> {
+    let create = crate::db::definition(conn, "table", table)?.unwrap_or_default();
+    if !ParsedSql::new(&create).has_any("autoincrement") {
+        return Ok(false);
+    }
+    let key = Table::read(conn, table)?.key;
+    let is_key = |name: &String| name == "ROWID" || key.iter().any(|column| column.name == *name);
+    let assigns_keys = steps.iter().flat_map(Step::writes).any(|(name, writes)| {
+        name.eq_ignore_ascii_case(table) && (writes.inserts || writes.updates.iter().any(is_key))
+    });
+    let resets_counter = |step: &Step| match step.ddl() {
+        Some(Ddl::Drop { name, .. } | Ddl::RenameTable { from: name, .. }) => {
+            name.eq_ignore_ascii_case(table)
+        }
+        _ => step.sql.mentions(&["sqlite_sequence"]),
+    };
+    Ok(!assigns_keys && !steps.iter().any(resets_counter))
 }
 
 /// Returns the warnings about the sets that a rollback of `steps` would not restore.
