@@ -111,6 +111,9 @@ pub fn run(cli: &Cli) -> u8 {
         earlier::begin(args.verb.as_str())?;
         db::end_waits_with(&cancel);
         db::free_space::set_disk_reserve(args.shared.job.disk_reserve);
+        if args.shared.job.pause_readers {
+            db::pause_readers()?;
+        }
         if let Some(folder) = &args.shared.job.temp_dir {
             db::scratch::use_folder(folder)?;
         }

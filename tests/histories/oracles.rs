@@ -40,6 +40,11 @@ fn index_sqlite() {
 }
 
 #[test]
+fn paused_readers() {
+    play("paused_readers", 4);
+}
+
+#[test]
 fn many_databases() {
     play("many_databases", 6);
 }

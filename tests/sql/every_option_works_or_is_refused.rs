@@ -68,7 +68,11 @@ const TABLE: &[Row] = &[
     ("--pause-when SELECT~count(*)=0~FROM~gate", ALL, waits_for_the_gate),
     ("--window", ALL, stops_outside_the_window),
     ("--no-wait", ALL, is_steered_from_another_process),
-    ("--threads 1 --hold-ms 5 --wal-bytes-max 4MiB --records-per-transaction 9", ALL, finishes),
+    (
+        "--threads 1 --hold-ms 5 --pause-readers --wal-bytes-max 4MiB --records-per-transaction 9",
+        ALL,
+        finishes,
+    ),
     ("--shrink --pack --optimize-fts --disk-reserve 1MiB", ALL, |it| {
         assert_eq!(it.finish().json()["shrink"]["bytes_free"], 0);
     }),

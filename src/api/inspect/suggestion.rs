@@ -17,7 +17,7 @@ use crate::script::reversible;
 use crate::script::statement::history::members::StoredGroup;
 
 /// The flags without which no job may be able to work on the database.
-const ACCESS: [&str; 12] = [
+const ACCESS: [&str; 13] = [
     "functions",
     "function",
     "load-extension",
@@ -30,6 +30,7 @@ const ACCESS: [&str; 12] = [
     "linked",
     "temp-dir",
     "disk-reserve",
+    "pause-readers",
 ];
 
 /// The flags that would keep a repeated command from getting further.

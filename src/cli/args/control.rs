@@ -261,4 +261,6 @@ pub struct Forget {
     pub agent: Option<PathBuf>,
     #[arg(long, help = text::LINKED)]
     pub linked: bool,
+    #[arg(long, id = "pause-readers", help = text::PAUSE_READERS)]
+    pub pause_readers: bool,
 }

@@ -26,7 +26,8 @@ const TASKS: [(&str, &str); 13] = [
     ("The application's SQLite", "sqlite-version ignore-sqlite-version"),
     (
         "Speed and pauses",
-        "threads hold-ms batch-rows-max rows-per-second bytes-per-second pause-when window stage no-pages",
+        "threads hold-ms batch-rows-max rows-per-second bytes-per-second pause-readers \
+         pause-when window stage no-pages",
     ),
     (
         "Disk",

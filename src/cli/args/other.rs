@@ -39,6 +39,8 @@ pub struct ShrinkJob {
     pub hold_ms: Option<u64>,
     #[command(flatten)]
     pub writes: WriteLimits,
+    #[arg(long, id = "pause-readers", help = text::PAUSE_READERS)]
+    pub pause_readers: bool,
     #[arg(long, id = "bytes-written-max", value_name = "SIZE", value_parser = parse_bytes)]
     #[arg(help = text::BYTES_WRITTEN_MAX)]
     pub bytes_written_max: Option<u64>,

@@ -53,6 +53,8 @@ pub struct Job {
     pub threads: usize,
     #[command(flatten)]
     pub limits: Limits,
+    #[arg(long, id = "pause-readers", help = text::PAUSE_READERS)]
+    pub pause_readers: bool,
     /// Stop after this percentage of the rows
     #[arg(long, value_name = "PERCENT")]
     pub stage: Option<f64>,

@@ -44,9 +44,12 @@ fn partial_job(command: &Command) -> Job {
             disk_reserve: args.disk_reserve,
             ..none
         },
-        Command::Forget(args) => {
-            Job { crsqlite: args.crsqlite.clone(), agent: args.agent.clone(), ..none }
-        }
+        Command::Forget(args) => Job {
+            crsqlite: args.crsqlite.clone(),
+            agent: args.agent.clone(),
+            pause_readers: args.pause_readers,
+            ..none
+        },
         Command::Plan(args) => Job {
             limits: Limits {
                 writes: WriteLimits { wal_bytes_max: args.wal_bytes_max, ..WriteLimits::default() },
@@ -68,6 +71,7 @@ fn partial_job(command: &Command) -> Job {
             },
             bytes_written_max: job.bytes_written_max,
             disk_reserve: job.disk_reserve,
+            pause_readers: job.pause_readers,
             ..none
         },
         _ => none,

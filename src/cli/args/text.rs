@@ -9,6 +9,7 @@ pub const THREADS: &str = "Threads that read and compute; 0 is one per core";
 pub const TEMP_DIR: &str = "Put temporary files here instead of beside the database";
 pub const DISK_RESERVE: &str =
     "Stop before less than this is free (64MiB, or 1/32 of a small disk)";
+pub const PAUSE_READERS: &str = "Make reads wait for each batch, so that a plain BEGIN can write";
 pub const LINKED: &str =
     "Allow a database that has hard links, if no program opens it through them";
 pub const AGENT: &str = "The Corrosion agent's configuration file, if it is not detected";

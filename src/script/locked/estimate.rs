@@ -154,8 +154,10 @@ impl<'c> Sizes<'c> {
             }
             Action::Afterwards(_) | Action::Header(_) | Action::Detach(_) => Ok(0.0),
             Action::Attach(attachment) => {
-                let other =
-                    Connection::open_with_flags(&attachment.path, OpenFlags::SQLITE_OPEN_READ_ONLY);
+                let other = crate::db::open_with_our_vfs(
+                    attachment.path.as_ref(),
+                    OpenFlags::SQLITE_OPEN_READ_ONLY,
+                );
                 self.attached.push(other.doing("attach a database")?);
                 Ok(0.0)
             }

@@ -77,6 +77,7 @@ pub use inserts::{Inserts, Lending};
 pub use memory::{JOURNAL_BYTES_MAX, PagesWritten, release_free_memory};
 pub use memory::{with_large_statement_journals, with_reused_memory, without_memory_statistics};
 pub use names::{NamedFile, PinnedFile, check_single};
+pub use open::open_with_our_vfs;
 pub use open::{Access, open};
 pub use open::{
     attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
@@ -92,6 +93,7 @@ pub use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
     definition, has_table, relation, rows_of, spelled_column,
 };
+pub use vfs::pause_readers;
 pub use vfs::{
     Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, holds_write_lock,
     keep_checkpoint_lock, truncate_wal,

@@ -2,7 +2,7 @@
 //! writes cost a bulk update about a quarter of its time.
 //!
 //! It is `SQLite`'s Unix VFS, with some methods of the database file and its WAL replaced; locking is unchanged,
-//! except after [`keep_checkpoint_lock`].
+//! except after [`keep_checkpoint_lock`] and [`pause_readers`].
 //! [`gather`] decides which writes may wait, and [`ahead`] what is read early. The writes to every file are counted, see
 //! [`written`]. Temporary files are [`nameless`].
 //!
@@ -26,6 +26,7 @@ mod nameless;
 mod new_pages;
 mod overlay;
 mod own_pages;
+mod read_marks;
 mod wal;
 mod wal_growth;
 mod write_lock;
@@ -47,6 +48,8 @@ use self::gather::Gather;
 use self::new_pages::NewPages;
 pub use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
 use self::own_pages::OwnPages;
+use self::read_marks::ReadMarks;
+pub use self::read_marks::pause_readers;
 pub use self::wal::{WalMark, truncate_wal};
 use self::wal_growth::WalGrowth;
 use self::write_lock::WriteLock;
@@ -101,6 +104,7 @@ struct Buffers {
     wal_ahead: RefCell<Ahead>,
     checkpoint_lock: Cell<Keeping>,
     write_lock: WriteLock,
+    read_marks: RefCell<Option<ReadMarks>>,
     wal_growth: RefCell<WalGrowth>,
     /// Set while the WAL is open. Only checkpoints write the database file then.
     own_pages: RefCell<Option<Arc<OwnPages>>>,
@@ -179,6 +183,11 @@ unsafe extern "C" fn open(
             ours.xTruncate = Some(truncate);
             ours.xFileSize = Some(size);
             let buffers = Rc::clone(&methods(ffi::sqlite3_database_file_object(name)).buffers);
+            let Ok(read_marks) = ReadMarks::open(CStr::from_ptr(name)) else {
+                // SQLite closes the file, because it has methods.
+                return ffi::SQLITE_CANTOPEN;
+            };
+            buffers.read_marks.replace(read_marks);
             // A WAL of this connection that was closed in exclusive locking mode may have left frames behind.
             buffers.gather.borrow_mut().discard();
             buffers.forget_reads();
@@ -205,6 +214,9 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
         if methods.is_wal {
             methods.buffers.own_pages.take();
             methods.buffers.wal.take();
+            if let Some(read_marks) = methods.buffers.read_marks.take() {
+                read_marks.close();
+            }
         }
         methods.real.xClose.map_or(ffi::SQLITE_OK, |close| close(file))
     }
@@ -220,7 +232,11 @@ unsafe extern "C" fn lock_index(db: *mut sqlite3_file, at: c_int, n: c_int, flag
         methods(db).buffers.forget_reads();
         let keeping = &methods(db).buffers.checkpoint_lock;
         let code = checkpoint_lock::pass_on(keeping, (at, n, flags), &|at, n, flags| {
-            real!(xShmLock(db, at, n, flags))
+            let real = || real!(xShmLock(db, at, n, flags));
+            match &*methods(db).buffers.read_marks.borrow() {
+                Some(read_marks) => read_marks.lock(at, n, flags, &real),
+                None => real(),
+            }
         });
         if at == WRITE_LOCK && code == ffi::SQLITE_OK {
             methods(db).buffers.write_lock.set(flags & ffi::SQLITE_SHM_LOCK != 0);

@@ -1,0 +1,267 @@
+//! This process's locks on the read marks of one WAL index. The offsets are those of `SQLite`'s
+//! document "WAL-mode File Format".
+//!
+//! # Invariants
+//! - The lock on a mark is the stronger of what our connections hold and what a pause holds. Each
+//!   change is one system call, so the mark of a snapshot is never free in between.
+//! - A mark's value changes only under an exclusive lock that no snapshot shares.
+
+use std::ffi::c_short;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
+
+use super::{PATIENCE, POLL};
+
+pub(super) const MARKS: usize = 5;
+
+const COMMIT_COUNT: usize = 8;
+const LAST_FRAME: usize = 16;
+const SALT: usize = 32;
+const COPIED_FRAMES: usize = 96;
+const MARK_VALUES: usize = 100;
+const WRITE_BYTE: usize = 120;
+const MARK_BYTES: usize = 123;
+const OPEN_BYTE: usize = 128;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Level {
+    #[default]
+    Free,
+    Shared,
+    Exclusive,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Mark {
+    /// How many of our connections hold it, and how.
+    holders: u32,
+    held: Level,
+    /// A pause shares the mark of another process, so that no new reader can update its value.
+    paused: Level,
+    /// Its snapshot, while a long read of another process holds it.
+    ignored: Option<(u32, u32)>,
+}
+
+struct Pause {
+    began: Instant,
+    deadline: Instant,
+}
+
+pub(super) struct Locks {
+    file: File,
+    marks: [Mark; MARKS],
+    pause: Option<Pause>,
+    /// When every reader that has waited for the last pause has tried again.
+    gap_end: Instant,
+}
+
+impl Locks {
+    pub fn new(file: File) -> Self {
+        Self { file, marks: Default::default(), pause: None, gap_end: Instant::now() }
+    }
+
+    /// Changes how one of our connections holds a mark. Returns false if another prevents that.
+    pub fn change_holder(&mut self, at: usize, from: Level, to: Level) -> bool {
+        let mut mark = self.marks[at];
+        let others = mark.holders - u32::from(from != Level::Free);
+        mark.holders = others + u32::from(to != Level::Free);
+        if others == 0 {
+            return self.store(at, Mark { held: to, ..mark });
+        }
+        let is_allowed = to == Level::Free || to.max(mark.held) == Level::Shared;
+        if is_allowed {
+            self.marks[at] = mark;
+        }
+        is_allowed
+    }
+
+    /// Locks every mark as far as possible, for `limit` at most. Returns those to wait for.
+    pub fn pause(&mut self, limit: Duration) -> [bool; MARKS] {
+        let began = Instant::now();
+        self.pause.get_or_insert(Pause { began, deadline: began + limit });
+        for at in 0..MARKS {
+            for paused in [Level::Exclusive, Level::Shared] {
+                if self.marks[at].paused < paused {
+                    self.store(at, Mark { paused, ..self.marks[at] });
+                }
+            }
+        }
+        if self.marks.iter().any(|mark| mark.paused != Level::Exclusive) {
+            self.divert_new_readers();
+        }
+        std::array::from_fn(|at| {
+            let is_foreign = self.marks[at].paused != Level::Exclusive;
+            if !is_foreign || self.marks[at].ignored != self.snapshot(at) {
+                self.marks[at].ignored = None;
+            }
+            is_foreign && self.marks[at].ignored.is_none()
+        })
+    }
+
+    /// A reader that cannot update a mark shares the last of those with the newest frame. If another
+    /// process holds that one, this updates one of ours, as a reader would.
+    fn divert_new_readers(&self) {
+        let Some(last_frame) = self.read(LAST_FRAME) else { return };
+        let is_ours = |at: usize| self.marks[at].paused == Level::Exclusive;
+        let chosen =
+            (1..MARKS).max_by_key(|at| self.value(*at).filter(|frame| *frame <= last_frame));
+        let unused = (1..MARKS).rfind(|at| is_ours(*at) && self.marks[*at].holders == 0);
+        if let Some(at) = unused.filter(|_| !chosen.is_some_and(is_ours)) {
+            // Every value is safe. After a failure, the writer only waits longer.
+            _ = self.file.write_at(&last_frame.to_ne_bytes(), (MARK_VALUES + 4 * at) as u64);
+        }
+    }
+
+    /// Stops waiting for these marks, until their holders release them.
+    pub fn ignore(&mut self, marks: [bool; MARKS]) {
+        for at in (0..MARKS).filter(|at| marks[*at]) {
+            self.marks[at].ignored = self.snapshot(at);
+        }
+    }
+
+    /// Lets the pause last for `limit` from now. Returns false if there is none.
+    pub fn extend_pause(&mut self, limit: Duration) -> bool {
+        self.pause.as_mut().map(|pause| pause.deadline = Instant::now() + limit).is_some()
+    }
+
+    /// Leaves only the locks of our own connections.
+    pub fn resume(&mut self) {
+        let Some(pause) = self.pause.take() else { return };
+        for at in 0..MARKS {
+            self.store(at, Mark { paused: Level::Free, ..self.marks[at] });
+        }
+        if self.conflicts(OPEN_BYTE, Level::Exclusive) {
+            self.gap_end = Instant::now() + pause.began.elapsed().min(PATIENCE) + POLL;
+        }
+    }
+
+    pub fn resume_if_overdue(&mut self) {
+        if self.pause.as_ref().is_some_and(|pause| pause.deadline <= Instant::now()) {
+            self.resume();
+        }
+    }
+
+    pub fn gap_left(&self) -> Duration {
+        self.gap_end.saturating_duration_since(Instant::now())
+    }
+
+    /// Whether another process writes or checkpoints.
+    pub fn has_other_writer(&self) -> bool {
+        [WRITE_BYTE, MARK_BYTES].into_iter().any(|byte| self.conflicts(byte, Level::Shared))
+    }
+
+    pub fn commit_count(&self) -> Option<u32> {
+        self.read(COMMIT_COUNT)
+    }
+
+    /// Tells one read from a later one with that mark. The salt changes when the WAL restarts.
+    fn snapshot(&self, at: usize) -> Option<(u32, u32)> {
+        self.read(SALT).zip(self.value(at))
+    }
+
+    /// A number that stays the same while a mark is held. The first mark has no frame of its own.
+    fn value(&self, at: usize) -> Option<u32> {
+        self.read(if at == 0 { COPIED_FRAMES } else { MARK_VALUES + 4 * at })
+    }
+
+    /// Returns `None` until `SQLite` has filled the file.
+    fn read(&self, offset: usize) -> Option<u32> {
+        let mut bytes = [0; 4];
+        self.file.read_exact_at(&mut bytes, offset as u64).ok()?;
+        Some(u32::from_ne_bytes(bytes))
+    }
+
+    /// Gives a mark this state, unless another process prevents its lock.
+    fn store(&mut self, at: usize, mark: Mark) -> bool {
+        let lock = describe_lock(MARK_BYTES + at, mark.held.max(mark.paused));
+        // SAFETY: the descriptor is open, and this command reads one `flock`.
+        let code = unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_SETLK, &raw const lock) };
+        if code == 0 {
+            self.marks[at] = mark;
+        }
+        code == 0
+    }
+
+    /// Whether another process prevents this lock.
+    fn conflicts(&self, byte: usize, level: Level) -> bool {
+        let mut lock = describe_lock(byte, level);
+        // SAFETY: the descriptor is open, and this command changes one `flock`.
+        let code = unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_GETLK, &raw mut lock) };
+        code == 0 && lock.l_type != describe_lock(byte, Level::Free).l_type
+    }
+}
+
+/// rustix can lock only whole files.
+fn describe_lock(byte: usize, level: Level) -> libc::flock {
+    let kind = match level {
+        Level::Free => libc::F_UNLCK,
+        Level::Shared => libc::F_RDLCK,
+        Level::Exclusive => libc::F_WRLCK,
+    };
+    // SAFETY: the struct has only integers. Zero also means `SEEK_SET`.
+    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+    lock.l_type = c_short::try_from(kind).expect("a small constant");
+    lock.l_start = byte.try_into().expect("a small constant");
+    lock.l_len = 1;
+    lock
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const LEVELS: [Level; 3] = [Level::Free, Level::Shared, Level::Exclusive];
+
+    /// The locks of an open file description conflict with ours like those of another process.
+    fn lock_as_other(file: &File, at: usize, level: Level) -> bool {
+        let lock = describe_lock(MARK_BYTES + at, level);
+        // SAFETY: the descriptor is open, and this command reads one `flock`.
+        unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) == 0 }
+    }
+
+    proptest! {
+        /// Holders 0 to 2 are our connections, and 3 is another process.
+        #[test]
+        fn a_pause_never_weakens_the_lock_of_a_snapshot(
+            steps in prop::collection::vec((0..6_usize, 0..MARKS, 0..3_usize), 1..200),
+        ) {
+            let other = tempfile::NamedTempFile::new().expect("a file");
+            other.as_file().set_len(136).expect("a header");
+            let mut locks = Locks::new(other.reopen().expect("a descriptor"));
+            let mut model = [[Level::Free; 4]; MARKS];
+            let mut paused = [Level::Free; MARKS];
+            for (frame, (who, at, level)) in (1_u32..).zip(steps) {
+                let level = LEVELS[level];
+                let fits = |held: Level| {
+                    held.min(level) == Level::Free || held.max(level) == Level::Shared
+                };
+                if who == 4 {
+                    locks.file.write_at(&frame.to_ne_bytes(), LAST_FRAME as u64).expect("a commit");
+                    let value = locks.value(at);
+                    let awaited = locks.pause(PATIENCE);
+                    prop_assert_eq!(awaited, model.map(|mark| mark[3] != Level::Free));
+                    prop_assert!(model[at] == [Level::Free; 4] || locks.value(at) == value);
+                    paused = model.map(|mark| LEVELS[2 - mark[3] as usize]);
+                } else if who == 5 {
+                    locks.extend_pause(Duration::ZERO);
+                    locks.resume_if_overdue();
+                    paused = [Level::Free; MARKS];
+                } else {
+                    let is_granted = match who {
+                        3 => lock_as_other(other.as_file(), at, level),
+                        _ => locks.change_holder(at, model[at][who], level),
+                    };
+                    let is_free = (0..4).all(|one| one == who || fits(model[at][one]));
+                    prop_assert_eq!(is_granted, is_free && (who != 3 || fits(paused[at])));
+                    if is_granted {
+                        model[at][who] = level;
+                    }
+                }
+            }
+        }
+    }
+}

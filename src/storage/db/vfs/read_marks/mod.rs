@@ -1,0 +1,213 @@
+//! `--pause-readers`: other processes begin no transaction while this one holds the write lock.
+//!
+//! A transaction that has read cannot write after another commit, and no busy handler helps it.
+//! But every transaction begins by locking one of the WAL's five read marks, and `SQLite` retries
+//! that by itself for ten seconds. So the writer locks all marks first.
+//!
+//! # Operations
+//! 1. It leaves the marks free for as long as it last held them, so that every waiter gets one.
+//! 2. It locks the free marks, and waits for the transactions that hold the others. After
+//!    [`DRAIN`] it lets new ones begin while it waits. A mark that is held for all of [`PATIENCE`]
+//!    belongs to a long read, and is ignored until that ends.
+//! 3. It takes the write lock, and releases the marks after that lock, or after [`HOLD_MAX`].
+//!
+//! # Invariants
+//! POSIX locks belong to the process, so [`Locks`] also takes the marks of our own connections.
+//! Every connection of the process to such a database must therefore use our VFS.
+
+mod locks;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ffi::{CStr, OsStr, c_int};
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use rusqlite::ffi;
+
+use self::locks::{Level, Locks, MARKS};
+use super::WRITE_LOCK;
+use crate::db::{DbError, threads};
+
+/// The number of the first read mark among the locks of the WAL index.
+const FIRST_MARK: c_int = 3;
+/// How long new transactions are held back while earlier ones finish.
+const DRAIN: Duration = Duration::from_millis(25);
+/// How long the writer waits for a transaction. It also exceeds a waiter's sleep after a pause.
+const PATIENCE: Duration = Duration::from_millis(100);
+/// When readers continue although the write lock is still held.
+const HOLD_MAX: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_micros(100);
+
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+/// The databases whose WAL is open, by device and inode.
+static OPEN: Mutex<BTreeMap<(u64, u64), Arc<Database>>> = Mutex::new(BTreeMap::new());
+
+/// Turns the pauses on for the whole process, which must not have opened a database yet.
+pub fn pause_readers() -> Result<(), DbError> {
+    threads::detached::<()>(|| {
+        loop {
+            sleep(DRAIN);
+            for database in OPEN.lock().values() {
+                database.locks.lock().iter_mut().for_each(Locks::resume_if_overdue);
+            }
+        }
+    })?;
+    IS_ENABLED.store(true, Ordering::Relaxed);
+    Ok(())
+}
+
+/// What the connections of this process to one database share.
+struct Database {
+    shm: PathBuf,
+    /// Opened by the first request, because `SQLite` creates the file after the WAL.
+    locks: Mutex<Option<Locks>>,
+    /// Whether one of the connections has the write lock, or is pausing readers to get it.
+    has_writer: AtomicBool,
+}
+
+/// The marks of one connection, while its WAL is open.
+pub(super) struct ReadMarks {
+    database: Arc<Database>,
+    held: [Cell<Level>; MARKS],
+    is_writer: Cell<bool>,
+}
+
+impl ReadMarks {
+    /// Returns `None` if readers are not paused, or if this user cannot write the WAL index.
+    pub fn open(wal: &CStr) -> io::Result<Option<Self>> {
+        if !IS_ENABLED.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let db = wal.to_bytes().strip_suffix(b"-wal").ok_or(ErrorKind::InvalidFilename)?;
+        let shm = PathBuf::from(OsStr::from_bytes(&[db, b"-shm"].concat()));
+        let access = rustix::fs::access(&shm, rustix::fs::Access::WRITE_OK);
+        if access.is_err_and(|error| error.kind() != ErrorKind::NotFound) {
+            return Ok(None);
+        }
+        let file = std::fs::metadata(OsStr::from_bytes(db))?;
+        let new = || Arc::new(Database { shm, locks: Mutex::new(None), has_writer: false.into() });
+        let database = Arc::clone(OPEN.lock().entry((file.dev(), file.ino())).or_insert_with(new));
+        Ok(Some(Self { database, held: Default::default(), is_writer: Cell::new(false) }))
+    }
+
+    /// Follows the closing of the WAL, before which `SQLite` has released its locks.
+    pub fn close(self) {
+        // Closing the descriptor releases all locks on the file, so no connection may open meanwhile.
+        let mut open = OPEN.lock();
+        drop(self);
+        open.retain(|_, database| Arc::strong_count(database) > 1);
+    }
+
+    /// Answers a request for `n` locks from number `at` on. `real` passes it to the Unix VFS.
+    pub fn lock(&self, at: c_int, n: c_int, flags: c_int, real: &dyn Fn() -> c_int) -> c_int {
+        let level = match flags {
+            _ if flags & ffi::SQLITE_SHM_UNLOCK != 0 => Level::Free,
+            _ if flags & ffi::SQLITE_SHM_SHARED != 0 => Level::Shared,
+            _ => Level::Exclusive,
+        };
+        let answer = match usize::try_from(at - FIRST_MARK) {
+            Ok(first) => self.set_marks(first, n.unsigned_abs() as usize, level),
+            Err(_) if at != WRITE_LOCK => Ok(real()),
+            Err(_) if level == Level::Free => self.end_write(real),
+            Err(_) => self.begin_write(real),
+        };
+        answer.unwrap_or(ffi::SQLITE_IOERR_SHMLOCK)
+    }
+
+    fn locks(&self) -> io::Result<MappedMutexGuard<'_, Locks>> {
+        let mut locks = self.database.locks.lock();
+        if locks.is_none() {
+            let file = File::options().read(true).write(true).open(&self.database.shm)?;
+            *locks = Some(Locks::new(file));
+        }
+        Ok(MutexGuard::map(locks, |locks| locks.as_mut().expect("the file is open")))
+    }
+
+    /// Changes all of these marks, or none.
+    fn set_marks(&self, first: usize, count: usize, level: Level) -> io::Result<c_int> {
+        let mut locks = self.locks()?;
+        for mark in first..first + count {
+            if !locks.change_holder(mark, self.held[mark].get(), level) {
+                for changed in first..mark {
+                    locks.change_holder(changed, level, self.held[changed].get());
+                }
+                return Ok(ffi::SQLITE_BUSY);
+            }
+        }
+        self.held[first..first + count].iter().for_each(|held| held.set(level));
+        Ok(ffi::SQLITE_OK)
+    }
+
+    fn begin_write(&self, real: &dyn Fn() -> c_int) -> io::Result<c_int> {
+        let commits = self.locks()?.commit_count();
+        if self.database.has_writer.swap(true, Ordering::AcqRel) {
+            return Ok(ffi::SQLITE_BUSY);
+        }
+        let is_retry = self.locks()?.extend_pause(HOLD_MAX);
+        let has_snapshot = self.held.iter().any(|held| held.get() == Level::Shared);
+        let mut code = ffi::SQLITE_BUSY;
+        if is_retry || self.pause()? {
+            let mut locks = self.locks()?;
+            if !is_retry && has_snapshot && locks.commit_count() != commits {
+                // `SQLite` needs a new snapshot. If readers continued, that would be outdated too.
+                locks.extend_pause(DRAIN);
+            } else {
+                code = real();
+                if code != ffi::SQLITE_OK {
+                    locks.resume();
+                }
+            }
+        }
+        self.is_writer.set(code == ffi::SQLITE_OK);
+        self.database.has_writer.store(self.is_writer.get(), Ordering::Release);
+        Ok(code)
+    }
+
+    fn end_write(&self, real: &dyn Fn() -> c_int) -> io::Result<c_int> {
+        let code = real();
+        if self.is_writer.take() {
+            self.locks()?.resume();
+            self.database.has_writer.store(false, Ordering::Release);
+        }
+        Ok(code)
+    }
+
+    /// Locks the marks. Returns false, without them, if another process writes or checkpoints.
+    fn pause(&self) -> io::Result<bool> {
+        let gap = self.locks()?.gap_left();
+        sleep(gap);
+        if self.locks()?.has_other_writer() {
+            return Ok(false);
+        }
+        let mut waited = Duration::ZERO;
+        let mut always_held = [true; MARKS];
+        loop {
+            let began = Instant::now();
+            let mut locks = self.locks()?;
+            let held = locks.pause(HOLD_MAX);
+            always_held = std::array::from_fn(|mark| always_held[mark] && held[mark]);
+            if waited >= PATIENCE {
+                locks.ignore(always_held);
+            }
+            if !held.contains(&true) || waited >= PATIENCE + DRAIN {
+                return Ok(true);
+            }
+            if (DRAIN..PATIENCE).contains(&waited) {
+                locks.resume();
+            }
+            drop(locks);
+            sleep(POLL);
+            // A stall of this thread says nothing about the readers.
+            waited += began.elapsed().min(DRAIN / 5);
+        }
+    }
+}
