@@ -104,7 +104,10 @@ impl Runner<'_, '_> {
             if decision.way() != Way::CutOver {
                 cutover::discard(self)?;
             }
-            self.transact(|_, ledger| {
+            self.transact(|conn, ledger| {
+                if decision.way() != Way::InPlace {
+                    ledger.stop_tracking(conn)?;
+                }
                 ledger.way = Some(decision.recorded());
                 Ok(())
             })?;

@@ -156,7 +156,7 @@ impl Pending<'_> {
             }
         }
         let has_begun = ledger.current.is_some()
-            || !ledger.write_logs.is_empty()
+            || !ledger.write_logs.is_empty() && ledger.way_for_fewer_writes() != Some(Way::CutOver)
             || ledger
                 .cutover
                 .as_ref()

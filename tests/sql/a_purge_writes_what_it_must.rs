@@ -173,3 +173,29 @@ fn a_killed_copy_continues_unless_batches_are_needed() {
         assert_eq!(log.copies(), "");
     }
 }
+
+#[test]
+fn a_row_that_batches_would_spare_is_not_deleted_by_a_copy() {
+    let children = "CREATE TABLE tags (hit INTEGER REFERENCES hits (id) ON DELETE CASCADE, name);
+        INSERT INTO tags SELECT value, '' FROM generate_series(1, 20000, 4);
+        CREATE INDEX by_hit ON tags (hit)";
+    let harmless =
+        "INSERT INTO hits VALUES (30000, 1, ''); UPDATE hits SET visitor = 0 WHERE id = 5";
+    for (key, schema, write, way, first) in [
+        ("INTEGER", "", harmless, "cut-over", "18001"),
+        ("INTEGER", "", "INSERT INTO hits VALUES (-1, 1, '')", "in place", "-1"),
+        (
+            "INTEGER PRIMARY KEY",
+            children,
+            "UPDATE tags SET name = 'a' WHERE hit = 5",
+            "in place",
+            "5",
+        ),
+    ] {
+        let log = Log::with_key(key, schema, PURGE);
+        log.kill_during_copy();
+        log.program.ask(write);
+        assert_eq!(log.run("")["way"], way, "{write}");
+        assert_eq!(log.program.ask("SELECT count(*), min(id) FROM hits"), format!("2001|{first}"));
+    }
+}

@@ -169,6 +169,9 @@ fn begin_new<'c>(
     let done = runner.transact(|conn, ledger| {
         crate::runner::conflicts::checks::check_is_free(conn, file.migration, file.steps)?;
         ledger.renew_witnesses(conn)?;
+        if ledger.way_for_fewer_writes().is_some() {
+            ledger.track_writes(conn, &crate::runner::conflicts::write_log::wanted(file.steps))?;
+        }
         tables.create(conn)?;
         tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?;
         counters.create(conn, ledger)?;

@@ -24,6 +24,7 @@ use super::{clean_up, copy};
 use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
+use crate::lineage::index_types::StepId;
 use crate::proof::Memory;
 use crate::runner::Runner;
 use crate::statement::analyse::rehearse::{Step, place};
@@ -86,6 +87,9 @@ pub fn run(
                         return Ok(Outcome::Impossible(obstacle));
                     }
                     with_copies = Some(survey);
+                }
+                Attempt::SetBack(setback @ Setback::NeedsBatches) => {
+                    return end(runner, Outcome::Impossible((StepId::FIRST, setback.to_string())));
                 }
                 Attempt::SetBack(Setback::NeedsIndexes) => {
                     let file =

@@ -16,6 +16,9 @@ pub(super) enum Setback {
     /// This step would treat a later write differently at the present time.
     #[error("the application has written rows that are newer than the file's 'now'")]
     NeedsInstant(StepId),
+    /// See [`super::special::spared_rows`].
+    #[error("a copy would also delete rows that the application has written meanwhile")]
+    NeedsBatches,
 }
 
 impl Setback {

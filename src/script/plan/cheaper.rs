@@ -149,6 +149,7 @@ fn why_results_differ(
     }
     for name in survey.replaced_tables() {
         let ours = Objects::of(conn).on_table(name).prefixed("_dotfill_");
+        let ours = ours.not_prefixed(&format!("_dotfill_watch_{}_", ledger.n));
         if ours.not_prefixed(&crate::cutover::prefix(ledger.n)).exists()? {
             return Ok(Some("another migration uses its tables"));
         }

@@ -40,6 +40,7 @@ pub(crate) fn try_cut_over(
             finish_cheaper_copy(runner)?;
             return locked::afterwards::run(runner, steps).map(|()| true);
         }
+        Ok(Outcome::Impossible((_, ref why))) if saves_writes => why.as_str(),
         Ok(_) if saves_writes => "its copy could not catch up, or could not be proven",
         Ok(_) => "its cut-over could not catch up",
         Err(error) if bytes_max.is_none() || !runner.ledger.done.is_empty() => return Err(error),

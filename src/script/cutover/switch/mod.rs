@@ -14,6 +14,7 @@ use super::analyse::file::PlannedFile;
 use super::catch_up::{CatchUp, repeat};
 use super::pace;
 use super::special::instant;
+use super::special::spared_rows::SparedRows;
 use crate::db::{self, Doing, Sql};
 use crate::job::error::Result;
 use crate::lineage::index_types::StepId;
@@ -42,9 +43,11 @@ pub(super) fn switch(
     around: Option<Around<'_>>,
 ) -> Result<bool> {
     let plan = catch_up.slices.plan;
+    let steps = catch_up.slices.file().steps;
+    let mut spared = SparedRows::new(runner.job.conn(), &runner.ledger, catch_up.tables, steps)?;
     Gate::around(runner, Some(plan), |runner, gate| {
         repeat::converge(runner, catch_up, |runner, catch_up| {
-            try_switch(runner, catch_up, gate, around)
+            try_switch(runner, catch_up, gate, &mut spared, around)
         })
     })
 }
@@ -69,12 +72,14 @@ fn try_switch(
     runner: &mut Runner<'_, '_>,
     catch_up: &mut CatchUp<'_>,
     gate: &mut Gate<'_>,
+    spared: &mut SparedRows,
     around: Option<Around<'_>>,
 ) -> Result<bool> {
     let (tables, file, options) = (catch_up.tables, catch_up.slices.file(), runner.job.options);
     let mut counters = catch_up.writer.counters.clone();
     let keeps_keys = file.plan.copies.iter().all(|copy| copy.flow.keeps_keys);
     gate.catch_up(runner)?;
+    spared.search(runner.job.conn())?;
     runner.job.turn()?;
     db::fire_triggers(runner.job.conn(), true)?;
     runner.await_rows()?;
@@ -84,6 +89,7 @@ fn try_switch(
         if !catch_up.last_round(conn)? || !gate.admits(conn)? {
             return Ok(false);
         }
+        spared.check(conn)?;
         crate::job::precondition::check(
             conn,
             file.migration.id.as_str(),

@@ -79,6 +79,9 @@ impl<'s> Switch<'s> {
         let open = ledger.cutover.as_ref().filter(|state| state.is_open());
         let copies = &open.expect("a cut-over switches once").copies;
         assert!(copies.iter().all(|copy| copy.is_copied), "only complete copies replace tables");
+        if ledger.way_for_fewer_writes().is_some() {
+            ledger.stop_tracking(conn)?;
+        }
         track::drop_all(conn, &self.tables.prefix)?;
         let of_sets = LastingTriggers::read(conn)?;
         let back = SwitchBack::begin(conn, self.file.migration)?;
