@@ -25,7 +25,7 @@ use crate::db::written::{Count, WriteMeter};
 use crate::derived::plan;
 use crate::derived::plan::PlanOptions;
 use crate::job::error::Result;
-use crate::job::monitor::{Monitor, Progress, Stage};
+use crate::job::monitor::{Deleted, Monitor, Progress, Stage};
 use crate::migration::Migration;
 
 /// Runs `report`.
@@ -122,6 +122,10 @@ impl Monitor for Watcher<'_> {
 
     fn slow(&self, reason: &str) {
         self.show.slow(reason);
+    }
+
+    fn deleting(&self, deleted: Option<Deleted>) {
+        self.show.deleting(deleted);
     }
 
     fn note(&self, message: &str) {

@@ -45,7 +45,8 @@ fn a_prepared_file_is_called_prepared() {
     folder.shell("dotfill run f.sql --db t.db").expect(0);
     has(&said(&folder, "wait f", 0), "done and verified");
     has(&said(&folder, "forget f", 2), "it is done, but not closed");
-    has(&said(&folder, "close f", 0), "`run` would apply the file again");
+    let closed = said(&folder, "close f", 0);
+    assert!(closed.contains("f: closed") && !closed.contains("forget"), "{closed}");
 }
 
 #[test]

@@ -85,7 +85,7 @@ fn search_sql(
                 // Any write protects a row from a cascade.
                 spares.push("verb = 'update'".to_owned());
             } else if step.compares_now {
-                let read = table.with_bases(&Vec::from_iter(delete.own_reads.iter().cloned()));
+                let read = table.with_bases(&delete.own_reads.iter().cloned().collect::<Vec<_>>());
                 spares.extend(
                     read.iter().map(|name| format!("instr(',' || changed, ',{},')", label(name))),
                 );
