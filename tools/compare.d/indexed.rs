@@ -3,6 +3,7 @@
 
 pub mod application;
 pub mod back;
+pub mod beside;
 mod cache;
 pub mod jobs;
 mod process;

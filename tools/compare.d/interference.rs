@@ -14,7 +14,6 @@ use crate::contestant::{CHEAP, Column, Contestant, Job, Transactions, dotfill};
 use crate::failed::{Failed, Outcome, fail};
 use crate::fixture::{self, Layout};
 use crate::options::Options;
-use crate::races::{IN_PLACE_RACE, REBUILD_RACE};
 use crate::rounds::Fate;
 use crate::sqlite;
 use crate::work::{Mark, Took, work};
@@ -95,20 +94,8 @@ const fn scene(id: &'static str, name: &'static str, layout: Layout, job: Option
 const THERE: Layout = Layout::ReplicatedWithColumn;
 
 /// All scenes, plain ones first.
-pub const SCENES: [Scene; 11] = [
+pub const SCENES: [Scene; 7] = [
     scene("plain_idle", "plain: nothing else runs", Layout::Plain, None),
-    scene(
-        "plain_update",
-        "plain: UPDATE, one statement",
-        Layout::Plain,
-        Some(Job::Update(Transactions::One, Column::Added)),
-    ),
-    scene(
-        "plain_update_10k",
-        "plain: UPDATE, 10k-row transactions",
-        Layout::Plain,
-        Some(Job::Update(Transactions::TenThousandRows, Column::Added)),
-    ),
     scene("plain_derive", "plain: dotfill derive", Layout::Plain, Some(dotfill("derive"))),
     Scene {
         id: "plain_derive_quiet",
@@ -117,18 +104,6 @@ pub const SCENES: [Scene; 11] = [
         job: Some(dotfill("derive")),
         foreground: Foreground::FallsQuiet,
     },
-    scene(
-        "in_place_run",
-        "plain: a SQL file, an update in place",
-        Layout::Plain,
-        Some(Job::File(&IN_PLACE_RACE)),
-    ),
-    scene(
-        "rebuild_run",
-        "plain: a SQL file, a rebuild",
-        Layout::Plain,
-        Some(Job::File(&REBUILD_RACE)),
-    ),
     scene("crsqlite_idle", "cr-sqlite: nothing else runs", THERE, None),
     scene(
         "crsqlite_update_10k",

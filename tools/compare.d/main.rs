@@ -52,6 +52,9 @@ fn main() -> ExitCode {
             writer::write_until_told(writer).map(|()| ExitCode::SUCCESS)
         }
         Some(Child::Plain(plain)) => indexed::run_plainly(plain).map(|()| ExitCode::SUCCESS),
+        Some(Child::Loop(arguments)) => {
+            indexed::beside::run_loop(arguments).map(|()| ExitCode::SUCCESS)
+        }
         None => compare(&cli.options),
     };
     ended.unwrap_or_else(|Failed(why)| {
@@ -98,6 +101,10 @@ fn measure(options: &Options) -> Outcome<Results> {
         foreground,
         foreground_others,
         indexed: options.wants(Part::Indexed).then(|| indexed::indexed(options)).transpose()?,
+        applications: options
+            .wants(Part::Applications)
+            .then(|| indexed::beside::measure_all(options))
+            .transpose()?,
         way_back: options
             .wants(Part::Back)
             .then(|| indexed::back::way_back(options))

@@ -102,7 +102,11 @@ pub enum Part {
     Expensive,
     /// Whole migration files against the same SQL in one go: several columns, an index, statements
     Races,
-    /// What other writers feel meanwhile
+    /// Jobs beside applications as servers have them, against plain SQL and a hand-written loop.
+    /// Its jobs: fill, purge, replace, index. Its applications: calm, busy, durable, orm, ingest,
+    /// bulk, deferred, reports, long-read, full-cores, cold. `--id` chooses among both
+    Applications,
+    /// The waits of a writer beside a derived column
     Foreground,
     /// Everyday migrations of a table with indexes, alone and beside a writer, as Markdown tables. Its ids: column,
     /// append, expire, indexed-column, purge, copy, rebuild, convert, index, drop-column, few-rows, duplicates,
@@ -133,6 +137,21 @@ pub enum Child {
     /// Runs a SQL file in one transaction
     #[command(hide = true)]
     Plain(Plain),
+    /// Runs a statement range by range
+    #[command(hide = true)]
+    Loop(Loop),
+}
+
+/// The arguments of the hand-written loop.
+#[derive(Args, Debug)]
+pub struct Loop {
+    #[arg(long)]
+    pub db: PathBuf,
+    /// What runs before the loop
+    pub first: String,
+    /// The statement, without a `WHERE`
+    pub statement: String,
+    pub rows: u64,
 }
 
 /// The arguments of the rival that runs a file in one transaction.

@@ -72,7 +72,7 @@ const REBUILD_WRONG: &str =
                              WHERE (a.app, a.region) IS NOT (b.app, b.region)";
 
 /// An update in place, which also runs beside the foreground.
-pub const IN_PLACE_RACE: Race = Race {
+const IN_PLACE_RACE: Race = Race {
     title: "A SQL file: an update in place",
     ids: ["in_place_sql", "in_place_run"],
     shell: None,
@@ -85,7 +85,7 @@ pub const IN_PLACE_RACE: Race = Race {
 };
 
 /// A rebuild, which also runs beside the foreground.
-pub const REBUILD_RACE: Race = Race {
+const REBUILD_RACE: Race = Race {
     title: "A SQL file: a rebuild",
     ids: ["rebuild_sql", "rebuild_run"],
     shell: None,

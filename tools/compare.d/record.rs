@@ -19,6 +19,7 @@ pub fn record(results: &Results, targets: &[Target]) -> Value {
             .map(|it| felt(it, results.rows)).collect::<Vec<_>>(),
         "foreground_others": results.foreground_others,
         "indexed": results.indexed.as_ref().map(crate::indexed::Indexed::record),
+        "applications": results.applications,
         "way_back": results.way_back,
         "shrinking": results.shrinking,
         "packing": results.packing,

@@ -28,6 +28,10 @@ pub fn print(results: &Results, targets: &[Target]) {
         heading("A table with a random text key and three more indexes", indexed.others);
         print!("{}", indexed.markdown());
     }
+    if let Some(applications) = &results.applications {
+        heading("Jobs beside applications", applications.others);
+        print!("{}", applications.table().render());
+    }
     for shrinking in results.shrinking.iter().chain(&results.packing) {
         print!("\n{}", shrinking.render());
     }

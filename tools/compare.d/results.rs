@@ -4,6 +4,7 @@ use crate::deltas::Deltas;
 use crate::files::Files;
 use crate::functions::Functions;
 use crate::indexed::Indexed;
+use crate::indexed::beside::Beside;
 use crate::interference::Felt;
 use crate::machine::Machine;
 use crate::rounds::{Fate, Standing};
@@ -25,6 +26,8 @@ pub struct Results {
     pub foreground_others: f64,
     /// The part about a table with indexes.
     pub indexed: Option<Indexed>,
+    /// The part about jobs beside several applications.
+    pub applications: Option<Beside>,
     /// The part about the way back.
     pub way_back: Option<crate::indexed::back::WayBack>,
     /// The part about shrinking a file.
@@ -70,6 +73,7 @@ impl Results {
         let felt = self.foreground.iter().flatten().map(|felt| &felt.fate);
         turns.chain(felt).any(|fate| matches!(fate, Fate::Wrong(_)))
             || self.indexed.as_ref().is_some_and(Indexed::anyone_wrong)
+            || self.applications.as_ref().is_some_and(Beside::anyone_wrong)
             || self.way_back.as_ref().is_some_and(|back| back.difference.is_some())
             || self.deltas.as_ref().is_some_and(Deltas::anyone_wrong)
     }

@@ -77,10 +77,10 @@ pub fn targets(results: &Results) -> Vec<Target> {
     targets.extend([resumed(results), writer_share(results), wal(results)]);
     targets.extend(polite(results, "plain", "plain_derive", 5.0, 0.4));
     targets.extend(polite(results, "cr-sqlite", "crsqlite_derive", 10.0, 0.25));
-    targets.extend([
-        waits(results, "a SQL file", "in_place_run"),
-        waits(results, "a rebuild", "rebuild_run"),
-    ]);
+    match &results.applications {
+        Some(applications) => targets.extend(applications.targets()),
+        None => targets.push(not_run("beside applications: against a hand-written loop")),
+    }
     targets.push(quiet(results));
     targets.push(memory(results));
     match &results.indexed {
@@ -145,17 +145,6 @@ fn speed(results: &Results, text: &str, mine: &str, rivals: [&str; 2], least: f6
 
 fn own_seconds(sample: &Sample) -> f64 {
     sample.took.own_seconds.unwrap_or(sample.took.seconds)
-}
-
-fn waits(results: &Results, job: &str, id: &str) -> Target {
-    let text = format!("foreground, {job}: p99 <= 5 ms, longest wait <= 100 ms");
-    let Some(felt) = results.felt(id) else { return not_run(text) };
-    if let Some(why) = blame(felt.scene.name, &felt.fate) {
-        return target(text, why, false);
-    }
-    let [p99, longest] =
-        [0.99, 1.0].map(|share| felt.percentile_ms(share).unwrap_or(f64::INFINITY));
-    target(text, format!("{p99:.2} ms, {longest:.1} ms"), p99 <= 5.0 && longest <= 100.0)
 }
 
 fn resumed(results: &Results) -> Target {
