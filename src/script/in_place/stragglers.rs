@@ -161,7 +161,8 @@ pub fn list_left(
         let mut unlisted = &matches[..];
         while !unlisted.is_empty() {
             runner.job.turn()?;
-            let budget = runner.job.pace.budget();
+            let mut budget = runner.job.pace.budget();
+            budget.time = budget.time.max(runner.drain.cost);
             unlisted = runner.transact_drained(Some(pass), |conn, ledger| {
                 list_within(budget, unlisted, |(key, matches)| {
                     let Some(mut mark) = marks.get(conn, key)? else { return Ok(()) };

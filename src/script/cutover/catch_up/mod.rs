@@ -20,7 +20,7 @@ use rusqlite::Connection;
 use self::affected::{Affected, remove_images};
 use self::checking::Checker;
 use self::cold_pages::ColdPages;
-use self::last_round::{Bounds, LAST_IMAGES};
+use self::last_round::Bounds;
 use super::analyse::plan::{CopyPlan, Plan};
 use super::slice::SliceRunner;
 use super::slice::input::SliceLimit;

@@ -38,7 +38,7 @@ impl Drain {
     }
 
     /// Drains inside the caller's write transaction. If no note is left, returns the deadline for
-    /// the caller's own work, which gets at least half of the budget's time.
+    /// the caller's own work, which gets at least as much time as the drain.
     pub fn run(
         &mut self,
         conn: &Connection,
@@ -72,8 +72,8 @@ impl Drain {
         self.backlog = Backlog { before: self.backlog.left, taken, left: left_in_all };
         let took = began.elapsed();
         // Committing the marks takes about as long as making them.
-        self.cost = took + took.min(budget.time);
-        let rest = budget.time.saturating_sub(took).max(took.min(budget.time));
+        self.cost = 2 * took;
+        let rest = budget.time.saturating_sub(took).max(took);
         Ok((left_in_all == 0).then(|| began + took + rest))
     }
 
