@@ -103,16 +103,47 @@ pub fn poll_during<T>(
 /// Whether [`yield_to_others`] has an effect. Elsewhere a priority belongs to the whole process.
 pub const CAN_YIELD: bool = cfg!(target_os = "linux");
 
+/// The last result of [`look_for_saturation`].
+static IS_SATURATED: AtomicBool = AtomicBool::new(false);
+
+/// Finds out whether other processes use every core of the machine. Threads that yield from then on
+/// keep more of their priority, because they would otherwise hardly run.
+pub fn look_for_saturation() -> bool {
+    const LOOKS: u32 = 4;
+    static ONLINE: LazyLock<Option<usize>> = LazyLock::new(|| {
+        let stat = std::fs::read_to_string("/proc/stat").ok()?;
+        // The first such line has the sums.
+        Some(stat.lines().filter(|line| line.starts_with("cpu")).skip(1).count())
+    });
+    let is_saturated = (0..LOOKS).all(|look| {
+        std::thread::sleep(Duration::from_micros(200) * look);
+        count_foreign_runnable().zip(*ONLINE).is_some_and(|(threads, cores)| threads >= cores)
+    });
+    IS_SATURATED.store(is_saturated, Ordering::Relaxed);
+    is_saturated
+}
+
+/// The threads of other processes that run or wait for a core; `None` except on Linux.
+fn count_foreign_runnable() -> Option<usize> {
+    let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+    let all: usize = load.split(' ').nth(3)?.split_once('/')?.0.parse().ok()?;
+    let own = std::fs::read_dir("/proc/self/task").ok()?.flatten().filter(|task| {
+        std::fs::read_to_string(task.path().join("stat")).is_ok_and(|stat| stat.contains(") R "))
+    });
+    Some(all.saturating_sub(own.count()))
+}
+
 /// Lowers the priority of this thread permanently, so that the application gets a core at once.
 pub fn yield_to_others() {
     thread_local! {
         static HAS_YIELDED: Cell<bool> = const { Cell::new(false) };
     }
     if CAN_YIELD && !HAS_YIELDED.replace(true) {
+        let step = if IS_SATURATED.load(Ordering::Relaxed) { 3 } else { 10 };
         // A thread inherits the priority of the one that has started it, which may have yielded already.
         // A sandbox may refuse the change, which costs only latency.
         let _ = getpriority_process(Some(getpid())).and_then(|of_main| {
-            setpriority_process(None, getpriority_process(None)?.max(of_main + 10))
+            setpriority_process(None, getpriority_process(None)?.max(of_main + step))
         });
         #[cfg(target_os = "linux")]
         ask_for_long_slices();

@@ -1,5 +1,6 @@
 //! Makes a job wait while a limit, a signal, the WAL or an operator asks for that, and shows why.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -8,6 +9,7 @@ use super::{Next, Pace, is_rate};
 use crate::db::DbError;
 use crate::db::free_space::in_mib;
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::monitor::Stage;
 use crate::job::session::Session;
 use crate::job::state;
 use crate::job::state::lease::Fence;
@@ -199,7 +201,7 @@ impl Pace<'_> {
             }
             let reader = super::slow::name(self.locks.long_reader());
             let reason = format!("a long read by {reader} keeps {} in the WAL", in_mib(bytes));
-            let is_hurried = self.cancel.load(std::sync::atomic::Ordering::Relaxed)
+            let is_hurried = self.cancel.load(Ordering::Relaxed)
                 || !matches!(self.stop, None | Some(Stop::Budget(_) | Stop::Stage(_)))
                 || session.fence()? != Fence::Ours;
             if is_hurried || !self.controller.expects_writes() || self.clock.elapsed() >= deadline {
@@ -235,6 +237,9 @@ impl Pace<'_> {
             if let Some(stop) = self.asked_to_stop() {
                 return Err(RunError::Stopped(stop));
             }
+        }
+        if self.reporter.progress.phase == Stage::Following {
+            self.waits.restart(self.clock.elapsed());
         }
         self.reporter.show(false);
         self.store_progress(session)

@@ -70,6 +70,10 @@ impl Pace<'_> {
         (progress.paused, progress.bottleneck) = (None, None);
         self.reporter.rate = RateMeter::new();
         self.controller.forget_backlog();
+        // Each stage starts its own workers.
+        if phase != Stage::Preparing && self.has_neighbour() {
+            crate::db::threads::look_for_saturation();
+        }
         self.reporter.show(true);
     }
 

@@ -10,6 +10,7 @@ use rusqlite::Connection;
 use super::Pace;
 use crate::db::free_space::in_mib;
 use crate::db::locks::{self, LockWatch};
+use crate::db::threads::look_for_saturation;
 use crate::db::{DbError, Sql, WalMark};
 use crate::job::error::Result;
 use crate::job::session::Session;
@@ -27,6 +28,7 @@ const LOCK_WATCH: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
     Backlog,
+    Cores,
     Writers { percent: u128 },
     Checkpoints { percent: u128 },
     Reader { pid: Option<i32>, wal_bytes: u64 },
@@ -40,6 +42,10 @@ impl Cause {
         match self {
             Self::Backlog => {
                 format!("the application writes about as fast as the job catches up; {remedy}")
+            }
+            Self::Cores => {
+                "other processes use every core; the job is faster if they run under nice"
+                    .to_owned()
             }
             Self::Writers { percent } => format!(
                 "the job leaves the write lock to the application {percent} % of the time; {remedy}"
@@ -76,12 +82,19 @@ pub(super) struct Waits {
     pub writers: Duration,
     pub checkpoints: Duration,
     since: Duration,
+    /// The time of all pauses before this period.
+    paused: Duration,
     /// The last cause that the monitor was told, and when.
     told: Option<(Discriminant<Cause>, Duration)>,
     is_stored: bool,
 }
 
 impl Waits {
+    /// Begins the period anew, because the job has had nothing to do.
+    pub fn restart(&mut self, now: Duration) {
+        *self = Self { writers: Duration::ZERO, checkpoints: Duration::ZERO, since: now, ..*self };
+    }
+
     /// Ends the period, and returns what has taken most of it. Beside any writer, gaps take over
     /// half of the time.
     fn judge(&mut self, now: Duration) -> Option<Cause> {
@@ -107,7 +120,15 @@ impl Pace<'_> {
             .held_bytes()
             .map(|wal_bytes| Cause::Reader { pid: self.locks.long_reader(), wal_bytes });
         let of_waits = self.waits.judge(now);
-        let cause = self.controller.is_behind().then_some(Cause::Backlog).or(reader).or(of_waits);
+        let paused = self.paused();
+        let is_limited = paused > std::mem::replace(&mut self.waits.paused, paused);
+        let of_cores = || {
+            (self.has_neighbour() && self.controller.expects_writes() && look_for_saturation())
+                .then_some(Cause::Cores)
+        };
+        // No remedy makes a job faster than the user's own limits.
+        let of_speed = if is_limited { None } else { of_waits.or_else(of_cores) };
+        let cause = self.controller.is_behind().then_some(Cause::Backlog).or(reader).or(of_speed);
         let line = cause.map(|cause| cause.describe(self.hold()));
 
         if let Some((kind, line)) = cause.as_ref().map(discriminant).zip(line.as_ref())
