@@ -109,7 +109,7 @@ manual! {
         commands "commands": "the help of every command",
         flags "flags": "every flag, in alphabetical order",
         exit_codes "exit-codes": "exit codes and JSON output",
-        application "application": "rarer requirements of the application, the machine and the database",
+        application "application": "driver settings, `--pause-readers`, and rarer requirements",
         sqlite_versions "sqlite-versions": "an application with another SQLite than dotfill's",
         tuning "tuning": "limits, monitoring, and several processes at once",
         disk_space "disk-space": "the disk that a migration needs; purges and `shrink`",

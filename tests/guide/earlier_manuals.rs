@@ -103,6 +103,7 @@ releases! {
     of_2026_12_4 "ffefeacb"
     of_2026_12_5 "057e0a7a"
     of_2026_12_6 "e8031acb"
+    of_2026_12_7 "aae0bbc7"
 }
 
 #[test]
