@@ -1,9 +1,10 @@
 //! What follows the success of `run` or `close` on one database: `--shrink`, and then `--forget`.
 //!
 //! Forgetting comes last, so that the same command continues after any failure, and applies no
-//! file a second time.
+//! file a second time. A repeating purge gets both after a stop too, because it has nothing to continue.
 
 use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
@@ -11,11 +12,13 @@ use serde_json::{Map, Value, json};
 use super::args::Verb;
 use super::files::control::{Announced, Control};
 use super::outcome::{Ending, Outcome};
+use super::shrink::Occasion;
 use super::{Context, Failure, output, shrink};
 use crate::api::engine::{self, RunError};
 use crate::db::{self, Access};
 use crate::job::journal::STAYS_IN_WAL_MODE;
 use crate::job::state::{MigrationRow, Phase};
+use crate::script::is_unfinished_purge;
 
 type Command = fn(&Context) -> Result<Outcome, Failure>;
 
@@ -91,7 +94,13 @@ fn run_and_clean_up(context: &Context, command: Command) -> Result<Outcome, Fail
     let [id, reason, _] =
         ["id", "reason", "outcome"].map(|key| about.remove(key).unwrap_or_default());
     let text = if answer.outcome == Outcome::Done {
-        clean_up(context, overlap, &mut about)?
+        clean_up(context, overlap, &mut about, false)?
+    } else if matches!(answer.outcome, Outcome::Stopped | Outcome::OverBudget)
+        && has_only_ended_runs(context)?
+    {
+        // A second signal still ends the process at once.
+        let context = Context { cancel: Arc::default(), ..context.clone() };
+        clean_up(&context, overlap, &mut about, true)?
     } else {
         String::new()
     };
@@ -99,26 +108,59 @@ fn run_and_clean_up(context: &Context, command: Command) -> Result<Outcome, Fail
     context.tell(&ending, &about, || text)
 }
 
+/// Whether the command runs only files that repeat, and none of them has a run to finish.
+fn has_only_ended_runs(context: &Context) -> Result<bool, Failure> {
+    let repeats = context.migrations().is_ok_and(|all| all.iter().all(|it| context.repeats(it)));
+    if !repeats || context.args.verb != Verb::Run {
+        return Ok(false);
+    }
+    let conn = db::open(&context.db, Access::Read)?;
+    db::begin_snapshot(&conn)?;
+    for id in context.ids()? {
+        if Phase::of(&conn, &id)? == Some(Phase::Filling) && !is_unfinished_purge(&conn, &id)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Adds its results to the JSON `about`, and returns them as text.
 fn clean_up(
     context: &Context,
     overlap: Option<Overlap>,
     about: &mut Map<String, Value>,
+    has_stopped: bool,
 ) -> Result<String, Failure> {
     let details = about.clone();
+    let done = if has_stopped { "the purge is over" } else { "the migration is done" };
     let unfinished = |doing: &str, failure: Failure| Failure {
-        message: format!("the migration is done, but {doing} is not: {}", failure.message),
+        message: format!("{done}, but {doing} is not: {}", failure.message),
         details: details.clone(),
         ..failure.after_writes()
     };
     let mut text = String::new();
-    if context.flags().shrink {
-        let is_routine =
-            about.contains_key("repeats") && about.get("rows_written") == Some(&json!(0));
-        let report = shrink::shrink(context, is_routine)
-            .map_err(|failure| unfinished("shrinking", failure))?;
-        text = shrink::render(&report, &context.db);
-        about.insert("shrink".to_owned(), json!(report));
+    let mut shrunk = Ok(());
+    let has_written = about.get("rows_written") != Some(&json!(0));
+    // A purge that has deleted nothing may have been started outside of its window.
+    if context.flags().shrink && (has_written || !has_stopped) {
+        let occasion = match () {
+            () if has_stopped => Occasion::AfterStop,
+            () if about.contains_key("repeats") && !has_written => Occasion::Routine,
+            () => Occasion::Usual,
+        };
+        match shrink::shrink(context, occasion) {
+            Ok(report) => {
+                text = shrink::render(&report, &context.db);
+                about.insert("shrink".to_owned(), json!(report));
+            }
+            Err(Failure { outcome: Outcome::Stopped | Outcome::OverBudget, .. }) if has_stopped => {
+                text = format!("{}: the shrink has stopped too\n", context.db.display());
+            }
+            Err(failure) => shrunk = Err(unfinished("shrinking", failure)),
+        }
+    }
+    if shrunk.is_err() && !has_only_ended_runs(context)? {
+        return shrunk.map(|()| text);
     }
     if context.flags().forget {
         if let Some(overlap) = overlap {
@@ -133,7 +175,7 @@ fn clean_up(
         text = format!("{text}{}: dotfill's tables {tables}\n", context.db.display());
         about.insert("migrations_kept".to_owned(), json!(others));
     }
-    Ok(text)
+    shrunk.map(|()| text)
 }
 
 /// Forgets the migrations of the command, and returns the ids of those that stay.
@@ -145,12 +187,16 @@ fn forget_all(context: &Context) -> Result<Vec<String>, Failure> {
         db::begin_snapshot(&conn).map(|()| conn)
     };
     for id in context.ids()?.iter().rev() {
-        let is_closed = || Ok::<_, Failure>(Phase::of(&reader()?, id)? == Some(Phase::Closed));
-        if is_closed()?
+        let is_over = || {
+            let conn = reader()?;
+            let is_closed = Phase::of(&conn, id)? == Some(Phase::Closed);
+            Ok::<_, Failure>(is_closed || is_unfinished_purge(&conn, id)?)
+        };
+        if is_over()?
             && let Err(error) = engine::group::forget(&context.db, id, &options)
             // Another process may have forgotten it, or have begun to repeat it.
             && !matches!(error, RunError::Held { .. })
-            && is_closed()?
+            && is_over()?
         {
             return Err(error.into());
         }

@@ -58,7 +58,9 @@ impl Context {
         }
         let history = options.sql.history.clone().filter(|_| migration.is_translated());
         if migration.script().is_none() {
+            let folder = options.sql.folder.take();
             options.sql = options.sql.for_toml_files();
+            options.sql.folder = folder;
         }
         options.sql.history = options.sql.history.or(history);
         options

@@ -116,6 +116,10 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         );
         lines.push(("left", format!("{list} lists those rows")));
     }
+    if let Some(matching) = script.still_matching {
+        let bound = if matching.is_lower_bound { "at least" } else { "about" };
+        lines.push(("backlog", format!("{bound} {} still match", rows(matching.rows))));
+    }
     if report.change_records_written > 0 {
         lines.push((
             "records",

@@ -34,6 +34,7 @@ use crate::job::throttle::SystemClock;
 use crate::job::throttle::Tuning;
 use crate::migration::Migration;
 use crate::runner::log::capture;
+use crate::runner::log::orphans;
 use crate::statement::analyse::rehearse::Step;
 use crate::statement::analyse::settings;
 use crate::statement::history;
@@ -133,8 +134,10 @@ impl Shared {
     /// Runs `files` in one transaction. After `None` or an error nothing is written, and `self` is of no further use.
     fn run(&mut self, files: &[File<'_>], monitor: &dyn Monitor) -> Result<Option<Vec<RunReport>>> {
         let (began, options) = (Instant::now(), &files[0].1);
-        // The usual way closes a reversible file that is in the way.
-        if Ledger::unpacked(&self.conn)?.iter().any(|(_, other)| other.way_back.is_some()) {
+        // The usual way closes a reversible file that is in the way, and ends a purge.
+        let is_in_the_way =
+            |one: &Ledger| one.way_back.is_some() || one.repeats && one.holds_tables();
+        if Ledger::unpacked(&self.conn)?.iter().any(|(_, other)| is_in_the_way(other)) {
             return Ok(None);
         }
         let conn = &self.conn;
@@ -201,8 +204,10 @@ fn judge_new(
     };
     let judge =
         if review::replaced_tables(migration).any(has_rows) { judge_with_losses } else { judge };
-    let (ledger, steps, _) = judge(conn, scratch, migration, options)?;
-    let fits = locked::can_run(conn, &ledger, &steps)?
+    let (ledger, steps, decision) = judge(conn, scratch, migration, options)?;
+    let carried = decision.survey().map(|survey| survey.carried_columns(conn, migration, &steps));
+    let fits = carried.transpose()?.is_none_or(|columns| columns.is_empty())
+        && locked::can_run(conn, &ledger, &steps)?
         && !steps.iter().any(|step| step.upkeep().is_some() || step.attaches());
     Ok(fits.then_some((ledger, steps)))
 }
@@ -248,6 +253,10 @@ fn apply(
     settings::delete_securely(conn, migration)?;
     db::fire_triggers(conn, true)?;
     ledger.keeps_undo = !options.sql.no_undo && !options.close;
+    if locked::can_roll_back_after(ledger, steps) {
+        let keys = orphans::list_keys_to_search(conn, ledger, steps)?;
+        ledger.missing_parents = orphans::find_missing_parents(conn, &keys)?;
+    }
     let mut changes = locked::counters(conn, id, steps)?;
     let _ = db::absent::has_compared();
     let (written, is_late) = locked::deadline::within(conn, Some(limit), &options.cancel, || {

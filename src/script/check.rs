@@ -20,10 +20,15 @@ use crate::job::known::rolled_back;
 use crate::job::options::RunOptions;
 use crate::job::progress::listen;
 use crate::job::report::planned::Warning;
+use crate::job::sharing::{self, Hold};
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::tools::ForeignKeys;
-use crate::runner::conflicts::checks::{check_is_free, lost};
+use crate::reversible::is_way_back;
+use crate::runner::conflicts::checks::lost;
+use crate::runner::conflicts::needs::{self, check_is_free};
+use crate::runner::replicated::check_sources;
+
 use crate::statement::analyse::Refusal;
 use crate::statement::analyse::attached::check_is_other;
 use crate::statement::analyse::references::{check_dangling, check_independent_of_keys};
@@ -79,11 +84,21 @@ pub fn ways_back_in_the_way(
     if options.sql.folder.is_none() || !Ledger::unpacked(&conn)?.iter().any(is_other) {
         return Ok(Vec::new());
     }
-    let (_, steps, _) = judge(&conn, &mut None, migration, options)?;
-    Ok(crate::reversible::holders(&conn, migration, &steps)?
+    let id = migration.id.as_str();
+    let needs = if migration.script().is_some() {
+        let (ledger, steps, _) = judge(&conn, &mut None, migration, options)?;
+        needs::of_file(&ledger, &steps)
+    } else {
+        sharing::needs_of_new_columns(&conn, migration)?
+    };
+    let own = ids_of_folder(&conn, options)?;
+    let (closable, others): (Vec<_>, Vec<_>) = needs::find_conflicts(&conn, id, &needs)?
         .into_iter()
-        .map(|(id, _)| id)
-        .collect())
+        .partition(|claim| claim.hold == Hold::WayBack && own.contains(&claim.migration));
+    sharing::refuse_first(&conn, id, &others)?;
+    let mut ids: Vec<String> = closable.into_iter().map(|claim| claim.migration).collect();
+    ids.dedup();
+    Ok(ids)
 }
 
 /// The statements because of which the application sees a state that the file's author has not meant, if it runs in place.
@@ -144,6 +159,7 @@ pub(super) fn judge(
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;
+    ledger.repeats |= options.sql.repeats(migration);
     let equipment = ledger.equipment(options);
     let found = schema.as_ref().map(|schema| copy_schema(schema, &equipment)).transpose()?;
     let schema = match schema {
@@ -155,11 +171,22 @@ pub(super) fn judge(
     let mut steps = rehearse(schema, migration, &ledger, options)?;
     crate::reversible::check_reversible(conn, migration, &ledger, &steps)?;
     let closable = ids_of_folder(conn, options)?;
-    crate::reversible::check_is_free(conn, migration, &steps, &closable)?;
-    check_is_free(conn, migration, &steps)?;
+    let may_end = |other: &String| closable.contains(other) || is_way_back(&migration.text);
+    check_is_free(conn, migration.id.as_str(), (&ledger, &steps), &may_end)?;
     check_statements(conn, migration, &steps, options)?;
     check_assumed_keys(conn, schema, migration, &mut steps, options)?;
-    crate::runner::replicated::check_sources(conn, schema, migration, &mut steps, options)?;
+    if let Err(refusal) = check_sources(conn, schema, migration, (&mut steps, &[]), options) {
+        let pending = Pending {
+            conn,
+            schema: found.as_ref(),
+            migration,
+            ledger: &ledger,
+            steps: &steps,
+            options,
+        };
+        let carried = list_carried(&pending).ok_or(refusal)?;
+        check_sources(conn, schema, migration, (&mut steps, &carried), options)?;
+    }
     crate::runner::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
     super::in_place::crsql::check_locks(conn, migration, &mut steps, options)?;
     if options.follows_rows() || ledger.follows {
@@ -192,6 +219,15 @@ pub(super) fn judge(
     )?;
     ledger.way = Some(decision.recorded());
     Ok((ledger, steps, decision))
+}
+
+/// The derived columns whose dirty rows can still be derived after the file's cut-over, if it has one.
+fn list_carried(pending: &Pending<'_>) -> Option<Vec<i64>> {
+    let Pending { conn, migration, steps, .. } = *pending;
+    let decision = pending.decide(Occasion::Check).ok()?;
+    let mut carried = decision.survey()?.carried_columns(conn, migration, steps).ok()?;
+    carried.retain(|column| !column.is_stale || is_way_back(&migration.text));
+    Some(carried.iter().map(|column| column.change).collect())
 }
 
 /// The ids of the files in the folder of this run, and of their groups.
@@ -317,7 +353,9 @@ pub(super) fn starts_afresh(
     let id = migration.id.as_str();
     Ok(options.sql.repeats(migration)
         && match Phase::of(conn, id)? {
-            Some(Phase::Filling | Phase::Failed) => has_no_effect(conn, id)?,
+            Some(Phase::Filling | Phase::Failed) => {
+                has_no_effect(conn, id)? || crate::repeating::ends_at_stop(conn, id)?
+            }
             phase => phase != Some(Phase::RollingBack),
         })
 }
@@ -431,6 +469,16 @@ fn check_edits(
         ),
         None => format!("statement {} has run here, and is no longer in the file", position + 1),
     };
+    if ledger.repeats && matches!(phase, Some(Phase::Filling | Phase::Failed)) {
+        // The old text may delete what the new one keeps.
+        let end = if ledger.can_roll_back() {
+            format!("undo it with `dotfill rollback {id} --db FILE`")
+        } else {
+            format!("`dotfill forget {id} --db FILE` ends it, and keeps what it has written")
+        };
+        let remedy = format!("its last run is half done; {end}; then repeat the command");
+        return Err(RunError::refused(id, what, remedy));
+    }
     let can_roll_back = ledger.can_roll_back() || ledger.way_back.is_some();
     let remedy = if phase != Some(Phase::Closed) && can_roll_back {
         format!(

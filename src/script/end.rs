@@ -14,9 +14,10 @@ use crate::migration::Migration;
 use crate::rollback::purge_log;
 use crate::rollback::rollback_obstacle;
 use crate::runner::conflicts::checks::check_intact;
+use crate::runner::conflicts::needs::is_unfinished_purge;
 use crate::runner::conflicts::rules::RowStates;
 use crate::statement::ledger::Ledger;
-use crate::statement::ledger::phase::not_finished;
+use crate::statement::ledger::phase::{not_finished, repeats};
 
 /// How often a followed file tries to find a moment without new writes.
 const TRIES: u32 = 200;
@@ -34,7 +35,9 @@ pub fn close(job: &mut Job<'_>) -> Result<u64> {
     let id = job.id();
     let row =
         MigrationRow::read(job.conn(), id)?.ok_or_else(|| RunError::never_run(id, &job.db))?;
-    check_unedited(&row, job.migration)?;
+    if !repeats(job.conn(), id)? {
+        check_unedited(&row, job.migration)?;
+    }
     let ledger = Ledger::read(job.conn(), id)?
         .filter(|_| matches!(row.phase, Phase::Following | Phase::Closed));
     if row.phase == Phase::Closed && ledger.as_ref().is_some_and(|ledger| ledger.is_packed) {
@@ -52,7 +55,7 @@ pub fn close(job: &mut Job<'_>) -> Result<u64> {
     Ok(Proof::read(job.conn(), id)?.rows)
 }
 
-/// Before a finished file runs afresh: closes its last run, whatever text that had.
+/// Before a file runs afresh: closes its last run, whatever text that had.
 pub(super) fn close_last_run(job: &mut Job<'_>) -> Result<()> {
     let ledger = Ledger::read(job.conn(), job.id())?;
     let Some(mut ledger) = ledger.filter(|ledger| !ledger.is_packed) else {
@@ -62,7 +65,19 @@ pub(super) fn close_last_run(job: &mut Job<'_>) -> Result<()> {
         return Ok(());
     }
     ledger.follows = false;
-    Runner::new(job, ledger)?.retry_on_schema_change(close_and_empty_log)
+    let is_unfinished = is_unfinished_purge(job.conn(), job.id())?;
+    let close = if is_unfinished { empty_unfinished_run } else { close_and_empty_log };
+    Runner::new(job, ledger)?.retry_on_schema_change(close)
+}
+
+/// Frees the undo log, the keys and the copies of a purge that has ended early.
+fn empty_unfinished_run(runner: &mut Runner<'_, '_>) -> Result<()> {
+    runner.transact(|_, ledger| {
+        ledger.keeps_undo = false;
+        Ok(())
+    })?;
+    runner.empty_in_batches(&runner.ledger.table("staged"))?;
+    purge_log(runner)
 }
 
 /// Removes what is left of the last run of a file that repeats, so that its records do not add up.
@@ -120,6 +135,9 @@ pub fn why_only_forget(conn: &Connection, migration: &Migration) -> Result<Optio
     let Some(ledger) = Ledger::read(conn, migration.id.as_str())? else {
         return Ok(Some("its state is gone".to_owned()));
     };
+    if is_unfinished_purge(conn, migration.id.as_str())? {
+        return Ok(Some("its last run has ended early".to_owned()));
+    }
     if let Some(why) = rollback_obstacle(conn, &ledger)? {
         return Ok(Some(why));
     }

@@ -28,6 +28,7 @@ mod lineage;
 mod locked;
 mod plan;
 mod proof;
+mod repeating;
 pub mod reversible;
 mod review;
 mod rollback;
@@ -48,14 +49,18 @@ pub use in_place::follow::has_pending_rows;
 pub use in_place::verify::verify_record;
 pub use plan::plan;
 pub use plan::plan_in_order;
+pub use repeating::make_way;
 pub use rollback::{finish_way_back, rollback};
-pub use run::{report, run, take_over};
+pub use run::{Tally, report, run, take_over};
 pub use runner::conflicts::left::{LeftRow, rows_left};
+pub use runner::conflicts::needs::is_unfinished_purge;
 pub use runner::log::kept::has_kept_records;
 pub use runner::replicated::{derive, local_share, release_forgotten};
 pub use statement::analyse::references::children_with_actions;
 pub use statement::ledger::phase::has_begun_in_place;
-pub use statement::ledger::phase::{has_no_effect, is_prepared, not_finished, shown_phase};
+pub use statement::ledger::phase::{
+    has_no_effect, is_prepared, not_finished, repeats, shown_phase,
+};
 pub use statement::warning::Concern;
 pub use status::WayStatus;
 pub use status::stage_in_words;

@@ -23,6 +23,7 @@ use crate::job::monitor::Stage;
 use crate::job::state::{self, ChangeRow, Counters, Phase};
 use crate::reversible::{Gate, SwitchBack};
 use crate::runner::conflicts::virtual_tables;
+use crate::runner::derived::CarriedTriggers;
 use crate::runner::log::capture;
 use crate::runner::replicated;
 use crate::statement::analyse::counts::Counts;
@@ -165,6 +166,7 @@ pub fn apply<'s>(
     }
     let (mut written, first_record) = (Vec::new(), ledger.last_record(conn)?);
     let of_sets = LastingTriggers::read(conn)?;
+    let of_columns = CarriedTriggers::read(conn, ledger)?;
     for step in steps {
         before(step, ledger)?;
         edits.before(conn, step)?;
@@ -177,6 +179,7 @@ pub fn apply<'s>(
     edits.finish(conn)?;
     settings::drop_temporary_objects(conn)?;
     of_sets.restore(conn)?;
+    of_columns.restore(conn)?;
     ledger.note_table_ends(conn, first_record)?;
     ledger.verified = ledger.last_record(conn)?;
     ledger.track_writes(conn, &[])?;

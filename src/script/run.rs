@@ -15,13 +15,15 @@ use super::plan::warning_if_wasteful;
 use super::rollback::rowids;
 use super::runner::Runner;
 use super::way::{self, Decision, Fallback, Occasion, Pending, Way};
-use super::{cutover, end};
+use super::{cutover, end, repeating};
 use crate::db::application::Definition;
 use crate::db::{self, DbError, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::report::RowsMatching;
 use crate::job::report::RunReport;
 use crate::job::report::{ScriptReport, StatementReport};
+use crate::job::sharing::Need;
 use crate::job::state::lease::Holder;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
@@ -29,11 +31,15 @@ use crate::job::{Job, btree};
 use crate::migration::Migration;
 use crate::migration::script::Action;
 use crate::runner::conflicts::checks::check_intact;
+use crate::runner::conflicts::needs::{self, check_is_free};
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::conflicts::virtual_tables;
 use crate::runner::conflicts::write_log;
+use crate::runner::derived::mark_stale_rows;
+use crate::runner::log::orphans;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::log::sets::describe_deleted_sets;
+use crate::runner::reading::Reading;
 use crate::runner::replicated;
 use crate::statement::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
 use crate::statement::history::members;
@@ -47,7 +53,10 @@ impl Runner<'_, '_> {
         let mut steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         self.job.guard_matching(&Definition::all(&scratch)?);
         check_intact(self.job.conn(), migration, ledger)?;
-        crate::reversible::check_is_free(self.job.conn(), migration, &steps, &[])?;
+        let is_way_back = crate::reversible::is_way_back(&migration.text);
+        if !ledger.holds_tables() {
+            check_is_free(self.job.conn(), self.job.id(), (ledger, &steps), &|_| is_way_back)?;
+        }
         let (conn, options) = (self.job.conn(), self.job.options);
         let pending = Pending { conn, schema: None, migration, ledger, steps: &steps, options };
         let decision = pending.decide(Occasion::Run(checked))?;
@@ -60,7 +69,11 @@ impl Runner<'_, '_> {
             }
         }
         let decision = self.prefer_fewer_writes(&steps, decision)?;
+        if self.make_way(&steps, &decision)? {
+            return self.run_statements(Some(decision));
+        }
         self.note_way(&steps, &decision);
+        self.note_related_rows(&steps, &decision)?;
         if steps.is_empty() || self.ledger.cutover.as_ref().is_some_and(cutover::State::is_open) {
             cutover::tidy(self)?;
         } else {
@@ -72,6 +85,7 @@ impl Runner<'_, '_> {
         way::finish_cheaper_copy(self)?;
         crate::job::earlier::rebuilds::discard(self.job)?;
         btree::abandon(self.job)?;
+        mark_stale_rows(self)?;
         self.record_proof()
     }
 
@@ -113,6 +127,35 @@ impl Runner<'_, '_> {
             })?;
         }
         Ok(decision)
+    }
+
+    /// See [`repeating::make_way`].
+    fn make_way(&mut self, steps: &[Step], decision: &Decision) -> Result<bool> {
+        let mut needs = needs::of_steps(steps);
+        let replaced = decision.survey().into_iter().flat_map(cutover::Survey::replaced_tables);
+        needs.extend(replaced.map(|table| (Need::Replace, table.to_owned())));
+        repeating::make_way(self.job, &needs)
+    }
+
+    /// Before `steps` take effect at one moment: puts the derived columns that they carry into the
+    /// ledger, and the parents that are missing already.
+    fn note_related_rows(&mut self, steps: &[Step], decision: &Decision) -> Result<()> {
+        if matches!(decision, Decision::InPlace { .. } | Decision::Maintenance { .. }) {
+            return Ok(());
+        }
+        let conn = self.job.conn();
+        let carried =
+            decision.survey().map(|it| it.carried_columns(conn, self.job.migration, steps));
+        self.ledger.carried = carried.transpose()?.unwrap_or_default();
+        if crate::locked::can_roll_back_after(&self.ledger, steps) {
+            let keys = orphans::list_keys_to_search(conn, &self.ledger, steps)?;
+            if !keys.is_empty() {
+                let search = |conn: &Connection| Ok(orphans::find_missing_parents(conn, &keys)?);
+                let missing = Reading::new(self).long_snapshot(self, search)?;
+                self.ledger.missing_parents.extend(missing);
+            }
+        }
+        Ok(())
     }
 
     /// Puts the way of `steps` into the ledger, which keeps the first reason for that way.
@@ -245,11 +288,10 @@ impl Runner<'_, '_> {
                 .extend(follow::tables(self.job.migration).into_iter().map(|table| (table, true)));
         }
         self.job.turn()?;
-        let migration = self.job.migration;
         self.transact(|conn, ledger| {
             // Of two files that have both passed their first check, the one without triggers gives way.
             if ledger.write_logs.is_empty() {
-                crate::runner::conflicts::checks::check_is_free(conn, migration, steps)?;
+                check_is_free(conn, id, (ledger, steps), &|_| false)?;
             }
             rowids::renew_witness(conn, ledger)?;
             ledger.track_writes(conn, &wanted)?;
@@ -308,21 +350,31 @@ impl Runner<'_, '_> {
     }
 }
 
+/// What one call of [`run`] has done, even if it ends early.
+#[derive(Default)]
+pub struct Tally {
+    pub rows_written: u64,
+    pub still_matching: Option<RowsMatching>,
+}
+
 /// Runs a SQL file under its lease: then follows or closes it, where the options ask for that.
-pub fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> Result<()> {
+pub fn run(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result<()> {
     if statements(job.migration).is_empty() {
         job.monitor.warn(&format!("{} has no statement to run", job.migration.path.display()));
     }
     if job.options.sql.repeats(job.migration) {
         if !starts_afresh(job.conn(), job.migration, job.options)? {
-            run_once(job, checked, rows_written)?;
+            run_once(job, checked, tally)?;
             job.monitor.warn(&format!(
-                "the interrupted run is finished, after {rows_written} more rows; the file now \
-                 runs afresh, and only that run can be rolled back"
+                "the interrupted run is finished, after {} more rows; the file now \
+                 runs afresh, and only that run can be rolled back",
+                tally.rows_written
             ));
             checked = check(&job.db, job.migration, job.options)?;
         }
-        if matches!(job.phase()?, Some(Phase::Following | Phase::Closed)) {
+        if repeating::end_own_run(job)?
+            || matches!(job.phase()?, Some(Phase::Following | Phase::Closed))
+        {
             // Outside of its window, or while it is paused, a run leaves the last one as it is.
             job.wait_while_paused()?;
             end::close_last_run(job)?;
@@ -330,11 +382,11 @@ pub fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> R
             job.reconnect()?;
         }
     }
-    run_once(job, checked, rows_written)
+    run_once(job, checked, tally)
 }
 
-/// Begins or continues one run of the file, and adds its rows to `rows_written`.
-fn run_once(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> Result<()> {
+/// Begins or continues one run of the file, and adds its rows to `tally`.
+fn run_once(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result<()> {
     let Some(ledger) = start(job)? else { return Ok(()) };
     let mut runner = Runner::new(job, ledger)?;
     let done = runner.retry_on_schema_change(|runner| {
@@ -346,7 +398,10 @@ fn run_once(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> 
             _ => Ok(()),
         }
     });
-    *rows_written += runner.rows_written;
+    if let Err(error) = &done {
+        tally.still_matching = repeating::end_after(&mut runner, error);
+    }
+    tally.rows_written += runner.rows_written;
     if let Err(error) = &done
         && (error.is_of_statement()
             || error.is_blocked()
@@ -490,6 +545,8 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         } else {
             members::check_runs_once(conn, migration)?;
             let way = way::inherited_way(conn, id)?.filter(|_| repeats);
+            let follows_lost_copy =
+                repeats && Ledger::read(conn, id)?.is_some_and(|last| last.has_only_copies());
             if repeats {
                 end::remove_last_run(conn, id)?;
             }
@@ -499,6 +556,7 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
             ledger.adopt(conn, id, options)?;
             ledger.repeats = repeats;
             ledger.way = way;
+            ledger.follows_lost_copy = follows_lost_copy;
             ledger.create(conn, id)?;
             if let Some(rolled_back) = rolled_back {
                 ledger.inherit_kept(conn, &rolled_back)?;

@@ -2,6 +2,7 @@
 
 pub(super) mod conflicts;
 mod counters;
+pub(crate) mod derived;
 pub(super) mod log;
 pub(crate) mod prefetch;
 pub(crate) mod reading;

@@ -236,12 +236,15 @@ impl Pending<'_> {
         if let Some((step, why)) = self.obstacle(&survey)? {
             return lock(step, &why);
         }
-        if let Some(why) = survey.why_not_now(conn, ledger)? {
+        let carried = survey.carried_columns(conn, self.migration, steps)?;
+        let file = (self.migration.id.as_str(), steps);
+        if let Some(why) = survey.why_not_now(conn, file, ledger, &carried)? {
+            let may_lock = has_run_locked(steps) && options.sql.max_lock.is_none()
+                || ledger.repeats
+                    && !ledger.is_cutting_over()
+                    && steps.iter().all(|step| step.dropped_table().is_none());
             // The locked way needs as much disk, for its WAL.
-            if has_run_locked(steps)
-                && options.sql.max_lock.is_none()
-                && survey.why_disk_is_too_small(conn, ledger)?.is_none()
-            {
+            if may_lock && survey.why_disk_is_too_small(conn, ledger)?.is_none() {
                 return lock(first, &why);
             }
             let step = steps.iter().find(|step| step.batched().is_some()).unwrap_or(first);

@@ -1,6 +1,8 @@
 //! Runs the programs in `tests/oracles`, each of which judges random histories of one feature.
 
 use std::env;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use crate::common;
@@ -67,4 +69,39 @@ fn both_versions_read_every_write_of_a_rolling_rename() {
 #[test]
 fn deltas_and_repairs_reach_replicas_that_write() {
     play("deltas", 4);
+}
+
+#[test]
+fn deploys_a_derived_column_and_a_nightly_purge_work_together() {
+    play("mixed_jobs", 6);
+}
+
+#[test]
+fn the_oracle_of_mixed_jobs_notices_a_sabotaged_rollback() {
+    let folder = tempfile::tempdir().unwrap();
+    let program = folder.path().join("dotfill");
+    let real = env!("CARGO_BIN_EXE_dotfill");
+    for (damage, complaint) in [
+        ("INSERT INTO tickets (id, team, age, cost) VALUES (0, -1, 0, 0)", "the tickets differ"),
+        // The values stay, but are no longer derived.
+        (
+            "UPDATE tickets SET tax = -tax; UPDATE tickets SET tax = -tax",
+            "the derived cells differ",
+        ),
+    ] {
+        let script = format!(
+            "#!/bin/sh\n[ \"$1\" = rollback ] || exec '{real}' \"$@\"\n\
+             '{real}' \"$@\" && sqlite3 a.db '{damage}'\n"
+        );
+        fs::write(&program, script).unwrap();
+        fs::set_permissions(&program, Permissions::from_mode(0o755)).unwrap();
+        let output = Command::new("python3")
+            .args(["-B", "tests/oracles/mixed_jobs.py"])
+            .arg(&program)
+            .current_dir(env!("CARGO_MANIFEST_DIR"))
+            .output()
+            .unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(!output.status.success() && report.contains(complaint), "{report}");
+    }
 }

@@ -284,5 +284,5 @@ fn another_open_migration_on_the_table_is_refused() {
         &Quiet,
     )
     .expect("a run");
-    scene.fails(&["m.sql:2", "another migration is open"]);
+    scene.fails(&["m.sql:2", "migration c is open", "dotfill close c"]);
 }

@@ -56,6 +56,7 @@ mod files_run_as_in_sqlite;
 mod former_rows_return_without_a_copy;
 mod in_place_is_honest;
 mod invalid_utf16_is_never_changed;
+mod jobs_share_a_table;
 mod json_from_a_subquery_is_nested;
 mod later_writes_are_kept_or_reported;
 mod locks_keep_their_promise;

@@ -71,6 +71,14 @@ impl Engine for DerivedEngine {
         plan::plan(call.db, call.migration, options)
     }
 
+    fn reconcile(&self, call: Call<'_>) -> Result<()> {
+        if call.options.sql.folder.is_some() {
+            super::way_back::close_earlier(&call)
+        } else {
+            Ok(())
+        }
+    }
+
     fn run_without_lease(&self, call: Call<'_>, _: &mut Findings) -> Result<Option<RunReport>> {
         preflight::accept_correction(call.db, call.migration, call.options)?;
         self.run_at_once(call)

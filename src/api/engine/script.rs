@@ -83,16 +83,17 @@ impl Engine for ScriptEngine {
         });
         let repeats = job.options.sql.repeats(job.migration);
         let ready = if job.options.close || repeats { way_back::give_up(&mut job) } else { Ok(()) };
-        let result = split_stop(
-            ready.and_then(|()| script::run(&mut job, findings.0, &mut report.rows_written)),
-        )
-        .and_then(|done| {
-            script::report(job.conn(), job.migration, &mut report)?;
-            if let Some(script) = &mut report.script {
-                script.ran_earlier = was_finished && !repeats && report.rows_written == 0;
-            }
-            Ok((report, done.err()))
-        });
+        let mut tally = script::Tally::default();
+        let result = split_stop(ready.and_then(|()| script::run(&mut job, findings.0, &mut tally)))
+            .and_then(|done| {
+                report.rows_written = tally.rows_written;
+                script::report(job.conn(), job.migration, &mut report)?;
+                if let Some(script) = &mut report.script {
+                    script.still_matching = tally.still_matching;
+                    script.ran_earlier = was_finished && !repeats && report.rows_written == 0;
+                }
+                Ok((report, done.err()))
+            });
         job.end_run(result)
     }
 

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use super::choice::Call;
+use super::choice::{Call, engine_of};
 use crate::db::violation::Violation;
 use crate::db::{self, Access};
 use crate::job::Job;
@@ -37,7 +37,7 @@ pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> 
         if phase == Some(Phase::RolledBack) && reversible::was_reversible(job.conn(), id)? {
             return script::finish_way_back(job, cleared);
         }
-        return script::rollback(job, cleared);
+        return script::rollback(job, script::make_way, cleared);
     }
     if let Err(error) = switch_back(job, cleared) {
         let mut error = explained(id, error);
@@ -127,6 +127,12 @@ fn explained(id: &str, error: RunError) -> RunError {
     let own = reversible::path(id).display().to_string();
     let is_own = error.place().is_some_and(|at| at.starts_with(&own));
     let Some(problem) = error.problem().filter(|_| is_own) else { return error };
+    // Another migration is in the way.
+    if let Some((cause, remedy)) =
+        problem.split_once("; ").filter(|_| problem.starts_with("migration "))
+    {
+        return reversible::blocked(id, cause, remedy.to_owned());
+    }
     let remedy = if error.kind() == Kind::Lock {
         "simplify the down file, raise --max-lock, or repeat the command while the application writes nothing"
     } else {
@@ -169,10 +175,13 @@ fn remove_migration(job: &mut Job<'_>) -> Result<()> {
 
 /// Before a file of a folder runs: closes the earlier files whose way back it would destroy.
 pub(super) fn close_earlier(call: &Call<'_>) -> Result<()> {
-    // The run reports why a file is refused, and closes nothing for it.
-    for id in
-        script::ways_back_in_the_way(call.db, call.migration, call.options).unwrap_or_default()
-    {
+    let ids = script::ways_back_in_the_way(call.db, call.migration, call.options);
+    // The run reports why a SQL file is refused. Nothing is closed for a file that cannot run.
+    let is_sql = call.migration.script().is_some();
+    for id in if is_sql { ids.unwrap_or_default() } else { ids? } {
+        if !is_sql {
+            engine_of(call.migration).check(call.db, call.migration, call.options)?;
+        }
         let Some(row) = MigrationRow::read(&db::open(call.db, Access::Read)?, &id)? else {
             continue;
         };

@@ -100,7 +100,9 @@ fn pending<'m>(
 fn run_single(db: &Path, file: &Migration, options: &Options) -> Result<RunReport> {
     let mut options = options.clone();
     if file.script().is_none() {
+        let folder = options.run.sql.folder.take();
         options.run.sql = options.run.sql.for_toml_files();
+        options.run.sql.folder = folder;
     }
     run(db, file, &options)
 }

@@ -141,6 +141,15 @@ impl Suggestion {
         };
         let switches =
             (self.verb == "run" || undone.is_some()) && crate::script::is_prepared(conn, &id)?;
+        let repeats = crate::script::repeats(conn, &id)?;
+        // The id stands for the text of the last run, which may delete what the file now keeps.
+        if let ([file], "run", true) = (&request.operands[..], self.verb.as_str(), repeats)
+            && Path::new(file).extension().is_some()
+        {
+            let path = Path::new(&request.directory).join(file);
+            let here = std::env::current_dir().unwrap_or_default();
+            self.operands = vec![path.strip_prefix(here).unwrap_or(&path).display().to_string()];
+        }
         let repeated = self.repeating(&request).for_one_database();
         Ok(if switches { repeated.switching() } else { repeated })
     }

@@ -39,6 +39,7 @@ pub mod restart;
 pub mod search_merge;
 pub mod session;
 pub mod settings;
+pub mod sharing;
 pub mod standing;
 pub mod state;
 pub mod thresholds;

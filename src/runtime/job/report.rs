@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use serde::{Serialize, Serializer};
 
-pub use self::script::{CopyProof, ScriptReport, StatementReport};
+pub use self::script::{CopyProof, RowsMatching, ScriptReport, StatementReport};
 use crate::job::state::{Mode, Phase};
 
 /// How a job ended.

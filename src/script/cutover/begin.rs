@@ -15,6 +15,7 @@ use super::{clean_up, copy, pace};
 use crate::db::Sql;
 use crate::job::error::Result;
 use crate::runner::Runner;
+use crate::runner::conflicts::needs::check_is_free;
 use crate::statement::analyse::rehearse::Step;
 use crate::statement::connection::{Equipment, read_clock, set_instant};
 
@@ -167,7 +168,8 @@ fn begin_new<'c>(
     let mut counters = Counters::new(file, &state);
     runner.job.turn()?;
     let done = runner.transact(|conn, ledger| {
-        crate::runner::conflicts::checks::check_is_free(conn, file.migration, file.steps)?;
+        let is_way_back = crate::reversible::is_way_back(&file.migration.text);
+        check_is_free(conn, file.migration.id.as_str(), (ledger, file.steps), &|_| is_way_back)?;
         ledger.renew_witnesses(conn)?;
         if ledger.way_for_fewer_writes().is_some() {
             ledger.track_writes(conn, &crate::runner::conflicts::write_log::wanted(file.steps))?;

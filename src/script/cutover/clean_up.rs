@@ -32,19 +32,31 @@ pub fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
     }
     let Some(state) = &runner.ledger.cutover else { return Ok(()) };
     if state.is_open() || state.undo.is_some() {
-        let prefix = prefix(runner.ledger.n);
-        runner.transact(|conn, ledger| {
-            if let Some(state) = &mut ledger.cutover {
-                state.undo = None;
-                if state.is_open() {
-                    (state.stage, state.proof, state.switch_seconds) =
-                        (Stage::Discarding, None, None);
-                }
-            }
-            Ok(track::drop_all(conn, &prefix)?)
-        })?;
+        runner.transact(|conn, ledger| Ok(begin_to_discard(conn, ledger)?))?;
     }
     tidy(runner)
+}
+
+fn begin_to_discard(conn: &Connection, ledger: &mut Ledger) -> Result<(), DbError> {
+    if let Some(state) = &mut ledger.cutover {
+        state.undo = None;
+        if state.is_open() {
+            (state.stage, state.proof, state.switch_seconds) = (Stage::Discarding, None, None);
+        }
+    }
+    track::drop_all(conn, &prefix(ledger.n))
+}
+
+/// Takes the cut-over of file `id` off the application's tables, inside the caller's transaction.
+/// Its copies stay for [`tidy`].
+pub(crate) fn abandon(conn: &Connection, id: &str, ledger: &mut Ledger) -> Result<(), DbError> {
+    begin_to_discard(conn, ledger)?;
+    btree::forget(conn, id)?;
+    let helpers = helper_indexes(conn, &prefix(ledger.n))?;
+    helpers
+        .iter()
+        .try_for_each(|name| conn.execute_batch(&format!("DROP INDEX {name}")))
+        .doing(WHAT)
 }
 
 /// Removes what a cut-over that has switched, or is given up, no longer needs.

@@ -43,6 +43,7 @@ mod verify;
 
 pub(crate) use self::state::prefix;
 pub use analyse::survey::Survey;
+pub(crate) use clean_up::abandon;
 pub use clean_up::{discard, forget, tidy};
 pub use run::{Outcome, run};
 pub(crate) use shortcut::Shortcuts;

@@ -129,7 +129,10 @@ fn plan_copies(runner: &mut Runner<'_, '_>, steps: &[Step], why: &str) -> Result
         return Ok(survey);
     }
     runner.job.monitor.note(&needed);
-    let Some(why) = survey.why_not_now(conn, ledger)? else { return Ok(survey) };
+    let Some(why) = survey.why_not_now(conn, (runner.job.id(), steps), ledger, &ledger.carried)?
+    else {
+        return Ok(survey);
+    };
     let at = place(runner.job.migration, &steps[0].statement);
     Err(Class::Blocked.diagnose(at, needed, why).with_effect(Effect::Unchanged).into())
 }

@@ -199,8 +199,9 @@ fn check_nothing_depends(
     let cause =
         format!("this would lose what the application has written since {id} began in place");
     let remedy = format!(
-        "`dotfill rollback {id} --db FILE` and the same command apply both at one moment; or add \
-         --drop-anyway if the application has written nothing"
+        "{}, and the same command applies both at one moment; or add \
+         --drop-anyway if the application has written nothing",
+        ledger.advise_undo(id)
     );
     let blocked = Class::Blocked.diagnose(files[at].path.display().to_string(), cause, remedy);
     Err(blocked.with_effect(Effect::Unchanged).into())

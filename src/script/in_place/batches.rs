@@ -171,7 +171,8 @@ fn begin(
     }) {
         let problem = format!(
             "the corrected statement cannot continue where the old one failed, because it goes through other rows or reads what that \
-             has written; run `dotfill rollback {id} --db FILE`, then the file"
+             has written; {}, then run the file",
+            runner.ledger.advise_undo(id)
         );
         return Err(refused(runner.job.migration, &step.statement, Refusal(problem)));
     }

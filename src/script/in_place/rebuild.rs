@@ -39,7 +39,7 @@ fn survey(
         .obstacle
         .clone()
         .map(|(_, why)| format!("{why}; leave out --in-place"))
-        .or(survey.why_not_now(conn, ledger)?)
+        .or(survey.why_not_now(conn, (migration.id.as_str(), group), ledger, &[])?)
     {
         Some(problem) => Err(refused(migration, &copy.statement, Refusal(problem))),
         None => Ok(survey),

@@ -148,7 +148,8 @@ pub(super) fn read_frame(
     let Some((skipped, proposals)) =
         found.filter(|(skipped, proposals)| *skipped < proposals.rows.len())
     else {
-        let remedy = format!("`dotfill rollback {id} --db FILE`, then run the file again");
+        let ledger = crate::statement::ledger::Ledger::read(conn, id)?.unwrap_or_default();
+        let remedy = format!("{}, then run the file again", ledger.advise_undo(id));
         return Err(RunError::refused(id, format!("table {table} is damaged"), remedy));
     };
     Ok((skipped, proposals))

@@ -194,8 +194,8 @@ impl Verifier<'_> {
         Err(self.unverified(
             Some(format!("{name}: {}", shown(conn, table, &suspect.key)?)),
             format!(
-                "a program has written it without firing triggers: stop that program, then `dotfill rollback {} --db FILE` and run the file again",
-                self.id
+                "a program has written it without firing triggers: stop that program, then {} and run the file again",
+ self.ledger.advise_undo(self.id)
             ),
         ))
     }

@@ -1,13 +1,12 @@
-//! Refuses a reversible file that would have no way back, and a later file that would destroy the way back of another.
+//! Refuses a reversible file that would have no way back.
 
 use rusqlite::Connection;
 
-use super::is_same;
 use super::log::{COLUMNS_MAX, Log};
 use super::schema::{definitions, is_virtual};
 use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Table};
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::migration::Migration;
 use crate::statement::analyse::Refusal;
 use crate::statement::analyse::rehearse::{Step, refused};
@@ -71,52 +70,4 @@ pub(crate) fn check_reversible(
         );
     }
     Ok(())
-}
-
-/// The other files whose way back `steps` would destroy, each with a table that both use.
-pub(crate) fn holders(
-    conn: &Connection,
-    migration: &Migration,
-    steps: &[Step],
-) -> Result<Vec<(String, String)>, DbError> {
-    let mut found = Vec::new();
-    if super::is_way_back(&migration.text) {
-        return Ok(found);
-    }
-    for (id, ledger) in Ledger::unpacked(conn)? {
-        let Some(kept) = ledger.way_back.filter(|_| id != migration.id.as_str()) else { continue };
-        if kept.rollback.is_some_and(|rollback| rollback.has_switched) {
-            continue;
-        }
-        let is_changed = |table: &String| {
-            let indexes =
-                |step: &Step| step.indexed_table().is_some_and(|one| is_same(&one, table));
-            steps.iter().any(|step| step.changes(table) || indexes(step))
-        };
-        found.extend(kept.logged.into_iter().find(is_changed).map(|table| (id, table)));
-    }
-    Ok(found)
-}
-
-/// Refuses `steps` if they change a table of another file's way back, unless that file is among `closable`.
-pub(crate) fn check_is_free(
-    conn: &Connection,
-    migration: &Migration,
-    steps: &[Step],
-    closable: &[String],
-) -> Result<()> {
-    let all = holders(conn, migration, steps)?;
-    let Some((other, table)) = all.iter().find(|(id, _)| !closable.contains(id)) else {
-        return Ok(());
-    };
-    Err(RunError::refused(
-        migration.id.as_str(),
-        format!(
-            "migration {other} is reversible, and its way back needs table {} as it is",
-            ident(table)
-        ),
-        format!(
-            "make it permanent with `dotfill close {other} --db FILE`, or undo it with `dotfill rollback {other} --db FILE`"
-        ),
-    ))
 }

@@ -57,7 +57,7 @@ mod unexplained;
 
 use rusqlite::Connection;
 
-pub(crate) use self::check::{check_is_free, check_reversible, holders};
+pub(crate) use self::check::check_reversible;
 pub(crate) use self::confirm::Gate;
 pub use self::confirm::confirm;
 pub use self::end::WayBackStatus;

@@ -9,6 +9,7 @@ use rusqlite::Connection;
 
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
+use crate::job::sharing::{Claim, Hold};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::runner::log::block::Shape;
 use crate::runner::log::later::LaterFile;
@@ -16,28 +17,22 @@ use crate::runner::log::schema_undo::Inverse;
 use crate::statement::analyse::Verb;
 use crate::statement::ledger::Ledger;
 
-/// A later file, and what it uses.
-pub(super) struct Dependent {
-    pub id: String,
-    pub is_closed: bool,
-    pub uses: String,
-}
-
 /// The latest file that depends on the one whose undo log has these `shapes` and `inverses`.
 pub(super) fn find(
     conn: &Connection,
     ledger: &Ledger,
     shapes: &[Shape],
     inverses: &[(i64, Inverse)],
-) -> Result<Option<Dependent>, DbError> {
-    for LaterFile { id, is_closed, statements } in ledger.later_files(conn)? {
-        for statement in &statements {
+) -> Result<Option<Claim>, DbError> {
+    for LaterFile { id, repeats, statements } in ledger.later_files(conn)? {
+        // A file that repeats writes rows as the application does.
+        for statement in statements.iter().filter(|one| !repeats || one.action != Action::Rows) {
             let names = Names::of(conn, statement)?;
             let uses = inverses.iter().find_map(|(_, inverse)| names.uses_object(inverse));
             if let Some(uses) =
                 uses.or_else(|| shapes.iter().find_map(|shape| names.uses_rows(shape)))
             {
-                return Ok(Some(Dependent { id, is_closed, uses }));
+                return Ok(Some(Claim { migration: id, hold: Hold::BuildsOn, object: uses }));
             }
         }
     }

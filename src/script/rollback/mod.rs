@@ -17,11 +17,13 @@ use crate::cutover::{INSERTED, Moved};
 use crate::db::{self, DbError, Sql};
 use crate::job::Job;
 use crate::job::diagnosis::Class;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::report::Cleared;
+use crate::job::sharing::{self, Need, Needs};
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::script::Rename;
 use crate::runner::Runner;
+use crate::runner::conflicts::needs::find_conflicts;
 use crate::runner::log::block::{Block, Shape, Tables};
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::analyse::Verb;
@@ -125,6 +127,13 @@ fn why_renumbered(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, 
 fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledger>) -> Result<()> {
     let why = match (phase, ledger) {
         (Some(Phase::Closed), _) => Some("it is closed".to_owned()),
+        (_, Some(ledger))
+            if ledger.has_only_copies()
+                && ledger.missing_table(conn)?.is_none()
+                && !ledger.keeps_undo =>
+        {
+            None
+        }
         (_, Some(ledger)) => match rollback_obstacle(conn, ledger)? {
             Some(_) if ledger.can_roll_back() && ledger.missing_table(conn)?.is_none() => {
                 find_obstacle(conn, ledger, &rowids::list_realignable(conn, ledger)?)?
@@ -153,24 +162,27 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         return Ok(());
     };
     let (shapes, inverses) = (shapes(conn, ledger, &[])?, Inverse::all(conn, ledger)?);
-    let Some(later) = dependents::find(conn, ledger, &shapes, &inverses)? else { return Ok(()) };
-    let other = &later.id;
-    let remedy = if later.is_closed {
-        format!(
-            "that one is closed: undo both with a new file, or `dotfill forget {other} --db FILE` to roll this one back regardless"
-        )
-    } else {
-        format!(
-            "first `dotfill rollback {other} --db FILE`; or close and forget that one, to roll this one back regardless"
-        )
-    };
-    let problem = format!("it is not rolled back: the later migration {other} uses {}", later.uses);
-    Err(RunError::refused(id, problem, remedy))
+    let mut conflicts = Vec::from_iter(dependents::find(conn, ledger, &shapes, &inverses)?);
+    conflicts.extend(find_conflicts(conn, id, &list_needs(&inverses))?);
+    sharing::refuse_first(conn, id, &conflicts)
 }
+
+/// The tables that lose a name by `inverses`. A rollback writes rows as the application does.
+fn list_needs(inverses: &[(i64, Inverse)]) -> Needs {
+    let tables = inverses.iter().filter_map(|(_, inverse)| match inverse {
+        Inverse::Drop { kind, name } if kind == "table" => Some(name.clone()),
+        Inverse::DropColumn { table, .. } => Some(table.clone()),
+        _ => inverse.rename().map(|rename| rename.table.unwrap_or(rename.from)),
+    });
+    tables.map(|table| (Need::Remove, table)).collect()
+}
+
+/// Ends the purges that are in the way of these needs.
+type MakeWay = fn(&mut Job<'_>, &[(Need, String)]) -> Result<bool>;
 
 /// Rolls a file back under its lease, and says in `cleared` what it has done. If it was rolled back earlier, tries again
 /// to restore what stayed.
-pub fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+pub fn rollback(job: &mut Job<'_>, make_way: MakeWay, cleared: &mut Cleared) -> Result<()> {
     let (id, phase) = (job.id(), job.phase()?);
     let ledger = Ledger::read(job.conn(), id)?;
     if let Some(ledger) = ledger.as_ref().filter(|_| phase == Some(Phase::RolledBack))
@@ -183,7 +195,7 @@ pub fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
         indexes::check(&mut runner)?;
-        rowids::with_anchors(&mut runner, |runner| replay_log(runner, phase, cleared))?;
+        rowids::with_anchors(&mut runner, |runner| replay_log(runner, phase, make_way, cleared))?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }
     crate::runner::replicated::release(job)?;
@@ -205,6 +217,7 @@ pub fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
 fn replay_log(
     runner: &mut Runner<'_, '_>,
     phase: Option<Phase>,
+    make_way: MakeWay,
     cleared: &mut Cleared,
 ) -> Result<()> {
     let id = runner.job.id();
@@ -223,6 +236,8 @@ fn replay_log(
     runner.route(is_replicated)?;
     let mut is_retry = false;
     let done = runner.retry_on_schema_change(|runner| {
+        let needs = list_needs(&Inverse::all(runner.job.conn(), &runner.ledger)?);
+        is_retry |= make_way(runner.job, &needs)?;
         // The change of the schema may have been a `VACUUM`.
         if std::mem::replace(&mut is_retry, true) {
             check(runner.job.conn(), id, phase, Some(&runner.ledger))?;

@@ -26,6 +26,7 @@ use crate::job::monitor::{Monitor, Stage};
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::runner::Runner;
 use crate::runner::conflicts::left::LeftRow;
+use crate::runner::derived::KnownOwners;
 use crate::runner::log::block::Block;
 use crate::runner::log::kept::KEPT;
 use crate::runner::log::schema_undo::{Applied, Inverse};
@@ -66,6 +67,7 @@ enum Waiting {
 struct Replay<'r> {
     id: &'r str,
     restorer: Restorer,
+    owners: KnownOwners,
     /// The records that drop a replacement ([`super::replaced`]).
     replacements: HashSet<i64>,
     moved: Vec<Moved>,
@@ -102,6 +104,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
     let mut replay = Replay {
         id,
         restorer,
+        owners: KnownOwners::read(runner.job.conn(), runner.job.id())?,
         replacements,
         moved,
         is_atomic,
@@ -410,6 +413,7 @@ impl Replay<'_> {
             }
         }
         self.restorer.find_lost_parents(conn, ledger)?;
+        self.restorer.find_returning_parents(conn, ledger)?;
         Ok(block)
     }
 

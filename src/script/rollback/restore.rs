@@ -2,6 +2,7 @@
 
 mod cycles;
 mod holders;
+mod orphans;
 mod parents;
 mod row;
 mod statements;
@@ -82,6 +83,8 @@ pub(super) struct Restorer {
     sets: RestorableSets,
     /// The parents that the pending records will not restore; `None` until those are read.
     lost_parents: Option<HashSet<Parent>>,
+    /// The hashes of the parents that the log will restore; `None` if no orphans are looked for.
+    returning_parents: Option<HashSet<u64>>,
     /// Whether the list may have notes; `None` until that is looked up.
     has_notes: Option<bool>,
     /// `None` if the written cells alone identify a row.
@@ -99,6 +102,7 @@ impl Restorer {
             holders: Holders::default(),
             sets: RestorableSets::read(conn)?,
             lost_parents: None,
+            returning_parents: None,
             has_notes: None,
             recogniser: crate::compat::rollback::compares_other_cells()
                 .then(|| Recogniser::new(conn, ledger))
@@ -245,6 +249,10 @@ impl Restorer {
         }
         if self.awaits_parent(conn, (shape, old), &key)? {
             return Ok(Restored::NotYet(Stay::Overtaken(LOST_PARENT.to_owned())));
+        }
+        if self.would_be_orphan(conn, ledger, (shape, old), &key)? {
+            let why = "the row that it refers to has been deleted since";
+            return Ok(Restored::NotYet(Stay::Overtaken(why.to_owned())));
         }
         match self.write(conn, ledger, (shape, old), entry, &key) {
             Err(error) if error.is_row_error() && !conn.is_autocommit() => {

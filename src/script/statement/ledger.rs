@@ -128,6 +128,18 @@ pub(crate) struct Ledger {
     /// Whether this run of the file is one of many.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeats: bool,
+    /// If it repeats, the positions of the finished statements that have shared their batches with a `DELETE`.
+    /// This key and the next three need no version: without them, a ledger is treated as in earlier releases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub purged: Vec<usize>,
+    /// Whether the run before this one has ended in its cut-over, and lost its copies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_lost_copy: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub missing_parents: forms::MissingParents,
+    /// The derived columns that its switch keeps followed, until their stale rows are marked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub carried: Vec<forms::Carried>,
     /// The position of the last `'optimize'` that has begun to merge its search index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merging: Option<usize>,
@@ -402,6 +414,31 @@ impl Ledger {
     /// Whether the file keeps an undo log, and has not passed its point of no return.
     pub fn can_roll_back(&self) -> bool {
         self.keeps_undo && self.dropped_at.is_none()
+    }
+
+    /// The step of a remedy that undoes the file `id`.
+    pub(crate) fn advise_undo(&self, id: &str) -> String {
+        if self.can_roll_back() || self.has_only_copies() {
+            format!("`dotfill rollback {id} --db FILE`")
+        } else {
+            "restore a backup".to_owned()
+        }
+    }
+
+    /// Whether it is a cut-over that has not taken effect. Its rollback needs no undo log.
+    pub(crate) fn has_only_copies(&self) -> bool {
+        self.cuts_over() && self.done.is_empty() && self.current.is_none()
+    }
+
+    /// Whether a repeating purge continues its cut-over after a stop. One that needs several runs
+    /// would otherwise never delete a row.
+    pub(crate) fn keeps_copies(&self) -> bool {
+        self.follows_lost_copy && self.is_cutting_over() && self.way_for_fewer_writes().is_none()
+    }
+
+    /// Whether its run has triggers on the application's tables.
+    pub(crate) fn holds_tables(&self) -> bool {
+        !self.write_logs.is_empty() || self.is_cutting_over()
     }
 
     /// Whether its next switch must keep a way back.

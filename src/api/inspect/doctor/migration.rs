@@ -104,6 +104,10 @@ impl Doctor<'_> {
                 Finding::owed(what, detail, command()?.to_string())
             }
             Phase::RollingBack => Finding::owed(what, "being rolled back", command()?.to_string()),
+            Phase::Following if way.last_run_at.is_some() => {
+                let next = Some(command()?.to_string());
+                Finding { next, ..Finding::ok(what, "it repeats, and its last run is verified") }
+            }
             Phase::Following => {
                 let detail = "verified, and open until `close`";
                 Finding { next: Some(self.command("run", &row.id)), ..Finding::ok(what, detail) }

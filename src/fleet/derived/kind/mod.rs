@@ -112,8 +112,8 @@ pub trait Schema {
     /// Refuses change number `index` if it is not allowed here. Writes nothing.
     fn check(&self, conn: &Connection, migration: &Migration, index: usize, may: May)
     -> Result<()>;
-    /// Describes the object that both this change and `other`, of another migration, would write.
-    fn shared_with(&self, conn: &Connection, other: &ChangeRow) -> Result<Option<String>>;
+    /// What no other migration may make too.
+    fn made_objects(&self) -> Vec<String>;
     /// The columns that values are derived from.
     fn reads(&self) -> Vec<Dependency>;
     /// Creates the objects that must exist before the first row, and completes `change`. If the replica does not

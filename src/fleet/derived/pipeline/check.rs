@@ -6,14 +6,14 @@ use rusqlite::Connection;
 
 use super::order::Order;
 use super::{gone, space, user_triggers};
-use crate::db::quote::ident;
 use crate::derived::kind::May;
 use crate::derived::kind::column::resolve::check_agent_has_columns;
 use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
 use crate::job::error::{Result, RunError};
 use crate::job::known::{another_file, check_same, rolled_back};
 use crate::job::options::RunOptions;
-use crate::job::state::{AppliedRow, ChangeRow, IndexRow, MigrationRow, Phase};
+use crate::job::sharing::{self, Need, Needs};
+use crate::job::state::{AppliedRow, MigrationRow, Phase};
 use crate::job::triggers;
 use crate::migration::{Change, Migration};
 
@@ -70,9 +70,11 @@ pub fn check(
             ResolvedChange::Index(change) if begins => change.check(At(migration, index))?,
             ResolvedChange::Index(_) | ResolvedChange::Gone => {}
         }
-        if begins {
-            check_is_free(conn, migration.id.as_str(), change)?;
-        }
+    }
+    if begins {
+        let id = migration.id.as_str();
+        let needs = list_needs(conn, migration, &resolved, options)?;
+        sharing::refuse_first(conn, id, &sharing::find_conflicts(conn, id, &needs)?)?;
     }
     if let Purpose::Apply(applying) = purpose {
         check_may_apply(conn, migration, applying.partial)?;
@@ -104,42 +106,23 @@ pub(crate) fn check_agent_has_schema(
     Ok(())
 }
 
-/// Refuses what another migration has made here: each would take the other's work for its own.
-fn check_is_free(conn: &Connection, id: &str, resolved: &ResolvedChange) -> Result<()> {
-    for MigrationRow { id: other, phase, .. } in MigrationRow::all(conn)? {
-        if other == id || phase == Phase::RolledBack {
-            continue;
-        }
-        let keep =
-            format!("`dotfill close {other} --db FILE`, then `dotfill forget {other} --db FILE`");
-        for change in ChangeRow::of(conn, &other)? {
-            if let ResolvedChange::Values(subject) = resolved
-                && let Some(shared) = subject.shared_with(conn, &change)?
-            {
-                let problem = format!(
-                    "{shared} by migration {other} already (it is {phase}): each would overwrite \
-                     the other's values"
-                );
-                let remedy = format!(
-                    "`dotfill rollback {other} --db FILE` removes its values; {keep} keep them"
-                );
-                return Err(RunError::refused(id, problem, remedy));
-            }
-            if let ResolvedChange::Index(index) = resolved
-                && let Some(IndexRow { name, made: true, .. }) = IndexRow::read(conn, change.n)?
-                && name.eq_ignore_ascii_case(&index.target.name)
-            {
-                let problem = format!(
-                    "index {} was built by migration {other} (it is {phase}), whose rollback \
-                     would drop it",
-                    ident(&name)
-                );
-                let remedy = format!("{keep} keep the index; then repeat the command");
-                return Err(RunError::refused(id, problem, remedy));
-            }
-        }
+fn list_needs(
+    conn: &Connection,
+    migration: &Migration,
+    resolved: &[ResolvedChange],
+    options: &RunOptions,
+) -> Result<Needs> {
+    let made = resolved.iter().flat_map(|change| match change {
+        ResolvedChange::Values(subject) => subject.made_objects(),
+        ResolvedChange::Index(index) => vec![index.target.name.clone()],
+        ResolvedChange::Gone => Vec::new(),
+    });
+    let mut needs: Needs = made.map(|object| (Need::Make, object)).collect();
+    // The run of a folder asks for these itself, because it may close a file to get them.
+    if options.sql.folder.is_none() {
+        needs.extend(sharing::needs_of_new_columns(conn, migration)?);
     }
-    Ok(())
+    Ok(needs)
 }
 
 fn resolve_all(

@@ -34,14 +34,13 @@ pub fn is_open(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(number(conn, id)?.is_some())
 }
 
-/// Another migration that is rebuilding `table`.
-pub fn rebuilt_by_other(
-    conn: &Connection,
-    id: &str,
-    table: &str,
-) -> Result<Option<String>, DbError> {
-    let sql = "SELECT migration FROM _dotfill_rebuilds WHERE migration <> ?1 AND source = ?2 COLLATE NOCASE AND stage <> 'ending'";
-    find(conn, sql, [id, table])
+/// The migrations that are rebuilding a table, each with that table.
+pub(crate) fn list_open(conn: &Connection) -> Result<Vec<(String, String)>, DbError> {
+    let sql = "SELECT migration, source FROM _dotfill_rebuilds WHERE stage <> 'ending'";
+    if find::<String>(conn, sql, [])?.is_none() {
+        return Ok(Vec::new());
+    }
+    conn.all("read the state of a rebuild", sql, [], |row| row.try_into())
 }
 
 fn end(conn: &Connection, n: i64) -> Result<(), DbError> {

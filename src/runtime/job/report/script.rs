@@ -56,6 +56,9 @@ pub struct ScriptReport {
     /// Whether the file repeats. All counts but `bytes_written` are then those of its last run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub repeats: bool,
+    /// What a repeating purge that has stopped leaves to its next run, if that could be counted.
+    #[serde(flatten)]
+    pub still_matching: Option<RowsMatching>,
     /// The longest time for which this run alone has blocked other writers with something that has no online way.
     pub lock_seconds: Option<f64>,
     /// Whether the file has nothing but maintenance such as `VACUUM`, so that a rollback would change nothing.
@@ -69,6 +72,18 @@ pub struct ScriptReport {
     /// What the proof of its copies has shown.
     #[serde(flatten)]
     pub proof: CopyProof,
+}
+
+/// The rows that the `DELETE` statements of a purge still match.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct RowsMatching {
+    /// Their number, without the rows that cascades would delete.
+    #[serde(rename = "rows_still_matching")]
+    pub rows: u64,
+    /// Whether there may be more, as when counting took too long.
+    #[serde(rename = "more_rows_may_match")]
+    pub is_lower_bound: bool,
 }
 
 /// Whether `SQLite` has confirmed the copies of a cut-over, by running the file in one go on a snapshot of all rows.

@@ -89,6 +89,7 @@ mod fleet;
 
 pub mod lease;
 mod mode;
+mod note;
 pub mod proof;
 mod quarantine;
 mod repair;
@@ -107,6 +108,7 @@ pub use change::{
 pub use cohort::CohortRule;
 pub use cohort::ObjectKey;
 pub use fleet::FleetRow;
+pub use note::NoteKind;
 
 pub use mode::{ClosedObjects, Mode, ModeRow};
 pub use quarantine::{

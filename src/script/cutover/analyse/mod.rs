@@ -15,6 +15,7 @@
 //! The result is a [`plan::Plan`]. [`survey`] adds its cost, and is what the rest of dotfill asks.
 //! `constructs.md` in this folder lists the outcome for each rare construct.
 
+mod carried;
 pub(super) mod checks;
 mod computed;
 mod disk;

@@ -11,23 +11,25 @@ use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::copy;
 use crate::cutover::shortcut::{self, Shortcuts};
 use crate::cutover::special::inherited_indexes;
-use crate::cutover::state::{self, UnchangedIndexes};
+use crate::cutover::state::UnchangedIndexes;
 use crate::cutover::verify::prove;
 use crate::db::application::Definition;
 use crate::db::quote::ident;
-use crate::db::schema::Objects;
 use crate::db::{DbError, Sql, size};
 use crate::function::{AskOptions, Remembered};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
+use crate::job::sharing::{Hold, Need};
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Facts, Role};
 use crate::migration::Migration;
 use crate::proof::{Cost, File, Proof};
+use crate::runner::conflicts::needs;
 use crate::statement::analyse::rehearse::Step;
 use crate::statement::connection::Equipment;
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::forms::Carried;
 
 /// The room for the WAL that copies need, unless they are smaller.
 const WAL_BYTES: u64 = 64 << 20;
@@ -316,22 +318,24 @@ impl Survey {
         Ok(bytes)
     }
 
-    /// Why the cut-over cannot begin now, with the remedy.
-    pub fn why_not_now(&self, conn: &Connection, ledger: &Ledger) -> Result<Option<String>> {
-        let mut others =
-            Objects::triggers(conn).prefixed("_dotfill_").not_prefixed(&state::prefix(ledger.n));
-        for harmless in ["kept", "rebuild", "btree", "back", &format!("watch_{}", ledger.n)] {
-            others = others.not_prefixed(&format!("_dotfill_{harmless}_"));
-        }
-        for prefix in &self.loop_prefixes {
-            others = others.not_prefixed(prefix);
-        }
-        for table in self.replaced_tables() {
-            if others.clone().on_table(table).exists()? {
-                return Ok(Some(format!(
-                    "another migration is open on table {}; `dotfill status --db FILE` lists it: close it or roll it back first",
-                    ident(table)
-                )));
+    /// Why the cut-over of `steps` cannot begin now, with the remedy.
+    pub(crate) fn why_not_now(
+        &self,
+        conn: &Connection,
+        (id, steps): (&str, &[Step]),
+        ledger: &Ledger,
+        carried: &[Carried],
+    ) -> Result<Option<String>> {
+        // A file that repeats passes for the application only while its writes fire triggers.
+        let mut needs = if ledger.repeats { needs::of_steps(steps) } else { Vec::new() };
+        needs.extend(self.replaced_tables().iter().map(|name| (Need::Replace, (*name).to_owned())));
+        let is_harmless = |n: i64| {
+            self.loop_prefixes.contains(&format!("_dotfill_{n}_"))
+                || carried.iter().any(|column| column.change == n)
+        };
+        for claim in needs::find_conflicts(conn, id, &needs)? {
+            if !matches!(claim.hold, Hold::Triggers(n) if is_harmless(n)) {
+                return Ok(Some(format!("{}; {}", claim.problem(), claim.remedy(conn)?)));
             }
         }
         self.why_disk_is_too_small(conn, ledger)

@@ -33,6 +33,7 @@ use crate::lineage::{Kind, Operation, Role};
 use crate::locked::statement;
 use crate::migration::script::Temporary;
 use crate::reversible::SwitchBack;
+use crate::runner::derived::CarriedTriggers;
 use crate::statement::analyse::counts::Counts;
 use crate::statement::analyse::rehearse::{Step, run_to_end, statements};
 use crate::statement::analyse::settings;
@@ -84,6 +85,7 @@ impl<'s> Switch<'s> {
         }
         track::drop_all(conn, &self.tables.prefix)?;
         let of_sets = LastingTriggers::read(conn)?;
+        let of_columns = CarriedTriggers::read(conn, ledger)?;
         let back = SwitchBack::begin(conn, self.file.migration)?;
         let keeper = plan.keeper(conn, ledger, steps)?;
         // FTS5 writes what it holds in memory at a savepoint.
@@ -135,6 +137,7 @@ impl<'s> Switch<'s> {
         }
         settings::drop_temporary_objects(conn)?;
         of_sets.restore(conn)?;
+        of_columns.restore(conn)?;
         keeper.map_or(Ok(()), |keeper| keeper.finish(conn, ledger))?;
         let undo = is_undoable
             .then(|| Undo::new(conn, ledger, self.tables, self.file, first_record))

@@ -262,6 +262,7 @@ fn finish(
     runner.transact_drained(None, |conn, ledger| {
         for (step, change) in purge.steps.iter().zip(&progress.changes) {
             batches::record_done(conn, ledger, step, change, had_parents)?;
+            ledger.purged.extend(ledger.repeats.then_some(step.position));
         }
         Ok(())
     })?;

@@ -5,10 +5,10 @@ use std::time::Instant;
 use rusqlite::Connection;
 
 use super::{Limit, RETRIES, Replay, Waiting, save};
-use crate::db::DbError;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::ident;
 use crate::db::violation::RowError;
+use crate::db::{DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::rollback::guard;
 use crate::rollback::restore::{Restored, Stay};
@@ -117,7 +117,7 @@ impl Replay<'_> {
     ) -> Result<u64, DbError> {
         let enforces = self.enforces_foreign_keys(ledger, record, block);
         set_foreign_keys(conn, enforces)?;
-        if record.foreign_keys && !enforces {
+        if (record.foreign_keys || ledger.cuts_over()) && !enforces {
             let restoring =
                 block.used_shapes().filter(|shape| self.restorer.writes_reference(shape));
             self.unchecked.extend(restoring.map(|shape| shape.table.clone()));
@@ -125,6 +125,7 @@ impl Replay<'_> {
         let deleted = block.used_shapes().filter(|shape| shape.verb == Verb::Delete);
         self.refilled.extend(deleted.map(|shape| shape.table.clone()));
         self.restorer.forget_table_ends();
+        let corrections = self.owners.corrections_sql(conn, block)?;
         let is_guarded = guard::install(conn, block)?;
         let (began, mut waiting, mut kept) = (Instant::now(), Vec::new(), Vec::new());
         let mut attempt = |at: usize, waiting: &mut Vec<_>| {
@@ -170,6 +171,7 @@ impl Replay<'_> {
         if is_guarded {
             guard::uninstall(conn)?;
         }
+        conn.execute_batch(&corrections).doing("mark restored rows to be derived again")?;
         kept.sort_unstable();
         if !kept.is_empty() {
             let part = block.part(kept.iter().map(|at| &block.entries[*at]));

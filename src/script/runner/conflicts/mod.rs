@@ -3,6 +3,7 @@
 pub mod checks;
 pub(crate) mod drain;
 pub(crate) mod left;
+pub(crate) mod needs;
 pub(crate) mod rules;
 mod unused;
 pub mod virtual_tables;

@@ -44,10 +44,11 @@ pub(crate) fn check_unwritten(
 ) -> Result<()> {
     for (table, copied) in &ledger.virtual_digests {
         if removes_rows(step, table) && digest(conn, table)? != *copied {
-            let (id, table) = (&migration.id, ident(table));
+            let undo = ledger.advise_undo(migration.id.as_str());
+            let table = ident(table);
             let problem = format!(
                 "virtual table {table} was written after the file began to copy it, so this \
-                 statement has not run; stop what writes it, then `dotfill rollback {id} --db FILE` \
+                 statement has not run; stop what writes it, then {undo} \
                  and run the file again; or add --drop-anyway to lose those writes"
             );
             return Err(RunError::Blocked { at: place(migration, &step.statement), problem });

@@ -61,7 +61,7 @@ impl<'r> Removal<'r> {
 }
 
 /// Refuses a file that removes what a derived column still needs. `result` has the schema that
-/// `steps` leave.
+/// `steps` leave. The changes that a cut-over has `carried` lose nothing when it rebuilds their table.
 ///
 /// The statements show a column that is replaced by another one of its name. The result shows every
 /// other loss, such as one by an edit of `sqlite_schema`.
@@ -69,11 +69,13 @@ pub fn check(
     conn: &Connection,
     result: &Connection,
     migration: &Migration,
-    steps: &mut [Step],
+    (steps, carried): (&mut [Step], &[i64]),
     options: &RunOptions,
 ) -> Result<()> {
     let check_removal = |changes: &[ChangeRow], step: &Step, removal: Removal<'_>| {
-        let why = why_kept(conn, changes, removal, options.sql.drop_anyway)?;
+        let mut changes = changes.to_vec();
+        changes.retain(|change| removal.column.is_some() || !carried.contains(&change.n));
+        let why = why_kept(conn, &changes, removal, options.sql.drop_anyway)?;
         why.map_or(Ok(()), |why| Err(refused(migration, &step.statement, Refusal(why))))
     };
     let mut changes = ChangeRow::all_columns(conn)?;

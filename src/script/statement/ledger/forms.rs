@@ -86,3 +86,17 @@ pub(crate) struct Picks {
     /// The notes that their snapshot has seen.
     pub seen: LastNotes,
 }
+
+/// For each child table that was searched before the file, the hashes of the parents that it lacked.
+pub type MissingParents = std::collections::BTreeMap<String, BTreeSet<u64>>;
+
+/// A derived column of an open migration, whose table a cut-over replaces.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Carried {
+    /// The number of its change.
+    pub change: i64,
+    /// Whether the file may change one of its sources.
+    pub is_stale: bool,
+    /// The position up to which the rows are marked to be derived again.
+    pub checkpoint: Option<String>,
+}

@@ -14,6 +14,11 @@ pub fn is_prepared(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(state.is_some_and(|state| state.stage == Stage::Prepared))
 }
 
+/// Whether the last run of the file was one of many.
+pub fn repeats(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.repeats))
+}
+
 /// Whether the file has begun, and not as a cut-over.
 pub fn has_begun_in_place(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(Ledger::read(conn, id)?.is_some_and(|ledger| !ledger.is_cutting_over()))
@@ -39,8 +44,10 @@ pub fn not_finished(conn: &Connection, id: &str, phase: Phase) -> Result<RunErro
         Phase::Failed => ("it has failed", "continues it once the cause is corrected"),
         other => return Ok(RunError::not_verified(id, other)),
     };
+    let can_undo = |ledger: Ledger| ledger.can_roll_back() || ledger.has_only_copies();
+    let end = if Ledger::read(conn, id)?.is_none_or(can_undo) { "rollback" } else { "forget" };
     let remedy = format!(
-        "`dotfill run {id} --db FILE` {run_does}, and `dotfill rollback {id} --db FILE` gives it up"
+        "`dotfill run {id} --db FILE` {run_does}, and `dotfill {end} {id} --db FILE` gives it up"
     );
     Ok(RunError::refused(id, problem, remedy))
 }

@@ -137,11 +137,10 @@ impl<'a> Cells<'a> {
         }
     }
 
-    /// No row has the key. In a plain table it may have got another one, as a waiting note tells: until then its claim is
-    /// kept.
+    /// No row has the key. A plain table keeps its claim: the row may have got another key, or a rollback may
+    /// restore it.
     fn row_is_gone(&self, batch: &Batch<'_>, key: &[Datum]) -> Result<(), DbError> {
-        let any = format!("SELECT 1 FROM {} WHERE rowid > ?1 LIMIT 1", self.target.dirty_table());
-        if self.clock.is_none() && batch.conn.has("look for dirty rows", &any, [batch.last])? {
+        if self.clock.is_none() {
             return Ok(());
         }
         on_key(batch.conn, &self.sql.remove_user, key)

@@ -14,7 +14,7 @@ use crate::derived::kind::resolve::At;
 use crate::derived::kind::{Kind, May, Schema, Subject};
 use crate::job::error::{Result, RunError};
 use crate::job::state::{
-    ChangeKind, ChangeRow, Dependency, Phase, Strategy, all_sides_drop, is_noted, take_orphaned,
+    ChangeRow, Dependency, Phase, Strategy, all_sides_drop, is_noted, take_orphaned,
 };
 use crate::migration::Migration;
 
@@ -56,12 +56,8 @@ impl Schema for Target {
         ))
     }
 
-    fn shared_with(&self, _: &Connection, other: &ChangeRow) -> Result<Option<String>> {
-        let ChangeRow { table, column, .. } = other;
-        let is_shared = table.eq_ignore_ascii_case(&self.table.name)
-            && column.eq_ignore_ascii_case(&self.column)
-            && other.kind == ChangeKind::Column;
-        Ok(is_shared.then(|| format!("column {column} of table {table} is filled")))
+    fn made_objects(&self) -> Vec<String> {
+        vec![crate::job::sharing::column_object(&self.table.name, &self.column)]
     }
 
     fn reads(&self) -> Vec<Dependency> {

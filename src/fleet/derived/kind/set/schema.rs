@@ -44,12 +44,8 @@ impl Schema for SetTarget {
         }
     }
 
-    fn shared_with(&self, conn: &Connection, other: &ChangeRow) -> Result<Option<String>> {
-        let Some(other) = SetRow::read(conn, other.n)? else { return Ok(None) };
-        let theirs = [other.adds, other.removes, other.view];
-        let is_theirs = |name: &&String| theirs.iter().any(|one| one.eq_ignore_ascii_case(name));
-        let shared = [&self.adds, &self.removes, &self.view].into_iter().find(is_theirs);
-        Ok(shared.map(|name| format!("{} is made", ident(name))))
+    fn made_objects(&self) -> Vec<String> {
+        vec![self.adds.clone(), self.removes.clone(), self.view.clone()]
     }
 
     fn reads(&self) -> Vec<Dependency> {

@@ -311,5 +311,13 @@ pub fn request_stop(conn: &Connection, migration: &str) -> Result<bool, DbError>
     Ok(conn.run("ask the process that runs it to stop", sql, [migration])? > 0)
 }
 
+/// Frees the lease of a runner that does not stop. The new token keeps that from writing any more.
+#[doc(hidden, alias = "internal")]
+pub fn revoke(conn: &Connection, migration: &str) -> Result<(), DbError> {
+    let sql = "UPDATE _dotfill_lease SET host = NULL, pid = NULL, throttle = NULL, stop = 1, \
+               token = token + 1 WHERE migration = ?1";
+    conn.run("revoke a lease", sql, [migration]).map(drop)
+}
+
 #[cfg(test)]
 mod tests;

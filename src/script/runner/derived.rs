@@ -1,0 +1,158 @@
+//! Keeps the derived columns of open TOML migrations followed while a SQL file replaces or restores
+//! the rows of a plain table. Their side tables name rows by key, so those stay valid.
+
+use rusqlite::Connection;
+
+use super::Runner;
+use super::log::block::Block;
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::keys::{row_keys, side_keys};
+use crate::db::quote::list;
+use crate::db::schema::Objects;
+use crate::db::{self, DbError, Doing, Position, Splitter, Sql, Table};
+use crate::job::error::Result;
+use crate::job::state::{ChangeRow, MigrationRow, NoteKind, is_noted, side_table};
+use crate::job::track;
+use crate::migration::Migration;
+use crate::migration::script::{Action, Statement};
+use crate::statement::analyse::Verb;
+use crate::statement::analyse::rehearse::statements;
+use crate::statement::ledger::Ledger;
+
+const WHAT: &str = "mark rows to be derived again";
+/// The rows that one transaction marks.
+const MARKED_ROWS: u64 = 1000;
+
+/// The derived columns of plain tables whose triggers exist, with the present names of the tables.
+pub(crate) fn list_followed(conn: &Connection) -> Result<Vec<ChangeRow>, DbError> {
+    let mut followed = Vec::new();
+    for change in ChangeRow::all_columns(conn)? {
+        let trigger = Objects::triggers(conn).named(&format!("_dotfill_{}_insert", change.n));
+        if let Some(trigger) = trigger.first()?
+            && change.seeded
+            && is_noted(conn, change.n)?
+            && !CrTable::exists(conn, &trigger.table)?
+        {
+            followed.push(ChangeRow { table: trigger.table, ..change });
+        }
+    }
+    Ok(followed)
+}
+
+/// The names and definitions of the triggers of [`Ledger::carried`], before a switch.
+pub(crate) struct CarriedTriggers(Vec<(String, String)>);
+
+impl CarriedTriggers {
+    pub fn read(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
+        let mut triggers = Vec::new();
+        for carried in &ledger.carried {
+            let prefix = format!("_dotfill_{}_", carried.change);
+            triggers.extend(Objects::triggers(conn).prefixed(&prefix).named_definitions()?);
+        }
+        Ok(Self(triggers))
+    }
+
+    /// Creates those again that went with a rebuilt table.
+    pub fn restore(self, conn: &Connection) -> Result<(), DbError> {
+        for (name, sql) in self.0 {
+            if db::definition(conn, "trigger", &name)?.as_ref() != Some(&sql) {
+                track::drop_named(conn, [name])?;
+                conn.execute_batch(&sql).doing("restore the triggers of a derived column")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// After a switch: marks all rows of the carried columns whose sources may have changed.
+pub(crate) fn mark_stale_rows(runner: &mut Runner<'_, '_>) -> Result<()> {
+    if runner.ledger.carried.is_empty() {
+        return Ok(());
+    }
+    for change in list_followed(runner.job.conn())? {
+        let mut carried = runner.ledger.carried.iter();
+        let Some(at) = carried.position(|one| one.change == change.n && one.is_stale) else {
+            continue;
+        };
+        let table = Table::read(runner.job.conn(), &change.table)?;
+        let insert = format!(
+            "INSERT INTO {} (kind, {}) SELECT {}, {}",
+            side_table("dirty", change.n),
+            list(side_keys(&table)),
+            NoteKind::Source.code(),
+            list(row_keys(&table))
+        );
+        let after = runner.ledger.carried[at].checkpoint.as_deref().and_then(Position::from_text);
+        let mut splitter = Splitter::new(&table, MARKED_ROWS, after);
+        while let Some(range) = splitter.next_range(runner.job.conn())? {
+            runner.job.turn()?;
+            let done = runner.transact(|conn, ledger| {
+                ledger.carried[at].checkpoint = Some(range.through.to_text());
+                Ok(range.run(conn, WHAT, &format!("{insert} FROM {}", table.rows(&range)))?)
+            })?;
+            runner.job.pace.after_transaction(done, 0);
+        }
+    }
+    runner.transact(|_, ledger| {
+        ledger.carried.clear();
+        Ok(())
+    })?;
+    Ok(())
+}
+
+/// The derived columns that still know who owned the cells of the rows that a file has deleted.
+/// In any other column, a restored value counts as the application's, and so is never overwritten.
+pub(crate) struct KnownOwners(Vec<ChangeRow>);
+
+impl KnownOwners {
+    pub fn read(conn: &Connection, id: &str) -> Result<Self, DbError> {
+        let file =
+            MigrationRow::read(conn, id)?.map(|row| Migration::parse(&row.text, id.as_ref()));
+        let Some(Ok(file)) = &file else { return Ok(Self(Vec::new())) };
+        let sql = "SELECT min(id) FILTER (WHERE kind = ?3) < began \
+                   AND NOT max(kind = 'triggers-lost' AND id > began) FROM _dotfill_events, \
+                   (SELECT min(id) AS began FROM _dotfill_events WHERE migration = ?1 \
+                   AND kind IN ('started', 'verified')) WHERE migration = ?2";
+        let mut known = Vec::new();
+        for change in list_followed(conn)? {
+            // A row that the file has put in the place of another has reset the owner of its key.
+            let may_reuse_keys = |one: &Statement| {
+                one.action == Action::Rows
+                    && (one.text.has_clause("into") || one.text.has_phrase("or replace"))
+                    && one.text.clauses().table.eq_ignore_ascii_case(&change.table)
+            };
+            let since = if change.column_added { "change-prepared" } else { "verified" };
+            let values = (id, &change.migration, since);
+            if conn.value::<Option<bool>>(WHAT, sql, values)? == Some(true)
+                && !statements(file).iter().any(may_reuse_keys)
+            {
+                known.push(change);
+            }
+        }
+        Ok(Self(known))
+    }
+
+    /// Before rows of `block` are restored: the statements that then give their cells the former owners.
+    pub fn corrections_sql(&self, conn: &Connection, block: &Block) -> Result<String, DbError> {
+        let mut corrections = Vec::new();
+        for change in &self.0 {
+            let mut deleted = block.used_shapes().filter(|shape| shape.verb == Verb::Delete);
+            if deleted.any(|shape| shape.table == change.table && shape.has_column(&change.column))
+            {
+                let dirty = side_table("dirty", change.n);
+                // A trigger deletes a last note of that kind, and its rowid is used again.
+                let last = format!("SELECT rowid - (kind = ?1) FROM {dirty} ORDER BY rowid DESC");
+                let last =
+                    conn.first(WHAT, &last, [NoteKind::SameValue.code()], |row| row.get(0))?;
+                corrections.push(format!(
+                    "UPDATE {dirty} SET kind = {} WHERE rowid > {} AND kind IN ({}, {});",
+                    NoteKind::Source.code(),
+                    last.unwrap_or(0_i64),
+                    NoteKind::Insert { unwritten: false }.code(),
+                    NoteKind::Insert { unwritten: true }.code(),
+                ));
+            }
+        }
+        Ok(corrections.concat())
+    }
+}

@@ -1,0 +1,200 @@
+//! A repeating purge is in nobody's way, and any other conflict is refused with a command that works.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command};
+
+use crate::common::tool::eventually;
+use crate::program::Program;
+use crate::scene::HUNDRED;
+
+const PURGE: &str = "DELETE FROM t WHERE n <= 80";
+const HALF: &str = "--stage 30 --batch-rows-max 10";
+const COUNT: &str = "SELECT count(*) FROM t";
+const TRIGGERS: &str = "SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'";
+const COLUMN: &str = "id = 'c'\n[[change]]\nkind = 'column'\ntable = 't'\ncolumn = 'c'\n\
+                      type = 'INT'\nvalue = 'n * 2'";
+
+fn program(night: &str, deploy: &str) -> Program {
+    let tables = "CREATE TABLE old (id); CREATE TABLE gate AS SELECT 1 AS shut";
+    let program = Program::new(&format!("PRAGMA journal_mode = WAL; {HUNDRED} {tables}"));
+    program.write("night.sql", &format!("-- dotfill: repeat\n{night}"));
+    program.write("m.sql", deploy);
+    program
+}
+
+/// Starts a night, and waits until it has deleted a row. It then pauses while the gate is shut.
+fn start_night(program: &Program, flags: &str) -> Child {
+    let pause = "SELECT~shut~AND~(SELECT~count(*)<100~FROM~t)~FROM~gate";
+    let slowly = "--batch-rows-max 5 --rows-per-second 25";
+    let line = format!("run night.sql {slowly} --pause-when {pause} {flags}");
+    let night = program.command(&line).spawn().unwrap();
+    eventually("the first batch", || program.ask(COUNT) != "100");
+    night
+}
+
+#[test]
+fn a_stopped_purge_leaves_no_trigger_and_no_text() {
+    for (flags, left) in [("", "rows_still_matching"), ("--atomic", "\"rows_still_matching\":80")] {
+        let program = program(PURGE, "");
+        program.ends(4, &format!("run night.sql {HALF} --no-undo --json {flags}")).says(&[left]);
+        assert_eq!(program.ask(TRIGGERS), "0");
+        program.ask("ALTER TABLE t DROP note");
+        program.write("night.sql", "-- dotfill: repeat\nDELETE FROM t WHERE n <= 60");
+        for command in ["status", "doctor"] {
+            program.call(command).says(&["dotfill run night.sql"]);
+        }
+        program.ends(0, "run night.sql");
+        assert_eq!(program.ask(COUNT), "40");
+    }
+}
+
+#[test]
+fn a_copy_that_is_not_part_of_the_purge_is_finished_first() {
+    let program =
+        program(&format!("INSERT INTO old SELECT id FROM t WHERE id <= 800; {PURGE}"), "");
+    program.ends(4, &format!("run night.sql {HALF} --forget"));
+    assert_ne!(program.ask(TRIGGERS), "0");
+    program.ends(0, "run night.sql");
+    assert_eq!(program.ask("SELECT count(*), count(DISTINCT id) FROM old"), "80|80");
+}
+
+#[test]
+fn a_signal_still_lets_the_night_shrink_and_forget() {
+    let program = program(PURGE, "");
+    let night = start_night(&program, "--forget --shrink");
+    assert!(Command::new("kill").arg(night.id().to_string()).status().unwrap().success());
+    let ended = night.wait_with_output().unwrap();
+    let text = String::from_utf8_lossy(&ended.stdout);
+    assert_eq!(ended.status.code(), Some(4), "{ended:?}");
+    assert!(text.contains("still match") && text.matches("\na.db: ").count() == 2, "{text}");
+    assert_eq!(program.ask("SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%'"), "");
+}
+
+#[test]
+fn a_deploy_waits_for_a_running_purge_and_ends_a_killed_one() {
+    for is_killed in [false, true] {
+        let program = program(PURGE, "ALTER TABLE t DROP note");
+        let mut night = start_night(&program, "");
+        program.ends(2, "run m.sql --no-wait").says(&["migration night"]);
+        let mut deploy = program.command("run m.sql").spawn().unwrap();
+        let mut log = BufReader::new(deploy.stderr.take().unwrap()).lines();
+        assert!(log.any(|line| line.unwrap().contains("waiting for the running purge night")));
+        if is_killed {
+            night.kill().unwrap();
+        }
+        program.ask("UPDATE gate SET shut = 0");
+        assert!(matches!(night.wait().unwrap().code(), None | Some(0 | 4)));
+        assert!(deploy.wait().unwrap().success());
+        program.ends(0, "run night.sql");
+        assert_eq!(program.ask("SELECT count(*), min(id), * FROM t"), "20|810|810|81");
+    }
+}
+
+#[test]
+fn a_night_is_not_rolled_back_into_a_table_that_was_converted_since() {
+    let prepared = ("--prepare", 4, "run");
+    for (flag, code, later) in [("", 0, "rollback"), ("--reversible", 0, "rollback"), prepared] {
+        let program = program(PURGE, "UPDATE t SET n = n * 2");
+        program.ends(code, &format!("run m.sql {flag}"));
+        program.ends(0, "run night.sql");
+        program.ends(0, "rollback night");
+        program.ends(0, "run night.sql");
+        program.ends(0, &format!("{later} m.sql"));
+        program.ends(2, "rollback night").says(&["migration m"]);
+    }
+}
+
+#[test]
+fn a_purge_by_copy_leaves_a_way_back_intact() {
+    let program = program(PURGE, "ALTER TABLE t DROP note");
+    program.ends(0, "run m.sql --reversible");
+    program.ends(0, "run night.sql --atomic --batch-rows-max 10 --max-lock 60s");
+    program.ends(0, "rollback m.sql");
+    assert_eq!(program.ask("SELECT count(*), count(note) FROM t"), "20|20");
+}
+
+#[test]
+fn a_new_derived_column_is_refused_beside_a_way_back_or_closes_it_in_a_folder() {
+    let program = program(PURGE, "");
+    program.write("f/1.sql", "ALTER TABLE t DROP note");
+    program.ends(0, "run f --reversible");
+    program.write("f/2.toml", COLUMN);
+    program.refuses("plan", "f/2.toml", &["is reversible", "dotfill close 1"]);
+    program.ends(0, "run f").says(&["migration 1 is closed"]);
+}
+
+#[test]
+fn a_cut_over_carries_a_derived_column_only_with_its_keys_and_cells() {
+    let program = program(PURGE, "");
+    program.write("c.toml", COLUMN);
+    program.ends(0, "run c.toml");
+    let arguments = "m.sql --reversible --batch-rows-max 10";
+    for sql in ["UPDATE t SET c = 1", "UPDATE t SET id = -id", "ALTER TABLE t DROP n"] {
+        program.write("m.sql", sql);
+        program.refuses("run --dry-run", arguments, &["dotfill close c"]);
+    }
+    program.write("m.sql", "UPDATE t SET n = 0");
+    program.ends(0, &format!("run {arguments}"));
+    program.ends(4, "wait c");
+    program.ends(0, "close c");
+    assert_eq!(program.ask("SELECT sum(c) FROM t"), "0");
+}
+
+#[test]
+fn no_refusal_advises_a_rollback_without_an_undo_log() {
+    let program = program(PURGE, "ALTER TABLE t ADD x; UPDATE t SET x = n");
+    program.ends(0, "run m.sql");
+    program.write("half.sql", "UPDATE t SET note = 'b'");
+    program.write("next.sql", "UPDATE t SET n = 0");
+    program.ends(4, &format!("run half.sql --no-undo {HALF}"));
+    for command in ["run next.sql", "rollback m.sql", "close half"] {
+        let text = program.ends(2, command).text;
+        assert!(text.contains("dotfill run half") && !text.contains("dotfill rollback"), "{text}");
+    }
+    assert_eq!(program.ask("SELECT count(x) FROM t"), "100");
+    program.ends(0, "run half");
+    program.ends(4, "run next.sql --no-undo --prepare");
+    program.ends(0, "rollback next");
+    assert_eq!(program.ask(TRIGGERS), "0");
+}
+
+#[test]
+fn the_rollback_of_a_cut_over_leaves_out_all_descendants_of_a_deleted_parent() {
+    for flags in ["", "--batch-rows-max 10"] {
+        let program = program(PURGE, "DELETE FROM tree WHERE id > 2");
+        // Two chains, of the odd and of the even rows.
+        program.ask(
+            "CREATE TABLE tree (id INTEGER PRIMARY KEY, up REFERENCES tree);
+             INSERT INTO tree SELECT n, iif(n > 2, n - 2, NULL) FROM t UNION SELECT 500, 404",
+        );
+        program.ends(0, &format!("run m.sql --atomic --max-lock 60s {flags}"));
+        program.ask("DELETE FROM tree WHERE id = 1");
+        program.ends(0, "rollback m.sql");
+        assert_eq!(program.ask("SELECT count(*), sum(id % 2), max(id) FROM tree"), "51|0|500");
+    }
+}
+
+#[test]
+fn a_copy_that_needs_several_nights_gets_them() {
+    let program = program("DELETE FROM t WHERE n % 2", "");
+    program.ask("INSERT INTO t SELECT NULL, value, zeroblob(500) FROM generate_series(1, 10000)");
+    let night = "run night.sql --atomic --no-undo --no-proof --bytes-written-max 2MiB";
+    let nights = (1..30).find(|_| {
+        assert!(matches!(program.call(night).code, 0 | 7));
+        program.ask(COUNT) == "5050"
+    });
+    assert!(nights > Some(2), "{nights:?}");
+}
+
+#[test]
+fn the_rollback_of_a_stopped_night_restores_no_orphan() {
+    let program = program("DELETE FROM child WHERE id > 0", "");
+    program.ask(
+        "CREATE TABLE child (id INTEGER PRIMARY KEY, up REFERENCES t);
+         INSERT INTO child SELECT n, id FROM t",
+    );
+    program.ends(4, &format!("run night.sql {HALF}"));
+    program.ask("DELETE FROM t WHERE n = 1");
+    program.ends(0, "rollback night");
+    assert_eq!(program.ask("SELECT count(*), min(id) FROM child"), "99|2");
+}
