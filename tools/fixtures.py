@@ -246,6 +246,17 @@ CAUSE_DATABASES = {
     "cause-statement": ["run rebuild.sql"],
 }
 
+# They stop an online crsql_as_crr before and after its switch. A table without rowids gets a numbering.
+HOSTS = (
+    "CREATE TABLE hosts(id TEXT NOT NULL PRIMARY KEY) WITHOUT ROWID; SELECT crsql_as_crr('hosts');"
+    "SELECT crsql_as_table('hosts'); INSERT INTO hosts SELECT value FROM generate_series(1, 30);"
+)
+REPLICATE = "run replicate.sql --crsqlite crsqlite.so --batch-rows-max 16 --records-per-transaction 1"
+ALTER_DATABASES = {
+    "alter-copying": [HOSTS, f"{REPLICATE} --stage 30"],
+    "alter-publishing": [HOSTS, f"{REPLICATE} --bytes-written-max 1100000"],
+}
+
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
 
@@ -311,6 +322,8 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         databases |= KEYLESS_DATABASES | SPARED_DATABASES | CAUSE_DATABASES | REPLACED_DATABASES
     if b"publish" in subprocess.check_output([program, "--help"]):
         databases |= PUBLICATION_DATABASES
+    if out.name >= "2027-01":
+        databases |= ALTER_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

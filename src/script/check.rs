@@ -188,7 +188,7 @@ pub(super) fn judge(
         check_sources(conn, schema, migration, (&mut steps, &carried), options)?;
     }
     crate::runner::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
-    super::in_place::crsql::check_locks(conn, migration, &mut steps, options)?;
+    super::in_place::crsql::check_locks(conn, migration, &ledger, &mut steps, options)?;
     if options.follows_rows() || ledger.follows {
         follow::check(migration)?;
     }

@@ -135,6 +135,7 @@ pub fn why_only_forget(conn: &Connection, migration: &Migration) -> Result<Optio
     let Some(ledger) = Ledger::read(conn, migration.id.as_str())? else {
         return Ok(Some("its state is gone".to_owned()));
     };
+    crate::alter::records::check_none_owed(migration.id.as_str(), &ledger)?;
     if is_unfinished_purge(conn, migration.id.as_str())? {
         return Ok(Some("its last run has ended early".to_owned()));
     }
@@ -164,6 +165,7 @@ pub fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
 pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     crate::reversible::forget(conn, ledger)?;
     super::cutover::forget(conn, ledger)?;
+    crate::alter::forget(conn, ledger)?;
     ledger.write_logs.iter().try_for_each(|write_log| write_log.remove(conn))?;
     ledger.remove(conn)
 }

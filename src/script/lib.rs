@@ -16,6 +16,7 @@
 #[macro_use]
 extern crate dotfill_storage;
 
+mod alter;
 mod application;
 pub mod at_once;
 mod check;

@@ -81,6 +81,7 @@ impl Runner<'_, '_> {
             cutover::complete_log(self)?;
         }
         btree::finish_drops(self.job)?;
+        super::in_place::crsql::resume(self, &steps)?;
         watch_late_blobs(self, &steps, decision, |runner, way| runner.carry_out(&steps, way))?;
         way::finish_cheaper_copy(self)?;
         crate::job::earlier::rebuilds::discard(self.job)?;

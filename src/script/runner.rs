@@ -142,6 +142,15 @@ impl<'r, 'a> Runner<'r, 'a> {
         }
     }
 
+    /// What a switch in a file that runs in place may spend on its notes. Those of the whole copy are
+    /// waiting, and the switch has a limited number of attempts.
+    pub(crate) fn drain_budget_of_switch(&self) -> TransactionBudget {
+        let mut budget = self.job.pace.budget();
+        budget.time = budget.time.max(self.job.options.sql.statement_lock() / 4);
+        budget.pages = u64::MAX;
+        budget
+    }
+
     /// Runs `work`, and again after the application has changed the schema.
     pub fn retry_on_schema_change<T>(
         &mut self,

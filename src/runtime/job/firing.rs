@@ -1,17 +1,19 @@
 //! Which triggers fire on the write connection, and how dotfill's own triggers recognise its writes.
 
 use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 
+use crate::db::crdt::crsqlite::CrTable;
 use crate::db::effects::{Trigger, application_triggers};
 use crate::db::quote::ident;
-use crate::db::schema::Objects;
+use crate::db::schema::{Object, Objects};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
 
 /// The triggers that fire for a job's writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fire {
-    /// None: no trigger needs to see them.
+    /// None, except those of an online alter.
     #[default]
     None,
     /// dotfill's own, so that other changes notice the writes, and not the application's.
@@ -34,10 +36,16 @@ pub fn is_logged(conn: &Connection, table: &str) -> Result<bool, DbError> {
 fn is_of_other_migration(trigger: &str, file: i64) -> bool {
     let name = trigger.trim_start_matches("_dotfill_");
     match name.split_once('_') {
-        Some(("watch" | "cut" | "back", rest)) => !rest.starts_with(&format!("{file}_")),
+        Some(("watch" | "cut" | "back" | "keys", rest)) => !rest.starts_with(&format!("{file}_")),
         Some(("kept", _)) => true,
         _ => name.starts_with(|first: char| first.is_ascii_digit()),
     }
+}
+
+/// Whether `trigger` logs the writes to a replicated table or its clock table for a cut-over.
+fn is_of_online_alter(conn: &Connection, trigger: &Object) -> Result<bool, DbError> {
+    let table = trigger.table.trim_end_matches("__crsql_clock");
+    Ok(trigger.name.starts_with("_dotfill_cut_") && CrTable::exists(conn, table)?)
 }
 
 /// The trigger state of one write connection.
@@ -85,14 +93,12 @@ impl Firing {
         if self.schema_version == Some(version) {
             return Ok(());
         }
-        match &self.known {
-            Some(known) => {
-                if let Some(new) = application_triggers(conn)?.iter().find(|t| !known.contains(t)) {
-                    return Err(RunError::altered(migration, &ident(&new.table)));
-                }
-            }
-            None => self.copy_own_triggers(conn)?,
+        if let Some(known) = &self.known
+            && let Some(new) = application_triggers(conn)?.iter().find(|t| !known.contains(t))
+        {
+            return Err(RunError::altered(migration, &ident(&new.table)));
         }
+        self.copy_own_triggers(conn)?;
         self.schema_version = Some(version);
         Ok(())
     }
@@ -112,14 +118,15 @@ impl Firing {
             conn.execute_batch(&format!("DROP TRIGGER IF EXISTS temp.{}", ident(&name)))
                 .doing(what)?;
         }
-        let left_out = match self.fire {
-            Fire::None | Fire::All => return Ok(()),
-            Fire::Own => None,
-            Fire::OtherMigrations(file) => Some(file),
-        };
-        let mut copied = Objects::triggers(conn).prefixed("_dotfill_").named_definitions()?;
-        copied.retain(|(name, _)| left_out.is_none_or(|file| is_of_other_migration(name, file)));
-        for (_, sql) in copied {
+        let all_fire = conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER).doing(what)?;
+        for trigger in Objects::triggers(conn).prefixed("_dotfill_").all()? {
+            let is_copied = match self.fire {
+                Fire::None => !all_fire && is_of_online_alter(conn, &trigger)?,
+                Fire::All => false,
+                Fire::Own => true,
+                Fire::OtherMigrations(file) => is_of_other_migration(&trigger.name, file),
+            };
+            let Some(sql) = trigger.sql.filter(|_| is_copied) else { continue };
             let copy = sql.replacen("CREATE ", "CREATE TEMP ", 1);
             conn.execute_batch(&copy.replacen("_dotfill_", "_dotfill_copy_", 1)).doing(what)?;
         }

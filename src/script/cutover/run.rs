@@ -14,6 +14,7 @@ use super::special::{
     assigned_ids, dangling, inherited_indexes, instant, kept_records, search_index,
 };
 use super::state::{self, Scope, Stage, Verification};
+use super::switch::substitute::Substitute;
 use super::switch::{self, Around};
 use super::tables::CutoverTables;
 use super::tables::activity::ProgressOf;
@@ -61,11 +62,22 @@ pub fn run(
     survey: &Survey,
     around: Option<Around<'_>>,
 ) -> Result<Outcome> {
+    run_with(runner, steps, survey, around, None)
+}
+
+/// As [`run`]. With a `substitute`, `steps` only compute the copies, and are not those of the file.
+pub(crate) fn run_with(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    survey: &Survey,
+    around: Option<Around<'_>>,
+    substitute: Option<&dyn Substitute>,
+) -> Result<Outcome> {
     runner.job.pace.wal.checkpointer().beside(|| {
         let (mut with_copies, mut instants, mut failures) = (None, 1, Vec::new());
         loop {
             let survey = with_copies.as_ref().unwrap_or(survey);
-            match attempt(runner, steps, survey, around)? {
+            match attempt(runner, steps, survey, around, substitute)? {
                 Attempt::Ended(outcome) => return end(runner, outcome),
                 Attempt::SetBack(Setback::NeedsInstant(step)) if instants == ATTEMPTS_MAX => {
                     return end(runner, Outcome::Impossible((step, instant::OUTDATED.to_owned())));
@@ -142,6 +154,7 @@ fn attempt(
     steps: &[Step],
     survey: &Survey,
     around: Option<Around<'_>>,
+    substitute: Option<&dyn Substitute>,
 ) -> Result<Attempt> {
     let file = PlannedFile { plan: &survey.plan, steps, migration: runner.job.migration };
     let equipment = runner.ledger.equipment(runner.job.options);
@@ -155,7 +168,7 @@ fn attempt(
             let equipment = runner.ledger.equipment(runner.job.options);
             let slices =
                 SliceRunner::new(runner.job, file, &equipment, &survey.functions, &tables)?;
-            run_stages(runner, &slices, &tables, begun, around)
+            run_stages(runner, &slices, &tables, begun, around, substitute)
         });
     runner.job.pace.store_progress_by(None);
     match outcome {
@@ -189,7 +202,9 @@ fn run_stages<'c>(
     tables: &'c CutoverTables<'c>,
     begun: Begun<'c>,
     around: Option<Around<'_>>,
+    substitute: Option<&'c dyn Substitute>,
 ) -> Result<Outcome> {
+    substitute.map_or(Ok(()), |substitute| substitute.begin(runner))?;
     prove::forget_outdated(runner)?;
     state::announce(runner, ProgressOf::Stage)?;
     runner.job.pace.store_progress_by(Some(tables.activity.progress_sql()));
@@ -212,6 +227,7 @@ fn run_stages<'c>(
 
     let writer = writer.with_indexes(runner.job)?;
     let mut catch_up = CatchUp::new(state::of(runner), slices, writer, checker);
+    catch_up.substitute = substitute;
     tables.inherited.verify(runner, slices)?;
     if slices.plan.keeps_records() {
         let proof = Record::new(proof::Outcome::NotNeeded, "no row is copied, and all are checked");

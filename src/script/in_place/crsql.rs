@@ -1,10 +1,15 @@
 //! Runs the statements that need cr-sqlite's extension. An alter is one transaction, so no other
 //! connection ever finds a replicated table without its triggers.
 
+mod online;
+
 use std::time::Duration;
 
 use rusqlite::Connection;
 
+use self::online::UnitInSwitch;
+use crate::alter::{self, Altered, Cost};
+use crate::cutover::IndexSteps;
 use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
 use crate::db::crdt::crsqlite::{CrTable, damage};
 use crate::db::quote::{ident, text};
@@ -30,29 +35,54 @@ use crate::statement::analyse::settings;
 use crate::statement::ledger::Ledger;
 use crate::statement::warning::Concern;
 
-/// Warns of each unit that is expected to exceed `--max-lock`. Refuses the file before its first
-/// write if one has no chance to keep to a limit that the user has given.
+/// Marks the units that run online, and warns of each other one that is expected to exceed
+/// `--max-lock`. Refuses the file before its first write if one has no chance to keep to a limit
+/// that the user has given.
 pub(crate) fn check_locks(
     conn: &Connection,
     migration: &Migration,
+    ledger: &Ledger,
     steps: &mut [Step],
     options: &RunOptions,
 ) -> Result<()> {
     let (limit, mut at) = (options.sql.effective_max_lock(), 0);
+    let mut fresh: Vec<String> = Vec::new();
     while at < steps.len() {
-        if !replicated::begins_unit(conn, &steps[at])? {
+        let is_fresh = |table: &str| fresh.iter().any(|other| other.eq_ignore_ascii_case(table));
+        let alters_fresh = steps[at].ddl().and_then(Ddl::changed_table).is_some_and(is_fresh);
+        if !alters_fresh && !replicated::begins_unit(conn, &steps[at])? {
             at += 1;
             continue;
         }
 
-        let unit = Unit::first(conn, &steps[at..]);
+        let unit = Unit::first_after(conn, &steps[at..], &fresh);
+        for call in steps[at].statement.control_calls() {
+            match call.control {
+                Control::AsCrr => fresh.push(call.table),
+                Control::AsTable => fresh.retain(|table| !table.eq_ignore_ascii_case(&call.table)),
+                _ => {}
+            }
+        }
         let (needed, count) = (unit.estimate(conn)?, unit.steps.len());
+        let mut why = None;
+        if let Some(changes) = online::choose(conn, &unit, needed, options)? {
+            let cost = Cost::of(conn, &changes)?;
+            why = cost.why_unaffordable(conn)?.filter(|_| !ledger.is_altering);
+            if why.is_none() {
+                let mut disk = cost.disk();
+                for step in &mut steps[at..at + count] {
+                    step.online_alter = Some(std::mem::take(&mut disk));
+                }
+                at += count;
+                continue;
+            }
+        }
         if options.sql.max_lock.is_some() && needed > limit.saturating_mul(4) {
-            return Err(too_long(migration, &steps[at], needed, Effect::Unchanged));
+            return Err(too_long(migration, &steps[at], needed, why, Effect::Unchanged));
         }
         if needed > limit {
             let (line, time) = (steps[at].statement.line, needed.as_millis());
-            let message = format!("{NO_ONLINE_WAY}, for up to about {time} ms");
+            let message = format!("{NO_ONLINE_WAY}, for up to about {time} ms{}", explain(why));
             let remedy = format!("allow that with --max-lock {}", locked::sufficient(needed));
             steps[at].warnings.push(Concern::BlocksWriters.warning(line, message, remedy));
         }
@@ -63,19 +93,76 @@ pub(crate) fn check_locks(
 
 const NO_ONLINE_WAY: &str = "cr-sqlite goes through the whole table while other writers wait";
 
-fn too_long(migration: &Migration, step: &Step, needed: Duration, state: Effect) -> RunError {
-    let cause = format!("{NO_ONLINE_WAY}, for longer than --max-lock allows");
+/// The end of a sentence that says `why` a unit does not take its online way.
+fn explain(why: Option<String>) -> String {
+    why.map(|why| format!(", because {why}")).unwrap_or_default()
+}
+
+fn too_long(
+    migration: &Migration,
+    step: &Step,
+    needed: Duration,
+    why: Option<String>,
+    state: Effect,
+) -> RunError {
+    let cause = format!("{NO_ONLINE_WAY}, for longer than --max-lock allows{}", explain(why));
     let remedy = format!("allow the pause with --max-lock {}", locked::sufficient(needed));
     let blocked = Class::Blocked.diagnose(place(migration, &step.statement), cause, remedy);
     blocked.of_kind(Kind::Lock).with_effect(state).into()
 }
 
+/// Before the statements that are left: finishes or gives up an online alter that an earlier run has
+/// begun, unless the first of `steps` continues it.
+pub(crate) fn resume(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
+    let conn = runner.job.conn();
+    let continues = steps.first().map_or(Ok(false), |step| replicated::begins_unit(conn, step))?;
+    if !continues || !runner.ledger.unpublished.is_empty() {
+        alter::clean_up(runner)?;
+    }
+    alter::records::publish(runner)
+}
+
 /// Runs the unit with which `steps` begin; returns the number of its statements.
-pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
+pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
+    let migration = runner.job.migration;
+    let options = runner.job.options;
+    let unit = &Unit::first(runner.job.conn(), steps);
+    let wanted = &write_log::wanted(&steps[unit.steps.len()..]);
+    let mut needed = unit.estimate(runner.job.conn())?;
+    let mut why = None;
+    if let Some(changes) = &online::choose(runner.job.conn(), unit, needed, options)? {
+        let locked = UnitInSwitch { unit, changes, wanted, migration, options };
+        // Another migration may have begun to derive from a column while its table was copied.
+        if runner.ledger.is_altering {
+            locked.check_sources(runner.job.conn())?;
+        }
+        replicated::record_own_writes(runner.job.conn())?;
+        match alter::run(runner, changes, &[], &locked)? {
+            Altered::Done => return alter::records::publish(runner).map(|()| unit.steps.len()),
+            Altered::NeedsLock(reason) => why = Some(reason),
+            Altered::NeedsNoCopy => needed = Duration::ZERO,
+            Altered::Contradicted => {}
+        }
+    }
+    if let Some(why) = &why {
+        let at = place(migration, &steps[0].statement);
+        runner.job.monitor.note(&format!("{at}: this needs the write lock, because {why}"));
+    }
+    alter::clean_up(runner)?;
+    run_locked(runner, unit, wanted, needed, why).map(|()| unit.steps.len())
+}
+
+/// Runs `unit` in one transaction, after which the tables `wanted` are tracked.
+fn run_locked(
+    runner: &mut Runner<'_, '_>,
+    unit: &Unit<'_>,
+    wanted: &[(String, bool)],
+    needed: Duration,
+    why: Option<String>,
+) -> Result<()> {
     let (migration, options, id) = (runner.job.migration, runner.job.options, runner.job.id());
-    let unit = Unit::first(runner.job.conn(), steps);
-    let wanted = write_log::wanted(&steps[unit.steps.len()..]);
-    let (needed, allowed) = (unit.estimate(runner.job.conn())?, options.sql.effective_max_lock());
+    let steps = unit.steps;
+    let allowed = options.sql.effective_max_lock();
     let mut changes = locked::counters(runner.job.conn(), id, unit.steps)?;
 
     runner.job.turn()?;
@@ -88,14 +175,14 @@ pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
     let (timer, mut running) = (Timer::new(limit, &runner.job.db), &steps[0]);
     let done = runner.transact_drained(None, |conn, ledger| {
         let written = timer.run(conn, &options.cancel, || {
-            apply(conn, ledger, &unit, &mut |step, ledger| {
+            apply(conn, ledger, unit, &mut |_, _| Ok(false), &mut |step, ledger| {
                 running = step;
                 timer.check(&options.cancel)?;
                 check_drop(conn, (migration, options), ledger, step)
             })
         })?;
-        check_recording(conn, id, &unit)?;
-        ledger.track_writes(conn, &wanted)?;
+        check_recording(conn, id, unit)?;
+        ledger.track_writes(conn, wanted)?;
         Ok(locked::record(conn, (id, unit.steps), &mut changes, &written)?)
     });
 
@@ -106,12 +193,13 @@ pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
             migration,
             &steps[0],
             needed,
+            why,
             Effect::Other("earlier statements are kept"),
         ));
     }
     runner.rows_written += done.map_err(|error| failure(migration, running, error))?;
     runner.forget_counters();
-    Ok(unit.steps.len())
+    Ok(())
 }
 
 /// As [`locked::apply`]. An `ALTER TABLE` outside of an alter gets one of its own.
@@ -119,6 +207,7 @@ fn apply<'s>(
     conn: &Connection,
     ledger: &mut Ledger,
     unit: &Unit<'s>,
+    indexes: IndexSteps<'_>,
     before: &mut dyn FnMut(&'s Step, &Ledger) -> Result<()>,
 ) -> Result<Vec<u64>> {
     let (mut tables, mut written) = (ReplicatedTables::read(conn)?, Vec::new());
@@ -126,7 +215,10 @@ fn apply<'s>(
         before(step, ledger)?;
         let calls = step.statement.control_calls();
 
-        if calls.is_empty() {
+        if calls.is_empty() && indexes(ledger, step)? {
+            ledger.done.push(step.statement.digest.clone());
+            written.push(0);
+        } else if calls.is_empty() {
             let implied = tables.altered_without_call(step);
             implied.map_or(Ok(()), |table| call_implied(conn, unit, Control::BeginAlter, table))?;
             step.ddl().map_or(Ok(()), |ddl| replicated::release_target(conn, ddl))?;

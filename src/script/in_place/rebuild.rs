@@ -89,10 +89,7 @@ pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> Result<u
             && copy.batched().is_some_and(|batched| !batched.own_reads.contains(&column.name))
     });
     let marks = runner.marks.clone();
-    // The notes of the whole copy are waiting, and the switch has a limited number of attempts.
-    let mut budget = runner.job.pace.budget();
-    budget.time = budget.time.max(options.sql.statement_lock() / 4);
-    budget.pages = u64::MAX;
+    let budget = runner.drain_budget_of_switch();
     let around = |conn: &Connection,
                   ledger: &mut Ledger,
                   keeps_keys: bool,

@@ -65,6 +65,7 @@ impl LongLock {
 /// [`crate::job::btree`], and `VACUUM` always keeps to the limit.
 fn visits_all_rows(step: &Step) -> bool {
     if step.rebuild.is_some()
+        || step.online_alter.is_some()
         || step.walks_virtual_table
         || step.ddl().is_some() && !step.is_effective
     {

@@ -87,6 +87,13 @@ pub(super) fn try_step(
     planned.stops_run = planned.failure.is_some() && is_faithful && !is_skipped;
     sample.is_faithful &= planned.failure.is_none();
     sample.lacks_a_change |= planned.failure.is_some() && step.ddl().is_some();
+    if let Some(disk) = step.online_alter {
+        planned.copy_bytes = disk.copy_bytes;
+        // Each page goes to the WAL, and then to the file.
+        planned.bytes_written = 2 * disk.copy_bytes + disk.temporary_bytes;
+        planned.bytes_written_beside_writers = planned.bytes_written;
+        footprint = Footprint::of_copy(disk.copy_bytes, disk.temporary_bytes);
+    }
     planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.clone());
     let Some(batched) = step.batched() else { return Ok((computing, footprint)) };
     if step.rebuild.is_some() {

@@ -108,7 +108,7 @@ pub(super) fn try_plain(
         indivisible: dirtied,
         ..Footprint::default()
     };
-    if step.rebuild.is_some() {
+    if step.rebuild.is_some() || step.online_alter.is_some() {
         // In the swap it runs on an empty table.
         (planned.lock_seconds, planned.copy_bytes) = (seconds.min(0.01), index_bytes);
     } else if step.is_effective && step.indexed_table().is_some() {

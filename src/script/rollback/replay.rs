@@ -6,6 +6,7 @@
 //! The log of a cut-over is ordered by table, not by statement, so an entry may wait for one that is undone later: an inserted
 //! parent for the update of its child. Such entries are kept, and tried again before the schema changes and at the end.
 
+mod columns;
 mod entries;
 
 use std::collections::{BTreeSet, HashSet};
@@ -16,6 +17,7 @@ use rusqlite::Connection;
 use super::moved;
 use super::replaced::replacements;
 use super::restore::{Cycles, ROLLBACK, Restorer};
+use crate::alter;
 use crate::compat::rollback::is_lenient;
 use crate::cutover::Moved;
 use crate::db::quote::{ident, shown};
@@ -70,6 +72,8 @@ struct Replay<'r> {
     owners: KnownOwners,
     /// The records that drop a replacement ([`super::replaced`]).
     replacements: HashSet<i64>,
+    /// The records of added columns that the application is known to have written.
+    written: HashSet<i64>,
     moved: Vec<Moved>,
     /// Whether the whole log is undone in one transaction.
     is_atomic: bool,
@@ -89,6 +93,10 @@ struct Replay<'r> {
 
 /// Undoes the whole log, and adds the rows that it restores to `restored`.
 pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
+    alter::records::check_none_owed(runner.job.id(), &runner.ledger)?;
+    if runner.job.phase()? != Some(Phase::RollingBack) {
+        alter::clean_up(runner)?;
+    }
     let (id, conn) = (runner.job.id(), runner.job.conn());
     let inverses = Inverse::all(conn, &runner.ledger)?;
     let replacements = if is_lenient() { HashSet::new() } else { replacements(&inverses) };
@@ -106,6 +114,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         restorer,
         owners: KnownOwners::read(runner.job.conn(), runner.job.id())?,
         replacements,
+        written: HashSet::new(),
         moved,
         is_atomic,
         obstacle: None,
@@ -116,6 +125,8 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         may_have_cycles: false,
         retries: RETRIES,
     };
+    let is_atomic = replay.is_atomic && replay.needs_one_lock(runner, &inverses)?;
+    replay.is_atomic = is_atomic;
     runner.marks.clear();
     runner.job.pace.stage(Stage::Clearing, 0, total);
     runner.job.pace.wal.checkpointer().beside(|| {
@@ -126,10 +137,13 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         }
         runner.empty_in_batches(&runner.ledger.table("staged"))?;
         crate::job::earlier::rebuilds::discard(runner.job)?;
-        btree::abandon(runner.job)?;
+        if !runner.ledger.is_altering {
+            btree::abandon(runner.job)?;
+        }
         if !is_atomic {
             replay.undo_in_batches(runner, restored)?;
         }
+        alter::clean_up(runner)?;
         btree::finish_drops(runner.job)
     })?;
     for table in &replay.refilled {
@@ -306,9 +320,7 @@ impl Replay<'_> {
                 self.undo_block(runner, (&record, &block), restored)?;
             } else {
                 runner.route(false)?;
-                runner.job.turn()?;
-                let done = runner.transact(|conn, ledger| self.undo_schema(conn, ledger))?;
-                runner.job.pace.after_transaction(done, 0);
+                self.undo_last_changes(runner)?;
             }
         }
         self.obstacle.take().map_or(Ok(()), |obstacle| Err(self.blocked(&obstacle)))
@@ -357,7 +369,8 @@ impl Replay<'_> {
                         &mut 0,
                     )?;
                 } else {
-                    self.undo_schema(conn, ledger)?;
+                    self.undo_schema(conn, ledger, 0)?;
+                    self.restorer.read_schema_again(conn)?;
                 }
                 if let Some(obstacle) = self.obstacle.take() {
                     return Err(self.blocked(&obstacle));
@@ -418,8 +431,10 @@ impl Replay<'_> {
     }
 
     /// Undoes the changes of the schema at the end of the log together, so that the application misses no table.
-    fn undo_schema(&mut self, conn: &Connection, ledger: &Ledger) -> Result<()> {
-        while let Some(record) = last_record(conn, ledger)?.filter(|record| !record.is_rows) {
+    /// Leaves the records before `first_id`.
+    fn undo_schema(&self, conn: &Connection, ledger: &Ledger, first_id: i64) -> Result<()> {
+        let is_due = |record: &Record| !record.is_rows && record.id >= first_id;
+        while let Some(record) = last_record(conn, ledger)?.filter(is_due) {
             let data = record.data.as_deref().unwrap_or_default();
             let inverse: Inverse =
                 serde_json::from_slice(data).map_err(|_| self.damaged(&record))?;
@@ -428,7 +443,13 @@ impl Replay<'_> {
             if let Some(name) = inverse.dropped_index() {
                 self.large.take_entries(conn, self.id, name)?;
             }
-            match crate::runner::replicated::undo_schema(conn, &inverse)? {
+            let applied = match &inverse {
+                Inverse::DropColumn { table, column } if self.written.contains(&record.id) => {
+                    Applied::written_column(table, column)
+                }
+                _ => crate::runner::replicated::undo_schema(conn, &inverse)?,
+            };
+            match applied {
                 Applied::Done => {
                     ledger.adapt_kept(conn, &inverse)?;
                     inverse
@@ -455,6 +476,6 @@ impl Replay<'_> {
                 }
             }
         }
-        Ok(self.restorer.read_schema_again(conn)?)
+        Ok(())
     }
 }

@@ -22,7 +22,9 @@ use std::path::Path;
 use rusqlite::Connection;
 
 pub use self::alter::Unit;
-pub(crate) use self::alter::{Stamping, begins_unit, follow_columns, undo_schema};
+pub(crate) use self::alter::{
+    Stamping, begins_unit, follow_columns, removal, time_to_visit, undo_schema,
+};
 pub use self::check::check;
 pub use self::derive::derive;
 pub use self::once::{claim, release, release_forgotten};
@@ -30,8 +32,9 @@ use self::relay::Relay;
 pub use self::relay::literal;
 pub(crate) use self::relay::require_if_written;
 pub use self::share::local_share;
-pub(crate) use self::sources::{check as check_sources, release_target};
+pub(crate) use self::sources::{check as check_sources, release_target, why_needed};
 pub(crate) use self::tables::ReplicatedTables;
+pub(crate) use self::trial::{clock_definitions, has_extension};
 use crate::db::cluster::agent_of;
 use crate::db::crdt::crsqlite::{CrTable, misfit};
 use crate::db::crdt::environment;

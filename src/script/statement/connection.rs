@@ -27,6 +27,8 @@ pub(crate) struct Equipment {
     pub sqlite: Option<SqliteVersion>,
     /// Whether the triggers of the main schema never fire.
     pub skips_triggers: bool,
+    /// Whether copies of the schema have the tables and indexes of cr-sqlite.
+    pub has_clock_tables: bool,
 }
 
 impl Equipment {

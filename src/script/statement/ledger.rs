@@ -20,6 +20,7 @@
 //! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, `added_columns`, and the
 //! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], and is written only with it.
 //! Version 6 does the same for [`Current::picks`], and version 7 for [`cutover::Pass::renumbering`]. Earlier versions are read as they are.
+//! Version 8 is also written with [`Ledger::is_altering`] and [`Ledger::unpublished`].
 
 pub(crate) mod anchors;
 pub(crate) mod cutover;
@@ -56,6 +57,7 @@ const VERSION_WITH_PICKS: u32 = 6;
 /// The version while a pass has a `renumbering`. An earlier release would forget it, and drop its table.
 const VERSION_WITH_RENUMBERING: u32 = 7;
 /// The version while the way has [`Cause::Writes`], which an earlier release cannot read.
+/// Also during an online alter: that release would leave its triggers, and rows without records.
 const VERSION_MAX: u32 = 8;
 
 /// The tables that every file has, without their number.
@@ -98,6 +100,12 @@ pub(crate) struct Ledger {
     pub cutover: Option<cutover::State>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub table_ends: Vec<TableEnd>,
+    /// Whether an online alter has begun, and is not cleaned up. An open `cutover` is then its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_altering: bool,
+    /// The tables that it has made replicated, while some of their clock rows are no change records.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unpublished: Vec<String>,
     /// Whether its switch keeps a way back, and what that has kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_reversible: bool,
@@ -379,6 +387,8 @@ impl Ledger {
             .find(|pass| pass.renumbering.is_some())
             .map_or(version, |_| VERSION_WITH_RENUMBERING);
         let version = self.way_for_fewer_writes().map_or(version, |_| VERSION_MAX);
+        let version =
+            if self.is_altering || !self.unpublished.is_empty() { VERSION_MAX } else { version };
         let rest = Self { version, done: Digests::default(), ..self.clone() };
         let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
         let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
@@ -535,6 +545,7 @@ impl Ledger {
             now: self.now.clone(),
             functions: options.functions.clone(),
             sqlite: self.sqlite,
+            has_clock_tables: self.is_altering,
             skips_triggers: options.user_triggers_skipped
                 || self.skips_triggers && !options.user_triggers_allowed,
         }

@@ -79,7 +79,7 @@ fn a_file_that_is_refused_or_fails_changes_nothing() {
     }
 
     scene.write_file("ALTER TABLE t DROP n");
-    scene.with_extension("run", 0, &["--max-lock", "1ms"]).expect_code(6);
+    scene.with_extension("run", 0, &["--max-lock", "1ms", "--in-place"]).expect_code(6);
     scene.write_file("ALTER TABLE t ADD c");
     scene.with_extension("run", 0, &["--max-lock", "1ms"]).expect_complete();
 }

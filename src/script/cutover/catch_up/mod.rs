@@ -28,6 +28,7 @@ use super::slice::partitions::{Computed, compute_partitions};
 use super::special::assigned_ids::{self, IdTracker};
 use super::special::kept_records;
 use super::state::State;
+use super::switch::substitute::Substitute;
 use super::tables::CutoverTables;
 use super::tables::rows::RowBuffer;
 use super::tables::skipped::check_may_skip;
@@ -63,6 +64,8 @@ pub(crate) struct CatchUp<'c> {
     pub tables: &'c CutoverTables<'c>,
     pub writer: CopyWriter<'c>,
     pub ids: IdTracker<'c>,
+    /// What the switch and its rehearsals run in place of the statements.
+    pub substitute: Option<&'c dyn Substitute>,
     checker: Checker<'c>,
     cold_pages: Mutex<ColdPages>,
     last_bounds: Bounds,
@@ -82,6 +85,7 @@ impl<'c> CatchUp<'c> {
             tables,
             writer,
             ids: IdTracker::new(state, slices, tables),
+            substitute: None,
             checker,
             cold_pages: Mutex::default(),
             last_bounds: Bounds::USUAL,

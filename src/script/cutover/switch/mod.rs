@@ -3,6 +3,7 @@
 
 mod former;
 mod hiding;
+pub(super) mod substitute;
 mod transaction;
 
 use std::time::Instant;
@@ -97,7 +98,7 @@ fn try_switch(
         )?;
         options.sql.awaited.iter().try_for_each(|rows| rows.end(conn))?;
         let mut switch = |ledger: &mut Ledger| {
-            let mut switch = Switch::new(conn, tables, file, &mut running);
+            let mut switch = Switch::new(conn, tables, file, catch_up.substitute, &mut running);
             switch.now = instant::is_compared(file.steps).then(|| read_clock(0));
             switch.run(ledger)?.map_or(Ok(()), |back| back.finish(conn, gate))?;
             switch.record(ledger, options)?;
@@ -135,7 +136,7 @@ fn try_rehearsal(
         }
         conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
         options.sql.awaited.iter().try_for_each(|rows| rows.end(conn))?;
-        let mut switch = Switch::new(conn, tables, file, &mut running);
+        let mut switch = Switch::new(conn, tables, file, catch_up.substitute, &mut running);
         switch.run(&mut ledger)?;
         let looking = Instant::now();
         look(conn)?;

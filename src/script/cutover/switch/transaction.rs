@@ -4,13 +4,14 @@
 //! 2. Each computed table gives its rows to a twin, as does a large table just before it is dropped. An
 //!    index that a copy inherits goes to that copy.
 //! 3. The author's statements run, except those that write computed tables. They take no time on empty tables, and leave
-//!    the schema exactly as they would in one go.
+//!    the schema exactly as they would in one go. A [`Substitute`] runs in their place.
 //! 4. Each computed table gets the b-trees of its copy.
 
 use rusqlite::Connection;
 
 use super::WHAT;
 use super::hiding::Hiding;
+use super::substitute::Substitute;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::layout::stored_index;
 use crate::cutover::analyse::plan::CopyLayout;
@@ -43,6 +44,7 @@ pub(super) struct Switch<'s> {
     conn: &'s Connection,
     tables: &'s CutoverTables<'s>,
     file: PlannedFile<'s>,
+    substitute: Option<&'s dyn Substitute>,
     /// The step that is running, which an error names.
     running: &'s mut StepId,
     heirs: Vec<Heir>,
@@ -59,10 +61,21 @@ impl<'s> Switch<'s> {
         conn: &'s Connection,
         tables: &'s CutoverTables<'s>,
         file: PlannedFile<'s>,
+        substitute: Option<&'s dyn Substitute>,
         running: &'s mut StepId,
     ) -> Self {
         let (hiding, written) = (Hiding::new(file), vec![0; file.steps.len()]);
-        Self { conn, tables, file, running, heirs: Vec::new(), hiding, written, now: None }
+        Self {
+            conn,
+            tables,
+            file,
+            substitute,
+            running,
+            heirs: Vec::new(),
+            hiding,
+            written,
+            now: None,
+        }
     }
 
     fn begin_step(&mut self, at: StepId, ledger: &Ledger) -> Result<()> {
@@ -83,6 +96,7 @@ impl<'s> Switch<'s> {
         if ledger.way_for_fewer_writes().is_some() {
             ledger.stop_tracking(conn)?;
         }
+        self.substitute.map_or(Ok(()), |substitute| substitute.before_emptying(conn, ledger))?;
         track::drop_all(conn, &self.tables.prefix)?;
         let of_sets = LastingTriggers::read(conn)?;
         let of_columns = CarriedTriggers::read(conn, ledger)?;
@@ -105,7 +119,8 @@ impl<'s> Switch<'s> {
         let (mut counts, mut late) = (Counts::new(steps), Vec::new());
         let mut budget = plan.indexed.budget;
         let first_record = ledger.last_record(conn)?;
-        for (at, step) in StepId::enumerate(steps) {
+        let is_substituted = self.run_substitute(ledger)?;
+        for (at, step) in StepId::enumerate(steps).filter(|_| !is_substituted) {
             self.begin_step(at, ledger)?;
             self.hiding.prepare_step(conn, self.tables, at)?;
             let operations: Vec<_> =
@@ -156,11 +171,36 @@ impl<'s> Switch<'s> {
         Ok(back)
     }
 
+    /// Returns false if there is none.
+    fn run_substitute(&mut self, ledger: &mut Ledger) -> Result<bool> {
+        let Some(substitute) = self.substitute else { return Ok(false) };
+        let PlannedFile { plan, steps, .. } = self.file;
+        let operations = || plan.operations.iter().enumerate();
+        for dropping in operations().filter(|(_, one)| matches!(one.role, Role::DropTable { .. })) {
+            self.replace_step(ledger, &steps[dropping.1.step], &[dropping], &[])?;
+        }
+        substitute.apply(self.conn, ledger, &mut |ledger, step| {
+            let is_its_index = |(_, one): &(usize, &Operation)| {
+                matches!(one.role, Role::CreateIndex { .. } | Role::DropIndex { .. })
+                    && steps[one.step].position == step.position
+            };
+            self.replace_step(ledger, step, &Vec::from_iter(operations().find(is_its_index)), &[])
+        })?;
+        Ok(true)
+    }
+
     /// Adds the file to the history of the application's tool, unless statements are left.
     pub fn record(&self, ledger: &Ledger, options: &RunOptions) -> Result<()> {
-        if statements(self.file.migration).len()
-            == ledger.done.len()
-                + self.file.steps.iter().rev().take_while(|step| step.upkeep().is_some()).count()
+        if self.substitute.is_none()
+            && statements(self.file.migration).len()
+                == ledger.done.len()
+                    + self
+                        .file
+                        .steps
+                        .iter()
+                        .rev()
+                        .take_while(|step| step.upkeep().is_some())
+                        .count()
         {
             crate::statement::history::complete(self.conn, self.file.migration, options)?;
         }

@@ -22,6 +22,17 @@ pub enum Applied {
     Failed(String),
 }
 
+impl Applied {
+    /// What becomes of an added column that the application has written.
+    pub fn written_column(table: &str, column: &str) -> Self {
+        let [table, column] = [table, column].map(ident);
+        Self::Stays(format!(
+            "column {table}.{column} stays: the application has written it; \
+             `ALTER TABLE {table} DROP COLUMN {column}` removes it"
+        ))
+    }
+}
+
 impl Inverse {
     /// What will undo `ddl`, which is about to run. `None` if it changes nothing, or drops data.
     pub fn of(conn: &Connection, ddl: &Ddl) -> Result<Option<Self>, DbError> {
@@ -194,11 +205,7 @@ impl Inverse {
                 let drop = format!("ALTER TABLE {} DROP COLUMN {}", ident(table), ident(column));
                 match is_written(conn, table, column, 0)? {
                     None => return Ok(Applied::Done),
-                    Some(true) => {
-                        return Ok(Applied::Stays(format!(
-                            "{what}: the application has written it; `{drop}` removes it"
-                        )));
-                    }
+                    Some(true) => return Ok(Applied::written_column(table, column)),
                     Some(false) => (what, vec![drop]),
                 }
             }

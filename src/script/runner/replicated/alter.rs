@@ -33,8 +33,8 @@ pub struct Unit<'s> {
     pub steps: &'s [Step],
     /// The tables that its calls and its schema changes name.
     pub tables: Vec<String>,
-    /// Whether it only adds columns. New triggers are all that this takes, so no row is read.
-    only_adds_columns: bool,
+    /// Whether new definitions and triggers are all that it takes, as for a new column.
+    reads_no_rows: bool,
     /// Whether dotfill updates cr-sqlite's triggers and tables itself, so that no change record is
     /// made. It does that for statements that neither write rows nor replace a table.
     pub keeps_clock_rows: bool,
@@ -43,6 +43,11 @@ pub struct Unit<'s> {
 impl<'s> Unit<'s> {
     /// The unit with which `steps` begin.
     pub fn first(conn: &Connection, steps: &'s [Step]) -> Self {
+        Self::first_after(conn, steps, &[])
+    }
+
+    /// The same once earlier statements have made the tables `fresh` replicated.
+    pub fn first_after(conn: &Connection, steps: &'s [Step], fresh: &[String]) -> Self {
         let mut replicated = ReplicatedTables::default();
         let last = steps.iter().position(|step| {
             replicated.follow(&step.statement);
@@ -58,19 +63,36 @@ impl<'s> Unit<'s> {
         tables.dedup();
 
         let has_known_triggers = |name: &String| {
-            Table::read(conn, name).is_ok_and(|table| check_triggers(conn, &table).is_ok())
+            let is_fresh = fresh.iter().any(|other| other.eq_ignore_ascii_case(name));
+            Table::read(conn, name)
+                .is_ok_and(|table| is_fresh || check_triggers(conn, &table).is_ok())
         };
         let consists_of = |is_kind: fn(&Step) -> bool| {
             steps.iter().any(is_kind) && steps.iter().all(|one| is_kind(one) || only_brackets(one))
         };
         let keeps_clock_rows = consists_of(keeps_rows) && tables.iter().all(has_known_triggers);
-        let only_adds_columns = keeps_clock_rows && consists_of(adds_column);
-        Self { steps, tables, only_adds_columns, keeps_clock_rows }
+        let reads_no_rows = steps.iter().all(|step| {
+            let calls = step.statement.control_calls();
+            keeps_clock_rows && (only_brackets(step) || only_defines(conn, step))
+                || !calls.is_empty() && calls.iter().all(|call| Self::is_void(conn, call))
+        });
+        Self { steps, tables, reads_no_rows, keeps_clock_rows }
+    }
+
+    /// Whether `call` asks for the state that its table has.
+    pub fn is_void(conn: &Connection, call: &ControlCall) -> bool {
+        match call.control {
+            Control::AsCrr => Table::read(conn, &call.table).is_ok_and(|table| {
+                table.name == call.table && check_triggers(conn, &table).is_ok()
+            }),
+            Control::AsTable => CrTable::exists(conn, &call.table).is_ok_and(|exists| !exists),
+            control => control == Control::Finalize,
+        }
     }
 
     /// How long it holds the write lock, roughly.
     pub fn estimate(&self, conn: &Connection) -> Result<Duration, DbError> {
-        if self.only_adds_columns {
+        if self.reads_no_rows {
             return Ok(Duration::ZERO);
         }
 
@@ -85,16 +107,31 @@ impl<'s> Unit<'s> {
         names.sort();
         names.dedup();
 
-        let mut cells = 0;
-        for table in names.iter().filter_map(|name| Table::read_to_index(conn, name).ok()) {
-            cells += table.count_rows(conn)? * table.columns.len() as u64;
-        }
-        Ok(Duration::from_micros(cells * MICROSECONDS_PER_CELL))
+        names.iter().map(|name| time_to_visit(conn, name)).sum()
     }
 }
 
-fn adds_column(step: &Step) -> bool {
-    matches!(step.ddl(), Some(Ddl::AddColumn { .. })) && !step.sql.checks_rows()
+/// How long it takes to go through a table and its clock rows, roughly. Deleted rows keep one.
+pub(crate) fn time_to_visit(conn: &Connection, name: &str) -> Result<Duration, DbError> {
+    let Ok(table) = Table::read_to_index(conn, name) else { return Ok(Duration::ZERO) };
+    let keys = Table::read_to_index(conn, &format!("{name}__crsql_pks"))
+        .map_or(Ok(0), |keys| keys.count_rows(conn))?;
+    let cells = table.count_rows(conn)? * table.columns.len() as u64;
+    Ok(Duration::from_micros(cells.max(keys) * MICROSECONDS_PER_CELL))
+}
+
+/// Whether `step` changes the schema without reading a row or a clock row.
+fn only_defines(conn: &Connection, step: &Step) -> bool {
+    match step.ddl() {
+        Some(Ddl::AddColumn { .. }) => !step.sql.checks_rows(),
+        Some(Ddl::RenameColumn { table, from, .. }) => {
+            follow::is_key(conn, table, from).unwrap_or(false)
+        }
+        Some(Ddl::Create { kind, .. } | Ddl::Drop { kind, .. }) => {
+            kind == "view" || kind == "trigger" || !step.is_effective
+        }
+        _ => false,
+    }
 }
 
 /// Whether `step` changes the schema, and leaves the rows and keys of all tables as they are.
@@ -179,7 +216,7 @@ pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applie
         return Ok(Applied::Failed(unknown_layout(&problem).0));
     }
     if let Some(ddl) = removal(inverse) {
-        if let Some(why) = sources::why_needed(conn, &ddl)? {
+        if let Some(why) = sources::why_needed(conn, &ddl, false)? {
             return Ok(Applied::Failed(why));
         }
         sources::release_target(conn, &ddl)?;
@@ -198,7 +235,7 @@ pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applie
 }
 
 /// The change of a column that `inverse` makes, if it removes a name.
-fn removal(inverse: &Inverse) -> Option<Ddl> {
+pub(crate) fn removal(inverse: &Inverse) -> Option<Ddl> {
     if let Inverse::DropColumn { table, column } = inverse {
         return Some(Ddl::DropColumn { table: table.clone(), column: column.clone() });
     }
@@ -211,10 +248,8 @@ fn follow_inverse(conn: &Connection, table: &str, inverse: &Inverse) -> Result<(
     match (inverse, inverse.rename()) {
         (_, Some(Rename { from, to, .. })) => follow::renamed_column(conn, table, &from, &to),
         (Inverse::DropColumn { column, .. }, None) => follow::dropped_column(conn, table, column),
-        _ => {
-            let CrTable { clock, pks, .. } = CrTable::named(table);
-            conn.execute_batch(&format!("DROP TABLE {clock}; DROP TABLE {pks}"))
-                .doing("drop cr-sqlite's tables")
-        }
+        _ => conn
+            .execute_batch(&CrTable::named(table).drop_sql().join("; "))
+            .doing("drop cr-sqlite's tables"),
     }
 }

@@ -132,9 +132,13 @@ fn describe_late_rows(conn: &Connection, removal: Removal<'_>) -> Result<Vec<Str
 }
 
 /// Why `ddl` cannot run yet, with the steps that remain.
-pub(super) fn why_needed(conn: &Connection, ddl: &Ddl) -> Result<Option<String>, DbError> {
+pub(crate) fn why_needed(
+    conn: &Connection,
+    ddl: &Ddl,
+    drop_anyway: bool,
+) -> Result<Option<String>, DbError> {
     let changes = ChangeRow::all_columns(conn)?;
-    Removal::of(ddl).map_or(Ok(None), |removal| why_kept(conn, &changes, removal, false))
+    Removal::of(ddl).map_or(Ok(None), |removal| why_kept(conn, &changes, removal, drop_anyway))
 }
 
 /// As [`why_needed`]. `drop_anyway` gives up the publication, or the values of rows that wait.

@@ -19,7 +19,7 @@ use crate::statement::analyse::rehearse::{Step, refused, run_to_end};
 const WHAT: &str = "try the file with cr-sqlite";
 
 /// Whether `--crsqlite` or `--load-extension` names cr-sqlite.
-pub(super) fn has_extension(options: &RunOptions) -> Result<bool, DbError> {
+pub(crate) fn has_extension(options: &RunOptions) -> Result<bool, DbError> {
     if options.crsqlite.is_some() {
         return Ok(true);
     }
@@ -43,17 +43,8 @@ pub(super) fn rehearse(
         return Ok(());
     }
 
-    let (mut tables, scratch) = (ReplicatedTables::read(conn)?, db::open_private(":memory:"));
-    let scratch = scratch.doing(WHAT)?;
-    match library {
-        Some(library) => load_extension(&scratch, library)?,
-        None => options.functions.load_extensions(&scratch)?,
-    }
-    copy_tables(schema.unwrap_or(conn), &scratch)?;
-
-    // The timestamp lasts for one transaction, which ends with the connection.
-    scratch.execute_batch("BEGIN").doing(WHAT)?;
-    set_timestamp(&scratch)?;
+    let mut tables = ReplicatedTables::read(conn)?;
+    let scratch = open_copy(schema.unwrap_or(conn), options)?;
     let judged = steps.iter().try_for_each(|step| {
         let judged = try_step(&scratch, &tables, step);
         tables.follow(&step.statement);
@@ -61,6 +52,34 @@ pub(super) fn rehearse(
     });
     finalize(&scratch)?;
     judged
+}
+
+/// The statements by which the extension creates its tables and indexes for `table`.
+pub(crate) fn clock_definitions(
+    conn: &Connection,
+    options: &RunOptions,
+    table: &str,
+) -> Result<Vec<String>, DbError> {
+    let scratch = open_copy(conn, options)?;
+    let called = run_to_end(&scratch, &format!("SELECT {}({})", Control::AsCrr, text(table)));
+    finalize(&scratch)?;
+    called.doing(WHAT)?;
+    Objects::of(&scratch).stored().matching("*__crsql_*").definitions()
+}
+
+/// A database with the extension and the empty tables of `conn`, none of which is replicated.
+fn open_copy(conn: &Connection, options: &RunOptions) -> Result<Connection, DbError> {
+    let scratch = db::open_private(":memory:").doing(WHAT)?;
+    match options.crsqlite.as_deref() {
+        Some(library) => load_extension(&scratch, library)?,
+        None => options.functions.load_extensions(&scratch)?,
+    }
+    copy_tables(conn, &scratch)?;
+
+    // The timestamp lasts for one transaction, which ends with the connection.
+    scratch.execute_batch("BEGIN").doing(WHAT)?;
+    set_timestamp(&scratch)?;
+    Ok(scratch)
 }
 
 /// Copies the application's ordinary tables and indexes.

@@ -12,7 +12,7 @@ use super::creation::Creation;
 use super::doubts::Doubts;
 use super::explain::{explained, faulty_line};
 use super::schema_edits::SchemaEdits;
-pub use super::step::{How, Step};
+pub use super::step::{AlterDisk, How, Step};
 use super::{Refusal, analyse, nested_json, quotes, reads, references, rolled_back, settings};
 use crate::db::application::quoted_text;
 use crate::db::crdt::crsqlite;
@@ -65,7 +65,7 @@ pub(crate) fn copy_schema_to(
     let what = "copy the schema";
     crsqlite::register(scratch)?;
     equipment.equip(scratch)?;
-    copy_objects(conn, scratch).map_err(|error| Objects::of(conn).explain(error))?;
+    copy_objects(conn, scratch, equipment).map_err(|error| Objects::of(conn).explain(error))?;
     if db::has_table(conn, "sqlite_sequence")? {
         let counted = "CREATE TABLE _dotfill_counted (n INTEGER PRIMARY KEY AUTOINCREMENT)";
         scratch.execute_batch(counted).doing(what)?;
@@ -77,7 +77,11 @@ pub(crate) fn copy_schema_to(
 }
 
 /// Creates the tables, indexes, views and triggers. A statement that uses one which cannot be created is refused later.
-fn copy_objects(conn: &Connection, scratch: &Connection) -> Result<(), DbError> {
+fn copy_objects(
+    conn: &Connection,
+    scratch: &Connection,
+    equipment: &Equipment,
+) -> Result<(), DbError> {
     let what = "copy the schema";
     let mut all = Objects::of(conn).not_prefixed("sqlite_").all()?;
     all.sort_by_key(|object| {
@@ -88,7 +92,10 @@ fn copy_objects(conn: &Connection, scratch: &Connection) -> Result<(), DbError> 
     // The view of a set reads side tables, and ALTER TABLE checks every view.
     let views = set_views(conn).definitions()?.concat();
     objects.retain(|(name, sql)| {
-        is_application_trigger(name) || sql.starts_with("CREATE TABLE") && views.contains(name)
+        let is_of_clocks = name.contains("__crsql_") && !sql.starts_with("CREATE TRIGGER");
+        is_application_trigger(name)
+            || is_of_clocks && equipment.has_clock_tables
+            || sql.starts_with("CREATE TABLE") && views.contains(name)
     });
     let imitate = |(name, sql): &(String, String)| {
         if let Err(error) = db::absent::imitate(scratch, sql) {

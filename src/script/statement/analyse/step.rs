@@ -51,8 +51,17 @@ pub struct Step {
     pub hides: Vec<String>,
     /// Its part in a rebuild, if the file runs in place.
     pub rebuild: Option<Part>,
+    /// Set if it is part of an online alter. The first step of that has all of its disk.
+    pub online_alter: Option<AlterDisk>,
     /// What the user should know before it runs.
     pub warnings: Vec<crate::job::report::planned::Warning>,
+}
+
+/// The disk that an online alter needs, about.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AlterDisk {
+    pub copy_bytes: u64,
+    pub temporary_bytes: u64,
 }
 
 /// How a statement runs in place.
@@ -91,6 +100,7 @@ impl Step {
             dangling: Vec::new(),
             hides: Vec::new(),
             rebuild: None,
+            online_alter: None,
             warnings: Vec::new(),
         }
     }

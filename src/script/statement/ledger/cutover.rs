@@ -19,6 +19,7 @@
 //! | `activity` | one row: how many rows have caught up, and how far the present stage is |
 //! | `answers` | what the user's functions have answered: see `cutover/verify/answers.rs` |
 //! | `differences` | after a failed proof, the rows that differ |
+//! | `exceptions<i>`, `aside<i>` | of an online alter: see `alter/assumption.rs` and `alter/switch.rs` |
 //! | `suspects` | values that may be duplicates |
 //! | `witness` | one row with rowid 2, which a `VACUUM` renumbers |
 //! | `old<k>` | after the switch, the former rows of a table |

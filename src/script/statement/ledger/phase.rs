@@ -60,6 +60,7 @@ pub fn has_no_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(ledger.done.is_empty()
         && ledger.current.is_none()
         && ledger.cutover.is_none()
+        && !ledger.is_altering
         && ledger.merging.is_none()
         && ledger.missing_table(conn)?.is_none()
         && ledger.last_record(conn)? == 0

@@ -71,6 +71,8 @@ impl<'c> Counters<'c> {
                 conn.run("begin the copies", &unlist, [old.position])?;
             }
         }
+        // The statements that compute an online alter are not the file's.
+        self.statements.retain(|_| !ledger.is_altering);
         for StatementCounters { row, .. } in &mut self.statements {
             row.n = next_change_number(conn)?;
             row.insert(conn)?;

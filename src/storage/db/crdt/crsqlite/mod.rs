@@ -28,6 +28,7 @@ pub mod numbers;
 pub mod publication;
 pub(crate) mod publisher;
 pub mod record;
+pub mod stamp;
 
 use rusqlite::Connection;
 
@@ -133,13 +134,25 @@ impl CrTable {
     /// The tables that cr-sqlite makes for a table of that name.
     pub fn named(table: &str) -> Self {
         Self {
-            clock: ident(&format!("{table}__crsql_clock")),
+            clock: ident(&Self::clock_name(table)),
             pks: ident(&format!("{table}__crsql_pks")),
             alter_stamps: false,
             published: false,
             has_site_versions: false,
             clock_writes: ClockWrites::WithCells,
         }
+    }
+
+    /// The name of the clock table of `table`, without quotes.
+    #[doc(hidden, alias = "internal")]
+    pub fn clock_name(table: &str) -> String {
+        format!("{table}__crsql_clock")
+    }
+
+    /// The statements that drop both tables.
+    #[doc(hidden, alias = "internal")]
+    pub fn drop_sql(&self) -> [String; 2] {
+        [&self.clock, &self.pks].map(|table| format!("DROP TABLE {table}"))
     }
 
     /// The number of the key of the table's current row, as a scalar subquery.

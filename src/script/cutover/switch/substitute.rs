@@ -1,0 +1,53 @@
+//! A switch in which other work takes the place of the statements that have computed the copies.
+
+use rusqlite::Connection;
+
+use crate::cutover::tables::storage::retire;
+use crate::job::btree::schema::{self, Object};
+use crate::job::btree::twin::unsound;
+use crate::job::error::Result;
+use crate::runner::Runner;
+use crate::statement::analyse::rehearse::Step;
+use crate::statement::ledger::Ledger;
+
+/// Creates or drops the index of a step without going through its entries, and records how that is
+/// undone. Returns false if the step must run as it is written.
+pub(crate) type IndexSteps<'f> = &'f mut dyn FnMut(&mut Ledger, &Step) -> Result<bool>;
+
+/// Work that leaves the same tables and indexes as the statements of a cut-over.
+pub(crate) trait Substitute {
+    /// Called in each run once the cut-over's tables exist, before any row is copied.
+    fn begin(&self, runner: &mut Runner<'_, '_>) -> Result<()>;
+
+    /// Called in the switch while all tables have their rows.
+    fn before_emptying(&self, conn: &Connection, ledger: &Ledger) -> Result<()>;
+
+    /// Does the work. The tables that have copies are empty, and so are large ones that it drops.
+    fn apply(&self, conn: &Connection, ledger: &mut Ledger, indexes: IndexSteps<'_>) -> Result<()>;
+}
+
+/// Does `work` while the rows of `tables` are in twins whose names begin with `prefix`. It must not
+/// change their columns or indexes. The caller holds a write transaction, and drops the empty twins.
+pub(crate) fn while_empty(
+    conn: &Connection,
+    tables: &[String],
+    prefix: &str,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let twins = || tables.iter().enumerate().map(|(at, table)| (table, format!("{prefix}{at}")));
+    for (table, twin) in twins() {
+        if !retire(conn, table, &twin, &[], None)? {
+            return Err(unsound(conn, table, "it can have no twin").into());
+        }
+    }
+    work()?;
+    for (table, twin) in twins() {
+        let mut own = Object::of_table(conn, table)?;
+        let mut others = Object::of_table(conn, &twin)?;
+        for (one, other) in own.iter_mut().zip(&mut others) {
+            std::mem::swap(&mut one.root_page, &mut other.root_page);
+        }
+        schema::write(conn, &[own, others].concat())?;
+    }
+    Ok(())
+}
