@@ -109,7 +109,8 @@ class Office:
     def deploy(self, file, way):
         """Runs a file, sometimes with a night in its middle."""
         if self.random.random() < 0.5:
-            self.dotfill("run", file, way, *SMALL_BATCHES, "--stage=40" if way == "--in-place" else "--prepare").expect(4)
+            halt = "--stage=40" if way == "--in-place" else "--prepare"
+            self.dotfill("run", file, way, halt, *SMALL_BATCHES).expect(4)
             self.night()
         self.dotfill("run", file, way, *SMALL_BATCHES).expect(0)
 
