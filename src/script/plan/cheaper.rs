@@ -1,7 +1,8 @@
 //! Chooses a copy for a purge whose batches would write far more.
 //!
-//! Each batch writes the index pages of its rows again, while a copy writes the rows that stay once.
-//! Nobody has asked for that copy, so it is taken only where it is known to give the same result.
+//! Each batch writes the index pages of its rows again, while a copy writes the rows that stay
+//! once. Nobody has asked for that copy, so it is taken only where it is known to give the same
+//! result.
 
 mod estimate;
 
@@ -28,8 +29,8 @@ use crate::statement::ledger::way::Cause;
 use crate::statement::warning::Concern;
 use crate::way::{Decision, Fallback, Pending, Reason, Way};
 
-/// Batches must write this multiple of a copy. The copy must also fit this often into the budget and
-/// the window, so that an estimate may be wrong.
+/// Batches must write this multiple of a copy. The copy must also fit this often into the budget
+/// and the window, so that an estimate may be wrong.
 const MARGIN: u64 = 2;
 /// How fast a copy is assumed to read its tables and to write, on a slow machine.
 const BYTES_PER_SECOND: u64 = 8 << 20;

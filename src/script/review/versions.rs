@@ -1,4 +1,5 @@
-//! Finds the rebuild that a warning is about, where a file or a group rebuilds a table several times.
+//! Finds the rebuild that a warning is about, where a file or a group rebuilds a table several
+//! times.
 
 use super::shape::Shape;
 use super::table::{Change, Finding};

@@ -87,8 +87,9 @@ fn why_given_up(error: &RunError, saves_writes: bool) -> Option<&'static str> {
     }
 }
 
-/// After the statements of a purge that has chosen a copy to save writes: replaces the former tables
-/// by the undo log that batches would have left. Its rollback and its disk are then the same.
+/// After the statements of a purge that has chosen a copy to save writes: replaces the former
+/// tables by the undo log that batches would have left. Its rollback and its disk are then the
+/// same.
 pub(crate) fn finish_cheaper_copy(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Some(way) = runner.ledger.way_for_fewer_writes() else { return Ok(()) };
     if way == Way::CutOver && !runner.job.options.close {

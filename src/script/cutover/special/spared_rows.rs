@@ -1,7 +1,7 @@
 //! A copy that only saves writes must not delete a row that batches would leave to the application.
 //!
-//! Such a file also has the write logs of a run in place. If they name a row that the copy lacks, the
-//! file runs in place after all, and those logs protect it.
+//! Such a file also has the write logs of a run in place. If they name a row that the copy lacks,
+//! the file runs in place after all, and those logs protect it.
 
 use rusqlite::Connection;
 
