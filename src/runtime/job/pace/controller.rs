@@ -29,9 +29,10 @@ const HOLDS_MS: [u64; 4] = [1, 3, 8, 18];
 /// waiter would then wake up in a hold again and again.
 const CYCLES: [f64; 4] = [3.75, 2.35, 1.8, 1.6];
 const PRESSURE_MAX: usize = CYCLES.len() - 1;
-/// The longest gap that a cycle causes: as a multiple of the hold, and if the user has set that.
+/// The longest cycle for a hold that the user has set.
+const FIXED_CYCLE_MAX: f64 = 2.7;
+/// A gap and the wait for the lock together take at most this multiple of the hold.
 const GAP_FACTOR_MAX: u32 = 4;
-const FIXED_GAP_MAX: Duration = Duration::from_millis(5);
 
 /// Longer holds gain nothing, and a process that connects waits for one of them.
 const HOLD_ALONE: Duration = Duration::from_millis(25);
@@ -203,10 +204,10 @@ impl Controller {
         if !self.load.is_busy() {
             return Duration::ZERO;
         }
-        let cycle = self.hold_beside_writers().mul_f64(CYCLES[self.pressure]);
-        let allowed = (held * GAP_FACTOR_MAX).saturating_sub(self.load.mean_wait());
-        let gap = cycle.saturating_sub(held).min(allowed);
-        if self.fixed_hold.is_some() { gap.min(FIXED_GAP_MAX) } else { gap }
+        let most = self.fixed_hold.map_or(f64::MAX, |_| FIXED_CYCLE_MAX);
+        let cycle = self.hold_beside_writers().mul_f64(CYCLES[self.pressure].min(most));
+        let wait = self.load.mean_wait();
+        cycle.saturating_sub(held).min((held * GAP_FACTOR_MAX).saturating_sub(wait))
     }
 
     fn is_recent(&self, moment: Option<Duration>, within: Duration) -> bool {

@@ -38,7 +38,7 @@ impl Cause {
     /// `hold` is what the job's transactions aim at.
     fn describe(self, hold: Duration) -> String {
         let longer = (hold.as_millis() * 3).next_multiple_of(10).clamp(10, 1000);
-        let remedy = format!("--hold-ms {longer} is faster, and makes its writes wait longer");
+        let remedy = format!("--hold-ms {longer} is faster, but its writes may wait much longer");
         match self {
             Self::Backlog => {
                 format!("the application writes about as fast as the job catches up; {remedy}")

@@ -42,6 +42,9 @@ impl Pace<'_> {
 
     /// Begins with these flags.
     pub fn begin(&mut self, tuning: Tuning) {
+        if self.has_neighbour() {
+            crate::db::threads::look_for_saturation();
+        }
         self.steering.base = tuning.clone();
         self.retune(tuning);
     }
