@@ -36,6 +36,7 @@ use super::tables::write_log::{Dirty, Images};
 use super::tables::writer::{CopyWriter, Purpose, check_same};
 use super::{copy, pace};
 use crate::cutover::setback::Setback;
+use crate::db::Doing;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::ordered::{Cut, ordered};
@@ -295,18 +296,24 @@ fn store_slices(
             continue;
         }
         check_may_skip(slices.file(), &computed.skipped)?;
-        let changes = computed.changes(runner.job.conn(), copy_table, &values)?;
+        // Without a snapshot, each commit of the application would empty the connection's cache.
+        let find_changes = |conn: &Connection| {
+            let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+            computed.changes(&snapshot, copy_table, &values)
+        };
+        let changes = find_changes(runner.job.conn())?;
         writer.store(runner, at, &changes, Purpose::CatchUp)?;
         writer.replace_skipped(runner, at, &values, &computed.skipped)?;
         // Only such a copy can be read back. In others a row may still wait for its key, or have moved.
         if !changes.is_empty() && copy_table.copy.flow.keeps_keys {
-            let left = computed.changes(runner.job.conn(), copy_table, &values)?;
+            let left = find_changes(runner.job.conn())?;
             check_same(runner.job.id(), copy_table, &left)?;
         }
         // The pace must not wait for the end of a long round to learn that it falls behind.
         if values.len() == thresholds().slice_values && has_long_rounds(slices.plan) {
             let logged = writer.tables.backlog(runner.job.conn())?;
-            let taken = (values.len() / slices.plan.copies.len()) as u64;
+            // Only half of them count, because a small gain would need many further rounds.
+            let taken = (values.len() / slices.plan.copies.len() / 2) as u64;
             let left = logged.saturating_sub(taken);
             runner.job.pace.report_backlog(Backlog { before, taken, left });
             before = logged;

@@ -55,6 +55,9 @@ pub(crate) fn converge(
         if has_related_rows && round.backlog >= least {
             vain_time += began.elapsed().min(VAIN_TIME_MAX / 3);
         }
+        if round.backlog < least / 2 {
+            stalls = 0;
+        }
         if round.backlog < least || round.backlog <= LAST_IMAGES {
             (least, last_gain) = (round.backlog, Instant::now());
         }
