@@ -3,6 +3,7 @@
 //!
 //! This crate is internal to dotfill, and any release may change it. Applications use the crate `dotfill`.
 #![allow(missing_docs, reason = "most items are public only for the crates above")]
+#![allow(rustdoc::private_intra_doc_links, reason = "its readers are contributors")]
 
 #[macro_use]
 extern crate dotfill_storage;

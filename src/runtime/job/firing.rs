@@ -133,7 +133,7 @@ impl Firing {
         Ok(())
     }
 
-    /// Inserts the row that [`crate::derived::kind::trigger::not_ours`] looks for. It lists the numbers of
+    /// Inserts the row that `derived::kind::trigger::not_ours` looks for. It lists the numbers of
     /// the migration's changes, or `only` the one that is written, and never outlives the transaction.
     pub fn mark(
         &self,

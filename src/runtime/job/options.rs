@@ -46,7 +46,7 @@ pub struct RunOptions {
     pub lease: Duration,
     /// The size of the blocks and segments of deltas that a run writes.
     pub segments: SegmentSize,
-    /// If another process runs the migration, `run` fails with [`crate::api::engine::RunError::Held`] instead of
+    /// If another process runs the migration, `run` fails with [`crate::job::error::RunError::Held`] instead of
     /// waiting for its result.
     pub no_wait: bool,
     /// `run` tries a migration again that has failed permanently.

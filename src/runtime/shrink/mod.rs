@@ -69,7 +69,7 @@ pub struct Tasks {
     pub is_routine: bool,
 }
 
-/// What [`shrink`](crate::shrink()) has done.
+/// What `dotfill::shrink` has done.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct ShrinkReport {

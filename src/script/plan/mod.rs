@@ -57,7 +57,7 @@ const MERGE_SECONDS: f64 = 0.025;
 /// Shows what a SQL file will do. Refuses what `run` would refuse. With `is_exact`, works on a copy of all rows.
 ///
 /// # Errors
-/// [`crate::api::engine::RunError`] if the file cannot run on this database.
+/// [`crate::job::error::RunError`] if the file cannot run on this database.
 pub fn plan(
     db: &Path,
     migration: &Migration,

@@ -89,7 +89,7 @@ fn with(tokens: &Tokens<'_>, span: Span) -> (usize, Vec<String>) {
 }
 
 impl Clauses {
-    /// Cuts a statement of [`crate::migration::script::Action::Rows`].
+    /// Cuts a statement of `migration::script::Action::Rows`.
     pub fn cut(tokens: &Tokens<'_>) -> Self {
         let (verb, with_names) = with(tokens, tokens.all());
         let end = tokens.all().end;

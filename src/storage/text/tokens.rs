@@ -43,7 +43,7 @@ pub struct Tokens<'t> {
 }
 
 impl<'t> Tokens<'t> {
-    /// Scans a text that is read only once. A statement of a file keeps its tokens: see [`crate::migration::script::ParsedSql`].
+    /// Scans a text that is read only once. A statement of a file keeps its tokens: see `migration::script::ParsedSql`.
     pub fn new(sql: &'t str) -> Result<Self, Malformed> {
         Ok(Self { sql, places: Place::find_all(sql)?.into() })
     }

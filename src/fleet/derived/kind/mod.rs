@@ -56,6 +56,7 @@ impl Clone for Subject {
 }
 
 /// The identity of a change, and access to the parts that only some kinds have.
+#[doc(hidden, alias = "internal")]
 pub trait Kind: Schema + Read + Write + Debug + Send + Sync {
     /// Returns a copy.
     fn boxed(&self) -> Subject;
@@ -108,6 +109,7 @@ impl dyn Kind {
 }
 
 /// The schema objects of a change, from its first transaction to its last.
+#[doc(hidden, alias = "internal")]
 pub trait Schema {
     /// Refuses change number `index` if it is not allowed here. Writes nothing.
     fn check(&self, conn: &Connection, migration: &Migration, index: usize, may: May)
@@ -175,6 +177,7 @@ impl May {
 }
 
 /// Reading rows: the values that they derive, and the values that they hold.
+#[doc(hidden, alias = "internal")]
 pub trait Read {
     /// Derives the values of a range. Returns `None` if they exceed `bytes_max` or a row fails: the writer then
     /// derives them itself, and finds the row.
@@ -198,6 +201,7 @@ pub trait Read {
 }
 
 /// Storing values. Only managed values are ever written.
+#[doc(hidden, alias = "internal")]
 pub trait Write {
     /// Stores the values of a batch, except for rows that were `drained` after the batch was read.
     fn fill(
@@ -237,6 +241,7 @@ pub trait Drain {
 }
 
 /// Exporting and applying values as deltas. Optional: see [`Kind::ship`].
+#[doc(hidden, alias = "internal")]
 pub trait Ship: StoreSorted {
     /// Returns the copy that exports the change in `phase`, and how it tells managed values from users'.
     fn for_export(&self, phase: Phase, is_noted: bool, derives: bool) -> (Subject, Ownership);

@@ -16,7 +16,7 @@ use crate::migration::Migration;
 /// The digest tree of every change of a verified migration. Writes nothing and needs no lease.
 ///
 /// # Errors
-/// [`crate::api::engine::RunError::Refused`] if the migration is not verified yet; [`crate::api::engine::RunError::Interrupted`]; else when
+/// [`crate::job::error::RunError::Refused`] if the migration is not verified yet; [`crate::job::error::RunError::Interrupted`]; else when
 /// rows cannot be read.
 pub fn digest(
     db: &Path,

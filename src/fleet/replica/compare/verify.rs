@@ -114,7 +114,7 @@ pub struct IndexVerdict {
 /// Compares every row with what it should hold. Writes nothing; a run may go on at the same time.
 ///
 /// # Errors
-/// [`crate::api::engine::RunError::Refused`] if the migration is not filled yet; [`crate::api::engine::RunError::Interrupted`]; otherwise
+/// [`crate::job::error::RunError::Refused`] if the migration is not filled yet; [`crate::job::error::RunError::Interrupted`]; otherwise
 /// if rows cannot be read.
 pub fn verify(
     db: &Path,

@@ -62,7 +62,7 @@ impl Hidden {
         hidden.write(conn, &[], objects).map(|()| Some(hidden))
     }
 
-    /// As [`write`], but the rows of `hidden` disappear until they are restored.
+    /// As [`write()`], but the rows of `hidden` disappear until they are restored.
     pub fn write(
         &mut self,
         conn: &Connection,
@@ -90,7 +90,7 @@ impl Hidden {
     }
 }
 
-/// As [`write`], and moves the rows to the end of the schema, in this order.
+/// As [`write()`], and moves the rows to the end of the schema, in this order.
 pub fn write_last(conn: &Connection, objects: &[Object]) -> Result<(), DbError> {
     edit(conn, || {
         objects.iter().try_for_each(|Object { rowid, kind, name, table, root_page, sql }| {

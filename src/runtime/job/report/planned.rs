@@ -1,4 +1,4 @@
-//! The plan of a SQL file. [`crate::api::engine::plan_script`] makes it.
+//! The plan of a SQL file. The engine for SQL files makes it.
 
 use std::time::Duration;
 

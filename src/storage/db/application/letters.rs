@@ -1,5 +1,5 @@
 //! Finds the letters beyond ASCII that `lower()`, `upper()` and `LIKE` get. A build with ICU converts their case, and ours
-//! does not. [`crate::job::letter_case`] looks for evidence of such a build.
+//! does not. `job::letter_case` looks for evidence of such a build.
 
 use rusqlite::Connection;
 

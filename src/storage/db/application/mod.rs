@@ -2,7 +2,7 @@
 //!
 //! This module finds its version, makes our connections behave like it where `SQLite` allows, and
 //! lists what a migration would store that it cannot read ([`syntax`]) or computes differently
-//! ([`entries`], [`values`], [`letters`], [`readings`]). [`crate::job::application`] decides what is refused.
+//! ([`entries`], [`values`], [`letters`], [`readings`]). `job::application` decides what is refused.
 //!
 //! # The version
 //! `SQLite` writes its version into bytes 96 to 99 of the header whenever it writes the first page, so

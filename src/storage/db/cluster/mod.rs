@@ -2,7 +2,7 @@
 //! the only connection between nodes.
 //!
 //! # Definitions
-//! - `dotfill_migrations(id, wanted)`: the current order of a migration, as JSON ([`crate::api::fleet::Wanted`]). It is
+//! - `dotfill_migrations(id, wanted)`: the current order of a migration, as JSON (`api::fleet::Wanted`). It is
 //!   one cell, so if two operators give an order at once, one order wins as a whole.
 //! - `dotfill_replicas`: the last [`Report`] of each node, under the name that `run --node` gives it.
 //!

@@ -2,6 +2,7 @@
 
 use super::CrTable;
 
+#[doc(hidden, alias = "internal")]
 pub trait DerivedColumn {
     fn seed_from_clocks_sql(&self, cr: &CrTable, publishers: &[i64]) -> String;
     fn managed_clock_sql(&self, cr: &CrTable, publishers: &[i64], unwritten: &str) -> String;
