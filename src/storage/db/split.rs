@@ -2,6 +2,8 @@
 //! range, no values loaded, no snapshot held between ranges. Works for every key that the table's
 //! b-tree may have, whatever its distribution.
 
+mod examples;
+
 use std::ops::RangeInclusive;
 
 use crate::db::cells;

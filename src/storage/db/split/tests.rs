@@ -190,21 +190,6 @@ fn light_ranges_have_as_many_rows_as_fit_into_memory() {
     assert!((6..20).contains(&ranges.len()), "{ranges:?}");
 }
 
-impl Range {
-    /// Some range of a table with that key: its first, or one with a lower bound.
-    pub(crate) fn example(key: &crate::db::ScanKey, is_bounded: bool) -> Self {
-        let through = Position(vec![Datum::Integer(1); key.terms.len()]);
-        Self { after: is_bounded.then(|| through.clone()), through, rows: 1 }
-    }
-}
-
-impl Table {
-    /// Both of [`Range::example`].
-    pub(crate) fn example_ranges(&self) -> [Range; 2] {
-        [false, true].map(|is_bounded| Range::example(&self.scan, is_bounded))
-    }
-}
-
 #[test]
 fn a_heavy_row_before_a_gap_in_the_keys_is_passed() {
     let (conn, table, _) = ranges(
