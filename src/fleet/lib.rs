@@ -2,7 +2,11 @@
 //! replicas, and [`commands`] joins the two. It may use `dotfill-storage` and `dotfill-runtime`, and not the engine for SQL files.
 //!
 //! This crate is internal to dotfill, and any release may change it. Applications use the crate `dotfill`.
-#![allow(missing_docs, reason = "most items are public only for the crates above")]
+#![allow(
+    missing_docs,
+    clippy::missing_panics_doc,
+    reason = "most items are public only for the crates above"
+)]
 #![allow(rustdoc::private_intra_doc_links, reason = "its readers are contributors")]
 
 #[macro_use]

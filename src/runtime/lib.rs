@@ -2,7 +2,12 @@
 //! lease, pace and threads. It also has `shrink`, which needs no engine. It may use only `dotfill-storage`.
 //!
 //! This crate is internal to dotfill, and any release may change it. Applications use the crate `dotfill`.
-#![allow(missing_docs, reason = "most items are public only for the crates above")]
+#![allow(
+    missing_docs,
+    clippy::missing_panics_doc,
+    clippy::new_without_default,
+    reason = "most items are public only for the crates above"
+)]
 #![allow(rustdoc::private_intra_doc_links, reason = "its readers are contributors")]
 
 #[macro_use]

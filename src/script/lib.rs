@@ -11,7 +11,11 @@
 //! `dotfill-runtime`, and not the engine for replicated data.
 //!
 //! This crate is internal to dotfill, and any release may change it. Applications use the crate `dotfill`.
-#![allow(missing_docs, reason = "most items are public only for the crates above")]
+#![allow(
+    missing_docs,
+    clippy::missing_panics_doc,
+    reason = "most items are public only for the crates above"
+)]
 #![allow(rustdoc::private_intra_doc_links, reason = "its readers are contributors")]
 
 #[macro_use]

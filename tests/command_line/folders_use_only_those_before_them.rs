@@ -85,7 +85,7 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
             for name in head.split("::").chain(item.trim().split("::")) {
                 match name {
                     "crate" => {
-                        path.truncate(usize::from(INNER_CRATES.contains(&module[0].as_str())))
+                        path.truncate(usize::from(INNER_CRATES.contains(&module[0].as_str())));
                     }
                     "super" => drop(path.pop()),
                     "" => {}

@@ -1,7 +1,8 @@
 """Jobs with --pause-readers, beside transactions after a plain BEGIN, long reads, checkpoints and kills.
 
-The application is one thread without a busy timeout, so only dotfill can make a transaction fail. The manual allows that for
-a transaction of 100 ms, and for one that shares the snapshot of a long read. A busy machine can stretch any transaction.
+The application is one thread without a busy timeout, so only dotfill can make a transaction fail. The manual allows
+that for a transaction of 100 ms, and for one that shares the snapshot of a long read. A busy machine can stretch
+any transaction.
 """
 
 import sqlite3

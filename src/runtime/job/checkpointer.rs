@@ -258,10 +258,10 @@ impl Checkpointer {
                 match looked.transpose()?.flatten() {
                     // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
                     Some(Unsynced::Database) => {
-                        self.syncing(&locks, &mut seen, || db::sync_database(&self.db))?
+                        self.syncing(&locks, &mut seen, || db::sync_database(&self.db))?;
                     }
                     Some(Unsynced::Wal) => {
-                        self.syncing(&locks, &mut seen, || db::sync_beside(&self.db, "-wal"))?
+                        self.syncing(&locks, &mut seen, || db::sync_beside(&self.db, "-wal"))?;
                     }
                     None => {}
                 }

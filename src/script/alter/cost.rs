@@ -82,7 +82,7 @@ impl Cost {
                 self.add(&clock, bytes, bytes);
             }
             Ddl::AddColumn { table, .. } if sql.checks_rows() => {
-                self.add(table, bytes_of(table)?, 0)
+                self.add(table, bytes_of(table)?, 0);
             }
             Ddl::Alter { table } => self.add(table, bytes_of(table)?, 0),
             Ddl::Create { kind, name } if kind == "index" => {

@@ -43,8 +43,8 @@ mod verify;
 
 pub(crate) use self::state::prefix;
 pub use analyse::survey::Survey;
-pub(crate) use clean_up::abandon;
 pub(crate) use analyse::survey::with_wal;
+pub(crate) use clean_up::abandon;
 pub use clean_up::{discard, forget, tidy};
 pub(crate) use run::run_with;
 pub use run::{Outcome, run};

@@ -283,7 +283,6 @@ pub type Visit<'s> = dyn FnMut(&Seen<'_>) + 's;
 /// The parts of rows that a scan leaves out as malformed, and the values that it finds in [`super::Kind::store`].
 /// Empty for a column.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(clippy::struct_field_names, reason = "the names that reports use")]
 pub struct Flaws {
     /// Migrated adds that are there.
     pub adds: u64,

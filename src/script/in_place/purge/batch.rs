@@ -136,7 +136,7 @@ impl Batch<'_, '_> {
                 .or_else(|| (pins_apply && !self.work.pins.was_copied(key)).then_some(NOT_COPIED));
             match (self.work.refused.get(key).cloned(), why) {
                 (Some((at, Verdict::Failed(error))), _) => {
-                    self.leave(at, key, &error.message, None)?
+                    self.leave(at, key, &error.message, None)?;
                 }
                 (Some((_, Verdict::Left(why))), _) | (_, Some(why)) => {
                     self.leave(sweep.deleting, key, why, Some(true))?;

@@ -32,7 +32,6 @@ impl ShiftedClock {
         self
     }
 
-    #[expect(clippy::unused_self, reason = "the answer is about the time since it was made")]
     pub fn may_have_been_read(&self) -> bool {
         WAS_READ.get() || super::name().is_none()
     }
