@@ -88,7 +88,7 @@ fn run(
     harm(&mut survey.plan);
     let unclaimed = Unclaimed::with_connection(session::open(db)?, db, migration, options)?;
     let mut job = unclaimed.claim(Claiming::Now(None), Start::default(), &Quiet)?;
-    let result = split_stop(crate::run(&mut job, checked, &mut 0));
+    let result = split_stop(crate::run(&mut job, checked, &mut crate::run::Tally::default()));
     job.end(result).map(drop)
 }
 
