@@ -19,7 +19,7 @@ fn assert_is_current(page: &str, start: &str, generated: &str) {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
         return fs::write(file, text.replace(shown, generated)).unwrap();
     }
-    let remedy = "run `DOTFILL_RECORD_GUIDE=1 cargo test --test guide generated`";
+    let remedy = "run `DOTFILL_RECORD_GUIDE=1 tools/test --test guide generated`";
     assert_eq!(shown, generated, "{path} is out of date; {remedy}");
 }
 

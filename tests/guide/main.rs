@@ -13,7 +13,7 @@
 //!
 //! Numbers (with their units) and digests may be others. `...` stands for any lines, or for any part of a line.
 //!
-//! `DOTFILL_RECORD_GUIDE=1 cargo test --test guide` writes what the commands print now into the pages.
+//! `DOTFILL_RECORD_GUIDE=1 tools/test --test guide` writes what the commands print now into the pages.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![allow(clippy::pedantic, reason = "tests are written to be read, not to be called")]
 
