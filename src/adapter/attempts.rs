@@ -2,6 +2,9 @@
 //!
 //! An attempt is an ordinary SQL file in dotfill's ledger. Its history row is written in its switch, so the framework's
 //! history alone says whether the migration has taken effect.
+//!
+//! A killed migration starts again if it has a default that differs each time, such as Django's
+//! `timezone.now`.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,9 @@
 //! How the framework's connection differs from dotfill's. A statement that would notice a difference runs there.
+//!
+//! dotfill follows the connection's `foreign_keys`, `defer_foreign_keys`, `legacy_alter_table`,
+//! `recursive_triggers`, `ignore_check_constraints` and `secure_delete`. After
+//! `PRAGMA case_sensitive_like`, `LIKE` counts as a replaced function. A replaced built-in
+//! collation is recognised by how it orders sample texts.
 
 use std::collections::BTreeSet;
 

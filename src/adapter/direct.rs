@@ -1,4 +1,10 @@
 //! Leaves a migration to the framework, and follows the statements that it runs there.
+//!
+//! Whatever its statements are, the framework runs a migration if the database is not `SQLite`, is
+//! in memory or has no tables yet, if the caller has begun a transaction on the driver, under
+//! `locking_mode = EXCLUSIVE`, and after a pragma that dotfill does not follow. Python's adapters
+//! replace the connection's authorizer to notice code that uses the driver. Only they can interrupt
+//! a statement for `max_lock`; Ruby and Node.js check between statements.
 
 use std::path::Path;
 use std::time::Duration;

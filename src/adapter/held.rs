@@ -1,4 +1,13 @@
 //! Migrations that are rehearsed and wait for later ones, and the groups in which they take effect.
+//!
+//! A migration waits if it writes rows, renames something or changes a trigger. In Rails and Knex,
+//! a second connection does not see it meanwhile.
+//!
+//! If the framework has to run one of two migrations of a table, each takes effect by itself where
+//! both only read that table or insert given values. The first may also update single rows by a
+//! unique key, but must not fill another table from rows that the second reads. Otherwise the
+//! framework runs all of them, and takes the write lock again right after each commit, unless that
+//! would not fit `max_lock`, would pass `stage`, or would let `DROP TABLE` cascade.
 
 use super::cause::{Cause, Remedy};
 use super::commit::{self, Committed};

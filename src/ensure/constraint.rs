@@ -7,6 +7,9 @@
 //!
 //! An unfinished constraint carries the comment [`MARK`], set in the transaction that adds it. After a
 //! failure only marked constraints are removed: an operator's own `NOT VALID` constraint stays.
+//!
+//! The caller first waits, without a lock, until no long transaction uses the tables. It then waits
+//! at most 0.5 s for each table's lock, and otherwise tries again later.
 
 mod sql;
 

@@ -3,6 +3,9 @@
 //! `PostgreSQL` cannot index a partitioned table without blocking writers. So each leaf partition gets its
 //! own index first, one after the other. Then the partitioned tables get theirs, lowest first, which only
 //! attaches the indexes below. Each step is chosen from the catalog, so any caller can continue.
+//!
+//! A partition's index has the name `INDEX_PARTITION`, unless an equal one exists. Attaching gives
+//! way if its lock is not free within a second.
 
 use serde::Deserialize;
 

@@ -5,6 +5,10 @@
 //! Files that depend on each other share one transaction, and still get a record each.
 //!
 //! A file that does not fit, fails or takes too long is rolled back and left to the usual way, which says why.
+//!
+//! Outside WAL mode, the files of a database with tables get half of `--max-lock` at a time, and
+//! then leave a gap. A commit cannot be interrupted, so a slow disk can still make a writer wait
+//! longer.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

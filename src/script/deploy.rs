@@ -1,5 +1,10 @@
 //! What a deploy needs to know of a whole group: whether it has an online way, and whether the
 //! application has written its tables since the switch. [`separate`] takes its newest file out.
+//!
+//! Rolling a group back and running its earlier files again is refused if that could change a later
+//! write: one to a cell that the group has set, to a new table or column, or to a table in which
+//! the group has inserted or deleted rows. If the group has changed existing columns, an inserted
+//! row counts too, and so does any write to that table while the application has the database open.
 
 mod entries;
 mod separate;

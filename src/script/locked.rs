@@ -1,4 +1,8 @@
 //! The locked way: runs statements as they are written, in one transaction, with the same records as the other ways.
+//!
+//! Without `--max-lock`, a locked file has no limit while no other process has the database open.
+//! Any process counts, also `dotfill status`, and one that was seen once counts for the rest of the
+//! job. An application in the same process is seen only by its commits.
 
 pub(crate) mod afterwards;
 pub(crate) mod deadline;

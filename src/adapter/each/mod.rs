@@ -6,6 +6,18 @@
 //!
 //! Before a destructive step, whatever the code has computed from outdated rows is undone and computed
 //! again: one row at a time where [`notes`] allows that, and otherwise as a whole, by [`recovery`].
+//!
+//! # Limits
+//! - A loop that no step follows keeps no undo log, and only warns of writes to what it looks up.
+//! - Two loops before a change of the first one's table stay in batches only if both are
+//!   repeatable, and no statement or query lies between them.
+//! - A loop that needs the lock for longer than `max_lock` runs in batches after all, and a later
+//!   removal stops if its sources were written.
+//! - The switch waits until no noted row is left. If that moment never comes, the command stops.
+//! - The loop needs the lock inside a nested transaction, and if the statements before it cannot
+//!   run online or come with a query of rows.
+//! - Statements after it need the lock after a query of rows or a loop under the lock, in a Django
+//!   migration that is not atomic, and in a Knex command without one transaction.
 
 pub(super) mod chain;
 mod cursor;

@@ -1,4 +1,9 @@
 //! Whether a loop's query returns the same rows, in the same order, if it runs once for each batch.
+//!
+//! Batches are right with no order or that of the key, and with `DISTINCT` or groups that include
+//! the key. A model's default order gives way to the key, with a warning. Another order, a limit,
+//! other groups, a union, a window function, and a subquery that aggregates or limits the same
+//! table need a plain loop.
 
 use rusqlite::Connection;
 

@@ -1,4 +1,9 @@
 //! Finds and removes a command's records of loops and stops. `stored.rs` has their format.
+//!
+//! A loop is known by its table, its query and the query's parameters, apart from points in time.
+//! So the code may leave out a finished loop; a repeatable one that still waits for a later step is
+//! then undone, and the code runs again. Another query in place of one that has committed a batch
+//! stops the command, and so does beginning with another migration.
 
 use super::stored::Stored;
 use crate::adapter::direct::blocked;

@@ -4,6 +4,10 @@
 //! the first time in batches, and the second time under the write lock. The command stops instead if
 //! the undo would not be exact, or if the options forbid that lock.
 //! Of several open loops, the later ones are undone first, and do not join the first again.
+//!
+//! An undo is not exact if the function has written a virtual table, changed a key or replaced
+//! rows, or if the application has changed a row that the function inserted, or a cell that a loop
+//! converted which is not repeatable. The undo fires triggers like any update.
 
 use rusqlite::Connection;
 

@@ -1,6 +1,7 @@
 //! What the orders and reports of one migration cost, from `fleet start` to `fleet close`.
 //!
-//! The constants were measured on Corrosion agents; the page `measurements` has the runs.
+//! The constants were measured on up to 20 Corrosion agents, which took one column and one set
+//! through seven orders. Larger clusters may relay each record more often.
 
 use serde::Serialize;
 

@@ -2,6 +2,9 @@
 //!
 //! The `glob` crate's own walk drops unreadable folders, dangling links and names that are not
 //! UTF-8, so only its matching of single names is used.
+//!
+//! In a folder, a file without `SQLite`'s header fails if it is named like a database. Otherwise it
+//! is reported as skipped, as `Thumbs.db` and `._*` always are.
 
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};

@@ -2,6 +2,10 @@
 //!
 //! The database records which migrations it has run, in dotfill's tables and in the history of the application's own
 //! tool, so the sequence keeps no state. Over many databases, each database goes through the whole sequence on its own.
+//!
+//! `plan` previews each SQL file on what the files before it leave, and cannot estimate one that
+//! needs the result of a TOML file or an unfinished one. `verify` continues after a failure.
+//! Identical files of one folder all run.
 
 mod baseline;
 mod groups;

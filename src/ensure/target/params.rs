@@ -1,5 +1,15 @@
 //! Connection parameters, collected as `libpq` does: from the URL or `keyword=value` text, then from
 //! the service file, then from the `PG*` environment variables. Does not interpret their values.
+//!
+//! - As in libpq: `host`, `hostaddr`, `port`, `dbname`, `user`, `password`, `passfile`, `service`,
+//!   `options`, `application_name`, `connect_timeout`, `keepalives*`, `tcp_user_timeout`,
+//!   `target_session_attrs`, `load_balance_hosts`, `channel_binding`, the usual `ssl*` parameters,
+//!   `PGTZ` and `PGDATESTYLE`.
+//! - Refused: `require_auth`, `requirepeer`, `gssencmode=require`, `sslcertmode=require`,
+//!   revocation lists, encrypted keys, `scram_*_key`, `replication`, and `min_protocol_version`
+//!   above 3.0.
+//! - Ignored: `client_encoding`, `sslcompression`, `sslkeylogfile`, `max_protocol_version`, and the
+//!   parameters of Kerberos, `OAuth` and Prisma's pool.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};

@@ -2,6 +2,9 @@
 //!
 //! A replica that has closed derives nothing any more. It must therefore have every row, and no
 //! other replica may still hold an empty cell whose record could reach it later.
+//!
+//! Without `--anyway`, `close` refuses if a node has not verified its rows, if the agent lacks
+//! changes for 10 s, or, before `fleet close`, if a live node takes no part in the order.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
 //! Getting many calls of one function answered: cutting them into batches by the time that calls
 //! take, keeping a rate limit, and finding the call that breaks a worker.
+//!
+//! A batch that fails is repeated in halves until the row at fault is alone.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -15,6 +15,9 @@
 //! The workers for Python and JavaScript add `functions` and `interpreter`, or `error`, to the
 //! first response, and may answer only the first calls of a request. The one for Python gets its
 //! calls in [`Layout::Flat`].
+//!
+//! Python gets text that is not UTF-8 with surrogate escapes; `.encode(errors="surrogateescape")`
+//! gives its bytes.
 
 use std::collections::HashMap;
 use std::fmt;

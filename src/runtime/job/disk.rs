@@ -1,6 +1,10 @@
 //! The disk rule: a job stops before its database grows into the application's reserve.
 //!
 //! Work that adds no page, such as `close` or `shrink`, continues below the reserve.
+//!
+//! A migration that adds less than 256 KiB runs below the reserve. Without `--disk-reserve`, so
+//! does a job that needs at most a third of the free space. A larger one stops once it has taken
+//! that third, and continues only if its rest fits.
 
 use std::path::{Path, PathBuf};
 

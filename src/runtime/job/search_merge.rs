@@ -4,6 +4,10 @@
 //! continues. The index itself records how far that is, so an interrupted merge loses no work.
 //! Its structure record tells when the merge has ended: beside an application that keeps adding
 //! segments, FTS5 would never run out of work.
+//!
+//! FTS5 ends a step only between terms, and counts only the entries that stay. So a very common
+//! term, or a long range of terms whose rows are all deleted, makes one step longer. In a file, an
+//! explicit `--max-lock` stops at such a step.
 
 use std::time::Instant;
 

@@ -4,6 +4,10 @@
 //! An application that rebuilds a table drops our triggers with it, and `SQLite` rewrites them when a table or a column
 //! is renamed. So a trigger counts as intact only if its stored text is the generated one. **That makes the text a stored
 //! format**: a change needs a new version in [`crate::db::marker`].
+//!
+//! While a table has any trigger, `SQLite` checks its foreign keys at the end of each statement, by
+//! counting violations. If the database already has orphans, an `INSERT` that lacks its parent then
+//! succeeds if it also gives an orphan its parent, and a `REPLACE` can fail.
 
 use rusqlite::Connection;
 

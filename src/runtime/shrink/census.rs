@@ -4,6 +4,8 @@
 //! virtual tables. It also shows that [`crate::pages::format`] finds every pointer of this file.
 //!
 //! If the application writes too much for so long a snapshot, [`check_in_steps`] takes over.
+//!
+//! Short reads cannot find a page that is referred to twice, or never.
 
 use super::walk::Cursor;
 use super::{CHECKING, in_snapshot};

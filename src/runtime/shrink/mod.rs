@@ -9,6 +9,9 @@
 //! Pages in use move from the end of the file into free ones, in ordinary transactions of the WAL.
 //! Each leaves a sound database, and no state is stored: after a kill, the next call starts from
 //! the file as it is. A file with `auto_vacuum` uses `SQLite`'s own steps instead.
+//!
+//! Memory grows by four bytes for each free page. The free pages that stay are filled with zeros at
+//! the end.
 
 mod census;
 mod compact;

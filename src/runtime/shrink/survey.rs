@@ -1,4 +1,8 @@
 //! Estimates what packing would return for each table, and decides which ones are packed.
+//!
+//! The tables that gain most for their size come first. Skipped are `sqlite_schema`, the tables
+//! that dotfill keeps for a migration, those in which no part would shrink by a thirty-second, and
+//! those that would rewrite far more than they return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,6 +1,9 @@
 //! Warns of a BLOB that a statement's `LIKE` or `GLOB` has met, and that may have arrived after the file was checked.
 //!
 //! The tables are searched again afterwards. Temporary triggers notice the rows that are deleted meanwhile.
+//!
+//! The search misses a BLOB which the statement has overwritten, or has deleted in a file that also
+//! changes the schema or cuts over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

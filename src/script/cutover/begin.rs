@@ -1,4 +1,7 @@
 //! Creates the tables and triggers of a cut-over, or continues with those of an earlier run.
+//!
+//! After a long backlog that covers over a third of the source rows, a run begins the copies again
+//! instead of catching up. A file that calls the user's functions always catches up.
 
 use std::collections::BTreeSet;
 

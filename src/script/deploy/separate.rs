@@ -3,6 +3,9 @@
 //!
 //! The log has only the rows before and after the group. The state before the newest file is known
 //! if the earlier ones write no rows, or if it writes only new tables and columns that they do not.
+//!
+//! The file must not rename anything or alter a constraint. Its rollback leaves and lists a row if
+//! it cannot tell which of the group's cells the application has changed.
 
 use rusqlite::Connection;
 

@@ -1,4 +1,15 @@
 //! Decides whether dependent migrations run one by one instead of as a group, for folders and frameworks.
+//!
+//! Files can lose a write if a later one drops, overwrites, deletes or constrains what an earlier
+//! one has used, writes what an earlier trigger maintains, or restores a name or a rule. Files that
+//! can lose one run as follows:
+//! - Without an online way, they share one transaction if that fits `--max-lock`.
+//! - With `--skip-errors`, they are a group that skips no row, and with a TOML file between them
+//!   they are refused. On a small idle database, both cases are treated like the next.
+//! - On a replicated table they run one by one, unless one drops what an earlier one uses.
+//! - With `--in-place` or `--follow`, they are a group in place.
+//! - If the first has begun in place without the others, it must be rolled back first, unless the
+//!   database is small and idle and nobody has written those tables.
 
 use rusqlite::Connection;
 

@@ -2,6 +2,18 @@
 //!
 //! Two migrations are independent only if they use no common table. The columns only matter for
 //! dependent migrations that cannot take effect together: they tell what a write between them risks.
+//!
+//! A file that only rebuilds tables, drops columns, adds constraints or inserts constants also runs
+//! apart from later files that only write rows, because a write between them is as good as one
+//! before both. So does a file that the earlier ones cannot affect, such as a fill of another
+//! column: it uses no column that they write, writes none that they read, and neither deletes rows,
+//! drops anything, renames a table nor creates a trigger. Frameworks join such migrations too.
+//!
+//! A file that only fills new columns also runs apart once each common table has lost a column, as
+//! in `fill cents, drop euros` and then `fill label from cents`. It can then be rolled back, which
+//! a group with a drop cannot. It still joins if it reads a column that was converted under its own
+//! name. Inserts that name the dropped column fail by then; any other row that is inserted between
+//! the files gets only the later one.
 
 use std::collections::BTreeSet;
 

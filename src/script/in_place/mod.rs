@@ -1,4 +1,7 @@
 //! Runs a statement on the application's own tables, batch by batch.
+//!
+//! Without `ORDER BY`, rows go in the order in which their table stores them, or in the order of
+//! `SQLite`'s own plan where that decides new ids or conflicts.
 
 pub(crate) mod batches;
 pub(crate) mod calls;

@@ -2,6 +2,8 @@
 //!
 //! A converted row no longer matches the statement's `WHERE`. If an old client then changes a cell from which the values were
 //! computed, `--follow` does not convert the row again. Such rows are listed among those that were left alone.
+//!
+//! A value that comes with an insert or a `REPLACE` is the application's, and is not listed.
 
 use rusqlite::Connection;
 

@@ -3,6 +3,14 @@
 //! A virtual table has no triggers that could report the application's writes. So a reader only
 //! finds the rowids, and each transaction runs the statement itself on some of them: every row is
 //! judged once, by the values that it has at that moment.
+//!
+//! Rows beyond the last one that matched at the start are left alone.
+//!
+//! The statement is one transaction if batches could change its result, or would each repeat a
+//! subquery. That is so if it sets the rowid, reads other rows of its table, uses `rank`, a prefix
+//! query or `random()`, compares with `'now'`, or has `FROM` or a subquery that is not a lookup by
+//! an index. With an explicit `--max-lock`, dotfill first times the search for the rows of such a
+//! statement, and refuses the file before its first write if that takes twice the limit.
 
 use std::time::{Duration, Instant};
 

@@ -2,6 +2,11 @@
 //! `REINDEX`, `ANALYZE`, commands to a full-text index, and what `--in-place` runs as written.
 //!
 //! They still run, after a warning. If the user has given `--max-lock`, they keep to it or are refused.
+//!
+//! The same holds for the `'integrity-check'` of a search index, `UPDATE` and `DELETE` of a view
+//! and some of a virtual table, an index that cannot be built online, and a locked file with no
+//! statement that could run in batches. With `--max-lock`, they are refused before the first write
+//! if the estimate is twice the limit, and otherwise tried. For them, `0s` means 100 ms.
 
 use std::time::Duration;
 

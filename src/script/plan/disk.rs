@@ -1,6 +1,10 @@
 //! Estimates the most disk that a run takes: the growth of the file, the WAL, and the temporary files.
 //!
 //! `tools/bench-disk` compares the estimate with real runs.
+//!
+//! The estimate can be far off if a full-text index merges its segments, if one transaction changes
+//! about 8 MiB and so may need a temporary file, if a shortcut turns out to need a copy, or if the
+//! WAL, whose size depends on timing, is most of the peak.
 
 use rusqlite::Connection;
 

@@ -1,4 +1,7 @@
 //! Counts the rows of a selective statement in the real table, because the sample has too few of them to scale.
+//!
+//! No count is possible in a table that an earlier statement changes. There, and when the time runs
+//! out, `plan` scales the sample.
 
 use std::time::Duration;
 

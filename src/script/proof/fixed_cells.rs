@@ -2,6 +2,11 @@
 //!
 //! A cell is fixed if every run of the file gives it the same value. A coin toss can do that by chance, so a column is judged
 //! only if exactly the same cells vary in every run.
+//!
+//! The file usually runs twice to find the random cells, and at most nine times. The whole column
+//! is also left out if its rows cannot be paired: the file creates the table without a primary key,
+//! or the copy has other ids or another order of hidden rowids. Whether rows share a random value
+//! is seen only if that comes from a seed.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};

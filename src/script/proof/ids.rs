@@ -3,6 +3,9 @@
 //! The id itself is left out. A column that holds such ids is compared by the rows that they lead to. A foreign key need not
 //! be declared: a column counts as a reference if the statement that fills it reads the ids, and if it leads to the same
 //! rows on both sides.
+//!
+//! The order of assigned ids is not proven. Hidden rowids that `SQLite` assigns are compared only
+//! if something reads them.
 
 use std::collections::BTreeSet;
 

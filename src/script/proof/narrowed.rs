@@ -2,6 +2,9 @@
 //!
 //! Where the file reaches that statement in the scratch database, the switch's version runs first, and is rolled back. Then
 //! the author's runs on all rows. Both start from the same database, so they leave the same table if they write the same rows.
+//!
+//! What the statement's triggers write is not compared. After a difference, the run begins again
+//! with a copy.
 
 use rusqlite::Connection;
 

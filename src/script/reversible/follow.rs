@@ -3,6 +3,10 @@
 //! They keep a loss under the key that its row has now. A new row gets none, even if it has the key of a deleted one.
 //!
 //! `stops(table_name, key, kind, reason)` has one row for each row and [`Stop`], with the key as SQL literals.
+//!
+//! A write has no old form if no down file handles its converted or new column or table, if the
+//! file has made its row or changed that row's key, or if it has removed a parent that restored
+//! rows need.
 
 use std::fmt::Write;
 

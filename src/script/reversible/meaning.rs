@@ -1,4 +1,9 @@
 //! What the statements of the file and of the down file say about one column of the new version.
+//!
+//! A column is converted if a statement of the file sets it, even if no row has changed. An insert
+//! writes every column, including those that get their default. The down migration need not set a
+//! foreign key whose duplicate parents the file has merged, because the remaining parents are
+//! unchanged.
 
 use super::down::{Down, NewTable, Pairing};
 use super::flow::{Origin, Value, origin};

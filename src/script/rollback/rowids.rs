@@ -2,6 +2,10 @@
 //!
 //! The table has an [anchor](crate::statement::ledger::anchors) while the file or its rollback runs. If its rows were renumbered
 //! before, the fingerprints of a cut-over find them again.
+//!
+//! An overwritten row next to a deleted one then stays, and is listed as inserted. Without a copy,
+//! and for a restored dump, the rollback refuses and changes nothing. What a rollback has kept of
+//! such a table then stays in the log of the next run, and is listed under its former rowid.
 
 use rusqlite::Connection;
 

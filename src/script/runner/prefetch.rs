@@ -3,6 +3,9 @@
 //! Queries look up the row, its index entries, the places of its new entries, and the rows that
 //! refer to it. They only fill the system's cache. A query that fails or would scan is therefore
 //! left out, and the write itself reports any error.
+//!
+//! The queries do not cover what triggers write, a purge's archive table, cr-sqlite's clock rows,
+//! full-text indexes or rollbacks.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,8 @@
 //! The warnings about a SQL file, and their names. Scripts depend on the names, so none is ever renamed.
+//!
+//! Most warnings come from `plan`. `run` also gives `lost-*`, `drop-would-cascade`,
+//! `intermediate-state`, `letter-case`, `unclosed-comment` and the warning about writes that no
+//! trigger sees, and `mixed-values` once it sees another process or a write.
 
 use crate::job::monitor::Monitor;
 use crate::job::report::planned::Warning;

@@ -1,5 +1,11 @@
 //! A cut-over for a file that could run in place, chosen because it divides a large cascade or purge, or
 //! converts rows that the statements in place would have to leave alone.
+//!
+//! If a file computes other cells from a column that it has converted, a write to that column would
+//! leave those cells unfilled in place. Such a file still runs in place on a small idle database,
+//! if the copy cannot catch up or does not fit on the disk, and with `--in-place`, `--stage` or
+//! `--skip-errors`. A cascade that exceeds an explicit `--max-lock` likewise stays in place without
+//! disk for twice the copies, and for an `UPDATE` of the parent's key.
 
 use super::{Decision, Fallback, Pending, Reason};
 use crate::compat::Release;

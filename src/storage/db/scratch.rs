@@ -10,6 +10,10 @@
 //!
 //! `SQLite` does not say for which connection it wants a temporary file. "The database" is therefore the one that this
 //! thread has opened last, or else this process.
+//!
+//! If a program that uses the library has made another VFS the default, `SQLite`'s own rules hold.
+//! Only `plan` of a TOML file uses a named folder, `.dotfill-plan-*`; after a kill, a `plan` an
+//! hour or more later removes it.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind};

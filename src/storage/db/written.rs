@@ -5,6 +5,10 @@
 //! their temporary files count for every meter that is running.
 //!
 //! A meter can also hold back the temporary writes of its other threads, which have no batches to pause between.
+//!
+//! A checkpoint also copies the application's pages; those count only if the job has written them
+//! too. For a rate limit, each page of the WAL counts twice when it is written, so the actual rate
+//! can be lower.
 
 use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;

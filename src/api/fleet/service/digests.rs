@@ -2,6 +2,10 @@
 //!
 //! Digests of different moments differ without meaning anything. A node therefore reads its rows again once they
 //! have stopped changing, and until then reports that its digests are outdated.
+//!
+//! If more than eight sites have written the tables, nodes compare hashes of their last writes. A
+//! node that has lost a site's last change record then stays `in flight`. The digest of an earlier
+//! release is of an unknown moment, and is `not compared`.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

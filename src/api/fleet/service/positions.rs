@@ -3,6 +3,11 @@
 //! An abridged position depends on the members, and on the outsiders that have written since it was
 //! taken. A node keeps it current only while a peer may still have to reach it, and not before
 //! every peer has a position: until then no gate can open.
+//!
+//! A position is the node's own version and a hash of the sites that are not nodes of the
+//! migration. Such sites are listed if they write while a node waits for that position, and beyond
+//! 64 of them the node reports a later position. A hash proves only equality, which nodes under
+//! such writes may never reach, so after several raises the report lists every site.
 
 use rusqlite::Connection;
 

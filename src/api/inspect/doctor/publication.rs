@@ -1,4 +1,7 @@
 //! The publication of a closed column: whether it is complete here, and whether it must be repeated.
+//!
+//! Where this replica or its fleet began an unfinished publication, `doctor` exits with 1, and
+//! `forget` needs `--anyway`. On another replica both read every row, and only warn.
 
 use super::{Doctor, Finding};
 use crate::api::inspect::suggestion::Suggestion;

@@ -4,6 +4,9 @@
 //! with another order would cost a page of the clock table for nearly every row. Even in the
 //! same order, the pass spares the writer a search for each row's key number.
 //!
+//! With `--rows-per-second` or `--stage`, a table that has about the order of its clock table gets
+//! its clock rows together with its values.
+//!
 //! # Invariants
 //! - A cell never holds a derived value without its clock row, which `crsql_commit_alter` would
 //!   stamp. So the pass precedes a fill, and follows a rollback.

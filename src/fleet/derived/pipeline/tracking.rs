@@ -1,6 +1,10 @@
 //! The side tables and triggers that a change needs while it is followed. They record the application's writes, or
 //! refuse what a closed epoch does not allow. An application that rebuilds a table drops them, so the job checks them
 //! before it relies on them.
+//!
+//! A row that was already dirty when the triggers were dropped is derived again: its former source
+//! is gone, so a user's value looks like an outdated one. If the restoring run is interrupted, the
+//! same holds for rows that become dirty before the next has compared them.
 
 pub mod converted;
 

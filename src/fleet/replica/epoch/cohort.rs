@@ -1,5 +1,8 @@
 //! The objects that refuse old writes while the others still accept them.
 //!
+//! An old client cannot remove an add that has a fresh dot. If it deletes such an element from its
+//! list, the object is guarded again until the operator removes that add.
+//!
 //! # Operations
 //! - An object joins by the hash of its key, or because an operator names it.
 //! - After a rollback that keeps guards, the cohort is exactly the objects whose forms differ.

@@ -1,5 +1,9 @@
 //! The conditions of a step, each with its evidence and the command that helps if it does not hold.
 //! What is true of the database and of the fleet is read first.
+//!
+//! If the new form is being written before compaction, digests of different moments cannot be
+//! compared. Each replica then checks that every element of its old form was either added or
+//! removed.
 
 use std::path::Path;
 use std::sync::atomic::AtomicBool;

@@ -1,4 +1,9 @@
 //! Joins the stages of a build: threads that sort, and the writer that loads, catches up and publishes each index in turn.
+//!
+//! `SQLite`'s plain statement builds the index of a small table, and one that reads the rowid,
+//! needs a function or a collation that `SQLite` does not have, has an integer in a REAL column
+//! that no REAL equals, or fails the sample. After a stop or a kill, the next run sorts again and
+//! skips what is written.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,7 @@
 //! Judges indexes of the application that are to be taken over as they are, by a [sample](super::sample) of their rows.
+//!
+//! An index that fails is built again. If it has an expression or a collation, it may be right for
+//! the application, and stays with a warning.
 
 use std::sync::Arc;
 

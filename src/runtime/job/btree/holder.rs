@@ -4,6 +4,12 @@
 //! from the first such entry on the b-tree belongs to a partial index (`WHERE 0`) of that table, which is then empty.
 //! `PRAGMA integrity_check` of some versions, such as 3.40, counts the entries of that index and reports them.
 //! No other owner would pass there: every page needs one, and a table with NULL in its key is reported too.
+//!
+//! Small indexes need no partial index as their holder, unless `--max-lock` is 1 to 99 ms. The
+//! index of a copy is finished in one transaction if it has at most 65,536 entries in 4 MiB. Any
+//! other gets the plain statement on at most 8,192 rows in fewer than 256 pages, except with
+//! `--online-indexes`. Up to 4 MiB of such indexes are dropped in one transaction. So are those of
+//! a former table that are freed as pages, up to about 1 GB in equal shares.
 
 use rusqlite::Connection;
 

@@ -1,6 +1,9 @@
 //! A migration that is a file of SQL: its id, the part that migrates up, and its statements.
 //!
 //! Looks at no database. Whether a statement compiles is judged by `SQLite`, before the first write.
+//!
+//! The end of the file closes a block comment, with a warning. Inside a statement that is refused,
+//! because it could hide a `WHERE`.
 
 mod action;
 mod attach;

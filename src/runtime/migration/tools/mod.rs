@@ -6,6 +6,9 @@
 //! A folder never runs what its tool would not. What dotfill does not understand stops it, at one of three levels:
 //! [`Tool::check_settings`] for the whole folder, a [`Stop`] while a migration is pending, and [`Entry::obstacle`] once
 //! the migrations before that one have run.
+//!
+//! A file with a tool's marker, such as `-- migrate:up`, is a migration whatever its name, unless a
+//! migration beside it has the same version.
 
 mod dbmate;
 mod diesel;

@@ -1,4 +1,7 @@
 //! Describes the copy of each computed table that the file leaves, and the indexes that are built before the switch.
+//!
+//! A plain copy keeps the hidden rowids of its source, unless a later statement names a rowid, or
+//! `SQLite` would read the source through an index and a later statement writes rows.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,9 @@
 //! The variant of a plan in which an existing search index gets a copy, because the file fires its triggers for many rows.
 //!
 //! It counts as a shortcut: unless the proof shows that the index was current, the file has no online way after all.
+//!
+//! The triggers must keep one entry for each row, under its rowid. A table of at most 4,096 rows
+//! runs locked instead, except with `--max-lock 0s` or `--prepare`.
 
 use super::plan::{Obstacle, Plan, PlanInput};
 use super::variant::Variant;

@@ -1,4 +1,9 @@
 //! The failure of a statement, with the row that has caused it.
+//!
+//! For a deferred foreign key, the row may have the table and key that it gets from the file. An
+//! `UPDATE` that assigns a unique value which a later row still holds fails as in `SQLite`, unless
+//! it calls `random()` or the user's functions. An `INSERT` that only serves as a check fails the
+//! file even with `--skip-errors`.
 
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::CopyPlan;

@@ -3,6 +3,9 @@
 //! A table may hold rows that its own constraints would refuse, after an edit of its definition or damage to an index.
 //! Those go into a twin without constraints, whose b-trees the table then gets. So do rows with `STORED` columns, which an
 //! `INSERT` would compute again.
+//!
+//! If a column's type was edited in `sqlite_schema`, a copy converts the stored values to that
+//! type.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

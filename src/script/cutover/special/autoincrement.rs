@@ -2,6 +2,9 @@
 //!
 //! The switch does not run the inserts that copies stand for, so it raises their counters itself. As in `SQLite`, a counter
 //! also counts the rows that the file leaves out or deletes.
+//!
+//! A counter covers only the rows that existed when the copy was computed, and not a file that
+//! writes `sqlite_sequence` itself. A counter is never below an id in its table.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,8 @@
 //! Finds the texts of a UTF-16 database that cannot be carried: those with half of a surrogate pair.
 //!
 //! Rows in memory are UTF-8, and `SQLite`'s conversion changes such a text without an error. So only SQL can find one.
+//!
+//! Such a text can neither be copied, nor be the key of a tracked `WITHOUT ROWID` table.
 
 use rusqlite::Connection;
 

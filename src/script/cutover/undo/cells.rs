@@ -2,6 +2,14 @@
 //!
 //! The switch has kept one fingerprint for all updated cells. Repeating the file's updates on the
 //! former values gives a guess of these cells, which counts only if that fingerprint confirms it.
+//!
+//! When a file that ran in place is rolled back, a changed row keeps only the cells of the
+//! statements whose result the application has overwritten. After a cut-over it keeps all cells.
+//! Two kinds of cut-over go back as in place: a group that dotfill has formed without `--together`,
+//! and a cut-over that it has preferred because the file computes from a column that it converts.
+//! The latter lists no inserted rows. A changed row still stays whole, and is listed, if the file
+//! has emptied one of its cells, if it may be a new row, or if the overwritten value cannot be
+//! computed from the row alone, as with a lookup or `'now'`. Another run converts such a row again.
 
 use std::path::Path;
 

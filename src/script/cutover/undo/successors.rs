@@ -3,6 +3,9 @@
 //! The fingerprints pair rows by rowid, so a `REPLACE` on any other unique key looks like a deletion and an unrelated insert.
 //! A former row has a known successor only while some row holds one of its unique values. A temporary table keeps these
 //! pairs until the undo records have them.
+//!
+//! If no row holds those values and the application has written the file's rows, the rollback
+//! stops. The replaced row can be missing during the rollback.
 
 use std::path::Path;
 

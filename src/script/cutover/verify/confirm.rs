@@ -1,5 +1,9 @@
 //! Has `SQLite` confirm the failure of a slice, by running the file in one go on a snapshot. A slice
 //! may lack a row that would have prevented the failure.
+//!
+//! If the file succeeds there, the cut-over continues; if the same slice fails again, the file
+//! needs the lock. A failure is reported unconfirmed where the proof cannot run, on a UTF-16
+//! database, and for a file with random values or the user's functions.
 
 use std::sync::Arc;
 

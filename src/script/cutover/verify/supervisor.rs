@@ -1,4 +1,8 @@
 //! Applies the job's pauses and limits to a running proof, decides when its snapshot must end, and shows its progress.
+//!
+//! The proof copies the remaining pages and ends its snapshot early if the application has filled
+//! an eighth of the WAL's limit, if a pause is due, or after a time if another process has the
+//! database open. A pause waits for that copy.
 
 use std::time::{Duration, Instant};
 

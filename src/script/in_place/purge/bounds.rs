@@ -1,4 +1,11 @@
 //! Finds the purges that short batches cannot hold, by the rows that would have to share a transaction.
+//!
+//! A file without updates prefers the cut-over if its own deletes change its condition, if too many
+//! rows must share a batch, if a subquery selects too many children of one row, or if a roll-up or
+//! a join reads the rows by another condition than the `DELETE`. In place, such a file may leave
+//! matching rows, and lists them. Any file prefers the cut-over if an earlier `UPDATE` or `DELETE`
+//! of another table selects the same rows without belonging to the purge; in place, `run` warns
+//! that a row may stay without its children.
 
 use std::collections::BTreeSet;
 

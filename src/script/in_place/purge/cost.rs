@@ -1,4 +1,7 @@
 //! Keeps the cost of a purge in proportion to its rows where no index finds them, and names the index that would.
+//!
+//! Batches grow until deleting takes as long as the scan. Only an explicit `--max-lock` stops the
+//! run for this.
 
 use rusqlite::Connection;
 

@@ -1,4 +1,7 @@
 //! Finds the rows that must share a batch: those that a condition compares with each other, and the groups of a roll-up.
+//!
+//! A large group is divided if the condition only keeps its newest rows, or if an upsert only adds
+//! counts and sums, or takes `min` and `max`.
 
 use super::catalog::{Catalog, DEPTH_MAX, has_term};
 use super::selection::Selection;

@@ -2,6 +2,9 @@
 //!
 //! They are costly to evaluate, and their table usually gets a steady stream of inserts. An insert only pushes other rows
 //! further back, so it is no reason to evaluate them again, unless it may have replaced a row: that fires no trigger.
+//!
+//! The rows next to the kept ones go last, as far as groups and assigned ids allow. If the
+//! application deletes kept rows after those are gone, older ones take their places.
 
 use super::catalog::Catalog;
 use super::selection::Selection;

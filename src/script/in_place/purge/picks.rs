@@ -2,6 +2,9 @@
 //!
 //! They are stored as the proposals of [`super::super::staged`]. A key that must share its batch with the one before it has
 //! one byte in the place of its new values.
+//!
+//! The snapshot applies `LIMIT`, and draws `random()` once for each row. A row stays if its cells
+//! in the `ORDER BY` of that `LIMIT` have changed since.
 
 use std::path::Path;
 

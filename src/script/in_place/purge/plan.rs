@@ -1,4 +1,8 @@
 //! Decides which statements form a purge, and in which sweeps it goes through their rows.
+//!
+//! The statements run one after another if a copy stores values of the user's functions, if they
+//! repeat a condition with `random()`, or if the condition fails for a row. The condition may then
+//! be checked just before each batch, and not under the lock.
 
 use rusqlite::Connection;
 

@@ -15,6 +15,19 @@
 //! | [`changed`] | proves such a copy, by running only the parts whose input has changed |
 //!
 //! Parts can only pass. After a refusal, an error or a difference, the whole proof decides.
+//!
+//! A file is usually proven whole because it:
+//! - combines or orders rows (`GROUP BY`, `DISTINCT`, `LIMIT`, a window, a sort), or looks at other
+//!   rows of a table that is divided, also through a foreign key;
+//! - changes a unique key, resolves conflicts, or leaves ids to `SQLite`;
+//! - fires a trigger or a foreign key action, or uses a virtual table, the user's functions or
+//!   unseeded random values;
+//! - has an `UPDATE .. FROM` in which several rows may match, joins ranges of rowids by `OR`, or
+//!   would make every part scan another large table or repeat many `ALTER TABLE` statements;
+//! - makes the rows of one part larger than about 6 MiB.
+//!
+//! A `WITHOUT ROWID` table is also proven whole in a UTF-16 database, and if a statement limits its
+//! key to a range or updates it with `FROM`.
 
 mod changed;
 mod maker;

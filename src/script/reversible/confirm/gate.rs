@@ -5,6 +5,9 @@
 //! check may fail because it lacks a row, so a full one decides about its failure. If that passes
 //! and was short, a full check takes the place of the partial ones. Otherwise the gate tries again,
 //! and in the end notes the unchecked rows as stops.
+//!
+//! A file that computes each row from all others needs whole tables for each check. If those do not
+//! fit `--max-lock` and the application keeps writing, the rollback stops.
 
 use rusqlite::{Connection, params_from_iter};
 

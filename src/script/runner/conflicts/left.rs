@@ -3,6 +3,12 @@
 //! `_dotfill_left_<n>(position, line, table_name, key, reason, matches)` has one row for each statement and row. `key` is
 //! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1, and -5
 //! for rows that were inserted since a switch; under the positions between it keeps notes of its own ([`crate::rollback::restore`]).
+//!
+//! A row is listed under the key that it had when it was left. An `INSERT` that selects from a view
+//! or combines rows reads one snapshot, and leaves no row alone. It lists the inserts and updates
+//! that it may have missed, unless the file then deletes from their table. A row that it cannot
+//! store is listed under the key of the application's row that is in its way, or else under its
+//! number in the `SELECT`.
 
 use std::path::Path;
 

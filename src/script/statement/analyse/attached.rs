@@ -2,6 +2,10 @@
 //!
 //! `SQLite` cannot detach a database that the open transaction has read. So each stays attached until the file ends,
 //! in the rehearsal as in the run, and the rehearsal refuses to read one after its `DETACH`.
+//!
+//! Each name may stand for only one database, which must be in UTF-8. Checks such as
+//! `PRAGMA integrity_check` do not cover it. `plan` tries the statements that read one only with
+//! `--exact`; otherwise it assumes that they take all rows, and does not count their bytes.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -3,6 +3,18 @@
 //! `SQLite` checks foreign keys at the end of a statement, and shows the application no state before
 //! the end of the file. Batches give the same result if each of them leaves valid foreign keys, and
 //! if no trigger of the application relies on rows that a later batch has yet to write.
+//!
+//! A statement is in doubt if it:
+//! - may break a foreign key with one row and repair it with another, as cascades into two tables
+//!   do of which one refers to the other. It stays in place if it only removes keys to which no row
+//!   refers, and with `--skip-errors`;
+//! - fills a full-text index that the file has emptied;
+//! - inserts into a full-text index that relies on complete entries: one with the option `content`
+//!   that triggers write, or one with either from which the file has deleted;
+//! - fills another table from which the file has deleted, while triggers on its source write it.
+//!
+//! With `--in-place`, foreign keys must hold after each batch, and a virtual table is refilled in
+//! one transaction, unless the statement calls the user's functions.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,9 @@
 //! `SQLite` scans the table of such a subquery once for each outer row, so its time grows with the product of both tables. An index
 //! on one column returns the rows with one value in the order of their rowids, as the scan does. So an index is kept only if
 //! `SQLite`'s own plan shows that it replaces such scans, and changes nothing else.
+//!
+//! A subquery gets no index if it compares an expression, compares by another collation or reads a
+//! `WITHOUT ROWID` table. It is then as slow as in the plain file.
 
 use std::collections::BTreeSet;
 

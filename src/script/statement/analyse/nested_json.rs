@@ -1,5 +1,14 @@
 //! JSON that a scalar subquery passes to a JSON function. Before 3.54, `SQLite` nests it; since then the value loses its
 //! subtype at the end of the subquery, and is stored as a quoted string.
+//!
+//! A subquery's JSON is nested if its column is one call such as `json_group_array(..)`; or if the
+//! subquery is the whole argument, and its column has no alias and ends with a call, a `CASE` or
+//! `->`. That holds also with an `ORDER BY` that no index serves, where your `SQLite` would quote
+//! the value. It holds for each arm of a `UNION ALL` without `ORDER BY` too, where other arms may
+//! also be a column or a constant without an alias. Any other compound subquery, `VALUES` with
+//! several rows, and a subquery with `BY 1` are left as written, because their result before 3.54
+//! depends on the version and the query plan. They give a string, and a warning if a column is one
+//! such call. `json((SELECT ..))` means the same in every version.
 
 use std::ops::Range;
 

@@ -1,5 +1,14 @@
 //! Statements that a file rolls back itself. Each runs as written, inside the file's savepoints, because it may be there
 //! to fail. No other part of a run sees what it does.
+//!
+//! `plan` only compiles such statements. If they use only small tables that are not copied, they
+//! run in the switch of a cut-over.
+//!
+//! - Savepoints nest, at most 100 deep, and their names compare without case.
+//! - In a file with a `ROLLBACK`, every transaction must end, because tools differ in whether they
+//!   keep an unfinished one.
+//! - Such statements cannot call the user's functions or write `sqlite_schema`. Checks and
+//!   maintenance among them, such as `PRAGMA foreign_key_check`, are skipped.
 
 use std::collections::BTreeSet;
 

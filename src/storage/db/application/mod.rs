@@ -14,6 +14,21 @@
 //! A derived value must be the same each time that it is computed, and on every replica. The record
 //! therefore also has the digits of a REAL as text. They do not change while a derived change
 //! exists, and are those of our own `SQLite` on cr-sqlite and for the changes of earlier releases.
+//!
+//! # Builds
+//! These options matter in the builds of Debian, Alpine, Python, better-sqlite3, mattn/go-sqlite3
+//! and the Ruby gem:
+//! - `LIKE_DOESNT_MATCH_BLOBS` (Debian, better-sqlite3) refuses an index over such a BLOB.
+//! - `ENABLE_ICU` (mattn, by a build tag) refuses an index if an existing one shows that build, and
+//!   otherwise gives the warning `letter-case`.
+//! - Without `ENABLE_FTS3_PARENTHESIS` (Python on Windows, the gem), a `MATCH` with operators on
+//!   FTS3 or FTS4 differs, and gets a warning.
+//! - For `DEFAULT_FOREIGN_KEYS` and `SECURE_DELETE`, dotfill follows a framework's connection, and
+//!   otherwise the migration's pragmas.
+//! - With `DQS=0`, the application gets an error for text in double quotes, never another result.
+//!
+//! On ARM, C compilers fuse a multiplication and an addition, so
+//! `strftime('%f', 1700000002.0024843, 'unixepoch')` is `22.002` there and `22.003` on x86-64.
 
 pub mod characters;
 mod definition;

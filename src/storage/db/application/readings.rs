@@ -1,5 +1,12 @@
 //! Finds the text and the JSON that older versions of `SQLite` read differently, among the values that a function gets.
 //! Such a value counts unless [`super::results`] shows that it changes no result.
+//!
+//! - Before 3.42: NULL in `json_valid()`, unless the result is a plain condition; in an index,
+//!   JSON5 such as `NaN` in the other JSON functions.
+//! - Before 3.45: `\u0000`, and an escape in a key that the path names.
+//! - Before 3.45 or 3.47: `->` and `->>` with `'a.b'`, `'0'` or `-1`, and a path with a backslash.
+//! - Before 3.54: U+FFFE and U+FFFF in `unicode()`, `LIKE` and `GLOB`, and in UTF-16 in every
+//!   function that returns text; stray continuation bytes in `length()` and `substr()`.
 
 use super::SqliteVersion;
 use super::characters::{self, is_counted_differently};

@@ -1,5 +1,9 @@
 //! The rules of [`super::lives`] in plain tables, where SQL cannot tell lives apart, nor a derived add from another.
 //!
+//! After `close`, only the `UNIQUE` constraints of the table's definition let a `REPLACE` through
+//! another key end a set: a trigger that named the columns of a separate index would make
+//! `DROP COLUMN` fail.
+//!
 //! # Operations
 //! - While lists still count, deleting an object must not remove its migration dots: the list of a recreated object may
 //!   need them. A trigger copies the object's dots to `_dotfill_ended_<n>`, which hides them. The next job deletes the

@@ -1,5 +1,8 @@
 //! The view of what is visible. Plain SQL that an older `SQLite` can read too (3.38, for JSON).
 //!
+//! In `read-new-write-both`, an element that a new list shares with the former life appears only
+//! once the object is derived, because until then it has no dot that a client could remove.
+//!
 //! # Invariants
 //! A read of the view never fails, whatever text the old form holds: JSON is looked into only after
 //! `json_valid`. An object that is not translated yet, or whose old form has changed and is noted,

@@ -1,6 +1,9 @@
 //! Writing and verifying what another replica has derived, each batch in one transaction. Sorted rows go by ranges; those
 //! that a range leaves over, orphans among them, go by their key. Derives nothing.
 //!
+//! A closed migration takes differing values except in user-owned cells. A closed plain table has
+//! no record of those, so it keeps every value, and fills every empty cell.
+//!
 //! # Invariants
 //! A cell is written only if it is ours, as `drain` decides it: what others have noted is settled in the transaction that
 //! writes, or left to the drain if the replica derives; there a cell that holds another value is noted, and never

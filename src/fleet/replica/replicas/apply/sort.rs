@@ -2,6 +2,9 @@
 //! by their position, and their key numbers for the clock table. Nothing here writes the database.
 //!
 //! Positions and key numbers are those of some snapshot. Whoever stores a row checks that they still hold.
+//!
+//! The sort's temporary file takes at most a quarter of the free space, and with
+//! `--bytes-written-max` there is none. Rows that do not fit are sorted and stored in parts.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,6 @@
 //! What of a migration can be exported, and how it is told whose a cell is.
+//!
+//! After `close` on a plain table, every cell that holds the derived value is exported.
 
 use rusqlite::Connection;
 

@@ -8,6 +8,15 @@
 //! | the application takes ids from the same `AUTOINCREMENT` counter | [`spent`] |
 //!
 //! The ids of a copy are *exact* while they equal those of the file in one go, and *open* once they may differ.
+//!
+//! Updates alone can change ids in three cases. A table whose ids later statements read, such as a
+//! lookup table, keeps those of the moment when the copy began. Without `ORDER BY`, a change of
+//! `SQLite`'s order is followed only once in a run. And ids may differ next to the gaps that a
+//! conflict clause leaves.
+//!
+//! New rows in the middle of a table that is sorted only by something that it does not store keep a
+//! file from catching up. Lists catch up list by list. A `STORED` column that reads such an id is
+//! computed again for all rows.
 
 mod in_slice;
 mod kept;

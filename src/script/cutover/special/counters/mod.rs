@@ -2,6 +2,9 @@
 //!
 //! No statement runs once on all rows, so its count is put together from slices. It is saved with the progress of its
 //! copy, in the transaction that stores the rows.
+//!
+//! A count is exact if its statement updates every row of a table, or is the only one to fill a new
+//! table, and no later statement inserts or deletes there.
 
 mod statements;
 mod tally;

@@ -1,4 +1,7 @@
 //! Checks the rows of the tables that keep their records: all of them by ranges, and later those that the application writes.
+//!
+//! Checked rows count like copied ones for `--stage` and `--rows-per-second`. All are checked again
+//! after a change of the schema, by a second `--prepare`, and by `--prove` after `--prepare`.
 
 use std::sync::atomic::Ordering::Relaxed;
 

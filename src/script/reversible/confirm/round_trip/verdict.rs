@@ -10,6 +10,10 @@
 //! | `r2` equals `r` | the down file gives `w` and `t` the same old form | stop |
 //! | neither, and `t` is `w` cut, rounded or normalised | the loss is the file's own | pass |
 //! | anything else | `t` may be the file's answer to a wrong `r`, as from an `ELSE` | stop |
+//!
+//! A loss that the down file evidently intends, such as `SET name = coalesce(name, '')`, is only
+//! listed. So is a converted row that the file would delete, unless the down file has left its
+//! value as it was written.
 
 use super::{Keyed, RoundTrip, Trial, any, is_equal};
 use crate::db::DbError;

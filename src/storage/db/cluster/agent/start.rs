@@ -5,6 +5,10 @@
 //! moment. Two facts let us avoid that moment:
 //! - Earlier in its start, the agent waits for the write lock. A transaction that is already open does no harm.
 //! - The agent listens on its API port only afterwards.
+//!
+//! A job waits from the moment the agent's process appears until its API listens, for at most 5 s.
+//! For an agent in another container it waits 2 s after that opens the database, which it notices
+//! only if no other process has it open. Commands that write once do not wait.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
