@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records what a release of dotfill stores and answers, for `cargo test --test releases`.
+"""Records what a release of dotfill stores and answers, for `tools/test --test releases`.
 
     tools/fixtures.py PROGRAM RELEASE [--sql-only]
 

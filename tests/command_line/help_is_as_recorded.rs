@@ -35,7 +35,7 @@ fn every_command_has_the_recorded_help() {
     }
     assert!(
         different.is_empty(),
-        "the help of {different:?} differs: DOTFILL_RECORD_HELP=1 cargo test --test command_line \
+        "the help of {different:?} differs: DOTFILL_RECORD_HELP=1 tools/test --test command_line \
          records it, and `git diff` shows it"
     );
 }

@@ -15,9 +15,9 @@ pub const LINKED: &str =
 pub const AGENT: &str = "The Corrosion agent's configuration file, if it is not detected";
 pub const USER_TRIGGERS: &str =
     "skip: do not fire your triggers; allow: fire them even if they write replicated tables";
-pub const HOLD_MS: &str = "How long one transaction should block other writers (1)";
+pub const HOLD_MS: &str = "How long one transaction should block other writers (auto)";
 pub const BYTES_PER_SECOND: &str = "Maximum bytes written per second, such as 8MiB";
-pub const WAL_BYTES_MAX: &str = "Maximum size of the write-ahead log (64MiB)";
+pub const WAL_BYTES_MAX: &str = "Maximum size of the write-ahead log (auto)";
 pub const PAUSE_WHEN: &str = "Pause while this query returns true";
 pub const WINDOW: &str = "Write only at these times, such as 01:00-05:00[Europe/Berlin]";
 pub const BYTES_WRITTEN_MAX: &str =

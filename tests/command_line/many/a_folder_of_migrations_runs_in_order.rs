@@ -111,7 +111,7 @@ fn check_files_of_other_tools(max_lock: &str, cuts_over: bool) {
     tenants.call("run steps/1_add.up.sql --db tenants/0.db").expect(0);
     let run = format!("run --max-lock {max_lock}");
     for command in [&run, "run --recheck", "status", "wait", "verify"] {
-        tells(&tenants.call(&format!("{command} steps --db tenants")).expect(0), &["2 files"]);
+        tells(&tenants.call(&format!("{command} steps --db tenants")).expect(0), &["2 databases"]);
         assert_eq!(sums(), [35, 35], "{command}");
     }
 

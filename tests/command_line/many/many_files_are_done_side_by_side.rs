@@ -78,7 +78,7 @@ fn all_are_verified_and_not_opened_again() {
     assert_eq!(all.stdout.lines().count(), 13);
     for (command, word) in [("status", "in order"), ("verify", "verified"), ("close", "closed")] {
         let said = tenants.call(&format!("{command} m.toml --db tenants")).expect(0);
-        tells(&said, &["12 files", word]);
+        tells(&said, &["12 databases", word]);
     }
     let said = tenants.call("forget labels --db tenants").expect(0);
     tells(&said, &["12 databases forgotten"]);
@@ -121,7 +121,7 @@ fn files_with_the_same_schema_end_alike_and_keep_their_own_values() {
         let [first, second, third] = of_all(sql);
         assert_eq!([&second, &third], [&first; 2]);
     }
-    tells(&tenants.call("verify m.toml --db tenants").expect(0), &["3 files"]);
+    tells(&tenants.call("verify m.toml --db tenants").expect(0), &["3 databases"]);
 }
 
 #[test]

@@ -225,7 +225,7 @@ fn a_column_that_another_migration_fills() {
     let first = Job::new(&path, text("first", "'v-' || src"));
     first.run();
     let second = Job::new(&path, text("second", "'w-' || src"));
-    second.expect_error(&["column c of table t", "first", "following", "dotfill rollback first"]);
+    second.expect_error(&["column c of table t", "dotfill close first", "dotfill rollback first"]);
     let known: u64 = Connection::open(&path)
         .and_then(|db| db.query_row("SELECT count(*) FROM _dotfill_migrations", [], |r| r.get(0)))
         .unwrap();

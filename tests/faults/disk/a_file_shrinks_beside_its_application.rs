@@ -151,7 +151,7 @@ fn many_databases_shrink_only_when_asked() {
         folder
             .shell(&format!("cp t.db a1.db; cp t.db a2.db; dotfill {command} --db 'a*.db'"))
             .expect(0)
-            .prints("2 files");
+            .prints("2 databases");
         let free =
             ["a1.db", "a2.db"].map(|name| pragma(&connect(&folder.path(name)), "freelist_count"));
         assert_eq!(free, [0, 0], "{command}");
