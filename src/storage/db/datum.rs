@@ -46,6 +46,7 @@ pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
 
 impl Datum {
     /// Borrows the value.
+    #[inline]
     pub fn as_ref(&self) -> ValueRef<'_> {
         match self {
             Self::Null => ValueRef::Null,
@@ -128,6 +129,7 @@ fn mixed(integer: i64, real: f64) -> Ordering {
 }
 
 impl From<ValueRef<'_>> for Datum {
+    #[inline]
     fn from(value: ValueRef<'_>) -> Self {
         match value {
             ValueRef::Null => Self::Null,
@@ -146,6 +148,7 @@ impl FromSql for Datum {
 }
 
 impl ToSql for Datum {
+    #[inline]
     fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
         Ok(ToSqlOutput::Borrowed(self.as_ref()))
     }

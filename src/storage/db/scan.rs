@@ -25,6 +25,7 @@ pub struct Cells {
 }
 
 impl Cells {
+    #[inline]
     pub fn get(&self, at: usize) -> &[u8] {
         self.span(&(at..at + 1))
     }
@@ -50,6 +51,7 @@ impl Cells {
     }
 
     /// The values at `places`, one after another.
+    #[inline]
     pub fn pick<'c>(&'c self, places: &[usize], buffer: &'c mut Vec<u8>) -> &'c [u8] {
         buffer.clear();
         for at in places {

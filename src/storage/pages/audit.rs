@@ -211,6 +211,7 @@ pub fn pointers(number: u32, page: &[u8]) -> Option<Vec<(usize, Kind)>> {
 }
 
 /// `None` if the whole payload is in its cell.
+#[inline]
 pub fn bytes_before_overflow(payload: usize, usable: usize, is_table: bool) -> Option<usize> {
     let fraction = |of_255: usize| (usable - 12) * of_255 / 255 - 23;
     let most = if is_table { usable - 35 } else { fraction(64) };

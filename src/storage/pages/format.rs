@@ -199,8 +199,11 @@ pub fn read_u16(page: &[u8], at: usize) -> Option<usize> {
 #[inline]
 pub fn read_varint(page: &[u8], at: &mut usize) -> Option<u64> {
     // Nearly all sizes and most rowids have one of these lengths.
-    if let Some(bytes) = page.get(*at..)?.first_chunk() {
-        let [first, second, third] = bytes.map(u64::from);
+    if let Some(bytes) = page.get(*at..)?.first_chunk::<3>() {
+        // Without LTO, `array::map` is not inlined.
+        let first = u64::from(bytes[0]);
+        let second = u64::from(bytes[1]);
+        let third = u64::from(bytes[2]);
         let (value, length) = match bytes {
             [..0x80, _, _] => (first, 1),
             [_, ..0x80, _] => ((first & 0x7f) << 7 | second, 2),
