@@ -18,7 +18,7 @@ use crate::api::engine::{self, RunError};
 use crate::db::{self, Access};
 use crate::job::journal::STAYS_IN_WAL_MODE;
 use crate::job::state::{MigrationRow, Phase};
-use crate::script::is_unfinished_purge;
+use crate::script::{is_unfinished_purge, may_forget_unfinished};
 
 type Command = fn(&Context) -> Result<Outcome, Failure>;
 
@@ -190,7 +190,7 @@ fn forget_all(context: &Context) -> Result<Vec<String>, Failure> {
         let is_over = || {
             let conn = reader()?;
             let is_closed = Phase::of(&conn, id)? == Some(Phase::Closed);
-            Ok::<_, Failure>(is_closed || is_unfinished_purge(&conn, id)?)
+            Ok::<_, Failure>(is_closed || may_forget_unfinished(&conn, id)?)
         };
         if is_over()?
             && let Err(error) = engine::group::forget(&context.db, id, &options)

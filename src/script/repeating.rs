@@ -62,6 +62,14 @@ pub(crate) fn ends_at_stop(conn: &Connection, id: &str) -> Result<bool, DbError>
         && !Ledger::read(conn, id)?.is_some_and(|it| it.keeps_copies()))
 }
 
+/// Whether migration `id` is an unfinished purge whose record its next run does not need. A required
+/// cut-over learns from that record that one run is too short for it.
+pub fn may_forget_unfinished(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    let needs_record =
+        |ledger: Ledger| ledger.has_only_copies() && ledger.way_for_fewer_writes().is_none();
+    Ok(is_unfinished_purge(conn, id)? && !Ledger::read(conn, id)?.is_some_and(needs_record))
+}
+
 /// Ends the job's own run if it is such a purge, and returns whether it is one.
 pub(crate) fn end_own_run(job: &mut Job<'_>) -> Result<bool> {
     let id = job.id();

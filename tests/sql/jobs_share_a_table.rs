@@ -176,14 +176,17 @@ fn the_rollback_of_a_cut_over_leaves_out_all_descendants_of_a_deleted_parent() {
 
 #[test]
 fn a_copy_that_needs_several_nights_gets_them() {
-    let program = program("DELETE FROM t WHERE n % 2", "");
-    program.ask("INSERT INTO t SELECT NULL, value, zeroblob(500) FROM generate_series(1, 10000)");
-    let night = "run night.sql --atomic --no-undo --no-proof --bytes-written-max 2MiB";
-    let nights = (1..30).find(|_| {
-        assert!(matches!(program.call(night).code, 0 | 7));
-        program.ask(COUNT) == "5050"
-    });
-    assert!(nights > Some(2), "{nights:?}");
+    for flag in ["", " --forget"] {
+        let program = program("DELETE FROM t WHERE n % 2", "");
+        program
+            .ask("INSERT INTO t SELECT NULL, value, zeroblob(500) FROM generate_series(1, 10000)");
+        let night = "run night.sql --atomic --no-undo --no-proof --bytes-written-max 2MiB";
+        let nights = (1..30).find(|_| {
+            assert!(matches!(program.call(&format!("{night}{flag}")).code, 0 | 7));
+            program.ask(COUNT) == "5050"
+        });
+        assert!(nights > Some(2), "{nights:?}");
+    }
 }
 
 #[test]
