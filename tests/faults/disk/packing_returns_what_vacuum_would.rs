@@ -289,7 +289,10 @@ fn users_are_told_what_they_would_gain() {
         folder.shell("cp t.db a1.db; cp t.db a2.db").expect(0);
         let preview = folder.shell("dotfill shrink --db 'a*.db' --dry-run").expect(0);
         preview.prints("2 databases estimated").prints("--pack would return about");
-        folder.shell(&format!("dotfill {command} --pack --db 'a*.db'")).expect(0).prints("2 databases");
+        folder
+            .shell(&format!("dotfill {command} --pack --db 'a*.db'"))
+            .expect(0)
+            .prints("2 databases");
         assert!(size("a1.db").max(size("a2.db")) < size("t.db") * 2 / 3, "{command}");
     }
 }
