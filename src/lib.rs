@@ -134,14 +134,17 @@ pub mod types {
     #[doc(inline)]
     pub use crate::exchange::segment::{DeltaError, Fault};
     #[doc(inline)]
-    pub use crate::job::state::{ModeRow, QuarantineStatus};
-    // `migration::Strategy` is what a file asks for.
-    #[doc(inline)]
     pub use crate::job::monitor::{Bottleneck, IndexProgress, Quiet, Stage};
     #[doc(inline)]
-    pub use crate::job::state::Strategy as ChosenStrategy;
+    pub use crate::job::state::{ModeRow, QuarantineStatus};
     #[doc(inline)]
     pub use crate::job::throttle::{Limits, Tuning, TuningError, Window};
+
+    /// What dotfill has chosen, where [`migration`](crate::migration) has what a file asks for.
+    pub mod chosen {
+        #[doc(inline)]
+        pub use crate::job::state::Strategy;
+    }
 }
 
 /// The rollout stages of a set migration; see [the reference](crate::guide::set_rollout).
