@@ -59,6 +59,8 @@ impl Proof<'_> {
         if !matches!(method, Method::Whole(_)) {
             match self.divide() {
                 Ok(division) => {
+                    // The WAL grows for as long as the snapshot is copied.
+                    self.overlay.leave_out(&division.unused_trees());
                     let verdict =
                         self.compare_parts(&division, resources, [of_pages, of_reader], method);
                     return verdict.map_err(|halt| Halt::NotInParts(why_not_in_parts(halt)));

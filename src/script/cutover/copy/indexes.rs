@@ -5,7 +5,7 @@ use rusqlite::Connection;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::state::{self, Stage};
 use crate::cutover::tables::CutoverTables;
-use crate::db;
+use crate::db::{self, Doing};
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::runner::Runner;
@@ -15,6 +15,9 @@ pub(crate) fn build_indexes(runner: &mut Runner<'_, '_>, tables: &CutoverTables<
     let prebuilt = missing(runner.job.conn(), &tables.prebuilt)?;
     if !own.is_empty() || !prebuilt.is_empty() {
         state::enter(runner, Stage::Loading)?;
+        // Sorting would add its memory to the writer's cache, and to what the copy has freed.
+        runner.job.conn().execute_batch("PRAGMA shrink_memory").doing("empty the cache")?;
+        db::release_free_memory();
         btree::build(runner.job, &own, Writers::Nobody)?;
         btree::build(runner.job, &prebuilt, Writers::Application)?;
     }

@@ -55,7 +55,9 @@ impl<'w> Supervisor<'w> {
         let (pages, copied) = count_pages(job.conn());
         let uncopied = pages.saturating_sub(copied);
         self.earlier_pages = self.earlier_pages.min(uncopied);
-        if job.pace.wal.bytes(uncopied - self.earlier_pages) > self.wal.planned_bytes / 8
+        // A large table may exceed `--wal-bytes-max` while it is copied, but should not before.
+        let allowed = (self.wal.planned_bytes / 8).min(job.pace.tuning().wal_bytes_max / 4);
+        if job.pace.wal.bytes(uncopied - self.earlier_pages) > allowed
             || job.pace.has_company() && Instant::now() > self.snapshot_ends
             || job.pace.must_pause(&mut job.session)?
         {

@@ -85,6 +85,13 @@ pub(super) struct Division<'d> {
     origins: BTreeMap<TableId, Origin>,
 }
 
+impl Division<'_> {
+    /// The b-trees of the snapshot that no part reads.
+    pub fn unused_trees(&self) -> Vec<&str> {
+        self.template.removed_indexes.iter().map(String::as_str).collect()
+    }
+}
+
 impl<'p> Proof<'p> {
     /// Divides the snapshot. Before the overlay has that, the result only serves an estimate.
     pub(super) fn divide(&self) -> Result<Division<'p>, Halt> {

@@ -74,6 +74,8 @@ pub(super) struct Template<'t> {
     overlay: Overlay,
     equipment: &'t Equipment,
     pub tables: BTreeMap<TableId, SplitTable>,
+    /// The indexes of those tables, which no part has.
+    pub removed_indexes: Vec<String>,
     /// The length of its definitions.
     pub schema_bytes: usize,
 }
@@ -106,7 +108,9 @@ impl<'t> Template<'t> {
             }
         }
         let schema_bytes = conn.value(WHAT, "SELECT sum(length(sql)) FROM sqlite_schema", [])?;
-        Ok(Self { overlay, equipment, tables, schema_bytes })
+        let indexes = old.into_iter().filter(|object| object.kind == "index");
+        let removed_indexes = indexes.map(|index| index.name).collect();
+        Ok(Self { overlay, equipment, tables, removed_indexes, schema_bytes })
     }
 
     /// Gives each row of the split tables to one part. A part has at most one piece of a table.

@@ -144,6 +144,12 @@ impl OverlayFile {
         })
     }
 
+    pub fn leave_out(&mut self, unused: &[&str]) {
+        if let Some((_, trees)) = &mut self.base {
+            trees.retain(|tree| !unused.contains(&tree.as_str()));
+        }
+    }
+
     /// Ends the snapshot without copying it.
     pub fn abandon(&mut self) {
         self.base = None;

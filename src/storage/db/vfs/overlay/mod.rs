@@ -140,6 +140,11 @@ impl Overlay {
         self.0.lock().detach()
     }
 
+    /// Spares [`Self::detach`] the b-trees that are `unused`. Reading them fails after it.
+    pub fn leave_out(&self, unused: &[&str]) {
+        self.0.lock().leave_out(unused);
+    }
+
     /// Ends the snapshot without copying it. Its pages can no longer be read.
     pub fn abandon(&self) {
         self.0.lock().abandon();
