@@ -39,6 +39,7 @@ use crate::job::throttle::Tuning;
 use crate::migration::Migration;
 use crate::runner::log::capture;
 use crate::runner::log::orphans;
+use crate::runner::replicated::Surveys;
 use crate::statement::analyse::rehearse::Step;
 use crate::statement::analyse::settings;
 use crate::statement::history;
@@ -206,9 +207,11 @@ fn judge_new(
         let sql = format!("SELECT 1 FROM main.{}", db::quote::ident(table));
         conn.has("look for a row", &sql, []).unwrap_or(false)
     };
-    let judge =
-        if review::replaced_tables(migration).any(has_rows) { judge_with_losses } else { judge };
-    let (ledger, steps, decision) = judge(conn, scratch, migration, options)?;
+    let (ledger, steps, decision) = if review::replaced_tables(migration).any(has_rows) {
+        judge_with_losses(conn, scratch, migration, options, Surveys::default())?
+    } else {
+        judge(conn, scratch, migration, options)?
+    };
     let carried = decision.survey().map(|survey| survey.carried_columns(conn, migration, &steps));
     let fits = carried.transpose()?.is_none_or(|columns| columns.is_empty())
         && locked::can_run(conn, &ledger, &steps)?

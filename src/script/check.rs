@@ -17,6 +17,7 @@ use crate::db::schema::Objects;
 use crate::function::Functions;
 use crate::job::error::{Result, RunError};
 use crate::job::known::rolled_back;
+use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::progress::listen;
 use crate::job::report::planned::Warning;
@@ -27,7 +28,7 @@ use crate::migration::tools::ForeignKeys;
 use crate::reversible::is_way_back;
 use crate::runner::conflicts::checks::lost;
 use crate::runner::conflicts::needs::{self, check_is_free};
-use crate::runner::replicated::check_sources;
+use crate::runner::replicated::{Surveys, check_sources, list_surveyed};
 
 use crate::statement::analyse::Refusal;
 use crate::statement::analyse::attached::check_is_other;
@@ -50,11 +51,20 @@ pub struct Checked {
 }
 
 /// Refuses a file that cannot run on this database, or cannot continue there. Writes nothing.
-pub fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Checked> {
+pub fn check(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<Checked> {
     let conn = reader(db)?;
+    // Inside the snapshot, the WAL would grow for as long as these tables are read.
+    let surveyed = list_surveyed(&conn, migration)?;
+    let surveys = Surveys::read_ahead(db, migration.id.as_str(), &surveyed, options, monitor)?;
     until_cancelled(&conn, &options.cancel, "checking the file", || {
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-        let (_, steps, decision) = judge_with_losses(&snapshot, &mut None, migration, options)?;
+        let (_, steps, decision) =
+            judge_with_losses(&snapshot, &mut None, migration, options, surveys)?;
         let mut warnings = super::application::warnings(migration, &steps);
         let allowed = crate::statement::warning::allowed(migration);
         let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
@@ -126,13 +136,14 @@ pub(super) fn judge_with_losses(
     schema: &mut Option<Connection>,
     migration: &Migration,
     options: &RunOptions,
+    surveys: Surveys,
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
     if review::replaced_tables(migration).next().is_none() {
-        return judge(conn, schema, migration, options);
+        return judge_knowing(conn, schema, migration, options, surveys);
     }
     let equipment = Ledger::new(conn)?.equipment(options);
     let earlier = schema.as_ref().map(|schema| copy_schema(schema, &equipment)).transpose()?;
-    let (ledger, mut steps, decision) = judge(conn, schema, migration, options)?;
+    let (ledger, mut steps, decision) = judge_knowing(conn, schema, migration, options, surveys)?;
     let mut before = earlier.map_or_else(|| copy_schema(conn, &equipment), Ok)?;
     listen(&mut before, Some(&options.cancel))?;
 
@@ -152,6 +163,16 @@ pub(super) fn judge(
     schema: &mut Option<Connection>,
     migration: &Migration,
     options: &RunOptions,
+) -> Result<(Ledger, Vec<Step>, Decision)> {
+    judge_knowing(conn, schema, migration, options, Surveys::default())
+}
+
+fn judge_knowing(
+    conn: &Connection,
+    schema: &mut Option<Connection>,
+    migration: &Migration,
+    options: &RunOptions,
+    mut surveys: Surveys,
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
     crate::db::marker::check_triggers(conn)?;
     check_may_repeat(migration, options)?;
@@ -175,7 +196,9 @@ pub(super) fn judge(
     check_is_free(conn, migration.id.as_str(), (&ledger, &steps), &may_end)?;
     check_statements(conn, migration, &steps, options)?;
     check_assumed_keys(conn, schema, migration, &mut steps, options)?;
-    if let Err(refusal) = check_sources(conn, schema, migration, (&mut steps, &[]), options) {
+    if let Err(refusal) =
+        check_sources(conn, schema, migration, (&mut steps, &[]), options, &mut surveys)
+    {
         let pending = Pending {
             conn,
             schema: found.as_ref(),
@@ -185,7 +208,7 @@ pub(super) fn judge(
             options,
         };
         let carried = list_carried(&pending).ok_or(refusal)?;
-        check_sources(conn, schema, migration, (&mut steps, &carried), options)?;
+        check_sources(conn, schema, migration, (&mut steps, &carried), options, &mut surveys)?;
     }
     crate::runner::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
     super::in_place::crsql::check_locks(conn, migration, &ledger, &mut steps, options)?;

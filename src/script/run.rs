@@ -278,7 +278,8 @@ impl Runner<'_, '_> {
                 })
                 .count()
         });
-        let begun = begun + copying.sum::<usize>();
+        let altering = self.ledger.is_altering.then(|| replicated::Unit::first(conn, steps));
+        let begun = begun + altering.map_or_else(|| copying.sum(), |unit| unit.steps.len());
         let mut changes = Vec::new();
         for step in steps.iter().filter(|step| step.position >= begun) {
             changes.extend(step.counters(conn, id)?);
@@ -371,7 +372,7 @@ pub fn run(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result
                  runs afresh, and only that run can be rolled back",
                 tally.rows_written
             ));
-            checked = check(&job.db, job.migration, job.options)?;
+            checked = check(&job.db, job.migration, job.options, job.monitor)?;
         }
         if repeating::end_own_run(job)?
             || matches!(job.phase()?, Some(Phase::Following | Phase::Closed))

@@ -27,7 +27,8 @@ pub struct WayStatus {
     /// The id of the group of files with which it takes effect, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Of a cut-over: `copying`, `loading`, `verifying`, `proving`, `catching up`, `prepared`, `switched` or `discarding`.
+    /// Of a cut-over: `copying`, `loading`, `verifying`, `proving`, `catching up`, `prepared`,
+    /// `switched` or `discarding`; `publishing` while `crsql_as_crr` makes its change records.
     pub stage: Option<&'static str>,
     /// The rows that this stage has passed, and all that it has to pass, once it has run for a second.
     pub stage_rows: Option<(u64, u64)>,
@@ -89,6 +90,8 @@ impl WayStatus {
         Ok(Some(Self {
             stage: Some(if state.is_open() && stored.is_proving {
                 "proving"
+            } else if !ledger.unpublished.is_empty() {
+                "publishing"
             } else {
                 state.stage.as_str()
             }),
@@ -106,6 +109,19 @@ impl WayStatus {
             ..status
         }))
     }
+}
+
+/// During an online alter, the rows that are copied and all of them, including clock rows. After the
+/// switch of a `crsql_as_crr`, the same for its change records.
+pub fn alter_rows(conn: &Connection, id: &str) -> Result<Option<(u64, u64)>, DbError> {
+    // `status` also lists a file whose ledger it cannot read, and reports that separately.
+    let ledger = match Ledger::read(conn, id) {
+        Err(DbError::Unusable { .. }) => None,
+        ledger => ledger?,
+    };
+    let Some(ledger) = ledger else { return Ok(None) };
+    let copied = ledger.cutover.as_ref().filter(|_| ledger.is_altering).map(cutover::State::rows);
+    Ok(ledger.records_made.or(copied))
 }
 
 /// What the proof of the file's last cut-over has shown.

@@ -28,7 +28,7 @@ pub(super) struct ScriptEngine;
 
 impl Engine for ScriptEngine {
     fn check(&self, db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>> {
-        let checked = script::check(db, migration, options)?;
+        let checked = script::check(db, migration, options, &crate::job::monitor::Quiet)?;
         Ok(checked.warnings.into_iter().map(|warning| warning.text).collect())
     }
 
@@ -52,7 +52,7 @@ impl Engine for ScriptEngine {
         call: Call<'_>,
         findings: &mut Findings,
     ) -> Result<Option<RunReport>> {
-        findings.0 = match script::check(call.db, call.migration, call.options) {
+        findings.0 = match script::check(call.db, call.migration, call.options, call.monitor) {
             Err(RunError::Interrupted { .. }) => {
                 let report = super::attach::stopped(call.db, call.migration, &Stop::Interrupted)?;
                 return Ok(Some(RunReport { attached: false, ..report }));

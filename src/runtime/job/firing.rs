@@ -42,9 +42,9 @@ fn is_of_other_migration(trigger: &str, file: i64) -> bool {
     }
 }
 
-/// Whether `trigger` logs the writes to a replicated table or its clock table for a cut-over.
+/// Whether `trigger` logs the writes to a replicated table or to cr-sqlite's own for a cut-over.
 fn is_of_online_alter(conn: &Connection, trigger: &Object) -> Result<bool, DbError> {
-    let table = trigger.table.trim_end_matches("__crsql_clock");
+    let table = CrTable::owner_of(&trigger.table).unwrap_or(&trigger.table);
     Ok(trigger.name.starts_with("_dotfill_cut_") && CrTable::exists(conn, table)?)
 }
 

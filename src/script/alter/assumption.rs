@@ -8,6 +8,7 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Splitter, Sql, Table};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
 use crate::job::track::{self, Triggers};
 
 const WHAT: &str = "look for exceptional rows";
@@ -33,6 +34,8 @@ pub(crate) struct Assumption {
 }
 
 enum Claim {
+    /// It has no rows.
+    Empty,
     /// This column holds its default.
     Unwritten(String),
     /// The rowids are between 1 and this.
@@ -42,6 +45,10 @@ enum Claim {
 }
 
 impl Assumption {
+    pub fn empty(table: Table) -> Self {
+        Self { table, claim: Claim::Empty }
+    }
+
     /// Every row holds the default in `column`.
     pub fn unwritten(table: Table, column: String) -> Self {
         Self { table, claim: Claim::Unwritten(column) }
@@ -65,12 +72,14 @@ impl Assumption {
     pub fn holds(&self, job: &mut Job<'_>) -> Result<bool> {
         let is_exception = self.exception_sql(&self.table.sql());
         let mut splitter = Splitter::new(&self.table, SNAPSHOT_ROWS, None);
+        job.pace.stage(Stage::Preparing, 0, self.table.count_rows(job.conn())?);
         while let Some(range) = splitter.next_range(job.conn())? {
             job.idle(std::time::Duration::from_micros(1))?;
             let sql = format!("SELECT 1 FROM {} AND {is_exception}", self.table.rows(&range));
             if job.conn().has(WHAT, &sql, params_from_iter(range.parameters()))? {
                 return Ok(false);
             }
+            job.pace.passed(range.rows);
         }
         Ok(true)
     }
@@ -95,6 +104,7 @@ impl Assumption {
     /// The condition that `row` contradicts it.
     fn exception_sql(&self, row: &str) -> String {
         match &self.claim {
+            Claim::Empty => "1".to_owned(),
             Claim::Unwritten(name) => {
                 let Some(column) = self.table.column(name).filter(|one| !one.generated) else {
                     return "0".to_owned();

@@ -24,12 +24,20 @@ pub(crate) use self::numbering::forget;
 pub(crate) use self::switch::LockedStep;
 use self::switch::Switch;
 use crate::cutover::{self, Outcome, Shortcuts, Survey};
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::quote::ident;
 use crate::job::error::{Result, RunError};
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
 use crate::runner::conflicts::drain::Drain;
 use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
+
+/// Why an alter that stamps values has no online way. A copy cannot know the `db_version` of its
+/// switch, and with a later one every replica would send all those values to every other.
+pub(crate) const NEEDS_STAMPS: &str = "the alter leaves values without a change record, which only \
+    cr-sqlite's own commit can give them (writing them after the alter, or with --derive, \
+    is online)";
 
 /// One effect of a locked step.
 pub(crate) struct Change {
@@ -40,8 +48,12 @@ pub(crate) struct Change {
 }
 
 pub(crate) enum ChangeKind {
-    /// A statement on a column, an index, a view or a trigger.
+    /// A statement on the schema.
     Schema { ddl: Ddl, sql: String },
+    /// A statement that writes rows without change records, and the tables that it uses.
+    Rows { tables: Vec<String>, sql: String },
+    /// The extension's own `crsql_commit_alter`, after changes that the clock rows cannot follow.
+    Commit(String),
     /// `crsql_as_crr` of a plain table.
     AsCrr(String),
     /// `crsql_as_table` of a replicated one.
@@ -49,6 +61,10 @@ pub(crate) enum ChangeKind {
 }
 
 impl Change {
+    pub fn committed_table(&self) -> Option<&str> {
+        if let ChangeKind::Commit(table) = &self.kind { Some(table) } else { None }
+    }
+
     pub fn ddl(&self) -> Option<&Ddl> {
         if let ChangeKind::Schema { ddl, .. } = &self.kind { Some(ddl) } else { None }
     }
@@ -98,7 +114,8 @@ pub(crate) fn run(
 
     let mut altered = Altered::Contradicted;
     for variant in [Variant::Quick, Variant::General] {
-        if variant == Variant::Quick && has_begun_general(runner, changes)? {
+        let commits = changes.iter().any(|change| change.committed_table().is_some());
+        if variant == Variant::Quick && (commits || has_begun_general(runner, changes)?) {
             continue;
         }
         altered = attempt(runner, changes, variant, assumed, locked)?;
@@ -116,7 +133,7 @@ pub(crate) fn clean_up(runner: &mut Runner<'_, '_>) -> Result<()> {
     if !runner.ledger.is_altering {
         return Ok(());
     }
-    cutover::discard(runner)?;
+    cutover::complete_log(runner)?;
     numbering::remove_all(runner)?;
     set_altering(runner, false)
 }
@@ -137,14 +154,21 @@ fn attempt(
     assumed: &[Assumption],
     locked: &dyn LockedStep,
 ) -> Result<Altered> {
-    let model = Model::new(runner, changes, variant)?;
+    let unplanned = |error: RunError| {
+        Altered::NeedsLock(format!("dotfill failed to plan the copies ({error})"))
+    };
+    let model = match Model::new(runner, changes, variant) {
+        Err(error) if is_of_model(&error) => return Ok(unplanned(error)),
+        model => model?,
+    };
+    if let Some(why) = model.obstacle {
+        return Ok(Altered::NeedsLock(why));
+    }
     for numbering in &model.numberings {
         numbering.complete(runner)?;
     }
     let (steps, survey) = match plan(runner, &model) {
-        Err(error) if is_of_model(&error) => {
-            return Ok(Altered::NeedsLock(format!("dotfill failed to plan the copies ({error})")));
-        }
+        Err(error) if is_of_model(&error) => return Ok(unplanned(error)),
         planned => planned?,
     };
     if let Some((_, why)) = &survey.plan.obstacle {
@@ -155,6 +179,9 @@ fn attempt(
     }
     if survey.plan.is_trivial() {
         return Ok(Altered::NeedsNoCopy);
+    }
+    if let Some(why) = find_obstacle(runner, changes, &steps, &survey)? {
+        return Ok(Altered::NeedsLock(why));
     }
 
     let marks = runner.marks.clone();
@@ -177,8 +204,32 @@ fn attempt(
             Altered::NeedsLock("its copy cannot catch up with the application's writes".to_owned())
         }
         Err(error) if assumption::is_contradiction(&error) => Altered::Contradicted,
+        Err(error) if model::has_found_stamp(&error) => Altered::NeedsLock(NEEDS_STAMPS.to_owned()),
         Err(error) => return Err(error),
     })
+}
+
+/// Why the copies cannot stand in for the extension's commits among `changes`, or for the changes
+/// of plain tables.
+fn find_obstacle(
+    runner: &Runner<'_, '_>,
+    changes: &[Change],
+    steps: &[Step],
+    survey: &Survey,
+) -> Result<Option<String>> {
+    let tables: Vec<&str> = changes.iter().filter_map(Change::committed_table).collect();
+    let mut changed = changes.iter().filter_map(|change| change.ddl()?.changed_table());
+    if tables.is_empty()
+        && changed.all(|table| CrTable::exists(runner.job.conn(), table).unwrap_or(false))
+    {
+        return Ok(None);
+    }
+    if let Some(table) = tables.iter().find(|table| !switch::copies_clock(survey, table)) {
+        let table = ident(table);
+        return Ok(Some(format!("the alter of the small table {table} includes a large one")));
+    }
+    // The triggers of other migrations would not see the rows that a copy changes.
+    survey.why_not_now(runner.job.conn(), (runner.job.id(), steps), &runner.ledger, &[])
 }
 
 fn plan(runner: &Runner<'_, '_>, model: &Model<'_>) -> Result<(Vec<Step>, Survey)> {

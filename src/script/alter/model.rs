@@ -9,18 +9,27 @@ use rusqlite::Connection;
 use super::assumption::Assumption;
 use super::numbering::Numbering;
 use super::{Change, ChangeKind, original_name};
-use crate::db::crdt::crsqlite::{CrTable, follow, stamp};
+use crate::db::crdt::crsqlite::{CrTable, commit, follow, stamp};
+use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Table};
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::runner::{Runner, replicated};
-use crate::statement::analyse::rehearse::{Step, copy_schema, rehearse};
+use crate::statement::analyse::rehearse::{Step, copy_schema, rehearse, statements};
 use crate::statement::ledger::Ledger;
 
 /// Later jobs go through all key numbers up to the highest, so these must not be much sparser than
 /// the rows.
 const NUMBERS_PER_ROW_MAX: u64 = 16;
+
+/// A table of the model, and its constraint, which refuses a row for each one that needs a stamp.
+const STAMPS: &str = "__dotfill_stamps";
+
+/// Whether a model has failed because the locked step would stamp a value.
+pub(super) fn has_found_stamp(error: &RunError) -> bool {
+    error.is_of_statement() && error.to_string().contains(STAMPS)
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Variant {
@@ -36,6 +45,8 @@ pub(super) struct Model<'c> {
     pub assumptions: Vec<Assumption>,
     /// The tables of dotfill's that its statements read.
     pub numberings: Vec<Numbering>,
+    /// Why it is incomplete, as a clause that follows "because".
+    pub obstacle: Option<String>,
 }
 
 impl<'c> Model<'c> {
@@ -46,17 +57,18 @@ impl<'c> Model<'c> {
         for (at, change) in changes.iter().enumerate() {
             let earlier = &changes[..at];
             let mut statements = match &change.kind {
-                ChangeKind::Schema { sql, .. } => vec![sql.clone()],
+                ChangeKind::Schema { sql, .. } | ChangeKind::Rows { sql, .. } => vec![sql.clone()],
+                ChangeKind::Commit(table) => model.commit_sql(runner, table)?,
                 ChangeKind::AsCrr(table) => model.stamping_sql(runner, table, variant)?,
                 ChangeKind::AsTable(table) => CrTable::named(table).drop_sql().to_vec(),
             };
             match change.ddl() {
                 Some(Ddl::RenameColumn { table, from, to })
-                    if !is_key(conn, earlier, table, from)? =>
+                    if CrTable::exists(conn, table)? && !is_key(conn, earlier, table, from)? =>
                 {
                     statements.push(follow::rename_records_sql(table, from, to));
                 }
-                Some(Ddl::DropColumn { table, column }) => {
+                Some(Ddl::DropColumn { table, column }) if CrTable::exists(conn, table)? => {
                     if variant == Variant::Quick {
                         let columns = dropped.entry(table.to_ascii_lowercase()).or_default();
                         columns.push(original_name(earlier, table, column));
@@ -98,14 +110,52 @@ impl<'c> Model<'c> {
         Ok(statements)
     }
 
+    /// The statements that do what the extension's commit does, and fail where that would stamp.
+    fn commit_sql(&mut self, runner: &Runner<'_, '_>, name: &str) -> Result<Vec<String>> {
+        let mut scratch =
+            copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
+        self.rehearse_on(runner, &mut scratch)?;
+        let table = Table::read(&scratch, name)?;
+        let has_its_key = |known: Table| {
+            let is_known = |name: &String| known.columns.iter().any(|one| one.name == *name);
+            known.columns.len() == table.key.len() + 1
+                && table.key.iter().all(|key| is_known(&key.name))
+        };
+        if !Table::read_to_index(&scratch, &CrTable::keys_name(name)).is_ok_and(has_its_key) {
+            self.obstacle = Some(format!("the alter changes the primary key of {}", ident(name)));
+            return Ok(Vec::new());
+        }
+        let check = [
+            format!("CREATE TABLE {STAMPS} (stamp CONSTRAINT {STAMPS} CHECK (0))"),
+            format!("INSERT INTO {STAMPS} {}", commit::stamped_rows_sql(&table)),
+            format!("DROP TABLE {STAMPS}"),
+        ];
+        Ok(commit::compaction_sql(&table).into_iter().chain(check).collect())
+    }
+
     /// Its steps. Each has the line and the position of the file's statement.
     pub fn rehearse(&self, runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
-        let conn = runner.job.conn();
-        let options = runner.job.options;
+        let equipment = runner.ledger.equipment(runner.job.options);
+        self.rehearse_on(runner, &mut copy_schema(runner.job.conn(), &equipment)?)
+    }
+
+    fn rehearse_on(&self, runner: &Runner<'_, '_>, scratch: &mut Connection) -> Result<Vec<Step>> {
         let texts: Vec<&str> = self.statements.iter().map(|(_, sql)| sql.as_str()).collect();
         let file = Migration::parse(&texts.join("\n;\n"), Path::new("alter.sql"))?;
-        let mut scratch = copy_schema(conn, &runner.ledger.equipment(options))?;
-        let mut steps = rehearse(&mut scratch, &file, &Ledger::new(conn)?, options)?;
+        // The pragmas of the user's file apply to its statements.
+        let originals = statements(runner.job.migration);
+        let mut causes = self.statements.iter().map(|(change, _)| originals.get(change.position));
+        let file = file.retaining(|statement| {
+            if let Some(original) = causes.next().flatten() {
+                statement.foreign_keys = original.foreign_keys;
+                statement.legacy_alter_table = original.legacy_alter_table;
+                statement.settings.clone_from(&original.settings);
+            }
+            true
+        });
+        let mut ledger = Ledger::new(runner.job.conn())?;
+        ledger.foreign_keys = runner.ledger.foreign_keys;
+        let mut steps = rehearse(scratch, &file, &ledger, runner.job.options)?;
         for (step, (change, _)) in steps.iter_mut().zip(&self.statements) {
             step.position = change.position;
             step.statement.line = change.line;

@@ -4,7 +4,6 @@
 use crate::db::crdt::crsqlite::{CrTable, stamp};
 use crate::db::quote::ident;
 use crate::db::{self, Table};
-use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::runner::Runner;
@@ -20,9 +19,12 @@ pub(crate) fn publish(runner: &mut Runner<'_, '_>) -> Result<()> {
                 check_none_owed(runner.job.id(), &runner.ledger)?;
             }
             let checkpointer = runner.job.pace.wal.checkpointer();
-            checkpointer.beside(|| publish_table(runner.job, &table))?;
+            checkpointer.beside(|| publish_table(runner, &table))?;
         }
-        runner.transact(|_, ledger| Ok(ledger.unpublished.remove(0)))?;
+        runner.transact(|_, ledger| {
+            ledger.records_made = None;
+            Ok(ledger.unpublished.remove(0))
+        })?;
     }
     Ok(())
 }
@@ -38,7 +40,8 @@ pub(crate) fn check_none_owed(id: &str, ledger: &Ledger) -> Result<()> {
     Err(RunError::refused(id, problem, remedy))
 }
 
-fn publish_table(job: &mut Job<'_>, name: &str) -> Result<()> {
+fn publish_table(runner: &mut Runner<'_, '_>, name: &str) -> Result<()> {
+    let job = &mut *runner.job;
     let cr = CrTable::named(name);
     let table = Table::read_to_index(job.conn(), name)?;
     let cells = table.count_rows(job.conn())? * stamp::column_names(&table).len() as u64;
@@ -50,6 +53,7 @@ fn publish_table(job: &mut Job<'_>, name: &str) -> Result<()> {
 
     let mut first_key = None;
     loop {
+        let job = &mut *runner.job;
         let allowed = job.turn()?.min(job.pace.tuning().records_per_transaction).max(1);
         let batch = stamp::next_unpublished(job.conn(), &cr, first_key, allowed)?;
         if batch.is_empty() && first_key.is_none() {
@@ -58,7 +62,12 @@ fn publish_table(job: &mut Job<'_>, name: &str) -> Result<()> {
         // A new primary key moves clock rows, so the last search begins at the start again.
         first_key = batch.last().map(|cell| cell.key);
         if !batch.is_empty() {
-            let done = job.session.transact(|conn| Ok(stamp::publish(conn, &cr, &batch)?))?;
+            let done = runner.transact(|conn, ledger| {
+                let records = stamp::publish(conn, &cr, &batch)?;
+                ledger.records_made = Some((cells.min(sent + records), cells));
+                Ok(records)
+            })?;
+            let job = &mut *runner.job;
             let records = job.pace.after_batch(done, batch.len() as u64, done.value * record_bytes);
             sent += records;
             job.pace.passed(records);

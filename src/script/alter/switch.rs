@@ -4,7 +4,7 @@ use rusqlite::Connection;
 
 use super::assumption::Assumption;
 use super::{Change, ChangeKind, numbering};
-use crate::cutover::{self, IndexSteps, Substitute, Survey};
+use crate::cutover::{self, Prepared, Substitute, Survey};
 use crate::db::crdt::crsqlite::{CrTable, follow};
 use crate::job::error::Result;
 use crate::migration::script::Ddl;
@@ -14,13 +14,28 @@ use crate::statement::ledger::cutover::prefix;
 
 /// What would run under a long lock. A rehearsal of the switch runs it too, and rolls that back.
 pub(crate) trait LockedStep {
+    /// Whether it writes rows that a rollback must be able to restore.
+    fn keeps_undo(&self) -> bool {
+        false
+    }
+
     /// Makes the checks that need the tables' rows.
     fn check(&self, _: &Connection, _: &Ledger) -> Result<()> {
         Ok(())
     }
 
     /// Runs it. The large tables are empty meanwhile.
-    fn apply(&self, conn: &Connection, ledger: &mut Ledger, indexes: IndexSteps<'_>) -> Result<()>;
+    fn apply(
+        &self,
+        conn: &Connection,
+        ledger: &mut Ledger,
+        prepared: &mut dyn Prepared,
+    ) -> Result<()>;
+}
+
+/// Whether the clock table of `table` has a copy.
+pub(super) fn copies_clock(survey: &Survey, table: &str) -> bool {
+    survey.copied().any(|(name, ..)| name.eq_ignore_ascii_case(&CrTable::clock_name(table)))
 }
 
 pub(super) struct Switch<'s> {
@@ -39,10 +54,8 @@ impl Switch<'_> {
 
     /// The tables that become replicated, and whose clock rows come from a copy.
     fn stamped_tables(&self) -> Vec<String> {
-        let is_copied =
-            |table: &str| self.survey.copied().any(|(name, ..)| name == CrTable::clock_name(table));
         let stamped = self.changes.iter().filter_map(|change| match &change.kind {
-            ChangeKind::AsCrr(table) if is_copied(table) => Some(table.clone()),
+            ChangeKind::AsCrr(table) if copies_clock(self.survey, table) => Some(table.clone()),
             _ => None,
         });
         stamped.collect()
@@ -50,6 +63,10 @@ impl Switch<'_> {
 }
 
 impl Substitute for Switch<'_> {
+    fn keeps_undo(&self) -> bool {
+        self.locked.keeps_undo()
+    }
+
     fn begin(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
         self.logs(runner.ledger.n).try_for_each(|(one, log)| one.establish(runner.job, &log))
     }
@@ -57,18 +74,26 @@ impl Substitute for Switch<'_> {
     fn before_emptying(&self, conn: &Connection, ledger: &Ledger) -> Result<()> {
         self.logs(ledger.n).try_for_each(|(_, log)| Assumption::confirm(conn, &log))?;
         self.locked.check(conn, ledger)?;
-        for ddl in self.changes.iter().filter_map(Change::ddl) {
-            if let Ddl::DropColumn { table, .. } = ddl {
+        for change in self.changes {
+            if let ChangeKind::Schema { ddl: Ddl::DropColumn { table, .. }, .. }
+            | ChangeKind::Commit(table) = &change.kind
+                && CrTable::exists(conn, table)?
+            {
                 follow::keep_db_version(conn, table)?;
             }
         }
         Ok(numbering::drop_triggers(conn, ledger)?)
     }
 
-    fn apply(&self, conn: &Connection, ledger: &mut Ledger, indexes: IndexSteps<'_>) -> Result<()> {
+    fn apply(
+        &self,
+        conn: &Connection,
+        ledger: &mut Ledger,
+        prepared: &mut dyn Prepared,
+    ) -> Result<()> {
         let stamped = self.stamped_tables();
         let twins = format!("{}aside", prefix(ledger.n));
-        cutover::while_empty(conn, &stamped, &twins, || self.locked.apply(conn, ledger, indexes))?;
+        cutover::while_empty(conn, &stamped, &twins, || self.locked.apply(conn, ledger, prepared))?;
         ledger.unpublished.extend(stamped);
         Ok(())
     }

@@ -50,7 +50,7 @@ pub(crate) use run::run_with;
 pub use run::{Outcome, run};
 pub(crate) use shortcut::Shortcuts;
 pub(crate) use state::{Scope, Stage, State};
-pub(crate) use switch::substitute::{IndexSteps, Substitute, while_empty};
+pub(crate) use switch::substitute::{Prepared, Substitute, while_empty};
 pub(crate) use tables::activity::Activity;
 pub(crate) use tables::write_log::backlog;
 pub(crate) use undo::complete_log;

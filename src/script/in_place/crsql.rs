@@ -1,15 +1,18 @@
 //! Runs the statements that need cr-sqlite's extension. An alter is one transaction, so no other
 //! connection ever finds a replicated table without its triggers.
 
+mod changes;
 mod online;
+pub(super) mod plain_drops;
 
 use std::time::Duration;
 
 use rusqlite::Connection;
 
+use self::changes::UnitWay;
 use self::online::UnitInSwitch;
 use crate::alter::{self, Altered, Cost};
-use crate::cutover::IndexSteps;
+use crate::cutover::{Prepared, State};
 use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
 use crate::db::crdt::crsqlite::{CrTable, damage};
 use crate::db::quote::{ident, text};
@@ -47,15 +50,21 @@ pub(crate) fn check_locks(
 ) -> Result<()> {
     let (limit, mut at) = (options.sql.effective_max_lock(), 0);
     let mut fresh: Vec<String> = Vec::new();
-    while at < steps.len() {
-        let is_fresh = |table: &str| fresh.iter().any(|other| other.eq_ignore_ascii_case(table));
-        let alters_fresh = steps[at].ddl().and_then(Ddl::changed_table).is_some_and(is_fresh);
-        if !alters_fresh && !replicated::begins_unit(conn, &steps[at])? {
+    let mut tables = ReplicatedTables::read(conn)?;
+    let runs_in_place = ledger.is_altering
+        || steps.iter().any(|step| replicated::begins_unit(conn, step).unwrap_or(false));
+    while at < steps.len() && runs_in_place {
+        let changed = steps[at].ddl().and_then(Ddl::changed_table);
+        if !changed.map_or(steps[at].statement.needs_crsqlite(), |table| tables.contains(table)) {
+            steps[at].online_alter = plain_drops::plan(conn, ledger, &steps[at], options)?;
             at += 1;
             continue;
         }
 
         let unit = Unit::first_after(conn, &steps[at..], &fresh);
+        for step in unit.steps {
+            tables.follow(&step.statement);
+        }
         for call in steps[at].statement.control_calls() {
             match call.control {
                 Control::AsCrr => fresh.push(call.table),
@@ -64,19 +73,23 @@ pub(crate) fn check_locks(
             }
         }
         let (needed, count) = (unit.estimate(conn)?, unit.steps.len());
-        let mut why = None;
-        if let Some(changes) = online::choose(conn, &unit, needed, options)? {
-            let cost = Cost::of(conn, &changes)?;
-            why = cost.why_unaffordable(conn)?.filter(|_| !ledger.is_altering);
-            if why.is_none() {
-                let mut disk = cost.disk();
-                for step in &mut steps[at..at + count] {
-                    step.online_alter = Some(std::mem::take(&mut disk));
+        let why = match online::choose(conn, &unit, needed, options)? {
+            UnitWay::Locked(why) => why,
+            UnitWay::Online(changes) => {
+                let cost = Cost::of(conn, &changes)?;
+                let why = cost.why_unaffordable(conn)?.filter(|_| !ledger.is_altering);
+                if why.is_none() {
+                    let mut cost = cost.describe(conn)?;
+                    for step in &mut steps[at..at + count] {
+                        step.online_alter = Some(std::mem::take(&mut cost));
+                    }
+                    at += count;
+                    continue;
                 }
-                at += count;
-                continue;
+                why
             }
-        }
+        };
+        steps[at].alter_lock = needed;
         if options.sql.max_lock.is_some() && needed > limit.saturating_mul(4) {
             return Err(too_long(migration, &steps[at], needed, why, Effect::Unchanged));
         }
@@ -115,7 +128,11 @@ fn too_long(
 /// begun, unless the first of `steps` continues it.
 pub(crate) fn resume(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let conn = runner.job.conn();
-    let continues = steps.first().map_or(Ok(false), |step| replicated::begins_unit(conn, step))?;
+    let is_copying =
+        runner.ledger.is_altering && runner.ledger.cutover.as_ref().is_some_and(State::is_open);
+    let group = &steps[..super::plain::neighbours(steps)];
+    let continues = steps.first().map_or(Ok(false), |step| replicated::begins_unit(conn, step))?
+        || is_copying && plain_drops::is_long(conn, group, runner.job.options)?;
     if !continues || !runner.ledger.unpublished.is_empty() {
         alter::clean_up(runner)?;
     }
@@ -129,9 +146,11 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> 
     let unit = &Unit::first(runner.job.conn(), steps);
     let wanted = &write_log::wanted(&steps[unit.steps.len()..]);
     let mut needed = unit.estimate(runner.job.conn())?;
-    let mut why = None;
-    if let Some(changes) = &online::choose(runner.job.conn(), unit, needed, options)? {
-        let locked = UnitInSwitch { unit, changes, wanted, migration, options };
+    let way = online::choose(runner.job.conn(), unit, needed, options)?;
+    let mut why = if let UnitWay::Locked(why) = &way { why.clone() } else { None };
+    if let UnitWay::Online(changes) = &way {
+        let is_undoable = locked::can_roll_back_after(&runner.ledger, unit.steps);
+        let locked = UnitInSwitch { unit, changes, wanted, migration, options, is_undoable };
         // Another migration may have begun to derive from a column while its table was copied.
         if runner.ledger.is_altering {
             locked.check_sources(runner.job.conn())?;
@@ -175,7 +194,7 @@ fn run_locked(
     let (timer, mut running) = (Timer::new(limit, &runner.job.db), &steps[0]);
     let done = runner.transact_drained(None, |conn, ledger| {
         let written = timer.run(conn, &options.cancel, || {
-            apply(conn, ledger, unit, &mut |_, _| Ok(false), &mut |step, ledger| {
+            apply(conn, ledger, unit, None, &mut |step, ledger| {
                 running = step;
                 timer.check(&options.cancel)?;
                 check_drop(conn, (migration, options), ledger, step)
@@ -207,7 +226,7 @@ fn apply<'s>(
     conn: &Connection,
     ledger: &mut Ledger,
     unit: &Unit<'s>,
-    indexes: IndexSteps<'_>,
+    mut prepared: Option<&mut dyn Prepared>,
     before: &mut dyn FnMut(&'s Step, &Ledger) -> Result<()>,
 ) -> Result<Vec<u64>> {
     let (mut tables, mut written) = (ReplicatedTables::read(conn)?, Vec::new());
@@ -215,7 +234,11 @@ fn apply<'s>(
         before(step, ledger)?;
         let calls = step.statement.control_calls();
 
-        if calls.is_empty() && indexes(ledger, step)? {
+        if calls.is_empty()
+            && let Some(prepared) = &mut prepared
+            && prepared.replace(ledger, step)?
+        {
+            ledger.note_reads(&step.reads());
             ledger.done.push(step.statement.digest.clone());
             written.push(0);
         } else if calls.is_empty() {

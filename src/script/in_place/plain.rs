@@ -64,6 +64,9 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
         group = &evaluated;
     }
     let wanted = write_log::wanted(later);
+    if super::crsql::plain_drops::run(runner, group, &wanted)? {
+        return Ok(group.len());
+    }
     runner.job.turn()?;
     runner.job.pace.stage(Stage::Preparing, 0, 0);
     db::fire_triggers(runner.job.conn(), true)?;

@@ -220,6 +220,7 @@ fn plan_file(
         plan.warnings.extend(warnings);
         lock.map_or(Ok(()), |seconds| describe_unsampled(conn, step, seconds, &mut planned))?;
         plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
+        plan.copies.extend(step.online_alter.iter().flat_map(|cost| cost.copies.clone()));
         plan.undo_bytes += planned.undo_bytes;
         stages.push(sample, &planned, footprint)?;
         plan.statements.push(planned);

@@ -87,16 +87,19 @@ pub(super) fn try_step(
     planned.stops_run = planned.failure.is_some() && is_faithful && !is_skipped;
     sample.is_faithful &= planned.failure.is_none();
     sample.lacks_a_change |= planned.failure.is_some() && step.ddl().is_some();
-    if let Some(disk) = step.online_alter {
-        planned.copy_bytes = disk.copy_bytes;
+    planned.lock_seconds = planned.lock_seconds.max(step.alter_lock.as_secs_f64());
+    planned.seconds = planned.seconds.max(step.alter_lock.as_secs_f64());
+    if let Some(cost) = &step.online_alter {
+        planned.seconds += cost.time.as_secs_f64();
+        planned.copy_bytes = cost.copy_bytes;
         // Each page goes to the WAL, and then to the file.
-        planned.bytes_written = 2 * disk.copy_bytes + disk.temporary_bytes;
+        planned.bytes_written = 2 * cost.copy_bytes + cost.temporary_bytes;
         planned.bytes_written_beside_writers = planned.bytes_written;
-        footprint = Footprint::of_copy(disk.copy_bytes, disk.temporary_bytes);
+        footprint = Footprint::of_copy(cost.copy_bytes, cost.temporary_bytes);
     }
     planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.clone());
     let Some(batched) = step.batched() else { return Ok((computing, footprint)) };
-    if step.rebuild.is_some() {
+    if step.rebuild.is_some() && step.online_alter.is_none() {
         let grown = used_bytes(&sample.conn)?.saturating_sub(before);
         (planned.undo_bytes, planned.copy_bytes) =
             (0, scaled(grown, sample.scale(&batched.clauses.table)));

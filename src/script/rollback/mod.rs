@@ -225,8 +225,10 @@ fn replay_log(
         .iter()
         .any(|change| change.counters.change_records_written > 0);
     look_at_later_writes(runner, phase)?;
+    let continues_alter = phase == Some(Phase::RollingBack) && runner.ledger.is_altering;
     // Where keys have moved, the replay completes the log in its one transaction, which cannot be replicated.
     if runner.ledger.cutover.is_some()
+        && !continues_alter
         && (is_replicated || Moved::all(runner.job.conn(), id, &runner.ledger)?.is_empty())
     {
         runner.retry_on_schema_change(crate::cutover::complete_log)?;

@@ -19,7 +19,7 @@ use super::replaced::replacements;
 use super::restore::{Cycles, ROLLBACK, Restorer};
 use crate::alter;
 use crate::compat::rollback::is_lenient;
-use crate::cutover::Moved;
+use crate::cutover::{Moved, Prepared};
 use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Sql};
 use crate::job::btree::{self, LargeIndexes};
@@ -369,7 +369,7 @@ impl Replay<'_> {
                         &mut 0,
                     )?;
                 } else {
-                    self.undo_schema(conn, ledger, 0)?;
+                    self.undo_schema(conn, ledger, 0, None)?;
                     self.restorer.read_schema_again(conn)?;
                 }
                 if let Some(obstacle) = self.obstacle.take() {
@@ -432,7 +432,13 @@ impl Replay<'_> {
 
     /// Undoes the changes of the schema at the end of the log together, so that the application misses no table.
     /// Leaves the records before `first_id`.
-    fn undo_schema(&self, conn: &Connection, ledger: &Ledger, first_id: i64) -> Result<()> {
+    fn undo_schema(
+        &self,
+        conn: &Connection,
+        ledger: &Ledger,
+        first_id: i64,
+        prepared: Option<&dyn Prepared>,
+    ) -> Result<()> {
         let is_due = |record: &Record| !record.is_rows && record.id >= first_id;
         while let Some(record) = last_record(conn, ledger)?.filter(is_due) {
             let data = record.data.as_deref().unwrap_or_default();
@@ -442,6 +448,9 @@ impl Replay<'_> {
             save(conn, ledger, &record, 0, 0)?;
             if let Some(name) = inverse.dropped_index() {
                 self.large.take_entries(conn, self.id, name)?;
+            }
+            if let (Inverse::Execute(statements), Some(prepared)) = (&inverse, prepared) {
+                statements.iter().try_for_each(|sql| prepared.adopt_index(sql))?;
             }
             let applied = match &inverse {
                 Inverse::DropColumn { table, column } if self.written.contains(&record.id) => {

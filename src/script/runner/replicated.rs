@@ -14,6 +14,7 @@ mod relay;
 mod second_run;
 mod share;
 mod sources;
+mod surveys;
 mod tables;
 mod trial;
 
@@ -32,7 +33,8 @@ use self::relay::Relay;
 pub use self::relay::literal;
 pub(crate) use self::relay::require_if_written;
 pub use self::share::local_share;
-pub(crate) use self::sources::{check as check_sources, release_target, why_needed};
+pub(crate) use self::sources::{check as check_sources, list_surveyed, release_target, why_needed};
+pub(crate) use self::surveys::Surveys;
 pub(crate) use self::tables::ReplicatedTables;
 pub(crate) use self::trial::{clock_definitions, has_extension};
 use crate::db::cluster::agent_of;

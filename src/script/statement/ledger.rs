@@ -106,6 +106,9 @@ pub(crate) struct Ledger {
     /// The tables that it has made replicated, while some of their clock rows are no change records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unpublished: Vec<String>,
+    /// For `status`: how many records the first of these has got, and how many it needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records_made: Option<(u64, u64)>,
     /// Whether its switch keeps a way back, and what that has kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_reversible: bool,

@@ -134,3 +134,123 @@ fn a_stored_alter_continues_and_owed_records_are_not_given_up() {
         );
     }
 }
+
+fn rebuild(columns: &str, values: &str) -> String {
+    alter(&format!(
+        "CREATE TABLE x ({columns}); INSERT INTO x SELECT {values} FROM t;
+         DROP TABLE t; ALTER TABLE x RENAME TO t"
+    ))
+}
+
+#[test]
+fn an_alter_that_needs_the_lock_says_why_and_keeps_to_the_limit() {
+    let key = "id INTEGER NOT NULL PRIMARY KEY";
+    for (file, why) in [
+        (alter("ALTER TABLE t ADD c; UPDATE t SET c = n"), "without a change record"),
+        (rebuild(&format!("{key}, n, c"), "id, n, nullif(id = 77, 0)"), "without a change record"),
+        (rebuild(&format!("{key}, n"), "iif(id = 77, 0, id), n"), "without a change record"),
+        (rebuild("k INTEGER NOT NULL PRIMARY KEY, n", "id, n"), "primary key"),
+        (alter("UPDATE t SET n = crsql_db_version()"), "uses the extension"),
+    ] {
+        let scene = Scene::new(2, 1500, &file);
+        scene.with_extension("run", 0, &SHORT).expect_code(6).expect_words(&[why, "--max-lock"]);
+        assert_eq!(scene.schema(0), scene.schema(1));
+        assert_eq!(scene.rows(0), scene.rows(1));
+        assert_eq!(scene.replica(0).count(COPIES), 0);
+        scene.with_extension("run", 0, &["--max-lock", "1h"]).expect_complete();
+    }
+}
+
+#[test]
+fn a_late_value_without_a_record_is_not_overlooked() {
+    let scene = Scene::new(1, 400, "");
+    let file = rebuild("id INTEGER NOT NULL PRIMARY KEY, n, c", "id, n, nullif(n < 0, 0)");
+    let mut job = job(&scene, "m.sql", &file);
+    job.options.sql.max_lock = Some(Duration::from_micros(50));
+    let write = after_proof(&scene, || scene.on(0, "UPDATE t SET n = -1 WHERE id = 7"));
+    let error = engine::run(&job.db, &job.migration, &job.options, &write).unwrap_err();
+    assert!(error.to_string().contains("without a change record"), "{error}");
+}
+
+#[test]
+fn rows_that_an_online_alter_has_written_are_counted_and_rolled_back() {
+    let scene = Scene::new(2, 400, &alter("UPDATE t SET n = -n WHERE id > 100"));
+    let run = scene.with_extension("run", 0, &SHORT).expect_complete();
+    assert_eq!(run.counter("rows_written"), 300);
+    scene.on_all("UPDATE t SET n = 0 WHERE id = 200");
+    scene.with_extension("rollback", 0, &SHORT);
+    assert_eq!(scene.rows(0), scene.rows(1));
+    assert_eq!(scene.replica(0).count(COPIES), 0);
+}
+
+#[test]
+fn plan_and_status_include_the_clock_rows() {
+    let scene = Scene::new(1, 400, "ALTER TABLE t DROP n");
+    let expect_status = |stage: &str, rows: &str| {
+        let shown = dotfill(&["status", "--db", &scene.db(0)]).stdout;
+        assert!(shown.contains(stage) && shown.contains(rows), "{shown}");
+    };
+    scene.with_extension("plan", 0, &SHORT).expect_code(0).expect_words(&["t__crsql_clock"]);
+    scene.with_extension("run", 0, &[SHORT, ["--stage", "30"]].concat()).expect_code(4);
+    expect_status("copying", "of 1,200");
+    scene.with_extension("rollback", 0, &[]).expect_complete();
+
+    scene.on(0, "SELECT crsql_as_table('t')");
+    let mut job = job(&scene, "replicate.sql", "SELECT crsql_as_crr('t')");
+    job.options.tuning.records_per_transaction = 100;
+    let mut has_looked = false;
+    let look = AfterCommit::new(|_| {
+        let sent =
+            scene.replica(0).count("SELECT count(*) FROM crsql_changes WHERE db_version > 0");
+        if (1..800).contains(&sent) {
+            expect_status("publishing", &format!("{sent} of 800"));
+            has_looked = true;
+        }
+    });
+    job.run_to(Outcome::Complete, &look);
+    drop(look);
+    assert!(has_looked);
+}
+
+#[test]
+fn a_new_table_is_rolled_back_online_and_keeps_its_tombstones_if_it_gets_a_row() {
+    let file = "CREATE TABLE u (id NOT NULL PRIMARY KEY, v); SELECT crsql_as_crr('u');
+                INSERT INTO u SELECT id, n FROM t";
+    for (write, records) in [("SELECT 1", 0), ("INSERT INTO u VALUES (999, 1)", 401)] {
+        let scene = Scene::new(1, 400, "");
+        let job = job(&scene, "m.sql", file);
+        job.run();
+        let mut has_written = false;
+        let application = AfterCommit::new(|_| {
+            let is_due = "SELECT count(*) FROM _dotfill_scripts \
+                          WHERE state ->> '$.cutover.stage' = 'catching_up'";
+            if scene.replica(0).count(is_due) > 0 && !std::mem::replace(&mut has_written, true) {
+                scene.on(0, write);
+            }
+        });
+        engine::rollback(&job.db, &job.migration, &job.options, &application).unwrap();
+        drop(application);
+        assert!(has_written, "the rollback was not online");
+        let replica = scene.replica(0);
+        assert_eq!(
+            replica.count("SELECT count(*) FROM crsql_changes WHERE [table] = 'u'"),
+            records
+        );
+        assert_eq!(replica.count(COPIES), 0);
+    }
+}
+
+#[test]
+fn a_table_that_is_no_longer_replicated_is_dropped_or_altered_online() {
+    for drop in ["DROP TABLE t", "ALTER TABLE t DROP n; PRAGMA user_version = 3"] {
+        let file = format!("SELECT crsql_as_table('t'); {drop}");
+        let scene = Scene::new(2, 900, &file);
+        let mut job = job(&scene, "m.sql", &file);
+        job.options.sql.max_lock = Some(Duration::from_micros(1));
+        job.run();
+        scene.on(1, &file);
+        assert_eq!(scene.schema(0), scene.schema(1));
+        assert!(drop.starts_with("DROP") || scene.rows(0) == scene.rows(1));
+        assert_eq!(scene.replica(0).count(COPIES), 0);
+    }
+}

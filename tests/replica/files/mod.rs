@@ -20,3 +20,4 @@ mod schema_changes_keep_replication;
 mod schema_changes_make_the_planned_records;
 mod the_fleet_demo_passes;
 mod the_version_names_the_writer;
+mod version;

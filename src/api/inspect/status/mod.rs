@@ -236,7 +236,9 @@ impl StatusReader {
     /// The rows that are done and all rows, with each table counted once: by its first unfinished change, or else
     /// by its largest. The sums in [`MigrationStatus`] count a row once for each change.
     pub(crate) fn table_rows(&self, id: &str) -> Result<(u64, u64), DbError> {
-        Ok(table_rows(&ChangeRow::of(&self.conn, &members::running_id(&self.conn, id)?)?))
+        let id = members::running_id(&self.conn, id)?;
+        let counted = table_rows(&ChangeRow::of(&self.conn, &id)?);
+        Ok(crate::script::alter_rows(&self.conn, &id)?.unwrap_or(counted))
     }
 
     /// How many rows were done at which time, with each row of a table counted once.
@@ -314,8 +316,10 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
         }
     }
     let sum = |count: fn(&ChangeRow) -> u64| filled.iter().map(|change| count(change)).sum();
-    let rows_total: u64 = sum(|change| change.rows_total);
-    let rows_passed = sum(|change| change.counters.rows_passed);
+    let is_sql = crate::migration::script::is_stored_sql(&row.text);
+    let of_alter = if is_sql { crate::script::alter_rows(conn, id)? } else { None };
+    let counted = (sum(|change| change.counters.rows_passed), sum(|change| change.rows_total));
+    let (rows_passed, rows_total): (u64, u64) = of_alter.unwrap_or(counted);
     let mode = ModeRow::read(conn, id)?;
     let waiting = QuarantineFilter { migration: Some(id.clone()), waiting_only: true };
     let last = Holder::read(conn, id)?;
@@ -324,11 +328,10 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
     let owner = holder.as_ref().and_then(Holder::owner);
     let pause_reason = holder.as_ref().and_then(|holder| holder.throttle.clone());
     let rest = rows_total.saturating_sub(rows_passed);
-    let works = owner.is_some() && pause_reason.is_none() && rest > 0;
+    let works = owner.is_some() && pause_reason.is_none() && rest > 0 && of_alter.is_none();
     let rate = if works { Sample::rate(&Sample::all(conn, id)?) } else { None };
     let counts = if rate.is_some() { counts_per_row(conn, id, &changes)? } else { 1.0 };
     let events = state::events(conn, id, EVENTS)?;
-    let is_sql = crate::migration::script::is_stored_sql(&row.text);
     let is_prepared =
         is_sql && row.phase == Phase::Filling && crate::script::is_prepared(conn, id)?;
     Ok(MigrationStatus {
@@ -341,7 +344,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
         disagreements: total(disagreements)?,
         settings: Settings::read(conn, id)?,
         phase: row.phase,
-        percent: if is_prepared { 100.0 } else { percent(row.phase, &changes) },
+        percent: if is_prepared { 100.0 } else { percent(row.phase, &changes, of_alter) },
         rows_written: sum(|change| change.counters.rows_written),
         rows_total,
         rows_passed,
@@ -379,12 +382,14 @@ fn has_sets(row: &MigrationRow) -> bool {
 }
 
 /// A hundred only if the rows are verified.
-fn percent(phase: Phase, changes: &[ChangeRow]) -> f64 {
+#[expect(clippy::cast_precision_loss, reason = "a share for people")]
+fn percent(phase: Phase, changes: &[ChangeRow], of_alter: Option<(u64, u64)>) -> f64 {
     match phase {
         Phase::Following | Phase::Closed | Phase::Applied => 100.0,
         Phase::RolledBack => 0.0,
         Phase::Applying | Phase::Filling | Phase::Failed | Phase::RollingBack => {
-            state::percent(changes).min(99.9)
+            let share = of_alter.map(|(done, total)| 100.0 * done as f64 / total.max(1) as f64);
+            share.unwrap_or_else(|| state::percent(changes)).min(99.9)
         }
     }
 }

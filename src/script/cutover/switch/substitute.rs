@@ -10,20 +10,34 @@ use crate::runner::Runner;
 use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 
-/// Creates or drops the index of a step without going through its entries, and records how that is
-/// undone. Returns false if the step must run as it is written.
-pub(crate) type IndexSteps<'f> = &'f mut dyn FnMut(&mut Ledger, &Step) -> Result<bool>;
+/// What the cut-over has done beforehand, so that its substitute need not go through any rows.
+pub(crate) trait Prepared {
+    /// Takes the place of a step of the file, and records how that is undone. Returns false if the
+    /// step must still run as it is written.
+    fn replace(&mut self, ledger: &mut Ledger, step: &Step) -> Result<bool>;
+
+    /// Makes the index appear that the stored statement `sql` creates, if it was built.
+    fn adopt_index(&self, sql: &str) -> Result<()>;
+}
 
 /// Work that leaves the same tables and indexes as the statements of a cut-over.
 pub(crate) trait Substitute {
+    /// Whether a rollback must be able to restore the rows that the copies change.
+    fn keeps_undo(&self) -> bool;
+
     /// Called in each run once the cut-over's tables exist, before any row is copied.
     fn begin(&self, runner: &mut Runner<'_, '_>) -> Result<()>;
 
     /// Called in the switch while all tables have their rows.
     fn before_emptying(&self, conn: &Connection, ledger: &Ledger) -> Result<()>;
 
-    /// Does the work. The tables that have copies are empty, and so are large ones that it drops.
-    fn apply(&self, conn: &Connection, ledger: &mut Ledger, indexes: IndexSteps<'_>) -> Result<()>;
+    /// Does the work. The tables that have copies are empty.
+    fn apply(
+        &self,
+        conn: &Connection,
+        ledger: &mut Ledger,
+        prepared: &mut dyn Prepared,
+    ) -> Result<()>;
 }
 
 /// Does `work` while the rows of `tables` are in twins whose names begin with `prefix`. It must not

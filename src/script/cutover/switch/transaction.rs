@@ -11,7 +11,7 @@ use rusqlite::Connection;
 
 use super::WHAT;
 use super::hiding::Hiding;
-use super::substitute::Substitute;
+use super::substitute::{Prepared, Substitute};
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::layout::stored_index;
 use crate::cutover::analyse::plan::CopyLayout;
@@ -21,6 +21,7 @@ use crate::cutover::state::{Rollback, Stage, Undo};
 use crate::cutover::tables::CutoverTables;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::storage::{Heir, retire};
+use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
@@ -119,7 +120,7 @@ impl<'s> Switch<'s> {
         let (mut counts, mut late) = (Counts::new(steps), Vec::new());
         let mut budget = plan.indexed.budget;
         let first_record = ledger.last_record(conn)?;
-        let is_substituted = self.run_substitute(ledger)?;
+        let is_substituted = self.run_substitute(ledger, &highest)?;
         for (at, step) in StepId::enumerate(steps).filter(|_| !is_substituted) {
             self.begin_step(at, ledger)?;
             self.hiding.prepare_step(conn, self.tables, at)?;
@@ -172,20 +173,17 @@ impl<'s> Switch<'s> {
     }
 
     /// Returns false if there is none.
-    fn run_substitute(&mut self, ledger: &mut Ledger) -> Result<bool> {
+    fn run_substitute(&mut self, ledger: &mut Ledger, highest: &[Vec<i64>]) -> Result<bool> {
         let Some(substitute) = self.substitute else { return Ok(false) };
         let PlannedFile { plan, steps, .. } = self.file;
-        let operations = || plan.operations.iter().enumerate();
-        for dropping in operations().filter(|(_, one)| matches!(one.role, Role::DropTable { .. })) {
-            self.replace_step(ledger, &steps[dropping.1.step], &[dropping], &[])?;
+        // The extension drops its tables by no statement of the file.
+        for (number, operation) in plan.operations.iter().enumerate() {
+            let step = &steps[operation.step];
+            if step.dropped_table().and_then(CrTable::owner_of).is_some() {
+                self.replace_step(ledger, step, &[(number, operation)], highest)?;
+            }
         }
-        substitute.apply(self.conn, ledger, &mut |ledger, step| {
-            let is_its_index = |(_, one): &(usize, &Operation)| {
-                matches!(one.role, Role::CreateIndex { .. } | Role::DropIndex { .. })
-                    && steps[one.step].position == step.position
-            };
-            self.replace_step(ledger, step, &Vec::from_iter(operations().find(is_its_index)), &[])
-        })?;
+        substitute.apply(self.conn, ledger, &mut Substituted { switch: self, highest })?;
         Ok(true)
     }
 
@@ -351,6 +349,41 @@ impl<'s> Switch<'s> {
         for helper in Object::of_table(conn, &copy_table.name)?.into_iter().filter(is_helper) {
             let sql = Index::read(conn, &copy_table.name, &helper)?.twin(&helper.name, table).sql;
             schema::write_last(conn, &[Object { table: table.clone(), sql: Some(sql), ..helper }])?;
+        }
+        Ok(())
+    }
+}
+
+/// A switch while its substitute runs.
+struct Substituted<'a, 's> {
+    switch: &'a mut Switch<'s>,
+    highest: &'a [Vec<i64>],
+}
+
+impl Prepared for Substituted<'_, '_> {
+    fn replace(&mut self, ledger: &mut Ledger, step: &Step) -> Result<bool> {
+        let PlannedFile { plan, steps, .. } = self.switch.file;
+        // Further steps with this position change cr-sqlite's tables.
+        let own = StepId::enumerate(steps).find(|(_, own)| own.position == step.position);
+        let Some((at, _)) = own else { return Ok(false) };
+        *self.switch.running = at;
+        let operations = plan.operations.iter().enumerate().filter(|(_, one)| one.step == at);
+        self.switch.replace_step(ledger, step, &operations.collect::<Vec<_>>(), self.highest)
+    }
+
+    fn adopt_index(&self, sql: &str) -> Result<()> {
+        let Switch { conn, tables, file, .. } = &*self.switch;
+        for (number, operation) in file.plan.operations.iter().enumerate() {
+            let ours = format!("{}index{number}", tables.prefix);
+            if let Role::CreateIndex { name, .. } = &operation.role
+                && sql.starts_with(file.steps[operation.step].statement.text.as_str())
+                && Object::named(conn, name)?.is_none()
+                && let Some(built) = Object::named(conn, &ours)?
+            {
+                db::statistics::delete(conn, "idx = ?1", &ours)?;
+                let index = Object { name: name.clone(), sql: Some(sql.to_owned()), ..built };
+                return Ok(schema::write(conn, &[index])?);
+            }
         }
         Ok(())
     }

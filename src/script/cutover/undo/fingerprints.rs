@@ -7,6 +7,7 @@ use super::WHAT;
 use crate::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::cutover::tables::appends::Appends;
 use crate::cutover::tables::rows::{self, RowBuffer};
+use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::runner::log::block::fingerprint;
@@ -34,7 +35,8 @@ impl Fingerprints {
         let (object, table) = (&plan.objects[copy.object], &copy.shape.table);
         let is_written =
             object.source.is_none() || object.changes_rows || !object.updated.is_empty();
-        if matches!(copy.layout, CopyLayout::Search(_)) || !is_written {
+        let is_of_crsqlite = CrTable::owner_of(&copy.name).is_some();
+        if matches!(copy.layout, CopyLayout::Search(_)) || is_of_crsqlite || !is_written {
             return None;
         }
         let stored: Vec<String> =

@@ -1,4 +1,5 @@
-//! Undoes renamed and added columns of large replicated tables by an online alter.
+//! Undoes renamed and added columns, dropped indexes and the creation of large replicated tables
+//! by an online alter.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,11 +8,11 @@ use rusqlite::Connection;
 
 use super::{Replay, last_record};
 use crate::alter::{self, Altered, Assumption, Change, ChangeKind, LockedStep};
-use crate::cutover::IndexSteps;
+use crate::cutover::Prepared;
 use crate::db::crdt::crsqlite::{CrTable, follow, misfit};
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
-use crate::db::{DbError, Table};
+use crate::db::{self, DbError, Table};
 use crate::job::Job;
 use crate::job::diagnosis::{Class, Kind};
 use crate::job::error::Result;
@@ -25,6 +26,9 @@ use crate::statement::ledger::Ledger;
 
 /// How often the copies begin again because the application has written a column and reset it.
 const ATTEMPTS_MAX: usize = 3;
+
+/// A rough upper bound on what `CREATE INDEX` needs for each row.
+const MICROSECONDS_PER_ENTRY: u64 = 2;
 
 /// An inverse with the id of its record.
 type Undo = (i64, Inverse);
@@ -40,7 +44,28 @@ fn estimate(conn: &Connection, undos: &[Undo]) -> Result<Duration, DbError> {
             needed += replicated::time_to_visit(conn, table)?;
         }
     }
+    for table in undos.iter().filter_map(|(_, inverse)| dropped_replica(conn, inverse)) {
+        needed += replicated::time_to_visit(conn, table)?;
+    }
+    for (ddl, sql) in undos.iter().filter_map(|(_, one)| list_statements(conn, one)).flatten() {
+        if matches!(ddl, Ddl::Create { kind, .. } if kind == "index")
+            && let Some(table) = ParsedSql::new(sql).owning_table()
+            && CrTable::exists(conn, &table)?
+            && let Ok(table) = Table::read_to_index(conn, &table)
+        {
+            needed += Duration::from_micros(table.count_rows(conn)? * MICROSECONDS_PER_ENTRY);
+        }
+    }
     Ok(needed)
+}
+
+/// The replicated table that `inverse` drops, which it does only if that is empty. Its deleted rows
+/// still have keys and clock rows.
+fn dropped_replica<'i>(conn: &Connection, inverse: &'i Inverse) -> Option<&'i str> {
+    let Inverse::Drop { kind, name } = inverse else { return None };
+    let is_replicated = kind == "table" && CrTable::exists(conn, name).ok()?;
+    (is_replicated && Table::read(conn, name).ok()?.count_rows_up_to(conn, 1).ok()? == 0)
+        .then_some(name)
 }
 
 /// Warns of a lock for the time `needed`, or refuses it if it far exceeds the user's `--max-lock`.
@@ -62,6 +87,7 @@ fn allow_lock(job: &Job<'_>, needed: Duration, why: &str) -> Result<()> {
 /// The statements of `inverse` that shape tables; `None` if it cannot be part of an online alter.
 fn list_statements(conn: &Connection, inverse: &Inverse) -> Option<Vec<(Ddl, String)>> {
     let sql = match inverse {
+        _ if dropped_replica(conn, inverse).is_some() => return Some(Vec::new()),
         Inverse::Impossible(_) => String::new(),
         Inverse::Execute(statements) => statements.join("\n;\n"),
         Inverse::Drop { kind, name } => format!("DROP {kind} IF EXISTS {}", ident(name)),
@@ -142,7 +168,8 @@ impl Replay<'_> {
         }
         alter::clean_up(runner)?;
         runner.job.turn()?;
-        let done = runner.transact(|conn, ledger| self.undo_schema(conn, ledger, first_id))?;
+        let done =
+            runner.transact(|conn, ledger| self.undo_schema(conn, ledger, first_id, None))?;
         runner.job.pace.after_transaction(done, 0);
         Ok(self.restorer.read_schema_again(runner.job.conn())?)
     }
@@ -154,7 +181,7 @@ impl Replay<'_> {
         undos: &[Undo],
         first_id: i64,
     ) -> Result<bool> {
-        let mut why = "the application keeps writing a column that it drops".to_owned();
+        let mut why = "the application keeps writing a column or a table that it drops".to_owned();
         let mut needed = Duration::ZERO;
         for _ in 0..ATTEMPTS_MAX {
             let planned = self.plan_alter(runner, undos)?;
@@ -164,7 +191,7 @@ impl Replay<'_> {
             if planned.is_blocked || !alter::is_long(needed, runner.job.options) {
                 return Ok(false);
             }
-            let locked = UndoInSwitch { replay: self, first_id };
+            let locked = UndoInSwitch { replay: self, changes: &planned.changes, first_id };
             match alter::run(runner, &planned.changes, &planned.assumptions, &locked) {
                 Ok(Altered::Done) => return Ok(true),
                 Ok(Altered::NeedsNoCopy) => return Ok(false),
@@ -172,6 +199,10 @@ impl Replay<'_> {
                 Ok(Altered::NeedsLock(reason)) => {
                     why = reason;
                     break;
+                }
+                // A row no longer fits an index.
+                Err(error) if error.is_of_statement() => {
+                    return alter::clean_up(runner).and(Err(self.blocked(&error.to_string())));
                 }
                 Err(error) if error.is_blocked() => return alter::clean_up(runner).and(Err(error)),
                 Err(error) => return Err(error),
@@ -184,13 +215,21 @@ impl Replay<'_> {
     fn plan_alter(&mut self, runner: &mut Runner<'_, '_>, undos: &[Undo]) -> Result<Planned> {
         let file = statements(runner.job.migration);
         let environment = environment(runner.job.conn())?;
-        let is_blocked =
-            environment.corrosion || misfit(runner.job.conn(), &environment)?.is_some();
+        let is_blocked = undos.iter().any(|(_, inverse)| {
+            replicated::removal(inverse).is_some()
+                || dropped_replica(runner.job.conn(), inverse).is_some()
+        }) && (environment.corrosion
+            || misfit(runner.job.conn(), &environment)?.is_some());
         let mut planned = Planned { is_blocked, ..Planned::default() };
         for (id, inverse) in undos {
             let record = runner.ledger.record(runner.job.conn(), *id)?;
             let statement = record.and_then(|one| file.get(usize::try_from(one.position).ok()?));
             let line = statement.map_or(1, |one| one.line);
+            if let Some(table) = dropped_replica(runner.job.conn(), inverse) {
+                let kind = ChangeKind::AsTable(table.to_owned());
+                planned.changes.push(Change { kind, position: file.len(), line });
+                planned.assumptions.push(Assumption::empty(Table::read(runner.job.conn(), table)?));
+            }
             for (ddl, sql) in list_statements(runner.job.conn(), inverse).unwrap_or_default() {
                 if self.takes_effect(runner.job, &mut planned, *id, &ddl)? {
                     let kind = ChangeKind::Schema { ddl, sql };
@@ -198,7 +237,6 @@ impl Replay<'_> {
                 }
             }
         }
-        leave_out_other_indexes(&mut planned.changes);
         Ok(planned)
     }
 
@@ -210,6 +248,15 @@ impl Replay<'_> {
         id: i64,
         ddl: &Ddl,
     ) -> Result<bool> {
+        // The locked step skips what the application has created again, or fails at once.
+        if let Ddl::Create { kind, name } = ddl
+            && kind == "index"
+        {
+            let is_dropped = planned.changes.iter().filter_map(Change::ddl).any(|earlier| {
+                matches!(earlier, Ddl::Drop { name: other, .. } if other.eq_ignore_ascii_case(name))
+            });
+            return Ok(is_dropped || db::definition(job.conn(), kind, name)?.is_none());
+        }
         let mut present = ddl.clone();
         if let Ddl::DropColumn { table, column } | Ddl::RenameColumn { table, from: column, .. } =
             &mut present
@@ -233,29 +280,30 @@ impl Replay<'_> {
     }
 }
 
-/// An inverse creates its index itself, so only a table that is copied can get that beforehand.
-fn leave_out_other_indexes(changes: &mut Vec<Change>) {
-    let drops = changes.iter().filter_map(|change| match change.ddl()? {
-        Ddl::DropColumn { table, .. } => Some(table.to_ascii_lowercase()),
-        _ => None,
-    });
-    let copied: Vec<String> = drops.collect();
-    changes.retain(|change| match &change.kind {
-        ChangeKind::Schema { ddl: Ddl::Create { kind, .. }, sql } if kind == "index" => {
-            let table = ParsedSql::new(sql.clone()).owning_table().unwrap_or_default();
-            copied.contains(&table.to_ascii_lowercase())
-        }
-        _ => true,
-    });
-}
-
 struct UndoInSwitch<'u> {
     replay: &'u Replay<'u>,
+    changes: &'u [Change],
     first_id: i64,
 }
 
 impl LockedStep for UndoInSwitch<'_> {
-    fn apply(&self, conn: &Connection, ledger: &mut Ledger, _: IndexSteps<'_>) -> Result<()> {
-        self.replay.undo_schema(conn, ledger, self.first_id)
+    fn apply(
+        &self,
+        conn: &Connection,
+        ledger: &mut Ledger,
+        prepared: &mut dyn Prepared,
+    ) -> Result<()> {
+        self.replay.undo_schema(conn, ledger, self.first_id, Some(prepared))?;
+        // The switch has taken the clock rows of these tables, so none of them may stay.
+        for change in self.changes {
+            if let ChangeKind::AsTable(table) = &change.kind
+                && CrTable::exists(conn, table)?
+            {
+                return Err(self
+                    .replay
+                    .blocked(&format!("table {} cannot be dropped", ident(table))));
+            }
+        }
+        Ok(())
     }
 }

@@ -29,6 +29,7 @@ pub(crate) fn begins_unit(conn: &Connection, step: &Step) -> Result<bool, DbErro
 }
 
 /// One statement for which [`begins_unit`] holds, or all from `crsql_begin_alter` to its commit.
+#[derive(Clone)]
 pub struct Unit<'s> {
     pub steps: &'s [Step],
     /// The tables that its calls and its schema changes name.
@@ -46,7 +47,12 @@ impl<'s> Unit<'s> {
         Self::first_after(conn, steps, &[])
     }
 
-    /// The same once earlier statements have made the tables `fresh` replicated.
+    /// Statements that share a transaction, and change no replicated table.
+    pub fn of_plain_tables(steps: &'s [Step]) -> Self {
+        Self { steps, tables: Vec::new(), reads_no_rows: false, keeps_clock_rows: false }
+    }
+
+    /// As [`Self::first`], once earlier statements have made the tables `fresh` replicated.
     pub fn first_after(conn: &Connection, steps: &'s [Step], fresh: &[String]) -> Self {
         let mut replicated = ReplicatedTables::default();
         let last = steps.iter().position(|step| {

@@ -9,7 +9,8 @@
 
 use rusqlite::Connection;
 
-use crate::db::crdt::crsqlite::CrTable;
+use super::Surveys;
+use crate::db::crdt::crsqlite::{CrTable, misfit};
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
 use crate::db::{DbError, spelled_column};
@@ -18,9 +19,10 @@ use crate::job::options::RunOptions;
 use crate::job::publication;
 use crate::job::state::{ChangeRow, Phase, Strategy, drop_rule, is_noted, needs_sources};
 use crate::migration::Migration;
-use crate::migration::script::Ddl;
+use crate::migration::script::{Action, Ddl};
 use crate::statement::analyse::Refusal;
-use crate::statement::analyse::rehearse::{Step, refused};
+use crate::statement::analyse::rehearse::{Step, refused, statements};
+use crate::statement::ledger::Ledger;
 use crate::statement::warning::Concern;
 
 /// A name that a file takes away.
@@ -60,33 +62,70 @@ impl<'r> Removal<'r> {
     }
 }
 
+/// The closed derived columns whose publication [`check`] is likely to survey.
+pub(crate) fn list_surveyed(
+    conn: &Connection,
+    migration: &Migration,
+) -> Result<Vec<ChangeRow>, DbError> {
+    let mut surveyed = Vec::new();
+    if !environment(conn)?.crsqlite {
+        return Ok(surveyed);
+    }
+    let done = Ledger::read(conn, migration.id.as_str())?.map_or(0, |ledger| ledger.done.len());
+    let removals = statements(migration).iter().skip(done).filter_map(|one| match &one.action {
+        Action::Schema(ddl) => Removal::of(ddl),
+        _ => None,
+    });
+    for change in ChangeRow::all_columns(conn)? {
+        let concerns = |Removal { table, column, drops_column, .. }: Removal<'_>| {
+            change.table.eq_ignore_ascii_case(table)
+                && column.is_none_or(|name| {
+                    name.eq_ignore_ascii_case(&change.column)
+                        || drops_column && change.reads.iter().any(|one| one.is(table, name))
+                })
+        };
+        if change.phase == Phase::Closed
+            && publication::is_derived_column(&change)
+            && removals.clone().any(concerns)
+            && CrTable::exists(conn, &change.table)?
+            && has_column(conn, &change.table, &change.column)?
+            && misfit(conn, &environment(conn)?)?.is_none()
+        {
+            surveyed.push(change);
+        }
+    }
+    Ok(surveyed)
+}
+
 /// Refuses a file that removes what a derived column still needs. `result` has the schema that
 /// `steps` leave. The changes that a cut-over has `carried` lose nothing when it rebuilds their table.
 ///
 /// The statements show a column that is replaced by another one of its name. The result shows every
 /// other loss, such as one by an edit of `sqlite_schema`.
-pub fn check(
+pub(crate) fn check(
     conn: &Connection,
     result: &Connection,
     migration: &Migration,
     (steps, carried): (&mut [Step], &[i64]),
     options: &RunOptions,
+    surveys: &mut Surveys,
 ) -> Result<()> {
-    let check_removal = |changes: &[ChangeRow], step: &Step, removal: Removal<'_>| {
-        let mut changes = changes.to_vec();
-        changes.retain(|change| removal.column.is_some() || !carried.contains(&change.n));
-        let why = why_kept(conn, &changes, removal, options.sql.drop_anyway)?;
-        why.map_or(Ok(()), |why| Err(refused(migration, &step.statement, Refusal(why))))
-    };
+    let check_removal =
+        |changes: &[ChangeRow], step: &Step, removal: Removal<'_>, surveys: &mut Surveys| {
+            let mut changes = changes.to_vec();
+            changes.retain(|change| removal.column.is_some() || !carried.contains(&change.n));
+            let why = why_kept(conn, &changes, removal, options.sql.drop_anyway, surveys)?;
+            why.map_or(Ok(()), |why| Err(refused(migration, &step.statement, Refusal(why))))
+        };
     let mut changes = ChangeRow::all_columns(conn)?;
     let stored = changes.clone();
     for step in steps.iter_mut().filter(|step| step.is_effective) {
         if let Some(removal) = step.ddl().and_then(Removal::of) {
-            check_removal(&changes, step, removal)?;
+            check_removal(&changes, step, removal, surveys)?;
             for change in changes.iter_mut().filter(|change| change.phase == Phase::Closed) {
                 removal.rename_source(change);
             }
-            let late = describe_late_rows(conn, removal)?;
+            let late = describe_late_rows(conn, removal, surveys)?;
             let (line, remedy) = (step.statement.line, "do that before their source is removed");
             step.warnings.extend(
                 late.into_iter().map(|it| Concern::DroppedColumn.warning(line, it, remedy)),
@@ -104,7 +143,7 @@ pub fn check(
             if has_column(conn, table, old)? && !has_column(result, table, new)? {
                 let removal =
                     Removal { table, column: Some(new), drops_column: false, renamed_to: None };
-                check_removal(&changes, blamed, removal)?;
+                check_removal(&changes, blamed, removal, surveys)?;
             }
         }
     }
@@ -113,7 +152,11 @@ pub fn check(
 
 /// Names the cells that an insert has left empty, and whose source is removed. They do not keep the
 /// source, because a user may have inserted the default.
-fn describe_late_rows(conn: &Connection, removal: Removal<'_>) -> Result<Vec<String>, DbError> {
+fn describe_late_rows(
+    conn: &Connection,
+    removal: Removal<'_>,
+    surveys: &mut Surveys,
+) -> Result<Vec<String>, DbError> {
     let Removal { table, column: Some(column), drops_column: true, .. } = removal else {
         return Ok(Vec::new());
     };
@@ -125,7 +168,7 @@ fn describe_late_rows(conn: &Connection, removal: Removal<'_>) -> Result<Vec<Str
             && CrTable::exists(conn, &change.table)?
             && has_column(conn, &change.table, &change.column)?
         {
-            late.extend(publication::of_change(conn, change)?.survey(conn)?.describe_inserted());
+            late.extend(surveys.get(conn, change)?.describe_inserted());
         }
     }
     Ok(late)
@@ -138,7 +181,9 @@ pub(crate) fn why_needed(
     drop_anyway: bool,
 ) -> Result<Option<String>, DbError> {
     let changes = ChangeRow::all_columns(conn)?;
-    Removal::of(ddl).map_or(Ok(None), |removal| why_kept(conn, &changes, removal, drop_anyway))
+    Removal::of(ddl).map_or(Ok(None), |removal| {
+        why_kept(conn, &changes, removal, drop_anyway, &mut Surveys::default())
+    })
 }
 
 /// As [`why_needed`]. `drop_anyway` gives up the publication, or the values of rows that wait.
@@ -147,6 +192,7 @@ fn why_kept(
     changes: &[ChangeRow],
     removal: Removal<'_>,
     drop_anyway: bool,
+    surveys: &mut Surveys,
 ) -> Result<Option<String>, DbError> {
     let Removal { table, column, drops_column, renamed_to } = removal;
     for change in changes {
@@ -168,6 +214,7 @@ fn why_kept(
                 change,
                 is_source || column.is_none(),
                 drop_anyway || loses_nothing,
+                surveys,
             )?
         } else {
             steps_on_plain_table(conn, change, is_target && drops_column, drop_anyway)?
@@ -224,6 +271,7 @@ fn steps_on_replicas(
     change: &ChangeRow,
     is_source: bool,
     drop_anyway: bool,
+    surveys: &mut Surveys,
 ) -> Result<Option<String>, DbError> {
     let command = |verb: &str| format!("`dotfill {verb} {} --db FILE`", change.migration);
     let is_derived = change.strategy == Strategy::Derive;
@@ -244,10 +292,7 @@ fn steps_on_replicas(
         return Ok(None);
     }
 
-    // A record that an earlier release has published can be repeated without the sources.
-    let mut column = publication::of_change(conn, change)?;
-    column.repeats = false;
-    let survey = column.survey(conn)?;
+    let survey = surveys.get(conn, change)?;
     let rows = survey.left();
     let missing = survey.describe_missing().map(|it| it + "; ").unwrap_or_default();
     let first = if can_publish {

@@ -12,7 +12,7 @@ use super::creation::Creation;
 use super::doubts::Doubts;
 use super::explain::{explained, faulty_line};
 use super::schema_edits::SchemaEdits;
-pub use super::step::{AlterDisk, How, Step};
+pub use super::step::{AlterCost, How, Step};
 use super::{Refusal, analyse, nested_json, quotes, reads, references, rolled_back, settings};
 use crate::db::application::quoted_text;
 use crate::db::crdt::crsqlite;

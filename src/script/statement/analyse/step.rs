@@ -1,5 +1,7 @@
 //! A statement that `SQLite` has judged, with what it reads and writes and the ways in which it can run.
 
+use std::time::Duration;
+
 use rusqlite::Connection;
 
 use super::creation::Creation;
@@ -51,15 +53,20 @@ pub struct Step {
     pub hides: Vec<String>,
     /// Its part in a rebuild, if the file runs in place.
     pub rebuild: Option<Part>,
-    /// Set if it is part of an online alter. The first step of that has all of its disk.
-    pub online_alter: Option<AlterDisk>,
+    /// Set if it is part of an online alter. The first step of that has all of its cost.
+    pub online_alter: Option<AlterCost>,
+    /// If it begins an alter that needs the lock, for how long.
+    pub alter_lock: Duration,
     /// What the user should know before it runs.
     pub warnings: Vec<crate::job::report::planned::Warning>,
 }
 
-/// The disk that an online alter needs, about.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct AlterDisk {
+/// What an online alter needs, about.
+#[derive(Clone, Debug, Default)]
+pub struct AlterCost {
+    /// The tables that it copies, including cr-sqlite's.
+    pub copies: Vec<String>,
+    pub time: Duration,
     pub copy_bytes: u64,
     pub temporary_bytes: u64,
 }
@@ -101,6 +108,7 @@ impl Step {
             hides: Vec::new(),
             rebuild: None,
             online_alter: None,
+            alter_lock: Duration::ZERO,
             warnings: Vec::new(),
         }
     }

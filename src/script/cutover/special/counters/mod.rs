@@ -28,7 +28,9 @@ use crate::job::session::Committed;
 use crate::job::state::{ChangeRow, Phase, next_change_number};
 use crate::lineage::index_types::{CopyId, StepId};
 use crate::locked;
+use crate::migration::script::Action;
 use crate::runner::Runner;
+use crate::statement::analyse::rehearse;
 use crate::statement::ledger::Ledger;
 
 /// The counters of all statements that copies stand for, as they were last committed.
@@ -74,8 +76,12 @@ impl<'c> Counters<'c> {
                 conn.run("begin the copies", &unlist, [old.position])?;
             }
         }
-        // The statements that compute an online alter are not the file's.
-        self.statements.retain(|_| !ledger.is_altering);
+        // An online alter counts only the statements of the file that write rows.
+        let of_file = rehearse::statements(self.file.migration);
+        self.statements.retain(|one| {
+            !ledger.is_altering
+                || of_file.get(one.row.position).is_some_and(|own| own.action == Action::Rows)
+        });
         for StatementCounters { row, .. } in &mut self.statements {
             row.n = next_change_number(conn)?;
             row.insert(conn)?;

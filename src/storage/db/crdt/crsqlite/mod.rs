@@ -18,6 +18,7 @@
 //!   is 2 there, and the functions that they would call fail loudly.
 
 pub mod column;
+pub mod commit;
 pub mod damage;
 pub mod earlier;
 pub mod empty;
@@ -135,7 +136,7 @@ impl CrTable {
     pub fn named(table: &str) -> Self {
         Self {
             clock: ident(&Self::clock_name(table)),
-            pks: ident(&format!("{table}__crsql_pks")),
+            pks: ident(&Self::keys_name(table)),
             alter_stamps: false,
             published: false,
             has_site_versions: false,
@@ -147,6 +148,18 @@ impl CrTable {
     #[doc(hidden, alias = "internal")]
     pub fn clock_name(table: &str) -> String {
         format!("{table}__crsql_clock")
+    }
+
+    /// The replicated table whose clock rows or key numbers are in the table `name`.
+    #[doc(hidden, alias = "internal")]
+    pub fn owner_of(name: &str) -> Option<&str> {
+        name.strip_suffix("__crsql_clock").or_else(|| name.strip_suffix("__crsql_pks"))
+    }
+
+    /// The same as [`Self::clock_name`] for the table of key numbers.
+    #[doc(hidden, alias = "internal")]
+    pub fn keys_name(table: &str) -> String {
+        format!("{table}__crsql_pks")
     }
 
     /// The statements that drop both tables.

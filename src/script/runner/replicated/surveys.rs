@@ -1,0 +1,106 @@
+//! The surveys of publications that the gate before a drop needs. Each reads a whole table, so one
+//! check makes it only once.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use crate::db::crdt::crsqlite::publication::{Publication, RANGE_ROWS, Survey};
+use crate::db::crdt::reader;
+use crate::db::{DbError, Splitter};
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::{Monitor, Progress, Stage};
+use crate::job::options::RunOptions;
+use crate::job::state::ChangeRow;
+use crate::job::unordered::share;
+use crate::job::{publication, threads};
+
+/// By the number of the change.
+#[derive(Default)]
+pub(crate) struct Surveys(BTreeMap<i64, Survey>);
+
+fn publication_of(conn: &Connection, change: &ChangeRow) -> Result<Publication, DbError> {
+    let mut column = publication::of_change(conn, change)?;
+    // A record that an earlier release has published can be repeated without the sources.
+    column.repeats = false;
+    Ok(column)
+}
+
+impl Surveys {
+    /// Surveys the columns of `changes` for the file `id`, on all threads and in short snapshots.
+    pub fn read_ahead(
+        db: &Path,
+        id: &str,
+        changes: &[ChangeRow],
+        options: &RunOptions,
+        monitor: &dyn Monitor,
+    ) -> Result<Self> {
+        let mut all = BTreeMap::new();
+        for change in changes {
+            all.insert(change.n, survey_in_parallel(db, id, change, options, monitor)?);
+        }
+        Ok(Self(all))
+    }
+
+    pub(super) fn get(
+        &mut self,
+        conn: &Connection,
+        change: &ChangeRow,
+    ) -> Result<&Survey, DbError> {
+        Ok(match self.0.entry(change.n) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(publication_of(conn, change)?.survey(conn)?),
+        })
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+fn survey_in_parallel(
+    db: &Path,
+    id: &str,
+    change: &ChangeRow,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<Survey> {
+    let conn = reader(db)?;
+    let column = publication_of(&conn, change)?;
+    let mut splitter = Splitter::new(&column.table, RANGE_ROWS, None);
+    let mut ranges = Vec::new();
+    while let Some(range) = splitter.next_range(&conn)? {
+        ranges.push((range, Mutex::new(Survey::default())));
+    }
+    let progress = Mutex::new(Progress {
+        migration: id.to_owned(),
+        phase: Stage::Preparing,
+        rows_total: ranges.iter().map(|(range, _)| range.rows).sum(),
+        ..Progress::default()
+    });
+
+    let began = Instant::now();
+    let readers = (0..threads(options.tuning.threads).min(ranges.len())).map(|_| reader(db));
+    share(readers.collect::<Result<Vec<_>, _>>()?, &ranges, &|conn, (range, found)| {
+        if options.cancel.load(Ordering::Relaxed) {
+            return Err(RunError::Interrupted { doing: "checking the file" });
+        }
+        *found.lock() = column.survey_range(conn, range)?.0;
+        let mut progress = progress.lock();
+        progress.rows_done += range.rows;
+        progress.rows_per_second = progress.rows_done as f64 / began.elapsed().as_secs_f64();
+        if progress.rows_done < progress.rows_total {
+            monitor.progress(&progress);
+        }
+        Ok(())
+    })?;
+
+    // In the order of the rows, because a message names the first ones.
+    let mut all = Survey::default();
+    for (_, found) in ranges {
+        all += found.into_inner();
+    }
+    Ok(all)
+}
