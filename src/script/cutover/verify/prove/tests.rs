@@ -81,7 +81,7 @@ fn run(
     options: &RunOptions,
     harm: &dyn Fn(&mut Plan),
 ) -> Result<()> {
-    let mut checked = crate::check(db, migration, options)?;
+    let mut checked = crate::check(db, migration, options, &Quiet)?;
     let Some(Decision::CutOver { survey, .. }) = &mut checked.decision else {
         panic!("no cut-over")
     };
