@@ -24,6 +24,7 @@ use crate::runner::conflicts::drain::Drain;
 use crate::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
 use crate::runner::log::capture::{Capture, Event, SideEffect, take_events};
+use crate::runner::log::later::ConcurrentUpdates;
 use crate::statement::analyse::rehearse::Step;
 use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::{Key, bind};
@@ -64,6 +65,7 @@ pub struct Batch<'b> {
     pub pass: Option<&'b Pass>,
     pub ledger: &'b Ledger,
     pub marks: &'b [RowStates],
+    pub concurrent: ConcurrentUpdates<'b>,
     pub drain: &'b mut Drain,
     pub feed: Option<&'b Feed>,
     /// `None` if the feed stores the rows.
@@ -333,7 +335,14 @@ impl Batch<'_> {
     ) -> Result<Option<Verdict>, DbError> {
         for event in events.iter().filter(|_| self.source != Source::Followed) {
             if let Some(capture) = &self.capture
-                && touches_marked(conn, (self.batched, capture), marked, Some(key), event)?
+                && touches_marked(
+                    conn,
+                    (self.batched, capture),
+                    marked,
+                    &self.concurrent,
+                    Some(key),
+                    event,
+                )?
             {
                 let table = capture.shapes[event.shape].table.clone();
                 return Ok(Some(Verdict::Overwrites(table, event.former_key.clone())));
@@ -394,6 +403,7 @@ pub(super) fn touches_marked(
     conn: &Connection,
     (batched, capture): (&Batched, &Capture),
     marked: &[&RowStates],
+    concurrent: &ConcurrentUpdates<'_>,
     key: Option<&Key>,
     event: &Event,
 ) -> Result<bool, DbError> {
@@ -418,7 +428,11 @@ pub(super) fn touches_marked(
         (true, Verb::Insert, _) | (true, Verb::Update, Verb::Delete) => {
             mark.is_inserted || overwrites()
         }
-        (_, _, Verb::Delete) => is_uncopied || mark.is_inserted || !mark.changed.is_empty(),
+        (_, _, Verb::Delete) => {
+            is_uncopied
+                || mark.is_inserted
+                || !concurrent.include(conn, &shape.table, &mark.changed)?
+        }
         (true, Verb::Update, _) => false,
         _ => mark.is_inserted || mark.is_held || overwrites(),
     })

@@ -31,6 +31,7 @@ use crate::runner::Runner;
 use crate::runner::conflicts::left::shown;
 use crate::runner::conflicts::rules::{Frontier, Pass};
 use crate::runner::log::capture::{self, Capture};
+use crate::runner::log::later::ConcurrentUpdates;
 use crate::runner::replicated::{Route, records_per_row};
 use crate::statement::analyse::Batched;
 use crate::statement::analyse::explain::diagnose_row;
@@ -322,6 +323,7 @@ impl<'w> Writer<'w> {
             pass: self.pass.as_ref(),
             ledger: &runner.ledger,
             marks: &runner.marks,
+            concurrent: ConcurrentUpdates::new(&runner.ledger),
             feed: self.feed.as_ref(),
             capture: self.capture.as_mut(),
             skips_errors: runner.job.options.sql.skip_errors,

@@ -25,6 +25,7 @@ use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::conflicts::rules::{Frontier, Pass, RowStates};
 use crate::runner::log::block::Block;
 use crate::runner::log::capture::{Capture, Event, take_events};
+use crate::runner::log::later::ConcurrentUpdates;
 use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
@@ -75,6 +76,7 @@ pub(super) struct Batch<'b, 'w> {
     pub marks: &'b [RowStates],
     /// Those of `marks` that have any.
     pub marked: Vec<&'b RowStates>,
+    pub concurrent: ConcurrentUpdates<'b>,
     pub changes: &'b mut [ChangeRow],
     pub attempt: &'b mut Attempt,
     /// For the undo log: the events of each statement, and the blocks of the feed.
@@ -283,7 +285,14 @@ impl Batch<'_, '_> {
                         .get(self.conn, &event.key)?
                         .is_some_and(|mark| pass.why_left(&mark).is_some())
                 }
-                _ => touches_marked(self.conn, (batched, capture), &self.marked, key, event)?,
+                _ => touches_marked(
+                    self.conn,
+                    (batched, capture),
+                    &self.marked,
+                    &self.concurrent,
+                    key,
+                    event,
+                )?,
             };
             if self.attempt.is_overwriting {
                 return Err(RunError::TakenBack { message: OVERWRITES.to_owned() });

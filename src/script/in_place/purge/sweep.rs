@@ -33,6 +33,7 @@ use crate::runner::Runner;
 use crate::runner::conflicts::rules::{Frontier, Pass};
 use crate::runner::conflicts::write_log::label;
 use crate::runner::log::capture::Capture;
+use crate::runner::log::later::ConcurrentUpdates;
 use crate::runner::replicated::{Route, records_per_row};
 use crate::statement::analyse::Verb;
 use crate::statement::analyse::rehearse::place;
@@ -281,6 +282,7 @@ impl<'s> Sweeper<'s> {
                 ledger,
                 marks,
                 marked: marks.iter().filter(|marks| marks.any(conn, "1").unwrap_or(true)).collect(),
+                concurrent: ConcurrentUpdates::new(ledger),
                 changes: &mut next.changes,
                 attempt: &mut attempt,
                 blocks: Vec::new(),

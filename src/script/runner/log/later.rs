@@ -1,15 +1,19 @@
 //! The SQL files that have changed the database after a file.
 
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use rusqlite::Connection;
 
 use super::emptied::assignments;
 use crate::db::{DbError, Sql};
+use crate::job::claim::held_by;
 use crate::job::state::lease::ROWS_EVENT;
-use crate::job::state::{MigrationRow, Phase};
+use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Statement};
+use crate::runner::conflicts::write_log::label;
 use crate::statement::analyse::rehearse::statements;
 use crate::statement::ledger::Ledger;
 
@@ -29,6 +33,50 @@ impl LaterUpdates {
         self.0
             .iter()
             .any(|one| one.0.eq_ignore_ascii_case(table) && one.1.eq_ignore_ascii_case(column))
+    }
+}
+
+/// The columns that other migrations set beside a file that repeats, which are read on first use.
+/// To those migrations the file is the application, so their values do not keep a row from it.
+pub struct ConcurrentUpdates<'l> {
+    ledger: &'l Ledger,
+    columns: OnceCell<LaterUpdates>,
+}
+
+impl<'l> ConcurrentUpdates<'l> {
+    /// Valid for one transaction.
+    pub(crate) fn new(ledger: &'l Ledger) -> Self {
+        Self { ledger, columns: OnceCell::new() }
+    }
+
+    /// Whether they include all columns of `table` that have these `labels`.
+    pub(crate) fn include(
+        &self,
+        conn: &Connection,
+        table: &str,
+        labels: &BTreeSet<String>,
+    ) -> Result<bool, DbError> {
+        if labels.is_empty() || !self.ledger.repeats {
+            return Ok(labels.is_empty());
+        }
+        if self.columns.get().is_none() {
+            let _ = self.columns.set(self.read(conn)?);
+        }
+        let all = self.columns.get().into_iter().flat_map(|updates| &updates.0);
+        let own = all.filter(|(name, _)| name.eq_ignore_ascii_case(table));
+        Ok(labels.is_subset(&own.map(|(_, column)| label(column)).collect()))
+    }
+
+    fn read(&self, conn: &Connection) -> Result<LaterUpdates, DbError> {
+        let mut updates = self.ledger.later_updates(conn)?;
+        for ChangeRow { migration, table, column, .. } in ChangeRow::all_columns(conn)? {
+            if held_by(conn, &migration)?.is_some()
+                || self.ledger.began_before_writes_of(conn, &migration)?
+            {
+                updates.0.push((table, column));
+            }
+        }
+        Ok(updates)
     }
 }
 
@@ -69,13 +117,19 @@ impl Ledger {
         }
         let began = self.now.replace(' ', "T");
         let switched_at = earlier.cutover.as_ref().and_then(|state| state.switched_at.as_ref());
-        let sql = "SELECT 1 FROM _dotfill_events \
-                   WHERE migration = ?1 AND kind IN ('rolled-back', ?2) AND at > ?3 || 'Z'";
         Ok(matches!(
             Phase::of(conn, id)?,
             Some(Phase::Filling | Phase::Failed | Phase::RollingBack)
         ) || switched_at.is_some_and(|at| *at > began)
-            || conn.has("read the events", sql, (id, ROWS_EVENT, &began))?)
+            || self.began_before_writes_of(conn, id)?)
+    }
+
+    /// Whether a rollback of migration `id`, or a run that wrote rows, has ended since this one
+    /// began.
+    fn began_before_writes_of(&self, conn: &Connection, id: &str) -> Result<bool, DbError> {
+        let sql = "SELECT 1 FROM _dotfill_events \
+                   WHERE migration = ?1 AND kind IN ('rolled-back', ?2) AND at > ?3 || 'Z'";
+        conn.has("read the events", sql, (id, ROWS_EVENT, self.now.replace(' ', "T")))
     }
 
     pub fn later_updates(&self, conn: &Connection) -> Result<LaterUpdates, DbError> {
