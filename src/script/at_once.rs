@@ -263,6 +263,9 @@ fn apply(
     if locked::can_roll_back_after(ledger, steps) {
         let keys = orphans::list_keys_to_search(conn, ledger, steps)?;
         ledger.missing_parents = orphans::find_missing_parents(conn, &keys)?;
+        if ledger.missing_parents.values().any(|all| all.len() > orphans::MISSING_IN_LEDGER_MAX) {
+            return Ok(None);
+        }
     }
     let mut changes = locked::counters(conn, id, steps)?;
     let _ = db::absent::has_compared();

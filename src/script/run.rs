@@ -39,7 +39,6 @@ use crate::runner::derived::mark_stale_rows;
 use crate::runner::log::orphans;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::log::sets::describe_deleted_sets;
-use crate::runner::reading::Reading;
 use crate::runner::replicated;
 use crate::statement::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
 use crate::statement::history::members;
@@ -138,23 +137,19 @@ impl Runner<'_, '_> {
         repeating::make_way(self.job, &needs)
     }
 
-    /// Before `steps` take effect at one moment: puts the derived columns that they carry into the
-    /// ledger, and the parents that are missing already.
+    /// Before `steps` take effect: puts the derived columns that a switch carries into the ledger,
+    /// and the parents that are missing already.
     fn note_related_rows(&mut self, steps: &[Step], decision: &Decision) -> Result<()> {
-        if matches!(decision, Decision::InPlace { .. } | Decision::Maintenance { .. }) {
-            return Ok(());
+        let is_in_place =
+            matches!(decision, Decision::InPlace { .. } | Decision::Maintenance { .. });
+        if !is_in_place {
+            let conn = self.job.conn();
+            let carried =
+                decision.survey().map(|it| it.carried_columns(conn, self.job.migration, steps));
+            self.ledger.carried = carried.transpose()?.unwrap_or_default();
         }
-        let conn = self.job.conn();
-        let carried =
-            decision.survey().map(|it| it.carried_columns(conn, self.job.migration, steps));
-        self.ledger.carried = carried.transpose()?.unwrap_or_default();
         if crate::locked::can_roll_back_after(&self.ledger, steps) {
-            let keys = orphans::list_keys_to_search(conn, &self.ledger, steps)?;
-            if !keys.is_empty() {
-                let search = |conn: &Connection| Ok(orphans::find_missing_parents(conn, &keys)?);
-                let missing = Reading::new(self).long_snapshot(self, search)?;
-                self.ledger.missing_parents.extend(missing);
-            }
+            orphans::note_missing_parents(self, steps, is_in_place)?;
         }
         Ok(())
     }

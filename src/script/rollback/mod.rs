@@ -25,6 +25,7 @@ use crate::migration::script::Rename;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::find_conflicts;
 use crate::runner::log::block::{Block, Shape, Tables};
+use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::analyse::Verb;
 use crate::statement::ledger::Ledger;
@@ -311,6 +312,7 @@ pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     runner.empty_in_batches(&runner.ledger.table("undo"))?;
     runner.transact(|conn, ledger| {
         ledger.verified = 0;
+        forget_missing_parents(conn, ledger)?;
         Ok(ledger.drop_index_date(conn)?)
     })?;
     Ok(())

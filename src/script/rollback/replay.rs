@@ -108,11 +108,12 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
     let (restorer, unchecked) = (Restorer::new(conn, &runner.ledger)?, BTreeSet::new());
     let total = ChangeRow::rows_written(conn, id)?;
     let indexes = inverses.iter().filter_map(|(_, inverse)| inverse.dropped_index());
+    let owners = KnownOwners::read(conn, id, || super::shapes(conn, &runner.ledger, &[]))?;
     let large = LargeIndexes::find(runner.job, indexes)?;
     let mut replay = Replay {
         id,
         restorer,
-        owners: KnownOwners::read(runner.job.conn(), runner.job.id())?,
+        owners,
         replacements,
         written: HashSet::new(),
         moved,
@@ -426,7 +427,9 @@ impl Replay<'_> {
             }
         }
         self.restorer.find_lost_parents(conn, ledger)?;
-        self.restorer.find_returning_parents(conn, ledger)?;
+        if !self.enforces_foreign_keys(ledger, record, &block) {
+            self.restorer.find_absent_parents(conn, ledger)?;
+        }
         Ok(block)
     }
 

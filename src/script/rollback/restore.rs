@@ -14,6 +14,7 @@ use rusqlite::Connection;
 
 pub(super) use self::cycles::Cycles;
 use self::holders::Holders;
+use self::orphans::AbsentParents;
 use self::parents::Parent;
 use self::row::Row;
 use self::statements::{StatementCache, Statements};
@@ -27,6 +28,7 @@ use crate::migration::script::Rename;
 use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::log::block::{Block, Entry, Shape, Tables};
 use crate::runner::log::likeness::Recogniser;
+use crate::runner::log::orphans::parent_key_text;
 use crate::runner::log::sets::RestorableSets;
 use crate::statement::analyse::Verb;
 use crate::statement::key::{Key, values};
@@ -83,8 +85,8 @@ pub(super) struct Restorer {
     sets: RestorableSets,
     /// The parents that the pending records will not restore; `None` until those are read.
     lost_parents: Option<HashSet<Parent>>,
-    /// The hashes of the parents that the log will restore; `None` if no orphans are looked for.
-    returning_parents: Option<HashSet<u64>>,
+    /// `None` if no orphans are looked for.
+    absent_parents: Option<AbsentParents>,
     /// Whether the list may have notes; `None` until that is looked up.
     has_notes: Option<bool>,
     /// `None` if the written cells alone identify a row.
@@ -102,7 +104,7 @@ impl Restorer {
             holders: Holders::default(),
             sets: RestorableSets::read(conn)?,
             lost_parents: None,
-            returning_parents: None,
+            absent_parents: None,
             has_notes: None,
             recogniser: crate::compat::rollback::compares_other_cells()
                 .then(|| Recogniser::new(conn, ledger))
@@ -113,6 +115,7 @@ impl Restorer {
     pub fn read_schema_again(&mut self, conn: &Connection) -> Result<(), DbError> {
         (self.tables, self.foreign_keys) = (Tables::default(), ForeignKey::all(conn)?);
         (self.holders, self.lost_parents) = (Holders::default(), None);
+        self.absent_parents = None;
         self.sets = RestorableSets::read(conn)?;
         self.statements = StatementCache::default();
         Ok(())
@@ -212,6 +215,9 @@ impl Restorer {
         entry: &Entry,
     ) -> Result<Restored, DbError> {
         let restored = self.check_and_write(conn, ledger, block, entry)?;
+        if let Some(parents) = self.absent_parents.as_mut().filter(|_| restored == Restored::Yes) {
+            parents.note_restored(&block.shapes[entry.shape], &block.old[entry.old.clone()]);
+        }
         for key in entry.replaced.iter().filter(|_| matches!(restored, Restored::No(_))) {
             let row = about_row(&block.shapes[entry.shape], key);
             self.add_note(conn, ledger, DOUBTFUL_KEYS, row, REPLACED.to_owned())?;
@@ -250,7 +256,7 @@ impl Restorer {
         if self.awaits_parent(conn, (shape, old), &key)? {
             return Ok(Restored::NotYet(Stay::Overtaken(LOST_PARENT.to_owned())));
         }
-        if self.would_be_orphan(conn, ledger, (shape, old), &key)? {
+        if self.would_be_orphan(conn, (shape, old), &key)? {
             let why = "the row that it refers to has been deleted since";
             return Ok(Restored::NotYet(Stay::Overtaken(why.to_owned())));
         }
@@ -470,9 +476,5 @@ fn note(
 /// How the list names the parent that has these values.
 fn lost_parent(key: &ForeignKey, values: &Position) -> (String, String) {
     let columns = list(key.columns.iter().map(|(_, parent)| ident(parent)));
-    // A child may hold a number as a text.
-    (
-        format!("{}({columns})", ident(&key.parent)).to_ascii_lowercase(),
-        values.to_string().replace('\'', ""),
-    )
+    (format!("{}({columns})", ident(&key.parent)).to_ascii_lowercase(), parent_key_text(values))
 }

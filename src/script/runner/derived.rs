@@ -4,7 +4,7 @@
 use rusqlite::Connection;
 
 use super::Runner;
-use super::log::block::Block;
+use super::log::block::{Block, Shape};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::{row_keys, side_keys};
 use crate::db::quote::list;
@@ -105,25 +105,38 @@ pub(crate) fn mark_stale_rows(runner: &mut Runner<'_, '_>) -> Result<()> {
 pub(crate) struct KnownOwners(Vec<ChangeRow>);
 
 impl KnownOwners {
-    pub fn read(conn: &Connection, id: &str) -> Result<Self, DbError> {
+    /// `read_shapes` gives the shapes of the undo log of file `id`.
+    pub fn read(
+        conn: &Connection,
+        id: &str,
+        read_shapes: impl FnOnce() -> Result<Vec<Shape>, DbError>,
+    ) -> Result<Self, DbError> {
+        let followed = list_followed(conn)?;
+        let shapes = if followed.is_empty() { Vec::new() } else { read_shapes()? };
         let file =
             MigrationRow::read(conn, id)?.map(|row| Migration::parse(&row.text, id.as_ref()));
         let Some(Ok(file)) = &file else { return Ok(Self(Vec::new())) };
-        let sql = "SELECT min(id) FILTER (WHERE kind = ?3) < began \
-                   AND NOT max(kind = 'triggers-lost' AND id > began) FROM _dotfill_events, \
+        // A small column is prepared and verified in one transaction, which records no event.
+        let sql = "SELECT iif(max(kind IN ('change-prepared', 'change-opened')), \
+                     min(id) FILTER (WHERE kind = ?3) < began, \
+                     ?4 < (SELECT min(n) FROM _dotfill_changes WHERE migration = ?1)) \
+                   AND NOT total(kind = 'triggers-lost' AND id > began) FROM _dotfill_events, \
                    (SELECT min(id) AS began FROM _dotfill_events WHERE migration = ?1 \
                    AND kind IN ('started', 'verified')) WHERE migration = ?2";
         let mut known = Vec::new();
-        for change in list_followed(conn)? {
-            // A row that the file has put in the place of another has reset the owner of its key.
+        for change in followed {
+            // A row that the file has moved to the key of another has brought its own owner.
             let may_reuse_keys = |one: &Statement| {
                 one.action == Action::Rows
-                    && (one.text.has_clause("into") || one.text.has_phrase("or replace"))
+                    && one.text.has_phrase("update or replace")
                     && one.text.clauses().table.eq_ignore_ascii_case(&change.table)
             };
+            let is_deletion =
+                |shape: &Shape| shape.verb == Verb::Delete && shape.table == change.table;
             let since = if change.column_added { "change-prepared" } else { "verified" };
-            let values = (id, &change.migration, since);
+            let values = (id, &change.migration, since, change.n);
             if conn.value::<Option<bool>>(WHAT, sql, values)? == Some(true)
+                && shapes.iter().any(is_deletion)
                 && !statements(file).iter().any(may_reuse_keys)
             {
                 known.push(change);
@@ -132,10 +145,16 @@ impl KnownOwners {
         Ok(Self(known))
     }
 
-    /// Before rows of `block` are restored: the statements that then give their cells the former owners.
-    pub fn corrections_sql(&self, conn: &Connection, block: &Block) -> Result<String, DbError> {
+    /// Prepares to undo entries of `block`, and returns the statements that must follow in the same
+    /// transaction. Those give the restored cells their former owners.
+    pub fn begin_block_sql(&self, conn: &Connection, block: &Block) -> Result<String, DbError> {
         let mut corrections = Vec::new();
         for change in &self.0 {
+            if block.used_shapes().any(|one| one.verb == Verb::Insert && one.table == change.table)
+            {
+                let trigger = protect_reused_keys(conn, change)?;
+                corrections.push(format!("DROP TRIGGER temp.{trigger};"));
+            }
             let mut deleted = block.used_shapes().filter(|shape| shape.verb == Verb::Delete);
             if deleted.any(|shape| shape.table == change.table && shape.has_column(&change.column))
             {
@@ -155,4 +174,23 @@ impl KnownOwners {
         }
         Ok(corrections.concat())
     }
+}
+
+/// Creates a temporary trigger that gives the key of each deleted row to the application, and
+/// returns its name. The file's insert has reset the owner of that key, so a row that returns there
+/// keeps its value.
+fn protect_reused_keys(conn: &Connection, change: &ChangeRow) -> Result<String, DbError> {
+    let table = Table::read(conn, &change.table)?;
+    let name = format!("_dotfill_reused_{}", change.n);
+    let sql = format!(
+        "CREATE TEMP TRIGGER {name} AFTER DELETE ON main.{} \
+         BEGIN INSERT INTO {} (kind, {}) VALUES ({}, {}); END",
+        table.sql(),
+        side_table("dirty", change.n),
+        list(side_keys(&table)),
+        NoteKind::Target { same: false }.code(),
+        list(table.keys_of("OLD"))
+    );
+    conn.execute_batch(&sql).doing(WHAT)?;
+    Ok(name)
 }

@@ -98,7 +98,12 @@ impl Replay<'_> {
     }
 
     /// Foreign keys would keep out the orphans that were there. They are needed where their actions undo a cascade.
-    fn enforces_foreign_keys(&self, ledger: &Ledger, record: &Record, block: &Block) -> bool {
+    pub(super) fn enforces_foreign_keys(
+        &self,
+        ledger: &Ledger,
+        record: &Record,
+        block: &Block,
+    ) -> bool {
         record.foreign_keys
             && (record.position == KEPT
                 || ledger.had_parents.contains(&record.position)
@@ -125,7 +130,7 @@ impl Replay<'_> {
         let deleted = block.used_shapes().filter(|shape| shape.verb == Verb::Delete);
         self.refilled.extend(deleted.map(|shape| shape.table.clone()));
         self.restorer.forget_table_ends();
-        let corrections = self.owners.corrections_sql(conn, block)?;
+        let corrections = self.owners.begin_block_sql(conn, block)?;
         let is_guarded = guard::install(conn, block)?;
         let (began, mut waiting, mut kept) = (Instant::now(), Vec::new(), Vec::new());
         let mut attempt = |at: usize, waiting: &mut Vec<_>| {

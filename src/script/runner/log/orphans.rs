@@ -1,10 +1,10 @@
 //! Tells the rows that had no parent before a statement from those whose parent the application has deleted since.
 //!
 //! A rollback restores the first kind, and leaves the second. It enforces foreign keys only for the statements of which
-//! verification has found that all old values had their parents. A file that takes effect at one moment looks for the
-//! missing parents before it does.
+//! verification has found that all old values had their parents. A file also looks for the missing
+//! parents before it takes effect, unless it runs in place on a large table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use rusqlite::{Connection, params_from_iter};
 
@@ -12,14 +12,27 @@ use super::block::Block;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, Datum, DbError, Position, Sql};
-use crate::migration::script::Ddl;
+use crate::job::error::Result;
+use crate::migration::script::{Ddl, Rename};
+use crate::runner::Runner;
+use crate::runner::conflicts::left::LeftRow;
+use crate::runner::reading::Reading;
 use crate::statement::analyse::Verb;
 use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::MissingParents;
 
-/// The most missing parents of one foreign key that a ledger stores. With more, a rollback only warns of orphans.
-const MISSING_MAX: usize = 1000;
+/// The most missing parents of one foreign key that are stored. With more, a rollback only warns of
+/// orphans.
+const MISSING_MAX: usize = 1_000_000;
+/// Of one table, the ledger itself stores at most so many, because many transactions save it.
+pub(crate) const MISSING_IN_LEDGER_MAX: usize = 1000;
+/// The position under which the list of left rows has the others, as JSON arrays in `reason`.
+const MISSING_PARENTS: i64 = -6;
+/// A file that runs in place searches no larger table: it may need only a few of its rows.
+const IN_PLACE_ROWS_MAX: u64 = 250_000;
+
+const WHAT: &str = "look for orphans";
 
 /// Whether a child with these `values` has no parent, or `SQLite` cannot look for one.
 pub(crate) fn lacks_parent(
@@ -38,11 +51,79 @@ pub(crate) fn lacks_parent(
     }
 }
 
-/// Identifies the parent with these `values`. Ledgers store the result.
-pub(crate) fn parent_hash(key: &ForeignKey, values: &Position) -> u64 {
-    // A child may hold a number as a text.
-    let name = format!("{} {values}", key.parent.to_ascii_lowercase()).replace('\'', "");
-    xxhash_rust::xxh3::xxh3_64(name.as_bytes())
+/// The key of a parent as text. A child may hold a number as a text, so it has no quotes.
+pub(crate) fn parent_key_text(values: &Position) -> String {
+    values.to_string().replace('\'', "")
+}
+
+/// Identifies the row of `table` with these `values`. Ledgers store the result.
+pub(crate) fn parent_hash(table: &str, values: &Position) -> u64 {
+    let table = table.to_ascii_lowercase().replace('\'', "");
+    xxhash_rust::xxh3::xxh3_64(format!("{table} {}", parent_key_text(values)).as_bytes())
+}
+
+/// Before `steps` take effect: records the parents that are missing already.
+pub(crate) fn note_missing_parents(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    is_in_place: bool,
+) -> Result<()> {
+    if is_in_place && !steps.iter().all(|step| step.statement.foreign_keys) {
+        return Ok(());
+    }
+    let mut keys = Vec::new();
+    for key in list_keys_to_search(runner.job.conn(), &runner.ledger, steps)? {
+        let sql = format!("SELECT 1 FROM {} LIMIT 1 OFFSET {IN_PLACE_ROWS_MAX}", ident(&key.child));
+        if !is_in_place || !runner.job.conn().has(WHAT, &sql, [])? {
+            keys.push(key);
+        }
+    }
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let search = |conn: &Connection| Ok(find_missing_parents(conn, &keys)?);
+    let mut found = Reading::new(runner).long_snapshot(runner, search)?;
+    for (table, missing) in found.iter_mut().filter(|(_, all)| all.len() > MISSING_IN_LEDGER_MAX) {
+        let hashes = Vec::from_iter(std::mem::take(missing));
+        for (number, part) in hashes.chunks(10 * MISSING_IN_LEDGER_MAX).enumerate() {
+            let row = LeftRow {
+                line: 0,
+                table: String::new(),
+                key: format!("{table} {number}"),
+                reason: serde_json::to_string(part).unwrap_or_default(),
+                matches: None,
+            };
+            runner.job.turn()?;
+            let done =
+                runner.transact(|conn, ledger| Ok(ledger.leave(conn, MISSING_PARENTS, &row)?))?;
+            runner.job.pace.after_transaction(done, 0);
+        }
+    }
+    runner.ledger.missing_parents.extend(found);
+    Ok(())
+}
+
+/// The hashes of all parents that were missing before the file.
+pub(crate) fn read_missing_parents(
+    conn: &Connection,
+    ledger: &Ledger,
+) -> Result<HashSet<u64>, DbError> {
+    let sql = format!("SELECT reason FROM {} WHERE position = ?1", ledger.table("left"));
+    let parts: Vec<Vec<u64>> =
+        conn.all(WHAT, &sql, [MISSING_PARENTS], |row| db::json_column(row, 0))?;
+    Ok(parts.iter().flatten().chain(ledger.missing_parents.values().flatten()).copied().collect())
+}
+
+/// Deletes those hashes, once no rollback needs them.
+pub(crate) fn forget_missing_parents(
+    conn: &Connection,
+    ledger: &mut Ledger,
+) -> Result<(), DbError> {
+    let left = ledger.table("left");
+    if !std::mem::take(&mut ledger.missing_parents).is_empty() && db::has_table(conn, &left)? {
+        conn.run(WHAT, &format!("DELETE FROM {left} WHERE position = ?1"), [MISSING_PARENTS])?;
+    }
+    Ok(())
 }
 
 /// The foreign keys of the tables whose references the rollback of `steps` restores, unless they
@@ -52,18 +133,31 @@ pub(crate) fn list_keys_to_search(
     ledger: &Ledger,
     steps: &[Step],
 ) -> Result<Vec<ForeignKey>, DbError> {
-    let renames = steps.iter().any(|step| matches!(step.ddl(), Some(Ddl::RenameTable { .. })));
-    if renames || !ledger.done.is_empty() || steps.iter().all(|step| step.ddl().is_some()) {
+    // References need not follow such a table.
+    let renames_as_legacy = steps.iter().any(|step| {
+        step.statement.legacy_alter_table && matches!(step.ddl(), Some(Ddl::RenameTable { .. }))
+    });
+    let has_begun = !ledger.done.is_empty() || ledger.current.is_some();
+    if renames_as_legacy || has_begun || steps.iter().all(|step| step.ddl().is_some()) {
         return Ok(Vec::new());
     }
     let keys = ForeignKey::all(conn)?;
     let needs_search = |table: &String| {
-        let columns = || keys.iter().filter(|key| key.child == *table).flat_map(|key| &key.columns);
+        let own = keys.iter().filter(|key| key.child == *table);
+        let mut columns: Vec<String> = own.flat_map(ForeignKey::child_columns).collect();
+        let mut name = table.clone();
         let mut is_restored = false;
         let mut may_dangle = false;
         for step in steps {
-            for (_, writes) in step.writes().filter(|(name, _)| *name == table) {
-                let sets = columns().any(|(child, _)| writes.updates.contains(child));
+            if let Some(Rename { table, from, to }) = step.ddl().and_then(Ddl::reverse_rename) {
+                let rename = Rename { table, from: to, to: from };
+                for column in &mut columns {
+                    rename.apply_to_column(&name, column);
+                }
+                rename.apply_to_table(&mut name);
+            }
+            for (_, writes) in step.writes().filter(|(written, _)| **written == name) {
+                let sets = columns.iter().any(|column| writes.updates.contains(column));
                 let removes =
                     sets || writes.deletes || writes.inserts && step.sql.has_any("replace");
                 if removes && may_dangle {
@@ -98,10 +192,10 @@ pub(crate) fn find_missing_parents(
                 ident(&key.parent),
                 key.refers("+c", "p"),
             );
-            match conn.all("look for orphans", &sql, [], db::cells) {
-                Ok(rows) if rows.len() <= MISSING_MAX => {
-                    missing.extend(rows.into_iter().map(|row| parent_hash(key, &Position(row))));
-                }
+            let hash =
+                |row: &rusqlite::Row<'_>| Ok(parent_hash(&key.parent, &Position(db::cells(row)?)));
+            match conn.all(WHAT, &sql, [], hash) {
+                Ok(hashes) if hashes.len() <= MISSING_MAX => missing.extend(hashes),
                 Err(error) if !error.is_statement_error() => return Err(error),
                 _ => continue 'tables,
             }
