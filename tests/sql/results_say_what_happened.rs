@@ -189,5 +189,7 @@ fn a_definition_in_latin_1_is_packed_and_named_in_a_refusal() {
     assert!(program.path("a.db").metadata().unwrap().len() < 800_000);
     assert_eq!(program.ask("PRAGMA integrity_check"), "ok");
     program.write("m.sql", "UPDATE t SET n = 1");
-    program.refuses("plan", "m.sql", &["table \"caf", "not valid UTF-8"]);
+    for command in ["plan m.sql", "run m.sql"] {
+        program.ends(1, command).says(&["table \"caf", "not valid UTF-8"]);
+    }
 }

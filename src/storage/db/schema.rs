@@ -205,7 +205,8 @@ impl<'c> Objects<'c> {
         })
     }
 
-    /// Replaces the `error` of reading these objects by a refusal, if one of them is not UTF-8.
+    /// Replaces the `error` of reading these objects by one that names a definition that is not
+    /// UTF-8.
     pub fn explain(self, error: DbError) -> DbError {
         let path = self.conn.path().unwrap_or_default();
         let titles = self.defined().read("type, name, sql", |row| {
@@ -213,8 +214,8 @@ impl<'c> Objects<'c> {
             Ok(row.get_ref(2)?.as_str().is_err().then_some(title))
         });
         let Some(title) = titles.into_iter().flatten().flatten().next() else { return error };
-        let problem = format!("the definition of {title} is not valid UTF-8");
-        DbError::unusable(path, problem, "create it again from a text in UTF-8")
+        let source = std::io::Error::other(format!("the definition of {title} is not valid UTF-8"));
+        DbError::Io { path: path.into(), doing: "read its schema", source }
     }
 
     pub fn first(&self) -> Result<Option<Object>, DbError> {
