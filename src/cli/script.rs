@@ -194,7 +194,7 @@ pub(super) fn how_to_repeat(has_repeated: bool, context: &Context) -> Vec<(&'sta
 fn undo(script: &ScriptReport, context: &Context) -> Option<String> {
     match script.dropped_at_line {
         _ if script.only_maintains => None,
-        _ if script.still_matching.is_some() && context.flags().forget => None,
+        _ if script.repeats && context.flags().forget => None,
         _ if script.can_roll_back => Some(rollback_command(script, context)),
         Some(line) => {
             let edits = |one: &StatementReport| {

@@ -159,10 +159,13 @@ impl Survey {
             (Some(State::Applied), _)
                 if !self.is_unknown(at) && !self.is_verified(at) && !is_own_row =>
             {
+                let lacks_rollback =
+                    self.standings[at].as_ref().is_some_and(|one| one.lacks_rollback);
+                let verb = if lacks_rollback { "forget" } else { "rollback" };
                 format!(
                     "{} has recorded it as applied, but dotfill's own run or rollback of it is not \
                  finished, so rows may have been changed twice; check them, then end it with \
-                 `dotfill rollback {id} --db FILE`",
+                 `dotfill {verb} {id} --db FILE`",
                     tool.name
                 )
             }

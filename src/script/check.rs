@@ -30,12 +30,12 @@ use crate::runner::conflicts::checks::lost;
 use crate::runner::conflicts::needs::{self, check_is_free};
 use crate::runner::replicated::{Surveys, check_sources, list_surveyed};
 
-use crate::statement::analyse::Refusal;
 use crate::statement::analyse::attached::check_is_other;
 use crate::statement::analyse::references::{check_dangling, check_independent_of_keys};
 use crate::statement::analyse::rehearse::{
     Step, copy_schema, place, refused, rehearse, statements,
 };
+use crate::statement::analyse::{Refusal, Verb};
 use crate::statement::connection::Equipment;
 use crate::statement::history::members::StoredGroup;
 use crate::statement::ledger::Ledger;
@@ -492,14 +492,24 @@ fn check_edits(
         ),
         None => format!("statement {} has run here, and is no longer in the file", position + 1),
     };
-    if ledger.repeats && matches!(phase, Some(Phase::Filling | Phase::Failed)) {
+    let is_deleting = running.contains(&position)
+        && ledger
+            .current
+            .as_ref()
+            .is_some_and(|one| one.verb == Verb::Delete || one.picks.is_some());
+    if (ledger.repeats || is_deleting) && matches!(phase, Some(Phase::Filling | Phase::Failed)) {
         // The old text may delete what the new one keeps.
         let end = if ledger.can_roll_back() {
             format!("undo it with `dotfill rollback {id} --db FILE`")
         } else {
             format!("`dotfill forget {id} --db FILE` ends it, and keeps what it has written")
         };
-        let remedy = format!("its last run is half done; {end}; then repeat the command");
+        let then = if ledger.repeats || ledger.can_roll_back() || ledger.done.is_empty() {
+            "repeat the command"
+        } else {
+            "put its unfinished statements into a new file"
+        };
+        let remedy = format!("its last run is half done; {end}; then {then}");
         return Err(RunError::refused(id, what, remedy));
     }
     let can_roll_back = ledger.can_roll_back() || ledger.way_back.is_some();

@@ -130,6 +130,11 @@ fn close_and_empty_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     ))
 }
 
+/// Whether `rollback` can end the unfinished migration `id`. Otherwise `forget` does.
+pub fn accepts_rollback(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    Ok(Ledger::read(conn, id)?.is_none_or(|ledger| ledger.accepts_rollback()))
+}
+
 /// Why an unfinished file may be forgotten: it cannot be rolled back, or cannot continue.
 pub fn why_only_forget(conn: &Connection, migration: &Migration) -> Result<Option<String>> {
     let Some(ledger) = Ledger::read(conn, migration.id.as_str())? else {

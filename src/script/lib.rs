@@ -49,7 +49,7 @@ use dotfill_storage::{compat, db, pages, text};
 
 pub use check::{Checked, check, ways_back_in_the_way};
 pub use deploy::{Share, divide, has_later_writes};
-pub use end::{close, forget, why_only_forget};
+pub use end::{accepts_rollback, close, forget, why_only_forget};
 pub use in_place::calls::bottleneck;
 pub use in_place::follow::has_pending_rows;
 pub use in_place::verify::verify_record;

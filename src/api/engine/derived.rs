@@ -25,6 +25,7 @@ use crate::migration::Migration;
 use crate::replica::compare::verify::{VerifyReport, verify};
 use crate::replica::replicas::export::Destination;
 use crate::replica::replicas::ship;
+use crate::script::make_way;
 use crate::script::statement::history;
 use dotfill_fleet::commands::{at_once, close, preflight, revert, rollback, run};
 
@@ -99,7 +100,11 @@ impl Engine for DerivedEngine {
         _: Findings,
         monitor: &'a dyn Monitor,
     ) -> Result<RunReport> {
-        run::run_job(Planned::check(job, Purpose::Derive)?.claim(claiming, monitor)?, None)
+        let mut job = Planned::check(job, Purpose::Derive)?.claim(claiming, monitor)?;
+        if let Err(error) = make_way(&mut job, &[]) {
+            return job.end(Err(error));
+        }
+        run::run_job(job, None)
     }
 
     fn verify(&self, call: Call<'_, LookOptions>) -> Result<VerifyReport> {
@@ -109,7 +114,8 @@ impl Engine for DerivedEngine {
     fn roll_back(&self, call: Call<'_>, cleared: &mut Cleared) -> Result<RollbackReport> {
         let planned = Planned::new(Purpose::RollBack, call.db, call.migration, call.options)?;
         let mut job = planned.begin(call.monitor)?;
-        let result = rollback::roll_back(&mut job, cleared, history::roll_back)
+        let result = make_way(&mut job, &[])
+            .and_then(|_| rollback::roll_back(&mut job, cleared, history::roll_back))
             .map_err(|error| job.blame_triggers(error));
         super::rollback::end(&mut job, result, cleared)
     }

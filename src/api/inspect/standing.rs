@@ -30,6 +30,8 @@ pub(crate) struct Standing {
     pub is_paused: bool,
     /// Whether dotfill has written its row into the history of the application's own tool.
     pub has_written_history: bool,
+    /// Whether it is unfinished, and cannot be rolled back.
+    pub lacks_rollback: bool,
     /// The group whose phase and lease these are.
     pub group: Option<String>,
 }
@@ -77,6 +79,8 @@ fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
         is_running: Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()),
         is_paused: Settings::read(conn, id)?.asked.0.contains_key("paused"),
         has_written_history: script::statement::history::is_written(conn, id)?,
+        lacks_rollback: matches!(row.phase, Phase::Filling | Phase::Failed)
+            && !script::accepts_rollback(conn, id)?,
         group: None,
     }))
 }

@@ -181,7 +181,12 @@ fn attempt(
             Ok(Attempt::Unconfirmed(error))
         }
         Err(error) => {
-            Err(advise_on_random_values(file, copy::name_failed_index(file, &tables, error)))
+            let error = copy::name_failed_index(file, &tables, error);
+            Err(if runner.ledger.accepts_rollback() {
+                advise_on_random_values(file, error)
+            } else {
+                error
+            })
         }
     }
 }

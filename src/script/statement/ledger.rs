@@ -429,9 +429,14 @@ impl Ledger {
         self.keeps_undo && self.dropped_at.is_none()
     }
 
+    /// Whether a message may advise the rollback of the unfinished file.
+    pub(crate) fn accepts_rollback(&self) -> bool {
+        self.can_roll_back() || self.has_only_copies()
+    }
+
     /// The step of a remedy that undoes the file `id`.
     pub(crate) fn advise_undo(&self, id: &str) -> String {
-        if self.can_roll_back() || self.has_only_copies() {
+        if self.accepts_rollback() {
             format!("`dotfill rollback {id} --db FILE`")
         } else {
             "restore a backup".to_owned()
