@@ -246,6 +246,21 @@ CAUSE_DATABASES = {
     "cause-statement": ["run rebuild.sql"],
 }
 
+# A purge that has given up its copy: the sample has the first 40 of each 200 rows, and so expects an empty one.
+HITS = (
+    "CREATE TABLE hits(id INTEGER PRIMARY KEY, visitor, path); INSERT INTO hits SELECT value, value * 7919 % 5003,"
+    "printf('%08x%070d', value * 2654435761 % 4294967296, 0) FROM generate_series(1, 20000);"
+    "CREATE INDEX by_visitor ON hits(visitor); CREATE INDEX by_path ON hits(path);"
+    "CREATE TABLE padding AS SELECT zeroblob(9000000); DROP TABLE padding;"
+)
+WRITES_DATABASES = {
+    "writes-half": [
+        HITS,
+        "run thin.sql --no-undo --bytes-written-max 4MiB",
+        "DELETE FROM hits WHERE id NOT BETWEEN 19843 AND 19846;",
+    ]
+}
+
 # They stop an online crsql_as_crr before and after its switch. A table without rowids gets a numbering.
 HOSTS = (
     "CREATE TABLE hosts(id TEXT NOT NULL PRIMARY KEY) WITHOUT ROWID; SELECT crsql_as_crr('hosts');"
@@ -323,7 +338,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     if b"publish" in subprocess.check_output([program, "--help"]):
         databases |= PUBLICATION_DATABASES
     if out.name >= "2027-01":
-        databases |= ALTER_DATABASES
+        databases |= ALTER_DATABASES | WRITES_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

@@ -48,6 +48,7 @@ impl Scene {
             "spans.sql",
             "notes.sql",
             "negate.sql",
+            "thin.sql",
             "tokens.sql",
             "visitors.sql",
         ] {

@@ -16,6 +16,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
         _ if name.starts_with("keyless-") || name.starts_with("cause-") => &all[7..],
+        "writes-half" => &all[8..],
         "replaced-done" => &all[7..],
         "purge-first-half" | "purge-second-half" => &all[6..],
         "virtual-half" | "virtual-rows-half" | "back-typeless" => &all[5..],
@@ -256,6 +257,17 @@ fn the_stored_cause_of_a_cut_over_chooses_its_rollback() {
             assert_eq!(scene.rows("SELECT * FROM prices ORDER BY id"), format!("{first} 2:2:0"));
         });
     }
+}
+
+#[test]
+fn a_purge_that_has_given_up_its_copy_stays_in_place() {
+    let stored = "SELECT state ->> 'version', state ->> '$.way.cause' FROM _dotfill_scripts";
+    each("writes-half", "thin", |scene| {
+        assert_eq!(scene.rows(stored), "8:writes");
+        let report = scene.done("run thin.sql --close");
+        assert_eq!(report["way_reason"], "the copy of an earlier run did not finish");
+        assert_eq!(scene.rows("SELECT id FROM hits ORDER BY 1"), "19845 19846");
+    });
 }
 
 const UNSWITCHED: [&str; 3] = ["cut-half", "cut-prepared", "cut-small-prepared"];

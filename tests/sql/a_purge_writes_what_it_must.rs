@@ -1,5 +1,8 @@
 //! A purge takes a copy where its batches would write far more, with the same rows, result and rollback.
 
+use std::process::Child;
+use std::time::{Duration, UNIX_EPOCH};
+
 use rusqlite::Connection;
 use serde_json::Value;
 
@@ -50,16 +53,26 @@ impl Log {
         self.program.ask("SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'")
     }
 
-    /// Kills a run once its copy has begun.
-    fn kill_during_copy(&self) {
+    /// Starts a run in a time `zone`, and waits for its copy, which pauses while `hold` has a row.
+    fn start_copy(&self, flags: &str, zone: &str) -> Child {
         self.program.ask("CREATE TABLE hold AS SELECT 1");
         let query = "SELECT~count(*)~FROM~hold,sqlite_schema~WHERE~name~GLOB~'_dotfill_cut*'";
-        let mut run =
-            self.program.command(&format!("run m.sql --pause-when {query}")).spawn().unwrap();
+        let mut run = self
+            .program
+            .command(&format!("run m.sql --pause-when {query} {flags}"))
+            .env("TZ", zone)
+            .spawn()
+            .unwrap();
         while self.copies().is_empty() {
             assert!(run.try_wait().unwrap().is_none(), "the run has made no copy");
-            std::thread::sleep(std::time::Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(20));
         }
+        run
+    }
+
+    /// Kills a run once its copy has begun.
+    fn kill_during_copy(&self) {
+        let mut run = self.start_copy("", "UTC");
         run.kill().unwrap();
         run.wait().unwrap();
         self.program.ask("DELETE FROM hold");
@@ -155,6 +168,25 @@ fn a_run_that_stops_early_has_deleted_rows() {
         assert!(log.rows() < 20_000, "{flags}");
         assert_eq!(log.copies(), "");
     }
+}
+
+#[test]
+fn a_copy_that_outlasts_its_share_of_the_window_continues_in_place() {
+    const SECONDS_LEFT: u64 = 30;
+    let log = Log::new("", PURGE);
+    // In this zone, midnight is that near.
+    let behind = (UNIX_EPOCH.elapsed().unwrap().as_secs() + SECONDS_LEFT) % 86_400;
+    let zone = format!("ANY{}:{:02}:{:02}", behind / 3600, behind / 60 % 60, behind % 60);
+    let run = log.start_copy("--no-undo --window 23:00-24:00", &zone);
+    // The copy keeps its deadline, and the batches may take any time.
+    log.program.ends(0, "tune m --window 23:00-01:00");
+    std::thread::sleep(Duration::from_secs(SECONDS_LEFT / 3 * 2));
+    log.program.ask("DELETE FROM hold");
+    let ended = run.wait_with_output().unwrap();
+    let warnings = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success() && warnings.contains("did not fit into --window"), "{ended:?}");
+    assert_eq!(log.rows(), 2000);
+    assert_eq!(log.copies(), "");
 }
 
 #[test]

@@ -201,3 +201,142 @@ fn the_rollback_of_a_stopped_night_restores_no_orphan() {
     program.ends(0, "rollback night");
     assert_eq!(program.ask("SELECT count(*), min(id) FROM child"), "99|2");
 }
+
+/// A child for each row of `t`, and before those `orphans` children with a missing parent each.
+fn add_children(program: &Program, orphans: u32) {
+    program.ask(&format!(
+        "CREATE TABLE child (id INTEGER PRIMARY KEY, up REFERENCES t ON DELETE CASCADE, a, b);
+         CREATE INDEX by_up ON child (up);
+         INSERT INTO child (id, up) SELECT n, id FROM t
+           UNION SELECT -value, -value FROM generate_series(1, {orphans})"
+    ));
+}
+
+#[test]
+fn a_rollback_restores_earlier_orphans_and_no_others() {
+    let delete = "DELETE FROM child WHERE id < 90";
+    let renames = "ALTER TABLE t RENAME TO u; ALTER TABLE child RENAME TO kid";
+    for (sql, parent, orphans, flags, code) in [
+        (&*format!("{delete}; {renames}"), "u", 1, "--atomic", 0),
+        (&format!("{renames}; DELETE FROM kid WHERE id < 90"), "u", 1, "--atomic", 0),
+        (&format!("{delete}; {renames}"), "u", 1, "--atomic --batch-rows-max 10", 0),
+        (delete, "t", 1200, "--atomic", 0),
+        (delete, "t", 1, "--in-place --batch-rows-max 50", 0),
+        (delete, "t", 1, HALF, 4),
+    ] {
+        let program = program(PURGE, sql);
+        add_children(&program, orphans);
+        program.ends(code, &format!("run m.sql {flags}"));
+        program.ask(&format!("DELETE FROM {parent} WHERE n = 1"));
+        program.ends(0, "rollback m.sql").says(&["(1): the row that it refers to"]);
+        let rows = program.ask("SELECT sum(id < 0), sum(id = 1), sum(id > 1) FROM child");
+        assert_eq!(rows, format!("{orphans}|0|99"), "{sql} {flags}");
+    }
+}
+
+#[test]
+fn a_parent_that_is_deleted_during_the_rollback_keeps_its_children_out() {
+    let program = program(PURGE, PURGE);
+    add_children(&program, 0);
+    program.ends(0, "run m.sql --atomic --batch-rows-max 10");
+    program.ask("CREATE TRIGGER again AFTER INSERT ON t BEGIN DELETE FROM t WHERE n = 7; END");
+    program.ends(0, "rollback m.sql");
+    assert_eq!(program.ask("SELECT count(*), sum(id = 7) FROM child"), "99|0");
+}
+
+#[test]
+fn only_the_application_keeps_a_parent_from_a_night() {
+    for night in [PURGE, "DELETE FROM t WHERE n <= 80 AND id NOT IN (SELECT id FROM old)"] {
+        let program = program(night, "UPDATE child SET a = 1");
+        add_children(&program, 0);
+        let mut night = start_night(&program, "");
+        program.ask("UPDATE child SET b = 1 WHERE id = 80");
+        program.ends(0, "run m.sql");
+        program.ask("UPDATE gate SET shut = 0");
+        assert!(night.wait().unwrap().success());
+        assert_eq!(program.ask("SELECT count(*), min(n) FROM t"), "21|80");
+    }
+}
+
+#[test]
+fn restored_rows_are_derived_again_unless_the_file_has_reused_their_keys() {
+    let program = program(
+        PURGE,
+        "DELETE FROM t WHERE n <= 3; INSERT INTO t (id, n) VALUES (10, 0), (5000, 0)",
+    );
+    program.write("c.toml", COLUMN);
+    program.ends(0, "run c.toml");
+    program.ask("UPDATE t SET c = -1 WHERE n <= 2");
+    program.ends(0, "run m.sql");
+    program.ends(0, "rollback m.sql");
+    program.ask("UPDATE t SET n = 7");
+    program.ends(0, "close c");
+    assert_eq!(program.ask("SELECT group_concat(c) FROM t WHERE id <= 30"), "-1,-1,14");
+}
+
+#[test]
+fn a_value_that_was_deleted_before_its_column_became_derived_is_kept() {
+    let program = program(PURGE, "DELETE FROM t WHERE n = 1");
+    program.ask("ALTER TABLE t ADD c INT; UPDATE t SET c = -1 WHERE n = 1");
+    program.write("c.toml", COLUMN);
+    for command in ["run m.sql", "run c.toml", "rollback m.sql", "close c"] {
+        program.ends(0, command);
+    }
+    assert_eq!(program.ask("SELECT group_concat(c) FROM t WHERE n <= 2"), "-1,4");
+}
+
+#[test]
+fn the_copies_of_a_purge_prevent_no_edit_and_no_upgrade() {
+    for upgrade in ["SELECT 1", "ALTER TABLE t DROP note"] {
+        let program = program(PURGE, "");
+        for _ in 0..2 {
+            program.ends(4, &format!("run night.sql --atomic {HALF}"));
+        }
+        assert_ne!(program.ask(TRIGGERS), "0");
+        program.ask(upgrade);
+        program.write("night.sql", "-- dotfill: repeat\nDELETE FROM t WHERE n <= 10");
+        program.ends(0, "run night.sql --atomic --batch-rows-max 10");
+        assert_eq!(program.ask(COUNT), "90");
+    }
+}
+
+#[test]
+fn an_edited_delete_is_never_advised_to_run_its_old_text() {
+    for (flag, end) in [("", "rollback m"), ("--no-undo", "forget m")] {
+        let program = program(PURGE, PURGE);
+        program.ends(4, &format!("run m.sql {HALF} {flag}"));
+        program.write("m.sql", "DELETE FROM t WHERE n <= 60");
+        let text = program.ends(2, "run m.sql").text;
+        assert!(text.contains(end) && !text.contains("old text"), "{text}");
+        program.ends(0, end);
+        program.ends(0, "run m.sql");
+        assert_eq!(program.ask(COUNT), "40");
+    }
+}
+
+#[test]
+fn a_derived_column_ends_a_killed_purge() {
+    for command in ["run c.toml --batch-rows-max 50", "rollback c"] {
+        let program = program(PURGE, "");
+        program.write("c.toml", COLUMN);
+        program.ends(4, &format!("run c.toml {HALF}"));
+        let mut night = start_night(&program, "");
+        night.kill().unwrap();
+        night.wait().unwrap();
+        program.ends(0, command);
+        assert_eq!(program.ask(&format!("{TRIGGERS} AND name GLOB '*watch*'")), "0");
+    }
+}
+
+#[test]
+fn a_file_that_its_tool_has_applied_too_can_be_ended_without_an_undo_log() {
+    let program = program(PURGE, "");
+    program.write("f/1_n.sql", "-- migrate:up\nUPDATE t SET n = 0;\n-- migrate:down\n");
+    program.ask("CREATE TABLE schema_migrations (version varchar(128) PRIMARY KEY)");
+    program.ask("INSERT INTO schema_migrations VALUES ('0')");
+    program.ends(4, &format!("run f --no-undo --in-place {HALF}"));
+    program.ask("INSERT INTO schema_migrations VALUES ('1')");
+    program.ends(2, "run f").says(&["dotfill forget 1-n"]);
+    program.ends(0, "forget 1-n");
+    program.ends(0, "run f");
+}

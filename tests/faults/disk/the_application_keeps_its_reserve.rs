@@ -141,3 +141,21 @@ fn vacuum_runs_alone_and_names_the_undo_log() {
     folder.shell("dotfill run m.sql --db t.db").expect(0).says(&["--no-undo"]);
     assert!(folder.path("t.db").metadata().unwrap().len() < 6 << 20);
 }
+
+#[test]
+fn a_purge_continues_in_place_if_the_disk_fills_during_its_copy() {
+    let folder = folder("DELETE FROM hits WHERE id <= 15000");
+    let tables = "CREATE TABLE hold AS SELECT 1; CREATE TABLE hits (id INTEGER PRIMARY KEY, path);
+        INSERT INTO hits (path) SELECT hex(randomblob(100)) FROM t, t AS again LIMIT 20000;
+        CREATE INDEX by_path ON hits (path)";
+    folder.conn().execute_batch(tables).unwrap();
+    let copies = "\"SELECT count(*) FROM hold, sqlite_schema WHERE name GLOB '_dotfill_cut*'\"";
+    let commands = format!(
+        "ask() {{ sqlite3 t.db '.timeout 20000' \"$1\"; }}
+        dotfill run m.sql --db t.db --no-undo --disk-reserve 32MiB --pause-when {copies} &
+        while [ $(ask {copies}) = 0 ]; do kill -0 $!; sleep 0.05; done
+        fallocate -l $(($(free) - 33000))KiB more; ask 'DELETE FROM hold'; wait $!"
+    );
+    on_volume(&folder, 90_000, &commands).says(&["its copy did not fit on the disk"]);
+    assert_eq!(folder.number("SELECT count(*) FROM hits"), 5000);
+}
