@@ -3,12 +3,12 @@
 //! The engine for TOML files creates these triggers and tables. The engine for SQL files has no migration to ask, so it
 //! finds them by name.
 
+mod replace;
+
 use rusqlite::Connection;
 
 use super::track::Triggers;
-use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
-use crate::db::marker::SET_3_COMMENT;
 use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::schema::{Object, Objects};
@@ -85,43 +85,6 @@ impl SetNames {
     /// Returns SQL for the [`describe_write_sql`] of an insert that has met an existing key.
     pub fn insert_state_sql(&self) -> String {
         format!("(SELECT value FROM {} WHERE name = 'insert')", self.state())
-    }
-
-    /// Returns the triggers that undo what cr-sqlite's delete trigger writes during a REPLACE, so the
-    /// clocks end as they do without `recursive_triggers`. They cannot ignore those writes, because
-    /// the extension fails if its `RETURNING` clause gives no row.
-    pub fn undo_delete_of_replace(&self, objects: &Table) -> Triggers {
-        let CrTable { clock, pks, .. } = CrTable::named(&objects.name);
-        let of_object = |row: &str| format!("FROM {pks} AS p WHERE p.__crsql_key = {row}.key");
-        let is_replaced = |row: &str| {
-            let replacing = describe_write_sql("replace", objects, "p");
-            format!("{} = (SELECT {replacing} {})", self.insert_state_sql(), of_object(row))
-        };
-        let mut triggers = Triggers::new(self.trigger("")).with_marker(SET_3_COMMENT);
-
-        let when = ["NEW.col_name = '-1' AND NEW.col_version % 2 = 0", &is_replaced("NEW")];
-        let is_tombstone = "key = NEW.key AND col_name = '-1'";
-        let body = format!("  DELETE FROM {clock} WHERE {is_tombstone};\n");
-        triggers.add("undo_tombstone", "AFTER INSERT", &clock, &when, &body);
-        // No other trigger copies a return to the first life.
-        let body = format!(
-            "  UPDATE {clock} SET col_version = OLD.col_version WHERE {is_tombstone};\n  \
-             DELETE FROM {} WHERE OLD.col_version = 1 AND ({}) = (SELECT {} {});\n",
-            self.lives(),
-            list(objects.keys()),
-            list(objects.keys_of("+p")),
-            of_object("NEW")
-        );
-        let when = [when[0], "OLD.col_version % 2 = 1", when[1]];
-        triggers.add("undo_length", "AFTER UPDATE OF col_version", &clock, &when, &body);
-
-        let body = format!(
-            "  INSERT INTO {clock} (key, col_name, col_version, db_version, site_id, seq) VALUES \
-             (OLD.key, OLD.col_name, OLD.col_version, OLD.db_version, OLD.site_id, OLD.seq);\n"
-        );
-        let when = ["OLD.col_name <> '-1'", &is_replaced("OLD")];
-        triggers.add("same_versions", "AFTER DELETE", &clock, &when, &body);
-        triggers
     }
 }
 

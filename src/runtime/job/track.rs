@@ -101,6 +101,10 @@ impl Triggers {
         self.list.append(&mut other.list);
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.list.iter().map(|(name, _)| name.as_str())
+    }
+
     /// Whether one of them has this name.
     pub fn has(&self, name: &str) -> bool {
         self.list.iter().any(|(own, _)| own == name)

@@ -16,6 +16,9 @@ pub const SET_COMMENT: &str = "/* version 8: sets */";
 /// The marker of the triggers that set format 3 has changed. Releases up to 2026-12.7 refuse it.
 pub const SET_3_COMMENT: &str = "/* version 8: sets 3 */";
 
+/// The same for set format 4.
+pub const SET_4_COMMENT: &str = "/* version 8: sets 4 */";
+
 /// How the marker of a trigger begins. Names and literals of the user cannot imitate it, because it
 /// follows the trigger's own name.
 const TRIGGER: &str = "\" /* version ";
@@ -40,7 +43,9 @@ pub fn of_table(sql: &str) -> Option<u32> {
 pub fn of_trigger(sql: &str) -> Option<u32> {
     let rest = sql.strip_prefix("CREATE TRIGGER \"")?;
     let rest = &rest[rest.find('"')?..];
-    let is_of_set = |rest: &str| rest.starts_with(SET_COMMENT) || rest.starts_with(SET_3_COMMENT);
+    let is_of_set = |rest: &str| {
+        [SET_COMMENT, SET_3_COMMENT, SET_4_COMMENT].iter().any(|one| rest.starts_with(one))
+    };
     if rest.strip_prefix("\" ").is_some_and(is_of_set) {
         return Some(VERSION);
     }

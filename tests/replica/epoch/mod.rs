@@ -7,6 +7,7 @@ mod a_cohort_closes_its_own_objects_only;
 mod a_full_alter_of_the_adds_is_reported;
 mod a_gate_names_what_fails;
 mod a_kill_at_any_commit_is_resumed;
+mod a_replace_hides_no_merge;
 mod a_replaced_runner_of_a_mode_writes_nothing;
 mod a_set_belongs_to_one_life_of_its_object;
 mod a_set_outlives_changes_to_its_tables;

@@ -18,9 +18,13 @@ fn restore(stage: &str) -> (Replica, Scene, tempfile::TempDir) {
 }
 
 fn restore_from(release: &str, stage: &str) -> (Replica, Scene, tempfile::TempDir) {
+    restore_dump(&format!("{release}/set-recreated-{stage}.sql"))
+}
+
+fn restore_dump(fixture: &str) -> (Replica, Scene, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("app.db");
-    let dump = read_fixture(&format!("{release}/set-recreated-{stage}.sql"));
+    let dump = read_fixture(fixture);
     rusqlite::Connection::open(&path).unwrap().execute_batch(&dump).unwrap();
     let replica = Replica::at(&path);
     let scene = Scene::new(&read_fixture("labels.toml"), &[&replica]);
@@ -148,4 +152,23 @@ fn no_upgraded_trigger_ignores_a_write_of_the_extension() {
         }
         assert_eq!(clocks[0], clocks[1], "{command}");
     }
+}
+
+#[test]
+fn any_job_upgrades_the_triggers_of_format_3() {
+    let (replica, scene, _folder) = restore_dump("set-format-3.sql");
+    let former = "SELECT count(*) FROM sqlite_schema WHERE instr(sql, 'sets 3')";
+    assert_eq!(replica.count(former), 3);
+    let file = scene.folder().join("other.sql");
+    fs::write(&file, "CREATE TABLE other (id INTEGER PRIMARY KEY);").unwrap();
+    dotfill(&["run", file.to_str().unwrap(), "--db", replica.db()]).expect_code(0);
+    assert_eq!(replica.count(former), 0);
+
+    let client = replica.connect();
+    client.execute_batch("BEGIN; REPLACE INTO posts SELECT * FROM posts").unwrap();
+    assert_eq!(client.value::<String>(SHOWN, []), "1b 1z 2c");
+    let merge_delete = "INSERT INTO crsql_changes VALUES
+        ('posts', crsql_pack_columns(1), '-1', NULL, 4, 1, randomblob(16), 4, 0, '1'); COMMIT";
+    client.execute_batch(merge_delete).unwrap();
+    assert_eq!(client.value::<String>(SHOWN, []), "2c");
 }

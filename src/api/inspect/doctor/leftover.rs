@@ -79,8 +79,9 @@ impl Doctor<'_> {
     /// Finds the finished sets that have lost the lives of their objects. Their migrations may be forgotten.
     pub(super) fn check_finished_sets(&mut self) -> Result<(), DbError> {
         if let Some(upgrade) = crate::job::earlier::sets::upgrade_sql(&self.conn)? {
-            let detail = "release 2026-12.7 created them, so a REPLACE fails with the cr-sqlite of \
-                          Corrosion 1.0; the next job upgrades them, and so does this command";
+            let detail = "an earlier release created them, so a REPLACE is unsafe with the \
+                          cr-sqlite of Corrosion 1.0; the next job upgrades them, and so does \
+                          this command";
             let next = Some(shell::sqlite(self.db, &format!("BEGIN IMMEDIATE; {upgrade}COMMIT;")));
             self.findings.push(Finding { next, ..Finding::ok("triggers of sets", detail) });
         }

@@ -1,8 +1,10 @@
-//! Upgrades the triggers of set format 2, which ignored cr-sqlite's writes during a REPLACE.
+//! Upgrades the triggers of set formats 2 and 3. During a REPLACE, the first ignored cr-sqlite's
+//! writes, and the second left a wrong causal length in its cache.
 //! They are found by name, because their migration may be forgotten.
 
 use rusqlite::Connection;
 
+use crate::db::marker::{COMMENT, SET_3_COMMENT};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Table, has_table};
@@ -13,14 +15,18 @@ pub fn upgrade_sql(conn: &Connection) -> Result<Option<String>, DbError> {
     let mut statements = Vec::new();
     for view in set_views(conn).names()? {
         let names = SetNames::of(&view);
-        let ignoring = ["no_tombstone", "same_versions"].map(|suffix| names.trigger(suffix));
-        if let Some(trigger) = Objects::triggers(conn).named(&ignoring[0]).first()?
+        let in_every_format = names.trigger("same_versions");
+        if let Some(trigger) = Objects::triggers(conn).named(&in_every_format).first()?
+            && [COMMENT, SET_3_COMMENT].iter().any(|one| trigger.definition().contains(one))
             && let Some(objects) = trigger.table.strip_suffix("__crsql_clock")
             && has_table(conn, objects)?
+            && has_table(conn, &names.state())?
         {
-            let drop = |name: String| format!("DROP TRIGGER IF EXISTS {};\n", ident(&name));
-            statements.extend(ignoring.map(drop));
-            statements.push(names.undo_delete_of_replace(&Table::read(conn, objects)?).sql());
+            let triggers = names.replace_triggers(&Table::read(conn, objects)?);
+            let drop = |name: &str| format!("DROP TRIGGER IF EXISTS {};\n", ident(name));
+            statements.push(drop(&names.trigger("no_tombstone")));
+            statements.extend(triggers.names().map(drop));
+            statements.push(triggers.sql());
         }
     }
     Ok((!statements.is_empty()).then(|| statements.concat()))

@@ -125,7 +125,8 @@ impl SetTarget {
         let is_key = same(&self.keys_of("p"), &self.keys_of("+l"));
         let objects = format!("FROM {lives} AS l CROSS JOIN {pks} AS p ON {is_key}");
         Ok(Some(format!(
-            "INSERT OR IGNORE INTO {pks} ({keys}) SELECT {keys} FROM {lives}; \
+            "INSERT OR IGNORE INTO {pks} ({keys}) SELECT {keys} FROM {lives} AS l \
+             WHERE NOT EXISTS (SELECT 1 FROM {pks} AS p WHERE {is_key}); \
              INSERT OR IGNORE INTO {clock} (key, col_name, col_version, db_version, site_id, seq) \
              SELECT p.__crsql_key, '-1', 1, 1, 0, 0 {objects}; \
              UPDATE {clock} SET col_version = iif(col_name = '-1', o.length, col_version), \

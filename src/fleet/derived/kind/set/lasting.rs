@@ -2,8 +2,8 @@
 //! deltas, after `close`, and after `forget`.
 //!
 //! # Invariants
-//! None of them names the old form, so that can be dropped. Only those on cr-sqlite's own tables name such a table, and
-//! none calls a function of the extension. A finished set therefore keeps working after `crsql_as_table`.
+//! None of them names the old form, so that can be dropped. Only those on cr-sqlite's own tables name such a table, or
+//! call a function of the extension. A finished set therefore keeps working after `crsql_as_table`.
 
 use rusqlite::Connection;
 
@@ -34,7 +34,7 @@ impl SetTarget {
             self.follow_clocks(&mut triggers);
             self.mark_recorded_adds(&mut triggers);
             self.keep_life_on_replace(&mut triggers);
-            triggers.append(self.names().undo_delete_of_replace(&self.table));
+            triggers.append(self.names().replace_triggers(&self.table));
         }
         if self.is_replicated() || self.has_clock_copy {
             self.detect_replace(&mut triggers);
@@ -175,7 +175,8 @@ impl SetTarget {
 
     /// cr-sqlite begins another life when REPLACE writes an object that was once deleted. No other local write takes a
     /// causal length from one odd number to the next. A trigger on the clock table sees that in whatever order the
-    /// triggers of the objects' table fire.
+    /// triggers of the objects' table fire. It acts only where `replace_triggers` has missed the
+    /// REPLACE, because a trigger of the application has inserted another existing key meanwhile.
     fn keep_life_on_replace(&self, triggers: &mut Triggers) {
         let clock = CrTable::named(&self.table.name).clock;
         let when = [
