@@ -46,6 +46,20 @@ pub fn apply(to: &Replica, change: &ChangeRecord) {
     try_apply(to, change).unwrap_or_else(|error| panic!("merging {change:?}: {error}"));
 }
 
+/// As [`apply`], outside a transaction, for a restored copy that may receive its own later records.
+/// The extension of Corrosion 1.0 refuses those until the copy has reached their version.
+pub fn apply_to_restored(to: &Replica, change: &ChangeRecord) {
+    if let Err(error) = try_apply(to, change) {
+        assert!(error.to_string().contains("Unable to insert db version"), "{error}");
+        for _ in to.count("SELECT crsql_db_version()")..change.db_version {
+            to.execute_batch("BEGIN IMMEDIATE").unwrap();
+            to.count("SELECT crsql_next_db_version()");
+            to.execute_batch("COMMIT").unwrap();
+        }
+        apply(to, change);
+    }
+}
+
 /// As [`apply`], where a merge that fails is what the test looks for.
 pub fn try_apply(to: &Replica, change: &ChangeRecord) -> rusqlite::Result<()> {
     let mut statement = to.prepare_cached(

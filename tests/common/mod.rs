@@ -26,7 +26,7 @@ pub use command::{Output, Running, dotfill, follow, migration_file, start};
 pub use corrosion::{ACTOR, catch_up, corrosion_tables, miss, receive_part};
 pub use eventually::{eventually, with_enough_time};
 pub use extension::extension;
-pub use merge::{apply, merge, merge_both_ways, try_apply};
+pub use merge::{apply, apply_to_restored, merge, merge_both_ways, try_apply};
 pub use plain::{PlainDb, plain_db};
 pub use records::{ChangeRecord, Records, versions};
 pub use replica::{Client, Clock, Replica};

@@ -8,7 +8,11 @@ use crate::crsqlite::scenario::{DERIVE, Pair};
 fn back_up(node: &Replica) -> String {
     let path = format!("{}.backup", node.db());
     node.run("VACUUM INTO ?1", [&path]);
-    let copy = rusqlite::Connection::open(&path).unwrap();
+    // Corrosion 1.0 loads its extension for this, because the triggers on the sites call it.
+    let triggers = "SELECT count(*) FROM sqlite_schema WHERE instr(sql, 'crsql_update_site_id')";
+    let with_extension = (node.count(triggers) > 0).then(|| Client::open(path.as_ref()));
+    let plain = rusqlite::Connection::open(&path).unwrap();
+    let copy = with_extension.as_deref().unwrap_or(&plain);
     copy.execute_batch(
         "CREATE TEMP TABLE gone AS SELECT site_id FROM crsql_site_id WHERE ordinal = 0;
          DELETE FROM crsql_site_id WHERE ordinal = 0;

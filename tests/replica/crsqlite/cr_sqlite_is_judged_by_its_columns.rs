@@ -160,10 +160,16 @@ fn triggers_on_the_sites_do_not_stop_records() {
         "CREATE TRIGGER logs AFTER UPDATE ON machines BEGIN INSERT INTO log VALUES (NEW.id); END",
         [],
     );
-    pair.a.run(SITE_TRIGGER, []);
+    let is_older =
+        pair.a.count("SELECT count(*) FROM sqlite_schema WHERE name = 'crsql_site_id_insert_trig'")
+            == 0;
+    if is_older {
+        pair.a.run(SITE_TRIGGER, []);
+    }
     command("run", &pair.migration, &pair.a).expect_complete();
-    // The extension of the tests is older than the trigger.
-    pair.a.run("DROP TRIGGER crsql_site_id_insert_trig", []);
+    if is_older {
+        pair.a.run("DROP TRIGGER crsql_site_id_insert_trig", []);
+    }
     merge_both_ways(&pair.a, &pair.b);
     assert_eq!(pair.b.count("SELECT count(*) FROM machines WHERE owner IS NOT 'o-' || app"), 0);
 }

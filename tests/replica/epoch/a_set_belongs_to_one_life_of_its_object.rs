@@ -2,7 +2,9 @@
 
 use dotfill::state::Mode;
 
-use crate::common::{Records, Replica, apply, dotfill, merge, merge_both_ways, plain_db};
+use crate::common::{
+    Records, Replica, apply, apply_to_restored, dotfill, merge, merge_both_ways, plain_db,
+};
 use crate::epoch::plain::{Plain, STEPS};
 use crate::epoch::scenario::{PROJECTS, Scene, add, feed, remove, shown, tags, with_one_project};
 
@@ -229,7 +231,7 @@ fn a_restored_replica_keeps_the_life_of_its_own_later_add() {
     let (restored, mut records) = (Replica::at(&backup), Records::of(b).changes);
     records.sort_by_key(|record| record.table != "projects");
     for record in &records {
-        apply(&restored, record);
+        apply_to_restored(&restored, record);
     }
     assert_eq!(restored.count("SELECT count(*) FROM project_tag_adds WHERE element = 'former'"), 1);
     assert!(shown(&restored, "P1").is_empty());

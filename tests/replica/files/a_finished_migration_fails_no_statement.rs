@@ -1,7 +1,7 @@
 //! The triggers that stay after `close` fail no statement, and go when they protect nothing.
 
 use super::scene::{OWNER, Scene, alter};
-use crate::common::{Records, Replica, apply};
+use crate::common::{Records, Replica, apply_to_restored};
 
 const TRIGGERS: &str =
     "SELECT count(*) FROM sqlite_schema WHERE type = 'trigger' AND sql LIKE '%dotfill%'";
@@ -124,7 +124,9 @@ fn they_take_neither_a_stamp_nor_a_merge_for_a_write() {
     scene.replica(0).run("VACUUM INTO ?1", [scene.path("copy.db")]);
     scene.with_extension("publish", 0, &[]).expect_complete();
     let copy = Replica::at(scene.path("copy.db").as_ref());
-    Records::of(&scene.replica(0)).of_column("owner").for_each(|record| apply(&copy, record));
+    Records::of(&scene.replica(0))
+        .of_column("owner")
+        .for_each(|record| apply_to_restored(&copy, record));
     assert_eq!(copy.count(HIGHEST), 1);
 }
 
