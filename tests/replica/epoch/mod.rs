@@ -19,6 +19,7 @@ mod compaction_leaves_nothing_that_comes_back;
 mod deltas_of_a_closed_epoch;
 mod doctor_and_verify_know_epochs;
 mod guards_come_back_with_a_table_that_is_built_anew;
+mod no_step_of_a_set_grows_with_the_table;
 mod objects_enter_and_leave_an_epoch_one_by_one;
 pub mod plain;
 mod quarantined_writes_are_replayed_or_dropped;

@@ -136,6 +136,11 @@ pub fn check(job: &Job<'_>, subject: &Subject) -> Result<()> {
 
 /// Puts back what a change has lost, or what had ended, so that others' writes are noted again.
 pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
+    restore_schema(job, ready)?;
+    ready.subject.as_set().map_or(Ok(()), |set| super::missed_writes::search(job, set))
+}
+
+fn restore_schema(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     let Prepared { subject, change } = ready;
     let schema = subject.tracking_schema(job.conn(), job.migration, change)?;
     if triggers::are_earlier(job.conn(), &schema)? {

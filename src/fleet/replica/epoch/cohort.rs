@@ -15,7 +15,7 @@ use super::parameters;
 use super::settle::OBJECTS_MAX;
 use crate::db::keys::same;
 use crate::db::quote::list;
-use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells};
+use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells, has_table};
 use crate::derived::kind::set::SetTarget;
 use crate::derived::kind::set::mode::EpochSet;
 use crate::derived::pipeline::paced::write_each;
@@ -52,6 +52,25 @@ impl Cohort {
 
     pub fn of(target: &SetTarget) -> Self {
         Self::new(target.n, target.table.key.len())
+    }
+
+    /// Another side table of the set, which has the same primary key.
+    fn in_table(set: &EpochSet, side: &str) -> Self {
+        Self { table: set.side(side), ..Self::of(&set.target) }
+    }
+
+    /// Calls `write` for each key, in batches.
+    fn for_each(
+        &self,
+        job: &mut Job<'_>,
+        write: impl Fn(&Connection, &[Datum]) -> Result<u64, DbError>,
+    ) -> Result<()> {
+        let mut keys = self.page(job.conn(), &[], OBJECTS_MAX)?;
+        while let Some(last) = keys.last() {
+            write_each(job, &keys, &mut 0, |conn, key| write(conn, key))?;
+            keys = self.page(job.conn(), last, OBJECTS_MAX)?;
+        }
+        Ok(())
     }
 
     pub fn contains(&self, conn: &Connection, key: &[Datum]) -> Result<bool, DbError> {
@@ -146,18 +165,25 @@ pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<
     Ok(joined)
 }
 
-/// Notes every object of the cohort, so that its forms are compared again.
-pub(super) fn touch_cohort(job: &mut Job<'_>, set: &EpochSet) -> Result<()> {
-    let cohort = Cohort::of(&set.target);
-    let Cohort { columns, values, .. } = &cohort;
+/// Notes every object of a `side` table, so that its forms are compared again.
+pub(super) fn touch_all(job: &mut Job<'_>, set: &EpochSet, side: &str) -> Result<()> {
+    let objects = Cohort::in_table(set, side);
+    let Cohort { columns, values, .. } = &objects;
     let note = format!("INSERT INTO {} ({columns}) VALUES ({values})", set.side("touched"));
+    objects.for_each(job, |conn, key| {
+        conn.run("note an object to compare", &note, params_from_iter(key))
+    })
+}
 
-    let mut keys = cohort.page(job.conn(), &[], OBJECTS_MAX)?;
-    while let Some(last) = keys.last() {
-        write_each(job, &keys, &mut 0, |conn, key| {
-            conn.run("note an object of the cohort", &note, params_from_iter(key))
-        })?;
-        keys = cohort.page(job.conn(), last, OBJECTS_MAX)?;
+/// Deletes the former cohorts that were too large to drop in the transaction of a step.
+pub(super) fn delete_retired(job: &mut Job<'_>, sets: &[EpochSet]) -> Result<()> {
+    for retired in sets.iter().map(|set| Cohort::in_table(set, "excohort")) {
+        if has_table(job.conn(), &retired.table)? {
+            retired.for_each(job, |conn, key| retired.remove(conn, key))?;
+            let sql = format!("DROP TABLE {}", retired.table);
+            job.session.transact_again(|conn| Ok(conn.run("drop a former cohort", &sql, [])?))?;
+            job.session.accept_schema()?;
+        }
     }
     Ok(())
 }

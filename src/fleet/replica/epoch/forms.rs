@@ -14,20 +14,21 @@
 //! While a job follows the set, a dirty object is *in flight*: its new form is about to be derived, so it counts as
 //! if it showed its old form. Under steady writes some object is always dirty.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rusqlite::{Connection, params_from_iter};
 
 use super::cohort::Cohort;
-use super::parameters;
+use super::{parameters, removed_dots};
 use crate::db::keys::same;
-use crate::db::quote::{ident, list};
+use crate::db::quote::list;
 use crate::db::{Datum, DbError, Doing, Pick, Splitter, Sql, cells, rows_of};
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::elements::{Element, Elements};
-use crate::derived::kind::set::lives::IS_MARK;
 use crate::derived::kind::set::mode::{EpochSet, visible_adds};
 use crate::derived::kind::set::sql::SetStore;
+use crate::derived::pipeline::read_gaps::ReadGaps;
 use crate::exchange::digest::dot::{DotDeriver, Life};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::state::{ClosedObjects, CohortRule, side_table};
@@ -165,13 +166,13 @@ impl<'s> Forms<'s> {
         &self,
         conn: &Connection,
         key: &[Datum],
+        life: Life,
         elements: &Elements<'_>,
         found: &mut Agreement,
     ) -> Result<()> {
         let key_is = || params_from_iter(key);
         let target = &self.set.target;
         let old: Vec<Datum> = elements.sound.iter().map(Element::to_datum).collect();
-        let life = target.lives().read_one(conn, key)?;
         found.recreated += u64::from(life != Life::FIRST);
         if life != Life::FIRST && !old.is_empty() {
             // No element is a blob.
@@ -206,28 +207,23 @@ impl<'s> Forms<'s> {
 
     /// Compares the objects of at most `limit` notes again, and lists those that differ; returns
     /// how many notes are done. An object that is dirty stays noted. The caller holds a write
-    /// transaction. The notes after `last` are left.
+    /// transaction. The notes after `last` are left, and so are those from the first remove on
+    /// whose object is unknown.
     pub fn compare_touched(&self, conn: &Connection, limit: u64, last: i64) -> Result<u64> {
         let (what, target) = ("compare changed objects", &self.set.target);
         let (touched, listed) = (self.set.side("touched"), self.set.side("disagree"));
         let (sides, values) = (target.side_keys(), parameters(target.table.key.len()));
         let side = list(sides.iter().cloned());
+        let unknown = removed_dots::first_unknown(conn, self.set, limit)?;
+        let last = unknown.map_or(last, |id| last.min(id - 1));
         let notes = format!(
             "SELECT count(*), coalesce(max(id), 0) \
              FROM (SELECT rowid AS id FROM {touched} WHERE rowid <= ?2 ORDER BY rowid LIMIT ?1)"
         );
         let row = conn.first(what, &notes, (limit, last), |row| Ok((row.get(0)?, row.get(1)?)))?;
         let (notes, last): (u64, i64) = row.unwrap_or_default();
-        let batch = format!("FROM {touched} WHERE rowid <= ?1 AND dot IS");
-        let by_key = format!("SELECT DISTINCT {side} {batch} NULL");
-        let mut objects = conn.all(what, &by_key, [last], cells)?;
-        if conn.has(what, &format!("SELECT 1 {batch} NOT NULL AND NOT {IS_MARK}"), [last])? {
-            // This walks all adds, so `removed_dots` leaves few dots for it.
-            let (keys, adds) = (list(target.keys()), ident(&target.adds));
-            let by_dot =
-                format!("SELECT {keys} FROM {adds} WHERE dot IN (SELECT dot {batch} NOT NULL)");
-            objects.extend(conn.all(what, &by_dot, [last], cells)?);
-        }
+        let objects = format!("SELECT DISTINCT {side} FROM {touched} WHERE rowid <= ?1");
+        let objects = conn.all(what, &objects, [last], cells)?;
         conn.run(what, &format!("DELETE FROM {touched} WHERE rowid <= ?1"), [last])?;
         let unlist = format!("DELETE FROM {listed} WHERE {}", same(&sides, &values));
         let values = list(values);
@@ -246,8 +242,10 @@ impl<'s> Forms<'s> {
                 self.update_guard(conn, cohort, key)?;
             }
             let mut found = Agreement::default();
-            self.store
-                .one_object(conn, key, |elements| self.object(conn, key, elements, &mut found))?;
+            let life = target.lives().read_one(conn, key)?;
+            self.store.one_object(conn, key, |elements| {
+                self.object(conn, key, life, elements, &mut found)
+            })?;
             conn.run(what, &unlist, key_is())?;
             if let Some(how) = found.examples.pop() {
                 let row = key.iter().cloned().chain([Datum::Text(how.into_bytes())]);
@@ -261,12 +259,14 @@ impl<'s> Forms<'s> {
 /// Compares the forms of every object. `has_follower` says whether a job derives dirty objects now.
 pub(super) fn compare(
     conn: &Connection,
+    db: &Path,
     sets: &[EpochSet],
     all: bool,
     has_follower: bool,
     cancel: &AtomicBool,
 ) -> Result<Agreement> {
     let mut found = Agreement::default();
+    let gaps = ReadGaps::new(db);
     for set in sets {
         let forms = Forms { dirty_is_in_flight: has_follower, ..Forms::new(set, all) };
         let mut splitter = Splitter::new(&set.target.table, RANGE_OBJECTS, None);
@@ -274,9 +274,11 @@ pub(super) fn compare(
             if cancel.load(Ordering::Relaxed) {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
+            let _reading = gaps.begin_read();
             let _snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+            let recreated = set.target.lives().read(conn, Pick::Range(&range))?;
             forms.store.each_object(conn, Pick::Range(&range), &mut |key, old| {
-                forms.object(conn, key, &old.elements(), &mut found)
+                forms.object(conn, key, recreated.life_of(key), &old.elements(), &mut found)
             })?;
         }
     }
@@ -286,12 +288,4 @@ pub(super) fn compare(
 /// How many objects of change `n` are listed because their forms differ.
 pub fn disagreements(conn: &Connection, n: i64) -> Result<u64, DbError> {
     rows_of(conn, &side_table("disagree", n))
-}
-
-/// Has the objects that are listed compared again. The caller holds a write transaction.
-pub(super) fn touch_listed(conn: &Connection, set: &EpochSet) -> Result<(), DbError> {
-    let (sides, touched, listed) =
-        (list(set.target.side_keys()), set.side("touched"), set.side("disagree"));
-    let sql = format!("INSERT INTO {touched} ({sides}) SELECT {sides} FROM {listed}");
-    conn.run("compare again what is listed", &sql, []).map(drop)
 }

@@ -171,7 +171,7 @@ impl Facts {
         // A node's service follows all the time, but gives up the lease for a moment between two jobs.
         let has_follower = Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free())
             || FleetRow::read(conn, id)?.is_some_and(|fleet| Cluster::is_place(&fleet.place));
-        let agreement = compare(conn, sets, all, has_follower, cancel)?;
+        let agreement = compare(conn, db, sets, all, has_follower, cancel)?;
         let phase = MigrationRow::read(conn, id)?.map_or(Phase::Filling, |row| row.phase);
         let [waiting, pending] = if has_follower {
             let orphans = sets.iter().map(|set| orphans(conn, set.target.n));

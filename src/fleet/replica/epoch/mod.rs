@@ -8,6 +8,7 @@ pub mod chain;
 mod cluster;
 mod cohort;
 mod compact;
+mod counted;
 mod end;
 mod fleet;
 mod forms;

@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 use super::leftovers::Leftovers;
 use super::records::Records;
 use crate::db::crdt::environment;
-use crate::db::keys::given;
+use crate::db::keys::{given, parameters};
 use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Doing, Sql, cells, encode, has_table, rows_of, to_json};
 use crate::derived::kind::Kind;
@@ -124,23 +124,26 @@ pub(super) enum Take {
 }
 
 impl Take {
-    /// What follows FROM.
-    fn notes(self, set: &EpochSet) -> String {
+    /// What follows FROM for the notes within `bounds`. Those come first, because `SQLite` seeks to
+    /// the first of two lower bounds.
+    fn notes(self, set: &EpochSet, bounds: &str) -> String {
         let condition = match self {
             Self::Shipped => "written = 2",
             Self::Counted => "counts",
             Self::Rest => "true",
-            Self::Dropped => return format!("{} WHERE is_dropped", set.side("listed")),
+            Self::Dropped => {
+                return format!("{} WHERE {bounds} AND is_dropped", set.side("listed"));
+            }
             Self::Marks => {
                 let removes = &set.target.removes;
                 let clocks = clock_rows(removes, &["dot".to_owned()], &["r.dot".to_owned()]);
                 return format!(
-                    "{} AS r WHERE {IS_MARK} AND NOT EXISTS (SELECT 1 {clocks})",
+                    "{} AS r WHERE {bounds} AND {IS_MARK} AND NOT EXISTS (SELECT 1 {clocks})",
                     ident(removes)
                 );
             }
         };
-        format!("{} WHERE {condition}", set.side("oldwrite"))
+        format!("{} WHERE {bounds} AND {condition}", set.side("oldwrite"))
     }
 
     /// How many notes there are to take.
@@ -153,42 +156,65 @@ impl Take {
         if !may_exist {
             return Ok(0);
         }
-        let sql = format!("SELECT count(*) FROM {}", self.notes(set));
+        let sql = format!("SELECT count(*) FROM {}", self.notes(set, "true"));
         conn.value("count old writes", &sql, [])
     }
 
-    /// Decides at most `limit` notes. The caller holds a write transaction, in which triggers do
-    /// not fire. Ends before a note that would have to publish something that is only owed.
-    ///
-    /// It continues `after` the last note that it has decided, so it passes other notes only once.
+    /// Finds the next `limit` notes without the write lock, from the start if `after` is empty.
+    /// Returns the columns that identify each.
+    pub fn find(
+        self,
+        conn: &Connection,
+        set: &EpochSet,
+        after: &[Datum],
+        limit: u64,
+    ) -> Result<Vec<Vec<Datum>>, DbError> {
+        let columns = match self {
+            Self::Marks => "dot".to_owned(),
+            Self::Dropped => format!("{}, dot", list(set.target.side_keys())),
+            Self::Shipped | Self::Counted | Self::Rest => "rowid".to_owned(),
+        };
+        let is_later = if after.is_empty() {
+            "true".to_owned()
+        } else {
+            format!("({columns}) > ({})", parameters(after.len()))
+        };
+        let notes = self.notes(set, &is_later);
+        let sql = format!("SELECT {columns} FROM {notes} ORDER BY {columns} LIMIT {limit}");
+        conn.all("find old writes", &sql, params_from_iter(after), cells)
+    }
+
+    /// Decides the notes that were `found`. The caller holds a write transaction, in which triggers
+    /// do not fire. Ends before a note that would have to publish something that is only owed.
     pub fn decide(
         self,
         conn: &Connection,
         set: &EpochSet,
-        limit: u64,
-        after: &mut i64,
+        found: &[Vec<Datum>],
     ) -> Result<Settled> {
         match self {
-            Self::Marks => return publish_marks(conn, set, limit),
-            Self::Dropped => return remove_dropped(conn, set, limit),
+            Self::Marks => return publish_marks(conn, set, found),
+            Self::Dropped => return remove_dropped(conn, set, found),
             Self::Shipped | Self::Counted | Self::Rest => {}
         }
         let (what, target) = ("decide an old write", &set.target);
-        let notes = format!(
-            "SELECT rowid, written, source, life, {} FROM {} AND rowid > ?2 \
-             ORDER BY rowid LIMIT ?1",
+        let read = format!(
+            "SELECT rowid, written, source, life, {} FROM {}",
             list(target.side_keys()),
-            self.notes(set)
+            self.notes(set, "rowid = ?1")
         );
-        let notes = conn.all(what, &notes, (limit, *after), |row| {
+        let to_note = |row: &rusqlite::Row<'_>| {
             let key = (4..4 + target.table.key.len()).map(|i| row.get(i)).collect::<Result<_, _>>();
             let life = row.get::<_, Option<u32>>(3)?.map(Life);
             Ok(Note { id: row.get(0)?, why: row.get(1)?, source: row.get(2)?, life, key: key? })
-        })?;
+        };
         let forget = format!("DELETE FROM {} WHERE rowid = ?1", set.side("oldwrite"));
         let reship = Reship::kept(conn, target.n, &target.table)?;
         let (mut decider, mut done) = (Decider::new(conn, set)?, Settled::default());
-        for note in notes {
+        for id in found {
+            let Some(note) = conn.first(what, &read, params_from_iter(id), to_note)? else {
+                continue;
+            };
             conn.execute_batch("SAVEPOINT dotfill_decide").doing(what)?;
             if !note.key.contains(&Datum::Null) {
                 let elements = decider.one(self, &note)?;
@@ -205,32 +231,29 @@ impl Take {
             conn.run(what, &forget, [note.id])?;
             conn.execute_batch("RELEASE dotfill_decide").doing(what)?;
             done.notes += 1;
-            *after = note.id;
         }
         Ok(Settled { records: decider.records.count, owed: decider.records.owed, ..done })
     }
 }
 
-fn publish_marks(conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settled> {
-    let sql = format!("SELECT dot FROM {} LIMIT ?1", Take::Marks.notes(set));
+fn publish_marks(conn: &Connection, set: &EpochSet, marks: &[Vec<Datum>]) -> Result<Settled> {
     let mut records = Records::new(conn, set)?;
-    for mark in conn.all("read the marks to publish", &sql, [limit], |row| row.get(0))? {
-        records.remove(mark)?;
+    for mark in marks.iter().flatten() {
+        records.remove(mark.clone())?;
     }
     Ok(Settled { notes: records.count, elements: 0, records: records.count, owed: records.owed })
 }
 
 /// Removes the translated elements that old clients have dropped, unless a later list has them again.
-fn remove_dropped(conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settled> {
+fn remove_dropped(conn: &Connection, set: &EpochSet, adds: &[Vec<Datum>]) -> Result<Settled> {
     let (what, sides) = ("remove a translated element", set.target.side_keys());
-    let (from, columns) = (Take::Dropped.notes(set), list(sides.clone()));
-    let read = format!("SELECT {columns}, dot, element FROM {from} LIMIT ?1");
-    let is_add = given(sides.into_iter().chain(["dot".to_owned()]));
-    let forget = format!("DELETE FROM {from} AND {is_add}");
+    let from = Take::Dropped.notes(set, &given(sides.into_iter().chain(["dot".to_owned()])));
+    let read = format!("SELECT element FROM {from}");
+    let forget = format!("DELETE FROM {from}");
     let (store, mut records, mut notes) = (SetStore::new(&set.target), Records::new(conn, set)?, 0);
-    let rows: Vec<Vec<Datum>> = conn.all(what, &read, [limit], cells)?;
-    for row in &rows {
-        let [key @ .., dot, element] = &row[..] else { continue };
+    for add in adds {
+        let [key @ .., dot] = &add[..] else { continue };
+        let element: &Datum = &conn.value(what, &read, params_from_iter(add))?;
         let owed = records.owed.len();
         if !store.is_listed(conn, key, element)? {
             records.remove(dot.clone())?;

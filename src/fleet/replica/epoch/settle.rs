@@ -23,19 +23,20 @@
 use std::slice::from_ref;
 use std::time::{Duration, Instant};
 
-use rusqlite::{Connection, Row};
+use rusqlite::Connection;
 
 use super::cluster::AcceptedWrites;
-use super::cohort::{grow, join_named, touch_cohort};
+use super::cohort::{delete_retired, grow, join_named, touch_all};
+use super::counted;
 use super::fleet::Meeting;
-use super::forms::{Forms, touch_listed};
+use super::forms::Forms;
 use super::gate::Facts;
 use super::old_writes::{Settled, Take};
-use super::removed_dots::{self, Search};
+use super::removed_dots::Schedule;
 use super::wording::object_count;
 use super::{Ack, TRIES, disagreements, old_writes_of, sets_in};
 use crate::db::cluster::{Cluster, agent_of};
-use crate::db::{DbError, Sql, has_table, rows_of};
+use crate::db::{has_table, rows_of};
 use crate::derived::kind::set::mode::EpochSet;
 use crate::derived::kind::set::sql::SetStore;
 use crate::job::Job;
@@ -104,13 +105,23 @@ pub(super) fn settle(
     again: bool,
     is_back: bool,
 ) -> Result<Settled> {
+    settle_on_schedule(job, sets, again, is_back, &mut Schedule::default())
+}
+
+fn settle_on_schedule(
+    job: &mut Job<'_>,
+    sets: &mut [EpochSet],
+    again: bool,
+    is_back: bool,
+    searches: &mut Schedule,
+) -> Result<Settled> {
     let mut all = take(job, sets, Take::Shipped)?;
     if again {
         all += take(job, sets, Take::Marks)?;
     }
     agree(job, sets, if again { Look::First } else { Look::Further })?;
     if is_back && sets.iter().any(|set| set.mode.is_closing) {
-        job.session.transact_again(|conn| Ok(mark(conn, sets)?))?;
+        counted::mark_all(job, sets)?;
         all += take(job, sets, Take::Counted)?;
     }
     for set in sets.iter() {
@@ -133,18 +144,12 @@ pub(super) fn settle(
         }
         let before = disagreements(job.conn(), set.target.n)?;
         if again && before > 0 {
-            job.session.transact_again(|conn| Ok(touch_listed(conn, set)?))?;
+            touch_all(job, set, "disagree")?;
         }
         if again && CohortRule::read(job.conn(), job.id())?.keeps_guards {
-            touch_cohort(job, set)?;
+            touch_all(job, set, "cohort")?;
         }
-        let forms = Forms::new(set, false);
-        let left = rows_of(job.conn(), &set.side("touched"))?;
-        let last = removed_dots::find_objects(job, set, Search::AllAdds)?;
-        all += in_batches(job, left, |conn, _| {
-            let notes = forms.compare_touched(conn, COMPARED_MAX, last)?;
-            Ok(Settled { notes, ..Settled::default() })
-        })?;
+        all.notes += compare_noted(job, set, searches)?;
         let open = disagreements(job.conn(), set.target.n)?;
         if open != before {
             let table = set.target.table.sql();
@@ -152,6 +157,9 @@ pub(super) fn settle(
                 format!("{table}: {} whose forms differ, {before} before", object_count(open));
             event(job, "compared", &detail)?;
         }
+    }
+    if again {
+        delete_retired(job, sets)?;
     }
     if !all.owed.is_empty() {
         job.monitor.warn(&format!(
@@ -169,16 +177,26 @@ pub(super) fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<
     let mut all = Settled::default();
     for set in sets {
         let mut asked = Vec::new();
-        loop {
-            let left = which.left(job.conn(), set)?;
-            let mut after = 0;
-            let mut some = in_batches(job, left, |conn, rows| {
-                which.decide(conn, set, rows.min(limit), &mut after)
-            })?;
+        let mut after = Vec::new();
+        let mut left = which.left(job.conn(), set)?;
+        while left > 0 {
+            let rows = job.turn()?.clamp(1, limit);
+            let mut found = which.find(job.conn(), set, &after, rows)?;
+            if found.is_empty() {
+                break;
+            }
+            let done = job.session.transact_again(|conn| which.decide(conn, set, &found))?;
+            let notes = done.value.notes;
+            let mut some = job.pace.after_batch(done, notes, 0);
+            left = left.saturating_sub(notes);
             let owed = std::mem::take(&mut some.owed);
             all += some;
+            if owed.is_empty() {
+                after = found.pop().unwrap_or_default();
+                continue;
+            }
             // If an agent was asked for the same before, that did not help.
-            let is_new = !owed.is_empty() && owed != asked;
+            let is_new = owed != asked;
             let agent =
                 if is_new { agent_of(&job.db, job.options.agent.as_deref())? } else { None };
             let Some(agent) = agent else {
@@ -207,25 +225,23 @@ pub(super) fn note_translated(job: &mut Job<'_>, sets: &[EpochSet]) -> Result<()
     Ok(())
 }
 
-/// Repeats a transaction until it has taken so many notes, or can take no more. `take` gets the
-/// number of rows that the pace allows.
-fn in_batches(
-    job: &mut Job<'_>,
-    mut left: u64,
-    mut take: impl FnMut(&Connection, u64) -> Result<Settled>,
-) -> Result<Settled> {
-    let mut all = Settled::default();
-    while left > 0 {
-        let rows = job.turn()?;
-        let done = job.session.transact_again(|conn| take(conn, rows))?;
-        let notes = done.value.notes;
-        all += job.pace.after_batch(done, notes, 0);
-        if notes == 0 || !all.owed.is_empty() {
+/// Compares the objects that are noted now, as far as that is possible. Returns the notes taken.
+fn compare_noted(job: &mut Job<'_>, set: &EpochSet, searches: &mut Schedule) -> Result<u64> {
+    let forms = Forms::new(set, false);
+    let noted = rows_of(job.conn(), &set.side("touched"))?;
+    let last = searches.find_objects(job, set)?;
+    let mut taken = 0;
+    while taken < noted {
+        job.turn()?;
+        let done =
+            job.session.transact_again(|conn| forms.compare_touched(conn, COMPARED_MAX, last))?;
+        let notes = done.value;
+        taken += job.pace.after_batch(done, notes, 0);
+        if notes == 0 {
             break;
         }
-        left = left.saturating_sub(notes);
     }
-    Ok(all)
+    Ok(taken)
 }
 
 /// Why the other replicas' reports are read.
@@ -289,7 +305,7 @@ fn agree(job: &mut Job<'_>, sets: &mut [EpochSet], look: Look) -> Result<()> {
     } else if accepted == AcceptedWrites::InFlight {
         return Ok(());
     } else if accepted == AcceptedWrites::Received {
-        job.session.transact_again(|conn| Ok(mark(conn, sets)?))?;
+        counted::mark_all(job, sets)?;
     } else if !has_closed {
         let Some(old_form) = report(job, sets, &fleet, row, look)? else { return Ok(()) };
         let agrees =
@@ -329,7 +345,7 @@ fn report(
     look: Look,
 ) -> Result<Option<String>> {
     let before = Meeting::at(&job.db, &fleet.place)?.read(job.id(), &fleet.replica)?;
-    let is_marked = noted(job.conn(), sets)?.iter().all(|(_, unmarked)| *unmarked == 0);
+    let is_marked = counted::are_all_marked(job.conn(), sets)?;
     let is_known = |ack: &Ack| {
         is_marked && ack.is_closing && ack.round == row.round && !ack.sources_digest.is_empty()
     };
@@ -338,43 +354,16 @@ fn report(
     }
     for _ in 0..TRIES {
         let Job { db, migration, options, session, .. } = &*job;
-        let before = noted(session.conn(), sets)?;
+        let before = counted::last_notes(session.conn(), sets)?;
         let own = Facts::read(session.conn(), db, migration, sets, false, &options.cancel)?.own;
-        let marked = job.session.transact_again(|conn| {
-            let is_same = noted(conn, sets)? == before;
-            if is_same {
-                mark(conn, sets)?;
-            }
-            Ok(is_same)
-        })?;
-        if marked.value {
+        if let Some(last) = counted::last_notes_if_unchanged(session.conn(), sets, &before)? {
+            counted::mark_through(job, sets, &last)?;
             let old_form = own.sources_digest.clone();
             tell(job, fleet, row, Some(own))?;
             return Ok(Some(old_form));
         }
     }
     Ok(None)
-}
-
-/// The last note of each set, and how many are not marked.
-fn noted(conn: &Connection, sets: &[EpochSet]) -> Result<Vec<(i64, u64)>, DbError> {
-    let noted = |set: &EpochSet| {
-        let sql = format!(
-            "SELECT coalesce(max(rowid), 0), count(*) - count(counts) FROM {}",
-            set.side("oldwrite")
-        );
-        let read = |row: &Row<'_>| Ok((row.get(0)?, row.get(1)?));
-        Ok(conn.first("look at old writes", &sql, [], read)?.unwrap_or_default())
-    };
-    sets.iter().map(noted).collect()
-}
-
-/// Has what was noted count.
-fn mark(conn: &Connection, sets: &[EpochSet]) -> Result<(), DbError> {
-    sets.iter().try_for_each(|set| {
-        let sql = format!("UPDATE {} SET counts = 1 WHERE counts IS NULL", set.side("oldwrite"));
-        conn.run("mark old writes that count", &sql, []).map(drop)
-    })
 }
 
 /// Settles on behalf of `run`.
@@ -392,6 +381,7 @@ pub struct Follower {
     polled_version: Option<i64>,
     /// The interval at which the reports of the other replicas are read.
     asks: Duration,
+    searches: Schedule,
 }
 
 impl Follower {
@@ -402,6 +392,7 @@ impl Follower {
         Ok(Self {
             sets,
             asks,
+            searches: Schedule::default(),
             grown: None,
             looked: false,
             rests: None,
@@ -438,7 +429,8 @@ impl Follower {
             }
             (self.polled, self.polled_version) = (Instant::now(), version);
         }
-        let settled = settle(job, &mut self.sets, !self.looked, false)?;
+        let settled =
+            settle_on_schedule(job, &mut self.sets, !self.looked, false, &mut self.searches)?;
         self.looked = true;
         let is_closing = self.sets.iter().any(|set| set.mode.is_closing);
         let rests =

@@ -12,11 +12,12 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::catch_up::{CatchUp, Caught};
-use super::cohort::grow;
+use super::cohort::{delete_retired, grow};
 use super::compact::{Keeper, check_export, compact};
 use super::fleet::{Meeting, Reports, absolute};
 use super::gate::{Facts, Gate, Others, back, called, forward};
 use super::old_writes::old_values_of;
+use super::removed_dots::Search;
 use super::settle::{enter, event, note_translated, settle, tell};
 use super::wording::{counted, object_count};
 use super::{Ack, Compaction, Condition, TRIES, check_has_sets, sets_in};
@@ -218,7 +219,8 @@ fn walk(
     let mut job = Planned::new(Purpose::Tend, db, migration, options)?.begin(monitor)?;
     let result = Walk::new(&mut job).and_then(|mut walk| {
         let from = walk.row.mode;
-        let stop = split_stop(go(&mut walk))?.err();
+        let done = go(&mut walk).and_then(|()| delete_retired(walk.job, &walk.sets));
+        let stop = split_stop(done)?.err();
         let mut stand = Vec::new();
         for set in &walk.sets {
             let prefix = format!("_dotfill_{}_", set.target.n);
@@ -594,9 +596,10 @@ impl<'r, 'a> Walk<'r, 'a> {
         let relies_on_forms = is_back || to.mode == Mode::ReadNewWriteNew;
         let must_agree = is_back || self.gate.0.iter().any(|one| one.name == "no-disagreements");
         let sets = if relies_on_forms { self.sets.clone() } else { Vec::new() };
-        let catch_up = CatchUp { sets: &sets, compares_all: is_back, must_agree };
-        for batch in 0..catch_up.transactions_max(self.job.conn())? {
-            catch_up.prepare_batch(self.job, batch == 0)?;
+        let catch_up = CatchUp { sets: &sets, is_back, must_agree };
+        catch_up.find_removed(self.job, Search::AllAdds)?;
+        for _ in 0..catch_up.transactions_max(self.job.conn())? {
+            catch_up.find_removed(self.job, Search::NotedObjects)?;
             let caught = Cell::new(Caught::Nothing);
             let entered = enter(self.job, &mut self.sets, to, is_compared, &why, |conn| {
                 caught.set(catch_up.take_batch(conn)?);
@@ -614,6 +617,7 @@ impl<'r, 'a> Walk<'r, 'a> {
             }
             match caught.get() {
                 Caught::Disagreement => break,
+                Caught::Remove => catch_up.find_removed(self.job, Search::AllAdds)?,
                 Caught::OldWrites if old_values_of(self.job.conn(), &sets)? > 0 => break,
                 Caught::OldWrites => self.settle(is_back)?,
                 Caught::Nothing | Caught::All | Caught::Some => {

@@ -72,8 +72,8 @@ pub fn note_schema_drop(n: i64) -> String {
 
 /// The statements that drop everything that dotfill has beside the table of change `n`, whether or not it exists.
 pub fn all_sides_drop(n: i64) -> String {
-    let tables =
-        ["pending", "reship", "refused", "missed", "former"].map(|what| side_drop(what, n));
+    let tables = ["pending", "reship", "refused", "missed", "former", "excohort"]
+        .map(|what| side_drop(what, n));
     note_schema_drop(n) + &rule_drop(n) + &tables.concat()
 }
 

@@ -10,6 +10,7 @@
 //!   dot of an add that a plain replica shipped; 3 for an object that was deleted. `counts` is 1 for what
 //!   this replica has reported to hold while the epoch was being closed. On cr-sqlite, `life` is the object's at that time.
 //! - `_dotfill_cohort_<n>(key columns)`: the objects whose old writes are refused before the others'.
+//!   `_dotfill_excohort_<n>` is a former cohort that is being deleted.
 //! - `_dotfill_stood(same)`: whether the row that an insert is about to replace holds the same. Written
 //!   before each such insert, read after it.
 //! - `_dotfill_touched_<n>(id, key columns, dot)`: objects whose forms are to be compared again. A remove
@@ -37,11 +38,12 @@
 //! - A refusal rolls its statement back, so no trigger can count it.
 
 use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 
 use super::mode::{EpochSet, add_columns, visible_adds};
 use super::notes::{note_recreated, set_note_schema};
 use super::plain::{UNLESS_REPLACED, detect_replace_sql};
-use super::view::{ViewStage, row_value, without_add};
+use super::view::ViewStage;
 use super::{OldForm, SetTarget};
 use crate::db::keys::{given, same};
 use crate::db::quote::{ident, list, text};
@@ -76,11 +78,16 @@ fn stood_schema() -> String {
 const SIDE_TABLES: [&str; 7] =
     ["dirty", "ended", "frontier", "oldwrite", "cohort", "touched", "disagree"];
 
+/// The most rows of a cohort that are dropped in the transaction of a step.
+const DROPPED_ROWS_MAX: u64 = 2000;
+
 /// Why an object is noted, as `written` has it.
 pub(crate) const TOUCHED: u8 = 0;
 pub(crate) const WRITTEN: u8 = 1;
 pub(crate) const SHIPPED: u8 = 2;
 pub(crate) const GONE: u8 = 3;
+/// A note without an object: the triggers were gone, so any object may have been written.
+pub(crate) const SEARCH_DUE: u8 = 4;
 
 /// Who writes.
 #[derive(Clone, Copy)]
@@ -201,6 +208,10 @@ impl EpochSet {
         let mut after = self.clone();
         (after.mode, after.target.closed) = (to, to.closed_in(conn, &self.migration)?);
         after.target.mode = to.mode;
+        if self.target.closed == ClosedObjects::Cohort && after.target.closed != self.target.closed
+        {
+            retire_cohort(conn, &self.target)?;
+        }
         replace(conn, self.target.n, &after.schema(is_compared))?;
         after.index_old_writes(conn)?;
         match (self.target.is_followed(), after.target.is_followed()) {
@@ -530,25 +541,22 @@ impl EpochSet {
     }
 }
 
-/// The statement that notes what the old form of closed objects holds and the new one has never
-/// had, as if it had arrived by replication: while the triggers were gone, nobody refused it.
-pub(crate) fn note_unknown(target: &SetTarget) -> String {
-    let (sides, unknown) = (list(target.side_keys()), without_add(target));
-    let from = match &target.old {
-        OldForm::Column { column, .. } => format!(
-            "SELECT {}, t.{} FROM {} AS t WHERE {} IN (SELECT {} FROM ({unknown}))",
-            list(target.keys_of("t")),
-            ident(column),
-            target.table.sql(),
-            row_value(&target.keys_of("t")),
-            list(target.keys())
-        ),
-        OldForm::Rows { .. } => unknown,
-    };
-    format!(
-        "INSERT INTO {} (written, {sides}, source) SELECT {WRITTEN}, * FROM ({from});\n",
-        side_table("oldwrite", target.n)
-    )
+/// Renames a large cohort that has ended, so that a job can delete its rows in batches.
+fn retire_cohort(conn: &Connection, target: &SetTarget) -> Result<(), DbError> {
+    let what = "end the cohort";
+    let cohort = target.cohort_table();
+    let is_large = format!("SELECT 1 FROM {cohort} LIMIT 1 OFFSET {DROPPED_ROWS_MAX}");
+    if !conn.has(what, &is_large, [])? {
+        return Ok(());
+    }
+    let retired = side_table("excohort", target.n);
+    let rename =
+        format!("DROP TABLE IF EXISTS {retired}; ALTER TABLE {cohort} RENAME TO {retired}");
+    // Otherwise any broken view of the application would make the rename fail.
+    let legacy = DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE;
+    conn.set_db_config(legacy, true).doing(what)?;
+    let renamed = conn.execute_batch(&rename);
+    conn.set_db_config(legacy, false).and(renamed).doing(what)
 }
 
 /// Makes `schema` stand for change `n`, and no other trigger or side table of a mode.

@@ -4,7 +4,7 @@ use rusqlite::Connection;
 
 use super::clocks::is_copy_complete;
 use super::earlier::is_earlier_view;
-use super::epoch::{accept_again, note_unknown, standing};
+use super::epoch::{SEARCH_DUE, accept_again, standing};
 use super::mode::EpochSet;
 use super::notes::{set_note_schema, set_note_tables};
 use super::tables::{drop_tables, make_tables};
@@ -19,7 +19,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::standing::put_back;
 use crate::job::state::{
     ChangeRow, ClosedObjects, Dependency, ModeRow, Phase, SetRow, all_sides_drop, is_followed,
-    note_schema_drop,
+    note_schema_drop, side_table,
 };
 use crate::migration::Migration;
 
@@ -140,8 +140,9 @@ impl Schema for SetTarget {
     /// epoch would have refused is decided as if it had arrived by replication.
     fn after_triggers_restored(&self, conn: &Connection, _: &mut ChangeRow) -> Result<()> {
         if !self.is_followed() {
-            let what = "look for old writes that nobody has refused";
-            conn.execute_batch(&note_unknown(self)).doing(what)?;
+            let notes = side_table("oldwrite", self.n);
+            let sql = format!("INSERT INTO {notes} (written, source) VALUES ({SEARCH_DUE}, '?')");
+            conn.execute_batch(&sql).doing("note that old writes may have been missed")?;
         }
         Ok(())
     }

@@ -60,11 +60,11 @@ pub fn view_schema(target: &SetTarget, stage: ViewStage) -> String {
     }
     let rest = match stage {
         ViewStage::Closed | ViewStage::Alone => String::new(),
-        ViewStage::Following => format!("\nUNION\n{}", old_form(target, &noted(target))),
+        ViewStage::Following => format!("\nUNION\n{}", without_add(target, &noted(target))),
         ViewStage::Filling => format!(
             "\nUNION\n{}\nUNION\n{}",
-            old_form(target, &noted(target)),
-            old_form(target, &beyond(target))
+            without_add(target, &noted(target)),
+            without_add(target, &beyond(target))
         ),
     };
     let distinct = if rest.is_empty() { "SELECT DISTINCT" } else { "SELECT" };
@@ -112,13 +112,8 @@ fn new_form(target: &SetTarget) -> String {
     )
 }
 
-/// A query of the elements of the old form that have no add: key columns, then the element.
-pub fn without_add(target: &SetTarget) -> String {
-    old_form(target, "true")
-}
-
-/// Elements of the old form of the objects `t` that meet `condition`.
-fn old_form(target: &SetTarget, condition: &str) -> String {
+/// Selects the elements of the old form that have no add, of the objects `t` that meet `condition`.
+pub fn without_add(target: &SetTarget, condition: &str) -> String {
     let (table, keys) = (target.table.sql(), list(target.keys_of("t")));
     let (element, from, sound) = match &target.old {
         OldForm::Column { column, format } => {

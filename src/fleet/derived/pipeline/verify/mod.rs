@@ -39,6 +39,7 @@ use crate::db::{Position, Range, Splitter};
 use crate::derived::kind::Subject;
 use crate::derived::kind::rows::Checked;
 use crate::derived::pipeline::DerivedJob;
+use crate::derived::pipeline::read_gaps::ReadGaps;
 use crate::exchange::digest::tree::RowFacts;
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
@@ -114,7 +115,11 @@ impl Look<'_> {
         cut: Cut<'_, Task>,
         facts: Facts<'_>,
     ) -> Result<Findings> {
-        let work = |task| self.verify(task);
+        let gaps = ReadGaps::new(self.readers.db());
+        let work = |task| {
+            let _reading = gaps.begin_read();
+            self.verify(task)
+        };
         std::thread::scope(|scope| {
             let mut findings = Findings::default();
             // One reader is the thread that cuts.

@@ -17,6 +17,7 @@ use crate::db::crdt::reader;
 use crate::db::quote::ident;
 use crate::db::{Datum, Position, Range, Splitter, make_durable};
 use crate::derived::kind::deltas::{Exported, Ownership, TooLarge};
+use crate::derived::pipeline::read_gaps::ReadGaps;
 use crate::exchange::segment::{
     ChainHeader, ChainWriter, DeltaError, EncodedBlock, SegmentSize, encode_block,
 };
@@ -145,8 +146,11 @@ impl<'c> Chain<'c> {
         read_progress.passed(self.writer.stats().rows[change]);
         let (header, rows) = (self.writer.header(), self.size.block_rows);
         let readers = Readers::new(&self.db);
+        let gaps = ReadGaps::new(&self.db);
         let read = |range: Range| {
+            let reading = gaps.begin_read();
             let (found, rest) = readers.read(|conn| Ok(source.reader(conn).read(&range)?))?;
+            drop(reading);
             Ok((encode(&header, change, found)?, range, rest))
         };
         let begun = at.end.take().map(|through| Range { after: at.through.clone(), through, rows });
