@@ -29,7 +29,8 @@ pub enum Datum {
 
 /// Appends the encoding of `value` that dots use: a tag byte (0 NULL, 1 INTEGER, 2 REAL,
 /// 3 TEXT, 4 BLOB), then i64 LE, f64 bits LE, or u64 LE length and the bytes.
-#[inline]
+#[expect(clippy::inline_always, reason = "its value would pass through memory")]
+#[inline(always)]
 pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
     let (tag, word, bytes) = match value {
         ValueRef::Null => return out.push(0),
@@ -38,7 +39,8 @@ pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
         ValueRef::Text(bytes) => (3, (bytes.len() as u64).to_le_bytes(), bytes),
         ValueRef::Blob(bytes) => (4, (bytes.len() as u64).to_le_bytes(), bytes),
     };
-    out.extend_from_slice(&(u128::from(u64::from_le_bytes(word)) << 8 | tag).to_le_bytes()[..9]);
+    out.push(tag);
+    out.extend_from_slice(&word);
     if !bytes.is_empty() {
         out.extend_from_slice(bytes);
     }
@@ -64,7 +66,8 @@ impl Datum {
 }
 
 /// Reads back one value of [`encode`], and what follows it; `None` if the bytes are none.
-#[inline]
+#[expect(clippy::inline_always, reason = "its value would pass through memory")]
+#[inline(always)]
 pub fn decode(bytes: &[u8]) -> Option<(ValueRef<'_>, &[u8])> {
     let (tag, rest) = bytes.split_first()?;
     if *tag == 0 {
@@ -83,12 +86,22 @@ pub fn decode(bytes: &[u8]) -> Option<(ValueRef<'_>, &[u8])> {
 
 /// Reads back values that [`encode`] has written one after another.
 #[inline]
-pub fn decode_all(mut bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
-    std::iter::from_fn(move || {
-        let value;
-        (value, bytes) = decode(bytes)?;
+pub fn decode_all(bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
+    Decoder(bytes)
+}
+
+struct Decoder<'b>(&'b [u8]);
+
+impl<'b> Iterator for Decoder<'b> {
+    type Item = ValueRef<'b>;
+
+    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        let (value, rest) = decode(self.0)?;
+        self.0 = rest;
         Some(value)
-    })
+    }
 }
 
 /// Several values in the encoding of [`encode`]: equal exactly if the stored values are.

@@ -121,7 +121,8 @@ fn size_of_value(kind: u64) -> Option<usize> {
     if kind < 12 { SIZES.get(kind).copied() } else { Some((kind - 12) / 2) }
 }
 
-#[inline]
+#[expect(clippy::inline_always, reason = "its value would pass through memory")]
+#[inline(always)]
 #[expect(clippy::cast_precision_loss, reason = "SQLite converts in the same way")]
 fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueRef<'_>> {
     let bytes = rest.get(..size_of_value(kind)?)?;
@@ -152,25 +153,26 @@ fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueRef<'_>> {
 fn read_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
     let first = *bytes.get(*at)?;
     if first >= 0x80 {
-        return read_long_varint(bytes, at);
+        let (value, length) = read_long_varint(&bytes[*at..])?;
+        *at += length;
+        return Some(value);
     }
     *at += 1;
     Some(first.into())
 }
 
+/// Returns the integer and its length.
 #[inline(never)]
-fn read_long_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
+fn read_long_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut value = 0;
-    for _ in 0..8 {
-        let byte = *bytes.get(*at)?;
-        *at += 1;
+    for at in 0..8 {
+        let byte = *bytes.get(at)?;
         value = value << 7 | u64::from(byte & 0x7f);
         if byte < 0x80 {
-            return Some(value);
+            return Some((value, at + 1));
         }
     }
-    *at += 1;
-    Some(value << 8 | u64::from(*bytes.get(*at - 1)?))
+    Some((value << 8 | u64::from(*bytes.get(8)?), 9))
 }
 
 /// The values of any record, as they are stored. They end early if it is damaged.
@@ -178,12 +180,26 @@ fn read_long_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
 pub fn values(record: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
     let mut at = 0;
     let header = read_varint(record, &mut at).and_then(|bytes| usize::try_from(bytes).ok());
-    let (kinds, mut rest) =
-        header.and_then(|bytes| record.split_at_checked(bytes)).unwrap_or_default();
-    std::iter::from_fn(move || {
-        let kind = read_varint(kinds, &mut at)?;
-        let value = read_value(kind, rest, false)?;
-        rest = &rest[size_of_value(kind)?..];
+    let (kinds, rest) = header.and_then(|bytes| record.split_at_checked(bytes)).unwrap_or_default();
+    Values { kinds, at, rest }
+}
+
+struct Values<'r> {
+    /// The header, and the place of the next serial type in it.
+    kinds: &'r [u8],
+    at: usize,
+    rest: &'r [u8],
+}
+
+impl<'r> Iterator for Values<'r> {
+    type Item = ValueRef<'r>;
+
+    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        let kind = read_varint(self.kinds, &mut self.at)?;
+        let value = read_value(kind, self.rest, false)?;
+        self.rest = &self.rest[size_of_value(kind)?..];
         Some(value)
-    })
+    }
 }

@@ -73,7 +73,8 @@ impl Encoding {
     }
 
     /// Appends a value to an entry, from the way the database stores it.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
+    #[inline(always)]
     pub fn push_stored(self, value: ValueRef<'_>, entry: &mut Vec<u8>) {
         match value {
             ValueRef::Text(text) if self != Self::Utf8 => {
