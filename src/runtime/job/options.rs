@@ -14,7 +14,7 @@ use crate::job::throttle::{Limits, Tuning, TuningError};
 use crate::migration::tools::ForeignKeys;
 
 /// The default of [`SqlOptions::max_lock`].
-const MAX_LOCK: Duration = Duration::from_millis(100);
+pub(super) const MAX_LOCK: Duration = Duration::from_millis(100);
 /// The least that [`SqlOptions::statement_lock`] allows.
 const STATEMENT_LOCK_MIN: Duration = Duration::from_millis(25);
 

@@ -131,7 +131,7 @@ impl<'a> Pace<'a> {
             cancel: Arc::clone(&options.cancel),
             readers,
             throttles,
-            controller: Controller::default(),
+            controller: Controller::new(options.sql.max_lock),
             sizer: BatchSizer::new(tuning.batch_rows_max),
             margin: Margin::Wide,
             steering: Steering::new(options),
@@ -210,6 +210,9 @@ impl<'a> Pace<'a> {
     pub fn next_batch_bytes(&self) -> u64 {
         let of_rate =
             if self.limits_estimate { u64::MAX } else { self.throttles.batch_bytes_max() / 2 };
+        if self.is_behind() {
+            return self.wal.batch_bytes().min(of_rate);
+        }
         self.wal.next_batch_bytes(self.has_neighbour()).min(of_rate)
     }
 
@@ -292,6 +295,16 @@ impl<'a> Pace<'a> {
     /// such rounds gain little, until its next stage.
     pub fn report_backlog(&mut self, round: Backlog) {
         self.controller.observe_backlog(round);
+    }
+
+    /// Whether those rounds need the largest share of the lock that the job takes.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.controller.is_behind()
+    }
+
+    /// The longest that the last of those rounds may hold the lock.
+    pub fn lock_max(&self) -> Duration {
+        self.controller.lock_max()
     }
 
     /// Says that the batch which is reported next has spent `time` on something else than its rows.

@@ -22,7 +22,7 @@ use super::load::{Inserter, last_key, load, load_at_once};
 use super::merge::{Chunk, MERGERS_MAX};
 use super::schema::{self, Object};
 use super::sort::{Sorted, Sorter, Task, Turn};
-use super::write_log::{self, Stride, WriteLog};
+use super::write_log::{self, WriteLog};
 use super::{BlobGuard, Method, NewIndex, Writers, batch, remove};
 use crate::compat::Release;
 use crate::db::quote::ident;
@@ -30,6 +30,7 @@ use crate::db::{self, DbError, Doing, Sql, threads};
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::options::SqlOptions;
+use crate::job::pace::Backlog;
 use crate::job::panics::caught;
 use crate::job::thresholds::thresholds;
 use crate::job::{Job, monitor};
@@ -63,8 +64,6 @@ const NEEDS_APPLICATION: &str =
 const HAS_ROUNDED: &str = "a REAL column of it stores an integer that a query rounds";
 const MISSES_ROWS: &str =
     "SQLite does not find every row in the order that dotfill has sorted (please report this)";
-/// Transactions in a row after which the log has grown, before the user hears of it.
-const LOSSES_BEFORE_WARNING: u32 = 20;
 
 /// Runs in the transaction in which an index appears. It must call its second argument, which makes it appear.
 pub type Record<'r> = &'r mut dyn FnMut(&Connection, &mut dyn FnMut() -> Result<()>) -> Result<()>;
@@ -463,14 +462,13 @@ fn build_one(
         scanned = Some(load(job, index, holder, feed, log.is_some())?);
     }
     let mut inserter = Inserter::new(index);
-    let mut stride = Stride::new(job.options.sql.effective_max_lock());
+    let mut backlog = Backlog::default();
     if let Some(log) = &log {
         while !batch::transact(job, |conn, budget| {
             inserter.open(conn, holder)?;
-            log.apply(conn, holder, &mut inserter, (budget, &mut stride))
+            log.apply(conn, holder, &mut inserter, budget, &mut backlog)
         })? {
-            warn_if_outpaced(job, index, &stride);
-            log.prefetch(job.conn(), holder, &stride);
+            log.prepare_next(job, holder, backlog);
         }
     }
     let is_unwritten = log.is_none() || job.session.data_version()? == sort.data_version;
@@ -492,7 +490,7 @@ fn build_one(
                 return Ok(Some(false));
             }
             if let Some(log) = &log
-                && !log.apply(conn, holder, &mut inserter, (budget, &mut stride))?
+                && !log.apply(conn, holder, &mut inserter, budget, &mut backlog)?
             {
                 had_entries = conn.has(WHAT, &any, [])?;
                 return Ok(None);
@@ -503,9 +501,8 @@ fn build_one(
         if let Some(published) = published {
             return Ok((!published).then_some(Flaw::Emptied));
         }
-        warn_if_outpaced(job, index, &stride);
         if let Some(log) = &log {
-            log.prefetch(job.conn(), holder, &stride);
+            log.prepare_next(job, holder, backlog);
         }
     }
 }
@@ -536,17 +533,6 @@ fn build_at_once(
         }
         Ok(flaw)
     })
-}
-
-fn warn_if_outpaced(job: &Job<'_>, index: &Definition, stride: &Stride) {
-    if stride.losses == LOSSES_BEFORE_WARNING {
-        job.monitor.warn(&format!(
-            "the application writes table {} faster than index {} catches up: it is built once those writes slow down, \
-             or with a larger --max-lock",
-            index.table.sql(),
-            ident(&index.name)
-        ));
-    }
 }
 
 /// Makes the holder's b-tree the index, inside the caller's transaction.

@@ -5,7 +5,6 @@
 //! that of the row as it is now. Whichever version of a row the scan has seen, it is either current or in a record.
 
 use std::ffi::CStr;
-use std::time::Duration;
 
 use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
@@ -19,7 +18,9 @@ use super::load::Inserter;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{self, Affinity, DbError, Doing, KeyKind, Position, Sql};
+use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::pace::Backlog;
 use crate::job::track::{self, Triggers};
 
 const WHAT: &str = "apply the application's writes to an index";
@@ -92,36 +93,6 @@ pub(super) fn triggers(
     Ok(triggers)
 }
 
-/// How long a transaction applies records. That is a batch's time, and longer while the log does not shrink.
-pub(super) struct Stride {
-    time: Duration,
-    time_max: Duration,
-    /// The records that the last transaction has left.
-    left: u64,
-    /// Those that it has applied.
-    applied: u64,
-    /// Transactions in a row that had the longest time, and left more than the one before.
-    pub losses: u32,
-}
-
-impl Stride {
-    pub fn new(max_lock: Duration) -> Self {
-        // The pages of records are scattered, so the commit takes as long as the statements.
-        let time_max = (max_lock / 4).max(Duration::from_millis(10));
-        Self { time: Duration::ZERO, time_max, left: u64::MAX, applied: 0, losses: 0 }
-    }
-
-    fn time(&self, of_batch: Duration) -> Duration {
-        self.time.max(of_batch * 2 / 3)
-    }
-
-    fn learn(&mut self, left: u64, time: Duration) {
-        let has_lost = left >= std::mem::replace(&mut self.left, left);
-        self.losses = if has_lost && time >= self.time_max { self.losses + 1 } else { 0 };
-        self.time = if has_lost { (time * 3 / 2).min(self.time_max) } else { time * 9 / 10 };
-    }
-}
-
 /// The records of one index.
 pub(super) struct WriteLog<'l> {
     index: &'l Definition,
@@ -171,15 +142,18 @@ impl<'l> WriteLog<'l> {
         Ok(Some((id, [old, current])))
     }
 
-    /// Reads the rows and the entries of the next transaction, so that it need not wait for the disk.
-    pub fn prefetch(&self, conn: &Connection, holder: &Holder, stride: &Stride) {
+    /// Reports a transaction's `backlog` to the pace. Then it reads the rows and the entries of the
+    /// next one, so that it need not wait for the disk.
+    pub fn prepare_next(&self, job: &mut Job<'_>, holder: &Holder, backlog: Backlog) {
+        job.pace.report_backlog(backlog.until_empty());
+        let conn = job.conn();
         let read = || -> Result<()> {
             let snapshot = conn.unchecked_transaction().doing(WHAT)?;
             let table = holder.open(conn, &self.index.layout)?;
             let is_entry = self.index.has_fields(self.index.layout.fields);
             let sql = format!("SELECT 1 FROM {table} WHERE {is_entry}");
             let mut last = 0;
-            for _ in 0..stride.applied + PREFETCH_MARGIN {
+            for _ in 0..backlog.taken + PREFETCH_MARGIN {
                 let Some((id, entries)) = self.next(conn, last)? else { break };
                 for entry in entries.iter().flatten() {
                     let fields = entry::values(entry).map(ToSqlOutput::Borrowed);
@@ -190,7 +164,7 @@ impl<'l> WriteLog<'l> {
             Ok(snapshot.commit().doing(WHAT)?)
         };
         // A log that does not shrink needs all the time. The transaction reports any error.
-        if stride.losses == 0 {
+        if !job.pace.is_behind() {
             let _ = read();
         }
     }
@@ -204,10 +178,12 @@ impl<'l> WriteLog<'l> {
         conn: &Connection,
         holder: &mut Holder,
         inserter: &mut Inserter<'_>,
-        (budget, stride): (&mut Budget, &mut Stride),
+        budget: &mut Budget,
+        backlog: &mut Backlog,
     ) -> Result<bool> {
-        budget.time = stride.time(budget.time);
-        stride.applied = 0;
+        // The pages of records are scattered, so the commit takes as long as the statements.
+        budget.time = budget.time * 2 / 3;
+        let mut taken = 0;
         let (mut last, mut fits) = (0, true);
         while fits && let Some((id, [old, current])) = self.next(conn, last)? {
             if let Some(old) = old.filter(|old| Some(old) != current.as_ref()) {
@@ -226,13 +202,13 @@ impl<'l> WriteLog<'l> {
                 inserter.insert(conn, holder, (&current, 1, entry::has_null(&current)))?;
                 self.check_unique(conn, &inserter.table, &current)?;
             }
-            stride.applied += 1;
+            taken += 1;
             (last, fits) = (id, budget.spend(0, RECORD_BYTES));
         }
         conn.run(WHAT, &format!("DELETE FROM {} WHERE rowid <= ?1", self.name), [last])?;
         let sql = format!("SELECT coalesce(max(rowid) - ?1, 0) FROM {}", self.name);
         let left = conn.value(WHAT, &sql, [last])?;
-        stride.learn(left, budget.time);
+        *backlog = Backlog { before: backlog.left, taken, left };
         Ok(left == 0)
     }
 

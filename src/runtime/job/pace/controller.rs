@@ -12,6 +12,8 @@
 //! - Long waits for the lock shorten the gaps and lengthen the holds, so that the job keeps about a
 //!   fifth of the time.
 //! - Holds and share grow while the job's backlog does not shrink, up to half of the time.
+//! - If that is not enough, holds grow towards the length of the application's own transactions,
+//!   because the job gets only one hold for each of those. Only then is `--hold-ms` exceeded.
 
 mod load;
 #[cfg(test)]
@@ -21,6 +23,7 @@ use std::time::Duration;
 
 use self::load::Load;
 use crate::job::gap::{Margin, until_next_try};
+use crate::job::options::MAX_LOCK;
 
 /// The moments at which a writer tries again, counted from its first try.
 const HOLDS_MS: [u64; 4] = [1, 3, 8, 18];
@@ -28,7 +31,13 @@ const HOLDS_MS: [u64; 4] = [1, 3, 8, 18];
 /// multiple of the hold's limit. No cycle divides the handler's sleeps of 25, 50 and 100 ms: a
 /// waiter would then wake up in a hold again and again.
 const CYCLES: [f64; 4] = [3.75, 2.35, 1.8, 1.6];
-const PRESSURE_MAX: usize = CYCLES.len() - 1;
+const FULL_SHARE: usize = CYCLES.len() - 1;
+/// Each level of pressure above [`FULL_SHARE`] doubles the hold.
+const PRESSURE_MAX: usize = FULL_SHARE + 5;
+/// Without `--max-lock`, catching up may lock for this multiple of a wait for the application, but
+/// for no more than a fifth of the usual busy timeout.
+const LOCK_FACTOR: u32 = 10;
+const LOCK_MAX: Duration = Duration::from_secs(1);
 /// The longest cycle for a hold that the user has set.
 const FIXED_CYCLE_MAX: f64 = 2.7;
 /// A gap and the wait for the lock together take at most this multiple of the hold.
@@ -71,8 +80,18 @@ pub struct Backlog {
     pub left: u64,
 }
 
+impl Backlog {
+    /// The same round of a log that one transaction must empty, so that no remainder is negligible.
+    pub(crate) fn until_empty(self) -> Self {
+        let raised = |entries| if self.left == 0 { entries } else { entries + BACKLOG_SMALL };
+        Self { before: raised(self.before), left: raised(self.left), ..self }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Controller {
+    /// `--max-lock`, if the user has set it.
+    max_lock: Option<Duration>,
     /// `--hold-ms`, if the user has set it.
     pub fixed_hold: Option<Duration>,
     /// `None` until the first observation.
@@ -81,7 +100,7 @@ pub(super) struct Controller {
     connected_at: Option<Duration>,
     written_at: Option<Duration>,
     load: Load,
-    /// An index into [`HOLDS_MS`] and [`CYCLES`].
+    /// Up to [`FULL_SHARE`], an index into [`HOLDS_MS`] and [`CYCLES`].
     pressure: usize,
     /// The sums of the rounds since the backlog was last judged, and when that was.
     rounds: Backlog,
@@ -89,6 +108,10 @@ pub(super) struct Controller {
 }
 
 impl Controller {
+    pub fn new(max_lock: Option<Duration>) -> Self {
+        Self { max_lock: max_lock.filter(|limit| !limit.is_zero()), ..Self::default() }
+    }
+
     /// Takes the time, and whether another process has the database open.
     pub fn observe(&mut self, now: Duration, has_neighbour: bool) {
         self.load.age(now.saturating_sub(self.now.unwrap_or(now)));
@@ -124,9 +147,11 @@ impl Controller {
 
         let Backlog { before, taken, left } = std::mem::take(&mut self.rounds);
         let gain = before.saturating_sub(left);
-        if is_small || gain > taken / 3 * 2 {
+        if is_small {
+            self.pressure = self.pressure.saturating_sub(1).min(FULL_SHARE);
+        } else if gain > taken / 3 * 2 {
             self.pressure = self.pressure.saturating_sub(1);
-        } else if gain <= taken / 3 {
+        } else if gain == 0 || gain <= taken / 3 && self.pressure < FULL_SHARE {
             self.pressure = (self.pressure + 1).min(PRESSURE_MAX);
         }
         self.judged_at = self.now.unwrap_or_default();
@@ -139,7 +164,12 @@ impl Controller {
 
     /// Whether the backlog needs the largest share that the job takes.
     pub fn is_behind(&self) -> bool {
-        self.pressure == PRESSURE_MAX
+        self.pressure >= FULL_SHARE
+    }
+
+    /// The longest that one transaction may take to catch up with the application.
+    pub fn lock_max(&self) -> Duration {
+        self.max_lock.unwrap_or((self.load.blocked_wait() * LOCK_FACTOR).clamp(MAX_LOCK, LOCK_MAX))
     }
 
     /// Whether another process has had the database open at any observation.
@@ -187,16 +217,18 @@ impl Controller {
     }
 
     fn hold_beside_writers(&self) -> Duration {
+        let usual = self.usual_hold();
+        let needed = usual * (1 << self.pressure.saturating_sub(FULL_SHARE));
+        needed.min(self.lock_max() / 3).max(usual)
+    }
+
+    fn usual_hold(&self) -> Duration {
         self.fixed_hold.unwrap_or_else(|| {
             // A lock that takes long to get must be worth that wait.
             let needed = self.load.mean_wait() / 3;
             let holds = HOLDS_MS.map(Duration::from_millis);
             let first = self.pressure.max(usize::from(self.load.is_busy()));
-            holds
-                .into_iter()
-                .skip(first)
-                .find(|hold| *hold >= needed)
-                .unwrap_or(holds[PRESSURE_MAX])
+            holds.into_iter().skip(first).find(|hold| *hold >= needed).unwrap_or(holds[FULL_SHARE])
         })
     }
 
@@ -205,7 +237,7 @@ impl Controller {
             return Duration::ZERO;
         }
         let most = self.fixed_hold.map_or(f64::MAX, |_| FIXED_CYCLE_MAX);
-        let cycle = self.hold_beside_writers().mul_f64(CYCLES[self.pressure].min(most));
+        let cycle = self.usual_hold().mul_f64(CYCLES[self.pressure.min(FULL_SHARE)].min(most));
         let wait = self.load.mean_wait();
         cycle.saturating_sub(held).min((held * GAP_FACTOR_MAX).saturating_sub(wait))
     }

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use crate::db::DbError;
+use super::schedule::CROWDED_PAGES;
 use crate::db::locks::LockWatch;
+use crate::db::{DbError, WalMark};
 use crate::job::checkpointer::{checkpoint, count_pages, try_checkpoint};
 use crate::job::lock_wait::waiting_for_readers;
 use crate::job::readers::Readers;
@@ -39,6 +40,7 @@ impl Restart<'_> {
         let mut stopped = None;
         let mut left_before = u64::MAX;
         for round in 0..ROUNDS_MAX {
+            let before = WalMark::take(self.conn);
             if !self.copy_present_pages()? {
                 return Ok(round > 0);
             }
@@ -50,7 +52,7 @@ impl Restart<'_> {
                 return Ok(true);
             }
             stopped.get_or_insert_with(|| self.readers.stop());
-            if round > 1 && left >= left_before {
+            if round > 1 && left >= left_before || self.has_large_commits(before, left) {
                 break;
             }
             left_before = left;
@@ -60,6 +62,15 @@ impl Restart<'_> {
             waiting_for_readers(LOCKED_READ, || checkpoint(self.conn, "RESTART"))?;
         }
         Ok(true)
+    }
+
+    /// Whether the commits since `before`, with so many `pages`, each fill a usual WAL. Further rounds
+    /// would gain nothing, and such an application waits for a checkpoint after each commit anyway.
+    fn has_large_commits(&self, before: WalMark, pages: u64) -> bool {
+        let commits = WalMark::take(self.conn).commits().zip(before.commits());
+        commits.is_some_and(|(now, then)| {
+            pages / u64::from(now.wrapping_sub(then).max(1)) >= CROWDED_PAGES
+        })
     }
 
     /// Copies at least the pages that the WAL has now, unless a reader prevents that.

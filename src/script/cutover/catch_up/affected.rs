@@ -10,6 +10,7 @@ use crate::cutover::slice::input::SliceLimit;
 use crate::cutover::special::assigned_ids::{IdTracker, SpentRange};
 use crate::cutover::special::{cutoffs, instant, utf16};
 use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::unreached::Unreached;
 use crate::cutover::tables::write_log::{self, Dirty, Images};
 use crate::job::error::Result;
 use crate::lineage::index_types::CopyId;
@@ -39,6 +40,33 @@ impl<'t> Affected<'t> {
         self.dirty.iter_enumerated().try_for_each(|(at, dirty)| {
             instant::check_copy(slices, &tables.copies[at], dirty, limit)
         })
+    }
+
+    /// Leaves out the rows that were copied after their writes. The marks of a copy are dropped
+    /// before its log can become empty, because its numbers then begin again.
+    pub fn skip_unreached(
+        &mut self,
+        slices: &SliceRunner<'_>,
+        unreached: &mut Unreached,
+    ) -> Result<()> {
+        for (at, order) in std::mem::take(unreached) {
+            let copy = &slices.plan.copies[at];
+            let source = copy.flow.nodes[0].source;
+            let Some(&images) = self.images.iter().find(|one| one.log.number == source) else {
+                continue;
+            };
+            if let Dirty::Values(values) = &mut self.dirty[at]
+                && let Some(keys) = slices.read_within(&SliceLimit::default(), |conn| {
+                    Ok(order.outdated_keys(conn, slices.plan, copy, images)?)
+                })?
+            {
+                *values = keys;
+            }
+            if order.has_marks_after(images.last) {
+                unreached.insert(at, order);
+            }
+        }
+        Ok(())
     }
 
     /// Reads at most `images_max` images of each log, in one snapshot.

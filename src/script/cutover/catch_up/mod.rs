@@ -10,6 +10,7 @@ pub(super) mod duplicates;
 mod helper_indexes;
 mod last_round;
 pub(super) mod repeat;
+mod store;
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -21,22 +22,21 @@ use self::affected::{Affected, remove_images};
 use self::checking::Checker;
 use self::cold_pages::ColdPages;
 use self::last_round::Bounds;
+use self::store::store_slices;
 use super::analyse::plan::{CopyPlan, Plan};
 use super::slice::SliceRunner;
 use super::slice::input::SliceLimit;
-use super::slice::partitions::{Computed, compute_partitions};
+use super::slice::partitions::compute_partitions;
 use super::special::assigned_ids::{self, IdTracker};
 use super::special::kept_records;
 use super::state::State;
 use super::switch::substitute::Substitute;
 use super::tables::CutoverTables;
 use super::tables::rows::RowBuffer;
-use super::tables::skipped::check_may_skip;
 use super::tables::write_log::{Dirty, Images};
-use super::tables::writer::{CopyWriter, Purpose, check_same};
+use super::tables::writer::{CopyWriter, Purpose};
 use super::{copy, pace};
 use crate::cutover::setback::Setback;
-use crate::db::Doing;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::ordered::{Cut, ordered};
@@ -105,8 +105,10 @@ impl<'c> CatchUp<'c> {
         }
         self.build_helper_indexes(runner.job)?;
         let images = self.round_images(backlog);
-        let affected = Affected::read(slices, tables, &self.ids, images, &SliceLimit::default())?;
+        let mut affected =
+            Affected::read(slices, tables, &self.ids, images, &SliceLimit::default())?;
         affected.check_instant(slices, tables, &SliceLimit::default())?;
+        affected.skip_unreached(slices, &mut self.writer.unreached)?;
         let mut whole = Vec::new();
         for (at, dirty) in affected.dirty.iter_enumerated() {
             self.ids.prepare_for(runner, at, dirty)?;
@@ -182,6 +184,7 @@ impl<'c> CatchUp<'c> {
         {
             return Ok(false);
         }
+        self.writer.unreached.clear();
         last_round::run(conn, self.slices, &self.writer, &self.ids, self.last_bounds)
     }
 
@@ -277,47 +280,4 @@ impl<'c> CatchUp<'c> {
 fn has_long_rounds(plan: &Plan) -> bool {
     let is_simple = |copy: &CopyPlan| copy.flow.nodes.len() <= 1 && !assigned_ids::occur_in(copy);
     plan.copies.iter().all(is_simple) && plan.checks().next().is_none()
-}
-
-/// Stores the rows that were `computed` for some values each. Returns false at a slice that is
-/// `None`, because the copy must be computed whole.
-fn store_slices(
-    runner: &mut Runner<'_, '_>,
-    writer: &mut CopyWriter<'_>,
-    slices: &SliceRunner<'_>,
-    at: CopyId,
-    computed: impl Iterator<Item = Result<Option<(RowBuffer, Computed)>>>,
-) -> Result<bool> {
-    let copy_table = &writer.tables.copies[at];
-    let mut before = writer.tables.backlog(runner.job.conn())?;
-    for slice in computed {
-        let Some((values, computed)) = slice? else { return Ok(false) };
-        if copy_table.copy.kept.is_some() {
-            continue;
-        }
-        check_may_skip(slices.file(), &computed.skipped)?;
-        // Without a snapshot, each commit of the application would empty the connection's cache.
-        let find_changes = |conn: &Connection| {
-            let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-            computed.changes(&snapshot, copy_table, &values)
-        };
-        let changes = find_changes(runner.job.conn())?;
-        writer.store(runner, at, &changes, Purpose::CatchUp)?;
-        writer.replace_skipped(runner, at, &values, &computed.skipped)?;
-        // Only such a copy can be read back. In others a row may still wait for its key, or have moved.
-        if !changes.is_empty() && copy_table.copy.flow.keeps_keys {
-            let left = find_changes(runner.job.conn())?;
-            check_same(runner.job.id(), copy_table, &left)?;
-        }
-        // The pace must not wait for the end of a long round to learn that it falls behind.
-        if values.len() == thresholds().slice_values && has_long_rounds(slices.plan) {
-            let logged = writer.tables.backlog(runner.job.conn())?;
-            // Only half of them count, because a small gain would need many further rounds.
-            let taken = (values.len() / slices.plan.copies.len() / 2) as u64;
-            let left = logged.saturating_sub(taken);
-            runner.job.pace.report_backlog(Backlog { before, taken, left });
-            before = logged;
-        }
-    }
-    Ok(true)
 }

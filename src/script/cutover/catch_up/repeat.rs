@@ -76,8 +76,7 @@ pub(crate) fn converge(
         }
         stalls += u32::from(round.took_all && left > LAST_IMAGES.max(round.backlog / 8 * 7));
         if stalls == STALLS_MAX {
-            let max_lock = runner.job.options.sql.effective_max_lock();
-            catch_up.last_bounds = Bounds::for_backlog(left, max_lock);
+            catch_up.last_bounds = Bounds::for_backlog(left, runner.job.pace.lock_max());
             stalls = 0;
         }
     }

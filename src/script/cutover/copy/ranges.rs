@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::Sender;
+use parking_lot::Mutex;
 
 use super::pack::{Batch, Batcher, Covered};
 use super::parts::CopyParts;
@@ -18,6 +19,7 @@ use crate::cutover::slice::range::{RangeResult, compute_range};
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows;
 use crate::cutover::tables::skipped::check_may_skip;
+use crate::cutover::tables::unreached::ReadOrder;
 use crate::cutover::tables::writer::{CopyWriter, read_back};
 use crate::cutover::{pace, state};
 use crate::db::{Position, Range, Splitter, threads};
@@ -79,10 +81,22 @@ pub(super) fn copy_ranges(
         None => sizing::root_rows(runner.job, &slices, copy)?,
     };
     let rows_total = state::of(runner).copies[at].rows_total;
+    let mut logs = writer.tables.logs.iter().filter(|_| ReadOrder::applies_to(&slices, copy));
+    let log = logs.find(|log| log.number == copy.flow.nodes[0].source);
+    let read_order = Mutex::new(ReadOrder::default());
     let cut = |hand_out: HandOut<'_, Range>| {
         let splitter = Splitter::new(plan.root_table(copy), rows, after.clone()).weighing(8);
         let splitter = slices.readers.read(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
-        slices.readers.split(splitter, hand_out).map(drop)
+        let mut noted = Ok(());
+        slices.readers.split(splitter, &mut |range| {
+            if let Some(log) = log {
+                noted = slices
+                    .readers
+                    .read(|conn| Ok(read_order.lock().before_reading(conn, log, &range)?));
+            }
+            noted.is_ok() && hand_out(range)
+        })?;
+        noted
     };
     let yields = means.format.is_some() && runner.job.workers_yield();
     let threads = runner.job.threads_while_writing();
@@ -116,6 +130,10 @@ pub(super) fn copy_ranges(
         let fingerprints = copy_table.fingerprints.iter().map(|one| &one.name);
         let mut names = fingerprints.chain([&copy_table.name]);
         names.try_for_each(|name| placed::check(runner.job, name))?;
+    }
+    let read_order = read_order.into_inner();
+    if failure.is_none() && read_order.has_marks_after(0) {
+        writer.unreached.insert(at, read_order);
     }
     match failure {
         None => writer.counters.update_progress(runner, at, |progress| {

@@ -8,6 +8,7 @@ pub(super) mod skipped;
 pub(super) mod storage;
 pub(super) mod unique;
 pub(super) mod unique_search;
+pub(super) mod unreached;
 pub(super) mod write_log;
 pub(super) mod writer;
 

@@ -137,6 +137,11 @@ impl<'p> SourceLog<'p> {
         conn.value(WHAT, &format!("SELECT count(*) FROM (SELECT DISTINCT {key} FROM {name})"), [])
     }
 
+    /// What follows `FROM` in a query for the images with these numbers, and those between.
+    pub fn between_sql(&self, first: i64, last: i64) -> String {
+        format!("main.{} WHERE {} BETWEEN {first} AND {last}", self.name, self.id)
+    }
+
     /// Its first `limit` images; `None` if it is empty.
     pub fn first_images(
         &self,

@@ -8,6 +8,7 @@ use super::CutoverTables;
 use super::copy_table::{Applied, CopyTable};
 use super::rows::{self, RowBuffer, RowChange};
 use super::skipped::Skipped;
+use super::unreached::Unreached;
 use crate::cutover::pace;
 use crate::cutover::special::counters::Counters;
 use crate::cutover::special::search_index;
@@ -31,13 +32,20 @@ pub enum Purpose {
 pub(crate) struct CopyWriter<'c> {
     pub tables: &'c CutoverTables<'c>,
     pub counters: Counters<'c>,
+    pub unreached: Unreached,
     has_indexes: bool,
     guards: Vec<BlobGuard>,
 }
 
 impl<'c> CopyWriter<'c> {
     pub fn new(tables: &'c CutoverTables<'c>, counters: Counters<'c>) -> Self {
-        Self { tables, counters, has_indexes: false, guards: Vec::new() }
+        Self {
+            tables,
+            counters,
+            unreached: Unreached::new(),
+            has_indexes: false,
+            guards: Vec::new(),
+        }
     }
 
     /// The writer for copies whose indexes are built. It looks for a duplicate of each row that it stores.

@@ -41,6 +41,8 @@ pub(super) fn verify_rows(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_
         Verification::MayLackWrites => true,
     };
     state::enter(runner, Stage::Verifying)?;
+    // The comparison leaves every logged row to the catch-up.
+    catch_up.writer.unreached.clear();
     if may_lack_writes {
         catch_up.ids.prepare_for_any_write(runner)?;
     }

@@ -50,6 +50,11 @@ impl Load {
         self.waited.div_f64(self.samples + PRIOR_SAMPLES)
     }
 
+    /// How long a wait takes, if there is one. The application's transactions take about twice that.
+    pub fn blocked_wait(&self) -> Duration {
+        self.waited.div_f64(self.blocked + 0.25)
+    }
+
     /// Whether the application's writers are likely to wait for each other, or for checkpoints.
     pub fn is_busy(&self) -> bool {
         self.blocked > BUSY_SHARE * (self.samples + PRIOR_SAMPLES)

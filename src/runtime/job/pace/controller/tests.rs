@@ -175,9 +175,9 @@ fn a_job_advances_beside_any_application_and_adds_little_to_its_waits() {
 
 #[test]
 fn a_job_keeps_up_with_writes_that_cost_less_to_follow_than_to_make() {
-    for (seed, app) in applications().filter(|(_, app)| app.hold < millis(20)) {
+    for (seed, app) in applications() {
         let ours = play(app, &Job::Controlled(app.hold / 2), seed);
-        assert!(ours.backlog < millis(200), "{app:?}\n{ours:?}");
+        assert!(ours.backlog < millis(200).max(app.hold * 10), "{app:?}\n{ours:?}");
     }
 }
 
@@ -196,11 +196,28 @@ fn only_a_hold_that_the_user_has_not_set_follows_the_load() {
         for round in 0..20 {
             controller.observe(millis(100 * round), true);
             controller.observe_lock(millis(90), 50);
-            controller.observe_backlog(Backlog { before: 1000, taken: 100, left: 1100 });
+            controller.observe_backlog(Backlog { before: 1000, taken: 100, left: 990 });
         }
         let hold = controller.hold(Margin::Wide);
         assert!((millis(limit) * 8 / 10..millis(limit)).contains(&hold), "{hold:?}");
         assert!(controller.is_behind() && controller.gap(hold, Margin::Wide) >= hold);
+    }
+}
+
+#[test]
+fn a_growing_backlog_gets_holds_like_those_of_the_application_within_max_lock() {
+    for (waited, max_lock, expected) in
+        [(0, None, 33..34), (60, None, 190..200), (60, Some(90), 30..31), (900, None, 333..334)]
+    {
+        let mut controller = Controller::new(max_lock.map(millis));
+        for round in 0..20 {
+            controller.observe(millis(100 * round), true);
+            controller.observe_lock(millis(waited), 1);
+            controller.observe_backlog(Backlog { before: 10, taken: 10, left: 11 }.until_empty());
+        }
+        let hold = controller.hold_beside_writers();
+        assert!(expected.contains(&hold.as_millis()), "{hold:?}");
+        assert!(controller.gap(hold, Margin::Wide) >= hold);
     }
 }
 
