@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
+use super::gap::turn_of_waiters;
 use super::monitor::Monitor;
 use super::pace::slow;
 use super::throttle::SystemClock;
@@ -82,10 +83,31 @@ fn wait_for_lock(tries: i32) -> bool {
 }
 
 /// Begins a write transaction, however long others hold the lock. Also returns that wait.
+/// If it `stands_back`, writers that have waited with it go first.
 ///
 /// # Errors
 /// [`DbError::Interrupted`] soon after `cancel` is set.
 pub(super) fn begin<'c>(
+    conn: &'c Connection,
+    cancel: &AtomicBool,
+    monitor: &dyn Monitor,
+    stands_back: bool,
+) -> Result<(Transaction<'c>, Duration), DbError> {
+    let mut earlier = Duration::ZERO;
+    let mut turns = 0;
+    loop {
+        let (transaction, waited) = take_lock(conn, cancel, monitor)?;
+        let Some(turn) = turn_of_waiters(waited, turns).filter(|_| stands_back) else {
+            return Ok((transaction, earlier + waited));
+        };
+        transaction.rollback().doing("begin a batch")?;
+        std::thread::sleep(turn);
+        earlier += waited + turn;
+        turns += 1;
+    }
+}
+
+fn take_lock<'c>(
     conn: &'c Connection,
     cancel: &AtomicBool,
     monitor: &dyn Monitor,

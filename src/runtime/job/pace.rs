@@ -259,6 +259,7 @@ impl<'a> Pace<'a> {
         self.meter.allow_temporary(None);
         let has_neighbour = self.has_neighbour();
         self.controller.observe(self.clock.elapsed(), has_neighbour);
+        session.stands_back = self.controller.stands_back();
         let rows = self.sizer.rows(self.hold()).min(self.batch_rows_max());
         let bytes = self.wal.next_batch_bytes(has_neighbour).min(self.budget_batch_bytes());
         let light = self.sizer.rows_within(bytes);

@@ -56,6 +56,8 @@ pub struct Session<'a> {
     data_version: i64,
     /// The pace leaves a gap after a batch. This one also follows bookkeeping.
     gap: Gap,
+    /// Whether writers that wait for the lock with this session go first. The pace decides that.
+    pub(super) stands_back: bool,
     /// When a transaction has last found that somebody else had written.
     writer_seen: Option<Instant>,
     /// The WAL's count of commits when the last transaction began.
@@ -188,6 +190,7 @@ impl<'a> Session<'a> {
             schema_version: 0,
             data_version: 0,
             gap: Gap::new(SystemClock::real()),
+            stands_back: false,
             writer_seen: None,
             commits: None,
             throttle: None,
@@ -376,7 +379,8 @@ impl<'a> Session<'a> {
         if self.has_seen_writer() {
             self.gap.finish();
         }
-        let (tx, waited) = lock_wait::begin(&self.conn, &self.cancel, self.monitor)?;
+        let (tx, waited) =
+            lock_wait::begin(&self.conn, &self.cancel, self.monitor, self.stands_back)?;
         let began = Instant::now();
         let conn: &Connection = &tx;
         let fence = match lease {

@@ -50,6 +50,15 @@ pub(super) fn until_next_try(held: Duration, margin: Margin) -> Duration {
     sleep.min(AWAITED_SLEEP_MAX) + margin.wake_up()
 }
 
+/// How long the job stands back when it has `waited` for another writer, after so many earlier
+/// `turns` of that kind. The job polls faster than the application's waiting writers, and would take
+/// the lock from them. They may have waited longer than the job.
+pub(super) fn turn_of_waiters(waited: Duration, turns: u32) -> Option<Duration> {
+    const NEGLIGIBLE: Duration = Duration::from_micros(400);
+    const TURNS_MAX: u32 = 4;
+    (waited > NEGLIGIBLE && turns < TURNS_MAX).then(|| until_next_try(waited * 3, Margin::Wide))
+}
+
 /// The gap after the last transaction. Work outside the lock counts towards it.
 pub(super) struct Gap<C = SystemClock> {
     clock: C,

@@ -6,9 +6,10 @@
 //! - `SQLite`'s busy handler tries again 1, 3, 8 and 18 ms after it has met a lock. A hold ends
 //!   just before one of those moments, and the gap outlasts the sleep of any waiter.
 //! - An application that seldom has the lock seldom waits for it, and gets the shortest hold.
-//! - The writers of a busier one also meet each other, and each failed try lengthens their sleep.
-//!   The job takes just under a quarter of the time, in fewer and longer holds. Each waiter then
-//!   has two tries within one gap.
+//! - Writers also meet each other, and each failed try lengthens their sleep. A job that has met
+//!   the lock therefore stands back, and works in the application's pauses.
+//! - A busy application has few pauses. The job takes just under a quarter of the time, in fewer
+//!   and longer holds. Each waiter then has two tries within one gap.
 //! - Long waits for the lock shorten the gaps and lengthen the holds, so that the job keeps about a
 //!   fifth of the time.
 //! - Holds and share grow while the job's backlog does not shrink, up to half of the time.
@@ -42,6 +43,8 @@ const LOCK_MAX: Duration = Duration::from_secs(1);
 const FIXED_CYCLE_MAX: f64 = 2.7;
 /// A gap and the wait for the lock together take at most this multiple of the hold.
 const GAP_FACTOR_MAX: u32 = 4;
+/// The same for the wait alone: a lock that takes long to get must be worth that.
+const WAIT_FACTOR: u32 = 3;
 
 /// Longer holds gain nothing, and a process that connects waits for one of them.
 const HOLD_ALONE: Duration = Duration::from_millis(25);
@@ -50,6 +53,8 @@ const HOLD_BESIDE_READERS: Duration = Duration::from_millis(8);
 const WRITING_FOR: Duration = Duration::from_secs(1);
 /// How long another write is to be expected after the last one.
 const RESTING_FOR: Duration = Duration::from_mins(1);
+/// How long writers are expected to meet each other again.
+const QUEUING_FOR: Duration = Duration::from_secs(5);
 
 /// A backlog of this size needs no pressure.
 const BACKLOG_SMALL: u64 = 256;
@@ -99,6 +104,8 @@ pub(super) struct Controller {
     has_neighbour: bool,
     connected_at: Option<Duration>,
     written_at: Option<Duration>,
+    /// When the job has last waited behind several commits, which suggests several writers.
+    queued_at: Option<Duration>,
     load: Load,
     /// Up to [`FULL_SHARE`], an index into [`HOLDS_MS`] and [`CYCLES`].
     pressure: usize,
@@ -132,6 +139,9 @@ impl Controller {
         if foreign_commits > 0 || !waited.is_zero() {
             self.written_at = self.now;
         }
+        if foreign_commits > 1 && !waited.is_zero() {
+            self.queued_at = self.now;
+        }
     }
 
     /// Raises the pressure if new entries replace two thirds of the processed ones, and lowers it
@@ -141,7 +151,9 @@ impl Controller {
         self.rounds.taken += round.taken;
         self.rounds.left += round.left;
         let is_small = round.left <= BACKLOG_SMALL;
-        if !is_small && self.is_recent(Some(self.judged_at), BACKLOG_PERIOD) {
+        // Between two long transactions of the application, any backlog shrinks.
+        let period = BACKLOG_PERIOD.max(self.load.blocked_wait() * 4);
+        if !is_small && self.is_recent(Some(self.judged_at), period) {
             return;
         }
 
@@ -195,6 +207,11 @@ impl Controller {
         }
     }
 
+    /// Whether the job lets writers go first that wait for the lock with it.
+    pub fn stands_back(&self) -> bool {
+        self.is_recent(self.queued_at, QUEUING_FOR) && self.pressure == 0 && !self.load.is_busy()
+    }
+
     /// The hold that the next transaction aims at.
     pub fn hold(&self, margin: Margin) -> Duration {
         let least = self.fixed_hold.unwrap_or_default();
@@ -224,8 +241,7 @@ impl Controller {
 
     fn usual_hold(&self) -> Duration {
         self.fixed_hold.unwrap_or_else(|| {
-            // A lock that takes long to get must be worth that wait.
-            let needed = self.load.mean_wait() / 3;
+            let needed = self.load.mean_wait() / WAIT_FACTOR;
             let holds = HOLDS_MS.map(Duration::from_millis);
             let first = self.pressure.max(usize::from(self.load.is_busy()));
             holds.into_iter().skip(first).find(|hold| *hold >= needed).unwrap_or(holds[FULL_SHARE])
@@ -233,7 +249,9 @@ impl Controller {
     }
 
     fn gap_for_load(&self, held: Duration) -> Duration {
-        if !self.load.is_busy() {
+        let is_lengthened =
+            self.load.mean_wait() / WAIT_FACTOR > Duration::from_millis(HOLDS_MS[0]);
+        if !self.load.is_busy() && !is_lengthened {
             return Duration::ZERO;
         }
         let most = self.fixed_hold.map_or(f64::MAX, |_| FIXED_CYCLE_MAX);

@@ -10,9 +10,9 @@ const MEMORY: Duration = Duration::from_secs(1);
 const PRIOR_SAMPLES: f64 = 16.0;
 /// An application is busy from this share of samples that meet its lock, from so much waiting
 /// within [`MEMORY`], or from so many commits.
-const BUSY_SHARE: f64 = 0.12;
-const BUSY_WAIT: Duration = Duration::from_millis(40);
-const BUSY_COMMITS: f64 = 200.0;
+const BUSY_SHARE: f64 = 0.24;
+const BUSY_WAIT: Duration = Duration::from_millis(650);
+const BUSY_COMMITS: f64 = 135.0;
 
 /// Sums in which each observation fades with its age.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl Load {
         self.waited.div_f64(self.blocked + 0.25)
     }
 
-    /// Whether the application's writers are likely to wait for each other, or for checkpoints.
+    /// Whether the application leaves too few pauses for the job to work in those alone.
     pub fn is_busy(&self) -> bool {
         self.blocked > BUSY_SHARE * (self.samples + PRIOR_SAMPLES)
             || self.waited > BUSY_WAIT
