@@ -32,6 +32,7 @@ pub mod panics;
 pub mod precondition;
 pub mod progress;
 pub mod publication;
+pub mod read_gaps;
 pub mod readers;
 pub mod report;
 pub mod request;

@@ -20,7 +20,6 @@ pub mod order;
 pub(crate) mod paced;
 pub mod prepare;
 pub(crate) mod read_ahead;
-pub(crate) mod read_gaps;
 pub mod report;
 pub mod rollback;
 pub mod rule;

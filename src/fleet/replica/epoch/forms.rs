@@ -28,9 +28,9 @@ use crate::derived::kind::Kind;
 use crate::derived::kind::set::elements::{Element, Elements};
 use crate::derived::kind::set::mode::{EpochSet, visible_adds};
 use crate::derived::kind::set::sql::SetStore;
-use crate::derived::pipeline::read_gaps::ReadGaps;
 use crate::exchange::digest::dot::{DotDeriver, Life};
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::read_gaps::ReadGaps;
 use crate::job::state::{ClosedObjects, CohortRule, side_table};
 
 /// Objects that are compared in one snapshot.

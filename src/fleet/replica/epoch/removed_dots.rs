@@ -17,9 +17,9 @@ use crate::derived::kind::set::lives::IS_MARK;
 use crate::derived::kind::set::mode::EpochSet;
 use crate::derived::kind::trigger::of;
 use crate::derived::pipeline::paced::write_each;
-use crate::derived::pipeline::read_gaps::ReadGaps;
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::read_gaps::ReadGaps;
 
 const WHAT: &str = "find the objects of removes";
 /// The dots that one search keeps in memory.

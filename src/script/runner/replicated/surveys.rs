@@ -16,6 +16,7 @@ use crate::db::{DbError, Splitter};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::job::options::RunOptions;
+use crate::job::read_gaps::ReadGaps;
 use crate::job::state::ChangeRow;
 use crate::job::unordered::share;
 use crate::job::{publication, threads};
@@ -81,12 +82,14 @@ fn survey_in_parallel(
         ..Progress::default()
     });
 
+    let gaps = ReadGaps::new(db);
     let began = Instant::now();
     let readers = (0..threads(options.tuning.threads).min(ranges.len())).map(|_| reader(db));
     share(readers.collect::<Result<Vec<_>, _>>()?, &ranges, &|conn, (range, found)| {
         if options.cancel.load(Ordering::Relaxed) {
             return Err(RunError::Interrupted { doing: "checking the file" });
         }
+        let _reading = gaps.begin_read();
         *found.lock() = column.survey_range(conn, range)?.0;
         let mut progress = progress.lock();
         progress.rows_done += range.rows;

@@ -39,7 +39,6 @@ use crate::db::{Position, Range, Splitter};
 use crate::derived::kind::Subject;
 use crate::derived::kind::rows::Checked;
 use crate::derived::pipeline::DerivedJob;
-use crate::derived::pipeline::read_gaps::ReadGaps;
 use crate::exchange::digest::tree::RowFacts;
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
@@ -48,6 +47,7 @@ use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, HandOut, ordered};
 use crate::job::progress::ReadProgress;
 use crate::job::progress::interruptible;
+use crate::job::read_gaps::ReadGaps;
 use crate::job::readers::Readers;
 
 /// Rows of one range to verify.

@@ -17,7 +17,6 @@ use crate::db::crdt::reader;
 use crate::db::quote::ident;
 use crate::db::{Datum, Position, Range, Splitter, make_durable};
 use crate::derived::kind::deltas::{Exported, Ownership, TooLarge};
-use crate::derived::pipeline::read_gaps::ReadGaps;
 use crate::exchange::segment::{
     ChainHeader, ChainWriter, DeltaError, EncodedBlock, SegmentSize, encode_block,
 };
@@ -25,6 +24,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::monitor::Monitor;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::progress::ReadProgress;
+use crate::job::read_gaps::ReadGaps;
 use crate::job::readers::Readers;
 
 /// How the checkpoints of an export begin.

@@ -17,7 +17,7 @@ const GAP: Duration = Duration::from_millis(150);
 /// The least time between two gaps. It limits their cost when another reader holds the WAL.
 const BETWEEN_GAPS: Duration = Duration::from_secs(1);
 
-pub(crate) struct ReadGaps {
+pub struct ReadGaps {
     wal: PathBuf,
     /// Snapshots share this lock, and a gap holds it alone.
     last: RwLock<LastGap>,
