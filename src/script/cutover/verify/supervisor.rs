@@ -56,7 +56,7 @@ impl<'w> Supervisor<'w> {
         let uncopied = pages.saturating_sub(copied);
         self.earlier_pages = self.earlier_pages.min(uncopied);
         // A large table may exceed `--wal-bytes-max` while it is copied, but should not before.
-        let allowed = (self.wal.planned_bytes / 8).min(job.pace.tuning().wal_bytes_max / 4);
+        let allowed = (self.wal.planned_bytes / 8).min(job.pace.tuning().wal_bytes_max);
         if job.pace.wal.bytes(uncopied - self.earlier_pages) > allowed
             || job.pace.has_company() && Instant::now() > self.snapshot_ends
             || job.pace.must_pause(&mut job.session)?
