@@ -1,6 +1,7 @@
 //! Finds out why a job is slow, and says so in one line with a remedy: to its monitor, and through
 //! an event to `status`.
 
+use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -84,15 +85,17 @@ pub(super) struct Waits {
     since: Duration,
     /// The time of all pauses before this period.
     paused: Duration,
-    /// The last cause that the monitor was told, and when.
-    told: Option<(Discriminant<Cause>, Duration)>,
+    /// When the monitor was last told of each cause. Causes may take turns.
+    told: HashMap<Discriminant<Cause>, Duration>,
     is_stored: bool,
 }
 
 impl Waits {
     /// Begins the period anew, because the job has had nothing to do.
     pub fn restart(&mut self, now: Duration) {
-        *self = Self { writers: Duration::ZERO, checkpoints: Duration::ZERO, since: now, ..*self };
+        self.writers = Duration::ZERO;
+        self.checkpoints = Duration::ZERO;
+        self.since = now;
     }
 
     /// Ends the period, and returns what has taken most of it. Beside any writer, gaps take over
@@ -132,9 +135,9 @@ impl Pace<'_> {
         let line = cause.map(|cause| cause.describe(self.hold()));
 
         if let Some((kind, line)) = cause.as_ref().map(discriminant).zip(line.as_ref())
-            && self.waits.told.is_none_or(|(told, at)| told != kind || now >= at + REPEAT_EVERY)
+            && self.waits.told.get(&kind).is_none_or(|at| now >= *at + REPEAT_EVERY)
         {
-            self.waits.told = Some((kind, now));
+            self.waits.told.insert(kind, now);
             self.monitor.slow(line);
         }
         self.store_slowness(session, line.as_deref())
