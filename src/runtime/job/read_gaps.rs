@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{RwLock, RwLockWriteGuard};
 
-use crate::db::beside;
+use crate::db::{beside, file_bytes};
 
 /// The size up to which a WAL may grow without a gap.
 const WAL_BYTES_MAX: u64 = 8 << 20;
@@ -55,10 +55,6 @@ impl ReadGaps {
         last.ended.is_none_or(|ended| ended.elapsed() >= BETWEEN_GAPS)
             && file_bytes(&self.wal) > last.wal_bytes.max(WAL_BYTES_MAX)
     }
-}
-
-fn file_bytes(path: &Path) -> u64 {
-    std::fs::metadata(path).map_or(0, |file| file.len())
 }
 
 #[cfg(test)]

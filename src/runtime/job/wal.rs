@@ -94,7 +94,7 @@ impl Wal {
             written_pages: 0,
             added_pages: 0,
             is_fixed: false,
-            first_file_bytes: beside(db, "-wal").metadata().map_or(0, |meta| meta.len()),
+            first_file_bytes: db::file_bytes(&beside(db, "-wal")),
             checkpointer: Arc::new(Checkpointer::new(db, Arc::clone(readers))),
         })
     }
@@ -116,10 +116,6 @@ impl Wal {
 
     fn has_litestream(&self) -> bool {
         self.floor_bytes > 0
-    }
-
-    fn file_bytes(&self) -> u64 {
-        self.path.metadata().map_or(0, |meta| meta.len())
     }
 
     /// What the job may add to the WAL while a snapshot is open; `None` under a fixed limit.
@@ -350,7 +346,7 @@ pub fn syncing<T>(db: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let sync = |ended: &Receiver<()>| {
         let (wal, mut synced) = (beside(db, "-wal"), 0);
         while ended.recv_timeout(EVERY) == Err(RecvTimeoutError::Timeout) {
-            let bytes = std::fs::metadata(&wal).map_or(0, |meta| meta.len());
+            let bytes = db::file_bytes(&wal);
             if bytes >= synced + LAST_BATCH_BYTES {
                 db::sync_beside(db, "-wal")?;
                 synced = bytes;

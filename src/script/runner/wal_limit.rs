@@ -1,8 +1,8 @@
 //! Limits the WAL while a long check holds a snapshot.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use crate::db::beside;
+use crate::db::{beside, file_bytes};
 use crate::job::Job;
 use crate::job::throttle::Tuning;
 
@@ -33,8 +33,4 @@ impl WalLimit {
     pub fn is_exceeded(&self) -> bool {
         file_bytes(&self.path) > self.bytes_max
     }
-}
-
-fn file_bytes(path: &Path) -> u64 {
-    std::fs::metadata(path).map_or(0, |meta| meta.len())
 }

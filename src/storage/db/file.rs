@@ -46,6 +46,11 @@ pub fn beside(db: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
+/// The size of a file; 0 if it is missing.
+pub fn file_bytes(path: &Path) -> u64 {
+    path.metadata().map_or(0, |meta| meta.len())
+}
+
 /// By device and inode: the descriptor, and the path by which it was opened.
 type Held = BTreeMap<(u64, u64), (Arc<File>, PathBuf)>;
 static HELD: Mutex<Held> = Mutex::new(Held::new());

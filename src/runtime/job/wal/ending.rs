@@ -41,7 +41,7 @@ impl Wal {
     /// Whether the job has made the file larger than its limit.
     pub(crate) fn is_oversized(&self) -> bool {
         !self.has_litestream()
-            && self.file_bytes() > self.max_bytes.max(self.first_file_bytes)
+            && db::file_bytes(&self.path) > self.max_bytes.max(self.first_file_bytes)
             && self.bytes(self.written_pages) > TRIM_BYTES
     }
 
@@ -59,7 +59,7 @@ impl Wal {
         }
         self.checkpointer.stop()?;
         let space = FreeSpace::at(&self.path);
-        let is_cramped = space.is_some_and(|space| space.room() < self.file_bytes());
+        let is_cramped = space.is_some_and(|space| space.room() < db::file_bytes(&self.path));
         if has_neighbour && has_writers && !is_cramped {
             checkpoint(conn, "PASSIVE")?;
         } else {
@@ -71,7 +71,7 @@ impl Wal {
     /// Cuts the unused end off the file, in short holds of the write lock.
     fn trim(&self, conn: &Connection) -> Result<(), DbError> {
         let what = "truncate the WAL";
-        for step in (1..self.file_bytes() / TRIM_BYTES).rev() {
+        for step in (1..db::file_bytes(&self.path) / TRIM_BYTES).rev() {
             let lock = match Transaction::new_unchecked(conn, TransactionBehavior::Immediate) {
                 Err(error) if db::is_busy(&error) => break,
                 lock => lock.doing(what)?,

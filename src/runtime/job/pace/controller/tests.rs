@@ -237,6 +237,20 @@ fn a_growing_backlog_gets_holds_like_those_of_the_application_within_max_lock() 
 }
 
 #[test]
+fn a_hold_that_the_user_has_set_is_exceeded_only_while_the_backlog_grows() {
+    let mut controller =
+        Controller { fixed_hold: Some(millis(2)), ..Controller::new(Some(millis(90))) };
+    for round in 0..400 {
+        controller.observe(millis(100 * round), true);
+        controller.observe_lock(millis(60), 1);
+        controller.observe_backlog(Backlog { before: 1000, taken: 100, left: 1100 });
+    }
+    assert_eq!(controller.hold_beside_writers(), millis(30));
+    controller.observe_backlog(Backlog { before: 1100, taken: 1100, left: 0 });
+    assert_eq!(controller.hold_beside_writers(), millis(2));
+}
+
+#[test]
 fn holds_and_gaps_follow_the_company() {
     let mut controller = Controller::default();
     assert_eq!(controller.company(), Company::Writing);
