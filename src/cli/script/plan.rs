@@ -127,17 +127,21 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         "writes",
         format!("about {alone} to the database, its WAL and temporary files{more}"),
     ));
+    let gains_way_back = would_gain_way_back(plan, context);
     lines.push(match plan.point_of_no_return {
         _ if context.flags().ways.reversible => (
             "undo",
             "the former tables and a log of writes; `rollback` works until `close`".to_owned(),
         ),
-        _ if context.flags().waivers.no_undo => ("undo", "not possible, because of --no-undo".to_owned()),
+        _ if context.flags().waivers.no_undo => {
+            ("undo", "not possible, because of --no-undo".to_owned())
+        }
         None if plan.undo_bytes == 0 => ("undo", "`rollback` works until `close`".to_owned()),
         Some(line) => (
             "undo",
             format!(
-                "not possible once line {line} has run, unless you pass --reversible; until then, by a log of about {}",
+                "not possible once line {line} has run{}; until then, by a log of about {}",
+                if gains_way_back { ", unless you pass --reversible" } else { "" },
                 units::bytes(plan.undo_bytes)
             ),
         ),
@@ -166,14 +170,14 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
                 "warning",
                 format!("line {} fails on the sample; the run may get past it", failing.line),
             ));
-            lines.extend(suggest_run(plan, context));
+            lines.extend(suggest_run(plan, context, gains_way_back));
         }
         Some(failing) => lines.push((
             "FAILS",
             format!("at line {}: correct the statement or the data before the run", failing.line),
         )),
         None if let Some(why) = denied(context, plan) => lines.push(("DENIED", why)),
-        None => lines.extend(suggest_run(plan, context)),
+        None => lines.extend(suggest_run(plan, context, gains_way_back)),
     }
     let statements: String = plan
         .statements
@@ -183,18 +187,29 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
     format!("{head}{statements}{}\nin all\n{}", review(plan), output::aligned(&lines))
 }
 
-/// The command that runs the file. If the file drops something, it has `--reversible` wherever that is accepted.
-fn suggest_run(plan: &ScriptPlan, context: &Context) -> [(&'static str, String); 2] {
+/// Whether the file drops something that `--reversible` would keep.
+fn would_gain_way_back(plan: &ScriptPlan, context: &Context) -> bool {
     if plan.point_of_no_return.is_none() || context.flags().ways.reversible {
-        return output::next(context.command("run"), "runs it");
+        return false;
     }
     let options = run_options(context, &plan.migration).ok();
-    let can_be_reversible = context.part.name.is_none()
+    context.part.name.is_none()
         && context.migration().ok().zip(options).is_some_and(|(file, mut options)| {
             options.sql.reversible = true;
             options.check().is_ok() && engine::check_runnable(&context.db, &file, &options).is_ok()
-        });
-    if !can_be_reversible {
+        })
+}
+
+/// The command that runs the file. If the file drops something, it has `--reversible` wherever that is accepted.
+fn suggest_run(
+    plan: &ScriptPlan,
+    context: &Context,
+    gains_way_back: bool,
+) -> [(&'static str, String); 2] {
+    if plan.point_of_no_return.is_none() || context.flags().ways.reversible {
+        return output::next(context.command("run"), "runs it");
+    }
+    if !gains_way_back {
         return output::next(
             context.command("run"),
             "runs it; what it drops is then gone permanently",

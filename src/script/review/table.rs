@@ -13,8 +13,15 @@ use crate::text::tokens::Tokens;
 /// A warning, with the statement that it is about.
 pub(super) type Finding<'s> = (&'s Step, Concern, String, String);
 
-const LATER: &str = "first deploy a version that does not use it; or run with --prepare, and switch \
-                     once the running version is stopped";
+/// Remedies for a name that the running version may use, each with its alternative by `--prepare`.
+const BEFORE_DROP: [&str; 2] = [
+    "first deploy a version that does not use it",
+    "; or run with --prepare, and switch once the running version is stopped",
+];
+const BEFORE_TABLE_RENAME: [&str; 2] = ["create a view with the old name", OR_PREPARE];
+const BEFORE_COLUMN_RENAME: [&str; 2] =
+    ["add and fill the new column now and drop the old one later", OR_PREPARE];
+const OR_PREPARE: &str = ", or use --prepare and switch while no version runs";
 
 /// One table or view that exists before the file, and the statements that change it under any of its names.
 pub(super) struct Change<'s> {
@@ -55,6 +62,11 @@ impl<'s> Change<'s> {
             subject(step).is_some_and(|name| names.iter().any(|own| same(own, &name)))
         };
         Self { before, steps: all.iter().filter(is_about).collect(), names, all }
+    }
+
+    /// A change of a replicated table cannot be prepared.
+    fn remedy(&self, [first, prepared]: [&str; 2]) -> String {
+        if self.before.is_replicated { first.to_owned() } else { format!("{first}{prepared}") }
     }
 
     /// The first of its statements whose change of the schema `matches`.
@@ -115,14 +127,19 @@ impl<'s> Change<'s> {
             Some(Ddl::RenameTable { to, .. }) if exists(to) => (
                 step,
                 Concern::RenamedTable,
-                format!("table {name} becomes {}, so statements of the running version that name it fail", ident(to)),
-                "create a view with the old name, or use --prepare and switch while no version runs".to_owned(),
+                format!(
+                    "table {name} becomes {}, so statements of the running version that name it fail",
+                    ident(to)
+                ),
+                self.remedy(BEFORE_TABLE_RENAME),
             ),
             _ => (
                 step,
                 Concern::DroppedTable,
-                format!("{kind} {name} is dropped, so statements of the running version that name it fail"),
-                LATER.to_owned(),
+                format!(
+                    "{kind} {name} is dropped, so statements of the running version that name it fail"
+                ),
+                self.remedy(BEFORE_DROP),
             ),
         })
     }
@@ -150,9 +167,14 @@ impl<'s> Change<'s> {
                     step,
                     Concern::RenamedColumn,
                     format!("{name} becomes {}, {harm}", ident(&new.name)),
-                    "add and fill the new column now and drop the old one later, or use --prepare and switch while no version runs".to_owned(),
+                    self.remedy(BEFORE_COLUMN_RENAME),
                 ),
-                None => (step, Concern::DroppedColumn, format!("{name} is dropped, {harm}"), LATER.to_owned()),
+                None => (
+                    step,
+                    Concern::DroppedColumn,
+                    format!("{name} is dropped, {harm}"),
+                    self.remedy(BEFORE_DROP),
+                ),
             });
         }
         for new in after.columns.iter().filter(|new| new.is_not_null) {

@@ -50,6 +50,22 @@ fn a_publication_beside_the_copy_is_kept() {
 }
 
 #[test]
+fn a_plan_advises_only_flags_that_the_run_accepts() {
+    let scene = Scene::new(1, 400, "");
+    scene.on(0, "CREATE TABLE plain (id INTEGER PRIMARY KEY, n); INSERT INTO plain VALUES (1, 2)");
+    let [file, db, library] =
+        [Path::new(&scene.path("drop.sql")), Path::new(&scene.db(0)), extension()]
+            .map(|path: &Path| path.display().to_string());
+    for (table, is_accepted) in [("t", false), ("plain", true)] {
+        std::fs::write(&file, format!("ALTER TABLE {table} DROP n")).unwrap();
+        let plan = dotfill(&["plan", &file, "--db", &db, "--crsqlite", &library]).expect_code(0);
+        for flag in ["--prepare", "--reversible"] {
+            assert_eq!(plan.stdout.contains(flag), is_accepted, "{}", plan.stdout);
+        }
+    }
+}
+
+#[test]
 fn a_late_row_keeps_its_last_record() {
     let scene = Scene::new(1, 400, "");
     let merge = "INSERT INTO crsql_changes VALUES \
