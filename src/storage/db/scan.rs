@@ -30,7 +30,8 @@ impl Cells {
         self.span(&(at..at + 1))
     }
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
+    #[inline(always)]
     pub fn value(&self, at: usize) -> ValueRef<'_> {
         super::decode(self.get(at)).map_or(ValueRef::Null, |(value, _)| value)
     }
