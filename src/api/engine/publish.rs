@@ -163,9 +163,9 @@ impl Publisher<'_, '_> {
 
             self.job.pace.stage(Stage::Exporting, self.sent.count, self.total);
             self.job.pace.wal.checkpointer().beside(|| {
-                for ((column, pending), sent) in columns.iter().zip(&pending).zip(&mut sent) {
+                for ((column, pending), sent) in columns.iter().zip(pending).zip(&mut sent) {
+                    sent.add_all(&pending.cells);
                     self.send(column, pending, surveyed)?;
-                    sent.extend(pending.cells.iter());
                 }
                 Ok(())
             })?;
@@ -246,7 +246,7 @@ impl Publisher<'_, '_> {
 
     /// Publishes the pending cells of one column. Rows that get their key number now are left to
     /// the next pass.
-    fn send(&mut self, column: &Publication, pending: &Pending, surveyed: Versions) -> Result<()> {
+    fn send(&mut self, column: &Publication, pending: Pending, surveyed: Versions) -> Result<()> {
         for range in &pending.unnumbered {
             let sql = column.cr.create_keys(&column.table, range);
             self.job.turn()?;
@@ -254,11 +254,11 @@ impl Publisher<'_, '_> {
         }
 
         let mut left = pending.survey.pending;
-        let mut cells = pending.cells.iter().map(|cell| cell.0).peekable();
-        while cells.peek().is_some() {
+        let mut cells = pending.cells;
+        while !cells.is_empty() {
             let allowed =
                 usize::try_from(self.route.wait_for_turn(self.job)?).unwrap_or(usize::MAX);
-            let batch: Vec<i64> = cells.by_ref().take(allowed).collect();
+            let batch = cells.take_first(allowed);
             let rows = batch.len() as u64;
             let done = self.route.publish(self.job, column, &batch, surveyed)?;
             // A cell that a user has just written gets no record.

@@ -88,9 +88,8 @@ impl Route {
             return Err(RunError::Replaced);
         }
         let began = Instant::now();
-        let value = agent.execute_counting(&[
-            column.statement(&text(&json_array(cells.iter().copied())), Recheck::Rows)
-        ])?;
+        let value = agent
+            .execute_counting(&[column.statement(&text(&json_array(cells)), Recheck::Rows)])?;
         Ok(Committed {
             value,
             hold: began.elapsed(),
@@ -111,7 +110,7 @@ fn publish_locally(
     surveyed: Versions,
 ) -> Result<Committed<u64>> {
     let is_touched = |conn: &Connection| {
-        let cells = json_array(cells.iter().copied());
+        let cells = json_array(cells);
         conn.has("look for written cells", &column.touched_sql(), [cells])
     };
     // The transaction reports any error.

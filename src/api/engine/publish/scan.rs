@@ -92,8 +92,9 @@ fn collect<I: Send>(
                 beaten = Instant::now();
             }
             pending.survey += survey;
-            pending.unnumbered.extend(range.filter(|_| cells.contains(&None)));
-            pending.cells.extend(cells.into_iter().flatten());
+            if !pending.cells.add_found(&cells) {
+                pending.unnumbered.extend(range);
+            }
         }
         Ok(pending)
     })

@@ -167,7 +167,10 @@ impl<'s> ClockWriter<'s> {
     }
 
     fn write_batch(&mut self, job: &mut Job<'_>, batch: &[Cell]) -> Result<()> {
-        let keys = |place| json_array(batch.iter().filter(|it| it.1 == place).map(|it| it.0));
+        let keys = |place| {
+            let keys: Vec<i64> = batch.iter().filter(|it| it.1 == place).map(|it| it.0).collect();
+            json_array(&keys)
+        };
         let steps: Vec<_> = self.steps.iter().zip((0..).map(keys)).collect();
         // The transaction reports any error.
         let alive = job.read_in_gap(|conn| {

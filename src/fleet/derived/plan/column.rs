@@ -247,7 +247,7 @@ impl Sample {
         let first = if is_published { Some(self.publisher(&copy.conn, rows)?) } else { None };
         let ((written, failure), measured) = copy.measure(|conn| {
             for step in target.steps_before_fill(&self.change) {
-                step.write(conn, &json_array(step.find(conn, (i64::MIN, i64::MAX))?.keys), true)?;
+                step.write(conn, &json_array(&step.find(conn, (i64::MIN, i64::MAX))?.keys), true)?;
             }
             let (mut written, mut failure) = (0, None);
             let mut splitter = Splitter::new(&target.table, rows.min(self.rows.max(1)), None);

@@ -33,8 +33,8 @@ impl PublicationCost {
         let Some(all) = all else { return Ok(Self::default()) };
         let (survey, found) = column.survey_range(&sample.conn, &all)?;
         let mut cells = CellSet::default();
-        cells.extend(found.into_iter().flatten());
-        let cells: Vec<i64> = cells.iter().map(|cell| cell.0).collect();
+        cells.add_found(&found);
+        let cells = cells.take_first(usize::MAX);
 
         // These stand in for the extension's functions, with results of a usual size.
         let (conn, flags) = (&sample.conn, FunctionFlags::SQLITE_UTF8);

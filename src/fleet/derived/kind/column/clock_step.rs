@@ -179,7 +179,7 @@ impl ClockStep {
 
 /// A row whose expression fails counts as one with a value: the fill decides what becomes of it.
 fn select_with_value(conn: &Connection, sql: &str, keys: &[i64]) -> Result<Vec<i64>, DbError> {
-    let array = json_array(keys.iter().copied());
+    let array = json_array(keys);
     match conn.all("look for cells that get a value", sql, [array], |row| row.get(0)) {
         Err(error) if error.is_row_error() || has_compared() => {
             if keys.len() < 2 {

@@ -27,8 +27,8 @@ pub fn slices((after, through): KeySlice) -> impl Iterator<Item = KeySlice> {
 }
 
 /// Returns a JSON array, which binds any number of integers to one parameter.
-pub fn json_array(numbers: impl IntoIterator<Item = i64>) -> String {
-    serde_json::to_string(&Vec::from_iter(numbers)).expect("integers have a JSON form")
+pub fn json_array(numbers: &[i64]) -> String {
+    serde_json::to_string(numbers).expect("integers have a JSON form")
 }
 
 /// Whether the key numbers of some rows, given in the order of their table, mostly rise.
@@ -49,7 +49,8 @@ impl CrTable {
             table.scan.qualified(&name).order(),
         );
         let step = self.last_number(conn)? / i64::from(ORDER_SAMPLE) + 1;
-        let sample = json_array((1..=ORDER_SAMPLE).map(|i| step.saturating_mul(i.into())));
+        let sample: Vec<i64> = (1..=ORDER_SAMPLE).map(|i| step.saturating_mul(i.into())).collect();
+        let sample = json_array(&sample);
         Ok(is_clock_order(&conn.all("read cr-sqlite's keys", &sql, [sample], |row| row.get(0))?))
     }
 

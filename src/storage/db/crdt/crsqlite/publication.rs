@@ -183,7 +183,7 @@ impl Publication {
             return Ok(written);
         }
         // This also adds missing clock rows, and numbers all records anew.
-        conn.run(what, &self.statement("?1", recheck), [json_array(cells.iter().copied())])
+        conn.run(what, &self.statement("?1", recheck), [json_array(cells)])
     }
 
     /// Selects the cells of the array in `?1` whose row [`Recheck::ClockFirst`] would read.

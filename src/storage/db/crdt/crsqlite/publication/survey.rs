@@ -260,7 +260,7 @@ impl Publication {
             self.table.sql(),
             self.has_key(&names),
         );
-        let (keys_json, clock) = (json_array(keys.iter().copied()), self.key_and_clock("1"));
+        let (keys_json, clock) = (json_array(keys), self.key_and_clock("1"));
         let read = |differs| self.read(conn, (&rows, [&keys_json]), &clock, differs);
         match read(&self.differs) {
             Err(error) if error.is_row_error() && keys.len() < 2 => read("0"),
