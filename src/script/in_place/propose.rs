@@ -233,7 +233,6 @@ fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
 
 /// Encodes the value that a column of this affinity stores for `value`. Where only `SQLite` can tell, encodes `value`
 /// itself and returns false.
-#[inline]
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
