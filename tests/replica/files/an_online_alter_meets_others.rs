@@ -137,6 +137,10 @@ fn a_stored_alter_continues_and_owed_records_are_not_given_up() {
             let own = [verb, "replicate", "--db", replica.db(), "--json", "--crsqlite", library];
             dotfill(&[&own, flags].concat())
         };
+        if name.ends_with("publishing") {
+            let status = dotfill(&["status", "replicate", "--db", replica.db(), "--json"]).json;
+            assert_eq!(status["migrations"][0]["rows_passed"], 11);
+        }
         for verb in ["rollback", "forget"].into_iter().filter(|_| name.ends_with("publishing")) {
             command(verb, &[]).expect_code(2).expect_words(&["no change record"]);
         }
