@@ -89,7 +89,8 @@ impl Key {
 }
 
 /// Takes one encoded value from the beginning of `bytes`.
-#[inline]
+#[expect(clippy::inline_always, reason = "its value would pass through memory")]
+#[inline(always)]
 pub fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
     let (value, rest) = db::decode(bytes)?;
     *bytes = rest;
@@ -97,8 +98,9 @@ pub fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
 }
 
 /// The values that are encoded in `bytes`.
-pub fn values(mut bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
-    std::iter::from_fn(move || take(&mut bytes))
+#[inline]
+pub fn values(bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
+    db::decode_all(bytes)
 }
 
 /// Binds encoded values from parameter `first` on; returns the number of the next parameter.

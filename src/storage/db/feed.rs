@@ -135,6 +135,8 @@ impl PackedRows {
 
 type ByKey = HashMap<Box<[u8]>, usize>;
 
+#[expect(clippy::inline_always, reason = "its value would pass through memory")]
+#[inline(always)]
 fn value_at(bytes: &[u8], at: usize) -> ValueRef<'_> {
     bytes.get(at..).and_then(decode).map_or(ValueRef::Null, |(value, _)| value)
 }
@@ -167,6 +169,8 @@ impl Feed {
 pub struct Fed(pub Arc<Vec<u8>>, pub usize);
 
 impl ToSql for Fed {
+    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
+    #[inline(always)]
     fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
         Ok(ToSqlOutput::Borrowed(value_at(&self.0, self.1)))
     }

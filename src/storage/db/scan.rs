@@ -107,11 +107,12 @@ pub struct ScannedRow<'r> {
 }
 
 impl ScannedRow<'_> {
-    #[inline]
+    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
+    #[inline(always)]
     pub fn get(&self, at: usize) -> rusqlite::Result<ValueRef<'_>> {
         // SAFETY: the handle is that of the statement which `row` borrows, and the value does not outlive the row.
         let direct = self.handle.and_then(|handle| unsafe { value(handle, at.try_into().ok()?) });
-        direct.map_or_else(|| self.row.get_ref(at), Ok)
+        if let Some(value) = direct { Ok(value) } else { self.row.get_ref(at) }
     }
 
     /// Appends the values at `places`, in the encoding of [`encode`].
@@ -145,7 +146,8 @@ pub(super) fn find_handle(
 ///
 /// # Safety
 /// `statement` has a current row, no other thread uses its connection, and the result is dropped before its next step.
-#[inline]
+#[expect(clippy::inline_always, reason = "its value would pass through memory")]
+#[inline(always)]
 unsafe fn value<'v>(statement: NonNull<ffi::sqlite3_stmt>, column: c_int) -> Option<ValueRef<'v>> {
     // SAFETY: see above. The length is asked for after the pointer, so it is that of the converted text.
     unsafe {

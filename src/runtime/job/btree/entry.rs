@@ -165,7 +165,8 @@ fn to_utf8(text: &[u8], is_big_endian: bool) -> Vec<u8> {
     converted
 }
 
-#[inline]
+#[expect(clippy::inline_always, reason = "its value would pass through memory")]
+#[inline(always)]
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
@@ -219,7 +220,7 @@ fn push_number(real: f64, rest: i16, key: &mut Vec<u8>) {
 #[inline]
 fn push_bytes(tag: u8, bytes: &[u8], key: &mut Vec<u8>) {
     key.push(tag);
-    if bytes.contains(&0) {
+    if memchr::memchr(0, bytes).is_some() {
         for byte in bytes {
             key.push(*byte);
             key.extend((*byte == 0).then_some(0xff));
