@@ -238,7 +238,6 @@ fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
     clippy::cast_possible_truncation,
     reason = "within 2^47, both are exact"
 )]
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
 #[inline(always)]
 pub(super) fn encode_as_stored(value: ValueRef<'_>, affinity: Affinity, out: &mut Vec<u8>) -> bool {
     use Affinity::{Blob, Integer, Numeric, Real, Text};
