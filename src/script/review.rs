@@ -42,7 +42,7 @@ pub(super) fn replaced_tables(migration: &Migration) -> impl Iterator<Item = &St
 pub(super) fn losses(schema: &Connection, steps: &[Step]) -> Result<Vec<Warning>, DbError> {
     let mut all: Vec<_> = steps.iter().filter_map(|step| lost_blob_writes(schema, step)).collect();
     let is_loss = |warning: &Warning| LOSSES.iter().any(|loss| warning.name == loss.as_str());
-    all.extend(review(schema, steps)?.0.into_iter().filter(is_loss));
+    all.extend(review(schema, steps, false)?.0.into_iter().filter(is_loss));
     all.dedup_by_key(|warning| (warning.line, warning.to_string()));
     Ok(all)
 }
@@ -63,6 +63,7 @@ pub(super) fn lost_blob_writes(schema: &Connection, step: &Step) -> Option<Warni
 pub(super) fn review(
     schema: &Connection,
     steps: &[Step],
+    can_prepare: bool,
 ) -> Result<(Vec<Warning>, Duration), DbError> {
     let mut names: Vec<String> =
         steps.iter().filter_map(subject).map(|name| name.to_ascii_lowercase()).collect();
@@ -90,7 +91,7 @@ pub(super) fn review(
     let took = began.elapsed();
     let mut followers = Vec::new();
     for (shape, referring) in &before {
-        let change = Change::new(shape, steps);
+        let change = Change::new(shape, steps, can_prepare);
         let exists = |name: &str| db::relation(schema, name).is_ok_and(|found| found.is_some());
         if !exists(&shape.name) {
             found.extend(change.gone(exists));

@@ -147,13 +147,8 @@ impl Pending<'_> {
     /// Why the file runs in place whatever its statements are, if it does.
     fn why_forced_in_place(&self) -> Result<Option<Reason>> {
         let Self { conn, ledger, steps, options, .. } = *self;
-        for step in steps {
-            if replicated::written(conn, step)?.is_some() {
-                return Ok(Some(Reason::of_step(step, "writes a replicated table")));
-            }
-            if replicated::begins_unit(conn, step)? {
-                return Ok(Some(Reason::of_step(step, "needs cr-sqlite")));
-            }
+        if let Some(reason) = why_replicated(conn, steps)? {
+            return Ok(Some(reason));
         }
         let has_begun = ledger.current.is_some()
             || !ledger.write_logs.is_empty() && ledger.way_for_fewer_writes() != Some(Way::CutOver)
@@ -368,4 +363,17 @@ pub(super) fn check_long_locks(
 /// Whether release 30d5802 ran all of these statements under the lock.
 fn has_run_locked(steps: &[Step]) -> bool {
     steps.iter().all(|step| step.batched().is_none() && step.trial.is_none() && !step.attaches())
+}
+
+/// Why cr-sqlite keeps `steps` from taking effect at one moment, if it does.
+pub(crate) fn why_replicated(conn: &Connection, steps: &[Step]) -> Result<Option<Reason>> {
+    for step in steps {
+        if replicated::written(conn, step)?.is_some() {
+            return Ok(Some(Reason::of_step(step, "writes a replicated table")));
+        }
+        if replicated::begins_unit(conn, step)? {
+            return Ok(Some(Reason::of_step(step, "needs cr-sqlite")));
+        }
+    }
+    Ok(None)
 }

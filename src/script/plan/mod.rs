@@ -122,7 +122,8 @@ fn plan_each(
         listen(&mut sample.conn, Some(&options.cancel))?;
         listen(&mut schema, Some(&options.cancel))?;
         for ((ledger, steps, decision), migration) in files.into_iter().zip(migrations) {
-            let (reviewed, on_empty_tables) = review::review(&schema, &steps)?;
+            let can_prepare = crate::way::why_replicated(conn, &steps)?.is_none();
+            let (reviewed, on_empty_tables) = review::review(&schema, &steps, can_prepare)?;
             let equipment = &ledger.equipment(options);
             let planned = plan_file(
                 &mut live,

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use rusqlite::Connection;
 
-use crate::db::crdt::crsqlite::CrTable;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
@@ -18,7 +17,6 @@ const WHAT: &str = "read the schema";
 pub(super) struct Shape {
     pub name: String,
     pub is_view: bool,
-    pub is_replicated: bool,
     pub columns: Vec<Column>,
     pub indexes: Vec<Index>,
     pub triggers: Vec<String>,
@@ -74,17 +72,7 @@ impl Shape {
         let triggers = Objects::triggers(conn).on_table(&name).names()?;
         let (is_view, checks) = (kind == "view", checks(&definition));
         let foreign_keys = foreign_keys(conn, ("t.name", &name))?;
-        let is_replicated = CrTable::exists(conn, &name)?;
-        Ok(Some(Self {
-            name,
-            is_view,
-            is_replicated,
-            columns,
-            indexes,
-            triggers,
-            foreign_keys,
-            checks,
-        }))
+        Ok(Some(Self { name, is_view, columns, indexes, triggers, foreign_keys, checks }))
     }
 
     pub fn column(&self, name: &str) -> Option<&Column> {

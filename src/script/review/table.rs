@@ -30,6 +30,8 @@ pub(super) struct Change<'s> {
     names: Vec<String>,
     steps: Vec<&'s Step>,
     all: &'s [Step],
+    /// Whether the file accepts `--prepare`.
+    can_prepare: bool,
 }
 
 fn same(a: &str, b: &str) -> bool {
@@ -49,7 +51,7 @@ pub(super) fn subject(step: &Step) -> Option<String> {
 }
 
 impl<'s> Change<'s> {
-    pub fn new(before: &'s Shape, all: &'s [Step]) -> Self {
+    pub fn new(before: &'s Shape, all: &'s [Step], can_prepare: bool) -> Self {
         let mut names = vec![before.name.clone()];
         for ddl in all.iter().filter_map(Step::ddl) {
             match ddl {
@@ -61,12 +63,11 @@ impl<'s> Change<'s> {
         let is_about = |step: &&Step| {
             subject(step).is_some_and(|name| names.iter().any(|own| same(own, &name)))
         };
-        Self { before, steps: all.iter().filter(is_about).collect(), names, all }
+        Self { before, steps: all.iter().filter(is_about).collect(), names, all, can_prepare }
     }
 
-    /// A change of a replicated table cannot be prepared.
     fn remedy(&self, [first, prepared]: [&str; 2]) -> String {
-        if self.before.is_replicated { first.to_owned() } else { format!("{first}{prepared}") }
+        if self.can_prepare { format!("{first}{prepared}") } else { first.to_owned() }
     }
 
     /// The first of its statements whose change of the schema `matches`.
