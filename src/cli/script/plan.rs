@@ -193,11 +193,10 @@ fn would_gain_way_back(plan: &ScriptPlan, context: &Context) -> bool {
         return false;
     }
     let options = run_options(context, &plan.migration).ok();
-    context.part.name.is_none()
-        && context.migration().ok().zip(options).is_some_and(|(file, mut options)| {
-            options.sql.reversible = true;
-            options.check().is_ok() && engine::check_runnable(&context.db, &file, &options).is_ok()
-        })
+    context.migration().ok().zip(options).is_some_and(|(file, mut options)| {
+        options.sql.reversible = true;
+        options.check().is_ok() && engine::check_runnable(&context.db, &file, &options).is_ok()
+    })
 }
 
 /// The command that runs the file. If the file drops something, it has `--reversible` wherever that is accepted.
@@ -209,7 +208,7 @@ fn suggest_run(
     if plan.point_of_no_return.is_none() || context.flags().ways.reversible {
         return output::next(context.command("run"), "runs it");
     }
-    if !gains_way_back {
+    if !gains_way_back || context.part.name.is_some() {
         return output::next(
             context.command("run"),
             "runs it; what it drops is then gone permanently",

@@ -41,6 +41,15 @@ fn plan_says_when_its_next_command_loses_values() {
 }
 
 #[test]
+fn the_plan_of_a_folder_names_the_flag_that_keeps_dropped_values() {
+    let folder = Folder::with_rows(1);
+    folder.shell(TABLE).expect(0);
+    folder.shell("mkdir files && echo 'DROP TABLE items;' > files/1_drop.sql").expect(0);
+    let text = folder.shell("dotfill plan files --db shop.db").expect(0).stdout;
+    assert!(text.contains("unless you pass --reversible"), "{text}");
+}
+
+#[test]
 fn a_run_that_only_switches_prints_no_rate() {
     let folder = Folder::with_rows(1);
     folder.shell(TABLE).expect(0);
