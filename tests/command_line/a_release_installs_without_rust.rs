@@ -12,11 +12,29 @@ fn shell(folder: &Folder, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Fails unless the installed `program` has the `SQLite` that can write raw pages.
+fn assert_copies_pages(folder: &Folder, program: &str) {
+    let report = shell(
+        folder,
+        &format!(
+            "rm -f notes.db*; echo 'ALTER TABLE notes DROP COLUMN body;' > drop.sql
+             sqlite3 notes.db 'CREATE TABLE notes (id INTEGER PRIMARY KEY, size INTEGER, body TEXT);
+               INSERT INTO notes SELECT value, 2, hex(randomblob(100)) FROM generate_series(1, 100000)'
+             {program} run drop.sql --db notes.db --json"
+        ),
+    );
+    assert!(report.replace(' ', "").contains(r#""copy_method":"pages""#), "{program}: {report}");
+    let check = "sqlite3 notes.db 'SELECT sum(size) FROM notes; PRAGMA integrity_check'";
+    assert_eq!(shell(folder, check), "200000\nok\n", "{program}");
+}
+
 #[test]
 fn the_wheel_and_the_archive_run_a_migration() {
     let folder = Folder::with_rows(100);
+    let binary = std::env::var("DOTFILL_TEST_PROGRAM")
+        .unwrap_or_else(|_| env!("CARGO_BIN_EXE_dotfill").to_owned());
     let packed = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/release"))
-        .args(["--binary", env!("CARGO_BIN_EXE_dotfill"), "--out", &folder.arg("dist")])
+        .args(["--binary", &binary, "--out", &folder.arg("dist")])
         .output()
         .unwrap();
     assert!(packed.status.success(), "{packed:?}");
@@ -65,4 +83,13 @@ fn the_wheel_and_the_archive_run_a_migration() {
          PATH= local/bin/dotfill close m.toml --db t.db",
     );
     assert_eq!(folder.status()["phase"], "closed");
+
+    for program in [
+        "env/bin/dotfill",
+        "node_modules/.bin/dotfill",
+        "GEM_HOME=$PWD/gems gems/bin/dotfill",
+        "local/bin/dotfill",
+    ] {
+        assert_copies_pages(&folder, program);
+    }
 }
