@@ -37,7 +37,7 @@ pub fn read(
     let job = |value: fn(&Progress) -> f64| -> Values {
         jobs.values().map(|job| (of(&job.migration), value(job))).collect()
     };
-    let wal = std::fs::metadata(beside(db, "-wal")).map_or(0, |about| about.len());
+    let wal = crate::db::file_bytes(&beside(db, "-wal"));
     let (mut refused, mut replicas, mut pauses) = (Values::new(), Values::new(), Values::new());
     for story in &stories {
         let (status, nodes) = (&story.status, story.nodes());

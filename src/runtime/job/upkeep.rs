@@ -79,7 +79,7 @@ impl<'a> Upkeep<'a> {
     pub fn shorten_file(&self, db: &Path) -> Result<bool> {
         let conn = self.session.conn();
         self.pace.wal.checkpointer().prepare_restart(conn, &self.pace.locks)?;
-        let file_bytes = std::fs::metadata(db).map_or(0, |meta| meta.len());
+        let file_bytes = db::file_bytes(db);
         Ok(file_bytes <= self.pace.wal.bytes(conn.setting("page_count")?))
     }
 

@@ -65,7 +65,7 @@ impl WalGuard {
 }
 
 fn wal_bytes(db: &Path) -> u64 {
-    db::beside(db, "-wal").metadata().map_or(0, |meta| meta.len())
+    db::file_bytes(&db::beside(db, "-wal"))
 }
 
 /// The size of the WAL if it is worth truncating, and otherwise 0.

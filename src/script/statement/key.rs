@@ -5,6 +5,7 @@ use std::ops::Range as Span;
 use rusqlite::types::ValueRef;
 use rusqlite::{Row, Statement};
 
+pub use crate::db::decode_all as values;
 use crate::db::{self, Datum, Position};
 
 /// Where a row is stored: its rowid, or the encoded primary key of a table without one.
@@ -95,12 +96,6 @@ pub fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
     let (value, rest) = db::decode(bytes)?;
     *bytes = rest;
     Some(value)
-}
-
-/// The values that are encoded in `bytes`.
-#[inline]
-pub fn values(bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
-    db::decode_all(bytes)
 }
 
 /// Binds encoded values from parameter `first` on; returns the number of the next parameter.

@@ -24,7 +24,7 @@ pub fn check(
     if !resolved.iter().any(writes) {
         return Ok(());
     }
-    let file = std::fs::metadata(db).map_or(0, |meta| meta.len());
+    let file = crate::db::file_bytes(db);
     let is_tight = |space: &FreeSpace| {
         space.lacks(file.saturating_mul(2).saturating_add(tuning.wal_bytes_max))
     };
